@@ -65,9 +65,9 @@ def test_only_a_dead_node_is_removed_and_only_by_force(cluster):
     assert get(first, "/api/v1/node/node3")[0] == 405
     assert get(first, "/api/v1/node/node3?force=maybe", method="DELETE")[0] == 400
     third.kill()
-    deadline = Deadline("the node is dead")
-    while states(first)["node3"] != "dead":
-        deadline.left()
+    # each node answers by its own tables, and one may have the entry before the other
+    for node in (first, second):
+        await_states(node, {"node1": "alive", "node2": "alive", "node3": "dead"})
     # it has to be kept for a session of the dead node; matched before the answer, as without a lease nothing behind it is read
     publisher.send(publish(V5, topic, b"waits", qos=1, pid=99))
     publisher.expect_alive()
@@ -78,9 +78,7 @@ def test_only_a_dead_node_is_removed_and_only_by_force(cluster):
     found = publisher.expect(PUBACK)
     assert (found.pid, found.reason) == (99, 0)
     for node in (first, second):
-        deadline = Deadline("two members")
-        while states(node) != {"node1": "alive", "node2": "alive"}:
-            deadline.left()
+        await_states(node, {"node1": "alive", "node2": "alive"})
     # nobody waits for it any more, no matching subscribers (0x10), and its session is nobody's
     assert publisher.publish(topic, b"x", qos=1).reason == 0x10
     again, connack = opened(first, V5, name, **persistent(V5))
@@ -92,9 +90,7 @@ def test_only_a_dead_node_is_removed_and_only_by_force(cluster):
     assert "was removed from the cluster" in str(error.value)
     shutil.rmtree(cluster.directory / "2")
     cluster.nodes[2] = cluster.spawn(2)
-    deadline = Deadline("three members")
-    while states(first) != {"node1": "alive", "node2": "alive", "node3": "alive"}:
-        deadline.left()
+    await_states(first, {"node1": "alive", "node2": "alive", "node3": "alive"})
     watcher, _ = opened(cluster.nodes[2], V5, unique("c"))
     watcher.subscribe(topic, 1)
     publisher.publish(topic, b"back", qos=1)
