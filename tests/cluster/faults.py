@@ -120,8 +120,8 @@ FAULTS = {
     "the leader killed": (leader, killed, True),
     "a follower stopped for 15 s": (follower, lambda *of: stopped(*of, 15), True),
     "the leader stopped for 15 s": (leader, lambda *of: stopped(*of, 15), True),
-    "a follower cut off for 8 s": (follower, lambda *of: cut_off(*of, 8), False),
-    "the leader cut off for 8 s": (leader, lambda *of: cut_off(*of, 8), False),
+    "a follower cut off for 10 s": (follower, lambda *of: cut_off(*of, 10), False),
+    "the leader cut off for 10 s": (leader, lambda *of: cut_off(*of, 10), False),
     "a follower cut off for 60 s": (follower, lambda *of: cut_off(*of, 60), True),
     "the leader cut off for 60 s": (leader, lambda *of: cut_off(*of, 60), True),
     "two followers that do not hear each other for 20 s": (
