@@ -6,7 +6,8 @@
 #
 #   scripts/mqtt-stresser.sh [tcp://host:port...] [flags of mqtt-stresser]
 #
-# Takes the tool from PATH, else builds it with go; where neither can be had, runs the same workload from bench/.
+# Takes the tool from PATH, else builds it with go; where neither can be had, runs the same workload from bench/, which
+# is built unless CORQTT_BENCH names its binary.
 
 set -euo pipefail
 cd "$(dirname "$0")/.."
@@ -28,8 +29,8 @@ fi
 command=("$stresser")
 if [ -z "$stresser" ]; then
     echo "mqtt-stresser is neither in PATH nor to be had with go install: running the same workload with corqtt-bench" >&2
-    cargo build --release --quiet --package corqtt-bench
-    command=("${CARGO_TARGET_DIR:-target}/release/corqtt-bench" stresser)
+    [ -n "${CORQTT_BENCH:-}" ] || cargo build --release --quiet --package corqtt-bench
+    command=("${CORQTT_BENCH:-${CARGO_TARGET_DIR:-target}/release/corqtt-bench}" stresser)
 fi
 command+=(-num-clients=500 -num-messages=100 "$@")
 
