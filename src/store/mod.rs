@@ -22,6 +22,9 @@ mod redis;
 mod reserve;
 mod restore;
 mod rows;
+#[cfg(feature = "doubles")]
+#[path = "../../tests/simulation/store.rs"]
+pub(crate) mod simulated;
 #[cfg(test)]
 mod tests;
 mod writer;
@@ -379,6 +382,24 @@ pub(crate) fn open<'a>(
     engine
         .take_over()
         .with_context(|| format!("the store in {place} cannot be written"))?;
+    let opened = begin(engine, &place, former)?;
+    if let Some(lock) = &lock {
+        let synced = settings.sync == StorageSync::Always;
+        lock.begin(synced)
+            .with_context(|| format!("the store in {place} cannot be written"))?;
+    }
+    sync_names(&names)?;
+    Ok(Some(Opened {
+        lock,
+        reserve,
+        sync: settings.sync,
+        bytes_max,
+        ..opened
+    }))
+}
+
+/// Counts a start on an engine that is this process's alone, and reads what the last one left of itself.
+fn begin(mut engine: Box<dyn Engine>, place: &str, former: Former) -> anyhow::Result<Opened> {
     let start = stored_number(&*engine, STARTS)?.unwrap_or(0);
     let hash_seed = match stored_number(&*engine, SEED)? {
         Some(seed) => seed,
@@ -411,27 +432,21 @@ pub(crate) fn open<'a>(
     }
     .commit(group)
     .with_context(|| format!("the store in {place} cannot be written"))?;
-    if let Some(lock) = &lock {
-        let synced = settings.sync == StorageSync::Always;
-        lock.begin(synced)
-            .with_context(|| format!("the store in {place} cannot be written"))?;
-    }
-    sync_names(&names)?;
-    Ok(Some(Opened {
+    Ok(Opened {
         engine,
         book,
-        lock,
-        reserve,
-        place,
-        sync: settings.sync,
-        bytes_max,
+        lock: None,
+        reserve: None,
+        place: place.to_owned(),
+        sync: StorageSync::Always,
+        bytes_max: 0,
         calendar,
         alive_at_ms,
         cleared: Cleared::default(),
         lasting,
         start: u32::try_from(start).context("a store has been started too often")?,
         hash_seed,
-    }))
+    })
 }
 
 impl Opened {

@@ -285,26 +285,31 @@ impl Writer {
             self.pulse();
             let patience = self.patience().min(PULSE);
             self.from.wait(&mut messages, Some(patience));
-            let mut stops = false;
-            for message in messages.drain(..) {
-                match message {
-                    ToWriter::Batch(shard, batch) => self.waiting.push(Waiting {
-                        shard,
-                        batch,
-                        is_answered: false,
-                    }),
-                    ToWriter::Stop => stops = true,
-                }
-            }
-            if let Err(error) = self.step(stops) {
-                log::error!(store = self.place, error:% = error; "the store failed, and nothing more would be kept: look at where it lies and the logs there, then run corqtt store check before the next start");
-                let why = format!("the store in {} failed: {error}", self.place);
-                std::panic::panic_any(Ended(why));
-            }
-            if stops {
+            if self.turn(&mut messages) {
                 return;
             }
         }
+    }
+
+    /// Takes what has come and does what is due; whether it was told to stop.
+    pub(super) fn turn(&mut self, messages: &mut Vec<ToWriter>) -> bool {
+        let mut stops = false;
+        for message in messages.drain(..) {
+            match message {
+                ToWriter::Batch(shard, batch) => self.waiting.push(Waiting {
+                    shard,
+                    batch,
+                    is_answered: false,
+                }),
+                ToWriter::Stop => stops = true,
+            }
+        }
+        if let Err(error) = self.step(stops) {
+            log::error!(store = self.place, error:% = error; "the store failed, and nothing more would be kept: look at where it lies and the logs there, then run corqtt store check before the next start");
+            let why = format!("the store in {} failed: {error}", self.place);
+            std::panic::panic_any(Ended(why));
+        }
+        stops
     }
 
     /// Says now and then that the process lives: from then on sessions expire that had a connection, if it is killed.

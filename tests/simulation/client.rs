@@ -10,8 +10,8 @@ const READ_BYTES: usize = 16 << 10;
 /// A packet from the broker.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Packet {
-    /// CONNACK, with its reason code.
-    Connected(u8),
+    /// CONNACK, with its reason code and Session Present.
+    Connected(u8, bool),
     Publish {
         topic: String,
         payload: Vec<u8>,
@@ -132,13 +132,22 @@ impl Wire {
     }
 
     pub(super) fn publish(&mut self, packet_id: u16, topic: &str, qos: u8, retain: bool, of: &str) {
+        self.publish_with(u8::from(retain), packet_id, topic, qos, of);
+    }
+
+    /// With DUP.
+    pub(super) fn publish_again(&mut self, packet_id: u16, topic: &str, qos: u8, of: &str) {
+        self.publish_with(0b1000, packet_id, topic, qos, of);
+    }
+
+    fn publish_with(&mut self, flags: u8, packet_id: u16, topic: &str, qos: u8, of: &str) {
         let mut body = text(topic);
         if qos > 0 {
             body.extend(packet_id.to_be_bytes());
         }
         body.push(0);
         body.extend(of.as_bytes());
-        self.send(0x30 | qos << 1 | u8::from(retain), &body);
+        self.send(0x30 | qos << 1 | flags, &body);
     }
 
     /// PUBACK, PUBREC, PUBREL or PUBCOMP.
@@ -195,7 +204,7 @@ fn first_packet(bytes: &[u8]) -> Option<(Packet, usize)> {
     let whole = bytes.len() - rest.len() + length;
     let id_at = |at: usize| u16::from_be_bytes([body[at], body[at + 1]]);
     let packet = match first >> 4 {
-        2 => Packet::Connected(body[1]),
+        2 => Packet::Connected(body[1], body[0] & 1 == 1),
         3 => {
             let qos = first >> 1 & 3;
             let end = 2 + usize::from(id_at(0));

@@ -121,15 +121,15 @@ impl History {
         of.filter(|each| each.connection == connection && each.what == *what && !each.retain)
             .count()
     }
+}
 
-    /// A number that is the same for the same history.
-    pub(super) fn trace(&self) -> u64 {
-        // FNV-1a
-        let step = |sum: u64, byte: u8| (sum ^ u64::from(byte)).wrapping_mul(0x100_0000_01B3);
-        format!("{self:?}")
-            .bytes()
-            .fold(0xCBF2_9CE4_8422_2325, step)
-    }
+/// A number that is the same for the same history.
+pub(super) fn trace(history: &impl std::fmt::Debug) -> u64 {
+    // FNV-1a
+    let step = |sum: u64, byte: u8| (sum ^ u64::from(byte)).wrapping_mul(0x100_0000_01B3);
+    format!("{history:?}")
+        .bytes()
+        .fold(0xCBF2_9CE4_8422_2325, step)
 }
 
 /// Whether a filter matches a topic; shared groups by what is behind their name.

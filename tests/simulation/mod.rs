@@ -12,11 +12,15 @@
 //!
 //! First anything may go wrong; then all is healed, and the cluster has to come to rest. What is found names the seed, which
 //! gives the same run again, with everything that the nodes log.
+//!
+//! With `--keeping` nodes have stores that outlive them, and clients have sessions: see `keeping/`.
 
 mod client;
 mod consensus;
+mod faults;
 mod history;
 mod invariants;
+mod keeping;
 mod network;
 mod node;
 mod placement;
@@ -34,6 +38,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use argh::FromArgs;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use keeping::Keeping;
 use trouble::Trouble;
 use world::World;
 
@@ -57,12 +62,56 @@ struct Asked {
     /// nothing goes wrong, and every placement of publishers and subscribers is tried
     #[argh(switch)]
     placement: bool,
+    /// stores outlive their nodes, sessions their connections, and nothing acknowledged may be lost; the seed draws what the next six leave open
+    #[argh(switch)]
+    keeping: bool,
+    /// true or false: clients go from node to node
+    #[argh(option)]
+    hops: Option<bool>,
+    /// true or false: a client may send two CONNECTs at once
+    #[argh(option)]
+    races: Option<bool>,
+    /// true or false: nodes are stopped, ways cut and datagrams lost
+    #[argh(option)]
+    faults: Option<bool>,
+    /// true or false: nodes are killed
+    #[argh(option)]
+    kills: Option<bool>,
+    /// true or false: holder-timeout is shorter than a fault may be
+    #[argh(option)]
+    short_timeout: Option<bool>,
+    /// true or false: clients have wills
+    #[argh(option)]
+    wills: Option<bool>,
     /// log nothing
     #[argh(switch)]
     quiet: bool,
     /// run each seed twice, and compare
     #[argh(switch)]
     twice: bool,
+}
+
+impl Asked {
+    /// The arguments that give one seed of this kind.
+    fn arguments(&self, seed: u64) -> Vec<String> {
+        let mut words = Vec::new();
+        words.extend(self.placement.then(|| "--placement".to_owned()));
+        words.extend(self.keeping.then(|| "--keeping".to_owned()));
+        for (flag, forced) in [
+            ("--hops", self.hops),
+            ("--races", self.races),
+            ("--faults", self.faults),
+            ("--kills", self.kills),
+            ("--short-timeout", self.short_timeout),
+            ("--wills", self.wills),
+        ] {
+            if let Some(forced) = forced {
+                words.extend([flag.to_owned(), forced.to_string()]);
+            }
+        }
+        words.extend(["--seed".to_owned(), seed.to_string()]);
+        words
+    }
 }
 
 /// The command's main function; fails if any seed did.
@@ -91,6 +140,7 @@ fn one(seed: u64, asked: &Asked) -> ExitCode {
     }
     let ended = World::new(seed).and_then(|world| match asked.placement {
         true => world.place(),
+        false if asked.keeping => Keeping::new(world, asked).run(),
         false => Trouble::new(world).run(),
     });
     let (summary, broken) = match ended {
@@ -116,8 +166,7 @@ fn all(asked: &Asked) -> ExitCode {
     let program = std::env::current_exe().expect("this program");
     let run = |seed: u64| -> Output {
         let mut command = Command::new(&program);
-        command.args(["--quiet", "--seed", &seed.to_string()]);
-        command.args(asked.placement.then_some("--placement"));
+        command.arg("--quiet").args(asked.arguments(seed));
         command.output().expect("this program runs again")
     };
     let work = || {
@@ -134,8 +183,7 @@ fn all(asked: &Asked) -> ExitCode {
             }
             if is_other || !ended.status.success() {
                 let errors = String::from_utf8_lossy(&ended.stderr);
-                let placement = if asked.placement { " --placement" } else { "" };
-                let again = format!("corqtt-simulation{placement} --seed {seed}");
+                let again = format!("corqtt-simulation {}", asked.arguments(seed).join(" "));
                 println!("{said}{errors}  {}; again: {again}", ended.status);
                 failed.lock().expect("nobody panics with it").push(seed);
             }

@@ -34,6 +34,7 @@ use super::network::Outbox;
 use super::presence::Board;
 use crate::cluster::{self, Lanes, Member, lock};
 use crate::settings::{ListenerSettings, ListenerSocket, Settings};
+use crate::store::simulated::{Disk, Writing};
 use crate::wiring;
 
 /// All clocks begin far behind any that the kernel has: its timers, which a shard sets too, never fire.
@@ -86,6 +87,8 @@ pub(super) struct Node {
     /// When it did not trust its tables last (ms).
     pub(super) cut_off_ms: u64,
     process: Option<Process>,
+    /// `None`: nothing of its sessions outlives a process.
+    disk: Option<Disk>,
     /// Processes that it had.
     pub(super) starts: u64,
 }
@@ -115,8 +118,17 @@ impl Node {
             stopped_until_ms: 0,
             cut_off_ms: 0,
             process: None,
+            disk: None,
             starts: 0,
         })
+    }
+
+    /// Its processes have a store that outlives them, and wait so long for a node that holds a session.
+    pub(super) fn keep(&mut self, holder_timeout: Duration) {
+        self.disk = Some(Disk::default());
+        if let Some(cluster) = &mut self.shared.settings.cluster {
+            cluster.holder_timeout = holder_timeout;
+        }
     }
 
     /// This thread is this node's now.
@@ -153,10 +165,15 @@ impl Node {
     }
 
     /// Ends its process as `kill -9` does; whether there was one.
-    pub(super) fn kill(&mut self) -> bool {
+    pub(super) fn kill(&mut self, now_ms: u64) -> bool {
         let Some(process) = self.process.take() else {
             return false;
         };
+        if let Some(writing) = process.writing {
+            self.take_thread(now_ms);
+            writing.kill();
+            super::log_as(super::WORLD, now_ms);
+        }
         drop(process.shards);
         process.runtime.shutdown_background();
         true
@@ -268,6 +285,8 @@ struct Process {
     shards: Vec<Shard>,
     inboxes: Vec<Sender<ToShard>>,
     stores: Vec<Arc<Mutex<Keeping>>>,
+    /// In their place, where the node has a disk.
+    writing: Option<Writing>,
     copies: Arc<Copies>,
     lease: Arc<Lease>,
     proposer: Proposer,
@@ -283,8 +302,17 @@ impl Process {
         founds: bool,
         began_ns: u64,
     ) -> anyhow::Result<Self> {
-        let config = Arc::new(wiring::config(settings, &mut Vec::new())?);
-        let copies = Arc::new(Copies::shared(0, node.dice.roll()));
+        let mut config = wiring::config(settings, &mut Vec::new())?;
+        let opened = node.disk.as_ref().map(Disk::open).transpose()?;
+        let mut newest = 0;
+        if let Some(opened) = &opened {
+            config.hash_seed = opened.hash_seed;
+            config.start = opened.start;
+            config.calendar = opened.calendar;
+            newest = opened.newest_stamp();
+        }
+        let config = Arc::new(config);
+        let copies = Arc::new(Copies::shared(newest, node.dice.roll()));
         let lanes = Lanes::new()?;
         let lease = lanes.lease.clone();
         let (inboxes, receivers): (Vec<_>, Vec<_>) = (0..config.shards)
@@ -295,6 +323,10 @@ impl Process {
         // what each shard's store has not answered yet; in memory it answers at once
         let is_late = node.dice.roll().is_multiple_of(2);
         let stores: Vec<Arc<Mutex<Keeping>>> = inboxes.iter().map(|_| Arc::default()).collect();
+        let started = opened
+            .map(|opened| Writing::start(opened, &config, &inboxes, Dice::new(node.dice.roll())));
+        let (writing, restored) = started.transpose()?.unzip();
+        let mut restored = restored.into_iter().flatten();
         let admission = Arc::new(Admission::new(&config));
         let clients = Arc::default();
         let mut shards = Vec::new();
@@ -303,9 +335,10 @@ impl Process {
             let to_all = inboxes.iter().chain(&lanes.senders);
             let ports = Ports {
                 auth: Box::new(Anonymous),
-                store: match is_late {
-                    true => Box::new(Late(store)),
-                    false => Box::new(Memory),
+                store: match &writing {
+                    Some(writing) => writing.store(number),
+                    None if is_late => Box::new(Late(store)),
+                    None => Box::new(Memory),
                 },
                 claims: Some(lanes.claims.clone()),
                 lease: Some(lanes.lease.clone()),
@@ -316,7 +349,7 @@ impl Process {
                 marks: to_all.cloned().collect(),
                 admission: admission.clone(),
                 clients: Arc::clone(&clients),
-                restored: Some(wiring::nothing()),
+                restored: Some(restored.next().unwrap_or_else(wiring::nothing)),
             };
             shards.push(Shard::new(ShardId(number), config.clone(), ports)?);
         }
@@ -343,6 +376,7 @@ impl Process {
             shards,
             inboxes,
             stores,
+            writing,
             copies,
             lease,
             proposer,
@@ -372,6 +406,9 @@ impl Process {
                 *keeping = Keeping::default();
                 inbox.push(ToShard::Store(Answer::Kept(token)));
             }
+        }
+        if let Some(writing) = &mut self.writing {
+            writing.turn(now_ms);
         }
         self.open();
     }

@@ -3,10 +3,10 @@
 
 use anyhow::Context;
 
-use super::history::matches;
+use super::faults::Faults;
+use super::history::{matches, trace};
 use super::invariants;
-use super::node::Node;
-use super::world::{FOUNDED_MS, LAST_MS, NODES, Visit, World, pairs};
+use super::world::{LAST_MS, NODES, Visit, World};
 
 /// All is as it should be within so long after it was healed (ms).
 const RESTED_MS: u64 = 5_000;
@@ -31,27 +31,12 @@ const TOPICS: [&str; 14] = [
 ];
 const RETAINED_TOPICS: [&str; 3] = ["r/0", "r/1", "r/2"];
 
-/// What goes wrong, and is right again.
-#[derive(Clone, Copy, Debug)]
-enum Fault {
-    Kill(usize),
-    Start(usize),
-    /// As SIGSTOP does, for so long (ms).
-    Stop(usize, u64),
-    Cut(usize, usize),
-    Mend(usize, usize),
-    /// Of a hundred datagrams, as many are lost and as many come twice.
-    Trouble(u64),
-    /// All links end, with what was on its way.
-    Unlink,
-}
-
 /// A world in which things go wrong.
 pub(super) struct Trouble {
     world: World,
     acts_every_ms: u64,
     stays: u64,
-    faults: Vec<(u64, Fault)>,
+    faults: Faults,
     /// The present connection of each client.
     clients: Vec<Option<usize>>,
 }
@@ -62,32 +47,22 @@ impl Trouble {
             acts_every_ms: ACTS_EVERY_MS[world.dice.roll() as usize % ACTS_EVERY_MS.len()],
             stays: STAYS[world.dice.roll() as usize % STAYS.len()],
             world,
-            faults: Vec::new(),
+            faults: Faults::default(),
             clients: vec![None; CLIENTS],
         }
     }
 
     /// Lives through it: what there was to see, and what was wrong.
     pub(super) fn run(mut self) -> anyhow::Result<(String, Vec<String>)> {
-        for number in 0..NODES {
-            self.world.start(number)?;
-            for _ in 0..self.world.dice.roll() % 50 {
-                self.world.turn();
-            }
-        }
-        let are_open = |world: &World| world.nodes.iter().all(Node::is_open);
-        anyhow::ensure!(
-            self.world.turn_until(FOUNDED_MS, are_open),
-            "no cluster was founded within {FOUNDED_MS} ms"
-        );
+        self.world.found()?;
         let founded_ms = self.world.now_ms;
-        let end_ms = founded_ms + self.between(TROUBLE_MS);
-        self.plan(end_ms);
+        let end_ms = founded_ms + self.world.between(TROUBLE_MS);
+        self.faults.plan(&mut self.world, end_ms);
         while self.world.now_ms < end_ms {
-            self.turn()?;
+            self.faults.turn(&mut self.world)?;
             self.act();
         }
-        self.heal()?;
+        self.faults.heal(&mut self.world)?;
         let mut broken = Vec::new();
         let healed_ms = self.world.now_ms;
         // deltas may wait for their next entry
@@ -108,120 +83,22 @@ impl Trouble {
         let history = &self.world.history;
         let summary = format!(
             "founded after {founded_ms} ms, {} faults, at rest after {rested_ms} ms; {} connections, {} publishes, {} messages, trace {:016x}",
-            self.faults.len(),
+            self.faults.planned.len(),
             history.connections.len(),
             history.publishes.len(),
             history.received.len(),
-            history.trace()
+            trace(history)
         );
         Ok((summary, broken))
-    }
-
-    fn between(&mut self, (from, to): (u64, u64)) -> u64 {
-        from + self.world.dice.roll() % (to - from)
     }
 
     fn qos(&mut self) -> u8 {
         (self.world.dice.roll() % 3) as u8
     }
 
-    fn chance(&mut self, one_in: u64) -> bool {
-        self.world.dice.roll().is_multiple_of(one_in)
-    }
-
     fn pick<T: Copy>(&mut self, of: &[T]) -> Option<T> {
         let at = self.world.dice.roll() as usize % of.len().max(1);
         of.get(at).copied()
-    }
-
-    /// Draws what goes wrong before `end_ms`.
-    fn plan(&mut self, end_ms: u64) {
-        for _ in 0..self.world.dice.roll() % 5 {
-            let at_ms = self.between((self.world.now_ms, end_ms));
-            let until_ms = at_ms + self.between((50, 6_000));
-            let node = self.world.dice.roll() as usize % NODES;
-            let other = (node + 1 + self.world.dice.roll() as usize % (NODES - 1)) % NODES;
-            let third = NODES - node - other;
-            match self.world.dice.roll() % 7 {
-                0 | 1 => {
-                    self.faults.push((at_ms, Fault::Kill(node)));
-                    self.faults.push((until_ms, Fault::Start(node)));
-                }
-                2 => {
-                    let stopped = Fault::Stop(node, until_ms - at_ms);
-                    self.faults.push((at_ms, stopped));
-                }
-                3 => {
-                    self.faults.push((at_ms, Fault::Cut(node, other)));
-                    self.faults.push((until_ms, Fault::Mend(node, other)));
-                }
-                4 => {
-                    for from in [other, third] {
-                        self.faults.push((at_ms, Fault::Cut(node, from)));
-                        self.faults.push((until_ms, Fault::Mend(node, from)));
-                    }
-                }
-                5 => self.faults.push((at_ms, Fault::Unlink)),
-                _ => {
-                    let percent = 1 + self.world.dice.roll() % 15;
-                    self.faults.push((at_ms, Fault::Trouble(percent)));
-                    self.faults.push((until_ms, Fault::Trouble(0)));
-                }
-            }
-        }
-        // nothing comes behind it that would tell what was lost
-        self.faults.push((end_ms, Fault::Unlink));
-        self.faults.sort_by_key(|(at_ms, _)| *at_ms);
-    }
-
-    /// A moment, with what goes wrong in it.
-    fn turn(&mut self) -> anyhow::Result<()> {
-        let since_ms = self.world.now_ms;
-        self.world.turn();
-        let due = self.faults.iter().copied();
-        let due: Vec<_> = due
-            .filter(|(at_ms, _)| *at_ms > since_ms && *at_ms <= self.world.now_ms)
-            .collect();
-        for (_, fault) in due {
-            log::info!("{fault:?}");
-            match fault {
-                Fault::Kill(node) => self.kill(node),
-                Fault::Start(node) => self.world.start(node)?,
-                Fault::Stop(node, for_ms) => {
-                    self.world.nodes[node].stopped_until_ms = self.world.now_ms + for_ms;
-                }
-                Fault::Cut(one, other) => self.world.network.set_cut(one, other, true),
-                Fault::Mend(one, other) => self.world.network.set_cut(one, other, false),
-                Fault::Trouble(percent) => self.world.network.troubled = percent,
-                Fault::Unlink => {
-                    for (one, other) in pairs() {
-                        self.world.nodes[one].unlink(self.world.nodes[other].id);
-                    }
-                }
-            }
-        }
-        Ok(())
-    }
-
-    fn kill(&mut self, number: usize) {
-        let node = &mut self.world.nodes[number];
-        if node.kill() {
-            let kill = (number, node.starts, self.world.now_ms);
-            self.world.history.kills.push(kill);
-        }
-    }
-
-    fn heal(&mut self) -> anyhow::Result<()> {
-        log::info!("all is healed");
-        self.faults.retain(|(at_ms, _)| *at_ms <= self.world.now_ms);
-        self.world.network.mend();
-        self.world.log.go_on();
-        for number in 0..NODES {
-            self.world.nodes[number].stopped_until_ms = 0;
-            self.world.start(number)?;
-        }
-        self.world.history.healed_ms = self.world.now_ms;
-        Ok(())
     }
 
     /// One client at each node publishes to all topics, and looks what is retained.
@@ -306,7 +183,7 @@ impl Trouble {
 
     fn come(&mut self, client: usize) {
         let node = self.world.dice.roll() as usize % NODES;
-        let has_will = self.chance(2);
+        let has_will = self.world.chance(2);
         let will = format!("w/{}", self.world.history.connections.len());
         let visit = Visit {
             client_id: format!("c{client}"),
@@ -327,11 +204,11 @@ impl Trouble {
                 if unanswered.is_some_and(|open| open.unanswered() >= UNANSWERED_MAX) {
                     return;
                 }
-                let retain = self.chance(4);
+                let retain = self.world.chance(4);
                 let topics: &[&str] = if retain { &RETAINED_TOPICS } else { &TOPICS };
                 let qos = self.qos();
                 if let Some(topic) = self.pick(topics) {
-                    if retain && self.chance(4) {
+                    if retain && self.world.chance(4) {
                         self.world.clear(connection, topic, qos);
                     } else {
                         self.world.publish(connection, topic, qos, retain);
@@ -352,7 +229,7 @@ impl Trouble {
                     self.world.subscribe(connection, filter, qos);
                 }
             }
-            75.. if !self.chance(self.stays) => {}
+            75.. if !self.world.chance(self.stays) => {}
             75..83 => {
                 let wanted: Vec<usize> = self.wanted(connection).collect();
                 if let Some(at) = self.pick(&wanted) {

@@ -175,6 +175,30 @@ impl World {
         })
     }
 
+    /// Starts all nodes, and lives on until they let clients in.
+    pub(super) fn found(&mut self) -> anyhow::Result<()> {
+        for number in 0..NODES {
+            self.start(number)?;
+            for _ in 0..self.dice.roll() % 50 {
+                self.turn();
+            }
+        }
+        let are_open = |world: &Self| world.nodes.iter().all(Node::is_open);
+        anyhow::ensure!(
+            self.turn_until(FOUNDED_MS, are_open),
+            "no cluster was founded within {FOUNDED_MS} ms"
+        );
+        Ok(())
+    }
+
+    pub(super) fn between(&mut self, (from, to): (u64, u64)) -> u64 {
+        from + self.dice.roll() % (to - from)
+    }
+
+    pub(super) fn chance(&mut self, one_in: u64) -> bool {
+        self.dice.roll().is_multiple_of(one_in)
+    }
+
     pub(super) fn start(&mut self, number: usize) -> anyhow::Result<()> {
         if !self.nodes[number].has_process() {
             self.nodes[number].start(self.now_ms)?;
@@ -471,11 +495,11 @@ impl World {
         };
         log::debug!("connection {connection} gets {packet:?}");
         match packet {
-            Packet::Connected(0) => {
+            Packet::Connected(0, _) => {
                 self.history.connections[connection].accepted_ms = Some(self.now_ms);
             }
             // the end of the connection follows
-            Packet::Connected(_) => {}
+            Packet::Connected(..) => {}
             Packet::Disconnect(_) => self.history.connections[connection].is_unread = true,
             Packet::Publish {
                 topic,

@@ -1,0 +1,60 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Messages of one connection to one topic with one QoS are first delivered in their order [MQTT5-4.6.0-5]. Those to a shared
+//! group go to one member or another on different ways.
+
+use std::collections::BTreeMap;
+
+use super::super::record::{Arrival, Message, Record, TRUSTS_MS, overlap};
+use super::super::story::Finding;
+
+pub(super) fn check(record: &Record) -> Vec<Finding> {
+    let mut ways: BTreeMap<_, Vec<(&Message, &Arrival)>> = BTreeMap::new();
+    let mut found = Vec::new();
+    let owed: Vec<_> = record.owed().collect();
+    for (message, to) in owed.iter().filter(|(of, to)| !of.is_will && !to.is_group()) {
+        let Some(first) = message.deliveries(to).next() else {
+            continue;
+        };
+        let way = (message.client, message.topic, message.qos, first.client);
+        let earlier = ways.entry(way).or_default();
+        let overtaken = earlier.iter().find(|(other, arrival)| {
+            arrival.place > first.place
+                && was_behind(message, first, other)
+                && !may_be_late(record, other, arrival)
+        });
+        if let Some((other, _)) = overtaken {
+            let what = format!("came behind m{} to", message.number);
+            found.push(Finding::of_message(other, &what, to).with(message));
+        }
+        earlier.push((message, first));
+    }
+    found
+}
+
+/// On whichever connection the copy was sent that arrived, the earlier message was sent on it too.
+fn was_behind(message: &Message, arrival: &Arrival, earlier: &Message) -> bool {
+    let mut sent = message
+        .sent
+        .iter()
+        .filter(|(at_ms, _)| *at_ms < arrival.at_ms);
+    sent.all(|(_, connection)| earlier.sent.iter().any(|(_, on)| on == connection))
+}
+
+/// It was stranded by a fresh start, or its session moved and what the old holder was to relay was not waited for any longer.
+fn may_be_late(record: &Record, message: &Message, arrival: &Arrival) -> bool {
+    let on_way = message.sent_ms()..arrival.at_ms;
+    let mut fresh = record.fresh_of(arrival.client);
+    let is_stranded = fresh.any(|of| overlap(&on_way, &(of.since_ms..of.subscribed_ms)));
+    // a node may match by a table from before the move as long as it trusts it
+    let since_ms = on_way.start.saturating_sub(TRUSTS_MS);
+    let all = || record.connections_of(arrival.client);
+    let before = all().rfind(|(_, of)| of.accepted_ms().is_some_and(|at_ms| at_ms < since_ms));
+    let meanwhile = before.map_or(0, |(_, of)| of.asked_ms)..arrival.at_ms;
+    let node = record.connections[arrival.connection].node;
+    let has_moved = all().any(|(_, of)| meanwhile.contains(&of.asked_ms) && of.node != node);
+    is_stranded
+        || has_moved
+            && record
+                .timeouts()
+                .any(|(_, during)| overlap(&on_way, &during))
+}

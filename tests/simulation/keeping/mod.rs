@@ -1,0 +1,326 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Acknowledged means kept: clients with sessions, on nodes whose stores outlive them.
+//!
+//! ```text
+//!  all subscribe ─► they publish, go, come back, hop; faults ─► healed, all come back ─► last publishes ─► invariants
+//! ```
+
+mod client;
+mod invariants;
+mod record;
+mod roles;
+mod session;
+mod story;
+
+use std::time::Duration;
+
+use super::Asked;
+use super::faults::{Fault, Faults};
+use super::history::trace;
+use super::node::Node;
+use super::world::{NODES, World, pairs};
+use client::{Client, Parting};
+use record::{Part, Record};
+use roles::{ROLES, TOPICS};
+
+/// Anything may go wrong for so long (ms).
+const TROUBLE_MS: (u64, u64) = (3_000, 8_000);
+/// All is as it should be within so long when nothing goes wrong (ms); it is looked at so often.
+const RESTED_MS: u64 = 15_000;
+const LOOK_MS: u64 = 250;
+/// What comes twice has come after so long (ms).
+const ECHO_MS: u64 = 1_000;
+/// holder-timeout (ms): longer than a run, or on either side of dead-node-timeout.
+const LONG_TIMEOUT_MS: u64 = 600_000;
+const SHORT_TIMEOUTS_MS: [u64; 3] = [2_000, 2_000, 4_000];
+/// A client publishes, leaves its connection, and stops reading so often (ms).
+const PUBLISHES_EVERY_MS: [u64; 3] = [40, 100, 400];
+const LEAVES_EVERY_MS: [u64; 3] = [500, 2_000, 5_000];
+const PAUSES_EVERY_MS: u64 = 1_000;
+/// How long it does not read, stays away, and waits between two attempts (ms).
+const PAUSE_MS: (u64, u64) = (10, 300);
+const SLEEP_MS: (u64, u64) = (100, 3_000);
+const RETRY_MS: (u64, u64) = (50, 400);
+/// A kill that aims at a hop comes within one of these after the CONNECT (ms).
+const AIMS_MS: [u64; 3] = [30, 120, 400];
+/// A node that is killed is gone for a moment, or for long (ms).
+const GONE_MS: [(u64, u64); 2] = [(20, 500), (500, 5_000)];
+
+/// What kind of run it is; see [`Asked`].
+#[derive(Clone, Copy, Debug)]
+struct Kind {
+    hops: bool,
+    races: bool,
+    faults: bool,
+    kills: bool,
+    short_timeout: bool,
+    wills: bool,
+}
+
+impl Kind {
+    /// What is forced is drawn too, so that the rest of the seed stays as it is.
+    fn draw(world: &mut World, asked: &Asked) -> Self {
+        let [stays, is_calm, races, spares, is_short, wills] =
+            [4, 5, 2, 4, 3, 2].map(|one_in| world.chance(one_in));
+        let hops = asked.hops.unwrap_or(!stays);
+        let faults = asked.faults.unwrap_or(!is_calm);
+        Self {
+            hops,
+            faults,
+            races: asked.races.unwrap_or(hops && races),
+            kills: asked.kills.unwrap_or(faults && !spares),
+            short_timeout: asked.short_timeout.unwrap_or(is_short),
+            wills: asked.wills.unwrap_or(wills),
+        }
+    }
+}
+
+/// A world in which nothing may be lost.
+pub(super) struct Keeping {
+    world: World,
+    kind: Kind,
+    publishes_every_ms: u64,
+    leaves_every_ms: u64,
+    faults: Faults,
+    /// The first hop after each of these (ms) has one of its nodes killed.
+    ambushes: Vec<u64>,
+    clients: Vec<Client>,
+    record: Record,
+}
+
+fn pick<T: Copy>(world: &mut World, of: &[T]) -> T {
+    of[world.dice.roll() as usize % of.len()]
+}
+
+fn any_node(world: &mut World) -> usize {
+    world.dice.roll() as usize % NODES
+}
+
+impl Keeping {
+    pub(super) fn new(mut world: World, asked: &Asked) -> Self {
+        let kind = Kind::draw(&mut world, asked);
+        let short_ms = pick(&mut world, &SHORT_TIMEOUTS_MS);
+        let holder_timeout_ms = if kind.short_timeout {
+            short_ms
+        } else {
+            LONG_TIMEOUT_MS
+        };
+        for node in &mut world.nodes {
+            node.keep(Duration::from_millis(holder_timeout_ms));
+        }
+        let client = |number| Client::new(number, any_node(&mut world), world.chance(2));
+        Self {
+            clients: (0..ROLES.len()).map(client).collect(),
+            publishes_every_ms: pick(&mut world, &PUBLISHES_EVERY_MS),
+            leaves_every_ms: pick(&mut world, &LEAVES_EVERY_MS),
+            world,
+            kind,
+            faults: Faults::default(),
+            ambushes: Vec::new(),
+            record: Record {
+                holder_timeout_ms,
+                ..Record::default()
+            },
+        }
+    }
+
+    /// Lives through it: what there was to see, and what was wrong.
+    pub(super) fn run(mut self) -> anyhow::Result<(String, Vec<String>)> {
+        log::info!("{:?}", self.kind);
+        self.world.found()?;
+        if self.rest(0)? {
+            let end_ms = self.world.now_ms + self.world.between(TROUBLE_MS);
+            self.plan(end_ms);
+            while self.world.now_ms < end_ms {
+                self.turn(Self::act)?;
+            }
+            self.faults.heal(&mut self.world)?;
+            self.record.healed_ms = self.world.now_ms;
+            if self.rest(0)? {
+                self.probe();
+                self.rest(ECHO_MS)?;
+            }
+        }
+        self.record.faults.clone_from(&self.faults.planned);
+        self.record.faults.sort_by_key(|(at_ms, _)| *at_ms);
+        let closed = self.world.nodes.iter().filter(|node| !node.is_open());
+        let closed = closed.map(|node| format!("nodes: n{} lets nobody in", node.number));
+        let broken = closed.chain(invariants::broken(&self.record, &self.clients));
+        Ok((self.summary(), broken.collect()))
+    }
+
+    fn summary(&self) -> String {
+        let record = &self.record;
+        let arrivals = record.messages.iter().map(|of| of.arrivals.len());
+        format!(
+            "{:?}, holder-timeout {} ms, {} faults, healed at {} ms, over at {} ms; {} connections, {} fresh starts, {} messages, {} arrivals, trace {:016x}",
+            self.kind,
+            record.holder_timeout_ms,
+            record.faults.len(),
+            record.healed_ms,
+            self.world.now_ms,
+            record.connections.len(),
+            record.fresh.len(),
+            record.messages.len(),
+            arrivals.sum::<usize>(),
+            trace(record)
+        )
+    }
+
+    /// Draws what goes wrong before `end_ms`.
+    fn plan(&mut self, end_ms: u64) {
+        let during = (self.world.now_ms + 1, end_ms);
+        self.faults.plan(&mut self.world, end_ms);
+        if self.world.chance(4) {
+            let at_ms = self.world.between(during);
+            for node in 0..NODES {
+                self.plan_kill(node, at_ms);
+            }
+        }
+        for _ in 0..self.world.dice.roll() % 3 {
+            self.ambushes.push(self.world.between(during));
+        }
+        self.faults.planned.retain(|(_, fault)| match fault {
+            Fault::Kill(_) | Fault::Start(_) => self.kind.kills,
+            _ => self.kind.faults,
+        });
+    }
+
+    fn plan_kill(&mut self, node: usize, at_ms: u64) {
+        let gone_ms = pick(&mut self.world, &GONE_MS);
+        let back_ms = at_ms + self.world.between(gone_ms);
+        self.faults.planned.push((at_ms, Fault::Kill(node)));
+        self.faults.planned.push((back_ms, Fault::Start(node)));
+    }
+
+    /// A moment, in which each client does that before it reads.
+    fn turn(&mut self, act: fn(&mut Self, usize)) -> anyhow::Result<()> {
+        let since_ms = self.world.now_ms;
+        self.faults.turn(&mut self.world)?;
+        let now_ms = self.world.now_ms;
+        super::log_as(super::WORLD, now_ms);
+        for node in &self.world.nodes {
+            if !node.is_open() || node.cut_off_ms == now_ms {
+                self.record
+                    .note_outage(Part::Node(node.number), since_ms..now_ms);
+            }
+        }
+        for (one, other) in pairs() {
+            if one < other && !self.world.network.reaches(one, other) {
+                self.record
+                    .note_outage(Part::Way(one, other), since_ms..now_ms);
+            }
+        }
+        for client in 0..self.clients.len() {
+            act(self, client);
+            self.clients[client].receive(&mut self.record, now_ms);
+        }
+        Ok(())
+    }
+
+    /// Lives on, for `least_ms` in any case, until all are connected and have what they are owed; whether that came about.
+    fn rest(&mut self, least_ms: u64) -> anyhow::Result<bool> {
+        let began_ms = self.world.now_ms;
+        for client in &mut self.clients {
+            client.comes_ms = began_ms;
+        }
+        let mut look_ms = began_ms + least_ms;
+        while self.world.now_ms < began_ms + RESTED_MS {
+            self.turn(Self::come_back)?;
+            if self.world.now_ms >= look_ms {
+                look_ms += LOOK_MS;
+                if self.world.nodes.iter().all(Node::is_open)
+                    && invariants::is_complete(&self.record, &self.clients)
+                {
+                    return Ok(true);
+                }
+            }
+        }
+        Ok(false)
+    }
+
+    /// Every publisher tries every topic: routes have to be right in the end, too.
+    fn probe(&mut self) {
+        let all = self.clients.iter_mut().zip(&ROLES);
+        for (client, _) in all.filter(|(_, role)| role.publishes) {
+            for topic in TOPICS {
+                let qos = pick(&mut self.world, &[1, 2]);
+                client.publish(topic, qos, &mut self.record, self.world.now_ms);
+            }
+        }
+    }
+
+    /// Whether a client tries to connect now; it will not again for a while.
+    fn tries(&mut self, number: usize) -> bool {
+        let client = &mut self.clients[number];
+        let tries =
+            !client.is_connected() && !client.is_asking() && client.comes_ms <= self.world.now_ms;
+        if tries {
+            client.comes_ms = self.world.now_ms + self.world.between(RETRY_MS);
+        }
+        tries
+    }
+
+    /// A client insists on the node that it chose last.
+    fn come_back(&mut self, number: usize) {
+        if self.tries(number) {
+            let client = &mut self.clients[number];
+            client.connect(&self.world, client.node, false, &mut self.record);
+        }
+    }
+
+    /// A client may do anything.
+    fn act(&mut self, number: usize) {
+        let (world, client, role) = (&mut self.world, &mut self.clients[number], &ROLES[number]);
+        let now_ms = world.now_ms;
+        let is_time = |world: &mut World, every_ms: u64| world.chance(every_ms / world.moment_ms);
+        if role.publishes && is_time(world, self.publishes_every_ms) {
+            let (topic, qos) = (pick(world, &TOPICS), pick(world, &[1, 2, 2]));
+            // only what is close together is easily put out of order
+            for _ in 0..pick(world, &[1, 1, 1, 3]) {
+                client.publish(topic, qos, &mut self.record, now_ms);
+            }
+        }
+        if is_time(world, PAUSES_EVERY_MS) {
+            client.reads_ms = now_ms + world.between(PAUSE_MS);
+        }
+        if client.is_connected() && is_time(world, self.leaves_every_ms) {
+            let how = pick(world, &[Parting::Goodbye, Parting::Close, Parting::Silence]);
+            client.leave(how, &mut self.record, now_ms);
+            client.comes_ms = now_ms;
+            if role.sleeps {
+                client.comes_ms += world.between(SLEEP_MS);
+            }
+        }
+        if self.tries(number) {
+            self.come(number);
+        }
+    }
+
+    /// A client connects: elsewhere maybe, and maybe twice.
+    fn come(&mut self, number: usize) {
+        let client = &mut self.clients[number];
+        let from = client.node;
+        let is_race = self.world.chance(4) && self.kind.races;
+        for _ in 0..=u8::from(is_race) {
+            let node = any_node(&mut self.world);
+            if self.kind.hops {
+                client.node = node;
+            }
+            let has_will = self.world.chance(2) && self.kind.wills;
+            client.connect(&self.world, client.node, has_will, &mut self.record);
+        }
+        let (to, now_ms) = (client.node, self.world.now_ms);
+        let is_hop = to != from && client.is_asking() && !ROLES[number].is_clean;
+        if is_hop
+            && self.kind.kills
+            && let Some(at) = self.ambushes.iter().position(|at_ms| *at_ms <= now_ms)
+        {
+            self.ambushes.remove(at);
+            let node = pick(&mut self.world, &[from, to]);
+            let within_ms = pick(&mut self.world, &AIMS_MS);
+            let at_ms = now_ms + self.world.between((1, within_ms));
+            self.plan_kill(node, at_ms);
+        }
+    }
+}

@@ -1,0 +1,193 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What clients with sessions did and saw, in the world's time (ms). A client is its place among the roles.
+
+use std::ops::Range;
+
+use super::super::faults::Fault;
+use super::roles::{Audience, audiences};
+
+/// A node trusts its tables for so long after its last lease was granted, at most (ms).
+pub(super) const TRUSTS_MS: u64 = 1_200;
+/// Within so long a node notices that a socket was closed (ms).
+const NOTICED_MS: u64 = 50;
+
+/// A connection, from its CONNECT on.
+#[derive(Debug, Default)]
+pub(super) struct Connection {
+    pub(super) client: usize,
+    pub(super) node: usize,
+    pub(super) asked_ms: u64,
+    /// CONNACK came, with this reason code.
+    pub(super) answered: Option<(u64, u8)>,
+    pub(super) is_present: bool,
+    /// The client read and wrote nothing from then on.
+    pub(super) left_ms: Option<u64>,
+    /// Either side closed the socket.
+    pub(super) ended_ms: Option<u64>,
+    /// The client said goodbye.
+    pub(super) is_goodbye: bool,
+    /// The reason code of the broker's DISCONNECT.
+    pub(super) dismissed: Option<u8>,
+}
+
+impl Connection {
+    pub(super) fn accepted_ms(&self) -> Option<u64> {
+        succeeded_ms(self.answered)
+    }
+
+    pub(super) fn is_refused(&self) -> bool {
+        self.answered.is_some() && self.accepted_ms().is_none()
+    }
+}
+
+fn succeeded_ms(answered: Option<(u64, u8)>) -> Option<u64> {
+    answered.and_then(|(at_ms, reason)| (reason < 0x80).then_some(at_ms))
+}
+
+/// A publish or a will. Its payload is its number, which grows in the order in which they are first sent.
+#[derive(Debug, Default)]
+pub(super) struct Message {
+    pub(super) number: usize,
+    pub(super) client: usize,
+    pub(super) topic: &'static str,
+    pub(super) qos: u8,
+    pub(super) packet_id: u16,
+    pub(super) is_will: bool,
+    /// When and on which connection, each time; never empty.
+    pub(super) sent: Vec<(u64, usize)>,
+    /// PUBACK or PUBREC came, with this reason code.
+    pub(super) answered: Option<(u64, u8)>,
+    /// It was sent again to a session that may have started fresh.
+    pub(super) is_doubted: bool,
+    pub(super) arrivals: Vec<Arrival>,
+}
+
+impl Message {
+    pub(super) fn sent_ms(&self) -> u64 {
+        self.sent[0].0
+    }
+
+    pub(super) fn acked_ms(&self) -> Option<u64> {
+        succeeded_ms(self.answered)
+    }
+
+    /// The times that an application got it.
+    pub(super) fn deliveries(&self, to: &Audience) -> impl Iterator<Item = &Arrival> {
+        let all = self.arrivals.iter();
+        all.filter(|each| each.taken_for.is_none() && to.clients.contains(&each.client))
+    }
+}
+
+/// A PUBLISH that a client read.
+#[derive(Debug)]
+pub(super) struct Arrival {
+    pub(super) client: usize,
+    pub(super) connection: usize,
+    pub(super) at_ms: u64,
+    /// Its place among all that the client read.
+    pub(super) place: usize,
+    pub(super) packet_id: u16,
+    /// The message whose packet id it had, which was not released: it is no delivery.
+    pub(super) taken_for: Option<usize>,
+}
+
+/// A session that started fresh, or may have without its client hearing of it.
+#[derive(Debug)]
+pub(super) struct Fresh {
+    pub(super) client: usize,
+    /// The CONNECT that did it.
+    pub(super) connection: usize,
+    /// It was not before.
+    pub(super) since_ms: u64,
+    /// When the client had all its SUBACKs again; `u64::MAX` until then.
+    pub(super) subscribed_ms: u64,
+    /// A node that may have held it was down for holder-timeout.
+    pub(super) is_allowed: bool,
+}
+
+/// What may be out of order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Part {
+    /// It has no process, or no lease.
+    Node(usize),
+    Way(usize, usize),
+}
+
+/// All of it; what belongs together names places in these.
+#[derive(Debug, Default)]
+pub(super) struct Record {
+    pub(super) holder_timeout_ms: u64,
+    pub(super) connections: Vec<Connection>,
+    pub(super) messages: Vec<Message>,
+    pub(super) fresh: Vec<Fresh>,
+    pub(super) outages: Vec<(Part, Range<u64>)>,
+    pub(super) faults: Vec<(u64, Fault)>,
+    pub(super) healed_ms: u64,
+}
+
+pub(super) const fn overlap(one: &Range<u64>, other: &Range<u64>) -> bool {
+    one.start <= other.end && other.start <= one.end
+}
+
+impl Record {
+    /// Each message with each audience that wants it.
+    pub(super) fn owed(&self) -> impl Iterator<Item = (&Message, Audience)> {
+        self.messages.iter().flat_map(|message| {
+            let all = audiences(message.topic).into_iter();
+            all.map(move |audience| (message, audience))
+        })
+    }
+
+    /// With their places.
+    pub(super) fn connections_of(
+        &self,
+        client: usize,
+    ) -> impl DoubleEndedIterator<Item = (usize, &Connection)> {
+        let all = self.connections.iter().enumerate();
+        all.filter(move |(_, of)| of.client == client)
+    }
+
+    /// The fresh starts of a client that the broker was right to make.
+    pub(super) fn fresh_of(&self, client: usize) -> impl Iterator<Item = &Fresh> {
+        let all = self.fresh.iter();
+        all.filter(move |of| of.client == client && of.is_allowed)
+    }
+
+    pub(super) fn note_outage(&mut self, part: Part, moment: Range<u64>) {
+        match self.outages.iter_mut().rfind(|(of, _)| *of == part) {
+            Some((_, known)) if known.end == moment.start => known.end = moment.end,
+            _ => self.outages.push((part, moment)),
+        }
+    }
+
+    /// The times at which a part may count as down for holder-timeout: others hear late that it is back.
+    pub(super) fn timeouts(&self) -> impl Iterator<Item = (Part, Range<u64>)> {
+        self.outages.iter().filter_map(|(part, during)| {
+            let since_ms = during.start + self.holder_timeout_ms - TRUSTS_MS;
+            (since_ms <= during.end).then_some((*part, since_ms..during.end + TRUSTS_MS))
+        })
+    }
+
+    /// Whether a message that was matched at one of these times may be lost to fresh starts: nobody was subscribed, or it was
+    /// in flight with QoS 2.
+    pub(super) fn is_given_up(
+        &self,
+        message: &Message,
+        to: &Audience,
+        matched: &Range<u64>,
+    ) -> bool {
+        let was_unsubscribed = |client: &usize| {
+            let mut all = self.fresh_of(*client);
+            all.any(|fresh| overlap(matched, &(fresh.since_ms..fresh.subscribed_ms)))
+        };
+        let was_in_flight = |fresh: &Fresh| {
+            self.connections_of(fresh.client).any(|(at, of)| {
+                let until_ms = of.ended_ms.unwrap_or(u64::MAX).min(fresh.since_ms);
+                at < fresh.connection && !of.is_refused() && matched.start <= until_ms + NOTICED_MS
+            })
+        };
+        let mut fresh = to.clients.iter().flat_map(|client| self.fresh_of(*client));
+        to.clients.iter().all(was_unsubscribed)
+            || message.qos.min(to.qos) == 2 && fresh.any(was_in_flight)
+    }
+}
