@@ -305,7 +305,7 @@ mqtt:
   # file with the shared secret, several lines for rotation; without it nodes link on loopback only
   # takes a path; flag --cluster-secret-file; default: none
   #secret-file:
-  # what MQTT 5 clients are told when another node drains (not in this build)
+  # where clients reach this node; other nodes tell it to MQTT 5 clients that they send away
   # takes HOST:PORT; flag --server-reference; default: none
   #server-reference:
   # silence after which a node counts as dead; at least three leases; the founder's holds for the whole

@@ -677,6 +677,11 @@ impl Member {
                 lock(&self.wills).handle_settled(ticket);
                 self.exchange.settled(ticket);
             }
+            CoreEvent::Directions(directions) => {
+                for inbox in &self.inboxes {
+                    inbox.push(ToShard::Directions(directions.clone()));
+                }
+            }
             CoreEvent::Out(why) => {
                 log::error!("the broker stops, because this node is not in the cluster: {why}");
                 lock(&self.waiting).tell = None;

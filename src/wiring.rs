@@ -12,6 +12,7 @@ use corqtt_port::admin::Reply;
 use corqtt_port::auth::{Anonymous, Auth};
 use corqtt_port::calendar::Calendar;
 use corqtt_port::copies::Copies;
+use corqtt_port::departure::Departure;
 use corqtt_port::lane::{self, Sender};
 use corqtt_port::store::{Answer, Memory, Store};
 use corqtt_shards::{
@@ -247,7 +248,9 @@ impl Broker {
                 memory_bytes: config.limits.memory_bytes_max,
             },
         })?;
-        if cluster.is_some() {
+        if let Some(proposer) = cluster.as_ref().map(Cluster::proposer) {
+            let of_cluster = settings.cluster.as_ref();
+            let reference = of_cluster.and_then(|of| of.server_reference.clone());
             let (inboxes, notifier) = (inboxes.clone(), notifier.clone());
             let serving = edge.serving();
             let open = move || {
@@ -256,6 +259,9 @@ impl Broker {
                 // else it never will be in it, or stops before
                 if joining.recv().is_ok() {
                     open_to_clients(&inboxes);
+                    if let Some(reference) = reference {
+                        proposer.welcome(reference.to_string());
+                    }
                     if serving() {
                         tell(&notifier);
                     }
@@ -312,6 +318,13 @@ impl Broker {
         self.edge.drain();
         if self.leave == Leave::Now && self.cluster.is_some() {
             return self.end_now();
+        }
+        if let Some(cluster) = &self.cluster {
+            let departure = match self.leave {
+                Leave::Leave => Departure::Leaving,
+                Leave::Drain | Leave::Now => Departure::Stopping,
+            };
+            cluster.proposer().depart(departure, timeout / 2);
         }
         for step in [DrainStep::Wills, DrainStep::Close] {
             if !self.step(step, deadline) {

@@ -18,6 +18,7 @@ use corqtt_transport::Carry;
 use crate::background::Job;
 use crate::claims::Claiming;
 use crate::connection::{ANSWER_MS, NOT_CONNECT, keep_alive_ms};
+use crate::departure::SHUTTING_DOWN;
 use crate::extended::{Method, connect_of};
 use crate::lanes::Waiter;
 use crate::limits::Limited;
@@ -150,7 +151,6 @@ fn will_of<'a, 'b>(connect: &'a Connect<'b>) -> Option<&'a corqtt_codec::Will<'b
 }
 
 pub(crate) const OTHER_USER: &str = "its client id belongs to another user";
-const SHUTTING_DOWN: &str = "the broker is shutting down";
 
 impl Shard {
     /// The first packet of a connection. `rest` begins with it.
@@ -263,8 +263,8 @@ impl Shard {
     fn check_connect(&mut self, connect: &Connect<'_>) -> Result<Option<Box<str>>, Refused> {
         let capabilities = &self.config.capabilities;
         let refused = |reason, why| Err(Refused { reason, why });
-        if self.draining.is_some() {
-            return refused(ReasonCode::SERVER_UNAVAILABLE, SHUTTING_DOWN);
+        if let Some((reason, why)) = self.unwelcome() {
+            return refused(reason, why);
         }
         if connect.version < capabilities.minimum_version {
             return refused(
@@ -511,25 +511,30 @@ impl Shard {
             let asking =
                 connect.filter(|connect| connect.request_problem_information && !is_obscure);
             let text = asking.and_then(|_| why.reason_string());
-            let bytes_max = asking.and_then(|connect| connect.maximum_packet_size);
-            let ack = |reason_string| {
+            let bytes_max = connect.and_then(|connect| connect.maximum_packet_size);
+            let reference = self.next_reference(reason);
+            let reference = reference.as_deref();
+            let ack = |reason_string, server_reference| {
                 // [MQTT-3.2.2-4] [MQTT5-3.2.2-6] no session present with an error
                 Packet::ConnAck(ConnAck {
                     session_present: false,
                     reason: told,
                     properties: ConnAckProperties {
                         reason_string,
+                        server_reference,
                         ..ConnAckProperties::default()
                     },
                 })
             };
             let out = self.wires.output(slot).bytes_mut();
             let before = out.len();
-            encode(&ack(text.as_deref()), version, out);
-            // [MQTT5-3.2.2-19]
-            if bytes_max.is_some_and(|bytes_max| out.len() - before > bytes_max as usize) {
-                out.truncate(before);
-                encode(&ack(None), version, out);
+            encode(&ack(text.as_deref(), reference), version, out);
+            // [MQTT5-3.2.2-19] the words go first, then the reference
+            for reference in [reference, None] {
+                if bytes_max.is_some_and(|bytes_max| out.len() - before > bytes_max as usize) {
+                    out.truncate(before);
+                    encode(&ack(None, reference), version, out);
+                }
             }
         }
         self.close_soon(

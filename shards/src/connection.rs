@@ -19,6 +19,7 @@ use rustix::io::Errno;
 
 use crate::background::Job;
 use crate::connect::Pending;
+use crate::departure::is_going_away;
 use crate::lanes::{HandOff, ToShard};
 use crate::layers::{ANSWERS_BYTES_MAX, LayerScratch};
 use crate::limits::Limited;
@@ -723,19 +724,25 @@ impl Shard {
             // [MQTT5-3.1.2-29] it could have one all the same
             let asked = state.problem_information();
             let text = close.why.reason_string().filter(|_| asked);
+            let reference = self.next_reference(reason);
+            let reference = reference.as_deref();
             // [MQTT5-3.14.2-2] no other property
-            let bare = Disconnect::new(reason);
-            let told = Disconnect {
-                reason_string: text.as_deref(),
-                ..bare.clone()
+            let told = |reason_string, server_reference| {
+                Packet::Disconnect(Disconnect {
+                    reason_string,
+                    server_reference,
+                    ..Disconnect::new(reason)
+                })
             };
             let out = self.wires.output(slot).bytes_mut();
             let before = out.len();
-            encode(&Packet::Disconnect(told), version, out);
-            if out.len() - before > bytes_max {
-                // [MQTT5-3.14.2-3]; [MQTT5-3.1.2-24] this one is shorter than the CONNACK that had room
-                out.truncate(before);
-                encode(&Packet::Disconnect(bare), version, out);
+            encode(&told(text.as_deref(), reference), version, out);
+            for reference in [reference, None] {
+                if out.len() - before > bytes_max {
+                    // [MQTT5-3.14.2-3]; [MQTT5-3.1.2-24] the last one is shorter than the CONNACK that had room
+                    out.truncate(before);
+                    encode(&told(None, reference), version, out);
+                }
             }
         }
         let connection = &mut self.wires.slots[slot as usize];
@@ -744,7 +751,7 @@ impl Shard {
             && !matches!(close.why, Why::Transport(_))
             && layers.has_goodbye()
         {
-            layers.end(close.reason == Some(ReasonCode::SERVER_SHUTTING_DOWN));
+            layers.end(close.reason.is_some_and(is_going_away));
             goodbye = true;
         }
         // who takes nothing gets no goodbye either, and what waits for it is to be free at once

@@ -11,6 +11,7 @@ use corqtt_port::admin::Query;
 use corqtt_port::auth::Answer;
 use corqtt_port::claims::Told;
 use corqtt_port::copies::Difference;
+use corqtt_port::departure::Directions;
 use corqtt_port::lane::Sender;
 use corqtt_port::routes::{
     Batch, Item, Mark, Publish, RetainedAsk, RetainedPage, SHARED_PAYLOAD_BYTES_MIN,
@@ -73,6 +74,8 @@ pub enum ToShard {
     Listen(Sender<ShardId>),
     /// From an operator; see [`Query`].
     Admin(Query),
+    /// From the cluster; see [`Directions`].
+    Directions(Directions),
     /// From main, at SIGTERM: once per step; main waits for the answer, up to the drain timeout.
     Drain(DrainStep, Sender<ShardId>),
 }
@@ -82,7 +85,7 @@ pub enum ToShard {
 pub enum DrainStep {
     /// Stop listening; publish the wills of all clients, to those that are still there.
     Wills,
-    /// Deliver what is on its way, say goodbye (0x8B), close.
+    /// Deliver what is on its way, say goodbye, close.
     Close,
 }
 

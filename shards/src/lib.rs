@@ -23,6 +23,7 @@ mod config;
 mod connect;
 mod connection;
 mod copies;
+mod departure;
 mod driver;
 mod extended;
 mod keeping;

@@ -33,6 +33,7 @@ use crate::background::{FanOut, Job};
 use crate::bans::Bans;
 use crate::config::Config;
 use crate::copies::Surveying;
+use crate::departure::Departing;
 use crate::extended::Method;
 use crate::keeping::{Keeping, Unkept};
 use crate::lanes::{DrainStep, Lane, ToShard, Waiter};
@@ -277,6 +278,7 @@ pub struct Shard {
     pub(crate) scratch: Vec<u8>,
     pub(crate) layer_scratch: LayerScratch,
     pub(crate) rng: u64,
+    pub(crate) departing: Departing,
     pub(crate) draining: Option<DrainStep>,
     /// Monotonic ms.
     draining_since_ms: u64,
@@ -423,6 +425,7 @@ impl Shard {
             rng: seed | 1,
             late: Vec::new(),
             expired_at: 0,
+            departing: Departing::default(),
             draining: None,
             draining_since_ms: 0,
             drain_reply: None,
@@ -872,6 +875,7 @@ impl Shard {
                     reply.push(self.me);
                 }
                 ToShard::Admin(query) => self.handle_admin(query),
+                ToShard::Directions(directions) => self.handle_directions(directions),
                 ToShard::Drain(step, reply) => self.drain(step, reply),
             }
         }
@@ -1357,13 +1361,7 @@ impl Shard {
             return;
         }
         // all wills are published but those that wait in the store for the next start
-        let session = self.wires.slots[slot as usize].session;
-        let keep_will = session != NONE && self.sessions.slots[session as usize].session.is_kept();
-        let close = Close {
-            reason: Some(corqtt_codec::ReasonCode::SERVER_SHUTTING_DOWN),
-            why: Why::Broker("shutting down"),
-            keep_will,
-        };
+        let close = self.farewell(slot);
         self.close_soon(slot, close);
     }
 

@@ -338,8 +338,9 @@ pub(super) const ROWS: &[Row] = &[
     key("cluster.secret-file", Kind::Path, Preset::None,
         "file with the shared secret, several lines for rotation; without it nodes link on loopback only")
         .flag("cluster-secret-file"),
-    key("cluster.server-reference", Kind::HostPort, Preset::None, "what MQTT 5 clients are told when another node drains")
-        .flag("server-reference").needs(&[Part::HandOver]),
+    key("cluster.server-reference", Kind::HostPort, Preset::None,
+        "where clients reach this node; other nodes tell it to MQTT 5 clients that they send away")
+        .flag("server-reference"),
     key("cluster.dead-node-timeout", seconds(1, YEAR), Is("10s"),
         "silence after which a node counts as dead; at least three leases; the founder's holds for the whole cluster, from \
          its founding on"),

@@ -17,6 +17,7 @@ use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, timeout};
 
+use super::Shared;
 use super::numbers::{Statistics, StreamNumbers, Tally};
 use super::strangers::{Door, Strangers};
 use crate::entry::{Entry, NodeId};
@@ -493,6 +494,8 @@ const MEMBER: u8 = 18;
 const COMPARE: u8 = 19;
 /// Asks for a node's statistics.
 const STATISTICS: u8 = 20;
+/// Asks where clients reach a node, if it takes any.
+pub(super) const REFERENCE: u8 = 32;
 
 /// Answers raft's questions, whoever wants to be a member, and whoever waits for this node's shards.
 #[derive(Clone)]
@@ -504,6 +507,7 @@ pub(crate) struct Answering {
     pub(crate) heard: Heard,
     pub(crate) carrier: Arc<dyn Carrier>,
     pub(super) statistics: Statistics,
+    pub(super) shared: Arc<Shared>,
     pub(super) strangers: Strangers,
 }
 
@@ -539,6 +543,7 @@ impl Answering {
                     || self.raft.look(|tables| tables.node(from).is_some());
                 Some(network::written(&is_member))
             }
+            REFERENCE => Some(network::written(&self.shared.reference())),
             COMPARE => {
                 let sums: Vec<u8> = network::read(rest).ok()?;
                 Some(network::written(&self.carrier.compare(&sums)?))

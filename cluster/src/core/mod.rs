@@ -16,6 +16,7 @@ mod links;
 mod numbers;
 mod obstacles;
 mod places;
+mod reception;
 mod strangers;
 mod surroundings;
 mod voters;
@@ -32,6 +33,7 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use compact_str::CompactString;
+use corqtt_port::departure::Directions;
 use corqtt_port::kernel::boottime_ns;
 use corqtt_quic::{Endpoint, Identity, InvalidIdentity};
 use futures_util::future::join_all;
@@ -55,6 +57,7 @@ pub use numbers::{CoreNumbers, GossipNumbers, PeerNumbers, StatisticsAsked, Stre
 use numbers::{Statistics, Tally};
 use obstacles::{NO_CLUSTER, NO_MAJORITY, Unjoined, Unled};
 use places::Places;
+use reception::Reception;
 use strangers::{Door, Strangers};
 use surroundings::Real;
 pub use surroundings::{Change, Gossiping, OnApplied, Presence, Surroundings};
@@ -206,6 +209,8 @@ pub enum CoreEvent {
     Settled(u64),
     /// This node is none of the cluster any more, or never will be; why.
     Out(String),
+    /// Whether clients are sent away, and where to.
+    Directions(Directions),
 }
 
 /// The cluster's thread cannot begin.
@@ -327,6 +332,7 @@ struct Shared {
     heard: Heard,
     tally: Tally,
     statistics: Statistics,
+    reception: watch::Sender<Reception>,
     seen: Mutex<BTreeMap<NodeId, Seen>>,
     lease: Arc<Mutex<Lease>>,
     on_event: Arc<Mutex<OnEvent>>,
@@ -719,6 +725,7 @@ pub async fn begin(
         heard: Heard::default(),
         tally: Tally::default(),
         statistics: Statistics::default(),
+        reception: watch::Sender::default(),
         seen: Mutex::default(),
         lease,
         on_event,
@@ -807,6 +814,7 @@ impl Opened {
                 heard: shared.heard.clone(),
                 carrier: shared.carrier.clone(),
                 statistics: shared.statistics.clone(),
+                shared: shared.clone(),
                 strangers,
             },
             calling,
@@ -814,6 +822,7 @@ impl Opened {
         tasks.spawn(shared.clone().hear(events, called, endpoint.clone()));
         tasks.spawn(shared.clone().tend(gossip.clone()));
         tasks.spawn(shared.clone().remember());
+        tasks.spawn(shared.clone().keep_directing());
         tasks.spawn(shared.clone().tell_cluster(gossip.clone(), birth.clone()));
         tasks.spawn(shared.clone().watch_quorum());
         tasks.spawn(shared.clone().keep_lease());

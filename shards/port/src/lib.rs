@@ -20,6 +20,7 @@ pub mod auth;
 pub mod calendar;
 pub mod claims;
 pub mod copies;
+pub mod departure;
 #[cfg(feature = "doubles")]
 pub mod doubles;
 pub mod events;

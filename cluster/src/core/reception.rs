@@ -1,0 +1,90 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Whether this node takes clients, and who does in its place.
+//!
+//! A node that sends clients away asks its peers then, and every second from then on. So it names nobody who has just begun
+//! to send its own away, as gossip's cards would for a while, and nothing travels as long as all take clients.
+
+use std::sync::{Arc, mpsc};
+use std::time::Duration;
+
+use corqtt_port::departure::{Departure, Directions};
+use futures_util::future::join_all;
+use tokio::time::sleep;
+
+use super::links::REFERENCE;
+use super::{CoreEvent, Proposer, Shared};
+
+/// A peer that takes longer to answer is sent no clients.
+const ANSWER_MAX: Duration = Duration::from_secs(2);
+const ASK_PERIOD: Duration = Duration::from_secs(1);
+
+/// Whether this node takes clients.
+#[derive(Debug, Default)]
+pub(super) struct Reception {
+    /// Its `server-reference`, once it listens.
+    reference: Option<String>,
+    departure: Option<Departure>,
+}
+
+impl Proposer {
+    /// This node listens: others may send their clients to `reference` from now on.
+    pub fn welcome(&self, reference: String) {
+        let reception = &self.shared.reception;
+        reception.send_modify(|reception| reception.reference = Some(reference));
+    }
+
+    /// This node takes no clients any more. Blocks until [`CoreEvent::Directions`] was told, for `limit` at most, so it must
+    /// not be called on the cluster's thread.
+    pub fn depart(&self, departure: Departure, limit: Duration) {
+        let shared = self.shared.clone();
+        let (done, waiting) = mpsc::channel();
+        self.spawn(async move {
+            let reception = &shared.reception;
+            reception.send_modify(|reception| reception.departure = Some(departure));
+            shared.direct(ANSWER_MAX.min(limit / 2)).await;
+            let _ = done.send(());
+        });
+        // without directions clients are told that the broker shuts down
+        let _ = waiting.recv_timeout(limit);
+    }
+}
+
+impl Shared {
+    /// Where clients reach this node, if it takes any.
+    pub(super) fn reference(&self) -> Option<String> {
+        let reception = self.reception.borrow();
+        let reference = reception.reference.clone();
+        reference.filter(|_| reception.departure.is_none())
+    }
+
+    /// Keeps the directions true while other nodes come and go.
+    pub(super) async fn keep_directing(self: Arc<Self>) {
+        let mut reception = self.reception.subscribe();
+        let departs = |reception: &Reception| reception.departure.is_some();
+        while reception.wait_for(departs).await.is_ok() {
+            sleep(ASK_PERIOD).await;
+            self.direct(ANSWER_MAX).await;
+        }
+    }
+
+    /// Tells the broker where to send its clients: to peers that say within `limit` that they take some.
+    async fn direct(&self, limit: Duration) {
+        let others: Vec<_> = self.raft.look(|tables| {
+            let others = tables.nodes().filter(|row| row.node != self.me);
+            others.map(|row| row.node).collect()
+        });
+        let ask = |peer| {
+            self.peers
+                .ask::<Option<String>>(peer, REFERENCE, &(), limit)
+        };
+        let answers = join_all(others.into_iter().map(ask)).await;
+        // as of now: it may have changed meanwhile
+        let departure = self.reception.borrow().departure;
+        let references = answers.into_iter().flatten().flatten().map(Arc::from);
+        let references = references.filter(|_| departure.is_some()).collect();
+        self.tell(CoreEvent::Directions(Directions {
+            departure,
+            references,
+        }));
+    }
+}
