@@ -7,10 +7,19 @@ use corqtt_codec::ReasonCode;
 use corqtt_port::departure::{Departure, Directions};
 
 use crate::shard::Shard;
-use crate::wires::{Close, Why};
+use crate::wheel::{TICK_MS, Timer, Wheel};
+use crate::wires::{Close, Stage, Why};
 
 pub(crate) const SHUTTING_DOWN: &str = "the broker is shutting down";
 const LEAVING: &str = "this node leaves its cluster";
+const DRAINED: &str = "this node is drained";
+
+/// Clients that a drained node sends away in a second, all shards together: the others have to let them in.
+const SENT_AWAY_PER_SEC: u64 = 1000;
+/// Connection slots that are looked at in a tick.
+const LOOKED_AT_MAX: usize = 4096;
+/// For so long after the order to drain, clients stay that still get messages which no store has (ms).
+const GRACE_MS: u64 = 10_000;
 
 /// One shard's part in sending clients away.
 #[derive(Debug, Default)]
@@ -18,11 +27,49 @@ pub(crate) struct Departing {
     directions: Directions,
     /// References given so far: the other nodes take turns.
     referred: usize,
+    /// Since when the node is drained (monotonic ms); the wheel has an entry as long as this is set.
+    drained_since_ms: Option<u64>,
+    /// The connection slot that was looked at last.
+    looked_at: usize,
 }
 
 impl Shard {
     pub(crate) fn handle_directions(&mut self, directions: Directions) {
         self.departing.directions = directions;
+        if self.departing.drained_since_ms.is_none() {
+            self.send_clients_away();
+        }
+    }
+
+    /// One tick's share of a drained node's clients goes. It keeps going round, so a CONNECT that was under way is found too.
+    pub(crate) fn send_clients_away(&mut self) {
+        if self.departing.directions.departure != Some(Departure::Drained) {
+            self.departing.drained_since_ms = None;
+            return;
+        }
+        let now_ms = self.now.mono_ms;
+        let since_ms = *self.departing.drained_since_ms.get_or_insert(now_ms);
+        let is_patient = now_ms < since_ms + GRACE_MS;
+        let mut left = (SENT_AWAY_PER_SEC * TICK_MS / 1000 / u64::from(self.config.shards)).max(1);
+        let slots = self.wires.slots.len();
+        for _ in 0..slots.min(LOOKED_AT_MAX) {
+            self.departing.looked_at = (self.departing.looked_at + 1) % slots;
+            let slot = self.departing.looked_at as u32;
+            let connection = &self.wires.slots[slot as usize];
+            if connection.stage != Stage::Live
+                || connection.closing
+                || is_patient && self.awaits_more(slot)
+            {
+                continue;
+            }
+            self.close_soon(slot, self.farewell(slot));
+            left -= 1;
+            if left == 0 {
+                break;
+            }
+        }
+        self.wheel
+            .insert(Wheel::tick_now(now_ms) + 1, Timer::SendAway);
     }
 
     /// How a connection ends because this node departs; [`Shard::close`] adds the Server Reference.
@@ -37,6 +84,7 @@ impl Shard {
         let directions = &self.departing.directions;
         let can_follow = persistent.is_none() && !directions.references.is_empty();
         let (reason, why) = match directions.departure {
+            Some(Departure::Drained) => (ReasonCode::USE_ANOTHER_SERVER, DRAINED),
             Some(Departure::Leaving) => (ReasonCode::SERVER_MOVED, LEAVING),
             Some(Departure::Stopping) if can_follow => {
                 (ReasonCode::USE_ANOTHER_SERVER, "shutting down")
@@ -53,6 +101,7 @@ impl Shard {
     /// What a CONNECT is refused with because this node departs; `None`: it does not.
     pub(crate) fn unwelcome(&self) -> Option<(ReasonCode, &'static str)> {
         match self.departing.directions.departure {
+            Some(Departure::Drained) => Some((ReasonCode::USE_ANOTHER_SERVER, DRAINED)),
             Some(Departure::Leaving) => Some((ReasonCode::SERVER_MOVED, LEAVING)),
             None if self.draining.is_none() => None,
             Some(Departure::Stopping) | None => {

@@ -918,6 +918,7 @@ impl Shard {
                     }
                 }
                 Timer::Accept => self.resume_listeners(),
+                Timer::SendAway => self.send_clients_away(),
                 Timer::Publish => self.resume_publishers(),
                 Timer::Lease => self.lease_timer(),
                 Timer::Sweep => self.sweep(),
@@ -1303,7 +1304,7 @@ impl Shard {
     }
 
     /// Whether a client still gets what ends with this process: what a store has comes after the next start.
-    fn awaits_more(&self, slot: u32) -> bool {
+    pub(crate) fn awaits_more(&self, slot: u32) -> bool {
         let connection = &self.wires.slots[slot as usize];
         if connection.stage != Stage::Live || connection.closing {
             return false;

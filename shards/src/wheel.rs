@@ -21,6 +21,8 @@ pub(crate) enum Timer {
     Session(u32),
     /// Listeners that rest.
     Accept,
+    /// The next clients of a drained node.
+    SendAway,
     /// Connections that wait for publish-rate.
     Publish,
     /// Who waits for the cluster: its lease is looked at.

@@ -3,14 +3,15 @@
 //!
 //! A page in a browser on this machine is on loopback too. It cannot read our answers, since none of them allows that
 //! to other origins, unless its own name was made to point here (DNS rebinding). So the name that a request was sent to
-//! must be one that nobody else can have.
+//! must be one that nobody else can have. It can also send a POST without reading the answer; browsers name its origin
+//! then, and since no page is ours, nothing with an origin may change anything.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 
 use axum::extract::{Request, State};
 use axum::http::StatusCode;
-use axum::http::header::HOST;
+use axum::http::header::{HOST, ORIGIN};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
@@ -67,6 +68,13 @@ impl Access {
                     "this came through a proxy, which may speak for other machines: they get only {HEALTH} and {READY} \
                      until there is a login"
                 ),
+            ));
+        }
+        if !request.method().is_safe() && request.headers().contains_key(ORIGIN) {
+            return Err(Failure::new(
+                StatusCode::FORBIDDEN,
+                "forbidden",
+                "this has an Origin header, so a web page may have sent it; send it without one",
             ));
         }
         // a request to a proxy names its target in the request line, which counts then (RFC 9112, section 3.2.2)

@@ -147,7 +147,7 @@ pub(super) async fn remove(
     Ok(Json(json!({"removed": name, "sessions_lost": sessions})))
 }
 
-fn conflict(detail: String) -> Failure {
+pub(super) fn conflict(detail: String) -> Failure {
     Failure::new(StatusCode::CONFLICT, "conflict", detail)
 }
 
@@ -163,14 +163,7 @@ fn dead<'a>(status: &'a CoreStatus, name: &str) -> Result<&'a MemberStatus, Fail
     let found = status.members.iter().find(|member| member.row.name == name);
     let Some(member) = found else {
         agreed()?;
-        let names = status.members.iter().map(|member| &*member.row.name);
-        let mut members: Vec<_> = names.collect();
-        members.sort_unstable();
-        let detail = format!(
-            "no member is named {name}; there are {}",
-            members.join(", ")
-        );
-        return Err(Failure::new(StatusCode::NOT_FOUND, "not found", detail));
+        return Err(no_member(status, name));
     };
     let row = &member.row;
     // one that was gone before it said anything is never declared dead
@@ -184,7 +177,18 @@ fn dead<'a>(status: &'a CoreStatus, name: &str) -> Result<&'a MemberStatus, Fail
     Ok(member)
 }
 
-fn proposer(sources: &Sources) -> Result<&Proposer, Failure> {
+pub(super) fn no_member(status: &CoreStatus, name: &str) -> Failure {
+    let names = status.members.iter().map(|member| &*member.row.name);
+    let mut members: Vec<_> = names.collect();
+    members.sort_unstable();
+    let detail = format!(
+        "no member is named {name}; there are {}",
+        members.join(", ")
+    );
+    Failure::new(StatusCode::NOT_FOUND, "not found", detail)
+}
+
+pub(super) fn proposer(sources: &Sources) -> Result<&Proposer, Failure> {
     sources.cluster.as_ref().ok_or_else(|| {
         Failure::new(
             StatusCode::NOT_FOUND,

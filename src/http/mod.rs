@@ -5,11 +5,12 @@
 //!  connection ─> serve: so many, so long ─> access: from where, to which name ─> a handler ─> panel ─> shards
 //! ```
 //!
-//! Nothing here tells of a client or changes the broker, but for the removal of a dead node from the cluster. Errors are
+//! Nothing here tells of a client or changes the broker, but for draining a node and removing a dead one. Errors are
 //! JSON: `{"error": what, "detail": why and what next}`.
 
 mod access;
 mod cluster;
+mod drain;
 mod metrics;
 mod serve;
 
@@ -25,7 +26,7 @@ use axum::http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, X_CONTENT_TYPE_OPTI
 use axum::http::{HeaderValue, StatusCode};
 use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
-use axum::routing::{delete, get};
+use axum::routing::{delete, get, post};
 use axum::{Json, Router};
 use corqtt_cluster::Proposer;
 use serde_json::{Value, json};
@@ -114,6 +115,8 @@ pub(crate) fn router(sources: Arc<Sources>, access: Access) -> Router {
         .route("/api/v1/cluster/stat/online", get(cluster::online))
         .route("/api/v1/cluster/stat/overall", get(cluster::overall))
         .route("/api/v1/node/{name}", delete(cluster::remove))
+        .route("/api/v1/node/{name}/drain", post(drain::drain))
+        .route("/api/v1/node/{name}/undrain", post(drain::undrain))
         .route("/metrics", get(prometheus))
         .route(HEALTH, get(health))
         .route(READY, get(ready))
@@ -176,6 +179,9 @@ async fn health(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Fail
 /// New clients are welcome.
 async fn ready(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failure> {
     let why = match sources.panel.phase() {
+        Phase::Serving if sources.cluster.as_ref().is_some_and(Proposer::is_drained) => {
+            Some("this node is drained; POST /api/v1/node/NAME/undrain ends that".to_owned())
+        }
         Phase::Serving => None,
         Phase::Joining => {
             let cluster = sources.cluster.as_ref();
@@ -211,10 +217,10 @@ async fn not_found(request: Request) -> Failure {
 
 async fn wrong_method(request: Request) -> Response {
     let path = request.uri().path();
-    let (name, allowed) = if path.starts_with("/api/v1/node/") && path != "/api/v1/node/config" {
-        ("DELETE", "DELETE")
-    } else {
-        ("GET", "GET,HEAD")
+    let (name, allowed) = match path.strip_prefix("/api/v1/node/") {
+        None | Some("config") => ("GET", "GET,HEAD"),
+        Some(rest) if rest.contains('/') => ("POST", "POST"),
+        Some(_) => ("DELETE", "DELETE"),
     };
     let detail = format!("{path} only answers {name}");
     let failure = Failure::new(StatusCode::METHOD_NOT_ALLOWED, "method not allowed", detail);

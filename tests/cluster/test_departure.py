@@ -1,11 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
 """What clients are told by a node that does not serve them any more."""
 
+import time
+
 import pytest
 
-from harness import V5, Deadline
+from harness import V5, V311, Deadline
 from harness.cluster import Cluster, get
-from harness.wire import DISCONNECT, opened, persistent, properties
+from harness.wire import CONNACK, DISCONNECT, Wire, connect, opened, persistent, properties, will_of
 
 ONE, TWO, THREE = (f"{name}.example.org:1883" for name in ("one", "two", "three"))
 
@@ -67,3 +69,69 @@ def test_a_node_that_leaves_tells_everybody_as_much_as_fits(start):
     assert fits.expect(DISCONNECT).properties == {"server_reference": ONE}
     assert told(small) == (0x9D, None)
     assert told(kept) == (0x9D, ONE)
+
+
+def order(node, what, **settings):
+    return get(node, f"/api/v1/node/{what}", method="POST", **settings)
+
+
+def refusal(node, version=V5, **settings):
+    client = Wire(node, version)
+    client.send(connect(version, "new", **settings))
+    return told(client, CONNACK)
+
+
+def test_a_drained_node_sends_clients_away_and_keeps_their_sessions(start):
+    first, second, third = start(ONE, TWO, THREE)
+    watcher, _ = opened(first)
+    watcher.subscribe("wills", 1)
+    will = will_of(V5, "wills", b"gone")
+    clean, _ = opened(third, will=will)
+    old, _ = opened(third, V311)
+    kept, _ = opened(third, V5, "kept", will=will, **persistent(V5))
+    kept.subscribe("news", 1)
+    # nobody is sent to a node that is drained itself
+    assert order(second, "node2/drain")[0] == 200
+    assert order(first, "node3/drain") == (200, {"node": "node3", "drained": True})
+    assert told(clean) == told(kept) == refusal(third) == (0x9C, ONE)
+    old.expect_closed()
+    assert refusal(third, V311) == (3, None)
+    assert refusal(third, block=properties(maximum_packet_size=16)) == (0x9C, None)
+    status, answer = get(third, "/readyz")
+    assert status == 503
+    assert "drained" in answer["detail"]
+    assert get(third, "/healthz")[0] == 200
+    assert watcher.publish("news", b"meanwhile", qos=1).reason == 0
+
+    assert order(first, "node2/undrain") == (200, {"node": "node2", "drained": False})
+    deadline = Deadline("undrained nodes are named, and ready")
+    while refusal(third) != (0x9C, TWO) or get(second, "/readyz")[0] != 200:
+        deadline.left()
+    assert order(third, "node3/undrain")[0] == 200
+    kept, _ = opened(third, V5, "kept", **persistent(V5))
+    assert kept.expect_message().payload == b"meanwhile"
+    kept.publish("wills", b"none before this", qos=1)
+    assert watcher.expect_message().payload == b"none before this"
+
+
+def test_clients_of_a_drained_node_do_not_go_all_at_once(start):
+    (node,) = start(ONE)
+    clients = [opened(node)[0] for _ in range(500)]
+    began = time.monotonic()
+    assert order(node, "node1/drain")[0] == 200
+    assert {told(client) for client in clients} == {(0x9C, None)}
+    # a hundred at once, and as many at each tick of 100 ms
+    assert time.monotonic() - began >= 0.29
+
+
+def test_orders_that_cannot_be_carried_out_say_why(start):
+    first, second = start(ONE, TWO)
+    assert get(first, "/api/v1/node/node1/drain")[0] == 405
+    for headers in ({"Origin": "https://example.org"}, {"Origin": "null"}, {"Host": "example.org"}):
+        assert order(first, "node1/drain", headers=headers)[0] == 403
+    opened(first)[0].expect_alive()
+    deadline = Deadline("a node with a lease knows who is no member")
+    while order(first, "node9/drain")[0] != 404:
+        deadline.left()
+    second.kill()
+    assert order(first, "node2/drain")[0] == 503

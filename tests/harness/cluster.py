@@ -112,10 +112,10 @@ class Cluster:
             node.kill()
 
 
-def get(node, path, *, method="GET"):
+def get(node, path, *, method="GET", headers=None):
     """Status and JSON of a node's HTTP interface."""
     link = http.client.HTTPConnection(*node.http, timeout=DEADLINE)
-    link.request(method, path)
+    link.request(method, path, headers=headers or {})
     answer = link.getresponse()
     body = answer.read()
     link.close()

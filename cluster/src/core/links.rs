@@ -496,6 +496,8 @@ const COMPARE: u8 = 19;
 const STATISTICS: u8 = 20;
 /// Asks where clients reach a node, if it takes any.
 pub(super) const REFERENCE: u8 = 32;
+/// Orders a node to send its clients away, or to take some again.
+pub(super) const DRAIN: u8 = 33;
 
 /// Answers raft's questions, whoever wants to be a member, and whoever waits for this node's shards.
 #[derive(Clone)]
@@ -544,6 +546,10 @@ impl Answering {
                 Some(network::written(&is_member))
             }
             REFERENCE => Some(network::written(&self.shared.reference())),
+            DRAIN => {
+                let is_drained = network::read(rest).ok()?;
+                Some(network::written(&self.shared.set_drained(is_drained).await))
+            }
             COMPARE => {
                 let sums: Vec<u8> = network::read(rest).ok()?;
                 Some(network::written(&self.carrier.compare(&sums)?))

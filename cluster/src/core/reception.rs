@@ -11,11 +11,15 @@ use corqtt_port::departure::{Departure, Directions};
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
-use super::links::REFERENCE;
+use super::links::{DRAIN, REFERENCE};
 use super::{CoreEvent, Proposer, Shared};
+use crate::entry::NodeId;
+use crate::raft::AskError;
 
 /// A peer that takes longer to answer is sent no clients.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
+/// How long a peer may take to carry out an order: it asks its own peers first.
+const ORDER_MAX: Duration = ANSWER_MAX.saturating_mul(2);
 const ASK_PERIOD: Duration = Duration::from_secs(1);
 
 /// Whether this node takes clients.
@@ -47,9 +51,47 @@ impl Proposer {
         // without directions clients are told that the broker shuts down
         let _ = waiting.recv_timeout(limit);
     }
+
+    /// An operator has drained this node.
+    #[must_use]
+    pub fn is_drained(&self) -> bool {
+        self.shared.reception.borrow().departure == Some(Departure::Drained)
+    }
+
+    /// A node, this one or a peer, sends its clients away from now on, or takes some again. False: it is shutting down.
+    ///
+    /// # Errors
+    /// When there is no link to it, or it does not answer in time: it may have the order all the same.
+    pub async fn set_drained(&self, node: NodeId, is_drained: bool) -> Result<bool, AskError> {
+        let shared = self.shared.clone();
+        if node != shared.me {
+            return shared.peers.ask(node, DRAIN, &is_drained, ORDER_MAX).await;
+        }
+        let order = async move { shared.set_drained(is_drained).await };
+        Ok(self.runtime.spawn(order).await.unwrap_or(false))
+    }
 }
 
 impl Shared {
+    /// As [`Proposer::set_drained`], of this node and on the cluster's thread.
+    pub(super) async fn set_drained(&self, is_drained: bool) -> bool {
+        let before = self.reception.borrow().departure;
+        if matches!(before, Some(Departure::Stopping | Departure::Leaving)) {
+            return false;
+        }
+        let departure = is_drained.then_some(Departure::Drained);
+        self.reception
+            .send_modify(|reception| reception.departure = departure);
+        if is_drained {
+            log::info!("this node is drained: it sends its clients away and takes no new ones");
+            self.direct(ANSWER_MAX).await;
+        } else {
+            log::info!("this node is undrained: it takes clients");
+            self.tell(CoreEvent::Directions(Directions::default()));
+        }
+        true
+    }
+
     /// Where clients reach this node, if it takes any.
     pub(super) fn reference(&self) -> Option<String> {
         let reception = self.reception.borrow();

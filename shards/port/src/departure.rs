@@ -6,6 +6,8 @@ use std::sync::Arc;
 /// Why a node takes no clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Departure {
+    /// An operator has drained it: it goes on as a member, with its sessions.
+    Drained,
     /// It stops, and comes back with its sessions.
     Stopping,
     /// It leaves its cluster for good.
