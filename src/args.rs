@@ -22,6 +22,8 @@ pub struct Args {
     pub help_on_store: bool,
     /// Do something with a store that no broker uses, and exit.
     pub store: Option<StoreCommand>,
+    /// Do something with the raft directory of a node that is stopped, and exit.
+    pub cluster: Option<ClusterCommand>,
     /// Flags without dashes, in a fixed order, with the text that was given. Of a repeated flag the last.
     pub(crate) flags: Vec<(&'static str, String)>,
 }
@@ -37,6 +39,16 @@ pub enum StoreCommand {
     Load(String),
     /// Gives back what deleted rows took.
     Compact,
+}
+
+/// What `corqtt cluster` is to do; the flags behind it say which node that is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClusterCommand {
+    /// Makes the node a new cluster of one.
+    Recover {
+        /// Otherwise it only says what would be given up.
+        is_confirmed: bool,
+    },
 }
 
 /// What `corqtt store --help` prints.
@@ -113,7 +125,7 @@ flags! {
 ///
 /// For an unknown flag, a missing value or a word that is no flag.
 pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Args, UsageError> {
-    let words = words
+    let mut words = words
         .into_iter()
         .map(|word| {
             word.into_string()
@@ -121,13 +133,18 @@ pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Args, UsageErr
         })
         .collect::<Result<Vec<_>, _>>()?;
     let is_on_store = words.first().is_some_and(|word| word == "store");
-    let (store, words) = store_command(&words)?;
+    let cluster = take_cluster_command(&mut words)?;
+    let (store, words) = match cluster {
+        Some(_) => (None, &words[..]),
+        None => store_command(&words)?,
+    };
     let (words, help) = normalise(words)?;
     let words: Vec<&str> = words.iter().map(String::as_str).collect();
     let flags = Flags::from_args(&["corqtt"], &words)
         .map_err(|exit| UsageError(exit.output.trim_end().to_owned()))?;
     Ok(Args {
         store,
+        cluster,
         help_on_store: help && is_on_store,
         ..flags.into_args(help)
     })
@@ -160,6 +177,27 @@ fn store_command(words: &[String]) -> Result<(Option<StoreCommand>, &[String]), 
         _ => return Err(usage()),
     };
     Ok((Some(command), behind))
+}
+
+/// Takes `cluster recover` and its `--confirm` out of a command line that begins so.
+fn take_cluster_command(words: &mut Vec<String>) -> Result<Option<ClusterCommand>, UsageError> {
+    if words.first().is_none_or(|word| word != "cluster") {
+        return Ok(None);
+    }
+    let taken = match words.get(1).map(String::as_str) {
+        Some("recover") => 2,
+        Some(word) if is_help(word) => 1,
+        _ => {
+            return Err(UsageError(
+                "corqtt cluster takes recover, and then flags".into(),
+            ));
+        }
+    };
+    words.drain(..taken);
+    let before = words.len();
+    words.retain(|word| word != "--confirm" && word != "-confirm");
+    let is_confirmed = words.len() < before;
+    Ok(Some(ClusterCommand::Recover { is_confirmed }))
 }
 
 fn is_help(word: &str) -> bool {

@@ -14,6 +14,7 @@ mod panel;
 mod polled;
 pub mod process;
 mod random;
+mod recover;
 pub mod reload;
 pub mod settings;
 #[cfg(feature = "doubles")]

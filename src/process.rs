@@ -12,7 +12,7 @@ use crate::args::Args;
 use crate::notify::{Notifier, SERVING};
 use crate::settings::Settings;
 use crate::wiring::{Broker, Edges};
-use crate::{args, check, logging, memory, reload, settings, store};
+use crate::{args, check, logging, memory, recover, reload, settings, store};
 
 /// Runs the broker until a signal ends it. The exit code is 0 after a drain, and where it had not started yet; 1 if it could
 /// not start or drain, 2 for a wrong command line.
@@ -26,6 +26,9 @@ pub fn main(edges: Edges) -> ExitCode {
     };
     if args.help_on_store {
         return print(args::STORE_HELP, 0);
+    }
+    if args.help && args.cluster.is_some() {
+        return print(recover::HELP, 0);
     }
     if args.help {
         return print(&settings::help(), 0);
@@ -49,6 +52,15 @@ pub fn main(edges: Edges) -> ExitCode {
     };
     if let Some(command) = &args.store {
         return with_store(command, &settings);
+    }
+    if let Some(command) = args.cluster {
+        return match recover::run(command, &settings, &mut std::io::stdout()) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(error) => {
+                eprintln!("corqtt: {error:#}");
+                ExitCode::FAILURE
+            }
+        };
     }
     memory::set_up_allocator();
     // before any other thread starts, so that all of them inherit it and signals come to the one that waits for them

@@ -30,7 +30,7 @@ pub use clients::{OwnClients, Way, Wish};
 pub use core::{
     Bootstrap, Carrier, Change, Core, CoreError, CoreEvent, CoreNumbers, CoreSettings, CoreStatus,
     Credentials, Farewell, GossipNumbers, Gossiping, MemberStatus, OnApplied, Opened, OwnRows,
-    PeerNumbers, Presence, Proposer, StatisticsAsked, StreamNumbers, Surroundings, begin,
+    PeerNumbers, Presence, Proposer, Recovery, StatisticsAsked, StreamNumbers, Surroundings, begin,
     is_member_directory,
 };
 pub use corqtt_quic::{Identity, InvalidIdentity, LinkNumbers};
@@ -46,8 +46,8 @@ pub use gossip::{
 };
 pub use lease::Lease;
 pub use machine::{
-    Answer, ClientRow, InvalidSnapshot, Kind, MEMBERS_MAX, Machine, NodeRow, Output, Refusal,
-    TableNumbers, Verdict,
+    Answer, Census, ClientRow, InvalidSnapshot, Kind, MEMBERS_MAX, Machine, NodeRow, Output,
+    Refusal, TableNumbers, Verdict,
 };
 pub use merge::{Marked, Merge};
 pub use own::OwnRoutes;

@@ -93,11 +93,18 @@ fn parse(text: &str) -> Option<(NodeId, Boot, Option<NonZeroU64>)> {
         .then_some((node, boot, NonZeroU64::new(cluster)))
 }
 
+/// The node whose raft directory this is, and its cluster; no start is counted.
+pub(super) fn member_of(directory: &Path) -> io::Result<(NodeId, NonZeroU64)> {
+    match parse(&fs::read_to_string(directory.join("node"))?) {
+        Some((node, _, Some(cluster))) => Ok((node, cluster)),
+        _ => Err(io::Error::other("it is not that of a member of a cluster")),
+    }
+}
+
 /// Whether what is kept there is a node's that was in a cluster.
 #[must_use]
 pub fn is_member_directory(directory: &Path) -> bool {
-    let text = fs::read_to_string(directory.join("node"));
-    text.is_ok_and(|text| parse(&text).is_some_and(|(_, _, cluster)| cluster.is_some()))
+    member_of(directory).is_ok()
 }
 
 /// A number that nobody else draws.

@@ -17,6 +17,7 @@ mod numbers;
 mod obstacles;
 mod places;
 mod reception;
+mod recovery;
 mod strangers;
 mod surroundings;
 mod voters;
@@ -58,6 +59,7 @@ use numbers::{Statistics, Tally};
 use obstacles::{NO_CLUSTER, NO_MAJORITY, Unjoined, Unled};
 use places::Places;
 use reception::Reception;
+pub use recovery::Recovery;
 use strangers::{Door, Strangers};
 use surroundings::Real;
 pub use surroundings::{Change, Gossiping, OnApplied, Presence, Surroundings};
@@ -653,6 +655,7 @@ pub async fn begin(
 ) -> Result<Opened, CoreError> {
     let on_event: OnEvent = Box::new(on_event);
     let failed = |error: &dyn fmt::Display| CoreError(error.to_string());
+    recovery::resume(&settings.directory).map_err(|error| failed(&error))?;
     let birth = Birth::begin(&settings.directory).map_err(|error| failed(&error))?;
     let me = birth.node;
     let identity = settings.credentials.identity();

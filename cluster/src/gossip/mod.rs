@@ -493,7 +493,7 @@ impl Watch {
             None => Some("it tells of itself what this version cannot read"),
             Some(card) => match (own.cluster, card.cluster) {
                 (Some(own), Some(other)) if own != other => Some(
-                    "it is of another cluster; to join it to this one, stop it, remove its raft directory, start it without --raft-bootstrap and with --members",
+                    "it is of another cluster; stop whichever node is to join the other (after corqtt cluster recover: the one that was not recovered), remove its raft directory, start it without --raft-bootstrap and with --members",
                 ),
                 _ => None,
             },

@@ -5,6 +5,7 @@
 //! (deltas, numbered); repeats are known, gaps refused. So a node that comes back replaces what was known of it, and one
 //! that is dead leaves only what outlives it: sessions that a store keeps, and who wants what for them.
 
+mod census;
 mod table;
 
 #[cfg(test)]
@@ -19,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::entry::{Boot, Claim, Delta, Entry, NodeId, Rows, Timeouts, Want, Will, WillId};
+pub use census::Census;
 use table::Table;
 
 /// The cluster's tables, as of one index of the log.

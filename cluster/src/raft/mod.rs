@@ -5,6 +5,7 @@ mod consensus;
 mod log;
 pub(crate) mod network;
 mod node;
+mod replay;
 mod state;
 
 #[cfg(test)]
@@ -16,6 +17,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 pub use consensus::{Consensus, Deciding, Standing};
 pub use network::{AskError, InvalidQuestion, Peers};
 pub use node::{Agreed, RaftFailure, RaftNode, RaftNumbers, StartError};
+pub(crate) use replay::replay;
 pub use state::Applied;
 
 use log::LogStore;

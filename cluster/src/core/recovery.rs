@@ -1,0 +1,255 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A stopped node whose majority is lost becomes a new cluster of one.
+//!
+//! Everything happens inside the raft directory, which may be a mount point, or have the store in it:
+//!
+//! ```text
+//!  1  before-CLUSTER/   a copy of raft's files, which stays
+//!  2  recovering/       the new cluster is founded here; it means nothing under this name
+//!  3  recovered/        the same, renamed: from here on the node is of the new cluster
+//!  4  its files are copied over the old ones, and it goes; after a crash the next start does that again
+//! ```
+
+use std::fs::{self, File, TryLockError};
+use std::io::{self, ErrorKind};
+use std::num::NonZeroU64;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+
+use super::birth::{self, Birth};
+use crate::entry::{Entry, NodeId, Timeouts};
+use crate::machine::{Answer, Census, Machine};
+use crate::raft::{RaftNode, replay};
+
+const NODE: &str = "node";
+const LOG: &str = "log.redb";
+/// All that a node keeps of its cluster.
+const FILES: [&str; 4] = [NODE, LOG, "snapshot", "members"];
+const DRAFT: &str = "recovering";
+const DECIDED: &str = "recovered";
+/// Entries that are proposed together, and how long the disk may take for them.
+const ENTRIES_AT_ONCE: usize = 256;
+const WRITE_MAX: Duration = Duration::from_secs(60);
+
+/// What a stopped node knows of its cluster. The node cannot start as long as this is there.
+#[derive(Debug)]
+pub struct Recovery {
+    directory: PathBuf,
+    node: NodeId,
+    cluster: NonZeroU64,
+    tables: Machine,
+    _lock: File,
+}
+
+impl Recovery {
+    /// Reads a raft directory.
+    ///
+    /// # Errors
+    /// When it is no member's, cannot be read, or its node runs.
+    pub fn read(directory: &Path) -> io::Result<Self> {
+        resume(directory)?;
+        let (node, cluster) = birth::member_of(directory)?;
+        // the log takes the same lock while it is read, and would not say what to do
+        drop(lock(directory)?);
+        let tables = run(replay(node, directory))?;
+        Ok(Self {
+            directory: directory.to_owned(),
+            node,
+            cluster,
+            tables,
+            _lock: lock(directory)?,
+        })
+    }
+
+    /// This node.
+    #[must_use]
+    pub const fn node(&self) -> NodeId {
+        self.node
+    }
+
+    /// The cluster that is given up.
+    #[must_use]
+    pub const fn cluster(&self) -> NonZeroU64 {
+        self.cluster
+    }
+
+    /// Its members, this node too.
+    #[must_use]
+    pub fn members(&self) -> Vec<Census> {
+        self.tables.census()
+    }
+
+    /// How many client ids are banned.
+    #[must_use]
+    pub fn bans(&self) -> usize {
+        self.tables.bans().count()
+    }
+
+    /// Where the old files are kept.
+    #[must_use]
+    pub fn aside(&self) -> PathBuf {
+        self.directory.join(format!("before-{:016x}", self.cluster))
+    }
+
+    /// Founds a cluster of this node alone, with the bans of the old one; its id.
+    ///
+    /// # Errors
+    /// When the directory cannot be written: the node is wholly of the old cluster then, or of the new one.
+    pub fn carry_out(self, name: &str, timeouts: Timeouts) -> io::Result<NonZeroU64> {
+        let cluster = self.decide(name, timeouts)?;
+        install(&self.directory)?;
+        Ok(cluster)
+    }
+
+    /// Steps 1 to 3.
+    fn decide(&self, name: &str, timeouts: Timeouts) -> io::Result<NonZeroU64> {
+        let (directory, draft) = (&self.directory, self.directory.join(DRAFT));
+        fs::create_dir_all(self.aside())?;
+        mirror(directory, &self.aside())?;
+        sync(directory)?;
+
+        if draft.try_exists()? {
+            fs::remove_dir_all(&draft)?;
+        }
+        fs::create_dir(&draft)?;
+        // it keeps its raft id, and goes on counting its starts
+        fs::copy(directory.join(NODE), draft.join(NODE))?;
+        let (node, cluster) = (self.node, birth::draw()?);
+        Birth::begin(&draft)?.set_cluster(cluster)?;
+        let name = name.into();
+        let mut entries = vec![
+            Entry::Founded { cluster, timeouts },
+            Entry::Joined { node, name },
+        ];
+        entries.extend(self.tables.bans().map(|client_id| Entry::Ban {
+            client_id: client_id.clone(),
+            is_banned: true,
+        }));
+        run(found(node, &draft, &entries))?;
+
+        fs::rename(&draft, directory.join(DECIDED))?;
+        sync(directory)?;
+        Ok(cluster)
+    }
+}
+
+/// Finishes a recovery that was cut short, if there is one; before anything else reads the directory.
+pub(super) fn resume(directory: &Path) -> io::Result<()> {
+    if !directory.join(DECIDED).is_dir() {
+        return Ok(());
+    }
+    let installed = lock(directory).and_then(|_lock| install(directory));
+    installed.map_err(|error| {
+        let path = directory.display();
+        io::Error::other(format!(
+            "the recovery in {path} cannot be finished: {error}"
+        ))
+    })
+}
+
+/// Step 4.
+fn install(directory: &Path) -> io::Result<()> {
+    let (decided, draft) = (directory.join(DECIDED), directory.join(DRAFT));
+    // fails if another process has finished it meanwhile
+    sync(&decided)?;
+    mirror(&decided, directory)?;
+    // half of it must never be found under its name
+    fs::rename(&decided, &draft)?;
+    sync(directory)?;
+    fs::remove_dir_all(&draft)
+}
+
+/// Writes the log of a cluster of one, with entries whose order does not matter.
+async fn found(node: NodeId, directory: &Path, entries: &[Entry]) -> io::Result<()> {
+    let raft = RaftNode::start(node, directory, Arc::default(), Box::new(drop)).await;
+    let raft = raft.map_err(io::Error::other)?;
+    raft.found().await.map_err(io::Error::other)?;
+    for some in entries.chunks(ENTRIES_AT_ONCE) {
+        let proposing = some.iter().map(|entry| raft.propose(entry, WRITE_MAX));
+        for agreed in try_join_all(proposing).await.map_err(io::Error::other)? {
+            if let Answer::Refused(refusal) = agreed.answer {
+                let cause = format!("the new cluster cannot be founded: {refusal:?}");
+                return Err(io::Error::other(cause));
+            }
+        }
+    }
+    raft.stop().await;
+    Ok(())
+}
+
+/// Makes raft's files in `to` the same as in `from`. They are written in place, so they keep their owner and their lock.
+fn mirror(from: &Path, to: &Path) -> io::Result<()> {
+    for name in FILES {
+        let (from, to) = (from.join(name), to.join(name));
+        if from.try_exists()? {
+            fs::copy(&from, &to)?;
+            sync(&to)?;
+        } else if to.try_exists()? {
+            fs::remove_file(&to)?;
+        }
+    }
+    sync(to)
+}
+
+fn sync(path: &Path) -> io::Result<()> {
+    File::open(path)?.sync_all()
+}
+
+/// The lock that a running node has on its log.
+fn lock(directory: &Path) -> io::Result<File> {
+    let file = File::options().write(true).open(directory.join(LOG))?;
+    match file.try_lock() {
+        Ok(()) => Ok(file),
+        Err(TryLockError::WouldBlock) => Err(io::Error::new(
+            ErrorKind::ResourceBusy,
+            "another process uses it; stop the node first",
+        )),
+        Err(TryLockError::Error(error)) => Err(error),
+    }
+}
+
+/// On a runtime of its own: with that go raft's tasks, and the files that they have open.
+fn run<T>(task: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    builder.enable_time().build()?.block_on(task)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bans_stay_and_other_members_go_also_after_a_crash() -> io::Result<()> {
+        let directory = crate::testing::Directory::new();
+        let path = directory.path();
+        let timeouts = Timeouts {
+            dead_node: Duration::from_secs(10),
+            lease: Duration::from_secs(2),
+        };
+        let (mut birth, cluster) = (Birth::begin(path)?, birth::draw()?);
+        birth.set_cluster(cluster)?;
+        let entries = [
+            Entry::Founded { cluster, timeouts },
+            Entry::Joined {
+                node: NodeId(birth::draw()?),
+                name: "lost".into(),
+            },
+            Entry::Ban {
+                client_id: "bad".into(),
+                is_banned: true,
+            },
+        ];
+        run(found(birth.node, path, &entries))?;
+        let new = Recovery::read(path)?.decide("own", timeouts)?;
+        fs::write(path.join(LOG), "half of a copy")?;
+
+        let after = Recovery::read(path)?;
+        assert_eq!((after.cluster(), after.tables.cluster()), (new, Some(new)));
+        assert!(after.tables.nodes().map(|row| row.node).eq([birth.node]));
+        assert!(after.tables.is_banned("bad"));
+        Ok(())
+    }
+}

@@ -1,0 +1,23 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The tables of a node that is stopped.
+
+use std::io;
+use std::path::Path;
+
+use openraft::storage::{RaftLogReader, RaftStateMachine};
+
+use super::{LogStore, StateMachine};
+use crate::entry::NodeId;
+use crate::machine::Machine;
+
+/// The snapshot and all of the log behind it: without the others nobody knows which of the last entries were committed.
+pub(crate) async fn replay(me: NodeId, directory: &Path) -> io::Result<Machine> {
+    let mut log = LogStore::open(directory).map_err(io::Error::other)?;
+    let mut state = StateMachine::open(me, directory, Box::new(drop))?;
+    let (last, _) = state.applied_state().await.map_err(io::Error::other)?;
+    let next = last.map_or(0, |last| last.index + 1);
+    let entries = log.try_get_log_entries(next..).await;
+    let entries = entries.map_err(io::Error::other)?;
+    state.apply(entries).await.map_err(io::Error::other)?;
+    Ok(state.tables().look(Machine::clone))
+}
