@@ -274,6 +274,9 @@ impl Gossip {
         let options = Options::lan()
             .with_label(label)
             .with_dead_node_reclaim_time(RECLAIM)
+            // the dead are never forgotten: memberlist 0.8.5 may leave a wrong place in its index when it takes one out of its
+            // list (`reset_nodes`), and panics at the next message about the node that had that place
+            .with_gossip_to_the_dead_time(Duration::MAX)
             .with_handoff_queue_depth(queue_depth)
             .maybe_encryption_algo(Some(EncryptionAlgorithm::NoPadding))
             .with_gossip_verify_incoming(true)
