@@ -323,17 +323,18 @@ mqtt:
   # time after which a node that is cut off closes connections of persistent sessions
   # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 3600 seconds
   #fence-timeout: 10s
-  # time after which a peer that keeps nothing is no longer waited for with retained messages; what its
-  # persistent sessions want waits on
+  # time after which a peer that keeps nothing is no longer waited for: what its persistent sessions want goes
+  # to its outbox in the store
   # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 3600 seconds
   #link-stall: 3s
-  # time that a client waits for the node that holds its session (not in this build)
+  # time that a client waits for the node that holds its session before it gets a new one; the current
+  # leader's holds, so name it equally on every node
   # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 86400 seconds
   #holder-timeout: 30s
-  # bytes kept for each peer that is down (not in this build)
+  # bytes kept for each peer that is down; at most a quarter of memory-max
   # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes, from 1048576 to 18446744073709551615 bytes
   #outbox-bytes: 1GiB
-  # what happens to messages for a full outbox (not in this build)
+  # what happens to messages for a full outbox
   # takes refuse, drop-oldest
   #outbox-full: refuse
   # what a node that is cut off does with QoS 1 and 2: hold keeps the promise, accept gives it up

@@ -5,7 +5,7 @@
     scripts/simulation-mutants.py [--log=FILE] [NAME...]
     scripts/simulation-mutants.py --check   only whether each line is where it was
 
-Works on a copy of the tree in target/mutants and takes some ten minutes. The exit status is 1 if nothing was found, or could
+Works on a copy of the tree in target/mutants and takes some twenty minutes. The exit status is 1 if nothing was found, or could
 not be judged.
 """
 
@@ -35,6 +35,35 @@ MUTANTS = {
         "next: Mutex::new(None),",
     ),
 }
+# these need sessions that are kept: corqtt-simulation --keeping
+KEEPING = {
+    "fence-ignored": (
+        "shards/src/lease.rs",
+        "self.cut_off_since_ms.is_some() && self.fence(slot)",
+        "self.cut_off_since_ms.is_some() && slot == u32::MAX",
+    ),
+    "relay-doubled": (
+        "shards/src/tenures.rs",
+        "self.relay(&client_id, until, &outgoing.keep());",
+        "(0..2).for_each(|_| self.relay(&client_id, until, &outgoing.keep()));",
+    ),
+    "mark-not-committed": (
+        "shards/src/keeping.rs",
+        "        self.push(Op::Marked { serial, at_ms });\n",
+        "",
+    ),
+    "claim-granted-while-moving": (
+        "cluster/src/machine/mod.rs",
+        "|| self.move_of(&claim.client_id).is_some())",
+        "&& self.move_of(&claim.client_id).is_none())",
+    ),
+    "death-drops-persistent-rows": (
+        "cluster/src/machine/mod.rs",
+        "Self::Plain { persistent: true } => Some(self),",
+        "Self::Plain { persistent: true } => None,",
+    ),
+}
+MUTANTS |= KEEPING
 
 
 def main():
@@ -43,13 +72,14 @@ def main():
             program = build("corqtt-simulation") / "corqtt-simulation"
         # most are found soon
         for seeds in (50, asked.seeds):
-            ended = subprocess.run([program, "--seeds", str(seeds)], capture_output=True, text=True)
+            mode = ["--keeping"] * (name in KEEPING)
+            ended = subprocess.run([program, *mode, "--seeds", str(seeds)], capture_output=True, text=True)
             if ended.returncode:
                 break
         last = (ended.stdout.strip().splitlines() or [ended.stderr.strip()])[-1]
         if not re.fullmatch(r"\d+ seeds passed, \d+ failed", last):
             raise NotJudged("the run ended: " + last)
-        found = sorted(set(re.findall(r"^  (\w+): ", ended.stdout, re.M)))
+        found = sorted(set(re.findall(r"^  ([\w-]+): ", ended.stdout, re.M)))
         survived = not ended.returncode
         return survived, f"{name}\t{'SURVIVED' if survived else 'found'}\t{last}\t{', '.join(found)}"
 

@@ -62,12 +62,15 @@ main() {
   for at in 0 1 2; do
     start "$at"
   done
+  for at in 0 1 2; do
+    await_ready "$at"
+  done
   echo "Ctrl-C stops them. To see a message cross the cluster:"
   echo "  mosquitto_sub -h $(host 0) -p $(port "${MQTT[0]}") -t 'greetings/#' -v"
   echo "  mosquitto_pub -h $(host 2) -p $(port "$(of 2 "${MQTT[@]}")") -t greetings/world -m hello -q 1"
   [ -z "$netns" ] || echo "  ip netns exec corqtt-${NAMES[0]} curl -s 127.0.0.1:$(port "${HTTP[0]}")/cluster/ms"
-  # the first that ends takes the others along
-  wait -n "${pids[@]}" || true
+  # one may be killed, to see what the others do
+  wait "${pids[@]}" || true
 }
 
 fail() {
@@ -119,6 +122,23 @@ start() {
   pids+=($!)
   echo "$name: MQTT $tcp, WebSocket $ws, HTTP $http, data in $data/$name"
 }
+
+await_ready() {
+  local at
+  until is_ready "$1" 2>/dev/null; do
+    for at in 0 1 2; do
+      kill -0 "${pids[at]}" 2>/dev/null || fail "${NAMES[at]} ended before the cluster was ready; its log tells why"
+    done
+    sleep 0.1
+  done
+}
+
+# Whether a node lets clients in.
+is_ready() (
+  exec 3<>"/dev/tcp/$(host "$1")/$(port "$(of "$1" "${HTTP[@]}")")" || exit
+  printf 'GET /readyz HTTP/1.1\r\nHost: %s\r\nConnection: close\r\n\r\n' "$(host "$1")" >&3
+  read -r -t 2 _ status _ <&3 && [ "$status" = 200 ]
+)
 
 seeds() {
   local at list=

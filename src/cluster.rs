@@ -8,22 +8,25 @@
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, mpsc};
 use std::time::Duration;
 
 use anyhow::Context;
 use corqtt_cluster::{
     Answer, Boot, Bootstrap, Carried, Carrier, Claim, Core, CoreEvent, CoreSettings, Credentials,
-    Delta, Entry, Exchange, Farewell, MEMBERS_MAX, Output, OwnClients, OwnRows, OwnWills, Proposer,
-    Shards, Timeouts, Verdict, Way, Will, WillId, Wish, decode_will, encode_will,
+    Delta, Entry, Exchange, Farewell, HandOvers, Holder, MEMBERS_MAX, Output, OwnClients, OwnRows,
+    OwnWills, Proposer, Shards, Timeouts, Verdict, Way, Will, WillId, Wish, decode_will,
+    encode_will,
 };
 use corqtt_port::calendar::Calendar;
 use corqtt_port::claims::{self, Lease, Said, Told};
 use corqtt_port::copies::{Copies, Difference};
+use corqtt_port::estate::Estates;
+use corqtt_port::handover::Fate;
 use corqtt_port::kernel::wall_ms;
 use corqtt_port::lane::{self, Receiver, Sender};
-use corqtt_port::routes::{Batch, Mark};
+use corqtt_port::routes::{Batch, Mark, Serial};
 use corqtt_shards::ToShard;
 use corqtt_topics::ShardId;
 use nix::sys::signal::{Signal, kill};
@@ -88,6 +91,7 @@ impl Lanes {
 #[derive(Debug)]
 pub(crate) struct Cluster {
     core: Core,
+    hand_overs: Arc<HandOvers>,
     is_out: Arc<AtomicBool>,
     is_stopping: Arc<AtomicBool>,
     files: Files,
@@ -100,7 +104,7 @@ struct Files {
     tls: Option<LinkTlsSettings>,
 }
 
-type Owner = Box<dyn Fn(&str) -> usize + Send + Sync>;
+type Owner = Arc<dyn Fn(&str) -> usize + Send + Sync>;
 
 /// What a node's cluster needs to know of the node.
 pub(crate) struct Node<'a> {
@@ -118,12 +122,14 @@ pub(crate) struct Node<'a> {
     pub(crate) calendar: Calendar,
     /// One that no shard has, for the cluster's thread.
     pub(crate) cpu: Option<usize>,
+    /// The other nodes' stores, if it can open them.
+    pub(crate) estates: Option<Arc<dyn Estates>>,
 }
 
 /// What runs on the cluster's thread for the shards.
 pub(crate) struct Member {
     exchange: Arc<Exchange>,
-    clients: Mutex<OwnClients>,
+    clients: Arc<Mutex<OwnClients>>,
     wills: Mutex<OwnWills>,
     lease: Arc<Lease>,
     inboxes: Vec<Sender<ToShard>>,
@@ -133,8 +139,11 @@ pub(crate) struct Member {
     claim_max: Duration,
     /// Not there while the thread begins.
     proposer: OnceLock<Proposer>,
-    /// All shards have applied the entries up to this one.
-    applied: AtomicU64,
+    hand_overs: OnceLock<Arc<HandOvers>>,
+    estates: Option<Arc<dyn Estates>>,
+    calendar: Calendar,
+    /// Sessions that began anew elsewhere, and by which claim. They wait for the lease: their messages go by today's routes.
+    stranded: Mutex<Vec<(Box<str>, u64)>>,
     /// Who waits until clients may come; gone when they may.
     waiting: Mutex<Waiting>,
     /// It is none of the cluster any more, or never will be.
@@ -188,7 +197,7 @@ impl Cluster {
             tls: settings.tls.clone(),
         };
         let credentials = credentials(&files)?;
-        let (minority_start, cpu) = (settings.minority_start, node.cpu);
+        let cpu = node.cpu;
         let core = core_settings(settings, node.name, node.directory, credentials)?;
         let member = Member::new(node, &lanes, settings.link_stall, tell)?;
         let core = Core::start(core, member.rows(), member.ear(), member.carrier())?;
@@ -196,9 +205,10 @@ impl Cluster {
         if let Some(cpu) = cpu {
             proposer.spawn(async move { pin(cpu) });
         }
-        member.attend(&proposer, lanes, minority_start);
+        let hand_overs = member.attend(&proposer, lanes, settings);
         Ok(Self {
             core,
+            hand_overs,
             is_out: member.is_out.clone(),
             is_stopping: member.is_stopping.clone(),
             files,
@@ -222,6 +232,19 @@ impl Cluster {
     /// Who knows the cluster, as this node sees it.
     pub(crate) fn proposer(&self) -> Proposer {
         self.core.proposer()
+    }
+
+    /// Has other nodes take this one's sessions and what its outboxes hold. False: not all of that happened `within` that time.
+    pub(crate) fn give_all(&self, within: Duration) -> bool {
+        let (hand_overs, (done, is_done)) = (self.hand_overs.clone(), mpsc::channel());
+        let giving = self.proposer().spawn(async move {
+            hand_overs.give_all().await;
+            // nobody listens any more if it took too long
+            let _ = done.send(());
+        });
+        let is_done = is_done.recv_timeout(within).is_ok();
+        giving.abort();
+        is_done
     }
 
     /// Tells the others that this node is gone, for good if it is to leave, and ends. False if it was none of them any more.
@@ -249,6 +272,7 @@ impl Member {
             connect_timeout,
             copies,
             calendar,
+            estates,
             ..
         } = node;
         let shards = u8::try_from(inboxes.len()).context("more shards than lanes")?;
@@ -260,15 +284,19 @@ impl Member {
         let mut restored = Vec::new();
         lanes.said.drain(&mut restored);
         for said in restored {
-            hold(&mut clients, said);
+            match said {
+                Said::Marked(serial) => _ = exchange.intake().note(serial),
+                said => hold(&mut clients, said),
+            }
         }
+        exchange.intake().guard(lanes.lease.clone());
         let waiting = Waiting {
             tell: Some(tell),
             ..Waiting::default()
         };
         Ok(Arc::new(Self {
             exchange,
-            clients: Mutex::new(clients),
+            clients: Arc::new(Mutex::new(clients)),
             wills: Mutex::default(),
             lease: lanes.lease.clone(),
             inboxes,
@@ -276,7 +304,10 @@ impl Member {
             // before the shard gives up on the client
             claim_max: connect_timeout / 2,
             proposer: OnceLock::new(),
-            applied: AtomicU64::new(0),
+            hand_overs: OnceLock::new(),
+            estates,
+            calendar,
+            stranded: Mutex::default(),
             waiting: Mutex::new(waiting),
             is_out: Arc::default(),
             is_stopping: Arc::default(),
@@ -314,11 +345,26 @@ impl Member {
         self: &Arc<Self>,
         proposer: &Proposer,
         lanes: Lanes,
-        minority_start: bool,
-    ) {
+        settings: &ClusterSettings,
+    ) -> Arc<HandOvers> {
+        let inboxes = self.inboxes.clone();
+        let holder = Holder {
+            shards: inboxes.len(),
+            owner: self.owner.clone(),
+            tell: Box::new(move |shard, told| inboxes[shard].push(ToShard::Told(told))),
+            clients: self.clients.clone(),
+            lease: self.lease.clone(),
+            calendar: self.calendar,
+            exchange: self.exchange.clone(),
+            estates: self.estates.clone(),
+            holder_timeout: settings.holder_timeout,
+        };
+        let hand_overs = self
+            .hand_overs
+            .get_or_init(|| HandOvers::start(proposer, holder));
         let _ = self.proposer.set(proposer.clone());
         // what was applied meanwhile
-        proposer.applied(self.applied.load(Ordering::Acquire));
+        proposer.applied(self.lease.applied());
         for (lane, receiver) in (self.inboxes.len() as u8..).zip(lanes.receivers) {
             let member = self.clone();
             let lane = ShardId(lane);
@@ -326,9 +372,10 @@ impl Member {
         }
         let listening = self.clone();
         proposer.spawn(each(lanes.said, move |said| listening.handle_said(said)));
-        if minority_start {
+        if settings.minority_start {
             proposer.spawn(self.clone().open_cut_off());
         }
+        hand_overs.clone()
     }
 
     fn handle(&self, lane: ShardId, message: ToShard) {
@@ -341,7 +388,7 @@ impl Member {
                 exchange.interest(&batch, |deltas| proposer.push(deltas));
             }
             ToShard::Batch(batch) => {
-                let applied = self.applied.load(Ordering::Acquire);
+                let applied = self.lease.applied();
                 if !exchange.publish(lane, &batch, applied) {
                     log::error!(lane = lane.0; "messages for a node that is not there");
                 }
@@ -365,6 +412,12 @@ impl Member {
                 }]);
             }
             held @ Said::Held { .. } => hold(&mut lock(&self.clients), held),
+            Said::Marked(serial) => _ = self.exchange.intake().note(serial),
+            Said::Reply(ticket, reply) => {
+                if let Some(hand_overs) = self.hand_overs.get() {
+                    hand_overs.handle_reply(ticket, reply);
+                }
+            }
             Said::Ended { client_id, number } => {
                 let (row, _) = proposer.client(&client_id);
                 let me = proposer.me();
@@ -460,7 +513,18 @@ impl Member {
         loop {
             match proposer.propose(&entry, self.claim_max).await {
                 Ok(agreed) if proposer.applied_here(agreed.index).await => {
-                    return self.claim_agreed(proposer, asked, &claim, &agreed.answer, is_answered);
+                    let mut verdict = self.claim_agreed(proposer, &claim, &agreed.answer);
+                    if !is_answered
+                        && verdict == claims::Verdict::HeldElsewhere
+                        && let Some(hand_overs) = self.hand_overs.get()
+                        && hand_overs.bring(&asked.client_id, self.claim_max).await
+                    {
+                        verdict = claims::Verdict::Again;
+                    }
+                    if !is_answered || matches!(verdict, claims::Verdict::Granted { .. }) {
+                        self.answer(asked, verdict);
+                    }
+                    return;
                 }
                 Ok(_) => return,
                 Err(error) => {
@@ -484,14 +548,7 @@ impl Member {
     }
 
     /// This node has applied a claim, and what came before it.
-    fn claim_agreed(
-        &self,
-        proposer: &Proposer,
-        asked: &claims::Claim,
-        claim: &Claim,
-        answer: &Answer,
-        is_answered: bool,
-    ) {
+    fn claim_agreed(&self, proposer: &Proposer, claim: &Claim, answer: &Answer) -> claims::Verdict {
         let (row, _) = proposer.client(&claim.client_id);
         let lives = lock(&self.clients).answered(proposer.me(), claim, row.as_ref());
         if !lives && matches!(answer, Answer::Claim(Verdict::Granted { .. })) {
@@ -501,7 +558,7 @@ impl Member {
                 connection: claim.connection,
             }]);
         }
-        let verdict = match answer {
+        match answer {
             Answer::Claim(Verdict::Granted { .. }) if lives => claims::Verdict::Granted {
                 number: claim.connection,
                 clean_start: claim.clean_start,
@@ -510,9 +567,6 @@ impl Member {
             Answer::Claim(Verdict::OtherUser) => claims::Verdict::OtherUser,
             // the client is elsewhere meanwhile, or this start is over
             _ => claims::Verdict::Unknown,
-        };
-        if !is_answered || matches!(verdict, claims::Verdict::Granted { .. }) {
-            self.answer(asked, verdict);
         }
     }
 
@@ -557,11 +611,13 @@ impl Member {
                     // it is at another node since, and may have retained something newer
                     Arc::make_mut(&mut will.message).retain = false;
                 }
+                let is_known = !member.exchange.intake().note(Serial::of_will(will.name));
                 member.tell(&client_id, |client_id| Told::Will {
                     client_id,
                     username,
                     will,
                     number,
+                    is_known,
                 });
             }
         };
@@ -593,8 +649,16 @@ impl Member {
                 }
             }
             // what the log says of former starts is looked up when this one begins
-            Output::Ended { client_id, epoch } if lock(&self.clients).boot().is_some() => {
-                self.end_session(client_id, *epoch);
+            Output::Ended {
+                client_id,
+                epoch,
+                fate,
+            } if lock(&self.clients).boot().is_some() => {
+                self.end_session(client_id, *epoch, *fate);
+            }
+            Output::Fresh { client_id, epoch } if lock(&self.clients).boot().is_some() => {
+                let epoch = *epoch;
+                self.tell(client_id, |client_id| Told::Fresh { client_id, epoch });
             }
             Output::WillDue {
                 boot,
@@ -617,8 +681,29 @@ impl Member {
         }
     }
 
-    fn end_session(&self, client_id: &str, epoch: u64) {
-        self.tell(client_id, |client_id| Told::Ended { client_id, epoch });
+    fn end_session(&self, client_id: &str, epoch: u64, fate: Fate) {
+        if fate == Fate::Stranded && !self.lease.is_current() {
+            self.exchange.intake().set_informed(false);
+            return lock(&self.stranded).push((client_id.into(), epoch));
+        }
+        self.tell(client_id, |client_id| Told::Ended {
+            client_id,
+            epoch,
+            fate,
+        });
+    }
+
+    /// This node has caught up: the shards hear what waited for that, before they or its peers go on.
+    fn hand_on_stranded(&self) {
+        let fate = Fate::Stranded;
+        for (client_id, epoch) in std::mem::take(&mut *lock(&self.stranded)) {
+            self.tell(&client_id, |client_id| Told::Ended {
+                client_id,
+                epoch,
+                fate,
+            });
+        }
+        self.exchange.intake().set_informed(true);
     }
 
     /// The cluster took a start of this node for dead.
@@ -630,6 +715,9 @@ impl Member {
             }
             // nobody waits any more until this node has applied something
             self.lease.revoke();
+            // its next start looks up what became of its sessions
+            self.exchange.intake().set_informed(false);
+            lock(&self.stranded).clear();
             let number = clients.end();
             let mut wills = vec![Vec::new(); self.inboxes.len()];
             for client_id in lock(&self.wills).end() {
@@ -642,7 +730,7 @@ impl Member {
     }
 
     fn has_applied(&self, index: u64) {
-        self.applied.fetch_max(index, Ordering::AcqRel);
+        self.lease.set_applied(index);
         if let Some(proposer) = self.proposer.get() {
             proposer.applied(index);
         }
@@ -657,8 +745,13 @@ impl Member {
                     self.is_dead(before);
                 }
                 lock(&self.clients).begin(boot);
-                for (client_id, epoch) in ended {
-                    self.end_session(&client_id, epoch);
+                self.exchange.intake().set_informed(true);
+                for (client_id, epoch, fate) in ended {
+                    self.end_session(&client_id, epoch, fate);
+                }
+                if let Some(hand_overs) = self.hand_overs.get() {
+                    // nobody needs to know what is left
+                    drop(hand_overs.tidy());
                 }
             }
             CoreEvent::Applied(applied) => {
@@ -670,6 +763,7 @@ impl Member {
                 self.has_applied(index);
             }
             CoreEvent::Lease(until_ns) => {
+                self.hand_on_stranded();
                 self.lease.extend(until_ns);
                 self.may_open();
             }
@@ -774,6 +868,7 @@ pub(crate) fn core_settings(
             lease: settings.lease,
         },
         forget_node: settings.node_forget_timeout,
+        holder_timeout: settings.holder_timeout,
     })
 }
 
@@ -888,11 +983,12 @@ pub(crate) mod tests {
                 name,
                 directory: &directory.join(name),
                 inboxes: vec![sender],
-                owner: Box::new(|_| 0),
+                owner: Arc::new(|_| 0),
                 connect_timeout: Duration::from_secs(20),
                 copies: Arc::new(Copies::shared(0, at as u64 + 1)),
                 calendar: Calendar::begin(),
                 cpu: None,
+                estates: None,
             };
             let lanes = Lanes::new().expect("lanes");
             let claims = lanes.claims.clone();
@@ -990,11 +1086,12 @@ pub(crate) mod tests {
             name: "a",
             directory: Path::new(""),
             inboxes: vec![sender],
-            owner: Box::new(|_| 0),
+            owner: Arc::new(|_| 0),
             connect_timeout: Duration::ZERO,
             copies: Arc::new(Copies::shared(0, 1)),
             calendar: Calendar::begin(),
             cpu: None,
+            estates: None,
         };
         let lanes = Lanes::new().expect("lanes");
         let (tell, _) = mpsc::channel();

@@ -2,8 +2,9 @@
 //! The broker's process: reads settings, starts logging, then everything else, and takes every signal.
 
 use std::io::Write;
+use std::os::unix::process::CommandExt;
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
 use std::time::{Duration, Instant};
 
 use nix::sys::signal::{SigSet, Signal};
@@ -77,6 +78,7 @@ pub fn main(edges: Edges) -> ExitCode {
         }
     };
     logging::log_panics(&log);
+    LOG.get_or_init(|| log.clone());
     // half a broker is worse than none: whichever thread panics, the process ends
     let tell = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -115,6 +117,26 @@ pub fn main(edges: Edges) -> ExitCode {
     };
     log.shutdown();
     code
+}
+
+/// For whichever thread has the process begin anew.
+static LOG: OnceLock<logging::LogHandle> = OnceLock::new();
+
+/// Runs this program again in this process, as after a crash: for a node whose memory is of no use any more. Returns only if
+/// that fails.
+pub(crate) fn begin_anew() -> std::io::Error {
+    if let Some(log) = LOG.get() {
+        // a log that hangs holds nothing up
+        let _ = log.flush(Duration::from_secs(1));
+    }
+    // the file may have been replaced since
+    let program = std::env::current_exe().ok().filter(|path| path.exists());
+    let mut again = std::process::Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
+    let mut words = std::env::args_os();
+    again
+        .arg0(words.next().unwrap_or_default())
+        .args(words)
+        .exec()
 }
 
 /// `corqtt store`, on a store that no broker uses.

@@ -37,7 +37,7 @@ use crate::random;
 use crate::reload::Outcome;
 use crate::settings::{
     self, Address, ClusterSettings, Leave, Limit, LimitSettings, ListenerSettings, ListenerSocket,
-    MinorityPublish, Settings, StorageSync, StorageWay, TlsSettings,
+    MinorityPublish, OutboxFull, Settings, StorageSync, StorageWay, TlsSettings,
 };
 use crate::store::{self, Keeper, Opened};
 use crate::tls;
@@ -200,11 +200,12 @@ impl Broker {
                     name,
                     directory: &settings.raft_dir,
                     inboxes: inboxes.clone(),
-                    owner: Box::new(owner(&config)),
+                    owner: Arc::new(owner(&config)),
                     connect_timeout: settings.limits.connect_timeout,
                     copies,
                     calendar: config.calendar,
                     cpu: spare_cpu(&config.cpus),
+                    estates: store::estates(settings),
                 };
                 Some(Cluster::start(of, node, lanes, joined)?)
             }
@@ -319,6 +320,7 @@ impl Broker {
         if self.leave == Leave::Now && self.cluster.is_some() {
             return self.end_now();
         }
+        let mut leaves = self.leave == Leave::Leave;
         if let Some(cluster) = &self.cluster {
             let departure = match self.leave {
                 Leave::Leave => Departure::Leaving,
@@ -327,6 +329,9 @@ impl Broker {
             cluster.proposer().depart(departure, timeout / 2);
         }
         for step in [DrainStep::Wills, DrainStep::Close] {
+            if step == DrainStep::Close && leaves {
+                leaves = self.give_all(deadline);
+            }
             if !self.step(step, deadline) {
                 // there is more to tell of than the cluster's
                 let _ = self.end_now();
@@ -337,9 +342,10 @@ impl Broker {
         }
         self.edge.stop();
         let ended = self.shards.into_iter().all(|shard| shard.join().is_ok());
-        let farewell = match self.leave {
-            Leave::Leave => Farewell::Leaves(deadline.saturating_duration_since(Instant::now())),
-            Leave::Drain | Leave::Now => Farewell::Stays,
+        let farewell = if leaves {
+            Farewell::Leaves(deadline.saturating_duration_since(Instant::now()))
+        } else {
+            Farewell::Stays
         };
         let was_out = self.cluster.is_some_and(|cluster| !cluster.stop(farewell));
         if let Some(keeper) = self.keeper {
@@ -352,6 +358,21 @@ impl Broker {
         } else {
             Ok(())
         }
+    }
+
+    /// Whether other nodes have all that this one kept. A quarter of the time is left for what comes behind.
+    fn give_all(&self, deadline: Instant) -> bool {
+        let within = deadline.saturating_duration_since(Instant::now()) * 3 / 4;
+        let is_given = self
+            .cluster
+            .as_ref()
+            .is_none_or(|cluster| cluster.give_all(within));
+        if !is_given {
+            log::error!(
+                "this node has not left the cluster for good: it still has sessions, or messages for other nodes; start it again and let it leave when all others are up, or with a longer drain-timeout"
+            );
+        }
+        is_given
     }
 
     /// What was acknowledged is written, and other nodes need not find out; clients see their connections end with the
@@ -776,6 +797,10 @@ fn limits(from: &LimitSettings, cluster: Option<&ClusterSettings>, descriptors: 
         topic_levels_max: from.topic_levels.map_or(0, usize::from),
         will_row_bytes_max: cluster.map_or(0, |cluster| size(cluster.will_row_bytes_max)),
         fence_timeout: cluster.map_or(Duration::ZERO, |cluster| cluster.fence_timeout),
+        link_stall: cluster.map_or(Duration::ZERO, |cluster| cluster.link_stall),
+        outbox_bytes_max: cluster.map_or(0, |cluster| cluster.outbox_bytes),
+        outbox_drops_oldest: cluster
+            .is_some_and(|cluster| cluster.outbox_full == OutboxFull::DropOldest),
         publishes_without_lease: cluster
             .is_some_and(|cluster| cluster.minority_publish == MinorityPublish::Accept),
     }

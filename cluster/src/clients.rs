@@ -113,6 +113,11 @@ impl OwnClients {
         self.number
     }
 
+    /// A claim of that client has no answer yet.
+    pub(crate) fn is_claimed(&self, client_id: &str) -> bool {
+        self.waiting.contains(client_id)
+    }
+
     /// Which start this is, once it has begun.
     #[must_use]
     pub const fn boot(&self) -> Option<Boot> {

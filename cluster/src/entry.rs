@@ -248,6 +248,60 @@ pub enum Entry {
         /// Whether.
         is_banned: bool,
     },
+    /// A session begins to move: until that ends only a Clean Start is granted. Its index names the hand-over.
+    Freeze {
+        /// Whose.
+        client_id: CompactString,
+        /// Where to.
+        node: NodeId,
+        /// Which start of that node.
+        boot: Boot,
+    },
+    /// A hand-over goes on; refused if it has ended.
+    HandOver {
+        /// Whose.
+        client_id: CompactString,
+        /// The index of its [`Entry::Freeze`].
+        began: u64,
+        /// How far it is.
+        stage: Stage,
+    },
+    /// Nothing was heard of a node for `holder-timeout`, or something is again. Meanwhile its sessions may begin anew elsewhere.
+    HolderDown {
+        /// Which.
+        node: NodeId,
+        /// Its last start.
+        boot: Boot,
+        /// Whether.
+        is_down: bool,
+    },
+    /// Other nodes hold all sessions of a dead one: its routes go, and nothing more is kept for it.
+    Adopted {
+        /// Which.
+        node: NodeId,
+        /// The index of its [`Entry::NodeDead`].
+        died_at: u64,
+        /// Its outboxes are empty too, and so are those for it: nothing can come of it any more.
+        is_wound_up: bool,
+    },
+}
+
+/// How far a hand-over is. The last three end it; the first of them in the log wins.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Stage {
+    /// The new holder's routes are in the tables: what is matched from this index on is its own.
+    Cut,
+    /// The new holder is about to store messages of shared groups that the old one has too.
+    Copied {
+        /// The highest sequence number among them.
+        shared_upto: u64,
+    },
+    /// The new holder's store has the session.
+    Moved,
+    /// The old holder has no such session.
+    Missing,
+    /// The session stays where it is.
+    Void,
 }
 
 /// The version of [`encode_entry`].

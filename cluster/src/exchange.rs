@@ -31,6 +31,7 @@ use tokio::time::Instant;
 
 use crate::core::{Carrier, StreamNumbers};
 use crate::entry::{Delta, NodeId, Want};
+use crate::intake::Intake;
 use crate::machine::Output;
 use crate::merge::Merge;
 use crate::own::OwnRoutes;
@@ -42,6 +43,8 @@ const STREAM_BYTES_MAX: usize = usize::MAX;
 const OUTSTANDING_MAX: u64 = 64 * 1024;
 /// The shard that gives a stamp, or that of its topic, has counted the message by then (ns).
 const UNCOUNTED_MAX: u64 = 10 * 1_000_000_000;
+/// How often a stream that waits for this node to catch up looks whether it has.
+const INTAKE_PERIOD: Duration = Duration::from_millis(10);
 /// The verdict of an entry that was refused.
 const REFUSED: u8 = 1;
 // who keeps a payload in place keeps no frame but its own
@@ -65,6 +68,8 @@ enum Origin {
     Tables,
     /// A stream, by its place.
     Stream(usize),
+    /// The node is dead, and its heir brings what it had.
+    Heir,
 }
 
 /// A stream of a peer's shard; it outlives the links that carry it.
@@ -92,17 +97,27 @@ struct Arriving {
 enum NotReceived {
     Gap(OutOfOrder),
     Unreadable(InvalidWire),
+    /// Not before this node knows what became of its sessions up to that index.
+    Early(u64),
 }
 
 impl Arriving {
     /// The messages of a frame that did not come before, if there are any. They are read first: what counts as received is
     /// acknowledged with what comes behind it, and never sent again.
-    fn receive(&mut self, frame: &Frame, ahead_ms: i64) -> Result<Option<Batch>, NotReceived> {
+    fn receive(
+        &mut self,
+        frame: &Frame,
+        ahead_ms: i64,
+        intake: &Intake,
+    ) -> Result<Option<Batch>, NotReceived> {
         let known = self.incoming.known(frame).map_err(NotReceived::Gap)?;
         let (count, first) = (frame.count, frame.first);
         let read = || decode_publishes(&frame.body, count, first, known, ShardId(0), ahead_ms);
         let batch = (known < count).then(read).transpose();
         let batch = batch.map_err(NotReceived::Unreadable)?;
+        if let Some(index) = batch.as_ref().and_then(|batch| intake.holds(batch)) {
+            return Err(NotReceived::Early(index));
+        }
         self.incoming
             .handle_frame(frame)
             .map_err(NotReceived::Gap)?;
@@ -186,6 +201,7 @@ pub struct Exchange {
     link_stall: Duration,
     to: Box<dyn Shards>,
     state: Mutex<State>,
+    intake: Intake,
     /// A shard has marked something.
     marked: Notify,
     /// A peer was compared with, or is gone.
@@ -227,6 +243,7 @@ impl Exchange {
             link_stall,
             to,
             state: Mutex::new(state),
+            intake: Intake::default(),
             marked: Notify::new(),
             compared: Notify::new(),
         })
@@ -234,6 +251,12 @@ impl Exchange {
 
     fn state(&self) -> MutexGuard<'_, State> {
         lock(&self.state)
+    }
+
+    /// What all that comes from other nodes passes.
+    #[must_use]
+    pub const fn intake(&self) -> &Intake {
+        &self.intake
     }
 
     /// It is the lane to the tables; those behind it are nodes'.
@@ -462,6 +485,7 @@ impl Exchange {
                             }
                         }
                     }
+                    Origin::Heir => {}
                     Origin::Stream(at) => {
                         sources[at].marked(marked.done, marked.kept, &marked.refused);
                     }
@@ -625,7 +649,13 @@ impl Exchange {
         self.marked.notify_waiters();
         let shard = ShardId(header.shard % self.shards);
         let reading = async {
-            while let Ok(frame) = accepted.frames.next().await {
+            let mut early = None;
+            loop {
+                let next = match early.take() {
+                    Some(frame) => Ok(frame),
+                    None => accepted.frames.next().await,
+                };
+                let Ok(frame) = next else { break };
                 // before it counts as received: this ends where it waits when the link does
                 if !self.has_room(peer, shard).await {
                     break;
@@ -635,11 +665,17 @@ impl Exchange {
                     if state.link != link {
                         break;
                     }
-                    state.receive(&frame, ahead_ms)
+                    state.receive(&frame, ahead_ms, &self.intake)
                 };
                 match received {
                     Ok(None) => {}
-                    Ok(Some(batch)) => self.arrived(peer, at, shard, batch),
+                    Ok(Some(batch)) => _ = self.arrived(peer, Origin::Stream(at), shard, batch),
+                    Err(NotReceived::Early(index)) => {
+                        while !self.intake.admits(index) {
+                            tokio::time::sleep(INTAKE_PERIOD).await;
+                        }
+                        early = Some(frame);
+                    }
                     Err(NotReceived::Gap(error)) => {
                         log::warn!(error:% = error; "a peer's stream is not in order");
                         break;
@@ -677,19 +713,46 @@ impl Exchange {
         }
     }
 
-    /// Messages of a stream go to their shard.
-    fn arrived(&self, peer: NodeId, at: usize, shard: ShardId, mut batch: Batch) {
+    /// Messages of a node go to their shard: the place of its lane, and the number of the last one there.
+    fn arrived(
+        &self,
+        peer: NodeId,
+        origin: Origin,
+        shard: ShardId,
+        mut batch: Batch,
+    ) -> Option<(u8, u64)> {
         let mut state = self.state();
-        let Some(place) = state.lanes.get(&peer).copied() else {
-            return;
+        let place = *state.lanes.get(&peer)?;
+        let node = state.nodes[usize::from(place)].as_mut()?;
+        let merge = &mut node.inbound[usize::from(shard.0)].merge;
+        self.intake.blank_repeats(&mut batch);
+        batch.from = self.lane(place);
+        let count = batch.items.len() as u32;
+        batch.first = merge.push(origin, batch.first, count);
+        let last = batch.first + u64::from(count) - 1;
+        // under the lock: what is numbered first is first there
+        self.to.batch(shard, batch);
+        Some((place, last))
+    }
+
+    /// Messages of a dead node come as if it had sent them; over when they are kept. False: this node cannot take them now.
+    pub(crate) async fn take_from_heir(&self, dead: NodeId, batch: Batch) -> bool {
+        if self.intake.holds(&batch).is_some() || self.place(&mut self.state(), dead).is_none() {
+            return false;
+        }
+        let Some((place, last)) = self.arrived(dead, Origin::Heir, ShardId(0), batch) else {
+            return false;
         };
-        if let Some(node) = &mut state.nodes[usize::from(place)] {
-            let merge = &mut node.inbound[usize::from(shard.0)].merge;
-            batch.from = self.lane(place);
-            let count = batch.items.len() as u32;
-            batch.first = merge.push(Origin::Stream(at), batch.first, count);
-            // under the lock: what is numbered first is first there
-            self.to.batch(shard, batch);
+        let is_kept = |node: &Node| node.inbound[0].merge.kept() >= last;
+        loop {
+            let marked = self.marked.notified();
+            if self.state().nodes[usize::from(place)]
+                .as_ref()
+                .is_some_and(is_kept)
+            {
+                return true;
+            }
+            marked.await;
         }
     }
 }
@@ -906,7 +969,10 @@ impl Carrier for Carried {
             let node = place.and_then(|place| state.nodes[place].as_ref());
             node.map(|node| node.streams.clone()).unwrap_or_default()
         };
-        let mut numbers = StreamNumbers::default();
+        let mut numbers = StreamNumbers {
+            outbox: self.0.copies.backlogs().of(peer.0.get()),
+            ..StreamNumbers::default()
+        };
         for stream in streams {
             let outgoing = stream.outgoing();
             numbers.entries += outgoing.last();
@@ -963,7 +1029,7 @@ mod tests {
             kept: 0,
             body: Bytes::from_static(b"?"),
         };
-        let received = arriving.receive(&frame, 0).map(|_| ());
+        let received = arriving.receive(&frame, 0, &Intake::default()).map(|_| ());
         assert_eq!(received, Err(NotReceived::Unreadable(InvalidWire::Count)));
         assert_eq!(arriving.incoming.received(), 0);
     }

@@ -15,6 +15,8 @@ mod core;
 mod entry;
 mod exchange;
 mod gossip;
+mod handover;
+mod intake;
 mod lease;
 mod machine;
 mod merge;
@@ -36,7 +38,7 @@ pub use core::{
 pub use corqtt_quic::{Identity, InvalidIdentity, LinkNumbers};
 pub use corqtt_wire::{InvalidWire, decode_will, encode_will};
 pub use entry::{
-    Boot, Claim, Delta, Entry, InvalidEntry, NodeId, Rows, Timeouts, Want, Will, WillId,
+    Boot, Claim, Delta, Entry, InvalidEntry, NodeId, Rows, Stage, Timeouts, Want, Will, WillId,
     decode_entry, encode_entry,
 };
 pub use exchange::{Carried, Exchange, Shards};
@@ -44,6 +46,8 @@ pub use gossip::{
     Card, Event, Gossip, GossipError, NotJoined, OnStranger, Seal, Settings as GossipSettings,
     TAGS_BYTES_MAX, Tags, tags_bytes,
 };
+pub use handover::{HandOvers, Holder};
+pub use intake::Intake;
 pub use lease::Lease;
 pub use machine::{
     Answer, Census, ClientRow, InvalidSnapshot, Kind, MEMBERS_MAX, Machine, NodeRow, Output,

@@ -81,6 +81,12 @@ impl<S: Copy + PartialEq> Merge<S> {
         first
     }
 
+    /// The last item that the shard has kept.
+    #[must_use]
+    pub const fn kept(&self) -> u64 {
+        self.kept
+    }
+
     /// Items that the shard has not kept.
     #[must_use]
     pub const fn outstanding(&self) -> u64 {

@@ -300,6 +300,8 @@ fn messages(shard: u8, first: u64, topics: &[&str]) -> Batch {
             is_owed: false,
             passed_on: 0,
             retained: None,
+            index: 0,
+            label: None,
         };
         batch.items.push(Item::Publish(publish));
     }

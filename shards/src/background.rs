@@ -189,7 +189,9 @@ impl Shard {
             let step = fan_out_step(job.message.size());
             let end = hits.len().min(job.position + step);
             for hit in &hits[job.position..end] {
-                if !self.sessions.is_since(hit.client.0, job.begun) {
+                if !self.sessions.is_since(hit.client.0, job.begun)
+                    && !self.tenures.is_stand_in(hit.client.0)
+                {
                     continue;
                 }
                 let retain = outgoing.message().retain && hit.retain_as_published;
@@ -288,12 +290,12 @@ impl Shard {
             Ask::Unban(client_id) => return self.ban(&client_id, false, query.id, query.reply),
             Ask::Bans => Answer::Bans(self.bans.list()),
             Ask::Publish(message) => {
-                self.publish_own(&message);
+                self.publish_own(&message, None);
                 Answer::Done
             }
             Ask::System(mut messages) => {
                 while let Some(message) = messages.pop_front() {
-                    self.publish_own(&message);
+                    self.publish_own(&message, None);
                     if self.work <= WORK_MAX / 2 && !messages.is_empty() {
                         let ask = Ask::System(messages);
                         let rest = ToShard::Admin(Query { ask, ..query });

@@ -13,6 +13,7 @@ use crate::connect::{Admitted, OTHER_USER, Pending, kept_will};
 use crate::extended::connect_of;
 use crate::lanes::Waiter;
 use crate::limits::Limited;
+use crate::restore::will_of;
 use crate::shard::Shard;
 use crate::wires::{Close, NONE, Stage, Why};
 
@@ -147,13 +148,19 @@ impl Shard {
                     self.close_taken(session);
                 }
             }
-            Told::Ended { client_id, epoch } => {
+            Told::Ask(ticket, ask) => self.handle_ask(ticket, ask),
+            Told::Fresh { client_id, epoch } => self.end_tenure(client_id, epoch, None),
+            Told::Ended {
+                client_id,
+                epoch,
+                fate,
+            } => {
                 if let Some(session) = self.sessions.find(&client_id) {
                     self.close_taken(session);
                 }
                 // with a connection that never lived it may be gone already
                 if let Some(session) = self.sessions.find(&client_id) {
-                    self.drop_session(session);
+                    self.give_up_session(session, epoch, fate);
                 }
                 self.dropping.push_back((client_id, epoch));
                 if self.keeping.records && self.keeping.lags() {
@@ -167,22 +174,16 @@ impl Shard {
                 username,
                 will,
                 number,
+                is_known,
             } => {
                 let testator = self.checks_publish.then(|| Identity {
                     client_id,
                     username,
                     remote: "".into(),
                 });
-                let Will {
-                    message,
-                    delay_secs,
-                    expiry_secs,
-                } = will;
-                let message = Arc::unwrap_or_clone(message);
-                self.send_will(
-                    corqtt_session::Will::restored(message, delay_secs, expiry_secs),
-                    testator,
-                );
+                let mut will = will_of(&will);
+                will.is_known = is_known;
+                self.send_will(will, testator);
                 self.say(Said::WillSent { number });
             }
             Told::Ban { client_id, banned } => self.ban_is_agreed(&client_id, banned),
@@ -223,7 +224,7 @@ impl Shard {
     }
 
     /// `[MQTT-3.1.4-2] [MQTT5-3.1.4-3]` on another node.
-    fn close_taken(&mut self, session: u32) {
+    pub(crate) fn close_taken(&mut self, session: u32) {
         let why = "its client id is connected to another node";
         self.close_lost(session, ReasonCode::SESSION_TAKEN_OVER, why);
     }
@@ -254,9 +255,21 @@ impl Shard {
                 }
                 return;
             }
-            Verdict::HeldElsewhere => (
+            Verdict::Again
+                if claiming
+                    .as_ref()
+                    .is_some_and(|(slot, _)| self.still_waits(*slot)) =>
+            {
+                if let Some((slot, Claiming { packet, admitted })) = claiming
+                    && let Some(connect) = connect_of(&packet)
+                {
+                    self.claim(slot, &connect, &packet, admitted);
+                }
+                return;
+            }
+            Verdict::HeldElsewhere | Verdict::Again => (
                 ReasonCode::SERVER_UNAVAILABLE,
-                "another node holds its session",
+                "another node holds its session, and cannot hand it over now",
             ),
             Verdict::OtherUser => (ReasonCode::NOT_AUTHORIZED, OTHER_USER),
             Verdict::Unknown => (
@@ -276,6 +289,13 @@ impl Shard {
             }
             self.refuse(slot, &connect, refusal.0, refusal.1);
         }
+    }
+
+    /// There is time for another claim, and somebody to answer: one of a client that has gone on would end its next connection.
+    fn still_waits(&mut self, slot: u32) -> bool {
+        let claim_ms = self.config.limits.connect_timeout.as_millis() as u64 / 2;
+        let has_time = self.now.mono_ms + claim_ms < self.wires.slots[slot as usize].clock_ms;
+        has_time && (self.says_more(slot) || !self.wires.has_hung_up(slot))
     }
 
     fn claim_granted(&mut self, slot: u32, claiming: Claiming, number: u64) -> bool {

@@ -206,6 +206,12 @@ pub struct Limits {
     pub fence_timeout: Duration,
     /// A node that is cut off from its cluster matches QoS 1 and 2 by what it knows.
     pub publishes_without_lease: bool,
+    /// What another node has not kept after so long is stored for it, and acknowledged.
+    pub link_stall: Duration,
+    /// Bytes that are kept for each other node, over all shards.
+    pub outbox_bytes_max: u64,
+    /// A full outbox drops its oldest message instead of refusing the new one.
+    pub outbox_drops_oldest: bool,
 }
 
 impl Default for Limits {
@@ -224,11 +230,22 @@ impl Default for Limits {
             will_row_bytes_max: 16 << 10,
             fence_timeout: Duration::from_secs(10),
             publishes_without_lease: false,
+            link_stall: Duration::from_secs(3),
+            outbox_bytes_max: 1 << 30,
+            outbox_drops_oldest: false,
         }
     }
 }
 
 impl Limits {
+    /// An outbox is in memory too, and a node that is down must not take that from everybody.
+    pub(crate) fn outbox_bytes(&self) -> u64 {
+        match self.memory_bytes_max {
+            0 => self.outbox_bytes_max,
+            memory => self.outbox_bytes_max.min(memory / 4),
+        }
+    }
+
     pub(crate) const fn retained(&self) -> bool {
         self.retained_messages_max > 0 || self.retained_bytes_max > 0
     }

@@ -109,7 +109,7 @@ struct Refused {
 }
 
 /// What a client has sent on its old connection is still to be read.
-enum LastWords {
+pub(crate) enum LastWords {
     /// In the next turns.
     Soon,
     /// Once the store has what its CONNACK waits for.
@@ -135,6 +135,7 @@ pub(crate) fn kept_will(will: &Will) -> store::Will {
         message: Arc::new(will.message.clone()),
         delay_secs: will.delay_secs,
         expiry_secs: will.expiry_secs,
+        name: will.name,
     }
 }
 
@@ -555,7 +556,7 @@ impl Shard {
     }
 
     /// A client has closed its old connection, and what it sent there is not read yet: it may end with DISCONNECT.
-    fn last_words(&mut self, client_id: &str) -> Option<LastWords> {
+    pub(crate) fn last_words(&mut self, client_id: &str) -> Option<LastWords> {
         let old = self.connection_of(client_id);
         let connection = self.wires.slots.get(old as usize)?;
         if connection.closing {
@@ -666,7 +667,7 @@ impl Shard {
     }
 
     /// There is more of a connection than CONNECT, or may be below its layers: what it says counts.
-    fn says_more(&self, slot: u32) -> bool {
+    pub(crate) fn says_more(&self, slot: u32) -> bool {
         let connection = &self.wires.slots[slot as usize];
         let unread = |fd| rustix::io::ioctl_fionread(fd).is_ok_and(|bytes| bytes > 0);
         connection.says_more
@@ -714,6 +715,7 @@ impl Shard {
                     },
                 );
             } else {
+                self.hand_overs.forget(existing);
                 self.catch_up(existing);
             }
         }
@@ -913,7 +915,7 @@ impl Shard {
         }
     }
 
-    fn finish_connect(&mut self, slot: u32, terms: Terms) {
+    fn finish_connect(&mut self, slot: u32, mut terms: Terms) {
         let version = self.wires.slots[slot as usize].version;
         // [MQTT-3.1.4-4] [MQTT-3.2.0-1] [MQTT5-3.1.4-5] [MQTT5-3.2.0-1] before anything else
         let connack_bytes = self.write_connack(slot, version, &terms);
@@ -941,6 +943,11 @@ impl Shard {
         }
         if let Some((method, _)) = &terms.authentication {
             self.methods.insert(slot, Method::new(method.clone()));
+        }
+        if let Some(will) = &mut terms.opening.will
+            && self.is_wills_row(will)
+        {
+            will.name = self.random();
         }
         let expiry_secs = terms.opening.session_expiry_secs;
         let state = &mut self.sessions.slots[session as usize].session;

@@ -856,7 +856,7 @@ impl Shard {
             self.declare(session, persistent, false);
             self.spread_interest();
             self.note_news(session);
-            if !self.keeps_place() {
+            if !self.keeps_place() && !self.hand_overs.is_moving(session) {
                 let slot = &mut self.sessions.slots[session as usize];
                 let has_other = |group: &str| self.topics.is_group_online(group);
                 let unsent = slot.session.take_unsent_shared(has_other);
@@ -938,6 +938,7 @@ impl Shard {
         self.topics
             .leave_groups_step(ClientKey(session), MEMBERSHIPS_MAX, &mut self.changes);
         self.left_pages.remove(&session);
+        self.hand_overs.forget(session);
         self.sessions.retire(session);
         self.end_subscriptions(session);
         self.redispatch(unsent, Former::Ended { is_one_commit });
@@ -1053,7 +1054,7 @@ impl Shard {
         let Some(slot) = self.sessions.slots.get_mut(session as usize) else {
             return;
         };
-        if !slot.used || slot.connection != NONE {
+        if !slot.used || slot.connection != NONE || self.hand_overs.is_moving(session) {
             return;
         }
         match slot.session.poll_deadline() {

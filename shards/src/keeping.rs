@@ -11,10 +11,11 @@
 //! leaves it again. Its publisher's acknowledgement does not wait for the store then: a receipt counts the sessions.
 //! A batch with nothing but such messages is not handed over at once: [`CommitDelay`].
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use corqtt_codec::{Message, MessageId, QoS};
+use corqtt_port::routes::{Label, Serial, WILLS_MARKED_MAX};
 use corqtt_port::store::{self, Answer, Op, Ops, Owed, Store, Token};
 use corqtt_session::{Change, Effect, Receipt};
 use corqtt_topics::{ShardId, Stamp};
@@ -80,6 +81,8 @@ pub(crate) struct Keeping {
     /// How many of them are for each shard.
     forwarding: Vec<u32>,
     receipts: Receipts,
+    /// (when, name) of the wills whose marks the store has.
+    marked_wills: BTreeSet<(u64, u64)>,
     /// Per node: the token that the last mark of its stream waits for.
     mark_tokens: Vec<Token>,
     /// Per shard: what its stream waits for, ascending.
@@ -101,6 +104,8 @@ pub(crate) struct Forward {
     pub(crate) recorded: bool,
     /// What it is retained as, by whichever shard.
     pub(crate) retained: Option<Stamp>,
+    /// What another node said of it.
+    pub(crate) label: Option<Arc<Label>>,
 }
 
 /// What the store is to have of a batch of another shard, as far as that is done.
@@ -246,6 +251,7 @@ impl Keeping {
             forwards: VecDeque::new(),
             forwarding: vec![0; usize::from(shards)],
             receipts: Receipts::default(),
+            marked_wills: BTreeSet::new(),
             mark_tokens: vec![Token(0); usize::from(shards)],
             marks: vec![VecDeque::new(); usize::from(shards)],
             is_full: false,
@@ -295,6 +301,23 @@ impl Keeping {
         self.push(Op::Will { client_id, will });
     }
 
+    /// The batch that gathers has all effects of the message with that serial.
+    pub(crate) fn mark(&mut self, serial: Serial, at_ms: u64) {
+        self.push(Op::Marked { serial, at_ms });
+        self.note_mark(serial, at_ms);
+    }
+
+    /// The store has a mark; of wills it has the newest ones only.
+    pub(crate) fn note_mark(&mut self, serial: Serial, at_ms: u64) {
+        if serial.is_of_will()
+            && self.marked_wills.insert((at_ms, serial.stream))
+            && self.marked_wills.len() > WILLS_MARKED_MAX
+            && let Some((_, oldest)) = self.marked_wills.pop_first()
+        {
+            self.push(Op::Unmarked(Serial::of_will(oldest)));
+        }
+    }
+
     /// The session of a client is over; `hash` is that of its id.
     pub(crate) fn end(&mut self, client_id: Arc<str>, hash: u64) {
         self.ending[0].insert(hash);
@@ -321,6 +344,11 @@ impl Keeping {
         } else {
             next
         })
+    }
+
+    /// That batch is kept.
+    pub(crate) fn is_kept(&self, token: Token) -> bool {
+        token <= self.kept
     }
 
     /// Something that was done up to now is not kept yet.
@@ -487,6 +515,11 @@ impl Keeping {
     /// How many messages wait for their records.
     pub(crate) fn forwards_len(&self) -> usize {
         self.forwards.len()
+    }
+
+    /// The indexes at which they were matched.
+    pub(crate) fn forward_indexes(&self) -> impl Iterator<Item = u64> {
+        self.forwards.iter().map(|(_, forward)| forward.owed.index)
     }
 
     /// The message goes on to its shards once everything up to now is kept.
@@ -812,6 +845,7 @@ impl Shard {
             waiter,
             recorded,
             retained,
+            label,
         } = forward;
         let message: &Message = &owed.message;
         crate::crash_point("forward");
@@ -837,6 +871,7 @@ impl Shard {
                 is_receiver,
                 Some((owed.id, recorded)),
             );
+            lane.label_last(owed.index, label.clone());
             if let Some(stamp) = retained.filter(|_| plain) {
                 lane.retain_last(stamp);
             }

@@ -13,9 +13,8 @@ use corqtt_port::claims::Told;
 use corqtt_port::copies::Difference;
 use corqtt_port::departure::Directions;
 use corqtt_port::lane::Sender;
-use corqtt_port::routes::{
-    Batch, Item, Mark, Publish, RetainedAsk, RetainedPage, SHARED_PAYLOAD_BYTES_MIN,
-};
+use corqtt_port::outbox::Parcel;
+use corqtt_port::routes::{Batch, Item, Label, Mark, Publish, RetainedAsk, RetainedPage};
 use corqtt_port::store::Answer as Stored;
 use corqtt_session::{AckKey, Receipt};
 use corqtt_topics::{Interest, ShardId, Stamp};
@@ -136,6 +135,8 @@ pub(crate) enum Waiter {
     Ban,
     /// The cluster, of the next session that was ended elsewhere.
     Dropped,
+    /// The cluster, for the reply with this ticket.
+    Reply(u64),
 }
 
 /// An item that somebody waits for until it is kept.
@@ -174,8 +175,10 @@ pub(crate) struct Lane {
     awaiting: VecDeque<Awaited>,
     /// Items among them that nobody waits for any more.
     given_up: usize,
-    /// (last item, bytes) of batches that are not [released](Self::released), ascending.
-    held: VecDeque<(u64, usize)>,
+    /// (last item, bytes, lowest index) of batches that are not [released](Self::released), ascending.
+    held: VecDeque<(u64, usize, u64)>,
+    /// The lowest index at which a message of the batch was matched.
+    batch_floor: u64,
     held_bytes: usize,
 }
 
@@ -197,6 +200,7 @@ impl Lane {
             awaiting: VecDeque::new(),
             given_up: 0,
             held: VecDeque::new(),
+            batch_floor: u64::MAX,
             held_bytes: 0,
         }
     }
@@ -290,32 +294,22 @@ impl Lane {
         }
         let batch = self.batch(me);
         batch.is_awaited |= is_awaited;
-        let topic = batch.put_topic(message.topic.as_str());
-        let properties = batch.put_text(message.properties);
-        let payload = message.payload;
-        let large = (payload.bytes.len() >= SHARED_PAYLOAD_BYTES_MIN).then(|| payload.to_bytes());
-        let small = if large.is_some() {
-            0..0
-        } else {
-            batch.put_text(payload.bytes)
-        };
         let publish = Publish {
-            topic,
-            properties,
-            small,
-            large,
-            qos: message.qos,
-            retain: message.retain,
-            expires_at_ms: message.expires_at_ms,
-            publisher,
-            plain,
-            groups: batch.put_groups(groups.iter().copied()),
             id: name.map(|(id, _)| id),
             is_owed: name.is_some_and(|(_, is_owed)| is_owed),
-            passed_on: 0,
-            retained: None,
+            ..batch.put_publish(message, publisher, plain, groups.iter().copied())
         };
         self.push(me, Item::Publish(publish))
+    }
+
+    /// Appends a message of an outbox; returns its number.
+    pub(crate) fn push_parcel(&mut self, me: ShardId, parcel: &Parcel, is_accepted: bool) -> u64 {
+        if self.is_due() {
+            self.flush();
+        }
+        self.retains |= parcel.retained.is_some();
+        let item = parcel.put(self.batch(me), is_accepted);
+        self.push(me, item)
     }
 
     fn last(&mut self) -> Option<&mut Publish> {
@@ -331,6 +325,25 @@ impl Lane {
             publish.retained = Some(Box::new(stamp));
             self.retains |= self.is_to_node;
         }
+    }
+
+    /// The message that was pushed last was matched at that index of the cluster's log, unless that is 0.
+    #[inline]
+    pub(crate) fn label_last(&mut self, index: u64, label: Option<Arc<Label>>) {
+        if index > 0 {
+            self.batch_floor = self.batch_floor.min(index);
+        } else if label.is_none() {
+            return;
+        }
+        if let Some(publish) = self.last() {
+            (publish.index, publish.label) = (index, label);
+        }
+    }
+
+    /// The lowest index among what is not [released](Self::released).
+    pub(crate) fn floor(&self) -> u64 {
+        let held = self.held.iter().map(|(.., floor)| *floor);
+        held.fold(self.batch_floor, u64::min)
     }
 
     /// So many nodes have passed on the message that was pushed last.
@@ -404,7 +417,8 @@ impl Lane {
             })
             .sum();
         let bytes = batch.bytes() + large;
-        self.held.push_back((self.next - 1, bytes));
+        let floor = std::mem::replace(&mut self.batch_floor, u64::MAX);
+        self.held.push_back((self.next - 1, bytes, floor));
         self.held_bytes += bytes;
         // before the lane is full, and connections wait for it
         batch.is_awaited |= self.is_half_full();
@@ -452,7 +466,7 @@ impl Lane {
             self.awaiting.pop_front();
         }
         self.sweep();
-        while let Some((last, bytes)) = self.held.front() {
+        while let Some((last, bytes, _)) = self.held.front() {
             if *last > self.released() {
                 break;
             }
@@ -467,6 +481,7 @@ mod tests {
     use super::*;
     use corqtt_codec::{Payload, QoS, TopicName};
     use corqtt_port::lane;
+    use corqtt_port::routes::SHARED_PAYLOAD_BYTES_MIN;
 
     fn message(payload: &[u8]) -> MessageRef<'_> {
         MessageRef {

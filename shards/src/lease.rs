@@ -23,6 +23,12 @@ impl Shard {
         self.lease.as_ref().is_none_or(|lease| lease.is_current())
     }
 
+    /// This shard has applied the cluster's log at least up to here; 0: there is no cluster.
+    #[inline]
+    pub(crate) fn applied(&self) -> u64 {
+        self.lease.as_ref().map_or(0, |lease| lease.applied())
+    }
+
     /// Whether this turn leaves persistent sessions alone.
     pub(crate) fn look_at_fence(&mut self) {
         if self.lease.is_none() {

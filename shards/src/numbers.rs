@@ -295,6 +295,8 @@ impl Shard {
             messages_received: self.counters.messages_received,
             messages_received_by_qos: meter.messages_received_by_qos,
             messages_sent: self.counters.messages_sent,
+            messages_relayed: self.counters.relayed,
+            sessions_adopted: self.counters.adopted,
             dropped,
             limited: self.counters.limited.all().collect(),
             refused: meter.refused.0.clone(),

@@ -337,7 +337,7 @@ impl Shard {
             };
             return self.acknowledge(slot, qos, id, refused);
         }
-        let routed = self.route(message, publisher, source, || Next::Nothing);
+        let routed = self.route(message, publisher, source, None, || Next::Nothing);
         self.acknowledge(slot, qos, id, routed);
     }
 
@@ -373,6 +373,7 @@ impl Shard {
         routed.strict |= recorded;
         let held = routed.held.take();
         let owed = routed.owed.len() as u16
+            + routed.posted.count_ones() as u16
             + held
                 .as_ref()
                 .map_or(0, |owed| owed.receivers().count_ones() as u16)
@@ -421,6 +422,7 @@ impl Shard {
             waiter: Some(waiter),
             recorded,
             retained,
+            label: None,
         });
     }
 

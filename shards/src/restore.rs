@@ -6,6 +6,7 @@ use std::num::NonZeroU32;
 use std::sync::{Arc, mpsc};
 
 use corqtt_codec::{Message, MessageId, PacketId, RetainHandling, TopicFilter};
+use corqtt_port::claims::Said;
 use corqtt_port::store::{self, Op};
 use corqtt_session::{Change, Held, SHARED_PAYLOAD_BYTES_MIN, Session, Will};
 use corqtt_topics::{ClientKey, Subscription};
@@ -63,16 +64,14 @@ impl Shard {
                 client_id, terms, ..
             } => {
                 self.finish_reviving(reviving);
-                let session = Session::restored(
+                let mut session = Session::restored(
                     &client_id,
                     terms.username.as_deref(),
                     terms.version,
                     terms.expiry_secs,
                 );
-                let session = self.sessions.add(session);
-                let hash = self.sessions.slots[session as usize].hash;
-                self.publish_rates.begin(session, hash);
-                self.declare(session, true, false);
+                session.keep();
+                let session = self.add_absent(session);
                 self.declare_held(session);
                 reviving.session = Some(session);
             }
@@ -105,17 +104,40 @@ impl Shard {
             }
             Op::Changed { change, .. } => self.restore_change(change, reviving, bodies),
             Op::Ban { client_id, .. } => self.restore_ban(client_id),
+            // they stay in the store until this node is in a cluster again
+            Op::Posted(_) | Op::Tenure(_) if self.claims.is_none() => {}
+            Op::Posted(mut parcel) => {
+                parcel.message = self.restored_message(parcel.message);
+                self.outboxes.restore(*parcel);
+            }
+            Op::Tenure(tenure) => self.add_tenure(*tenure),
+            Op::Marked { serial, at_ms } => {
+                self.keeping.note_mark(serial, at_ms);
+                self.say(Said::Marked(serial));
+            }
             // a store gives none of these back
             Op::Retained { .. }
             | Op::SessionEnded { .. }
             | Op::Unsubscribed { .. }
+            | Op::Unposted { .. }
+            | Op::Unmarked(_)
+            | Op::TenureOver { .. }
             | Op::Owed { .. }
             | Op::Settled { .. } => debug_assert!(false, "no part of a state: {op:?}"),
         }
     }
 
+    /// Adds a persistent session whose client is not connected.
+    pub(crate) fn add_absent(&mut self, session: Session) -> u32 {
+        let session = self.sessions.add(session);
+        let hash = self.sessions.slots[session as usize].hash;
+        self.publish_rates.begin(session, hash);
+        self.declare(session, true, false);
+        session
+    }
+
     /// Its payload counts from now on, if it is a large one.
-    fn restored_message(&self, mut message: Arc<Message>) -> Arc<Message> {
+    pub(crate) fn restored_message(&self, mut message: Arc<Message>) -> Arc<Message> {
         if message.payload.len() >= SHARED_PAYLOAD_BYTES_MIN {
             let payload = self.memory.uncounted(message.payload.clone());
             Arc::make_mut(&mut message).payload = payload;
@@ -186,6 +208,8 @@ impl Shard {
     }
 }
 
-fn will_of(will: &store::Will) -> Will {
-    Will::restored((*will.message).clone(), will.delay_secs, will.expiry_secs)
+pub(crate) fn will_of(will: &store::Will) -> Will {
+    let mut restored = Will::restored((*will.message).clone(), will.delay_secs, will.expiry_secs);
+    restored.name = will.name;
+    restored
 }

@@ -163,6 +163,11 @@ impl First {
 }
 
 impl Pages {
+    /// Whether a filter may be among them; those of a long SUBSCRIBE that wait behind the queue are not looked through.
+    pub(crate) fn may_have(&self, filter: &str) -> bool {
+        self.counting.contains_key(filter) || !self.rest.is_empty()
+    }
+
     /// The subscription that asked for a page, if it still does.
     fn expecting(&mut self, number: u64) -> Option<&mut Paging> {
         // numbers ascend

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use corqtt_codec::{Message, MessageId, MessageRef, Payload, QoS, ReasonCode, TopicName};
 use corqtt_port::ConnectionKey;
-use corqtt_port::routes::{Batch, Item, PASSED_ON_MAX, Publish};
+use corqtt_port::claims::Said;
+use corqtt_port::routes::{Batch, Item, Label, PASSED_ON_MAX, Publish, Serial};
 use corqtt_port::store::{Op, Owed};
 use corqtt_session::{
     Delivered, DropReason, Frame, Grant, Leftover, Outgoing, QueueFull, Receipt,
@@ -21,6 +22,7 @@ use crate::background::{FanOut, Job, Next};
 use crate::keeping::{Forward, bits};
 use crate::lanes::Waiter;
 use crate::limits::Limited;
+use crate::outbox::Away;
 use crate::shard::{Owing, SMALL_STEPS_PER_LOOK, Shard, WORK_MAX};
 use crate::shares::Retainable;
 use crate::wires::{Close, NONE, Stage, Why};
@@ -95,6 +97,14 @@ impl Source {
     }
 }
 
+/// A will that another node may publish too.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct NamedWill {
+    name: u64,
+    /// The plain subscribers of this node have had it.
+    is_known: bool,
+}
+
 /// What became of a message so far.
 #[derive(Debug, Default)]
 pub(crate) struct Routed {
@@ -136,13 +146,33 @@ pub(crate) struct Routed {
     pub(crate) passed_on: u8,
     /// What it is retained as, on whichever shard.
     pub(crate) retained: Option<Stamp>,
+    /// Lanes, a bit each, in whose outbox the publisher waits for it.
+    pub(crate) posted: u64,
+    /// See [`Publish::index`].
+    pub(crate) index: u64,
+    pub(crate) label: Option<Arc<Label>>,
+    /// It came from another node, and this shard commits its serial: all that comes of it is in that commit, or recorded there.
+    pub(crate) is_marked: bool,
+    /// Its name, if it is a will that is published here and has one; else 0.
+    pub(crate) will: u64,
 }
 
 impl Routed {
+    /// What a node knows a second copy of it by, in the one entry that is for its plain subscribers.
+    pub(crate) fn will_serial(&self, plain: bool) -> Option<Serial> {
+        (plain && self.will != 0).then(|| Serial::of_will(self.will))
+    }
+
+    /// The one client that it is for, if it is relayed.
+    #[inline]
+    pub(crate) fn only(&self) -> Option<&Arc<str>> {
+        self.label.as_ref()?.only.as_ref()
+    }
+
     /// Its publisher may hear of it at once.
     #[inline]
     pub(crate) fn is_done(&self) -> bool {
-        let waits = self.stored | self.continues | self.refused;
+        let waits = self.stored | self.continues | self.refused | (self.posted != 0);
         !waits && self.owed.is_empty() && self.receipt.is_none() && self.held.is_none()
     }
 
@@ -197,6 +227,7 @@ fn hold_back(
 ) {
     let Some(id) = outgoing.id() else { return };
     let bit = ShardId(shard).bit();
+    let (index, only) = (routed.index, routed.only().cloned());
     let owed = routed.held.get_or_insert_with(|| {
         Box::new(Owed {
             id,
@@ -207,6 +238,8 @@ fn hold_back(
             of,
             groups: Vec::new(),
             retained: None,
+            index,
+            only,
         })
     });
     owed.shards |= bit;
@@ -237,6 +270,7 @@ impl Shard {
         message: MessageRef<'_>,
         mut publisher: Publisher,
         source: Source,
+        will: Option<NamedWill>,
         next: impl FnOnce() -> Next,
     ) -> Routed {
         publisher.rng = self.random();
@@ -244,7 +278,25 @@ impl Shard {
         matches.groups_max = fan_out_step(message.size());
         // [MQTT-4.5.0-1] [MQTT5-4.5.0-1]
         self.topics.matches(message.topic, publisher, &mut matches);
+        if will.is_some_and(|will| will.is_known) {
+            matches.hits.clear();
+            matches.shards &= !self.config.here();
+        }
         self.work -= (matches.looked_at / LOOKED_AT_PER_WORK) as i64;
+        let kept_away = matches.shards_persistent & !self.config.here();
+        if kept_away != 0
+            && self.keeping.records
+            && message.qos > QoS::AtMostOnce
+            && source != Source::Broker
+            && matches.groups_left.is_none()
+            && !self.outboxes_have_room(kept_away)
+        {
+            self.matches = Some(matches);
+            return Routed {
+                refused: true,
+                ..Routed::default()
+            };
+        }
         let copies = matches.hits.len() + matches.groups.len();
         let kept = message.retain || !matches.is_empty();
         let shared = self.share_payload(&message, kept, source != Source::Broker);
@@ -257,6 +309,11 @@ impl Shard {
             // nobody waits for what the broker says itself
             strict: source == Source::Broker,
             moves: source == Source::Broker,
+            will: will.map_or(0, |will| will.name),
+            index: match message.qos {
+                QoS::AtMostOnce => 0,
+                _ => self.applied(),
+            },
             ..Routed::default()
         };
         let mut frame = std::mem::take(&mut self.frame);
@@ -431,7 +488,7 @@ impl Shard {
                 shard,
                 &message,
                 outgoing.id(),
-                publisher.client_id_hash,
+                publisher,
                 plain,
                 &groups,
                 waits,
@@ -499,18 +556,19 @@ impl Shard {
             && !self.config.is_node(ShardId(shard))
             && (waits && self.is_recorded(qos, publisher, routed)
                 || qos == QoS::ExactlyOnce
-                    && self.is_kept(publisher)
+                    && (routed.passed_on > 0 || self.is_kept(publisher))
                     && self.keeping.is_forwarding(shard))
     }
 
     /// Whether there is to be a record of what other shards are still to get.
     fn is_recorded(&self, qos: QoS, publisher: Publisher, routed: &Routed) -> bool {
         qos == QoS::ExactlyOnce && self.is_kept(publisher)
+            || routed.is_marked
             // without room it would be held up for as long
             || qos > QoS::AtMostOnce && routed.moves && !self.keeping.is_full
     }
 
-    fn is_kept(&self, publisher: Publisher) -> bool {
+    pub(crate) fn is_kept(&self, publisher: Publisher) -> bool {
         publisher
             .client
             .is_some_and(|client| self.sessions.slots[client.0 as usize].session.is_kept())
@@ -520,12 +578,12 @@ impl Shard {
         clippy::too_many_arguments,
         reason = "the parts of one entry of a batch"
     )]
-    fn send_away(
+    pub(crate) fn send_away(
         &mut self,
         shard: u8,
         message: &MessageRef<'_>,
         id: Option<MessageId>,
-        publisher: u64,
+        publisher: Publisher,
         plain: bool,
         groups: &[&str],
         waits: bool,
@@ -538,11 +596,26 @@ impl Shard {
             self.flush_lanes();
         }
         let waits = waits && message.qos > QoS::AtMostOnce;
+        if is_node && self.keeping.records && message.qos > QoS::AtMostOnce {
+            let away = Away {
+                lane: ShardId(shard),
+                message,
+                publisher,
+                plain,
+                groups,
+                waits,
+                retained,
+            };
+            if self.post(&away, routed) {
+                return;
+            }
+        }
+        let publisher = publisher.client_id_hash;
         let is_there = self.there() & ShardId(shard).bit() != 0;
         let lane = &mut self.lanes[usize::from(shard)];
         // what only clean sessions of a node that is gone want leaves room for what is kept for the others
         let is_full = lane.is_full() || !is_there && !waits && lane.is_half_full();
-        if is_full && (is_node || message.qos == QoS::AtMostOnce) {
+        if is_full && (is_node || message.qos == QoS::AtMostOnce) && routed.only().is_none() {
             self.counters.lane_full += 1;
             if is_node && retained.is_some() {
                 self.copies.missed(ShardId(shard));
@@ -558,6 +631,18 @@ impl Shard {
         let waits = waits && !is_passed_on;
         let name = id.map(|id| (id, false));
         let item = lane.push_publish(self.me, message, publisher, plain, groups, waits, name);
+        let label = match routed.will_serial(plain && is_node) {
+            // a serial is between its sender and this node
+            None => routed
+                .label
+                .clone()
+                .filter(|label| !is_node || label.serial.is_none()),
+            serial => Some(Arc::new(Label {
+                serial,
+                ..Label::default()
+            })),
+        };
+        lane.label_last(routed.index, label);
         if routed.passed_on > 0 {
             lane.pass_on_last(routed.passed_on);
         }
@@ -646,6 +731,8 @@ impl Shard {
                 moves: source == Source::Broker,
                 is_let_in: routed.is_let_in || is_kept && is_exactly_once,
                 retained: routed.retained,
+                index: routed.index,
+                label: routed.label.clone(),
                 ..Routed::default()
             },
         });
@@ -662,6 +749,12 @@ impl Shard {
     ) {
         self.work -= 1 + (outgoing.message().size() / BYTES_PER_WORK) as i64;
         let session = client.0;
+        if (self.tenures.until > 0 || routed.only().is_some())
+            && grant.group.is_none()
+            && !self.takes(session, outgoing, routed)
+        {
+            return;
+        }
         let qos = grant.qos.min(outgoing.message().qos);
         let keeps = self.keeping.records
             && qos > QoS::AtMostOnce
@@ -708,6 +801,10 @@ impl Shard {
                 {
                     self.flush(connection);
                 }
+            }
+            Delivered::Queued if grant.group.is_none() => {
+                let seq = slot.session.last_seq();
+                self.hand_overs.note_queued(session, seq, routed.index);
             }
             Delivered::Queued => {}
             Delivered::Dropped(DropReason::QueueFullRejected) => routed.refused = true,
@@ -783,6 +880,7 @@ impl Shard {
             self.lanes[shard].wait_for(*item, waiter, is_copy);
             self.meter.waits.lane(shard, *item, now_ns);
         }
+        self.await_posted(routed.posted, waiter);
         match routed.receipt {
             Some(receipt) if !routed.strict => {
                 if self.keeping.is_hurried() {
@@ -805,6 +903,7 @@ impl Shard {
     /// The acknowledgement of a message that goes on waits for what its last step sent to other shards, too.
     pub(crate) fn await_more(&mut self, next: Next, routed: &mut Routed) {
         let owed = std::mem::take(&mut routed.owed);
+        let posted = std::mem::take(&mut routed.posted);
         if let Next::Release(waiter) = next
             && let Waiter::Ack {
                 session,
@@ -812,8 +911,11 @@ impl Shard {
                 key,
             } = waiter
             && let Some(slot) = self.sessions.get(session, generation)
-            && slot.session.owe_more(key, owed.len() as u16)
+            && slot
+                .session
+                .owe_more(key, owed.len() as u16 + posted.count_ones() as u16)
         {
+            self.await_posted(posted, waiter);
             let now_ns = self.meter.turns.now_ns();
             for (shard, item) in owed {
                 let shard = usize::from(shard);
@@ -900,6 +1002,7 @@ impl Shard {
                 }
                 Waiter::Ban => self.ban_is_kept(),
                 Waiter::Dropped => self.drop_is_kept(),
+                Waiter::Reply(ticket) => self.reply_may_go(ticket),
                 Waiter::Receipt(_) => {}
             }
         }
@@ -1159,7 +1262,9 @@ impl Shard {
         let mut frame = std::mem::take(&mut self.frame);
         let mut outgoing = Outgoing::new(message, &mut frame);
         outgoing.set_single(copies <= 1);
-        outgoing.set_accepted(publish.publisher == 0);
+        let label = publish.label.as_deref();
+        outgoing
+            .set_accepted(publish.publisher == 0 || label.is_some_and(|label| label.is_accepted));
         outgoing.set_id(match publish.id {
             // a name of another node means nothing here
             None if is_node => self.keeping.name(self.me),
@@ -1172,11 +1277,25 @@ impl Shard {
             strict,
             receipt: receipt.filter(|_| !strict),
             is_owed: publish.is_owed,
-            is_let_in: publish.is_owed && publish.publisher != 0,
+            // another node may have acknowledged it from its outbox; it soon hears that there is no room, and keeps the rest
+            is_let_in: publish.is_owed && publish.publisher != 0
+                || is_node
+                || publish.passed_on > 0
+                || label.is_some(),
             passed_on: publish.passed_on + u8::from(is_node),
             retained: publish.retained.as_deref().copied(),
+            index: publish.index,
+            label: publish.label.clone(),
             ..Routed::default()
         };
+        if is_node
+            && self.keeping.records
+            && message.qos > QoS::AtMostOnce
+            && let Some(serial) = publish.serial()
+        {
+            self.keeping.mark(serial, self.now.wall_ms);
+            (routed.is_marked, routed.stored) = (true, true);
+        }
         if is_node && let Some(stamp) = routed.retained {
             self.retain_copy(&mut outgoing, stamp, &mut routed);
         }
@@ -1197,10 +1316,14 @@ impl Shard {
         } else {
             self.keeping.close_receipt(routed.lent);
         }
-        self.move_apart(&mut routed);
-        // without room there is no such record
-        routed.refused |= self.keeping.is_full && !is_node && !routed.owed.is_empty();
-        self.forward_here(&mut outgoing, &matches, publisher, &mut routed);
+        if is_node {
+            self.forward_here(&mut outgoing, &matches, publisher, &mut routed);
+            self.record_item(from, item, &mut routed);
+        } else {
+            self.move_apart(&mut routed);
+            // without room there is no such record
+            routed.refused |= self.keeping.is_full && !routed.owed.is_empty();
+        }
         self.deliver_all(
             &mut outgoing,
             &mut matches,
@@ -1210,14 +1333,36 @@ impl Shard {
             &mut routed,
         );
         // what is refused is owed until its publisher knows: after a crash its repeat would count as kept. The broker itself
-        // has heard already
-        let is_over = !routed.refused || publish.publisher == 0 && !self.keeping.is_full;
+        // has heard already, and another node frees no packet id here
+        let is_over =
+            !routed.refused || label.is_some() || publish.publisher == 0 && !self.keeping.is_full;
         if let (Some(id), true, true) = (publish.id, publish.is_owed, is_over && !routed.is_lent) {
             self.settled(id);
         }
         self.frame = frame;
         self.matches = Some(matches);
         routed
+    }
+
+    /// An item of another node goes on to other shards behind the commit that holds its serial, and is kept when they have it.
+    fn record_item(&mut self, from: ShardId, item: u64, routed: &mut Routed) {
+        let Some(owed) = routed.held.take() else {
+            return;
+        };
+        for _ in bits(owed.receivers()) {
+            self.owe(from, item);
+        }
+        if routed.is_marked {
+            let (publisher, owed) = (None, owed.clone());
+            self.keeping.push(Op::Owed { publisher, owed });
+        }
+        self.keeping.forward(Forward {
+            owed: *owed,
+            waiter: Some(Waiter::Item { from, item }),
+            recorded: routed.is_marked,
+            retained: routed.retained,
+            label: routed.label.clone(),
+        });
     }
 
     /// This shard has all that it was owed of a message.
@@ -1285,13 +1430,21 @@ impl Shard {
         routed: &mut Routed,
     ) {
         let message = *outgoing.message();
-        for shard in bits(matches.shards) {
+        let shards = routed.only().map_or(u64::MAX, |only| {
+            1 << (self.sessions.hash(only) % u64::from(self.config.shards))
+        });
+        for shard in bits(matches.shards & shards) {
             let waits = self.is_awaited(matches, ShardId(shard));
+            if self.holds_back(&message, publisher, shard, waits, routed) {
+                let of = self.config.shards;
+                hold_back(outgoing, publisher, shard, true, &[], routed, of);
+                continue;
+            }
             self.send_away(
                 shard,
                 &message,
                 outgoing.id(),
-                publisher.client_id_hash,
+                publisher,
                 true,
                 &[],
                 waits,
@@ -1445,7 +1598,7 @@ impl Shard {
             shard.0,
             &message,
             outgoing.id(),
-            publisher.client_id_hash,
+            publisher,
             false,
             &groups,
             waits,
@@ -1506,6 +1659,7 @@ impl Shard {
                 moves: true,
                 has_place,
                 wants_room: has_place || lent != Receipt::default(),
+                index: self.applied(),
                 lent,
                 ..Routed::default()
             };
@@ -1580,18 +1734,29 @@ impl Shard {
 
     /// Publishes a will.
     pub(crate) fn publish_will(&mut self, will: Will) {
+        let (name, is_known) = (will.name, will.is_known);
         let message = will.into_message(self.now);
-        self.publish_own(&message);
+        self.publish_own(
+            &message,
+            (name != 0).then_some(NamedWill { name, is_known }),
+        );
     }
 
     /// Publishes a message as the broker.
-    pub(crate) fn publish_own(&mut self, message: &Message) {
+    pub(crate) fn publish_own(&mut self, message: &Message, will: Option<NamedWill>) {
         let mut routed = self.route(
             message.as_ref(),
             Publisher::default(),
             Source::Broker,
+            will,
             || Next::Nothing,
         );
+        if let Some(serial) = routed.will_serial(routed.matched) {
+            self.say(Said::Marked(serial));
+            if routed.stored || routed.held.is_some() {
+                self.keeping.mark(serial, self.now.wall_ms);
+            }
+        }
         if let Some(receipt) = routed.receipt {
             self.keeping.close_receipt(receipt);
         }
@@ -1623,6 +1788,7 @@ impl Shard {
             waiter: None,
             recorded,
             retained,
+            label: None,
         });
     }
 

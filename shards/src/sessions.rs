@@ -155,6 +155,13 @@ impl Sessions {
         slot
     }
 
+    /// A slot for subscriptions without a session, until [`Sessions::release`].
+    pub(crate) fn add_retired(&mut self) -> u32 {
+        let slot = self.add(Session::over());
+        self.retire(slot);
+        slot
+    }
+
     /// A session has ended and is found no more; its slot is not used again before [`Sessions::release`].
     pub(crate) fn retire(&mut self, slot: u32) {
         let slots = &self.slots;

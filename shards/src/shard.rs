@@ -35,6 +35,7 @@ use crate::config::Config;
 use crate::copies::Surveying;
 use crate::departure::Departing;
 use crate::extended::Method;
+use crate::handover::HandOvers;
 use crate::keeping::{Keeping, Unkept};
 use crate::lanes::{DrainStep, Lane, ToShard, Waiter};
 use crate::layers::{HANDSHAKES_PART, LayerScratch, Layered};
@@ -42,10 +43,12 @@ use crate::limits::{LimitCounts, Limited, PublishRates};
 use crate::listener::Peer;
 use crate::memory::Memory;
 use crate::numbers::{self, Clients, Meter};
+use crate::outbox::Outboxes;
 use crate::restore::Restored;
 use crate::retain::{Late, Pages};
 use crate::router::Source;
 use crate::sessions::Sessions;
+use crate::tenures::Tenures;
 use crate::wheel::{TICK_MS, Timer, Wheel};
 use crate::wills::Wills;
 use crate::wires::{Close, Flushed, NONE, Stage, Why, Wires};
@@ -148,6 +151,10 @@ pub(crate) struct Counters {
     pub(crate) messages_received: u64,
     pub(crate) messages_sent: u64,
     pub(crate) lane_full: u64,
+    /// Messages that were handed on late, to a session that had moved.
+    pub(crate) relayed: u64,
+    /// Sessions that other nodes copied here.
+    pub(crate) adopted: u64,
     pub(crate) limited: LimitCounts,
 }
 
@@ -204,6 +211,9 @@ pub struct Shard {
     pub(crate) checks_subscribe: bool,
     pub(crate) keeping: Keeping,
     pub(crate) bans: Bans,
+    pub(crate) outboxes: Outboxes,
+    pub(crate) hand_overs: HandOvers,
+    pub(crate) tenures: Tenures,
     pub(crate) claims: Option<Sender<Said>>,
     pub(crate) lease: Option<Arc<Lease>>,
     pub(crate) copies: Arc<Copies>,
@@ -381,6 +391,9 @@ impl Shard {
             checks_subscribe: ports.auth.checks_subscribe(),
             auth: ports.auth,
             bans: Bans::default(),
+            outboxes: Outboxes::new(seed),
+            hand_overs: HandOvers::default(),
+            tenures: Tenures::default(),
             keeping: Keeping::new(ports.store, config.lanes(), config.start),
             claims: ports.claims,
             lease: ports.lease,
@@ -515,6 +528,7 @@ impl Shard {
             || !self.late.is_empty()
             || self.keeping.has_due()
             || self.keeping.wants_commit()
+            || self.outboxes.has_more
             || self.finished
     }
 
@@ -608,6 +622,7 @@ impl Shard {
         self.close_connections();
         self.commit();
         let busy = woken || self.work < WORK_MAX;
+        self.tend_outboxes();
         self.flush_lanes();
         self.flush_dirty();
         self.close_connections();
@@ -841,6 +856,7 @@ impl Shard {
                     let mut resolved = std::mem::take(&mut self.resolved);
                     let from = usize::from(mark.from.0);
                     self.lanes[from].handle_mark(&mark, &mut resolved);
+                    self.parcels_are_marked(&mark, &mut resolved);
                     let now_ns = self.meter.turns.now_ns();
                     self.meter.waits.marked(from, mark.upto, now_ns);
                     // after a slow commit there may be hundreds of thousands
@@ -1300,6 +1316,7 @@ impl Shard {
             || !self.wills.is_empty()
             || !self.messages.is_empty()
             || self.keeping.forwards()
+            || self.outboxes.holds_back() && !self.keeping.is_full
             || self.deferred.iter().any(|batches| !batches.is_empty())
     }
 

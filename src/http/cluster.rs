@@ -58,6 +58,23 @@ pub(super) async fn nodes(State(sources): State<Arc<Sources>>) -> Result<Json<Va
     Ok(Json(members.collect()))
 }
 
+/// What this node stores for peers that are down or stall: `[{node, messages, bytes, age_seconds}]`.
+pub(super) async fn held(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failure> {
+    let peers = proposer(&sources)?.numbers().peers.into_iter();
+    let held = peers
+        .filter(|peer| peer.streams.outbox.messages > 0)
+        .map(|peer| {
+            let outbox = peer.streams.outbox;
+            json!({
+                "node": peer.name.as_str(),
+                "messages": outbox.messages,
+                "bytes": outbox.bytes,
+                "age_seconds": outbox.age_secs,
+            })
+        });
+    Ok(Json(held.collect()))
+}
+
 /// How many clients are connected to all nodes.
 pub(super) async fn online(State(sources): State<Arc<Sources>>) -> Result<Json<usize>, Failure> {
     Ok(Json(proposer(&sources)?.clients_connected()))

@@ -118,7 +118,7 @@ type Reasons = fn(&Numbers) -> &ByReason;
 type Durations = fn(&Numbers) -> &Histogram;
 
 #[rustfmt::skip]
-const VALUES: [(&str, Kind, &str, Value); 12] = [
+const VALUES: [(&str, Kind, &str, Value); 14] = [
     ("corqtt_bytes_received_total", Counter, "bytes read from clients", |of| of.bytes_received),
     ("corqtt_bytes_sent_total", Counter, "bytes written to clients", |of| of.bytes_sent),
     ("corqtt_packets_received_total", Counter, "packets of clients", |of| of.packets_received),
@@ -129,6 +129,8 @@ const VALUES: [(&str, Kind, &str, Value); 12] = [
     ("corqtt_subscriptions", Gauge, "subscriptions", |of| of.subscriptions),
     ("corqtt_retained_messages", Gauge, "retained messages, without $SYS", |of| of.retained),
     ("corqtt_retained_bytes", Gauge, "bytes of retained messages, without $SYS", |of| of.retained_bytes),
+    ("corqtt_sessions_adopted_total", Counter, "sessions that were copied here from another node", |of| of.sessions_adopted),
+    ("corqtt_messages_relayed_total", Counter, "messages handed on late, to a session that had moved or begun anew", |of| of.messages_relayed),
     ("corqtt_held_bytes", Gauge, "bytes that clients make the shard hold, which count against memory-max", |of| of.held_bytes),
     ("corqtt_inflight_messages", Gauge, "messages begun and not acknowledged to the end", |of| of.inflight),
 ];
@@ -247,7 +249,7 @@ fn of_store(page: &mut Page, store: &StoreNumbers, gathered: u64) {
 type OfPeer = fn(&PeerNumbers) -> u64;
 
 #[rustfmt::skip]
-const OF_PEERS: [(&str, Kind, &str, OfPeer); 9] = [
+const OF_PEERS: [(&str, Kind, &str, OfPeer); 12] = [
     ("corqtt_link_up", Gauge, "1 while there is a link to the node", |of| of.is_linked.into()),
     ("corqtt_link_reconnects_total", Counter, "links to the node after the first one", |of| of.reconnects),
     ("corqtt_link_bytes_sent_total", Counter, "bytes sent over links to the node", |of| of.link.sent_bytes),
@@ -257,6 +259,9 @@ const OF_PEERS: [(&str, Kind, &str, OfPeer); 9] = [
     ("corqtt_link_unhandled_entries", Gauge, "those that the node has not marked as handled", |of| of.streams.unhandled),
     ("corqtt_link_unkept_entries", Gauge, "those that the node has not marked as kept", |of| of.streams.unkept),
     ("corqtt_link_unkept_bytes", Gauge, "bytes of those, which are sent again over a new link", |of| of.streams.unkept_bytes),
+    ("corqtt_outbox_messages", Gauge, "messages that are stored for the node since it was down or stalled", |of| of.streams.outbox.messages),
+    ("corqtt_outbox_bytes", Gauge, "what they count against outbox-bytes", |of| of.streams.outbox.bytes),
+    ("corqtt_outbox_age_seconds", Gauge, "age of the oldest of them", |of| of.streams.outbox.age_secs),
 ];
 
 fn of_cluster(page: &mut Page, cluster: &CoreNumbers) {
@@ -463,6 +468,7 @@ mod tests {
                         unhandled: 5,
                         unkept: 6,
                         unkept_bytes: 700,
+                        outbox: Default::default(),
                     },
                 },
                 PeerNumbers {

@@ -112,6 +112,7 @@ pub(crate) fn router(sources: Arc<Sources>, access: Access) -> Router {
         .route("/api/v1/node/config", get(settings))
         .route("/cluster/ms", get(cluster::nodes))
         .route("/api/v1/cluster/nodes", get(cluster::nodes))
+        .route("/api/v1/cluster/held", get(cluster::held))
         .route("/api/v1/cluster/stat/online", get(cluster::online))
         .route("/api/v1/cluster/stat/overall", get(cluster::overall))
         .route("/api/v1/node/{name}", delete(cluster::remove))

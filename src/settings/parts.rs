@@ -17,7 +17,6 @@ pub enum Part {
     Fjall,
     Redis,
     Cluster,
-    HandOver,
     AccessControl,
     Bridge,
     Dashboard,
@@ -25,7 +24,7 @@ pub enum Part {
 
 impl Part {
     #[cfg(test)]
-    pub(super) const ALL: [Self; 14] = [
+    pub(super) const ALL: [Self; 13] = [
         Self::Tls,
         Self::WebSocket,
         Self::Http,
@@ -36,7 +35,6 @@ impl Part {
         Self::Fjall,
         Self::Redis,
         Self::Cluster,
-        Self::HandOver,
         Self::AccessControl,
         Self::Bridge,
         Self::Dashboard,
@@ -56,9 +54,6 @@ impl Part {
             Self::Fjall => "the fjall store",
             Self::Redis => "the redis store",
             Self::Cluster => "cluster mode",
-            Self::HandOver => {
-                "sessions that move between nodes, and what is kept for nodes that are down"
-            }
             Self::AccessControl => "access control",
             Self::Bridge => "the Kafka bridge",
             Self::Dashboard => "the dashboard",
@@ -72,9 +67,7 @@ impl Part {
             Self::Redb | Self::Fjall | Self::Redis => "use --storage-way=memory",
             Self::Cluster => "leave it out to run a single node, which --node-name can name",
             Self::AccessControl => "leave it out, use --auth-way=0 and listen on loopback only",
-            Self::Http | Self::ProxyProtocol | Self::HandOver | Self::Bridge | Self::Dashboard => {
-                "leave it out"
-            }
+            Self::Http | Self::ProxyProtocol | Self::Bridge | Self::Dashboard => "leave it out",
         }
     }
 }

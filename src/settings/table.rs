@@ -352,14 +352,13 @@ pub(super) const ROWS: &[Row] = &[
     key("cluster.fence-timeout", seconds(1, 3600), Is("10s"),
         "time after which a node that is cut off closes connections of persistent sessions"),
     key("cluster.link-stall", seconds(1, 3600), Is("3s"),
-        "time after which a peer that keeps nothing is no longer waited for with retained messages; what its persistent \
-         sessions want waits on"),
-    key("cluster.holder-timeout", seconds(1, 86_400), Is("30s"), "time that a client waits for the node that holds its session")
-        .needs(&[Part::HandOver]),
-    key("cluster.outbox-bytes", bytes(MIB, ANY), Is("1GiB"), "bytes kept for each peer that is down")
-        .needs(&[Part::HandOver]),
-    key("cluster.outbox-full", Kind::Choice(OutboxFull::CHOICES), Is("refuse"), "what happens to messages for a full outbox")
-        .needs(&[Part::HandOver]),
+        "time after which a peer that keeps nothing is no longer waited for: what its persistent sessions want goes to its \
+         outbox in the store"),
+    key("cluster.holder-timeout", seconds(1, 86_400), Is("30s"),
+        "time that a client waits for the node that holds its session before it gets a new one; the current leader's holds, \
+         so name it equally on every node"),
+    key("cluster.outbox-bytes", bytes(MIB, ANY), Is("1GiB"), "bytes kept for each peer that is down; at most a quarter of memory-max"),
+    key("cluster.outbox-full", Kind::Choice(OutboxFull::CHOICES), Is("refuse"), "what happens to messages for a full outbox"),
     key("cluster.minority-publish", Kind::Choice(MinorityPublish::CHOICES), Is("hold"),
         "what a node that is cut off does with QoS 1 and 2: hold keeps the promise, accept gives it up"),
     key("cluster.minority-start", Kind::Bool, Is("false"), "whether a node that is cut off opens its listeners at start"),

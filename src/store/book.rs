@@ -16,6 +16,7 @@ use corqtt_topics::Stamp;
 use smallvec::{SmallVec, smallvec};
 
 use super::engine::{Each, Engine, EngineError, Result, Row, Table};
+use super::peers::{self, MarkRow};
 use super::rows::{
     self, FlightRow, MessageRow, OwedRow, QueueRow, ReceivedRow, RetainedRow, SessionRow,
     SubscriptionRow, WillRow, body_of, client_key, decode, encode,
@@ -325,7 +326,12 @@ pub(crate) fn only_takes_away(op: &Op) -> bool {
         | Op::SessionEnded { .. }
         | Op::Will { will: None, .. }
         | Op::Unsubscribed { .. }
-        | Op::Settled { .. } => true,
+        | Op::Settled { .. }
+        | Op::Unposted { .. }
+        | Op::Unmarked(_)
+        | Op::TenureOver { .. } => true,
+        // one small row for each stream
+        Op::Marked { .. } => true,
         Op::Changed { change, .. } => match change {
             // a packet id is small, and without it what is in the queue can't leave it
             Change::Begun { .. }
@@ -337,7 +343,12 @@ pub(crate) fn only_takes_away(op: &Op) -> bool {
         Op::Retained { message, .. } => message.payload.is_empty(),
         // an operator's order, and small
         Op::Ban { .. } => true,
-        Op::Session { .. } | Op::Will { .. } | Op::Subscribed { .. } | Op::Owed { .. } => false,
+        Op::Session { .. }
+        | Op::Will { .. }
+        | Op::Subscribed { .. }
+        | Op::Owed { .. }
+        | Op::Posted(_)
+        | Op::Tenure(_) => false,
     }
 }
 
@@ -481,6 +492,33 @@ impl Edit<'_> {
                     let newest = stamp.time.to_be_bytes();
                     self.group.set(Table::Meta, STAMP.into(), newest.into());
                 }
+            }
+            Op::Posted(parcel) => {
+                let key = peers::parcel_key(parcel.peer, parcel.id);
+                self.group
+                    .set_new(Table::Outbox, key, peers::parcel_row(parcel));
+            }
+            Op::Unposted { peer, id } => {
+                self.group
+                    .remove(Table::Outbox, &peers::parcel_key(*peer, *id));
+            }
+            Op::Marked { serial, at_ms } => {
+                let (number, at_ms) = (serial.number, *at_ms);
+                let key = serial.stream.to_be_bytes().into();
+                self.group
+                    .set(Table::Marks, key, encode(&MarkRow { number, at_ms }));
+            }
+            Op::Unmarked(serial) => self
+                .group
+                .remove(Table::Marks, &serial.stream.to_be_bytes()),
+            Op::Tenure(tenure) => {
+                let key = peers::tenure_key(&tenure.client_id, tenure.until);
+                self.group
+                    .set(Table::Tenures, key, peers::tenure_row(tenure));
+            }
+            Op::TenureOver { client_id, until } => {
+                self.group
+                    .remove(Table::Tenures, &peers::tenure_key(client_id, *until));
             }
             Op::Ban { client_id, banned } => {
                 let key = client_id.as_bytes();

@@ -34,10 +34,16 @@ pub(crate) enum Table {
     Retained,
     /// By client id: who may not connect.
     Bans,
+    /// By peer and message id: what other nodes are still to get.
+    Outbox,
+    /// By stream: up to which message a peer's have had their effects here.
+    Marks,
+    /// By client id and index: what is still expected for sessions that have moved.
+    Tenures,
 }
 
 impl Table {
-    pub(crate) const ALL: [Self; 11] = [
+    pub(crate) const ALL: [Self; 14] = [
         Self::Meta,
         Self::Sessions,
         Self::Wills,
@@ -49,6 +55,9 @@ impl Table {
         Self::Owed,
         Self::Retained,
         Self::Bans,
+        Self::Outbox,
+        Self::Marks,
+        Self::Tenures,
     ];
 
     /// Its name in an engine and in a dump.
@@ -65,6 +74,9 @@ impl Table {
             Self::Owed => "owed",
             Self::Retained => "retained",
             Self::Bans => "bans",
+            Self::Outbox => "outbox",
+            Self::Marks => "marks",
+            Self::Tenures => "tenures",
         }
     }
 
@@ -90,17 +102,26 @@ pub(crate) enum EngineError {
     Away(String),
     /// It can't go on.
     Broken(String),
+    /// Another node took this one for dead, and has written to its store: what the process remembers is not true any more.
+    Inherited,
 }
 
 impl fmt::Display for EngineError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Full(text) | Self::Away(text) | Self::Broken(text) => f.write_str(text),
+            Self::Inherited => f.write_str("another node has taken the store over"),
         }
     }
 }
 
 impl std::error::Error for EngineError {}
+
+impl From<EngineError> for std::io::Error {
+    fn from(error: EngineError) -> Self {
+        Self::other(error)
+    }
+}
 
 impl EngineError {
     /// An I/O error, told apart by whether it is one of room, on the disk or among the process's descriptors.

@@ -13,10 +13,12 @@
 mod book;
 mod calendar;
 mod engine;
+mod estate;
 mod fjall;
 mod journal;
 mod lock;
 pub(crate) mod offline;
+mod peers;
 mod redb;
 mod redis;
 mod reserve;
@@ -57,6 +59,7 @@ pub(crate) use writer::{StoreNumbers, Tell};
 
 use crate::numbers::{LASTING, Lasting};
 use crate::settings::{RedisSettings, Settings, StorageSettings, StorageSync, StorageWay};
+pub(crate) use estate::estates;
 
 /// Where an embedded store is while it is made.
 const NEW: &str = "NEW";
@@ -630,7 +633,11 @@ impl<'a, F: Fn(&str) -> usize> Portions<'a, F> {
     }
 
     fn push(&mut self, op: Op) {
-        let shard = (self.owner)(whose(&op)) % self.portions.len();
+        let shard = match &op {
+            // where its publisher's next messages come behind it
+            Op::Posted(parcel) => usize::from(parcel.id.shard),
+            op => (self.owner)(whose(op)),
+        } % self.portions.len();
         let portion = &mut self.portions[shard];
         portion.push(op);
         if portion.len() >= RESTORED_OPS {
@@ -656,9 +663,16 @@ fn whose(op: &Op) -> &str {
         | Op::Subscribed { client_id, .. }
         | Op::Unsubscribed { client_id, .. }
         | Op::Changed { client_id, .. }
+        | Op::TenureOver { client_id, .. }
         | Op::Ban { client_id, .. } => client_id,
+        Op::Tenure(tenure) => &tenure.client_id,
         Op::Retained { message, .. } => &message.topic,
-        Op::Owed { .. } | Op::Settled { .. } => "",
+        Op::Owed { .. }
+        | Op::Settled { .. }
+        | Op::Posted(_)
+        | Op::Unposted { .. }
+        | Op::Unmarked(_)
+        | Op::Marked { .. } => "",
     }
 }
 

@@ -22,6 +22,7 @@ use serde::{Deserialize, Serialize};
 
 use super::book::{Group, read_all};
 use super::engine::{Engine, Table};
+use super::peers;
 use super::reserve::{RESERVE_BYTES, Reserve};
 use super::rows::{
     self, FlightRow, MessageRow, OwedRow, QueueRow, ReceivedRow, RetainedRow, SessionRow,
@@ -175,16 +176,21 @@ fn about(table: Table, key: &[u8]) -> String {
         let (client_id, of) = rows::split_key(key).ok()?;
         Some(format!("{client_id} {}", rest(of)?))
     };
-    let message = || {
-        let id = rows::message_id(key).ok()?;
-        Some(format!("{}/{}/{}", id.start, id.shard, id.number))
-    };
+    let message = |id: MessageId| format!("{}/{}/{}", id.start, id.shard, id.number);
     let readable = match table {
         Table::Meta | Table::Sessions | Table::Wills | Table::Retained | Table::Bans => None,
         Table::Subscriptions => of_client(|of| Some(rows::text(of).ok()?.to_owned())),
-        Table::Queue | Table::Flights => of_client(|of| Some(rows::number(of).ok()?.to_string())),
+        Table::Queue | Table::Flights | Table::Tenures => {
+            of_client(|of| Some(rows::number(of).ok()?.to_string()))
+        }
         Table::Received => of_client(|of| Some(rows::packet_id(of).ok()?.value().to_string())),
-        Table::Bodies | Table::Owed => message(),
+        Table::Bodies | Table::Owed => rows::message_id(key).ok().map(message),
+        Table::Outbox => peers::split_parcel_key(key)
+            .ok()
+            .map(|(peer, id)| format!("{peer:016x} {}", message(id))),
+        Table::Marks => rows::number(key)
+            .ok()
+            .map(|stream| format!("{stream:016x}")),
     };
     readable.unwrap_or_else(plain)
 }
@@ -230,6 +236,7 @@ fn read(table: Table, key: &[u8], value: &[u8]) -> Result<(), Unreadable> {
                 return Err(Unreadable);
             }
         }
+        Table::Outbox | Table::Marks | Table::Tenures => drop(peers::op_of(table, key, value)?),
         Table::Bans => {
             rows::text(key)?;
             if !value.is_empty() {
@@ -390,8 +397,9 @@ fn load(
     let mut lines = from.lines();
     let head = lines.next().context("the dump is empty")??;
     let head: Head = serde_json::from_str(&head).context("line 1 is not that of a dump")?;
+    // rows of the former one that are others now are told of, as all that cannot be read
     ensure!(
-        head.format == rows::FORMAT,
+        [rows::FORMAT, rows::FORMER_FORMAT].contains(&head.format),
         "the dump has format {}, and this build knows {}",
         head.format,
         rows::FORMAT

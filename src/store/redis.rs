@@ -2,7 +2,7 @@
 //! redis: a hash per table, and beside it a sorted set of its keys, since a hash has no order.
 //!
 //! ```text
-//!   <prefix>:<node>:writer        start, commit, bytes      who writes, and how far that one came
+//!   <prefix>:<node>:writer        start, commit, bytes, heir   who writes, and how far that one came
 //!   <prefix>:<node>:<table>       key -> value
 //!   <prefix>:<node>:<table>:keys  every key, with score 0
 //! ```
@@ -154,6 +154,8 @@ pub(crate) struct Redis {
     replicas: u8,
     /// They are: what a start does it does again.
     serves: bool,
+    /// It is another node's.
+    is_heir: bool,
 }
 
 /// Another one is the master now.
@@ -251,6 +253,7 @@ impl Redis {
             fetched: RefCell::default(),
             replicas: settings.replicas,
             serves: false,
+            is_heir: false,
         };
         redis.connect()?;
         redis.warn_of_loss();
@@ -260,6 +263,47 @@ impl Redis {
             redis.ask(|link| cmd("HGET").arg(&writer).arg("bytes").query(link))?;
         redis.used_bytes.set(bytes.unwrap_or(0));
         Ok(redis)
+    }
+
+    /// Takes it over from a node that is taken for dead.
+    pub(crate) fn inherit(&mut self) -> Result<()> {
+        self.is_heir = true;
+        self.begin_epoch()
+    }
+
+    fn begin_epoch(&mut self) -> Result<()> {
+        let writer = self.writer();
+        // the numbers of commits begin anew with each epoch
+        let mut take_over = ::redis::pipe();
+        take_over
+            .atomic()
+            .cmd("HINCRBY")
+            .arg(&writer)
+            .arg("start")
+            .arg(1);
+        take_over.cmd("HDEL").arg(&writer).arg("commit").ignore();
+        take_over
+            .cmd("HSET")
+            .arg(&writer)
+            .arg("heir")
+            .arg(self.is_heir)
+            .ignore();
+        (self.start,) = self.ask(|link| take_over.query(link))?;
+        Ok(())
+    }
+
+    /// Why this writer's epoch is over.
+    fn fenced(&self) -> Result<EngineError> {
+        let writer = self.writer();
+        let heir: Option<bool> =
+            self.ask(|link| cmd("HGET").arg(&writer).arg("heir").query(link))?;
+        if heir == Some(true) {
+            return Ok(EngineError::Inherited);
+        }
+        Ok(EngineError::Broken(format!(
+            "another process has taken over {}* in {}; give each node its own --node-name or redis.prefix",
+            self.base, self.place
+        )))
     }
 
     fn connect(&self) -> Result<()> {
@@ -445,18 +489,7 @@ impl Engine for Redis {
     }
 
     fn take_over(&mut self) -> Result<()> {
-        let writer = self.writer();
-        // the numbers of commits begin anew with each epoch
-        let mut take_over = ::redis::pipe();
-        take_over
-            .atomic()
-            .cmd("HINCRBY")
-            .arg(&writer)
-            .arg("start")
-            .arg(1);
-        take_over.cmd("HDEL").arg(&writer).arg("commit").ignore();
-        (self.start,) = self.ask(|link| take_over.query(link))?;
-        Ok(())
+        self.begin_epoch()
     }
 
     fn serve(&mut self) {
@@ -509,10 +542,7 @@ impl Engine for Redis {
         let Some(bytes) = answer? else {
             // or it is another redis than before
             self.look_for_loss()?;
-            return Err(EngineError::Broken(format!(
-                "another process has taken over {}* in {}; give each node its own --node-name or redis.prefix",
-                self.base, self.place
-            )));
+            return Err(self.fenced()?);
         };
         self.await_replicas()?;
         self.commits = number;

@@ -15,6 +15,7 @@ use corqtt_topics::ShardId;
 
 use super::book::{Book, ByMessage, Edit, Group, read_all, try_each};
 use super::engine::{Each, Engine, Result, Table};
+use super::peers::{self, MarkRow};
 use super::rows::{
     self, FlightRow, MessageRow, OwedRow, QueueRow, ReceivedRow, RetainedRow, SessionRow,
     SubscriptionRow, Unreadable, WillRow, body_of, client_key, decode, has_expired,
@@ -29,6 +30,9 @@ const AHEAD_BYTES_MAX: usize = 512 << 20;
 
 /// Room is made for so many of them at once.
 const AHEAD_MESSAGES: usize = 1 << 20;
+
+/// Streams whose marks are remembered. Each shard of each peer begins one at each start.
+const MARKS_MAX: usize = 1 << 14;
 
 /// Bodies that were read, and how many entries are still to get each.
 pub(crate) type Ahead = ByMessage<(Arc<Message>, u32)>;
@@ -133,6 +137,7 @@ impl Quiet<'_> {
                 }
             },
         )?;
+        self.forget_marks()?;
         let mut expired = HashSet::new();
         let mut ahead = Ahead::default();
         ahead.reserve(self.book.bodies().min(AHEAD_MESSAGES));
@@ -189,6 +194,23 @@ impl Quiet<'_> {
         Ok(ahead)
     }
 
+    /// Takes out the marks of the streams that have been silent longest, where there are too many.
+    fn forget_marks(&mut self) -> Result<()> {
+        let mut marks = Vec::new();
+        read_all(&*self.engine, Table::Marks, &[], |key, value| {
+            let row: MarkRow = decode(value)?;
+            // the shards forget those of wills
+            marks.extend((row.number > 0).then(|| (row.at_ms, key.to_vec())));
+            Result::Ok(())
+        })?;
+        marks.sort_unstable();
+        let mut group = Group::default();
+        for (_, key) in marks.iter().rev().skip(MARKS_MAX) {
+            group.remove(Table::Marks, key);
+        }
+        self.commit(group)
+    }
+
     /// Takes out entries whose message is gone: a store that has lost what it was told last may have them.
     fn clear_lost(&mut self, cleared: &mut Cleared) -> Result<()> {
         self.sweep(
@@ -230,6 +252,7 @@ impl Quiet<'_> {
         find_receivers(&*self.engine, &mut all, &hasher)?;
         let mut group = Group::default();
         let mut edit = self.book.edit(&*self.engine, &mut group);
+        settle_tenures(&*self.engine, &mut all, &hasher, &mut edit)?;
         let mut queues: HashMap<String, Known> = HashMap::new();
         for debt in all {
             cleared.settled += 1;
@@ -324,7 +347,7 @@ impl Quiet<'_> {
         Ok(())
     }
 
-    /// Gives back each session with all that belongs to it, and bans.
+    /// Gives back each session with all that belongs to it, what is kept because of peers, and bans.
     ///
     /// # Errors
     /// What `each` said, or that a row can't be read.
@@ -344,6 +367,11 @@ impl Quiet<'_> {
             self.stream_session(&client_id, &mut ahead, each)
                 .with_context(|| format!("of client {client_id:?}"))
         })?;
+        for table in peers::TABLES {
+            read_all(&*self.engine, table, &[], |key, value| {
+                each(peers::op_of(table, key, value)?)
+            })?;
+        }
         read_all(&*self.engine, Table::Bans, &[], |key, _| {
             let client_id = rows::text(key)?.into();
             let banned = true;
@@ -351,7 +379,7 @@ impl Quiet<'_> {
         })
     }
 
-    fn stream_session(
+    pub(crate) fn stream_session(
         &self,
         client_id: &Arc<str>,
         ahead: &mut Ahead,
@@ -393,7 +421,7 @@ impl Quiet<'_> {
             let row: QueueRow<'_> = decode(value)?;
             let body = row.body();
             let message = match body {
-                None => Arc::new(nothing()),
+                None => Arc::new(Message::placeholder()),
                 Some(id) => self.body(id, ahead)?,
             };
             let flight = flights.get(&seq);
@@ -457,18 +485,6 @@ pub(crate) fn stream_retained(
     Ok(expired)
 }
 
-/// In place of a message of which only the packet id is left.
-fn nothing() -> Message {
-    Message {
-        topic: "-".into(),
-        qos: QoS::ExactlyOnce,
-        retain: false,
-        properties: Box::default(),
-        expires_at_ms: None,
-        payload: bytes::Bytes::new(),
-    }
-}
-
 /// A message that shards are owed, and who gets it.
 struct Debt {
     /// `None`: the broker itself.
@@ -528,9 +544,9 @@ fn find_receivers(engine: &dyn Engine, all: &mut [Debt], hasher: &NameHasher) ->
         }
         let offer = |debt: &mut Debt| {
             let Debt { owed, plain, .. } = debt;
-            let bit = shard_of(owed).bit();
+
             let is_own = options.no_local && debt.publisher.as_deref() == Some(client_id);
-            if owed.shards & owed.plain & bit == 0 || is_own {
+            if !is_owed_to(owed, client_id, hash) || is_own {
                 return;
             }
             // once, however many filters match [MQTT5-3.3.4-2]
@@ -560,6 +576,46 @@ fn find_receivers(engine: &dyn Engine, all: &mut [Debt], hasher: &NameHasher) ->
         }
         Ok(())
     })
+}
+
+/// What was matched before a session moved is not for that session here; a tenure that expects it has it relayed.
+fn settle_tenures(
+    engine: &dyn Engine,
+    all: &mut [Debt],
+    hasher: &NameHasher,
+    edit: &mut Edit<'_>,
+) -> Result<()> {
+    read_all(engine, Table::Tenures, &[], |key, value| {
+        let mut tenure = peers::tenure(key, value)?;
+        let (hash, before) = (hasher.hash(&tenure.client_id), tenure.late.len());
+        for Debt { owed, plain, .. } in all.iter_mut() {
+            if !(1..tenure.until).contains(&owed.index) {
+                continue;
+            }
+            plain.remove(&*tenure.client_id);
+            let topic = TopicName::trusted(&owed.message.topic);
+            let mut filters = tenure
+                .filters
+                .iter()
+                .flat_map(|filter| TopicFilter::parse(filter));
+            if owed.index >= tenure.since
+                && is_owed_to(owed, &tenure.client_id, hash)
+                && filters.any(|filter| filter.matches(topic))
+            {
+                tenure.late.push(owed.message.clone());
+            }
+        }
+        if tenure.late.len() > before {
+            edit.apply(&Op::Tenure(Box::new(tenure)))?;
+        }
+        Ok(())
+    })
+}
+
+/// Whether the plain subscriptions of a client, whose id has that hash, are still to get a message.
+fn is_owed_to(owed: &Owed, client_id: &str, hash: u64) -> bool {
+    owed.shards & owed.plain & shard_of(hash, owed).bit() != 0
+        && owed.only.as_deref().is_none_or(|only| only == client_id)
 }
 
 /// The shard that a client id or a topic of that hash belonged to.

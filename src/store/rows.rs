@@ -18,10 +18,10 @@ use serde::{Deserialize, Serialize};
 use super::engine::{EngineError, KEY_BYTES_MAX};
 
 /// The format of all rows. A store of a later one is refused.
-pub(crate) const FORMAT: u64 = 2;
+pub(crate) const FORMAT: u64 = 3;
 
 /// The one before it: only rows of [`Table::Owed`](super::engine::Table::Owed) were others.
-pub(crate) const FORMER_FORMAT: u64 = 1;
+pub(crate) const FORMER_FORMAT: u64 = 2;
 
 /// A row that does not hold what it should.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,7 +41,7 @@ impl From<Unreadable> for EngineError {
     }
 }
 
-type Read<T> = Result<T, Unreadable>;
+pub(crate) type Read<T> = Result<T, Unreadable>;
 
 pub(crate) fn encode(row: &impl Serialize) -> Vec<u8> {
     // fails for sequences of unknown length only, and no row has any
@@ -212,6 +212,7 @@ impl<'a> WillRow<'a> {
             message: Arc::new(self.message.message()?),
             delay_secs: self.delay_secs,
             expiry_secs: self.expiry_secs,
+            name: 0,
         })
     }
 }
@@ -357,6 +358,9 @@ pub(crate) struct OwedRow<'a> {
     groups: Vec<(&'a str, u8)>,
     /// Time and origin of the stamp.
     retained: Option<(u64, u64)>,
+    index: u64,
+    #[serde(borrow)]
+    only: Option<&'a str>,
 }
 
 impl<'a> OwedRow<'a> {
@@ -371,6 +375,8 @@ impl<'a> OwedRow<'a> {
             of: owed.of,
             groups: groups.map(|(group, shard)| (&**group, shard.0)).collect(),
             retained: owed.retained.map(|stamp| (stamp.time, stamp.origin)),
+            index: owed.index,
+            only: owed.only.as_deref(),
         }
     }
 
@@ -409,6 +415,8 @@ impl<'a> OwedRow<'a> {
                 .map(|(group, shard)| ((*group).into(), ShardId(*shard)))
                 .collect(),
             retained: self.retained(),
+            index: self.index,
+            only: self.only.map(Into::into),
         })
     }
 }

@@ -579,6 +579,8 @@ fn owed(number: u64) -> Owed {
         of: 1,
         groups: Vec::new(),
         retained: None,
+        index: 0,
+        only: None,
     }
 }
 
@@ -666,6 +668,7 @@ fn what_expired_meanwhile_is_gone() {
                     message: message("will", None),
                     delay_secs: 0,
                     expiry_secs: None,
+                    name: 0,
                 }),
             },
             left("testator", 1_000),
@@ -1896,7 +1899,7 @@ fn a_dump_that_is_none_is_refused() {
     for (text, what) in [
         ("", "is empty"),
         ("hello\n", "line 1"),
-        ("{\"corqtt-store-format\":3}\n", "format 3"),
+        ("{\"corqtt-store-format\":4}\n", "format 4"),
         ("{\"corqtt-store-format\":2}\n{}\n", "line 2"),
         (
             "{\"corqtt-store-format\":2}\n{\"table\":\"queue\",\"key\":\"00\",\"value\":\"0g\"}\n",

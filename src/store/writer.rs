@@ -38,7 +38,7 @@ const FULL_RETRY: Duration = Duration::from_millis(200);
 /// How long it is left alone when not even deletions fit: each try opens the engine again.
 const TAKE_RETRY: Duration = Duration::from_secs(5);
 /// How often a store that has nothing to do says that its process lives.
-const ALIVE_INTERVAL: Duration = Duration::from_secs(10);
+pub(super) const ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the size on the disk is looked at, unless what is written may reach the limit before.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
 /// Looks after which a store that is above its limit is told to give room back, again and again.
@@ -305,6 +305,14 @@ impl Writer {
             }
         }
         if let Err(error) = self.step(stops) {
+            if matches!(error, EngineError::Inherited) {
+                log::warn!(store = self.place; "another node took this one for dead and adopted its sessions: this process begins anew");
+                if stops {
+                    return true;
+                }
+                let error = crate::process::begin_anew();
+                log::error!(error:% = error; "this process cannot begin anew: start it again");
+            }
             log::error!(store = self.place, error:% = error; "the store failed, and nothing more would be kept: look at where it lies and the logs there, then run corqtt store check before the next start");
             let why = format!("the store in {} failed: {error}", self.place);
             std::panic::panic_any(Ended(why));
@@ -536,7 +544,7 @@ impl Writer {
                 self.disk_is_full(&why);
                 Ok(batches)
             }
-            broken @ EngineError::Broken(_) => Err(broken),
+            broken @ (EngineError::Broken(_) | EngineError::Inherited) => Err(broken),
         }
     }
 

@@ -3,31 +3,16 @@
 
 import select
 
-import pytest
-
-from harness import V5, V311, Deadline, unique
-from harness.wire import CONNACK, DISCONNECT, SUBACK, Wire, connect, disconnect, opened, persistent, properties, subscribe
-
-TAKEN_OVER, UNAVAILABLE = 0x8E, 0x88
+from cluster.sessions import TAKEN_OVER, admitted, leave
+from harness import V5, Deadline, unique
+from harness.wire import CONNACK, DISCONNECT, SUBACK, Wire, connect, opened, persistent, properties, subscribe
 
 
-def let_in(node, name):
-    """A persistent client, as soon as no other node holds its session; and whether it was resumed."""
-    deadline = Deadline("the session is nobody's")
-    while True:
-        wire = Wire(node, V5)
-        wire.send(connect(V5, name, **persistent(V5)))
-        connack = wire.expect(CONNACK)
-        if connack.reason == 0:
-            return wire, connack
-        assert connack.reason == UNAVAILABLE
-        deadline.left()
-
-
-def reason_of_connack(node, version, client_id, **settings):
-    wire = Wire(node, version)
-    wire.send(connect(version, client_id, **settings))
-    return wire.expect(CONNACK).reason
+def after_its_end(node, name):
+    """A persistent client whose session is over: it finds none."""
+    wire, connack = admitted(node, V5, name)
+    assert not connack.resumed
+    return wire
 
 
 def test_a_clean_client_that_comes_to_another_node_leaves_the_first(cluster):
@@ -45,21 +30,6 @@ def test_a_clean_client_that_comes_to_another_node_leaves_the_first(cluster):
     third.expect_alive()
 
 
-@pytest.mark.parametrize("version", (V311, V5))
-def test_a_session_is_held_by_the_node_that_has_it(cluster, version):
-    name = unique("c")
-    client, connack = opened(cluster.nodes[0], version, name, **persistent(version))
-    assert not connack.resumed
-    reason = reason_of_connack(cluster.nodes[1], version, name, **persistent(version))
-    assert reason == (UNAVAILABLE if version == V5 else 3)
-    # whoever is connected stays
-    client.expect_alive()
-    client.close()
-    again, connack = opened(cluster.nodes[0], version, name, **persistent(version))
-    assert connack.resumed
-    again.expect_alive()
-
-
 def test_a_clean_start_elsewhere_ends_the_session(cluster):
     name, topic = unique("c"), unique("t/")
     client, _ = opened(cluster.nodes[0], V5, name, **persistent(V5))
@@ -68,17 +38,21 @@ def test_a_clean_start_elsewhere_ends_the_session(cluster):
     assert not connack.resumed
     assert client.expect(DISCONNECT).reason == TAKEN_OVER
     other.expect_alive()
-    # now it is the other node's
-    assert reason_of_connack(cluster.nodes[0], V5, name, **persistent(V5)) == UNAVAILABLE
+    # what comes back to the first node is the new session, without the subscription of the old one
+    back, connack = admitted(cluster.nodes[0], V5, name)
+    assert connack.resumed
+    back.subscribe(f"{topic}/end", 1)
+    publisher, _ = opened(cluster.nodes[0])
+    for each in (topic, f"{topic}/end"):
+        publisher.publish(each, qos=1)
+    assert back.expect_message().topic == f"{topic}/end"
 
 
 def test_a_session_that_has_ended_is_nobodys(cluster):
     name = unique("c")
     client, _ = opened(cluster.nodes[0], V5, name, **persistent(V5))
-    client.send(disconnect(V5, 0, properties(session_expiry=0)))
-    again, connack = let_in(cluster.nodes[2], name)
-    assert not connack.resumed
-    again.expect_alive()
+    leave(client, 0, properties(session_expiry=0))
+    after_its_end(cluster.nodes[2], name).expect_alive()
 
 
 def test_what_comes_behind_connect_is_not_forgotten(cluster):
@@ -103,8 +77,8 @@ def test_a_session_goes_on_for_one_more_connection(cluster):
     assert connack.resumed
     assert again.expect_message().payload == b"waits"
     again.expect_alive()
-    again.close()
-    assert not let_in(cluster.nodes[2], name)[1].resumed
+    leave(again)
+    after_its_end(cluster.nodes[2], name)
 
 
 def test_a_session_comes_back_to_a_node_that_lost_it_before(cluster):
@@ -113,9 +87,8 @@ def test_a_session_comes_back_to_a_node_that_lost_it_before(cluster):
     first, _ = opened(cluster.nodes[2], V5, name, **persistent(V5))
     elsewhere, _ = opened(cluster.nodes[0], V5, name, **{**persistent(V5), "clean": True})
     assert first.expect(DISCONNECT).reason == TAKEN_OVER
-    elsewhere.send(disconnect(V5, 0, properties(session_expiry=0)))
-    back, connack = let_in(cluster.nodes[2], name)
-    assert not connack.resumed
+    leave(elsewhere, 0, properties(session_expiry=0))
+    back = after_its_end(cluster.nodes[2], name)
     back.subscribe(topic, 1)
     back.close()
     publisher, _ = opened(cluster.nodes[2], V5, None)

@@ -5,9 +5,10 @@ import shutil
 
 import pytest
 
+from cluster.sessions import await_held
 from harness import V5, Deadline, unique
 from harness.cluster import Cluster, get
-from harness.wire import PUBACK, opened, persistent, publish, will_of
+from harness.wire import opened, persistent, will_of
 
 
 def remove(node, name, *, force=False):
@@ -68,15 +69,14 @@ def test_only_a_dead_node_is_removed_and_only_by_force(cluster):
     # each node answers by its own tables, and one may have the entry before the other
     for node in (first, second):
         await_states(node, {"node1": "alive", "node2": "alive", "node3": "dead"})
-    # it has to be kept for a session of the dead node; matched before the answer, as without a lease nothing behind it is read
-    publisher.send(publish(V5, topic, b"waits", qos=1, pid=99))
-    publisher.expect_alive()
+    # it is kept for a session of the dead node
+    assert publisher.publish(topic, b"waits", qos=1).reason == 0
+    await_held(first, ["node3"])
     status, answer = remove(second, "node3")
     assert status == 409
     assert "1 sessions" in answer["detail"]
     assert remove(second, "node3", force=True) == (200, {"removed": "node3", "sessions_lost": 1})
-    found = publisher.expect(PUBACK)
-    assert (found.pid, found.reason) == (99, 0)
+    await_held(first, [])
     for node in (first, second):
         await_states(node, {"node1": "alive", "node2": "alive"})
     # nobody waits for it any more, no matching subscribers (0x10), and its session is nobody's

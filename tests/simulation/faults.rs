@@ -8,6 +8,8 @@ use super::world::{NODES, World, pairs};
 pub(super) enum Fault {
     Kill(usize),
     Start(usize),
+    /// It is killed for good.
+    Lose(usize),
     /// As SIGSTOP does, for so long (ms).
     Stop(usize, u64),
     Cut(usize, usize),
@@ -70,6 +72,12 @@ impl Faults {
     pub(super) fn turn(&mut self, world: &mut World) -> anyhow::Result<()> {
         let since_ms = world.now_ms;
         world.turn();
+        for node in 0..NODES {
+            if world.nodes[node].is_inherited() {
+                self.planned.push((world.now_ms, Fault::Kill(node)));
+                self.planned.push((world.now_ms, Fault::Start(node)));
+            }
+        }
         let due = self.planned.iter().copied();
         let due: Vec<_> = due
             .filter(|(at_ms, _)| *at_ms > since_ms && *at_ms <= world.now_ms)
@@ -78,6 +86,10 @@ impl Faults {
             log::info!("{fault:?}");
             match fault {
                 Fault::Kill(node) => Self::kill(world, node),
+                Fault::Lose(node) => {
+                    Self::kill(world, node);
+                    world.nodes[node].is_lost = true;
+                }
                 Fault::Start(node) => world.start(node)?,
                 Fault::Stop(node, for_ms) => {
                     world.nodes[node].stopped_until_ms = world.now_ms + for_ms;

@@ -83,6 +83,12 @@ struct Asked {
     /// true or false: clients have wills
     #[argh(option)]
     wills: Option<bool>,
+    /// true or false: a node is away for longer than all short timeouts
+    #[argh(option)]
+    outage: Option<bool>,
+    /// true or false: nodes can open each other's stores, as in redis
+    #[argh(option)]
+    shared: Option<bool>,
     /// log nothing
     #[argh(switch)]
     quiet: bool,
@@ -104,6 +110,8 @@ impl Asked {
             ("--kills", self.kills),
             ("--short-timeout", self.short_timeout),
             ("--wills", self.wills),
+            ("--outage", self.outage),
+            ("--shared", self.shared),
         ] {
             if let Some(forced) = forced {
                 words.extend([flag.to_owned(), forced.to_string()]);

@@ -34,7 +34,7 @@ use super::network::Outbox;
 use super::presence::Board;
 use crate::cluster::{self, Lanes, Member, lock};
 use crate::settings::{ListenerSettings, ListenerSocket, Settings};
-use crate::store::simulated::{Disk, Writing};
+use crate::store::simulated::{Disk, Disks, Writing};
 use crate::wiring;
 
 /// All clocks begin far behind any that the kernel has: its timers, which a shard sets too, never fire.
@@ -89,6 +89,10 @@ pub(super) struct Node {
     process: Option<Process>,
     /// `None`: nothing of its sessions outlives a process.
     disk: Option<Disk>,
+    /// The others', if it can open them.
+    disks: Option<Arc<Disks>>,
+    /// It never starts again.
+    pub(super) is_lost: bool,
     /// Processes that it had.
     pub(super) starts: u64,
 }
@@ -119,13 +123,16 @@ impl Node {
             cut_off_ms: 0,
             process: None,
             disk: None,
+            disks: None,
+            is_lost: false,
             starts: 0,
         })
     }
 
     /// Its processes have a store that outlives them, and wait so long for a node that holds a session.
-    pub(super) fn keep(&mut self, holder_timeout: Duration) {
-        self.disk = Some(Disk::default());
+    pub(super) fn keep(&mut self, disks: &Arc<Disks>, are_shared: bool, holder_timeout: Duration) {
+        self.disk = Some(disks.0[self.number].clone());
+        self.disks = are_shared.then(|| disks.clone());
         if let Some(cluster) = &mut self.shared.settings.cluster {
             cluster.holder_timeout = holder_timeout;
         }
@@ -177,6 +184,12 @@ impl Node {
         drop(process.shards);
         process.runtime.shutdown_background();
         true
+    }
+
+    /// Its process has found that an heir has its store.
+    pub(super) fn is_inherited(&self) -> bool {
+        let writing = self.process.as_ref().and_then(|of| of.writing.as_ref());
+        writing.is_some_and(|writing| writing.is_refused)
     }
 
     pub(super) const fn has_process(&self) -> bool {
@@ -303,7 +316,7 @@ impl Process {
         began_ns: u64,
     ) -> anyhow::Result<Self> {
         let mut config = wiring::config(settings, &mut Vec::new())?;
-        let opened = node.disk.as_ref().map(Disk::open).transpose()?;
+        let opened = node.disk.as_mut().map(Disk::open).transpose()?;
         let mut newest = 0;
         if let Some(opened) = &opened {
             config.hash_seed = opened.hash_seed;
@@ -323,8 +336,9 @@ impl Process {
         // what each shard's store has not answered yet; in memory it answers at once
         let is_late = node.dice.roll().is_multiple_of(2);
         let stores: Vec<Arc<Mutex<Keeping>>> = inboxes.iter().map(|_| Arc::default()).collect();
-        let started = opened
-            .map(|opened| Writing::start(opened, &config, &inboxes, Dice::new(node.dice.roll())));
+        let started = opened.zip(node.disk.clone()).map(|(opened, disk)| {
+            Writing::start(opened, disk, &config, &inboxes, Dice::new(node.dice.roll()))
+        });
         let (writing, restored) = started.transpose()?.unzip();
         let mut restored = restored.into_iter().flatten();
         let admission = Arc::new(Admission::new(&config));
@@ -495,17 +509,18 @@ async fn join(
         name: &name,
         directory: &node.directory,
         inboxes: inboxes.to_vec(),
-        owner: Box::new(wiring::owner(config)),
+        owner: Arc::new(wiring::owner(config)),
         connect_timeout: settings.limits.connect_timeout,
         copies: copies.clone(),
         calendar: config.calendar,
         cpu: None,
+        estates: node.disks.clone().map(|disks| disks as _),
     };
     let member = Member::new(of_node, &lanes, of_cluster.link_stall, tell)?;
     let (rows, ear, carrier) = (member.rows(), member.ear(), member.carrier());
     let opened = corqtt_cluster::begin(core, rows, ear, carrier, around).await?;
     let proposer = opened.proposer();
-    member.attend(&proposer, lanes, of_cluster.minority_start);
+    member.attend(&proposer, lanes, of_cluster);
     Ok((opened, proposer))
 }
 

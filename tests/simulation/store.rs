@@ -4,16 +4,20 @@
 //! It is compiled as a module of `store`, whose parts it needs, and knows no operation and no table by name.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex, mpsc};
+use std::time::Duration;
 
 use corqtt_port::doubles::Dice;
+use corqtt_port::estate::{Estate, Estates};
 use corqtt_port::lane::{self, Receiver, Sender};
 use corqtt_port::store::Store;
 use corqtt_shards::{Config, Restored, ToShard};
 
 use super::Opened;
-use super::engine::{Each, Engine, Result, Row, Table};
+use super::engine::{Each, Engine, EngineError, Result, Row, Table};
+use super::estate::Inherited;
 use super::lock::Former;
 use super::writer::{Handle, Parts, Tell, ToWriter, Writer};
 use crate::cluster::lock;
@@ -31,17 +35,58 @@ type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
 /// What a node has committed.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Disk(Arc<Mutex<BTreeMap<Table, Arc<Rows>>>>);
+pub(crate) struct Disk {
+    tables: Arc<Mutex<BTreeMap<Table, Arc<Rows>>>>,
+    /// As in redis: the epoch of who may commit, and the commits so far.
+    writer: Arc<Mutex<(u64, u64)>>,
+    /// Of who has this.
+    epoch: u64,
+}
+
+/// Those of all nodes, where each can open the others'.
+pub(crate) struct Disks(pub(crate) Vec<Disk>);
+
+impl Disks {
+    fn of(&self, node: &str) -> Disk {
+        let number: usize = node[1..]
+            .parse()
+            .expect("a node's name is n and its number");
+        self.0[number].clone()
+    }
+}
+
+impl Estates for Disks {
+    /// A store with nothing to write is silent here, so nodes that live are inherited too.
+    fn pulse_period(&self) -> Duration {
+        Duration::from_millis(500)
+    }
+
+    fn pulse(&self, node: &str) -> io::Result<(u64, u64)> {
+        Ok(*lock(&self.of(node).writer))
+    }
+
+    fn open(&self, node: &str) -> io::Result<Box<dyn Estate>> {
+        let mut disk = self.of(node);
+        disk.take_over()?;
+        Inherited::open(Box::new(disk), node).map_err(io::Error::other)
+    }
+}
 
 impl Disk {
     /// Counts a start on it.
-    pub(crate) fn open(&self) -> anyhow::Result<Opened> {
+    pub(crate) fn open(&mut self) -> anyhow::Result<Opened> {
+        self.take_over()?;
         super::begin(Box::new(self.clone()), "simulated", Former::default())
+    }
+
+    /// Somebody else has opened it since.
+    pub(crate) fn is_fenced(&self) -> bool {
+        lock(&self.writer).0 != self.epoch
     }
 
     /// Not locked while it is read: who scans one table looks into others.
     fn rows(&self, table: Table) -> Arc<Rows> {
-        lock(&self.0).entry(table).or_default().clone()
+        lock(&self.tables).entry(table).or_default().clone()
     }
 }
 
@@ -50,12 +95,23 @@ impl Engine for Disk {
         Ok(false)
     }
 
+    fn take_over(&mut self) -> Result<()> {
+        let (epoch, _) = &mut *lock(&self.writer);
+        *epoch += 1;
+        self.epoch = *epoch;
+        Ok(())
+    }
+
     fn room(&self) -> Result<()> {
         Ok(())
     }
 
     fn commit(&mut self, rows: &mut dyn Iterator<Item = Row<'_>>, _: bool) -> Result<()> {
-        let mut tables = lock(&self.0);
+        if self.is_fenced() {
+            return Err(EngineError::Inherited);
+        }
+        lock(&self.writer).1 += 1;
+        let mut tables = lock(&self.tables);
         for (table, key, value) in rows {
             let rows = Arc::make_mut(tables.entry(table).or_default());
             match value {
@@ -108,6 +164,9 @@ impl Engine for Disk {
 /// In place of the store's thread: what waits when a commit ends is the next commit.
 pub(crate) struct Writing {
     writer: Writer,
+    disk: Disk,
+    /// A commit was refused: the process begins anew.
+    pub(crate) is_refused: bool,
     to: Sender<ToWriter>,
     from: Receiver<ToWriter>,
     dice: Dice,
@@ -121,6 +180,7 @@ impl Writing {
     /// Restores the store; what each shard takes its part from.
     pub(crate) fn start(
         mut opened: Opened,
+        disk: Disk,
         config: &Config,
         inboxes: &[Sender<ToShard>],
         mut dice: Dice,
@@ -150,6 +210,8 @@ impl Writing {
         let (to, from) = lane::blocking();
         let writing = Self {
             writer,
+            disk,
+            is_refused: false,
             to,
             from,
             commit_max_ms: COMMIT_MS[dice.roll() as usize % COMMIT_MS.len()],
@@ -192,6 +254,10 @@ impl Writing {
     }
 
     fn commit(&mut self) {
+        if self.disk.is_fenced() {
+            self.is_refused |= !self.begun.is_empty();
+            return;
+        }
         for batch in &self.begun {
             log::debug!("store commits {batch:?}");
         }

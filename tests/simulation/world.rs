@@ -200,7 +200,7 @@ impl World {
     }
 
     pub(super) fn start(&mut self, number: usize) -> anyhow::Result<()> {
-        if !self.nodes[number].has_process() {
+        if !self.nodes[number].has_process() && !self.nodes[number].is_lost {
             self.nodes[number].start(self.now_ms)?;
         }
         Ok(())

@@ -39,8 +39,8 @@ const COMPARE_SOON: Duration = Duration::from_millis(250);
 const COMPARED_SOON: u32 = 20;
 const COMPARE_PERIOD: Duration = Duration::from_secs(30);
 const WATCH_PERIOD: Duration = Duration::from_millis(500);
-/// The version of a hello.
-const VERSION: u8 = 1;
+/// The version of a hello: nodes that could not read each other's entries or streams do not link.
+const VERSION: u8 = 2;
 
 /// What both ends of a link say of themselves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -488,6 +488,8 @@ const JOIN: u8 = 16;
 /// Asks to be answered once all shards have applied an index.
 const APPLIED: u8 = 17;
 
+/// Asks for a step of a hand-over.
+pub(crate) const HAND_OVER: u8 = 21;
 /// Asks whether who asks is a member, or raft still counts it as one.
 const MEMBER: u8 = 18;
 /// Asks where other messages are retained than those of the sums.
@@ -544,6 +546,11 @@ impl Answering {
                     || learners.contains(&from)
                     || self.raft.look(|tables| tables.node(from).is_some());
                 Some(network::written(&is_member))
+            }
+            HAND_OVER => {
+                let hand_overs = self.shared.hand_overs.get()?.upgrade()?;
+                let answer = hand_overs.answer(from, network::read(rest).ok()?).await;
+                Some(network::written(&answer))
             }
             REFERENCE => Some(network::written(&self.shared.reference())),
             DRAIN => {

@@ -29,12 +29,13 @@ use std::num::NonZeroU64;
 use std::path::PathBuf;
 use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, Weak, mpsc as std_mpsc};
+use std::sync::{Arc, Mutex, OnceLock, Weak, mpsc as std_mpsc};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
 use compact_str::CompactString;
 use corqtt_port::departure::Directions;
+use corqtt_port::handover::Fate;
 use corqtt_port::kernel::boottime_ns;
 use corqtt_quic::{Endpoint, Identity, InvalidIdentity};
 use futures_util::future::join_all;
@@ -45,6 +46,7 @@ use tokio::time::{Instant, interval, sleep, timeout, timeout_at};
 
 use crate::entry::{Boot, Delta, Entry, NodeId, Rows, Timeouts};
 use crate::gossip::{Card, Event, Settings as GossipSettings, Tags};
+use crate::handover::HandOvers;
 use crate::lease::Lease;
 use crate::machine::{Answer, ClientRow, MEMBERS_MAX, Machine, NodeRow, Output, Refusal};
 use crate::raft::{Agreed, Applied, AskError, Peers, RaftFailure, RaftNode};
@@ -53,6 +55,7 @@ use birth::Birth;
 pub use birth::is_member_directory;
 use deaths::Deaths;
 pub use links::Carrier;
+pub(crate) use links::HAND_OVER;
 use links::{Answering, Dialler, Dialling, Greeting, Heard, Hello};
 pub use numbers::{CoreNumbers, GossipNumbers, PeerNumbers, StatisticsAsked, StreamNumbers};
 use numbers::{Statistics, Tally};
@@ -140,6 +143,8 @@ pub struct CoreSettings {
     pub timeouts: Timeouts,
     /// While it leads, a member that has been dead for so long is removed; `None`: never.
     pub forget_node: Option<Duration>,
+    /// While it leads, sessions of a member that has been silent for so long may begin anew elsewhere.
+    pub holder_timeout: Duration,
 }
 
 impl fmt::Debug for CoreSettings {
@@ -202,8 +207,8 @@ pub enum CoreEvent {
     Begun {
         /// Which.
         boot: Boot,
-        /// Sessions that its store may have and that a claim elsewhere has ended, with that claim.
-        ended: Vec<(CompactString, u64)>,
+        /// Sessions that its store may have and that are over here: by which entry, and why.
+        ended: Vec<(CompactString, u64, Fate)>,
     },
     /// All of its rows are in the tables.
     Said(Boot),
@@ -334,6 +339,8 @@ struct Shared {
     heard: Heard,
     tally: Tally,
     statistics: Statistics,
+    /// Who answers what peers ask about hand-overs.
+    hand_overs: OnceLock<Weak<HandOvers>>,
     reception: watch::Sender<Reception>,
     seen: Mutex<BTreeMap<NodeId, Seen>>,
     lease: Arc<Mutex<Lease>>,
@@ -416,6 +423,27 @@ impl Proposer {
     pub fn client(&self, client_id: &str) -> (Option<ClientRow>, u64) {
         let look = |tables: &Machine| (tables.client(client_id).cloned(), tables.applied());
         self.shared.raft.look(look)
+    }
+
+    /// Something of the tables.
+    pub(crate) fn look<T>(&self, look: impl FnOnce(&Machine) -> T) -> T {
+        self.shared.raft.look(look)
+    }
+
+    /// Waits until something holds of the tables, or raft has ended.
+    pub(crate) async fn await_tables(&self, holds: impl Fn(&Machine) -> bool) {
+        self.shared
+            .await_tables(|tables| holds(tables).then_some(()))
+            .await;
+    }
+
+    pub(crate) fn peers(&self) -> &Peers {
+        &self.shared.peers
+    }
+
+    /// From now on peers are answered about hand-overs.
+    pub(crate) fn answer_with(&self, hand_overs: &Arc<HandOvers>) {
+        let _ = self.shared.hand_overs.set(Arc::downgrade(hand_overs));
     }
 
     /// Whether the tables say that a client id is banned.
@@ -728,6 +756,7 @@ pub async fn begin(
         heard: Heard::default(),
         tally: Tally::default(),
         statistics: Statistics::default(),
+        hand_overs: OnceLock::new(),
         reception: watch::Sender::default(),
         seen: Mutex::default(),
         lease,
@@ -1471,6 +1500,30 @@ impl Shared {
                 return self.raft.propose_as_leader(&dead, TRY_MAX).await.map(drop);
             }
         }
+        // by then its lease is over, and its sessions stand still
+        let holder_timeout = self
+            .settings
+            .holder_timeout
+            .max(timeouts.lease.mul_f64(LEASES_TO_SETTLE));
+        for row in &rows {
+            let (node, was_down) = (row.node, self.raft.look(|tables| tables.is_down(row.node)));
+            let is_down = node != self.me
+                && !self.is_heard(node)
+                && (was_down || self.silence(node, since, now) >= holder_timeout);
+            if let Some(boot) = row.boot
+                && is_down != was_down
+            {
+                if is_down {
+                    log::warn!(node = row.name.as_str(); "a node has been silent for holder-timeout: clients of its sessions begin new ones");
+                }
+                let down = Entry::HolderDown {
+                    node,
+                    boot,
+                    is_down,
+                };
+                return self.raft.propose_as_leader(&down, TRY_MAX).await.map(drop);
+            }
+        }
         if let Some(limit) = self.settings.forget_node
             && let Some((node, boot)) = deaths.longer_than(limit, now)
             && is_row(&node)
@@ -1506,12 +1559,17 @@ impl Shared {
         Ok(())
     }
 
-    /// For how long nothing was heard of a node, neither on its link nor by gossip, since this one leads.
-    fn silence(&self, node: NodeId, since: Instant, now: Instant) -> Duration {
+    /// Gossip shows a node, or its link is up.
+    fn is_heard(&self, node: NodeId) -> bool {
         let is_alive = lock(&self.seen)
             .get(&node)
             .is_some_and(|seen| seen.is_alive);
-        if is_alive || self.peers.link(node).is_some() {
+        is_alive || self.peers.link(node).is_some()
+    }
+
+    /// For how long nothing was heard of a node, neither on its link nor by gossip, since this one leads.
+    fn silence(&self, node: NodeId, since: Instant, now: Instant) -> Duration {
+        if self.is_heard(node) {
             return Duration::ZERO;
         }
         let last = self.heard.at(node).map_or(since, |at| at.max(since));

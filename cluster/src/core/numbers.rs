@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use compact_str::CompactString;
 use corqtt_port::kernel::boottime_ns;
+use corqtt_port::outbox::Backlog;
 use corqtt_quic::{Link, LinkNumbers};
 use tokio::sync::{mpsc, oneshot};
 
@@ -76,6 +77,8 @@ pub struct StreamNumbers {
     pub unkept: u64,
     /// Bytes of the latter.
     pub unkept_bytes: u64,
+    /// What is stored for it.
+    pub outbox: Backlog,
 }
 
 impl Shared {

@@ -6,6 +6,7 @@
 //! that is dead leaves only what outlives it: sessions that a store keeps, and who wants what for them.
 
 mod census;
+mod moves;
 mod table;
 
 #[cfg(test)]
@@ -16,11 +17,14 @@ use std::fmt;
 use std::num::NonZeroU64;
 
 use compact_str::CompactString;
+use corqtt_port::handover;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::entry::{Boot, Claim, Delta, Entry, NodeId, Rows, Timeouts, Want, Will, WillId};
 pub use census::Census;
+use moves::Fate;
+pub(crate) use moves::Move;
 use table::Table;
 
 /// The cluster's tables, as of one index of the log.
@@ -45,6 +49,8 @@ struct State {
     /// Of starts that are over, by client: [`DUE_MAX`] of each, the oldest first.
     due: Table<Vec<WillRow>>,
     bans: BTreeSet<CompactString>,
+    /// Hand-overs that run, by client.
+    moves: BTreeMap<CompactString, Move>,
     /// The last entry.
     applied: u64,
 }
@@ -56,13 +62,19 @@ struct Node {
     boot: Option<Boot>,
     /// That start is over.
     is_dead: bool,
+    /// By which entry.
+    died_at: u64,
+    /// Its heir has delivered all that it had for others.
+    is_wound_up: bool,
+    /// Nothing was heard of it for `holder-timeout`.
+    is_down: bool,
     /// The part of its series that comes next; `None`: it is complete.
     part: Option<u32>,
     /// Number of the delta that comes next.
     delta: u64,
     routes: Table<RouteRow>,
-    /// Epochs of claims that ended sessions which its store may still have, by client.
-    ended: Table<u64>,
+    /// Sessions that are over for it and that its store may still have, by client: by which entry, and why.
+    ended: Table<(u64, Fate)>,
     /// Connections that others have taken over and that it has not said to be gone, by client.
     taken: Table<u64>,
     /// Verdicts of claims whose answer it may not have, by number; those below are known to it.
@@ -163,7 +175,7 @@ pub enum Verdict {
         /// The claim's index.
         epoch: u64,
     },
-    /// Another node holds the session.
+    /// Another node holds the session, or it is moving.
     HeldBy(NodeId),
     /// The client id is another user's.
     OtherUser,
@@ -196,6 +208,8 @@ pub enum Refusal {
     Timeouts,
     /// It has been answered, and its node has the answer.
     Answered,
+    /// The hand-over has ended, or cannot begin.
+    NoHandOver,
 }
 
 /// What this node has to do because of an entry.
@@ -219,9 +233,18 @@ pub enum Output {
         /// Which.
         connection: u64,
     },
-    /// A session that this node holds was ended by a claim elsewhere. Said again after each start until the node says
+    /// A session that this node holds is over here. Said again after each start until the node says
     /// [`Delta::Ended`] with that epoch.
     Ended {
+        /// Whose.
+        client_id: CompactString,
+        /// By which entry.
+        epoch: u64,
+        /// Why.
+        fate: handover::Fate,
+    },
+    /// A session begins anew on this node because its holder is down.
+    Fresh {
         /// Whose.
         client_id: CompactString,
         /// The claim.
@@ -292,7 +315,7 @@ impl fmt::Display for InvalidSnapshot {
 
 impl std::error::Error for InvalidSnapshot {}
 
-const SNAPSHOT_VERSION: u8 = 2;
+const SNAPSHOT_VERSION: u8 = 3;
 
 /// Nodes of a cluster at most.
 pub const MEMBERS_MAX: usize = 12;
@@ -441,16 +464,16 @@ impl Machine {
     /// Sessions of a node's store that a claim elsewhere has ended, with that claim, and that it has not said to be gone;
     /// without those clients whose session it holds again since.
     #[must_use]
-    pub fn ended_of(&self, node: NodeId) -> Vec<(CompactString, u64)> {
+    pub fn ended_of(&self, node: NodeId) -> Vec<(CompactString, u64, handover::Fate)> {
         let Some(row) = self.state.nodes.get(&node) else {
             return Vec::new();
         };
         let names = row.ended.names(|_| true).into_iter();
         let ended = names.filter_map(|name| {
-            let epoch = *row.ended.get(&name)?;
+            let (epoch, fate) = *row.ended.get(&name)?;
             let now = self.state.clients.get(&name);
             let is_back = now.is_some_and(|now| now.holder() == Some(node) && now.epoch > epoch);
-            (!is_back).then_some((name, epoch))
+            (!is_back).then(|| (name, epoch, fate.into()))
         });
         ended.collect()
     }
@@ -511,6 +534,26 @@ impl Machine {
                 Ok(verdict) => return Answer::Claim(verdict),
                 Err(refusal) => Err(refusal),
             },
+            Entry::Freeze {
+                client_id,
+                node,
+                boot,
+            } => self.freeze(index, client_id, node, boot),
+            Entry::HandOver {
+                client_id,
+                began,
+                stage,
+            } => self.hand_over(index, client_id, began, stage),
+            Entry::HolderDown {
+                node,
+                boot,
+                is_down,
+            } => self.holder_down(node, boot, is_down),
+            Entry::Adopted {
+                node,
+                died_at,
+                is_wound_up,
+            } => self.adopted(node, died_at, is_wound_up),
             Entry::NodeDead { node, boot } => {
                 let known = self.state.nodes.get(&node);
                 if known.is_some_and(|known| known.boot == Some(boot) && !known.is_dead) {
@@ -644,9 +687,13 @@ impl Machine {
         if row.boot.is_some() && !row.is_dead {
             self.bury(node);
         }
+        // its heir is too late
+        self.void_all(node);
         if let Some(row) = self.state.nodes.get_mut(&node) {
             row.boot = Some(boot);
             row.is_dead = false;
+            row.is_down = false;
+            row.is_wound_up = false;
             row.part = Some(0);
             row.delta = 1;
             row.taken = Table::default();
@@ -672,7 +719,7 @@ impl Machine {
             .map(|row| row.epoch);
         let mut ended = false;
         if let Some(row) = self.state.nodes.get_mut(&node)
-            && let Some(epoch) = row.ended.get(&client_id).copied()
+            && let Some((epoch, _)) = row.ended.get(&client_id).copied()
         {
             // the node has claimed it again since
             ended = back_at.is_none_or(|back_at| back_at < epoch);
@@ -686,7 +733,7 @@ impl Machine {
             // and may not have had it on its disk when it said that this one was gone
             Some(row) if row.holder() != Some(node) => {
                 let epoch = row.epoch;
-                return self.end_held(node, client_id, epoch);
+                return self.end_held(node, client_id, epoch, Fate::Ended);
             }
             Some(row) => (row.epoch, row.at_ms),
             // who did not know of it does not end it
@@ -709,12 +756,14 @@ impl Machine {
     /// What the series did not name is not there any more.
     fn end_series(&mut self, node: NodeId, boot: Boot) {
         let is_old = |row: &ClientRow| row.holder() == Some(node) && row.boot < boot;
-        for client_id in self.state.clients.names(is_old) {
-            self.state.clients.remove(&client_id);
-        }
         let Some(row) = self.state.nodes.get_mut(&node) else {
             return;
         };
+        for client_id in self.state.clients.names(is_old) {
+            self.state.clients.remove(&client_id);
+            // nor is an earlier session of that client, of whose end the node was not told again
+            row.ended.remove(&client_id);
+        }
         row.part = None;
         for filter in row.routes.names(|route| route.boot < boot) {
             row.routes.remove(&filter);
@@ -804,11 +853,17 @@ impl Machine {
                 return self.take(node, client_id, new.boot, connection);
             }
         }
-        self.give(client_id, new, false);
+        self.give(client_id, new, true);
     }
 
-    /// A client id has a new owner: those before it hear of it. Its session may go on with it.
-    fn give(&mut self, client_id: CompactString, row: ClientRow, goes_on: bool) {
+    /// A client id has a new owner: those before it hear of it. Without a Clean Start its session goes on
+    /// where it is, or is stranded there.
+    fn give(&mut self, client_id: CompactString, row: ClientRow, clean_start: bool) {
+        self.void(&client_id);
+        if clean_start {
+            self.give_up_stranded(&client_id);
+        }
+        let mut goes_on = false;
         let (owner, holder, epoch) = (row.connected, row.holder(), row.epoch);
         if let Some(old) = self.state.clients.insert(client_id.clone(), row) {
             if let Some((node, connection)) = old.connected
@@ -816,10 +871,13 @@ impl Machine {
             {
                 self.take(node, client_id.clone(), old.boot, connection);
             }
-            if let Some(former) = old.holder()
-                && holder != Some(former)
-            {
-                self.end_held(former, client_id.clone(), epoch);
+            match (old.holder(), owner) {
+                (None, _) => {}
+                (former, _) if former == holder => goes_on = !clean_start,
+                (Some(former), Some((node, _))) if !clean_start => {
+                    self.strand(former, node, client_id.clone(), epoch)
+                }
+                (Some(former), _) => self.end_held(former, client_id.clone(), epoch, Fate::Ended),
             }
         }
         self.settle_due(&client_id, goes_on);
@@ -843,25 +901,31 @@ impl Machine {
     }
 
     /// A session that a node holds is over; it may not know for long.
-    fn end_held(&mut self, holder: NodeId, client_id: CompactString, epoch: u64) {
+    fn end_held(&mut self, holder: NodeId, client_id: CompactString, epoch: u64, fate: Fate) {
         let Some(row) = self.state.nodes.get_mut(&holder) else {
             return;
         };
-        row.ended.insert(client_id.clone(), epoch);
+        row.ended.insert(client_id.clone(), (epoch, fate));
         if holder == self.me {
-            self.outputs.push(Output::Ended { client_id, epoch });
+            let fate = fate.into();
+            self.outputs.push(Output::Ended {
+                client_id,
+                epoch,
+                fate,
+            });
         }
     }
 
     /// A node's store does not have a session any more.
     fn ended(&mut self, node: NodeId, client_id: &str, epoch: u64) {
         if let Some(row) = self.state.nodes.get_mut(&node)
-            && row.ended.get(client_id) == Some(&epoch)
+            && row.ended.get(client_id).is_some_and(|(by, _)| *by == epoch)
         {
             row.ended.remove(client_id);
         }
         let row = self.state.clients.get(client_id);
         if row.is_some_and(|row| row.holder() == Some(node) && row.epoch == epoch) {
+            self.void(client_id);
             self.state.clients.remove(client_id);
         }
     }
@@ -982,8 +1046,9 @@ impl Machine {
                 return Verdict::OtherUser;
             }
             if let Some(holder) = row.holder()
-                && holder != claim.node
                 && !claim.clean_start
+                && (holder != claim.node && !self.is_down(holder)
+                    || self.move_of(&claim.client_id).is_some())
             {
                 return Verdict::HeldBy(holder);
             }
@@ -999,16 +1064,18 @@ impl Machine {
             },
         };
         let row = ClientRow::new(&claim, kind, index);
-        self.give(claim.client_id, row, goes_on);
+        self.give(claim.client_id, row, claim.clean_start);
         Verdict::Granted { epoch: index }
     }
 
     /// A start of a node is over: what goes with its connections goes, and its wills are due.
     fn bury(&mut self, node: NodeId) {
+        self.void_all(node);
         let Some(row) = self.state.nodes.get_mut(&node) else {
             return;
         };
         row.is_dead = true;
+        row.died_at = self.state.applied;
         row.part = None;
         for filter in row
             .routes
@@ -1081,17 +1148,12 @@ impl Machine {
         if self.state.nodes.get(&node).is_some_and(|row| !row.is_dead) {
             self.bury(node);
         }
-        let Some(row) = self.state.nodes.remove(&node) else {
+        self.void_all(node);
+        self.drop_routes(node);
+        if self.state.nodes.remove(&node).is_none() {
             return;
-        };
-        for filter in row.routes.names(|_| true) {
-            if node != self.me {
-                let want = None;
-                self.outputs.push(Output::Route { node, filter, want });
-            }
         }
-        let is_held = |row: &ClientRow| row.holder() == Some(node);
-        for client_id in self.state.clients.names(is_held) {
+        for client_id in self.held_by(node) {
             self.state.clients.remove(&client_id);
         }
         // with their sessions the delays end
@@ -1107,6 +1169,18 @@ impl Machine {
             self.outputs.push(Output::Removed { node });
         }
         self.outputs.push(Output::Members);
+    }
+
+    fn drop_routes(&mut self, node: NodeId) {
+        let Some(row) = self.state.nodes.get_mut(&node) else {
+            return;
+        };
+        for filter in std::mem::take(&mut row.routes).names(|_| true) {
+            if node != self.me {
+                let want = None;
+                self.outputs.push(Output::Route { node, filter, want });
+            }
+        }
     }
 
     /// What is due of a client now; without anything it has no row.
@@ -1212,8 +1286,12 @@ impl Machine {
                     }));
             }
         }
-        for (client_id, epoch) in self.ended_of(me) {
-            self.outputs.push(Output::Ended { client_id, epoch });
+        for (client_id, epoch, fate) in self.ended_of(me) {
+            self.outputs.push(Output::Ended {
+                client_id,
+                epoch,
+                fate,
+            });
         }
         let due: Vec<Output> = self.own_due().filter_map(|will| self.due(will)).collect();
         self.outputs.extend(due);

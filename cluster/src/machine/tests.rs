@@ -1,4 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
+mod hand_overs;
+
 use super::*;
 
 const A: NodeId = node(1);
@@ -479,7 +481,11 @@ fn a_session_that_another_node_holds_is_not_given_away_but_ended_by_a_clean_star
     let epoch = cluster.index;
     assert_eq!(granted, Verdict::Granted { epoch });
     let client_id = "c".into();
-    let over = Output::Ended { client_id, epoch };
+    let over = Output::Ended {
+        client_id,
+        epoch,
+        fate: handover::Fate::Ended,
+    };
     assert_eq!(cluster.outputs(), [(A, taken("c", connection)), (A, over)]);
     // what the former holder says of it is late
     cluster.deltas(A, 1, 1, &[ended("c", epoch - 1)]);
@@ -503,7 +509,11 @@ fn a_session_that_ended_while_its_holder_was_away_does_not_come_back_with_it() {
     cluster.start(A, 2, &["c"], &[]);
     assert_eq!(cluster.rows().1, 0);
     let client_id: CompactString = "c".into();
-    let over = Output::Ended { client_id, epoch };
+    let over = Output::Ended {
+        client_id,
+        epoch,
+        fate: handover::Fate::Ended,
+    };
     let bytes = cluster.machines[0].snapshot();
     let mut restored = Machine::restore(A, &bytes, None).expect("a snapshot");
     assert!(restored.poll_output().contains(&over));
@@ -1018,7 +1028,11 @@ fn a_node_that_catches_up_by_a_snapshot_hears_what_became_of_its_own() {
         taken("held", 1),
         taken("here", 7),
         taken("late", 9),
-        Output::Ended { client_id, epoch },
+        Output::Ended {
+            client_id,
+            epoch,
+            fate: handover::Fate::Ended,
+        },
         Output::Died { boot: Boot(1) },
         told(B, "b", None),
         Output::Removed { node: B },
@@ -1176,7 +1190,10 @@ fn what_ended_a_session_once_does_not_end_the_next_one() {
     let Verdict::Granted { epoch } = cluster.claim(B, "c", true, 60) else {
         panic!("a clean start never waits");
     };
-    assert_eq!(cluster.machines[0].ended_of(A), [("c".into(), epoch)]);
+    assert_eq!(
+        cluster.machines[0].ended_of(A),
+        [("c".into(), epoch, handover::Fate::Ended)]
+    );
     // A has not said yet that it is gone
     cluster.claim(A, "c", true, 60);
     assert_eq!(cluster.machines[0].ended_of(A), []);

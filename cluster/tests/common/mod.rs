@@ -54,5 +54,6 @@ pub(crate) fn core_settings(
         },
         timeouts,
         forget_node: None,
+        holder_timeout: std::time::Duration::from_secs(30),
     }
 }

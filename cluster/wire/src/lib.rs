@@ -14,6 +14,7 @@
 #![forbid(unsafe_code)]
 
 mod publishes;
+mod sessions;
 
 use std::fmt;
 use std::sync::Arc;
@@ -23,11 +24,12 @@ use corqtt_port::store::Will;
 use serde::{Deserialize, Serialize};
 
 pub use publishes::{Body, KEPT_IN_PLACE_BYTES_MIN, decode_publishes, encode_publishes};
+pub use sessions::{decode_filters, decode_session, encode_filters, encode_session};
 
 /// The version of streams, which they say in their header, and of sums.
-const VERSION: u8 = 3;
+const VERSION: u8 = 4;
 /// That of wills, which lie in the tables.
-const WILL_VERSION: u8 = 1;
+const WILL_VERSION: u8 = 2;
 
 const QOS: u8 = 0b0000_0011;
 const RETAIN: u8 = 0b0000_0100;
@@ -63,6 +65,8 @@ pub enum InvalidWire {
     Count,
     /// A will that cannot be read.
     Will,
+    /// A session that is handed over and cannot be read.
+    Session,
 }
 
 impl fmt::Display for InvalidWire {
@@ -75,6 +79,7 @@ impl fmt::Display for InvalidWire {
             Self::Header => f.write_str("a stream's header that cannot be read"),
             Self::Entry(at) => write!(f, "entry {at} of a frame cannot be read"),
             Self::Will => f.write_str("a will that cannot be read"),
+            Self::Session => f.write_str("a session that cannot be read"),
             Self::Count => f.write_str("a frame with more or fewer entries than it says"),
         }
     }
@@ -138,6 +143,7 @@ pub fn decode_words(bytes: &[u8]) -> Result<Vec<u64>, InvalidWire> {
 #[derive(Serialize, Deserialize)]
 struct WillFields<'a> {
     flags: u8,
+    name: u64,
     expiry_secs: Option<u32>,
     #[serde(borrow)]
     user: Option<&'a str>,
@@ -155,6 +161,7 @@ pub fn encode_will(will: &Will, user: Option<&str>) -> Vec<u8> {
     let retain = if message.retain { RETAIN } else { 0 };
     let fields = WillFields {
         flags: message.qos as u8 | retain,
+        name: will.name,
         expiry_secs: will.expiry_secs,
         user,
         topic: message.topic.as_str(),
@@ -196,6 +203,7 @@ pub fn decode_will(bytes: &[u8], delay_secs: u32) -> Result<(Will, Option<Arc<st
         message: Arc::new(message),
         delay_secs,
         expiry_secs: fields.expiry_secs,
+        name: fields.name,
     };
     Ok((will, fields.user.map(Into::into)))
 }
@@ -220,6 +228,7 @@ mod tests {
             }),
             delay_secs: 7,
             expiry_secs: Some(60),
+            name: 0,
         };
         for user in [None, Some("alice")] {
             let decoded = decode_will(&encode_will(&will, user), 7);
@@ -248,6 +257,7 @@ mod tests {
                 topic,
                 properties: &[],
                 payload: b"x",
+                name: 0,
             };
             let bytes = postcard::to_extend(&fields, vec![WILL_VERSION]).expect("plain");
             assert_eq!(decode_will(&bytes, 0), Err(InvalidWire::Will), "{topic}");

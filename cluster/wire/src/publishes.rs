@@ -3,10 +3,13 @@
 //!
 //! ```text
 //!  body     awaited u8 | entry ...          a quic frame; as many entries as it says, at least one
-//!  entry    flags u16                       how it was published, and which of the next six are there
+//!  entry    flags u16                       how it was published, and which of the next are there
 //!           publisher u64                   a hash; not there: as the entry before, like the topic
 //!           expiry u64                      ms, the sender's wall clock
 //!           stamp: time u64, origin u64     where it is to be retained
+//!           index u64                       of the cluster's log, when it was matched; not there: as before, at first 0
+//!           serial: stream u64, number u64  by which a repeat is known
+//!           only                            length u32, bytes: the client id that it is relayed for
 //!           topic | properties | groups     each: length u32, bytes; a group is a full filter, ended by a NUL
 //!           payload                         length u32, bytes
 //! ```
@@ -14,10 +17,13 @@
 //! All numbers are little-endian.
 
 use std::ops::Range;
+use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
 use corqtt_codec::{PublishProperties, QoS, TopicFilter, TopicName};
-use corqtt_port::routes::{Batch, Item, PASSED_ON_MAX, Publish, SHARED_PAYLOAD_BYTES_MIN};
+use corqtt_port::routes::{
+    Batch, Item, Label, PASSED_ON_MAX, Publish, SHARED_PAYLOAD_BYTES_MIN, Serial,
+};
 use corqtt_topics::{ShardId, Stamp};
 
 use crate::InvalidWire;
@@ -47,8 +53,10 @@ const STAMPED: u16 = 1 << 8;
 const TOPIC: u16 = 1 << 9;
 const PROPERTIES: u16 = 1 << 10;
 const GROUPS: u16 = 1 << 11;
-/// Those that this version does not know.
-const OTHERS: u16 = !0 << 12;
+const INDEX: u16 = 1 << 12;
+const SERIAL: u16 = 1 << 13;
+const ONLY: u16 = 1 << 14;
+const ACCEPTED: u16 = 1 << 15;
 const _: () = assert!(PASSED_ON_MAX as u16 <= PASSED_ON >> PASSED_ON.trailing_zeros());
 
 /// A part of a batch as a frame takes it.
@@ -92,6 +100,9 @@ pub fn encode_publishes(batch: &Batch) -> Vec<Body> {
 fn put_entry(bytes: &mut Vec<u8>, batch: &Batch, publish: &Publish, before: Option<&Publish>) {
     let passed_on = u16::from(publish.passed_on) << PASSED_ON.trailing_zeros();
     let is = |flag, is_so| if is_so { flag } else { 0 };
+    let label = publish.label.as_deref();
+    let serial = label.and_then(|label| label.serial);
+    let only = label.and_then(|label| label.only.as_deref());
     let flags = publish.qos as u16
         | passed_on
         | is(RETAIN, publish.retain)
@@ -102,6 +113,13 @@ fn put_entry(bytes: &mut Vec<u8>, batch: &Batch, publish: &Publish, before: Opti
         )
         | is(EXPIRES, publish.expires_at_ms.is_some())
         | is(STAMPED, publish.retained.is_some())
+        | is(
+            INDEX,
+            before.map_or(0, |before| before.index) != publish.index,
+        )
+        | is(SERIAL, serial.is_some())
+        | is(ONLY, only.is_some())
+        | is(ACCEPTED, label.is_some_and(|label| label.is_accepted))
         | is(
             TOPIC,
             before.is_none_or(|before| before.topic != publish.topic),
@@ -118,6 +136,16 @@ fn put_entry(bytes: &mut Vec<u8>, batch: &Batch, publish: &Publish, before: Opti
     if let Some(stamp) = &publish.retained {
         bytes.put_u64_le(stamp.time);
         bytes.put_u64_le(stamp.origin);
+    }
+    if flags & INDEX != 0 {
+        bytes.put_u64_le(publish.index);
+    }
+    if let Some(serial) = serial {
+        bytes.put_u64_le(serial.stream);
+        bytes.put_u64_le(serial.number);
+    }
+    if let Some(only) = only {
+        put_long(bytes, only.as_bytes());
     }
     if flags & TOPIC != 0 {
         put_long(bytes, batch.name_of(&publish.topic).as_bytes());
@@ -197,6 +225,9 @@ struct Entry<'a> {
     publisher: u64,
     expires_at_ms: Option<u64>,
     stamp: Option<Stamp>,
+    index: u64,
+    serial: Option<Serial>,
+    only: Option<&'a str>,
     topic: &'a str,
     properties: &'a [u8],
     groups: &'a str,
@@ -222,6 +253,20 @@ fn take_entry<'a>(rest: &mut &'a [u8], before: Option<&Entry<'a>>) -> Option<Ent
         stamp = Some(Stamp { time, origin }).filter(|_| time < STAMP_TIME_MAX);
         stamp?;
     }
+    let mut index = before.map_or(0, |before| before.index);
+    if has(INDEX) {
+        index = rest.try_get_u64_le().ok()?;
+    }
+    let mut serial = None;
+    if has(SERIAL) {
+        let stream = rest.try_get_u64_le().ok()?;
+        let number = rest.try_get_u64_le().ok()?;
+        serial = Some(Serial { stream, number });
+    }
+    let mut only = None;
+    if has(ONLY) {
+        only = Some(take_text(rest)?);
+    }
     let topic = match before {
         Some(before) if !has(TOPIC) => before.topic,
         _ => TopicName::parse(take_text(rest)?).ok()?.as_str(),
@@ -236,8 +281,7 @@ fn take_entry<'a>(rest: &mut &'a [u8], before: Option<&Entry<'a>>) -> Option<Ent
     }
     let payload = take_long(rest)?;
     let is_group = |group: &str| TopicFilter::parse(group).is_ok_and(TopicFilter::is_shared);
-    let is_good = flags & OTHERS == 0
-        && (properties.is_empty() || PublishProperties::may_be_forwarded(properties))
+    let is_good = (properties.is_empty() || PublishProperties::may_be_forwarded(properties))
         && (groups.is_empty() || groups.strip_suffix('\0')?.split('\0').all(is_group))
         && properties.len() + payload.len() <= MESSAGE_BYTES_MAX;
     is_good.then_some(Entry {
@@ -245,6 +289,9 @@ fn take_entry<'a>(rest: &mut &'a [u8], before: Option<&Entry<'a>>) -> Option<Ent
         publisher,
         expires_at_ms,
         stamp,
+        index,
+        serial,
+        only,
         topic,
         properties,
         groups,
@@ -287,6 +334,14 @@ fn publish_of(
         is_owed: false,
         passed_on: ((entry.flags & PASSED_ON) >> PASSED_ON.trailing_zeros()) as u8,
         retained: entry.stamp.map(Box::new),
+        index: entry.index,
+        label: (entry.flags & (SERIAL | ONLY | ACCEPTED) != 0).then(|| {
+            Arc::new(Label {
+                serial: entry.serial,
+                only: entry.only.map(Into::into),
+                is_accepted: entry.flags & ACCEPTED != 0,
+            })
+        }),
         topic,
         properties: batch.put_text(entry.properties),
         groups: batch.put_groups(entry.groups.split_terminator('\0')),
@@ -334,6 +389,8 @@ mod tests {
                         origin: number as u64,
                     })
                 }),
+                index: 0,
+                label: None,
             };
             batch.items.push(Item::Publish(publish));
         }

@@ -139,6 +139,19 @@ impl MessageRef<'_> {
 }
 
 impl Message {
+    /// In place of a message of which only the packet id is left.
+    #[must_use]
+    pub fn placeholder() -> Self {
+        Self {
+            topic: "-".into(),
+            qos: QoS::ExactlyOnce,
+            retain: false,
+            properties: Box::default(),
+            expires_at_ms: None,
+            payload: Bytes::new(),
+        }
+    }
+
     /// The borrowed view.
     ///
     /// # Panics

@@ -89,6 +89,10 @@ pub struct Numbers {
     pub messages_received_by_qos: [u64; 3],
     /// PUBLISH packets to clients.
     pub messages_sent: u64,
+    /// Messages handed on late to a session that had moved to another node.
+    pub messages_relayed: u64,
+    /// Sessions that other nodes copied here.
+    pub sessions_adopted: u64,
     /// Messages dropped.
     pub dropped: ByReason,
     /// How often a limit was reached, by its name.

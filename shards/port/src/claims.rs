@@ -15,28 +15,44 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use corqtt_topics::ShardId;
 
 use crate::ConnectionKey;
+use crate::handover::{Ask, Fate, Reply};
 use crate::kernel::boottime_ns;
+use crate::routes::Serial;
 use crate::store::Will;
 
 /// Until when a node may trust its copy of the cluster's tables. Written by the cluster's thread, read by the shards.
 #[derive(Debug, Default)]
-pub struct Lease(AtomicU64);
+pub struct Lease {
+    until_ns: AtomicU64,
+    applied: AtomicU64,
+}
 
 impl Lease {
     /// Until that time of `CLOCK_BOOTTIME` (ns).
     pub fn extend(&self, until_ns: u64) {
-        self.0.fetch_max(until_ns, Ordering::Release);
+        self.until_ns.fetch_max(until_ns, Ordering::Release);
+    }
+
+    /// All shards have applied the entries up to that index.
+    pub fn set_applied(&self, index: u64) {
+        self.applied.fetch_max(index, Ordering::AcqRel);
+    }
+
+    /// Up to which they have.
+    #[must_use]
+    pub fn applied(&self) -> u64 {
+        self.applied.load(Ordering::Acquire)
     }
 
     /// From now on not at all.
     pub fn revoke(&self) {
-        self.0.store(0, Ordering::Release);
+        self.until_ns.store(0, Ordering::Release);
     }
 
     /// Now; reads the clock.
     #[must_use]
     pub fn is_current(&self) -> bool {
-        boottime_ns() < self.0.load(Ordering::Acquire)
+        boottime_ns() < self.until_ns.load(Ordering::Acquire)
     }
 }
 
@@ -80,6 +96,10 @@ pub enum Said {
         /// How long it stays without a connection (s).
         expiry_secs: u32,
     },
+    /// The store has the effects of a peer's stream up to this message, at a start; or the shard has published this will.
+    Marked(Serial),
+    /// To the [`Told::Ask`] with that ticket.
+    Reply(u64, Reply),
     /// A session that stays without a connection has ended by itself, or by its client.
     Ended {
         /// Whose.
@@ -127,8 +147,10 @@ pub enum Verdict {
         /// Ended a session that there was.
         clean_start: bool,
     },
-    /// Another node holds its session.
+    /// Another node holds its session, and does not hand it over now.
     HeldElsewhere,
+    /// Its session has moved meanwhile: the claim is made again, if its client still waits.
+    Again,
     /// The client id belongs to another user.
     OtherUser,
     /// The cluster did not agree in time.
@@ -162,9 +184,20 @@ pub enum Told {
     Ended {
         /// Whose.
         client_id: Arc<str>,
-        /// By which claim.
+        /// By which entry.
+        epoch: u64,
+        /// Why.
+        fate: Fate,
+    },
+    /// A session begins anew here because its holder is down. That one hands on what was matched below this index.
+    Fresh {
+        /// Whose.
+        client_id: Arc<str>,
+        /// Of its claim.
         epoch: u64,
     },
+    /// [`Said::Reply`] follows, with that ticket.
+    Ask(u64, Ask),
     /// The cluster took this node for dead: all connections up to this number are over. Wills that the cluster had are other
     /// nodes' to send; it may not have had those of clients that came last.
     Over {
@@ -183,6 +216,8 @@ pub enum Told {
         will: Will,
         /// Stands for it.
         number: u64,
+        /// Its own node sent it here before it died: it is for the other nodes only.
+        is_known: bool,
     },
     /// A client id is banned on every node, or is not; also when somebody has asked for the opposite, and the cluster did
     /// not agree.

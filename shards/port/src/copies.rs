@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use corqtt_topics::{Digests, Nodes, Parts, ShardId, Stamp};
 
 use crate::kernel::wall_ns;
+use crate::outbox::Backlogs;
 
 /// One for all shards of a node.
 #[derive(Debug, Default)]
@@ -24,6 +25,7 @@ pub struct Copies {
     passed: AtomicU64,
     digests: Option<Arc<Digests>>,
     nodes: Arc<Nodes>,
+    backlogs: Backlogs,
 }
 
 impl Copies {
@@ -114,6 +116,12 @@ impl Copies {
     #[must_use]
     pub const fn nodes(&self) -> &Arc<Nodes> {
         &self.nodes
+    }
+
+    /// What waits for them.
+    #[must_use]
+    pub const fn backlogs(&self) -> &Backlogs {
+        &self.backlogs
     }
 
     /// What all shards retain; `None`: there is nobody to compare with.

@@ -23,10 +23,13 @@ pub mod copies;
 pub mod departure;
 #[cfg(feature = "doubles")]
 pub mod doubles;
+pub mod estate;
 pub mod events;
+pub mod handover;
 pub mod histogram;
 pub mod kernel;
 pub mod lane;
+pub mod outbox;
 pub mod routes;
 pub mod store;
 #[cfg(feature = "doubles")]

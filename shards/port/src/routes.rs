@@ -82,6 +82,67 @@ pub struct Publish {
     /// What it is retained as. Another node is to retain it too, or with an empty payload to forget its topic's; a shard is
     /// told that apart. Few have one: apart.
     pub retained: Option<Box<Stamp>>,
+    /// Its publisher's shard had applied the cluster's log at least up to here when it matched it. That decides whose it is
+    /// while a session moves. 0: QoS 0, or there is no cluster.
+    pub index: u64,
+    /// What only some have that come out of an outbox.
+    pub label: Option<Arc<Label>>,
+}
+
+/// What is said of a message beside its way.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Label {
+    /// Of QoS 2, and of a will: its receiver knows a repeat by this.
+    pub serial: Option<Serial>,
+    /// It is relayed, for the session of this client id alone.
+    pub only: Option<Arc<str>>,
+    /// Its publisher has been acknowledged: nobody can be told any more that it is refused.
+    pub is_accepted: bool,
+}
+
+/// Names a message between nodes, across restarts of both. A node gets those of a stream in ascending order, with gaps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Serial {
+    /// Drawn by each shard at each start.
+    pub stream: u64,
+    /// From 1; 0: a will.
+    pub number: u64,
+}
+
+/// So many wills are remembered, by which a second copy is known.
+pub const WILLS_MARKED_MAX: usize = 1 << 17;
+
+impl Serial {
+    /// A will is a stream of its own: its client's node may send it, and another one that takes that for dead.
+    #[must_use]
+    pub const fn of_will(name: u64) -> Self {
+        Self {
+            stream: name,
+            number: 0,
+        }
+    }
+
+    /// Whether it is such a one.
+    #[must_use]
+    pub const fn is_of_will(self) -> bool {
+        self.number == 0
+    }
+}
+
+impl Publish {
+    /// By which a repeat is known.
+    #[must_use]
+    pub fn serial(&self) -> Option<Serial> {
+        self.label.as_ref()?.serial
+    }
+
+    /// It came before, and is for nobody. Groups get a will again: its first copy may have been on its way to another node's member.
+    pub fn blank(&mut self) {
+        if !self.serial().is_some_and(Serial::is_of_will) {
+            self.groups = 0..0;
+        }
+        (self.plain, self.label) = (false, None);
+    }
 }
 
 impl Batch {
@@ -142,6 +203,44 @@ impl Batch {
             properties: self.text_of(&publish.properties),
             expires_at_ms: publish.expires_at_ms,
             payload,
+        }
+    }
+
+    /// Appends what a message holds; the item that is to follow.
+    #[inline]
+    pub fn put_publish<'a>(
+        &mut self,
+        message: &MessageRef<'_>,
+        publisher: u64,
+        plain: bool,
+        groups: impl IntoIterator<Item = &'a str>,
+    ) -> Publish {
+        let topic = self.put_topic(message.topic.as_str());
+        let properties = self.put_text(message.properties);
+        let payload = message.payload;
+        let large = (payload.bytes.len() >= SHARED_PAYLOAD_BYTES_MIN).then(|| payload.to_bytes());
+        let small = if large.is_some() {
+            0..0
+        } else {
+            self.put_text(payload.bytes)
+        };
+        Publish {
+            topic,
+            properties,
+            small,
+            large,
+            qos: message.qos,
+            retain: message.retain,
+            expires_at_ms: message.expires_at_ms,
+            publisher,
+            plain,
+            groups: self.put_groups(groups),
+            id: None,
+            is_owed: false,
+            passed_on: 0,
+            retained: None,
+            index: 0,
+            label: None,
         }
     }
 

@@ -11,6 +11,10 @@ use corqtt_codec::{Message, MessageId, PacketId, SubscribeOptions, Version};
 use corqtt_session::Change;
 use corqtt_topics::{ShardId, Stamp};
 
+use crate::handover::Tenure;
+use crate::outbox::Parcel;
+use crate::routes::Serial;
+
 /// What the client id of a session and the filter of one of its subscriptions take together at most (bytes): they are the key of
 /// what is kept.
 pub const NAMES_BYTES_MAX: usize = 65_534;
@@ -107,6 +111,33 @@ pub enum Op {
         /// It is refused.
         banned: bool,
     },
+    /// A message lies in the outbox for a peer.
+    Posted(Box<Parcel>),
+    /// It does no more.
+    Unposted {
+        /// For whom.
+        peer: u64,
+        /// Which.
+        id: MessageId,
+    },
+    /// This batch has the effects of a peer's message, and earlier ones those of all before it in its stream.
+    Marked {
+        /// Which.
+        serial: Serial,
+        /// By the calendar, ms: the marks of streams that have been silent longest are forgotten first.
+        at_ms: u64,
+    },
+    /// The mark of a will is forgotten.
+    Unmarked(Serial),
+    /// A tenure is there, or is another.
+    Tenure(Box<Tenure>),
+    /// Nothing comes for it any more.
+    TenureOver {
+        /// Whose.
+        client_id: Arc<str>,
+        /// Which.
+        until: u64,
+    },
 }
 
 /// What a session was made with.
@@ -129,6 +160,8 @@ pub struct Will {
     pub delay_secs: u32,
     /// Message Expiry Interval, counted from publication.
     pub expiry_secs: Option<u32>,
+    /// See [`corqtt_session::Will::name`]. No store keeps it.
+    pub name: u64,
 }
 
 /// Who is still to get a message.
@@ -150,6 +183,10 @@ pub struct Owed {
     pub groups: Vec<(Box<str>, ShardId)>,
     /// It is to be retained by one of the shards: by that of its topic, `hash(topic) % of`.
     pub retained: Option<Stamp>,
+    /// See [`Publish::index`](crate::routes::Publish::index).
+    pub index: u64,
+    /// See [`Label::only`](crate::routes::Label::only).
+    pub only: Option<Arc<str>>,
 }
 
 impl Owed {

@@ -13,6 +13,9 @@ use corqtt_session::{Change, Delivery};
 use corqtt_topics::{ShardId, Stamp};
 
 use crate::doubles::Dice;
+use crate::handover::Tenure;
+use crate::outbox::Parcel;
+use crate::routes::Serial;
 use crate::store::{Op, Owed, Terms, Will};
 
 /// A store under test.
@@ -53,6 +56,9 @@ pub struct Model {
     /// When a topic's last message was removed.
     removed: BTreeMap<String, Stamp>,
     bans: BTreeSet<Arc<str>>,
+    parcels: BTreeMap<(u64, MessageId), Op>,
+    marks: BTreeMap<u64, Op>,
+    tenures: BTreeMap<(Arc<str>, u64), Op>,
     owed: BTreeMap<MessageId, (Publisher, Box<Owed>)>,
 }
 
@@ -122,6 +128,15 @@ impl Model {
                     self.bans.remove(&client_id);
                 }
             }
+            Op::Posted(parcel) => drop(self.parcels.insert((parcel.peer, parcel.id), op.clone())),
+            Op::Unposted { peer, id } => drop(self.parcels.remove(&(peer, id))),
+            Op::Marked { serial, .. } => drop(self.marks.insert(serial.stream, op.clone())),
+            Op::Unmarked(serial) => drop(self.marks.remove(&serial.stream)),
+            Op::Tenure(tenure) => {
+                self.tenures
+                    .insert((tenure.client_id, tenure.until), op.clone());
+            }
+            Op::TenureOver { client_id, until } => drop(self.tenures.remove(&(client_id, until))),
             Op::Owed { publisher, owed } => drop(self.owed.insert(owed.id, (publisher, owed))),
             Op::Settled { id, shard } => {
                 if let Some((_, owed)) = self.owed.get_mut(&id) {
@@ -263,6 +278,9 @@ impl Model {
                 changed(Change::Received { packet_id });
             }
         }
+        ops.extend(self.parcels.values().cloned());
+        ops.extend(self.marks.values().cloned());
+        ops.extend(self.tenures.values().cloned());
         for (message, stamp) in self.retained.values() {
             ops.push(Op::Retained {
                 message: message.clone(),
@@ -372,6 +390,7 @@ impl Maker {
                     message: self.message(),
                     delay_secs: 7,
                     expiry_secs: Some(3),
+                    name: 0,
                 }),
                 client_id,
             },
@@ -502,6 +521,8 @@ impl Maker {
                 of: 1,
                 groups,
                 retained,
+                index: self.number,
+                only: None,
             }),
         };
         if is_own {
@@ -550,6 +571,9 @@ impl Maker {
             let banned = self.below(3) > 0;
             return Op::Ban { client_id, banned };
         }
+        if self.below(10) == 0 {
+            return self.cluster_op(client_id);
+        }
         if !self.model.sessions.contains_key(&client_id) {
             return Op::Session {
                 client_id,
@@ -558,6 +582,52 @@ impl Maker {
             };
         }
         self.session_op(client_id)
+    }
+
+    /// What a node keeps because of its peers.
+    fn cluster_op(&mut self, client_id: Arc<str>) -> Op {
+        self.number += 1;
+        let (number, few) = (self.number, self.number % 3);
+        let oldest = self.model.parcels.keys().next().copied();
+        match (self.below(5), oldest) {
+            (0, Some((peer, id))) => Op::Unposted { peer, id },
+            (1, _) => Op::Marked {
+                serial: Serial {
+                    stream: few,
+                    number,
+                },
+                at_ms: number,
+            },
+            (2, _) => Op::Tenure(Box::new(Tenure {
+                client_id,
+                since: 0,
+                until: few,
+                filters: vec!["a/#".into()],
+                late: vec![self.message()],
+            })),
+            (3, _) => Op::TenureOver {
+                client_id,
+                until: few,
+            },
+            _ => Op::Posted(Box::new(Parcel {
+                peer: few,
+                id: MessageId {
+                    start: 0,
+                    number,
+                    shard: 0,
+                },
+                serial: (few > 0).then_some(Serial { stream: 7, number }),
+                message: self.message(),
+                publisher: number,
+                plain: few == 0,
+                groups: vec!["$share/g/a".into()],
+                passed_on: 1,
+                retained: (few == 1).then(Stamp::default),
+                index: number,
+                only: (few == 2).then_some(client_id),
+                at_ms: number,
+            })),
+        }
     }
 }
 

@@ -9,6 +9,7 @@ use corqtt_codec::{
 };
 
 use crate::alias::OutboundAliases;
+use crate::carry::Carried;
 use crate::held::{ENTRY_BYTES, Held, HeldIds};
 use crate::inbound::Violation;
 use crate::journal::{Delivery, Effect};
@@ -52,6 +53,14 @@ pub enum DropReason {
     RefusedByClient,
     /// Its store had no room for it.
     StoreFull,
+    /// The outbox for the node of its session was full: it was refused, or was the oldest one there.
+    OutboxFull,
+    /// It was acknowledged from an outbox, and the node that it was kept for refused it: a queue or the store there was full.
+    OutboxRefused,
+    /// It lay in the outbox for a node that is no member any more.
+    NodeRemoved,
+    /// Its session began anew elsewhere while this node was down: it was in flight with QoS 2, or nobody subscribes to it now.
+    Stranded,
 }
 
 /// Dropped messages by reason, counted since start.
@@ -60,7 +69,7 @@ pub struct Drops([u64; Self::REASONS.len()]);
 
 impl Drops {
     /// All reasons with their names in metrics.
-    pub const REASONS: [(DropReason, &'static str); 12] = [
+    pub const REASONS: [(DropReason, &'static str); 16] = [
         (DropReason::Expired, "expired"),
         (DropReason::TooLarge, "too-large"),
         (DropReason::OutBuffer, "out-buffer"),
@@ -73,6 +82,10 @@ impl Drops {
         (DropReason::SessionEnded, "session-ended"),
         (DropReason::RefusedByClient, "refused-by-client"),
         (DropReason::StoreFull, "store-full"),
+        (DropReason::OutboxFull, "outbox-full"),
+        (DropReason::OutboxRefused, "outbox-refused"),
+        (DropReason::NodeRemoved, "node-removed"),
+        (DropReason::Stranded, "stranded"),
     ];
 
     /// Counts one.
@@ -285,8 +298,8 @@ pub(crate) struct Flight {
     qos: QoS,
     retain: bool,
     step: Step,
-    /// Its name in the store, 0 without one.
-    seq: u64,
+    /// Its name in the session, and in the store.
+    pub(crate) seq: u64,
     receipt: Receipt,
 }
 
@@ -354,7 +367,7 @@ pub(crate) struct Queued {
     size: u32,
     qos: QoS,
     retain: bool,
-    /// Its name in the store, 0 without one.
+    /// Its name in the session, and in the store.
     pub(crate) seq: u64,
     receipt: Receipt,
 }
@@ -383,6 +396,15 @@ impl From<Delivery> for Extra {
 }
 
 impl Extra {
+    fn delivery(&self, qos: QoS, retain: bool) -> Delivery {
+        Delivery {
+            qos,
+            retain,
+            ids: self.ids.as_ref().map(|ids| ids.as_slice().into()),
+            group: self.group.clone(),
+        }
+    }
+
     #[inline]
     fn of(grant: &Grant<'_>) -> Self {
         Self {
@@ -432,6 +454,15 @@ impl From<Unsent> for Queued {
 }
 
 impl Flight {
+    pub(crate) fn carried(&self, id: PacketId) -> Carried {
+        Carried {
+            seq: self.seq,
+            message: self.message.as_ref().map(Held::keep),
+            delivery: self.extra.delivery(self.qos, self.retain),
+            packet_id: Some(id),
+        }
+    }
+
     /// A new connection has been sent nothing yet; whether PUBREL is what it must be sent
     /// `[MQTT5-4.3.3-5] [MQTT5-4.3.3-6]`.
     pub(crate) fn resume(&mut self) -> bool {
@@ -484,6 +515,15 @@ impl Flight {
 }
 
 impl Queued {
+    pub(crate) fn carried(&self) -> Carried {
+        Carried {
+            seq: self.seq,
+            message: Some(self.message.keep()),
+            delivery: self.extra.delivery(self.qos, self.retain),
+            packet_id: None,
+        }
+    }
+
     pub(crate) fn into_unsent(self) -> Unsent {
         Unsent {
             message: self.message,
@@ -661,11 +701,12 @@ impl Session {
     /// A store is to have this message; its name in it, 0 without one.
     #[inline]
     fn note_enqueued(&mut self, outgoing: &mut Outgoing<'_>, grant: &Grant<'_>, qos: QoS) -> u64 {
-        let (true, Some(id)) = (self.kept, outgoing.id) else {
-            return 0;
-        };
         let seq = self.next_seq;
         self.next_seq += 1;
+        let (true, Some(id)) = (self.kept, outgoing.id) else {
+            // the journal is silent about a message that the store was not given
+            return if self.kept { 0 } else { seq };
+        };
         // the session and the store share it
         let message = outgoing.keep();
         if let Some(journal) = self.journal() {

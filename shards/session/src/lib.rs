@@ -17,6 +17,7 @@
 #![forbid(unsafe_code)]
 
 mod alias;
+mod carry;
 mod deliver;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
@@ -31,6 +32,7 @@ mod session;
 mod tests;
 mod will;
 
+pub use carry::Carried;
 pub use deliver::{Delivered, DropReason, Drops, Frame, Grant, Outgoing, Receipt, Unsent};
 pub use held::{Counted, Held, held_bytes};
 pub use inbound::{AckKey, AckRing, FEWER_RECEIVED, Inbound, PublishTopic, Violation};

@@ -201,6 +201,12 @@ impl<T> PacketIds<T> {
             .filter_map(|(id, entry)| Some((*id, entry.as_mut()?)))
     }
 
+    pub(crate) fn iter(&self) -> impl Iterator<Item = (PacketId, &T)> {
+        self.slots
+            .iter()
+            .filter_map(|(id, entry)| Some((*id, entry.as_ref()?)))
+    }
+
     /// Empties it: entries and holes, oldest first.
     pub(crate) fn take(&mut self) -> VecDeque<(PacketId, Option<T>)> {
         self.live = 0;

@@ -478,7 +478,7 @@ impl Session {
         }
     }
 
-    /// A session as a store kept it. What belongs to it follows: [`Session::restore_message`] in the order of sequence
+    /// A session as a store or another node had it; [`Session::keep`] says that a store has it here. What belongs to it follows: [`Session::restore_message`] in the order of sequence
     /// numbers, [`Session::restore_received`], [`Session::restore_left`].
     #[must_use]
     pub fn restored(
@@ -490,7 +490,6 @@ impl Session {
         Self {
             version,
             session_expiry_secs,
-            kept: true,
             ..Self::new(client_id, username)
         }
     }

@@ -15,6 +15,10 @@ pub struct Will {
     pub delay_secs: u32,
     /// Message Expiry Interval, counted from publication.
     pub expiry_secs: Option<u32>,
+    /// Drawn where other nodes may publish it too, so that a second copy is known; 0: none.
+    pub name: u64,
+    /// This node's subscribers have had a copy.
+    pub is_known: bool,
     pub(crate) counted: Counted,
 }
 
@@ -53,6 +57,8 @@ impl Will {
             message,
             delay_secs,
             expiry_secs,
+            name: 0,
+            is_known: false,
         }
     }
 

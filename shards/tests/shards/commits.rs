@@ -14,7 +14,7 @@ use super::*;
 
 /// Remembers all batches; answers at once, or not before it is told to.
 #[derive(Clone, Default)]
-struct Recording(Arc<Mutex<Recorded>>);
+pub(super) struct Recording(Arc<Mutex<Recorded>>);
 
 #[derive(Default)]
 struct Recorded {
@@ -60,12 +60,12 @@ impl Recording {
         (broker, end)
     }
 
-    fn hold(&self, is_held: bool) {
+    pub(super) fn hold(&self, is_held: bool) {
         self.0.lock().expect("no panic").is_held = is_held;
     }
 
     /// Answers the last batch.
-    fn answer(&self, broker: &Broker) {
+    pub(super) fn answer(&self, broker: &Broker) {
         let token = self
             .0
             .lock()
@@ -78,7 +78,7 @@ impl Recording {
     }
 
     /// The operations of each batch.
-    fn batches(&self) -> Vec<Vec<Op>> {
+    pub(super) fn batches(&self) -> Vec<Vec<Op>> {
         let recorded = self.0.lock().expect("no panic");
         recorded
             .batches
@@ -88,7 +88,7 @@ impl Recording {
     }
 
     /// Waits until what was handed over is as wanted.
-    fn await_that(&self, wanted: impl Fn(&[Vec<Op>]) -> bool) {
+    pub(super) fn await_that(&self, wanted: impl Fn(&[Vec<Op>]) -> bool) {
         let deadline = Instant::now() + DEADLINE;
         while !wanted(&self.batches()) {
             assert!(Instant::now() < deadline, "{:?}", self.batches());
@@ -129,7 +129,7 @@ fn subscribe_v5(filter: &str) -> Vec<u8> {
 }
 
 /// Whatever a client is sent after what it did last comes before the second answer.
-fn expect_silence(client: &mut Client) {
+pub(super) fn expect_silence(client: &mut Client) {
     for _ in 0..2 {
         client.send(&[0xC0, 0]);
         assert_eq!(client.packet(), (0xD0, vec![]));
@@ -1094,6 +1094,8 @@ fn a_shard_whose_members_have_gone_passes_a_message_on_before_it_marks_it_kept()
         is_owed: false,
         passed_on: 0,
         retained: None,
+        index: 0,
+        label: None,
     };
     batch.items = vec![
         Item::Interest(Interest { filter, want }),

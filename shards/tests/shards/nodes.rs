@@ -16,6 +16,9 @@ use crate::client::{packet, parse, text};
 
 use super::*;
 
+#[path = "nodes/keeping.rs"]
+mod keeping;
+
 /// The lanes of two nodes behind that to the tables.
 const NODES: u8 = 2;
 
@@ -288,6 +291,8 @@ fn batch_of(
         is_owed: false,
         passed_on: 0,
         retained: None,
+        index: 0,
+        label: None,
     };
     change(&mut publish);
     batch.items.push(Item::Publish(publish));

@@ -137,6 +137,7 @@ fn a_will_that_was_due_before_a_start_is_sent_though_its_client_is_back_at_once(
             message: Arc::new(message),
             delay_secs: 1,
             expiry_secs: None,
+            name: 0,
         }),
     };
     let heirloom = Op::Subscribed {

@@ -12,13 +12,14 @@ mod roles;
 mod session;
 mod story;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::Asked;
 use super::faults::{Fault, Faults};
 use super::history::trace;
-use super::node::Node;
 use super::world::{NODES, World, pairs};
+use crate::store::simulated::{Disk, Disks};
 use client::{Client, Parting};
 use record::{Part, Record};
 use roles::{ROLES, TOPICS};
@@ -46,6 +47,9 @@ const AIMS_MS: [u64; 3] = [30, 120, 400];
 /// A node that is killed is gone for a moment, or for long (ms).
 const GONE_MS: [(u64, u64); 2] = [(20, 500), (500, 5_000)];
 
+/// An outage lasts so long (ms): its node is dead after six seconds, and inherited soon after.
+const OUTAGE_MS: (u64, u64) = (6_500, 10_000);
+
 /// What kind of run it is; see [`Asked`].
 #[derive(Clone, Copy, Debug)]
 struct Kind {
@@ -55,13 +59,23 @@ struct Kind {
     kills: bool,
     short_timeout: bool,
     wills: bool,
+    outage: bool,
+    shared: bool,
 }
 
 impl Kind {
     /// What is forced is drawn too, so that the rest of the seed stays as it is.
     fn draw(world: &mut World, asked: &Asked) -> Self {
-        let [stays, is_calm, races, spares, is_short, wills] =
-            [4, 5, 2, 4, 3, 2].map(|one_in| world.chance(one_in));
+        let [
+            stays,
+            is_calm,
+            races,
+            spares,
+            is_short,
+            wills,
+            outage,
+            shared,
+        ] = [4, 5, 2, 4, 3, 2, 3, 3].map(|one_in| world.chance(one_in));
         let hops = asked.hops.unwrap_or(!stays);
         let faults = asked.faults.unwrap_or(!is_calm);
         Self {
@@ -71,6 +85,8 @@ impl Kind {
             kills: asked.kills.unwrap_or(faults && !spares),
             short_timeout: asked.short_timeout.unwrap_or(is_short),
             wills: asked.wills.unwrap_or(wills),
+            outage: asked.outage.unwrap_or(faults && outage),
+            shared: asked.shared.unwrap_or(shared),
         }
     }
 }
@@ -105,8 +121,13 @@ impl Keeping {
         } else {
             LONG_TIMEOUT_MS
         };
+        let disks = Arc::new(Disks((0..NODES).map(|_| Disk::default()).collect()));
         for node in &mut world.nodes {
-            node.keep(Duration::from_millis(holder_timeout_ms));
+            node.keep(
+                &disks,
+                kind.shared,
+                Duration::from_millis(holder_timeout_ms),
+            );
         }
         let client = |number| Client::new(number, any_node(&mut world), world.chance(2));
         Self {
@@ -119,6 +140,7 @@ impl Keeping {
             ambushes: Vec::new(),
             record: Record {
                 holder_timeout_ms,
+                is_shared: kind.shared,
                 ..Record::default()
             },
         }
@@ -129,7 +151,10 @@ impl Keeping {
         log::info!("{:?}", self.kind);
         self.world.found()?;
         if self.rest(0)? {
-            let end_ms = self.world.now_ms + self.world.between(TROUBLE_MS);
+            let mut end_ms = self.world.now_ms + self.world.between(TROUBLE_MS);
+            if self.kind.outage {
+                end_ms += OUTAGE_MS.0;
+            }
             self.plan(end_ms);
             while self.world.now_ms < end_ms {
                 self.turn(Self::act)?;
@@ -143,7 +168,11 @@ impl Keeping {
         }
         self.record.faults.clone_from(&self.faults.planned);
         self.record.faults.sort_by_key(|(at_ms, _)| *at_ms);
-        let closed = self.world.nodes.iter().filter(|node| !node.is_open());
+        let closed = self
+            .world
+            .nodes
+            .iter()
+            .filter(|node| !node.is_open() && !node.is_lost);
         let closed = closed.map(|node| format!("nodes: n{} lets nobody in", node.number));
         let broken = closed.chain(invariants::broken(&self.record, &self.clients));
         Ok((self.summary(), broken.collect()))
@@ -184,6 +213,30 @@ impl Keeping {
             Fault::Kill(_) | Fault::Start(_) => self.kind.kills,
             _ => self.kind.faults,
         });
+        if self.kind.outage {
+            self.plan_outage();
+        }
+    }
+
+    /// A node is killed, stopped or cut off for long. Where stores are shared it may never come back.
+    fn plan_outage(&mut self) {
+        let (world, planned) = (&mut self.world, &mut self.faults.planned);
+        let (node, for_ms) = (any_node(world), world.between(OUTAGE_MS));
+        let at_ms = world.now_ms + world.between((1, TROUBLE_MS.0));
+        match world.dice.roll() % 4 {
+            0 => planned.push((at_ms, Fault::Stop(node, for_ms))),
+            1 => {
+                for other in (0..NODES).filter(|other| *other != node) {
+                    planned.push((at_ms, Fault::Cut(node, other)));
+                    planned.push((at_ms + for_ms, Fault::Mend(node, other)));
+                }
+            }
+            2 if self.kind.shared => planned.push((at_ms, Fault::Lose(node))),
+            _ => planned.extend([
+                (at_ms, Fault::Kill(node)),
+                (at_ms + for_ms, Fault::Start(node)),
+            ]),
+        }
     }
 
     fn plan_kill(&mut self, node: usize, at_ms: u64) {
@@ -229,7 +282,11 @@ impl Keeping {
             self.turn(Self::come_back)?;
             if self.world.now_ms >= look_ms {
                 look_ms += LOOK_MS;
-                if self.world.nodes.iter().all(Node::is_open)
+                if self
+                    .world
+                    .nodes
+                    .iter()
+                    .all(|node| node.is_open() || node.is_lost)
                     && invariants::is_complete(&self.record, &self.clients)
                 {
                     return Ok(true);
@@ -265,6 +322,9 @@ impl Keeping {
     fn come_back(&mut self, number: usize) {
         if self.tries(number) {
             let client = &mut self.clients[number];
+            if self.world.nodes[client.node].is_lost {
+                client.node = (client.node + 1) % NODES;
+            }
             client.connect(&self.world, client.node, false, &mut self.record);
         }
     }

@@ -117,6 +117,8 @@ pub(super) enum Part {
 #[derive(Debug, Default)]
 pub(super) struct Record {
     pub(super) holder_timeout_ms: u64,
+    /// Nodes can open each other's stores.
+    pub(super) is_shared: bool,
     pub(super) connections: Vec<Connection>,
     pub(super) messages: Vec<Message>,
     pub(super) fresh: Vec<Fresh>,
@@ -168,8 +170,20 @@ impl Record {
         })
     }
 
-    /// Whether a message that was matched at one of these times may be lost to fresh starts: nobody was subscribed, or it was
-    /// in flight with QoS 2.
+    /// Whether what is stranded may be handed on at one of these times: its node comes back, or an heir may have its store.
+    fn hands_on(&self, times: &Range<u64>) -> bool {
+        self.timeouts().any(|(_, during)| {
+            let since_ms = if self.is_shared {
+                during.start
+            } else {
+                during.end - TRUSTS_MS
+            };
+            overlap(times, &(since_ms..during.end))
+        })
+    }
+
+    /// Whether a message that was matched at one of these times may be lost to fresh starts: nobody was subscribed, then or
+    /// when it was handed on, or it was in flight with QoS 2.
     pub(super) fn is_given_up(
         &self,
         message: &Message,
@@ -178,7 +192,11 @@ impl Record {
     ) -> bool {
         let was_unsubscribed = |client: &usize| {
             let mut all = self.fresh_of(*client);
-            all.any(|fresh| overlap(matched, &(fresh.since_ms..fresh.subscribed_ms)))
+            all.any(|fresh| {
+                let without = fresh.since_ms..fresh.subscribed_ms;
+                overlap(matched, &without)
+                    || matched.start < without.start && self.hands_on(&without)
+            })
         };
         let was_in_flight = |fresh: &Fresh| {
             self.connections_of(fresh.client).any(|(at, of)| {

@@ -295,6 +295,7 @@ fn a_refused_message_is_not_remembered() {
 fn a_restored_session_goes_on_where_it_was() {
     let mut bench = Bench::new();
     bench.session = Session::restored("c", Some("user"), Version::V311, u32::MAX);
+    bench.session.keep();
     let delivery = |qos| Delivery {
         qos,
         retain: false,
@@ -346,6 +347,7 @@ fn a_packet_id_whose_end_a_store_has_lost_is_free_for_the_next_message() {
     for (first, is_another) in [(0x34, true), (0x3C, false)] {
         let mut bench = Bench::new();
         bench.session = Session::restored("c", None, Version::V311, u32::MAX);
+        bench.session.keep();
         bench.session.restore_received(id(9));
         bench.session.open(opening(Version::V311));
         let bytes = publish_v311(first, 9, b'x');
@@ -363,6 +365,7 @@ fn a_packet_id_whose_end_a_store_has_lost_is_free_for_the_next_message() {
 fn a_restored_session_expires_as_if_it_had_been_there() {
     let mut bench = Bench::new();
     bench.session = Session::restored("c", None, Version::V5, 10);
+    bench.session.keep();
     bench.session.restore_left(will(4), 3000, bench.now);
     assert_eq!(bench.session.expires_at_ms, Some(bench.now.mono_ms + 7000));
     assert_eq!(bench.session.will_at_ms, Some(bench.now.mono_ms + 1000));

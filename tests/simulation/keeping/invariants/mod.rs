@@ -2,6 +2,7 @@
 //! What must hold for persistent sessions once all is healed, a file each.
 
 mod connected;
+mod fenced;
 mod kept;
 mod once;
 mod order;
@@ -29,6 +30,7 @@ pub(super) fn broken(record: &Record, clients: &[Client]) -> Vec<String> {
         ("kept", kept::check(record)),
         ("once", once::check(record)),
         ("order", order::check(record)),
+        ("fenced", fenced::check(record)),
         ("wills-kept", wills::lost(record)),
         ("wills-once", wills::too_many(record)),
     ];

@@ -31,13 +31,21 @@ pub(super) fn check(record: &Record) -> Vec<Finding> {
     found
 }
 
-/// On whichever connection the copy was sent that arrived, the earlier message was sent on it too.
+/// On whichever connection the copy was sent that arrived, the earlier message was sent on it too. A repeat of QoS 2 is
+/// no message of its connection: the node that took it first sends it.
 fn was_behind(message: &Message, arrival: &Arrival, earlier: &Message) -> bool {
     let mut sent = message
         .sent
         .iter()
         .filter(|(at_ms, _)| *at_ms < arrival.at_ms);
-    sent.all(|(_, connection)| earlier.sent.iter().any(|(_, on)| on == connection))
+    let counted = if earlier.qos == 2 { 1 } else { usize::MAX };
+    sent.all(|(_, connection)| {
+        earlier
+            .sent
+            .iter()
+            .take(counted)
+            .any(|(_, on)| on == connection)
+    })
 }
 
 /// It was stranded by a fresh start, or its session moved and what the old holder was to relay was not waited for any longer.

@@ -28,7 +28,13 @@ pub(super) fn too_many(record: &Record) -> Vec<Finding> {
     let found = record.owed().filter_map(|(message, to)| {
         let of = connection(record, message)?;
         // a goodbye may not have been read
-        let most = usize::from(of.ended_ms.is_some() && !of.is_refused());
+        let is_due = of.ended_ms.is_some() && !of.is_refused();
+        // a session that was stranded has its copy, and the one that began anew on another node may get the second
+        let is_fresh = to
+            .clients
+            .iter()
+            .any(|client| record.fresh_of(*client).next().is_some());
+        let most = usize::from(is_due) * (1 + usize::from(is_fresh));
         let times = message.deliveries(&to).count();
         let what = format!("is a will that came {times} times, and may {most}, to");
         (times > most).then(|| Finding::of_message(message, &what, &to))

@@ -1,0 +1,144 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The old holder's side of a hand-over, and a node that gives all its sessions away.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use compact_str::CompactString;
+use corqtt_port::handover::{Reply, Step};
+use corqtt_wire::{encode_filters, encode_session};
+use futures_util::{StreamExt, stream};
+use tokio::time::sleep;
+
+use super::{AT_ONCE, HandOvers, Hindrance, MOMENT, Outcome, Question, Response};
+use crate::entry::NodeId;
+use crate::threads::lock;
+
+/// Of an answer (bytes): raft's questions share the link with it.
+const PAGE_BYTES: usize = 256 << 10;
+/// Between two rounds of a node that leaves.
+const LEAVE_PERIOD: Duration = Duration::from_millis(100);
+
+/// A session that is going.
+#[derive(Debug)]
+pub(super) struct Giving {
+    /// The members that had publishers when it was frozen.
+    awaited: Vec<NodeId>,
+    /// What was asked for last.
+    answer: Vec<u8>,
+}
+
+impl HandOvers {
+    /// Over when other nodes hold all sessions that this one did, and have all that it kept for them; never, if they cannot.
+    pub async fn give_all(&self) {
+        let me = self.proposer.me();
+        for round in 0_usize.. {
+            let held = self.proposer.look(|tables| tables.held_by(me));
+            if held.is_empty() && self.has_given_all().await {
+                return;
+            }
+            let mut peers = self.awaited();
+            peers.retain(|peer| self.is_linked(*peer));
+            // one that takes none is passed over in the next round
+            let takers = peers.into_iter().cycle().skip(round);
+            let give = |(client_id, peer)| async move {
+                let _ = self.ask_peer(peer, &Question::Take { client_id }).await;
+            };
+            stream::iter(held.into_iter().zip(takers))
+                .for_each_concurrent(AT_ONCE, give)
+                .await;
+            sleep(LEAVE_PERIOD).await;
+        }
+    }
+
+    /// Without sessions: what was on its way to them has come, and has been passed on.
+    async fn has_given_all(&self) -> bool {
+        let me = self.proposer.me();
+        let (has_dropped, index) = self
+            .proposer
+            .look(|tables| (tables.ended_of(me).is_empty(), tables.applied()));
+        if !has_dropped
+            || !self.holder.lease.is_current()
+            || self.await_arrival(&self.awaited(), index).await.is_err()
+        {
+            return false;
+        }
+        let left = self.tidy().await;
+        left.until == 0 && !left.may_send
+    }
+
+    pub(super) async fn give_filters(
+        self: &Arc<Self>,
+        client_id: CompactString,
+        began: u64,
+    ) -> Outcome<Response> {
+        if !self.holder.lease.is_current() || !self.proposer.applied_here(began).await {
+            return Err(Hindrance::CutOff);
+        }
+        let awaited = self.awaited();
+        // before its client is sent away for nothing
+        if !awaited.iter().all(|peer| self.is_linked(*peer)) {
+            return Err(Hindrance::ThirdNode);
+        }
+        // the shard is to hear first of a claim that was granted before
+        while lock(&self.holder.clients).is_claimed(&client_id) {
+            sleep(MOMENT).await;
+        }
+        let answer = Vec::new();
+        lock(&self.giving).insert(began, Giving { awaited, answer });
+        self.thaw_at_end(client_id.clone(), began);
+        loop {
+            if let Reply::Filters(filters) = self.step(&client_id, began, Step::Freeze).await? {
+                return self.first_page(began, encode_filters(&filters));
+            }
+            sleep(MOMENT).await;
+        }
+    }
+
+    pub(super) async fn give_copy(
+        &self,
+        client_id: &str,
+        began: u64,
+        cut: u64,
+    ) -> Outcome<Response> {
+        self.proposer.applied_here(cut).await;
+        let mut awaited = self.awaited();
+        awaited.extend(
+            &lock(&self.giving)
+                .get(&began)
+                .ok_or(Hindrance::Ended)?
+                .awaited,
+        );
+        let is_whole = self.await_arrival(&awaited, cut).await?;
+        loop {
+            if let Reply::Copy(copy) = self
+                .step(client_id, began, Step::Copy { cut, is_whole })
+                .await?
+            {
+                let now_ms = self.holder.calendar.now_ms();
+                return self.first_page(began, encode_session(&copy, now_ms));
+            }
+            sleep(MOMENT).await;
+        }
+    }
+
+    fn first_page(&self, began: u64, answer: Vec<u8>) -> Outcome<Response> {
+        lock(&self.giving)
+            .get_mut(&began)
+            .ok_or(Hindrance::Ended)?
+            .answer = answer;
+        self.page(began, 0)
+    }
+
+    pub(super) fn page(&self, began: u64, offset: usize) -> Outcome<Response> {
+        let giving = lock(&self.giving);
+        let rest = giving
+            .get(&began)
+            .and_then(|giving| giving.answer.get(offset..));
+        let rest = rest.ok_or(Hindrance::Ended)?;
+        Ok(Response::Page {
+            bytes: rest[..rest.len().min(PAGE_BYTES)].to_vec(),
+            is_last: rest.len() <= PAGE_BYTES,
+        })
+    }
+}

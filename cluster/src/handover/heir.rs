@@ -1,0 +1,489 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Where stores are shared, a dead node's sessions are adopted: its heir plays its part in their hand-overs, on its store.
+//!
+//! ```text
+//!  the others' outboxes for it ── collect ──► its store ── copies ──► the heir's shards
+//!                                                 └─ its own outboxes ── deliver ──► all members, as if it sent them
+//! ```
+//!
+//! That goes on until nothing is left: a member that is away may still bring something.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+
+use compact_str::CompactString;
+use corqtt_codec::MessageId;
+use corqtt_port::calendar::Calendar;
+use corqtt_port::estate::{Estate, Estates, Onward};
+use corqtt_port::handover::{Ask, Reply, Step};
+use corqtt_port::outbox::Parcel;
+use corqtt_port::routes::Batch;
+use corqtt_topics::ShardId;
+use corqtt_wire::{decode_publishes, encode_publishes, encode_session};
+use futures_util::{StreamExt, stream};
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinHandle;
+use tokio::time::sleep;
+
+use super::{
+    AT_ONCE, HandOvers, Hindrance, MOMENT, Outcome, Question, Response, STEP_MAX, TIDY_PERIOD,
+};
+use crate::entry::{Entry, NodeId, Stage};
+use crate::machine::Machine;
+use crate::threads::{aside, lock};
+
+/// Sessions that are adopted with one cut.
+const ROUND_SESSIONS: usize = 1024;
+
+/// Names the last parcel of a page to the shard that it is from.
+pub(crate) type Receipt = Option<[u8; MessageId::BYTES]>;
+
+/// A page of an outbox, as a stream would carry it.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Packed {
+    /// Of frames, each with the number of its entries.
+    bodies: Vec<(u32, Vec<u8>)>,
+    /// By the calendar that its expiries are of.
+    now_ms: u64,
+}
+
+impl Packed {
+    fn new(parcels: &[Parcel], calendar: Calendar) -> Self {
+        let mut batch = Batch::new(ShardId(0), 1);
+        for parcel in parcels {
+            let item = parcel.put(&mut batch, true);
+            batch.items.push(item);
+        }
+        let bodies = encode_publishes(&batch).into_iter();
+        Self {
+            bodies: bodies.map(|body| (body.count, body.bytes.into())).collect(),
+            now_ms: calendar.now_ms(),
+        }
+    }
+
+    fn unpack(self, calendar: Calendar) -> Outcome<Vec<Batch>> {
+        let ahead_ms = self.now_ms.wrapping_sub(calendar.now_ms()).cast_signed();
+        let read = |(count, body): (u32, Vec<u8>)| {
+            decode_publishes(&body.into(), count, 1, 0, ShardId(0), ahead_ms)
+        };
+        let batches: Result<_, _> = self.bodies.into_iter().map(read).collect();
+        batches.map_err(|_| Hindrance::Unreadable)
+    }
+}
+
+impl HandOvers {
+    /// Looks after each member that is away and would be this node's to inherit.
+    pub(super) async fn watch_estates(self: Arc<Self>, estates: Arc<dyn Estates>) {
+        let mut watched: BTreeMap<NodeId, JoinHandle<()>> = BTreeMap::new();
+        loop {
+            sleep(TIDY_PERIOD).await;
+            watched.retain(|_, task| !task.is_finished());
+            for node in self
+                .members()
+                .into_iter()
+                .filter(|node| self.is_heir_of(*node))
+            {
+                let inherit = || tokio::spawn(self.clone().inherit(estates.clone(), node));
+                watched.entry(node).or_insert_with(inherit);
+            }
+        }
+    }
+
+    fn is_heir_of(&self, node: NodeId) -> bool {
+        !self.is_linked(node)
+            && self
+                .proposer
+                .look(|tables| tables.heir_of(node).filter(|_| !tables.is_wound_up(node)))
+                == Some(self.proposer.me())
+    }
+
+    async fn inherit(self: Arc<Self>, estates: Arc<dyn Estates>, dead: NodeId) {
+        let Some(row) = self.proposer.look(|tables| tables.node(dead)) else {
+            return;
+        };
+        let name = row.name.clone();
+        match self
+            .clone()
+            .open_estate(estates.clone(), dead, row.name)
+            .await
+        {
+            Ok(None) => {}
+            Ok(Some(heir)) => {
+                let heir = Arc::new(heir);
+                lock(&self.estates).insert(dead, Arc::downgrade(&heir));
+                heir.run().await;
+                lock(&self.estates).remove(&dead);
+            }
+            Err(error) => {
+                log::warn!(node = name.as_str(), error:% = error; "the store of a node that is away cannot be opened, and is tried on");
+                sleep(estates.pulse_period()).await;
+            }
+        }
+    }
+
+    /// Once the node is dead, and its store has been silent. `None`: it lives, if only cut off, and keeps its sessions.
+    async fn open_estate(
+        self: Arc<Self>,
+        estates: Arc<dyn Estates>,
+        dead: NodeId,
+        name: CompactString,
+    ) -> io::Result<Option<Heir>> {
+        let pulse = || {
+            let (estates, name) = (estates.clone(), name.clone());
+            aside(move || estates.pulse(&name))
+        };
+        let before = pulse().await?;
+        sleep(estates.pulse_period()).await;
+        let died_at = loop {
+            if !self.is_heir_of(dead) {
+                return Ok(None);
+            }
+            // one that said goodbye is dead at once, and mostly back soon
+            let (died_at, timeouts) = self
+                .proposer
+                .look(|tables| (tables.died_at(dead), tables.timeouts()));
+            let is_gone = timeouts.is_some_and(|of| self.unlinked_for(dead) >= of.dead_node);
+            match died_at {
+                Some(died_at) if is_gone && self.holder.lease.is_current() => break died_at,
+                _ => sleep(TIDY_PERIOD / 4).await,
+            }
+        };
+        if pulse().await? != before {
+            return Ok(None);
+        }
+        let of = name.clone();
+        let estate = aside(move || estates.open(&of)).await?;
+        Ok(Some(Heir {
+            node: self,
+            dead,
+            died_at,
+            name,
+            calendar: estate.calendar(),
+            estate: Mutex::new(Some(estate)),
+            has_failed: AtomicBool::new(false),
+            released: Mutex::default(),
+        }))
+    }
+
+    /// To an heir: see [`Ask::Parcels`].
+    pub(super) async fn give_parcels(
+        &self,
+        dead: NodeId,
+        shard: usize,
+        kept: Receipt,
+        below: u64,
+    ) -> Response {
+        let (peer, kept) = (dead.0.get(), kept.map(MessageId::from_bytes));
+        if shard >= self.holder.shards {
+            return Response::Done;
+        }
+        loop {
+            if let Reply::Parcels(parcels) = self
+                .ask_shard(shard, Ask::Parcels { peer, kept, below })
+                .await
+            {
+                let last = parcels.last().map(|parcel| parcel.id.to_bytes());
+                return Response::Parcels(Packed::new(&parcels, self.holder.calendar), last);
+            }
+            sleep(MOMENT).await;
+        }
+    }
+
+    /// From an heir; answered when they are kept.
+    pub(super) async fn take_parcels(
+        &self,
+        dead: NodeId,
+        to: NodeId,
+        parcels: Packed,
+    ) -> Outcome<Response> {
+        if to != self.proposer.me() {
+            let heir = lock(&self.estates)
+                .get(&to)
+                .and_then(Weak::upgrade)
+                .ok_or(Hindrance::Unreachable)?;
+            heir.release().await?;
+            heir.receive(parcels).await?;
+            heir.with(|estate, onward| estate.settle(onward)).await?;
+            return Ok(Response::Done);
+        }
+        for batch in parcels.unpack(self.holder.calendar)? {
+            if !self.holder.exchange.take_from_heir(dead, batch).await {
+                return Err(Hindrance::CutOff);
+            }
+        }
+        Ok(Response::Done)
+    }
+}
+
+/// This node, with the store of a dead one.
+pub(super) struct Heir {
+    node: Arc<HandOvers>,
+    dead: NodeId,
+    died_at: u64,
+    name: CompactString,
+    calendar: Calendar,
+    /// `None` while it is used, and after an error.
+    estate: Mutex<Option<Box<dyn Estate>>>,
+    has_failed: AtomicBool,
+    /// Clients whose sessions are gone from it.
+    released: Mutex<BTreeSet<CompactString>>,
+}
+
+impl Heir {
+    async fn run(&self) {
+        let (name, proposer) = (self.name.as_str(), &self.node.proposer);
+        let sessions = proposer.sessions_held_by(self.dead);
+        log::warn!(node = name, sessions = sessions; "this node adopts the sessions of a dead one");
+        loop {
+            match self.adopt_all().await {
+                Ok(()) => break,
+                Err(_) if !self.goes_on() => return,
+                Err(cause @ Hindrance::NoRoom) => {
+                    log::error!(node = name, cause:% = cause; "a session of a dead node cannot be adopted now");
+                    sleep(STEP_MAX).await;
+                }
+                Err(_) => sleep(TIDY_PERIOD).await,
+            }
+        }
+        log::info!(node = name; "all sessions of a dead node are adopted");
+        while self.goes_on() {
+            let is_whole = self.collect(proposer.look(Machine::applied)).await == Ok(true);
+            if self.deliver().await && is_whole && self.say_adopted(true).await.is_ok() {
+                return log::info!(node = name; "nothing is left of a dead node: it can be removed without a loss");
+            }
+            sleep(TIDY_PERIOD).await;
+        }
+    }
+
+    fn goes_on(&self) -> bool {
+        let died_at = self.node.proposer.look(|tables| tables.died_at(self.dead));
+        self.node.is_heir_of(self.dead)
+            && died_at == Some(self.died_at)
+            && !self.has_failed.load(Ordering::Relaxed)
+    }
+
+    async fn adopt_all(&self) -> Outcome<()> {
+        let node = self.dead;
+        self.with(|estate, onward| estate.settle(onward)).await?;
+        // before its publishers go on elsewhere
+        self.deliver().await;
+        let held = self.node.proposer.look(|tables| tables.held_by(node));
+        for clients in held.chunks(ROUND_SESSIONS) {
+            let is_free =
+                |client_id: &&CompactString| lock(&self.node.taking).insert((*client_id).clone());
+            let clients: Vec<CompactString> = clients.iter().filter(is_free).cloned().collect();
+            let adopted = self.adopt(&clients).await;
+            // what has not ended is void soon
+            for client_id in &clients {
+                lock(&self.node.taking).remove(client_id);
+            }
+            adopted?;
+        }
+        self.say_adopted(false).await.map(drop)
+    }
+
+    /// Drops the sessions that are elsewhere by now: they must not take what their clients get there.
+    async fn release(&self) -> Outcome<()> {
+        for (client_id, epoch, fate) in self.node.proposer.look(|tables| tables.ended_of(self.dead))
+        {
+            if lock(&self.released).insert(client_id.clone()) {
+                self.with(move |estate, onward| estate.release(&client_id, epoch, fate, onward))
+                    .await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Hand-overs that share their cut.
+    async fn adopt(&self, clients: &[CompactString]) -> Outcome<()> {
+        let shadowing = stream::iter(clients.to_vec()).map(|client_id| self.shadow(client_id));
+        let shadows: Vec<_> = shadowing.buffer_unordered(AT_ONCE).collect().await;
+        if shadows.contains(&Err(Hindrance::NoRoom)) {
+            return Err(Hindrance::NoRoom);
+        }
+        let shadows: Vec<(CompactString, u64)> = shadows.into_iter().flatten().collect();
+        let Some((first, began)) = shadows.first() else {
+            return Ok(());
+        };
+        let cut = self.node.propose(first, *began, Stage::Cut).await?;
+        let is_whole = self.collect(cut).await?;
+        let finish = |(client_id, began): (CompactString, u64)| async move {
+            let (of, calendar) = (client_id.clone(), self.calendar);
+            let copy = self.with(move |estate, _| {
+                Ok(encode_session(
+                    &estate.copy(&of, cut, is_whole)?,
+                    calendar.now_ms(),
+                ))
+            });
+            self.node
+                .adopt(&client_id, began, cut, &copy.await?)
+                .await?;
+            self.node
+                .propose(&client_id, began, Stage::Moved)
+                .await
+                .map(drop)
+        };
+        let ends: Vec<_> = stream::iter(shadows)
+            .map(finish)
+            .buffer_unordered(AT_ONCE)
+            .collect()
+            .await;
+        ends.into_iter().collect()
+    }
+
+    /// With the index that its hand-over began at.
+    async fn shadow(&self, client_id: CompactString) -> Outcome<(CompactString, u64)> {
+        let own = self.node.freeze(&client_id).await?;
+        if own.from != self.dead
+            || self.node.proposer.look(|tables| tables.died_at(self.dead)) != Some(self.died_at)
+        {
+            return Err(Hindrance::Ended);
+        }
+        let of = client_id.clone();
+        let Some(filters) = self.with(move |estate, _| estate.filters(&of)).await? else {
+            self.node
+                .propose(&client_id, own.began, Stage::Missing)
+                .await?;
+            return Err(Hindrance::Missing);
+        };
+        self.node
+            .step(&client_id, own.began, Step::Shadow(filters))
+            .await?;
+        Ok((client_id, own.began))
+    }
+
+    /// Brings to the dead node's sessions what the members that are there matched below an index; whether they are all.
+    async fn collect(&self, below: u64) -> Outcome<bool> {
+        self.release().await?;
+        let (dead, awaited) = (self.dead, self.node.awaited());
+        let mut outcome = Ok(());
+        let mut has_come = false;
+        for member in awaited.iter().copied().chain([self.node.proposer.me()]) {
+            outcome = outcome.and(self.collect_from(member, below, &mut has_come).await);
+        }
+        if has_come {
+            self.with(|estate, onward| estate.settle(onward)).await?;
+        }
+        outcome?;
+        Ok(self
+            .node
+            .senders()
+            .iter()
+            .all(|node| *node == dead || awaited.contains(node)))
+    }
+
+    async fn collect_from(&self, member: NodeId, below: u64, has_come: &mut bool) -> Outcome<()> {
+        let (dead, mut shard, mut kept) = (self.dead, 0, None);
+        while let Response::Parcels(parcels, last) = self
+            .ask(
+                member,
+                Question::Collect {
+                    dead,
+                    shard,
+                    kept,
+                    below,
+                },
+            )
+            .await?
+        {
+            *has_come |= last.is_some();
+            self.receive(parcels).await?;
+            (shard, kept) = (shard + usize::from(last.is_none()), last);
+        }
+        Ok(())
+    }
+
+    async fn receive(&self, parcels: Packed) -> Outcome<()> {
+        for batch in parcels.unpack(self.calendar)? {
+            self.with(move |estate, onward| estate.receive(batch, onward))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Empties the dead node's outboxes as far as their nodes, or the heirs of those, are there; whether all are empty.
+    async fn deliver(&self) -> bool {
+        let mut are_empty = true;
+        for member in self
+            .node
+            .members()
+            .into_iter()
+            .chain([self.node.proposer.me()])
+        {
+            are_empty &= self.deliver_to(member).await.is_ok();
+        }
+        are_empty
+    }
+
+    async fn deliver_to(&self, to: NodeId) -> Outcome<()> {
+        let heir = self
+            .node
+            .proposer
+            .look(|tables| tables.died_at(to).and_then(|_| tables.heir_of(to)));
+        let mut page = Vec::new();
+        loop {
+            page = self
+                .with(move |estate, _| estate.parcels(to.0.get(), &page))
+                .await?;
+            if page.is_empty() {
+                return Ok(());
+            }
+            let (dead, parcels) = (self.dead, Packed::new(&page, self.calendar));
+            self.ask(heir.unwrap_or(to), Question::Deliver { dead, to, parcels })
+                .await?;
+        }
+    }
+
+    async fn say_adopted(&self, is_wound_up: bool) -> Outcome<u64> {
+        let (node, died_at) = (self.dead, self.died_at);
+        self.node
+            .agree(&Entry::Adopted {
+                node,
+                died_at,
+                is_wound_up,
+            })
+            .await
+    }
+
+    /// A member, which may be this node.
+    async fn ask(&self, member: NodeId, question: Question) -> Outcome<Response> {
+        if member == self.node.proposer.me() {
+            self.node.answer(member, question).await
+        } else {
+            self.node.ask_peer(member, &question).await
+        }
+    }
+
+    async fn with<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut dyn Estate, &Onward) -> io::Result<T> + Send + 'static,
+    ) -> Outcome<T> {
+        // one thread for all estates: raft needs the others
+        let _turn = self.node.estates_turn.lock().await;
+        let onward = self.node.proposer.look(|tables| Onward {
+            heir: self.node.proposer.me().0.get(),
+            members: tables
+                .nodes()
+                .filter(|row| row.node != self.dead)
+                .map(|row| row.node.0.get())
+                .collect(),
+            index: tables.applied(),
+        });
+        let Some(mut estate) = lock(&self.estate).take() else {
+            self.has_failed.store(true, Ordering::Relaxed);
+            return Err(Hindrance::Unreachable);
+        };
+        match aside(move || (work(&mut *estate, &onward), estate)).await {
+            (Ok(done), estate) => {
+                *lock(&self.estate) = Some(estate);
+                Ok(done)
+            }
+            (Err(error), _) => {
+                log::warn!(node = self.name.as_str(), error:% = error; "the store of a dead node is given up; it is opened again unless that node is back");
+                Err(Hindrance::Unreachable)
+            }
+        }
+    }
+}

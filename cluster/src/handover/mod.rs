@@ -1,0 +1,436 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Sessions go to the node that their client connects to. The new holder drives it:
+//!
+//! ```text
+//!  log           new holder                          old holder
+//!  Freeze   ◄─── proposes
+//!                asks for the filters ─────────────► closes the connection, goes on queueing
+//!                shadows them until all nodes know
+//!  Cut      ◄─── proposes
+//!                asks for the copy ────────────────► waits for what was matched below the cut, commits, copies that
+//!                commits the copy and its own part
+//!  Moved    ◄─── proposes                            drops the session
+//! ```
+//!
+//! Only an entry ends a hand-over. Whoever sees that one cannot go on proposes that it is void; so does the end of either
+//! node's start, and a Clean Start.
+
+mod give;
+mod heir;
+mod horizon;
+mod take;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use compact_str::CompactString;
+use corqtt_port::calendar::Calendar;
+use corqtt_port::claims::{Lease, Told};
+use corqtt_port::estate::Estates;
+use corqtt_port::handover::{Ask, Left, Reply, Step};
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::sync::{Semaphore, oneshot};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::clients::OwnClients;
+use crate::core::{HAND_OVER, Proposer};
+use crate::entry::{Entry, NodeId, Stage};
+use crate::exchange::Exchange;
+use crate::machine::{Answer, Machine, Move};
+use crate::threads::lock;
+
+/// Sessions that come to a node at a time, or that it gives away when it leaves.
+const AT_ONCE: usize = 64;
+/// How long one step may take: an entry, an answer of the other node, a commit.
+const STEP_MAX: Duration = Duration::from_secs(10);
+/// Between two looks at something that takes milliseconds.
+const MOMENT: Duration = Duration::from_millis(2);
+/// How often what is left over is looked for.
+const TIDY_PERIOD: Duration = Duration::from_secs(1);
+/// A peer that has said that its store is full is sent nothing to keep for so long.
+const FULL_FOR: Duration = Duration::from_secs(3);
+
+/// A node as the holder of sessions.
+pub struct Holder {
+    /// How many shards it has.
+    pub shards: usize,
+    /// Which of them a client id belongs to.
+    pub owner: Arc<dyn Fn(&str) -> usize + Send + Sync>,
+    /// Puts something into a shard's inbox; must not wait.
+    pub tell: Box<dyn Fn(usize, Told) + Send + Sync>,
+    /// Its clients.
+    pub clients: Arc<Mutex<OwnClients>>,
+    /// How long it may trust the tables.
+    pub lease: Arc<Lease>,
+    /// What expires there does so by it.
+    pub calendar: Calendar,
+    /// A member that it cannot reach for so long holds up no hand-over any more.
+    pub holder_timeout: Duration,
+    /// What messages of other nodes come through.
+    pub exchange: Arc<Exchange>,
+    /// The other nodes' stores, if it can open them.
+    pub estates: Option<Arc<dyn Estates>>,
+}
+
+impl fmt::Debug for Holder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Holder").finish_non_exhaustive()
+    }
+}
+
+/// A node's hand-overs, on the cluster's thread.
+#[derive(Debug)]
+pub struct HandOvers {
+    proposer: Proposer,
+    holder: Holder,
+    tickets: AtomicU64,
+    /// Who waits for a shard, by ticket.
+    asking: Mutex<BTreeMap<u64, oneshot::Sender<Reply>>>,
+    /// Clients whose sessions are coming here, and room for more.
+    taking: Mutex<BTreeSet<CompactString>>,
+    places: Semaphore,
+    /// Sessions that are going, by the index that their hand-over began with.
+    giving: Mutex<BTreeMap<u64, give::Giving>>,
+    horizon: horizon::Horizon,
+    /// When each peer said last that its store has no room.
+    full: Mutex<BTreeMap<NodeId, Instant>>,
+    /// The dead nodes whose stores this one has.
+    estates: Mutex<BTreeMap<NodeId, Weak<heir::Heir>>>,
+    estates_turn: tokio::sync::Mutex<()>,
+}
+
+/// What one node asks another.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Question {
+    /// New holder to old: freeze the session; the first page of its filters.
+    Filters {
+        client_id: CompactString,
+        began: u64,
+    },
+    /// The first page of its copy.
+    Copy {
+        client_id: CompactString,
+        began: u64,
+        cut: u64,
+    },
+    /// Another page of what was asked for last.
+    Page { began: u64, offset: usize },
+    /// Below which index everything has arrived that was matched for who asks; the answer may wait a while for `wanted`.
+    Floor { wanted: u64 },
+    /// The store of who asks has no room; said again and again as long as that lasts.
+    Pause,
+    /// Of a node that leaves: come for this session.
+    Take { client_id: CompactString },
+    /// Of an heir: the next page of what a shard has for the dead node; done: there is no such shard.
+    Collect {
+        dead: NodeId,
+        shard: usize,
+        kept: heir::Receipt,
+        below: u64,
+    },
+    /// Of an heir: a page of what the dead node had for `to`, which is who is asked, or dead too and inherited by it.
+    Deliver {
+        dead: NodeId,
+        to: NodeId,
+        parcels: heir::Packed,
+    },
+}
+
+/// What it is told, unless that is a [`Hindrance`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Response {
+    Page { bytes: Vec<u8>, is_last: bool },
+    Floor(u64),
+    Parcels(heir::Packed, heir::Receipt),
+    Done,
+}
+
+/// Why a hand-over does not go on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Hindrance {
+    Missing,
+    Ended,
+    CutOff,
+    Unreachable,
+    ThirdNode,
+    NoRoom,
+    Slow,
+    Unreadable,
+}
+
+impl fmt::Display for Hindrance {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Missing => "its holder does not have it any more",
+            Self::Ended => "an entry has ended the hand-over",
+            Self::CutOff => "one of the two nodes is cut off from the cluster",
+            Self::Unreachable => "its holder cannot be reached",
+            Self::ThirdNode => "a node that may have messages for it cannot be reached",
+            Self::NoRoom => "this node has no room for it",
+            Self::Slow => "a step took too long",
+            Self::Unreadable => "what its holder sent cannot be read",
+        })
+    }
+}
+
+type Outcome<T> = Result<T, Hindrance>;
+
+impl HandOvers {
+    /// Begins to answer peers, and to tidy up.
+    #[must_use]
+    pub fn start(proposer: &Proposer, holder: Holder) -> Arc<Self> {
+        let hand_overs = Arc::new(Self {
+            proposer: proposer.clone(),
+            holder,
+            tickets: AtomicU64::new(0),
+            asking: Mutex::default(),
+            taking: Mutex::default(),
+            places: Semaphore::new(AT_ONCE),
+            giving: Mutex::default(),
+            horizon: horizon::Horizon::default(),
+            full: Mutex::default(),
+            estates: Mutex::default(),
+            estates_turn: tokio::sync::Mutex::default(),
+        });
+        proposer.answer_with(&hand_overs);
+        proposer.spawn(hand_overs.clone().tend());
+        if let Some(estates) = hand_overs.holder.estates.clone() {
+            proposer.spawn(hand_overs.clone().watch_estates(estates));
+        }
+        hand_overs
+    }
+
+    /// A shard has replied.
+    pub fn handle_reply(&self, ticket: u64, reply: Reply) {
+        if let Some(asking) = lock(&self.asking).remove(&ticket) {
+            // it may have given up
+            let _ = asking.send(reply);
+        }
+    }
+
+    /// Has the shards forget what nobody needs any more, now; for a node that has caught up. What is awaited is what they
+    /// still have.
+    pub fn tidy(&self) -> impl Future<Output = Left> + use<> {
+        let members = self.members();
+        let mut full = lock(&self.full);
+        full.retain(|_, said_at| said_at.elapsed() < FULL_FOR);
+        let replies = self.ask_shards(&Ask::Tidy {
+            members: members.iter().map(|node| node.0.get()).collect(),
+            full: full.keys().map(|node| node.0.get()).collect(),
+            arrived: self.horizon.arrived(),
+            applied: self.proposer.look(Machine::applied),
+        });
+        async {
+            let replies = replies.await.into_iter();
+            replies.fold(Left::default(), |left, reply| match reply {
+                Reply::Left(more) => Left {
+                    until: left.until.max(more.until),
+                    may_send: left.may_send || more.may_send,
+                    is_full: left.is_full || more.is_full,
+                },
+                _ => left,
+            })
+        }
+    }
+
+    pub(crate) async fn answer(
+        self: &Arc<Self>,
+        peer: NodeId,
+        question: Question,
+    ) -> Outcome<Response> {
+        let answering = async {
+            match question {
+                Question::Filters { client_id, began } => self.give_filters(client_id, began).await,
+                Question::Copy {
+                    client_id,
+                    began,
+                    cut,
+                } => self.give_copy(&client_id, began, cut).await,
+                Question::Page { began, offset } => self.page(began, offset),
+                Question::Floor { wanted } => {
+                    Ok(Response::Floor(self.floor(Some(peer), wanted).await))
+                }
+                Question::Collect {
+                    dead,
+                    shard,
+                    kept,
+                    below,
+                } => Ok(self.give_parcels(dead, shard, kept, below).await),
+                Question::Deliver { dead, to, parcels } => {
+                    self.take_parcels(dead, to, parcels).await
+                }
+                Question::Pause => {
+                    lock(&self.full).insert(peer, Instant::now());
+                    if self.holder.lease.is_current() {
+                        self.tidy().await;
+                    }
+                    Ok(Response::Done)
+                }
+                Question::Take { client_id } => {
+                    self.take(&client_id).await.map(|()| Response::Done)
+                }
+            }
+        };
+        in_time(answering).await
+    }
+
+    async fn tend(self: Arc<Self>) {
+        loop {
+            sleep(TIDY_PERIOD).await;
+            self.watch_links();
+            if self.holder.lease.is_current() {
+                self.void_stuck().await;
+                let left = self.tidy().await;
+                if left.is_full {
+                    let members = self.members().into_iter();
+                    join_all(members.map(|peer| self.ask_peer(peer, &Question::Pause))).await;
+                }
+                self.advance_horizon(left.until).await;
+            }
+        }
+    }
+
+    /// Ends hand-overs that nobody drives any more, or whose driver cannot be reached.
+    async fn void_stuck(&self) {
+        let me = self.proposer.me();
+        let is_stuck = |(client_id, of): &(&CompactString, &Move)| {
+            of.to == me && !lock(&self.taking).contains(*client_id)
+                || of.from == me && !self.is_linked(of.to)
+        };
+        let stuck: Vec<_> = self.proposer.look(|tables| {
+            let stuck = tables.moves().filter(is_stuck);
+            stuck
+                .map(|(client_id, of)| (client_id.clone(), of.began))
+                .collect()
+        });
+        join_all(
+            stuck
+                .iter()
+                .map(|(client_id, began)| self.propose(client_id, *began, Stage::Void)),
+        )
+        .await;
+    }
+
+    /// Once a hand-over has ended its session goes on here, unless the shard was told before that it is over here.
+    fn thaw_at_end(self: &Arc<Self>, client_id: CompactString, began: u64) {
+        let this = self.clone();
+        self.proposer.spawn(async move {
+            this.proposer
+                .await_tables(|tables| !runs(tables, &client_id, began))
+                .await;
+            lock(&this.giving).remove(&began);
+            let (row, _) = this.proposer.client(&client_id);
+            if row.is_some_and(|row| row.holder() == Some(this.proposer.me())) {
+                this.ask_step(&client_id, began, Step::Thaw).await;
+            }
+        });
+    }
+
+    /// The index of a stage, once this node has applied it.
+    async fn propose(&self, client_id: &str, began: u64, stage: Stage) -> Outcome<u64> {
+        let client_id = client_id.into();
+        self.agree(&Entry::HandOver {
+            client_id,
+            began,
+            stage,
+        })
+        .await
+    }
+
+    async fn agree(&self, entry: &Entry) -> Outcome<u64> {
+        in_time(async {
+            let agreed = self.proposer.propose(entry, STEP_MAX).await;
+            let agreed = agreed.map_err(|_| Hindrance::CutOff)?;
+            let is_done =
+                self.proposer.applied_here(agreed.index).await && agreed.answer == Answer::Done;
+            is_done.then_some(agreed.index).ok_or(Hindrance::Ended)
+        })
+        .await
+    }
+
+    /// Has the client's shard take a step. Entries are applied on this thread, so the shard hears of the hand-over's end behind it.
+    async fn step(&self, client_id: &str, began: u64, step: Step) -> Outcome<Reply> {
+        if !self.proposer.look(|tables| runs(tables, client_id, began)) {
+            return Err(Hindrance::Ended);
+        }
+        match timeout(STEP_MAX, self.ask_step(client_id, began, step)).await {
+            Ok(Reply::Missing) => Err(Hindrance::Missing),
+            Ok(Reply::Refused) => Err(Hindrance::NoRoom),
+            Ok(reply) => Ok(reply),
+            Err(_) => Err(Hindrance::Slow),
+        }
+    }
+
+    fn ask_step(
+        &self,
+        client_id: &str,
+        began: u64,
+        step: Step,
+    ) -> impl Future<Output = Reply> + use<> {
+        let (shard, client_id) = ((self.holder.owner)(client_id), client_id.into());
+        self.ask_shard(
+            shard,
+            Ask::Step {
+                client_id,
+                began,
+                step,
+            },
+        )
+    }
+
+    fn ask_shards(&self, ask: &Ask) -> impl Future<Output = Vec<Reply>> + use<> {
+        let asking: Vec<_> = (0..self.holder.shards)
+            .map(|shard| self.ask_shard(shard, ask.clone()))
+            .collect();
+        join_all(asking)
+    }
+
+    /// It is asked at once, whenever the reply is awaited.
+    fn ask_shard(&self, shard: usize, ask: Ask) -> impl Future<Output = Reply> + use<> {
+        let ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
+        let (reply, replied) = oneshot::channel();
+        lock(&self.asking).insert(ticket, reply);
+        (self.holder.tell)(shard, Told::Ask(ticket, ask));
+        async { replied.await.unwrap_or(Reply::Refused) }
+    }
+
+    async fn ask_peer(&self, peer: NodeId, question: &Question) -> Outcome<Response> {
+        let asking = self
+            .proposer
+            .peers()
+            .ask(peer, HAND_OVER, question, STEP_MAX);
+        asking.await.unwrap_or(Err(Hindrance::Unreachable))
+    }
+
+    fn is_linked(&self, peer: NodeId) -> bool {
+        self.proposer.peers().link(peer).is_some()
+    }
+
+    /// All members but this node.
+    fn members(&self) -> Vec<NodeId> {
+        let me = self.proposer.me();
+        self.proposer.look(|tables| {
+            tables
+                .nodes()
+                .map(|row| row.node)
+                .filter(|node| *node != me)
+                .collect()
+        })
+    }
+}
+
+fn runs(tables: &Machine, client_id: &str, began: u64) -> bool {
+    tables
+        .move_of(client_id)
+        .is_some_and(|of| of.began == began)
+}
+
+async fn in_time<T>(step: impl Future<Output = Outcome<T>>) -> Outcome<T> {
+    timeout(STEP_MAX, step)
+        .await
+        .unwrap_or(Err(Hindrance::Slow))
+}

@@ -1,0 +1,164 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The new holder's side of a hand-over.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use compact_str::CompactString;
+use corqtt_port::handover::Step;
+use corqtt_wire::{decode_filters, decode_session};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{HandOvers, Hindrance, Outcome, Question, Response};
+use crate::entry::{Entry, NodeId, Stage};
+use crate::machine::Move;
+use crate::threads::lock;
+
+/// Whoever waited for another one's hand-over lets that one's client connect first, or a session could go to and fro for ever.
+const COURTESY: Duration = Duration::from_millis(20);
+
+impl HandOvers {
+    /// A claim found its session elsewhere, or moving: brings it here, or waits until it has stopped moving. Whether the claim
+    /// is worth making again. A hand-over that takes longer than `limit` goes on, for the client's next try.
+    pub async fn bring(self: &Arc<Self>, client_id: &str, limit: Duration) -> bool {
+        matches!(
+            timeout(limit, self.take(client_id)).await,
+            Ok(Ok(()) | Err(Hindrance::Ended))
+        )
+    }
+
+    pub(super) async fn take(self: &Arc<Self>, client_id: &str) -> Outcome<()> {
+        let me = self.proposer.me();
+        let place = self.places.acquire().await.map_err(|_| Hindrance::NoRoom)?;
+        if self.proposer.look(|tables| tables.is_moving(client_id, me))
+            || lock(&self.taking).contains(client_id)
+        {
+            drop(place);
+            self.proposer
+                .await_tables(|tables| !tables.is_moving(client_id, me))
+                .await;
+            sleep(COURTESY).await;
+            return Ok(());
+        }
+        let holder = self
+            .proposer
+            .look(|tables| tables.node(tables.client(client_id)?.holder()?));
+        let Some(holder) = holder.filter(|holder| holder.node != me) else {
+            return Ok(());
+        };
+        if !holder.is_live || !self.is_linked(holder.node) {
+            return Err(Hindrance::Unreachable);
+        }
+        let (this, client_id) = (self.clone(), CompactString::from(client_id));
+        lock(&self.taking).insert(client_id.clone());
+        // it goes with the task, which outlives whoever waits here
+        place.forget();
+        let running = tokio::spawn(async move {
+            let began = Instant::now();
+            let outcome = this.run(&client_id).await;
+            lock(&this.taking).remove(&client_id);
+            this.places.add_permits(1);
+            let (client, from) = (client_id.as_str(), holder.name.as_str());
+            match outcome {
+                Ok(()) => {
+                    log::debug!(client = client, from = from, took:? = began.elapsed(); "a session was handed over")
+                }
+                Err(cause) => {
+                    log::debug!(client = client, from = from, cause:% = cause; "a session was not handed over")
+                }
+            }
+            outcome
+        });
+        running.await.unwrap_or(Err(Hindrance::Ended))
+    }
+
+    /// From the first entry to the last.
+    async fn run(self: &Arc<Self>, client_id: &CompactString) -> Outcome<()> {
+        let own = self.freeze(client_id).await?;
+        let end = self.fetch(client_id, own.from, own.began).await;
+        self.propose(client_id, own.began, end.unwrap_or(Stage::Void))
+            .await?;
+        end.map(drop)
+    }
+
+    /// Begins a hand-over to this node.
+    pub(super) async fn freeze(self: &Arc<Self>, client_id: &CompactString) -> Outcome<Move> {
+        let node = self.proposer.me();
+        let boot = lock(&self.holder.clients).boot().ok_or(Hindrance::CutOff)?;
+        let frozen = self
+            .agree(&Entry::Freeze {
+                client_id: client_id.clone(),
+                node,
+                boot,
+            })
+            .await;
+        // an entry that is in the log twice is refused the second time
+        let own = self.proposer.look(|tables| tables.move_of(client_id));
+        let Some(own) = own.filter(|own| own.to == node) else {
+            return frozen.and(Err(Hindrance::Ended));
+        };
+        self.thaw_at_end(client_id.clone(), own.began);
+        Ok(own)
+    }
+
+    /// Brings a frozen session into this node's store; the stage that ends its hand-over.
+    async fn fetch(&self, client_id: &str, from: NodeId, began: u64) -> Outcome<Stage> {
+        let question = Question::Filters {
+            client_id: client_id.into(),
+            began,
+        };
+        let filters = match self.read(from, began, question).await {
+            Err(Hindrance::Missing) => return Ok(Stage::Missing),
+            read => decode_filters(&read?).map_err(|_| Hindrance::Unreadable)?,
+        };
+        self.step(client_id, began, Step::Shadow(filters)).await?;
+        let cut = self.propose(client_id, began, Stage::Cut).await?;
+        let question = Question::Copy {
+            client_id: client_id.into(),
+            began,
+            cut,
+        };
+        let copy = self.read(from, began, question).await?;
+        self.adopt(client_id, began, cut, &copy).await?;
+        Ok(Stage::Moved)
+    }
+
+    /// Over when this node's store has the copy, and what the shadow took from the cut on.
+    pub(super) async fn adopt(
+        &self,
+        client_id: &str,
+        began: u64,
+        cut: u64,
+        copy: &[u8],
+    ) -> Outcome<()> {
+        let copy = decode_session(copy, self.holder.calendar.now_ms());
+        let copy = Box::new(copy.map_err(|_| Hindrance::Unreadable)?);
+        let shared = copy
+            .messages
+            .iter()
+            .filter(|each| each.delivery.group.is_some());
+        if let Some(shared_upto) = shared.map(|each| each.seq).max() {
+            self.propose(client_id, began, Stage::Copied { shared_upto })
+                .await?;
+        }
+        self.step(client_id, began, Step::Adopt { cut, copy })
+            .await?;
+        Ok(())
+    }
+
+    /// All pages of an answer.
+    async fn read(&self, from: NodeId, began: u64, mut question: Question) -> Outcome<Vec<u8>> {
+        let mut all = Vec::new();
+        loop {
+            let Response::Page { bytes, is_last } = self.ask_peer(from, &question).await? else {
+                return Err(Hindrance::Unreadable);
+            };
+            all.extend(bytes);
+            if is_last {
+                return Ok(all);
+            }
+            let offset = all.len();
+            question = Question::Page { began, offset };
+        }
+    }
+}

@@ -1,0 +1,97 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Which messages of other nodes the shards get, and when: none of QoS 2 twice, and none for sessions of which this node may not
+//! know that they are elsewhere.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
+
+use corqtt_port::claims::Lease;
+use corqtt_port::routes::{Batch, Item, Serial, WILLS_MARKED_MAX};
+
+use crate::threads::lock;
+
+/// What all streams of all peers pass.
+#[derive(Debug, Default)]
+pub struct Intake {
+    marks: Mutex<Marks>,
+    /// Without one nothing waits.
+    lease: OnceLock<Arc<Lease>>,
+    is_informed: AtomicBool,
+}
+
+/// What the shards were given, in this process or an earlier one.
+#[derive(Debug, Default)]
+struct Marks {
+    /// The last number of each stream.
+    streams: BTreeMap<u64, u64>,
+    /// The streams that are wills, the oldest first.
+    wills: VecDeque<u64>,
+}
+
+impl Marks {
+    /// Whether it is new.
+    fn note(&mut self, serial: Serial) -> bool {
+        if self.streams.get(&serial.stream) >= Some(&serial.number) {
+            return false;
+        }
+        self.streams.insert(serial.stream, serial.number);
+        self.wills
+            .extend(serial.is_of_will().then_some(serial.stream));
+        if self.wills.len() > WILLS_MARKED_MAX
+            && let Some(oldest) = self.wills.pop_front()
+        {
+            self.streams.remove(&oldest);
+        }
+        true
+    }
+}
+
+impl Intake {
+    /// From now on what has to be kept waits while this node has no lease and knows less than its sender did.
+    pub fn guard(&self, lease: Arc<Lease>) {
+        let _ = self.lease.set(lease);
+    }
+
+    /// Whether the shards have been told of every session that is over here, as far as this node has applied the log.
+    pub fn set_informed(&self, is_informed: bool) {
+        self.is_informed.store(is_informed, Ordering::Release);
+    }
+
+    /// The shards have had a stream up to this message in another way; whether that is news.
+    pub fn note(&self, serial: Serial) -> bool {
+        lock(&self.marks).note(serial)
+    }
+
+    /// The index that a batch has to wait for now, if it has to.
+    pub(crate) fn holds(&self, batch: &Batch) -> Option<u64> {
+        let index = |item: &Item| match item {
+            Item::Publish(publish) if publish.plain || !publish.groups.is_empty() => publish.index,
+            _ => 0,
+        };
+        let newest = batch
+            .is_awaited
+            .then(|| batch.items.iter().map(index).max())??;
+        (newest > 0 && !self.admits(newest)).then_some(newest)
+    }
+
+    /// Whether the shards may have what was matched at that index.
+    pub(crate) fn admits(&self, index: u64) -> bool {
+        self.lease.get().is_none_or(|lease| {
+            self.is_informed.load(Ordering::Acquire)
+                && (lease.applied() >= index || lease.is_current())
+        })
+    }
+
+    /// Repeats stay in a batch, so that they are marked in their turn, and are for nobody.
+    pub(crate) fn blank_repeats(&self, batch: &mut Batch) {
+        let mut marks = lock(&self.marks);
+        for item in &mut batch.items {
+            if let Item::Publish(publish) = item
+                && publish.serial().is_some_and(|serial| !marks.note(serial))
+            {
+                publish.blank();
+            }
+        }
+    }
+}

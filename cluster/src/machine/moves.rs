@@ -1,0 +1,244 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Sessions that change their holder: by a hand-over, or because it is down.
+//!
+//! A session is in one hand-over at most. However that ends, the node that does not hold the session then has a row in `ended`
+//! until it says that its store has no copy any more, and is handed nothing of that client meanwhile.
+
+use compact_str::CompactString;
+use corqtt_port::handover;
+use serde::{Deserialize, Serialize};
+
+use super::{ClientRow, Kind, Machine, Output, Refusal, rendezvous};
+use crate::entry::{Boot, NodeId, Stage};
+
+/// A hand-over that runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Move {
+    pub(crate) from: NodeId,
+    pub(crate) to: NodeId,
+    /// The index of its first entry.
+    pub(crate) began: u64,
+    /// Of `to`.
+    boot: Boot,
+    shared_upto: u64,
+}
+
+/// [`handover::Fate`], as it lies in a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) enum Fate {
+    Ended,
+    Copied(u64),
+    Stranded,
+}
+
+impl From<Fate> for handover::Fate {
+    fn from(fate: Fate) -> Self {
+        match fate {
+            Fate::Ended => Self::Ended,
+            Fate::Copied(shared_upto) => Self::Copied { shared_upto },
+            Fate::Stranded => Self::Stranded,
+        }
+    }
+}
+
+impl Machine {
+    /// The hand-over of a client's session.
+    pub(crate) fn move_of(&self, client_id: &str) -> Option<Move> {
+        self.state.moves.get(client_id).copied()
+    }
+
+    /// All hand-overs.
+    pub(crate) fn moves(&self) -> impl Iterator<Item = (&CompactString, &Move)> {
+        self.state.moves.iter()
+    }
+
+    /// A hand-over to that node has to wait: one runs, or the node has still to drop what an earlier one left there.
+    pub(crate) fn is_moving(&self, client_id: &str, to: NodeId) -> bool {
+        let row = self.state.nodes.get(&to);
+        self.state.moves.contains_key(client_id)
+            || row.is_some_and(|row| row.ended.get(client_id).is_some())
+    }
+
+    /// Nothing was heard of a node for `holder-timeout`.
+    pub(crate) fn is_down(&self, node: NodeId) -> bool {
+        self.state.nodes.get(&node).is_some_and(|row| row.is_down)
+    }
+
+    /// The entry that ended a node's last start; `None`: that goes on.
+    pub(crate) fn died_at(&self, node: NodeId) -> Option<u64> {
+        let row = self.state.nodes.get(&node)?;
+        row.is_dead.then_some(row.died_at)
+    }
+
+    /// Nothing can come any more that a dead node had matched.
+    pub(crate) fn is_wound_up(&self, node: NodeId) -> bool {
+        self.state
+            .nodes
+            .get(&node)
+            .is_some_and(|row| row.is_wound_up)
+    }
+
+    /// Who adopts the sessions of a node once that is dead, where stores are shared.
+    pub(crate) fn heir_of(&self, node: NodeId) -> Option<NodeId> {
+        let live = self.nodes().filter(|row| row.is_live && row.node != node);
+        let live: Vec<NodeId> = live.map(|row| row.node).collect();
+        rendezvous(&live, &self.state.nodes.get(&node)?.name)
+    }
+
+    /// The clients whose sessions a node holds.
+    pub(crate) fn held_by(&self, node: NodeId) -> Vec<CompactString> {
+        self.state.clients.names(|row| row.holder() == Some(node))
+    }
+
+    pub(super) fn freeze(
+        &mut self,
+        began: u64,
+        client_id: CompactString,
+        to: NodeId,
+        boot: Boot,
+    ) -> Result<(), Refusal> {
+        self.current(to, boot)?;
+        let is_live = |node: &NodeId| self.state.nodes.get(node).is_some_and(|row| row.is_live());
+        let holder = self.client(&client_id).and_then(ClientRow::holder);
+        let from = holder.filter(|from| {
+            *from != to && (is_live(from) || self.died_at(*from).is_some()) && is_live(&to)
+        });
+        let from = from
+            .filter(|_| !self.is_moving(&client_id, to))
+            .ok_or(Refusal::NoHandOver)?;
+        self.state.moves.insert(
+            client_id,
+            Move {
+                from,
+                to,
+                began,
+                boot,
+                shared_upto: 0,
+            },
+        );
+        Ok(())
+    }
+
+    pub(super) fn hand_over(
+        &mut self,
+        index: u64,
+        client_id: CompactString,
+        began: u64,
+        stage: Stage,
+    ) -> Result<(), Refusal> {
+        let running = self.state.moves.get_mut(&client_id);
+        let running = running
+            .filter(|running| running.began == began)
+            .ok_or(Refusal::NoHandOver)?;
+        let Move {
+            from,
+            to,
+            boot,
+            shared_upto,
+            ..
+        } = *running;
+        match stage {
+            Stage::Cut => {}
+            Stage::Copied { shared_upto } => running.shared_upto = shared_upto,
+            Stage::Void => self.void(&client_id),
+            Stage::Missing => {
+                self.state.moves.remove(&client_id);
+                self.state.clients.remove(&client_id);
+            }
+            Stage::Moved => {
+                self.state.moves.remove(&client_id);
+                if let Some(mut row) = self.state.clients.remove(&client_id) {
+                    if let Kind::Kept { holder, .. } = &mut row.kind {
+                        *holder = to;
+                    }
+                    (row.connected, row.epoch, row.boot) = (None, index, boot);
+                    self.state.clients.insert(client_id.clone(), row);
+                }
+                self.end_held(from, client_id, index, Fate::Copied(shared_upto));
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn holder_down(
+        &mut self,
+        node: NodeId,
+        boot: Boot,
+        is_down: bool,
+    ) -> Result<(), Refusal> {
+        let row = self.state.nodes.get_mut(&node).ok_or(Refusal::NoMember)?;
+        if row.boot != Some(boot) {
+            return Err(Refusal::OtherBoot { current: row.boot });
+        }
+        row.is_down = is_down;
+        // those of a dead one are its heir's
+        if is_down && !row.is_dead {
+            self.void_all(node);
+        }
+        Ok(())
+    }
+
+    pub(super) fn adopted(
+        &mut self,
+        node: NodeId,
+        died_at: u64,
+        is_wound_up: bool,
+    ) -> Result<(), Refusal> {
+        if self.died_at(node) != Some(died_at) || self.sessions_held_by(node) > 0 {
+            return Err(Refusal::NoHandOver);
+        }
+        self.drop_routes(node);
+        if let Some(row) = self.state.nodes.get_mut(&node) {
+            row.is_wound_up |= is_wound_up;
+        }
+        Ok(())
+    }
+
+    /// The hand-over of a client's session, if there is one, ends without it.
+    pub(super) fn void(&mut self, client_id: &str) {
+        if let Some((client_id, void)) = self.state.moves.remove_entry(client_id) {
+            self.end_held(
+                void.to,
+                client_id,
+                void.began,
+                Fate::Copied(void.shared_upto),
+            );
+        }
+    }
+
+    /// So do all that a node takes part in.
+    pub(super) fn void_all(&mut self, node: NodeId) {
+        let own = self
+            .moves()
+            .filter(|(_, of)| of.from == node || of.to == node);
+        for client_id in own
+            .map(|(client_id, _)| client_id.clone())
+            .collect::<Vec<_>>()
+        {
+            self.void(&client_id);
+        }
+    }
+
+    /// A session begins anew at `node`, by the claim at `epoch`, because its holder is down.
+    pub(super) fn strand(
+        &mut self,
+        holder: NodeId,
+        node: NodeId,
+        client_id: CompactString,
+        epoch: u64,
+    ) {
+        self.end_held(holder, client_id.clone(), epoch, Fate::Stranded);
+        if node == self.me {
+            self.outputs.push(Output::Fresh { client_id, epoch });
+        }
+    }
+
+    /// After a Clean Start nothing is handed on that was stranded for that client `[MQTT-3.1.2-6] [MQTT5-3.1.2-4]`.
+    pub(super) fn give_up_stranded(&mut self, client_id: &CompactString) {
+        for row in self.state.nodes.values_mut() {
+            if let Some(&(epoch, Fate::Stranded)) = row.ended.get(client_id) {
+                row.ended.insert(client_id.clone(), (epoch, Fate::Ended));
+            }
+        }
+    }
+}

@@ -1,0 +1,300 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A session that is handed over, as bytes: the version, then postcard. Expiries travel as the time that is left of them.
+
+use std::collections::BTreeSet;
+use std::num::{NonZeroU16, NonZeroU32};
+use std::sync::Arc;
+
+use bytes::Bytes;
+use corqtt_codec::{Message, PacketId, PublishProperties, QoS, TopicFilter, TopicName, Version};
+use corqtt_port::handover::{Carried, Delivery, Filter, SessionCopy};
+use corqtt_port::store::Terms;
+use corqtt_topics::Subscription;
+use serde::{Deserialize, Serialize};
+
+use crate::{InvalidWire, VERSION, as_bytes, decode_will, encode_will};
+
+/// Above all sequence numbers: there is always a next one.
+const SEQ_MAX: u64 = 1 << 63;
+
+/// The subscriptions of a session.
+#[must_use]
+pub fn encode_filters(filters: &[Filter]) -> Vec<u8> {
+    encode(&filters.iter().map(FilterFields::new).collect::<Vec<_>>())
+}
+
+/// The subscriptions of those bytes.
+///
+/// # Errors
+/// When they are not what [`encode_filters`] makes.
+pub fn decode_filters(bytes: &[u8]) -> Result<Vec<Filter>, InvalidWire> {
+    let fields: Vec<FilterFields<'_>> = decode(bytes)?;
+    let filters = fields.iter().map(FilterFields::filter);
+    filters.collect::<Option<_>>().ok_or(InvalidWire::Session)
+}
+
+/// The rest of a session; `now_ms` by the calendar of the node that has it.
+#[must_use]
+pub fn encode_session(copy: &SessionCopy, now_ms: u64) -> Vec<u8> {
+    let (will, messages) = (copy.will.as_ref(), copy.messages.iter());
+    encode(&SessionFields {
+        username: copy.terms.username.as_deref(),
+        version: copy.terms.version as u8,
+        expiry_secs: copy.terms.expiry_secs,
+        left_ago_ms: copy.left_ago_ms,
+        will: will.map(|will| (encode_will(will, None), will.delay_secs)),
+        messages: messages
+            .map(|each| CarriedFields::new(each, now_ms))
+            .collect(),
+        received: copy.received.iter().map(|id| id.0).collect(),
+    })
+}
+
+/// The session of those bytes; `now_ms` by the calendar of the node that gets it.
+///
+/// # Errors
+/// When they are not what [`encode_session`] makes.
+pub fn decode_session(bytes: &[u8], now_ms: u64) -> Result<SessionCopy, InvalidWire> {
+    let fields: SessionFields<'_> = decode(bytes)?;
+    fields.copy(now_ms).ok_or(InvalidWire::Session)
+}
+
+fn encode(fields: &impl Serialize) -> Vec<u8> {
+    postcard::to_extend(fields, vec![VERSION]).expect("a session is a plain value")
+}
+
+fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, InvalidWire> {
+    match bytes.split_first() {
+        Some((&VERSION, rest)) => match postcard::take_from_bytes(rest) {
+            Ok((fields, [])) => Ok(fields),
+            _ => Err(InvalidWire::Session),
+        },
+        Some((version, _)) => Err(InvalidWire::Version(*version)),
+        None => Err(InvalidWire::Session),
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct FilterFields<'a> {
+    filter: &'a str,
+    qos: u8,
+    no_local: bool,
+    retain_as_published: bool,
+    id: Option<NonZeroU32>,
+    wants_retained: bool,
+}
+
+impl<'a> FilterFields<'a> {
+    fn new(of: &'a Filter) -> Self {
+        Self {
+            filter: &of.filter,
+            qos: of.subscription.qos.bits(),
+            no_local: of.subscription.no_local,
+            retain_as_published: of.subscription.retain_as_published,
+            id: of.subscription.id,
+            wants_retained: of.wants_retained,
+        }
+    }
+
+    fn filter(&self) -> Option<Filter> {
+        Some(Filter {
+            filter: TopicFilter::parse(self.filter).ok()?.full().into(),
+            subscription: Subscription {
+                qos: QoS::from_bits(self.qos)?,
+                no_local: self.no_local,
+                retain_as_published: self.retain_as_published,
+                id: self.id,
+            },
+            wants_retained: self.wants_retained,
+        })
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct SessionFields<'a> {
+    #[serde(borrow)]
+    username: Option<&'a str>,
+    version: u8,
+    expiry_secs: u32,
+    left_ago_ms: u64,
+    /// With its delay (s).
+    will: Option<(Vec<u8>, u32)>,
+    messages: Vec<CarriedFields<'a>>,
+    received: Vec<NonZeroU16>,
+}
+
+impl SessionFields<'_> {
+    fn copy(self, now_ms: u64) -> Option<SessionCopy> {
+        let in_flight = self.messages.iter().filter_map(|each| each.packet_id);
+        if !are_distinct(in_flight) || !are_distinct(self.received.iter().copied()) {
+            return None;
+        }
+        let mut versions = [Version::V31, Version::V311, Version::V5].into_iter();
+        let will = self
+            .will
+            .map(|(will, delay_secs)| decode_will(&will, delay_secs));
+        let messages = self.messages.into_iter().map(|each| each.carried(now_ms));
+        Some(SessionCopy {
+            terms: Terms {
+                username: self.username.map(Into::into),
+                version: versions.find(|version| *version as u8 == self.version)?,
+                expiry_secs: self.expiry_secs,
+            },
+            left_ago_ms: self.left_ago_ms,
+            will: will.transpose().ok()?.map(|(will, _)| will),
+            messages: messages.collect::<Option<_>>()?,
+            received: self.received.into_iter().map(PacketId).collect(),
+        })
+    }
+}
+
+fn are_distinct(mut ids: impl Iterator<Item = NonZeroU16>) -> bool {
+    let mut seen = BTreeSet::new();
+    ids.all(|id| seen.insert(id))
+}
+
+#[derive(Serialize, Deserialize)]
+struct CarriedFields<'a> {
+    seq: u64,
+    #[serde(borrow)]
+    message: Option<MessageFields<'a>>,
+    qos: u8,
+    retain: bool,
+    ids: Option<Box<[u32]>>,
+    group: Option<&'a str>,
+    packet_id: Option<NonZeroU16>,
+}
+
+impl<'a> CarriedFields<'a> {
+    fn new(of: &'a Carried, now_ms: u64) -> Self {
+        let message = of.message.as_deref();
+        Self {
+            seq: of.seq,
+            message: message.map(|message| MessageFields::new(message, now_ms)),
+            qos: of.delivery.qos.bits(),
+            retain: of.delivery.retain,
+            ids: of.delivery.ids.clone(),
+            group: of.delivery.group.as_deref(),
+            packet_id: of.packet_id.map(|id| id.0),
+        }
+    }
+
+    fn carried(self, now_ms: u64) -> Option<Carried> {
+        let message = match (self.message, self.packet_id) {
+            (Some(fields), _) => Some(Arc::new(fields.message(now_ms)?)),
+            (None, Some(_)) => None,
+            (None, None) => return None,
+        };
+        Some(Carried {
+            seq: Some(self.seq).filter(|seq| *seq < SEQ_MAX)?,
+            message,
+            delivery: Delivery {
+                qos: QoS::from_bits(self.qos).filter(|qos| *qos > QoS::AtMostOnce)?,
+                retain: self.retain,
+                ids: self.ids,
+                group: self.group.map(Into::into),
+            },
+            packet_id: self.packet_id.map(PacketId),
+        })
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+struct MessageFields<'a> {
+    qos: u8,
+    retain: bool,
+    expires_in_ms: Option<u64>,
+    topic: &'a str,
+    #[serde(serialize_with = "as_bytes")]
+    properties: &'a [u8],
+    #[serde(serialize_with = "as_bytes")]
+    payload: &'a [u8],
+}
+
+impl<'a> MessageFields<'a> {
+    fn new(of: &'a Message, now_ms: u64) -> Self {
+        Self {
+            qos: of.qos.bits(),
+            retain: of.retain,
+            expires_in_ms: of.expires_at_ms.map(|at_ms| at_ms.saturating_sub(now_ms)),
+            topic: &of.topic,
+            properties: &of.properties,
+            payload: &of.payload,
+        }
+    }
+
+    fn message(&self, now_ms: u64) -> Option<Message> {
+        let properties = Some(self.properties).filter(|of| PublishProperties::may_be_forwarded(of));
+        Some(Message {
+            topic: TopicName::parse(self.topic).ok()?.as_str().into(),
+            qos: QoS::from_bits(self.qos)?,
+            retain: self.retain,
+            properties: properties?.into(),
+            expires_at_ms: self.expires_in_ms.map(|ms| now_ms.saturating_add(ms)),
+            payload: Bytes::copy_from_slice(self.payload),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn copy(expires_at_ms: u64) -> SessionCopy {
+        let message = Message {
+            expires_at_ms: Some(expires_at_ms),
+            ..Message::placeholder()
+        };
+        let delivery = Delivery {
+            qos: QoS::ExactlyOnce,
+            retain: true,
+            ids: Some([7].into()),
+            group: Some("$share/g/t".into()),
+        };
+        let released = Carried {
+            seq: 1,
+            message: None,
+            delivery,
+            packet_id: PacketId::new(9),
+        };
+        let queued = Carried {
+            seq: 2,
+            message: Some(Arc::new(message)),
+            packet_id: None,
+            ..released.clone()
+        };
+        SessionCopy {
+            terms: Terms {
+                username: Some("u".into()),
+                version: Version::V5,
+                expiry_secs: 60,
+            },
+            left_ago_ms: 3,
+            will: None,
+            messages: vec![released, queued],
+            received: PacketId::new(4).into_iter().collect(),
+        }
+    }
+
+    #[test]
+    fn a_message_keeps_the_time_that_it_had_left_whatever_the_clocks_say() {
+        let bytes = encode_session(&copy(1_500), 1_000);
+        assert_eq!(decode_session(&bytes, 90_000), Ok(copy(90_500)));
+    }
+
+    #[test]
+    fn a_session_that_is_cut_short_is_refused() {
+        let bytes = encode_session(&copy(1), 0);
+        for end in 0..bytes.len() {
+            assert_eq!(decode_session(&bytes[..end], 0), Err(InvalidWire::Session));
+        }
+    }
+
+    #[test]
+    fn two_messages_with_one_packet_id_are_refused() {
+        let mut copy = copy(1);
+        copy.messages[1].packet_id = copy.messages[0].packet_id;
+        let bytes = encode_session(&copy, 0);
+        assert_eq!(decode_session(&bytes, 0), Err(InvalidWire::Session));
+    }
+}

@@ -1,0 +1,441 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The store of a dead node in the hands of its heir ([`corqtt_port::estate`]).
+
+use std::collections::BTreeSet;
+use std::io;
+use std::num::NonZeroU32;
+use std::ops::ControlFlow;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use corqtt_codec::{Message, MessageId, QoS, RetainHandling};
+use corqtt_port::calendar::Calendar;
+use corqtt_port::estate::{Estate, Estates, Onward};
+use corqtt_port::handover::{Carried, Fate, Filter, SessionCopy, Tenure};
+use corqtt_port::outbox::{Parcel, page};
+use corqtt_port::routes::{Batch, Item, Serial};
+use corqtt_port::store::{Op, Owed};
+use corqtt_session::Change;
+use corqtt_topics::Subscription;
+
+use super::book::{Group, read_all};
+use super::calendar::ALIVE;
+use super::engine::{Engine, Result, Table};
+use super::lock::Former;
+use super::peers::{self, MarkRow};
+use super::redis::Redis;
+use super::restore::{Ahead, Cleared, Quiet};
+use super::rows::{self, SessionRow, SubscriptionRow, client_key, decode};
+use super::writer::ALIVE_INTERVAL;
+use super::{FORMAT, Opened, begin, stored_number};
+use crate::settings::{RedisSettings, Settings, StorageWay};
+
+/// Those of the other nodes, where they can be opened from here.
+pub(crate) fn estates(settings: &Settings) -> Option<Arc<dyn Estates>> {
+    let is_shared = settings.storage.way == StorageWay::Redis;
+    is_shared.then(|| Arc::new(InRedis(settings.redis.clone())) as _)
+}
+
+/// Under the same prefix as this node's own.
+struct InRedis(RedisSettings);
+
+impl Estates for InRedis {
+    fn pulse_period(&self) -> Duration {
+        ALIVE_INTERVAL + Duration::from_secs(1)
+    }
+
+    fn pulse(&self, node: &str) -> io::Result<(u64, u64)> {
+        Ok(Redis::open(&self.0, node)?.version()?.unwrap_or_default())
+    }
+
+    fn open(&self, node: &str) -> io::Result<Box<dyn Estate>> {
+        let open = || {
+            let mut redis = Redis::open(&self.0, node)?;
+            ensure!(
+                stored_number(&redis, FORMAT)? == Some(rows::FORMAT),
+                "there is none of this build's format: all nodes need the same redis and redis.prefix"
+            );
+            redis.inherit()?;
+            redis.serve();
+            Inherited::open(Box::new(redis), node)
+        };
+        open().map_err(io::Error::other)
+    }
+}
+
+/// A store that its heir has taken over.
+pub(super) struct Inherited {
+    store: Opened,
+    /// Of the serials that are given here, and the last number.
+    stream: u64,
+    named: u64,
+}
+
+impl Inherited {
+    /// Counts a start on it, so that the names given here are no others'.
+    pub(super) fn open(engine: Box<dyn Engine>, node: &str) -> anyhow::Result<Box<dyn Estate>> {
+        Ok(Box::new(Self {
+            store: begin(engine, node, Former::default())?,
+            stream: crate::random::draw().context("no random numbers")?,
+            named: 0,
+        }))
+    }
+
+    fn quiet(&mut self) -> Quiet<'_> {
+        Quiet {
+            engine: &mut *self.store.engine,
+            book: &mut self.store.book,
+        }
+    }
+
+    /// Fails if the store is somebody else's by now, also without operations.
+    fn commit(&mut self, ops: impl IntoIterator<Item = Op>) -> Result<()> {
+        let mut group = Group::default();
+        group.set(
+            Table::Meta,
+            ALIVE.into(),
+            self.store.alive_at_ms.to_be_bytes().into(),
+        );
+        let mut edit = self.store.book.edit(&*self.store.engine, &mut group);
+        ops.into_iter().try_for_each(|op| edit.apply(&op))?;
+        self.quiet().commit(group)
+    }
+
+    fn name(&mut self) -> MessageId {
+        self.named += 1;
+        MessageId {
+            start: self.store.start,
+            number: self.named,
+            shard: 0,
+        }
+    }
+
+    /// A message for the heir's outbox, and for nobody there yet.
+    fn parcel(&mut self, message: Arc<Message>, onward: &Onward) -> Parcel {
+        let (id, stream) = (self.name(), self.stream);
+        Parcel {
+            peer: onward.heir,
+            id,
+            serial: (message.qos == QoS::ExactlyOnce).then_some(Serial {
+                stream,
+                number: id.number,
+            }),
+            message,
+            publisher: 0,
+            plain: false,
+            groups: Vec::new(),
+            passed_on: 0,
+            retained: None,
+            index: onward.index,
+            only: None,
+            at_ms: self.store.calendar.now_ms(),
+        }
+    }
+
+    fn pass_on(&mut self, message: Arc<Message>, group: &str, onward: &Onward) -> Op {
+        let groups = vec![group.into()];
+        Op::Posted(Box::new(Parcel {
+            groups,
+            ..self.parcel(message, onward)
+        }))
+    }
+
+    fn relay(
+        &mut self,
+        message: Arc<Message>,
+        client_id: &str,
+        onward: &Onward,
+        ops: &mut Vec<Op>,
+    ) {
+        let parcel = Parcel {
+            plain: true,
+            only: Some(client_id.into()),
+            ..self.parcel(message, onward)
+        };
+        let each = |&peer: &u64| {
+            Op::Posted(Box::new(Parcel {
+                peer,
+                ..parcel.clone()
+            }))
+        };
+        ops.extend(onward.members.iter().map(each));
+    }
+
+    fn session(&mut self, client_id: &str) -> io::Result<Option<SessionCopy>> {
+        let Some(row) = self
+            .store
+            .engine
+            .get(Table::Sessions, client_id.as_bytes())?
+        else {
+            return Ok(None);
+        };
+        let row: SessionRow<'_> = decode(&row).map_err(io::Error::other)?;
+        let left_at_ms = row.left_at_ms.unwrap_or(self.store.alive_at_ms);
+        let mut copy = SessionCopy {
+            terms: row.terms().map_err(io::Error::other)?,
+            left_ago_ms: self.store.calendar.now_ms().saturating_sub(left_at_ms),
+            will: None,
+            messages: Vec::new(),
+            received: Vec::new(),
+        };
+        self.fetch_bodies(client_id)?;
+        let mut each = |op| {
+            add_to(&mut copy, op);
+            Ok(())
+        };
+        let read = self
+            .quiet()
+            .stream_session(&client_id.into(), &mut Ahead::default(), &mut each);
+        read.map_err(io::Error::other)?;
+        Ok(Some(copy))
+    }
+
+    /// All at once: each question waits for what redis writes for the living.
+    fn fetch_bodies(&self, client_id: &str) -> Result<()> {
+        let (engine, mut keys) = (&*self.store.engine, Vec::new());
+        read_all(
+            engine,
+            Table::Queue,
+            &client_key(client_id, &[]),
+            |_, value| {
+                keys.extend(rows::body_of(value)?.map(|id| (Table::Bodies, id.to_bytes().into())));
+                Result::Ok(())
+            },
+        )?;
+        engine.fetch(keys)
+    }
+
+    /// What comes for a session from below that index is relayed from now on.
+    fn end_tenure(&mut self, client_id: &str, until: u64) -> io::Result<Option<Op>> {
+        let mut since = 0;
+        read_all(
+            &*self.store.engine,
+            Table::Tenures,
+            &client_key(client_id, &[]),
+            |key, value| {
+                since = peers::tenure(key, value)?.until;
+                Result::Ok(())
+            },
+        )?;
+        let filters = self.filters(client_id)?.unwrap_or_default();
+        let filters = filters.iter().map(|of| (&*of.filter, of.subscription));
+        let tenure = Tenure::new(client_id.into(), since..until, filters);
+        Ok((since < until).then(|| Op::Tenure(Box::new(tenure))))
+    }
+}
+
+/// One of the operations that a store gives a session back with.
+fn add_to(copy: &mut SessionCopy, op: Op) {
+    match op {
+        Op::Will { will, .. } => copy.will = will,
+        Op::Changed { change, .. } => match change {
+            Change::Enqueued {
+                seq,
+                message,
+                delivery,
+                packet_id,
+                ..
+            } => {
+                copy.messages.push(Carried {
+                    seq,
+                    message: Some(message),
+                    delivery,
+                    packet_id,
+                });
+            }
+            // it follows its message
+            Change::Released { .. } => {
+                if let Some(last) = copy.messages.last_mut() {
+                    last.message = None;
+                }
+            }
+            Change::Received { packet_id } => copy.received.push(packet_id),
+            _ => {}
+        },
+        _ => {}
+    }
+}
+
+impl Estate for Inherited {
+    fn calendar(&self) -> Calendar {
+        self.store.calendar
+    }
+
+    fn release(
+        &mut self,
+        client_id: &str,
+        epoch: u64,
+        fate: Fate,
+        onward: &Onward,
+    ) -> io::Result<()> {
+        let has_shared = self
+            .store
+            .book
+            .edit(&*self.store.engine, &mut Group::default())
+            .has_shared(client_id)?;
+        let copy = if has_shared || fate == Fate::Stranded {
+            self.session(client_id)?
+        } else {
+            None
+        };
+        let mut ops = Vec::new();
+        if fate == Fate::Stranded {
+            ops.extend(self.end_tenure(client_id, epoch)?);
+        }
+        for carried in copy
+            .into_iter()
+            .flat_map(|copy| copy.messages)
+            .filter(Carried::may_go_elsewhere)
+        {
+            let Some(message) = carried.message else {
+                continue;
+            };
+            match (carried.delivery.group, fate) {
+                (Some(_), Fate::Copied { shared_upto }) if carried.seq <= shared_upto => {}
+                (Some(group), _) => ops.push(self.pass_on(message, &group, onward)),
+                (None, Fate::Stranded) => self.relay(message, client_id, onward, &mut ops),
+                (None, _) => {}
+            }
+        }
+        let client_id = client_id.into();
+        ops.push(Op::SessionEnded { client_id });
+        Ok(self.commit(ops)?)
+    }
+
+    fn receive(&mut self, mut batch: Batch, onward: &Onward) -> io::Result<()> {
+        let (mut ops, at_ms) = (Vec::new(), self.store.calendar.now_ms());
+        let streams: BTreeSet<u64> = batch
+            .items
+            .iter()
+            .filter_map(|item| match item {
+                Item::Publish(publish) => Some(publish.serial()?.stream),
+                _ => None,
+            })
+            .collect();
+        let keys = streams
+            .iter()
+            .map(|stream| (Table::Marks, stream.to_be_bytes().into()));
+        self.store.engine.fetch(keys.collect())?;
+        for item in std::mem::take(&mut batch.items) {
+            let Item::Publish(mut publish) = item else {
+                continue;
+            };
+            if let Some(serial) = publish.serial() {
+                let mark = self
+                    .store
+                    .engine
+                    .get(Table::Marks, &serial.stream.to_be_bytes())?;
+                let mark = mark
+                    .map(|row| decode::<MarkRow>(&row))
+                    .transpose()
+                    .map_err(io::Error::other)?;
+                if mark.is_some_and(|mark| mark.number >= serial.number) {
+                    publish.blank();
+                } else {
+                    ops.push(Op::Marked { serial, at_ms });
+                }
+            }
+            let message = Arc::new(batch.message(&publish).to_message());
+            for group in batch.name_of(&publish.groups).split_terminator('\0') {
+                ops.push(self.pass_on(message.clone(), group, onward));
+            }
+            if publish.plain {
+                // as if the node had one shard
+                let owed = Box::new(Owed {
+                    id: self.name(),
+                    message,
+                    publisher: publish.publisher,
+                    shards: 1,
+                    plain: 1,
+                    of: 1,
+                    groups: Vec::new(),
+                    retained: None,
+                    index: publish.index,
+                    only: publish.label.and_then(|label| label.only.clone()),
+                });
+                ops.push(Op::Owed {
+                    publisher: None,
+                    owed,
+                });
+            }
+        }
+        Ok(self.commit(ops)?)
+    }
+
+    fn settle(&mut self, onward: &Onward) -> io::Result<()> {
+        let hash_seed = self.store.hash_seed;
+        self.quiet().settle(hash_seed, &mut Cleared::default())?;
+        let mut late = Vec::new();
+        read_all(&*self.store.engine, Table::Tenures, &[], |key, value| {
+            late.extend(Some(peers::tenure(key, value)?).filter(|tenure| !tenure.late.is_empty()));
+            Result::Ok(())
+        })?;
+        for mut tenure in late {
+            let mut ops = Vec::new();
+            for message in std::mem::take(&mut tenure.late) {
+                self.relay(message, &tenure.client_id, onward, &mut ops);
+            }
+            ops.push(Op::Tenure(Box::new(tenure)));
+            self.commit(ops)?;
+        }
+        Ok(())
+    }
+
+    fn filters(&mut self, client_id: &str) -> io::Result<Option<Vec<Filter>>> {
+        let engine = &*self.store.engine;
+        if engine.get(Table::Sessions, client_id.as_bytes())?.is_none() {
+            return Ok(None);
+        }
+        let (prefix, mut filters) = (client_key(client_id, &[]), Vec::new());
+        read_all(engine, Table::Subscriptions, &prefix, |key, value| {
+            let row: SubscriptionRow = decode(value)?;
+            let options = row.options()?;
+            filters.push(Filter {
+                filter: rows::text(&key[prefix.len()..])?.into(),
+                subscription: Subscription {
+                    qos: options.qos,
+                    no_local: options.no_local,
+                    retain_as_published: options.retain_as_published,
+                    id: NonZeroU32::new(row.id),
+                },
+                wants_retained: options.retain_handling == RetainHandling::Send,
+            });
+            Result::Ok(())
+        })?;
+        Ok(Some(filters))
+    }
+
+    fn copy(&mut self, client_id: &str, cut: u64, is_whole: bool) -> io::Result<SessionCopy> {
+        let copy = self.session(client_id)?.ok_or(io::ErrorKind::NotFound)?;
+        let tenure = if is_whole {
+            None
+        } else {
+            self.end_tenure(client_id, cut)?
+        };
+        // behind the reading: nobody else has added to it meanwhile
+        self.commit(tenure)?;
+        Ok(copy)
+    }
+
+    fn parcels(&mut self, peer: u64, delivered: &[Parcel]) -> io::Result<Vec<Parcel>> {
+        if !delivered.is_empty() {
+            self.commit(
+                delivered
+                    .iter()
+                    .map(|&Parcel { peer, id, .. }| Op::Unposted { peer, id }),
+            )?;
+        }
+        let (mut parcels, mut fits) = (Vec::new(), page());
+        self.store
+            .engine
+            .scan_prefix(Table::Outbox, &peer.to_be_bytes(), &mut |key, value| {
+                match peers::parcel(key, value) {
+                    Ok(parcel) if !fits(&parcel) => return ControlFlow::Break(()),
+                    read => parcels.push(read.map_err(io::Error::other)),
+                }
+                ControlFlow::Continue(())
+            })?;
+        parcels.into_iter().collect()
+    }
+}

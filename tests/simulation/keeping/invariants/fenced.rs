@@ -1,0 +1,31 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A node without a lease writes nothing to a persistent session, whose client may have begun anew elsewhere.
+
+use super::super::record::{Part, Record};
+use super::super::roles::ROLES;
+use super::super::story::Finding;
+
+/// A node is seen without its lease a moment before or after its shards are (ms).
+const EDGE_MS: u64 = 50;
+
+pub(super) fn check(record: &Record) -> Vec<Finding> {
+    let found = record.owed().filter_map(|(message, to)| {
+        // sent and read within one outage, so written in it; who is closed gets what waited
+        let is_written = message.deliveries(&to).any(|arrival| {
+            let connection = &record.connections[arrival.connection];
+            let goes_on = connection
+                .ended_ms
+                .is_none_or(|at_ms| at_ms > arrival.at_ms + EDGE_MS);
+            let mut outages = record.outages.iter();
+            goes_on
+                && !ROLES[arrival.client].is_clean
+                && outages.any(|(part, during)| {
+                    *part == Part::Node(connection.node)
+                        && during.start + EDGE_MS < message.sent_ms()
+                        && arrival.at_ms + EDGE_MS < during.end
+                })
+        });
+        is_written.then(|| Finding::of_message(message, "was written without a lease to", &to))
+    });
+    found.collect()
+}
