@@ -85,8 +85,11 @@ main() {
   if wants behaviour wire hostile stores cluster crash mosquitto transports browser; then
     step "Python packages" python_and_packages || finish
   fi
-  if wants unit stores crash; then
+  if wants unit stores cluster crash; then
     step "redis" redis_server || finish
+  fi
+  if wants cluster; then
+    step "nftables and iproute2" network_tools || finish
   fi
   for stage in "${STAGES[@]}"; do
     if wants "$stage"; then
@@ -179,13 +182,15 @@ full_disk() {
 }
 
 stage_cluster() {
-  in_world "1 epoll" suite "cluster-1-epoll" cluster
+  # the long ones run with two shards only
+  in_world "1 epoll" suite "cluster-1-epoll" cluster --ignore=tests/cluster/test_{keeping,adoption}.py
   in_world "2 glommio" suite "cluster-2-glommio" cluster
 }
 
 stage_simulation() {
   simulate simulation --seeds "${SIMULATION_SEEDS:-500}"
   simulate placement --placement --seeds 20
+  simulate keeping --keeping --seeds "${SIMULATION_SEEDS:-500}"
 }
 
 # Simulates clusters: name, options.
@@ -321,12 +326,12 @@ pahogo() {
   blame "$1" "$log" '^--- FAIL' '_test.go:[0-9]*:'
 }
 
-# One pass of a pytest suite: name, folder.
+# One pass of a pytest suite: name, folder, more arguments of pytest.
 suite() {
   local name=$1 folder=$2
   local log=$RESULTS/$name.log
   run "$VENV/bin/pytest" -c tests/pytest.ini --rootdir tests -q -n 6 --dist worksteal -r fEs --tb short \
-    "tests/$folder" >"$log" 2>&1
+    "tests/$folder" "${@:3}" >"$log" 2>&1
   local status=$?
   local closing
   closing=$(tail -1 "$log")
@@ -363,6 +368,12 @@ redis_server() {
   else
     $sudo service redis-server stop || true
   fi
+}
+
+network_tools() {
+  local PATH=$PATH:/usr/sbin
+  command -v nft >/dev/null && command -v ip >/dev/null && return
+  apt_install nftables iproute2
 }
 
 mosquitto_clients() {

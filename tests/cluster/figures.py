@@ -24,10 +24,10 @@ def client(node):
 
 
 @contextlib.contextmanager
-def running(**settings):
-    """A cluster of three on the disk of this tree; if something is amiss, its logs say more."""
-    with tempfile.TemporaryDirectory(prefix="corqtt-cluster-", dir="target") as directory:
-        cluster = Cluster(3, directory=Path(directory).resolve(), level="info", **settings)
+def running(parent="target", **settings):
+    """A cluster of three on the disk of this tree, or below `parent`; if something is amiss, its logs say more."""
+    with tempfile.TemporaryDirectory(prefix="corqtt-cluster-", dir=parent) as directory:
+        cluster = Cluster(3, directory=Path(directory).resolve(), level="info", at_once=True, **settings)
         try:
             cluster.await_votes()
             yield cluster

@@ -6,6 +6,7 @@ Beside a broker by itself, interleaved, all of them on CPU 0 and the load on CPU
 """
 
 import argparse
+import contextlib
 import json
 import os
 import subprocess
@@ -15,6 +16,7 @@ from pathlib import Path
 
 from cluster.figures import running
 from harness.broker import SpawnedBroker
+from harness.redis import store_flags
 from harness.transport import LOOPBACK
 
 # a message between nodes may cost so many times as much as one within a node, and at least this part of the rate is left
@@ -37,13 +39,16 @@ def medians(process, path):
     return {name: target["median"] for name, target in targets.items()}
 
 
-def messages(directory, single, cluster, rounds):
+def targets_of(single, cluster):
     one, other = cluster.nodes[:2]
-    targets = (
+    return (
         f"--target=one={LOOPBACK}:{single.port},pid={single.process.pid}",
         f"--target=two={LOOPBACK}:{one.port},sub:{other.port},pid={one.process.pid},pid={other.process.pid}",
     )
-    holds = True
+
+
+def messages(directory, single, cluster, rounds):
+    targets, holds = targets_of(single, cluster), True
     for qos in (0, 1, 2):
         found = medians(*bench(directory, "p2p", f"--qos={qos}", f"--rounds={rounds}", *targets))
         one_ns, two_ns = (found[name]["cpu_ns_per_message"] for name in ("one", "two"))
@@ -57,6 +62,15 @@ def messages(directory, single, cluster, rounds):
             flush=True,
         )
     return holds
+
+
+def durable(directory, single, cluster, rounds):
+    """To persistent sessions, whose clients are there."""
+    for qos in (1, 2):
+        load = ("p2p", "--persistent", f"--qos={qos}", f"--rounds={rounds}")
+        found = medians(*bench(directory, *load, *targets_of(single, cluster)))
+        one, two = (found[name]["messages_per_s"] for name in ("one", "two"))
+        print(f"durable QoS {qos}: {two:,.0f} per second across two nodes, {one:,.0f} within one: {two / one:.2f}", flush=True)
 
 
 def connects(directory, single, cluster):
@@ -79,19 +93,31 @@ def connects(directory, single, cluster):
     print(f"{CONNECTS_PER_MINUTE:,} clients per minute: {together:.0f} µs of CPU each over three nodes, {alone:.0f} at one: {together / alone:.1f} times")
 
 
+@contextlib.contextmanager
+def brokers(store):
+    """A directory for figures, a broker by itself and a cluster, with one kind of store on one disk."""
+    pinned = ("taskset", "-c", "0")
+    with running(store=store, prefix=pinned) as cluster, tempfile.TemporaryDirectory() as directory:
+        single = SpawnedBroker(arguments=store_flags(store, cluster.directory / "single"), level="info", prefix=pinned)
+        try:
+            yield directory, single, cluster
+        finally:
+            single.kill()
+
+
 def main():
     parser = argparse.ArgumentParser(prog="scripts/cluster.sh speed", description=__doc__.splitlines()[0])
     parser.add_argument("--rounds", type=int, default=5, help="runs of each load, interleaved (5)")
+    parser.add_argument("--only", choices=("memory", "durable"), help="the loads that keep nothing, or those on redb")
     asked = parser.parse_args()
-    # a broker that is alone keeps as little as the others
-    pinned = ("taskset", "-c", "0")
-    with running(store="memory", prefix=pinned) as cluster, tempfile.TemporaryDirectory() as directory:
-        single = SpawnedBroker(arguments=["--storage-way=memory"], level="info", prefix=pinned)
-        try:
-            holds = messages(directory, single, cluster, asked.rounds)
-            connects(directory, single, cluster)
-        finally:
-            single.kill()
+    holds = True
+    if asked.only != "durable":
+        with brokers("memory") as stage:
+            holds = messages(*stage, asked.rounds)
+            connects(*stage)
+    if asked.only != "memory":
+        with brokers("redb") as stage:
+            durable(*stage, asked.rounds)
     sys.exit(not holds)
 
 

@@ -33,6 +33,12 @@ IDS = 40
 RETAINED_TOPICS = 500
 
 
+def key_of(message):
+    """(publisher, QoS, number), as its payload says."""
+    name, qos, number = message.payload.decode().split()
+    return name, int(qos), int(number)
+
+
 class Client:
     """One client that comes back after each crash; the event loop calls it."""
 
@@ -78,19 +84,24 @@ class Client:
         self.buffer += data
         while (found := take_packet(self.buffer, self.version)) is not None:
             if found.kind == CONNACK:
-                assert found.reason == 0, found
-                self.sessions_lost += self.had_session and not found.resumed
-                self.had_session = True
-                self.is_live = True
-                self.opened(found.resumed)
+                self.answered(found)
             else:
                 self.handle(found)
         self.was_closed = not data
         return not self.was_closed
 
+    def answered(self, connack):
+        assert connack.reason == 0, connack
+        self.sessions_lost += self.had_session and not connack.resumed
+        self.had_session = True
+        self.is_live = True
+        self.opened(connack.resumed)
+
 
 class Publisher(Client):
     """Numbers its messages for each QoS; keeps so many unacknowledged."""
+
+    window, ids = WINDOW, IDS
 
     def __init__(self, name, version):
         super().__init__(name, version)
@@ -109,9 +120,12 @@ class Publisher(Client):
     def topic(self):
         return f"crash/{self.name}"
 
+    def topic_of(self, qos, number):
+        return self.topic
+
     def message(self, pid, qos, number, dup=False):
         payload = f"{self.name} {qos} {number}".encode()
-        return publish(self.version, self.topic, payload, qos=qos, pid=pid, dup=dup)
+        return publish(self.version, self.topic_of(qos, number), payload, qos=qos, pid=pid, dup=dup)
 
     def opened(self, resumed):
         # [MQTT-4.4.0-1] in the order in which they were sent
@@ -121,13 +135,16 @@ class Publisher(Client):
             self.send(ack(PUBREL, pid) if received else self.message(pid, qos, number, dup=True))
         self.fill()
 
+    def has_more(self):
+        return not self.stops
+
     def fill(self):
-        while self.is_live and not self.stops and len(self.pending) < WINDOW:
+        while self.is_live and self.has_more() and len(self.pending) < self.window:
             qos = 1 + (self.numbers[1] + self.numbers[2]) % 2
             self.numbers[qos] += 1
-            self.next_id = self.next_id % IDS + 1
+            self.next_id = self.next_id % self.ids + 1
             while self.next_id in self.pending:
-                self.next_id = self.next_id % IDS + 1
+                self.next_id = self.next_id % self.ids + 1
             self.pending[self.next_id] = (qos, self.numbers[qos], False)
             self.send(self.message(self.next_id, qos, self.numbers[qos]))
 
@@ -194,8 +211,7 @@ class Subscriber(Client):
             self.send(ack(PUBACK if found.qos == 1 else PUBREC, found.pid))
 
     def note(self, found):
-        name, qos, number = found.payload.decode().split()
-        key = (name, int(qos), int(number))
+        key = key_of(found)
         first = key not in self.counts
         self.counts[key] = self.counts.get(key, 0) + 1
         if first:

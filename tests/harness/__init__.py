@@ -29,6 +29,10 @@ class Deadline:
             raise AssertionError(f"not within {self.seconds:g} s: {self.what}")
         return left
 
+    def pause(self):
+        """Between two looks at a fact that nothing announces: leaves the CPU to those who are to bring it about."""
+        time.sleep(min(self.left(), 0.02))
+
 
 def unique(prefix=""):
     """A name that no other test uses, short enough for a client id of MQTT 3.1 (23 characters)."""

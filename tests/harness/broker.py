@@ -66,7 +66,7 @@ class SpawnedBroker(Broker):
     `conf` is YAML. Its listeners are those of `listeners`, a list of (transport, block of `mqtt.listeners`), or one of
     the transport that the suite runs over, and then those of `flags`, from the flag's name to its address. `arguments`
     follow the binary's name, `prefix` are the words of a command that runs it. `http` is where HTTP listens; `env` is
-    added to the environment.
+    added to the environment. `program` is another binary than the one under test.
     """
 
     def __init__(
@@ -82,18 +82,22 @@ class SpawnedBroker(Broker):
         prefix=(),
         http=f"{LOOPBACK}:0",
         env=None,
+        program=None,
     ):
         super().__init__()
         self._directory = tempfile.TemporaryDirectory(prefix="corqtt-test-")
         self._changed = threading.Condition()
         self._eof = False
         self._lines_gone = 0
-        self._attached = []
+        # listeners of the last start, and of one that is under way
+        self._attached, self._attaching = [], []
+        self.starts = 0
         self.panicked = False
         try:
             command = [
                 *prefix,
-                *self._command(conf, listeners, flags or {}, shards, runtime, level),
+                program or binary(),
+                *self._flags(conf, listeners, flags or {}, shards, runtime, level),
                 f"--http={http}",
                 *arguments,
             ]
@@ -118,14 +122,13 @@ class SpawnedBroker(Broker):
             self.kill()
             raise
 
-    def _command(self, conf, listeners, flags, shards, runtime, level):
+    def _flags(self, conf, listeners, flags, shards, runtime, level):
         if listeners is None:
             listeners = [(CHOSEN, listener(CHOSEN))]
         self._wanted = [*(transport for transport, _ in listeners), *flags]
         path = self.directory / "broker.yml"
         path.write_text(with_listeners(conf, [block for _, block in listeners]))
         return [
-            binary(),
             "--conf",
             str(path),
             f"--shards={shards or os.environ.get('CORQTT_TEST_SHARDS', '1')}",
@@ -159,6 +162,8 @@ class SpawnedBroker(Broker):
                     self.panicked = True
                 if match := ATTACHED.search(line):
                     self._attach(match.groups())
+                if "server started" in line:
+                    self._note_start()
                 self._changed.notify_all()
         with self._changed:
             self._eof = True
@@ -170,12 +175,19 @@ class SpawnedBroker(Broker):
             host, _, port = address.rpartition(":")
             self.http = (host.strip("[]"), int(port))
         else:
-            self._attached.append(attached)
+            self._attaching.append(attached)
+
+    def _note_start(self):
+        """A broker that begins anew in its process has other ports."""
+        self._attached, self._attaching = self._attaching, []
+        if self.starts:
+            self.endpoint = self.endpoints[0]
+        self.starts += 1
 
     def _await_start(self):
         deadline = Deadline("the broker logs `server started`", DEADLINE * 2)
         with self._changed:
-            while not any("server started" in line for line in self.lines):
+            while not self.starts:
                 if self._eof:
                     raise ExitedAtStart(self.process.wait(), self.log_tail())
                 self._changed.wait(deadline.left())

@@ -1,12 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """Several brokers that are one cluster, on this machine."""
 
+import collections
 import contextlib
 import http.client
 import json
 import os
 import random
 import socket
+from concurrent.futures import ThreadPoolExecutor
 
 import yaml
 
@@ -22,6 +24,8 @@ PORTS = ("bind-port", "raft-port", "peer-port")
 # below those that the kernel gives to outgoing connections (net.ipv4.ip_local_port_range): so nobody has one when a node
 # that was killed comes back to it
 PORTS_FROM, PORTS_PER_WORKER = 15_000, 1_000
+# given out last: a cluster that still runs keeps asking at those of its seeds that are not there
+RECENT_PORTS = collections.deque(maxlen=200)
 
 
 def free_ports(count):
@@ -30,6 +34,8 @@ def free_ports(count):
     first = PORTS_FROM + worker * PORTS_PER_WORKER
     found = []
     for port in random.sample(range(first, first + PORTS_PER_WORKER), PORTS_PER_WORKER):
+        if port in RECENT_PORTS:
+            continue
         with (
             socket.socket(socket.AF_INET, socket.SOCK_STREAM) as tcp,
             socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp,
@@ -39,19 +45,25 @@ def free_ports(count):
             udp.bind((LOOPBACK, port))
             found.append(port)
         if len(found) == count:
+            RECENT_PORTS.extend(found)
             return found
     raise RuntimeError(f"fewer than {count} free ports from {first} on")
 
 
 class Cluster:
     """Nodes of one cluster; the first founds it, and is the seed of the others. `cluster` is what its block says beside;
-    with `network` (`harness.namespaces`) each has a network of its own."""
+    with `network` (`harness.namespaces`) each has a network of its own. `at_once`: the first does not spend seconds on
+    asking for a cluster that is there already. `redis` is shared by all, for the store of that name."""
 
-    def __init__(self, count, *, directory, places=None, store="redb", cluster=None, network=None, **settings):
+    def __init__(
+        self, count, *, directory, places=None, store="redb", redis=None, cluster=None, network=None, at_once=False, **settings
+    ):
         self.directory = directory
         self.store = store
+        self.redis = redis
         self.cluster = cluster or {}
         self.network = network
+        self.at_once = at_once
         if network:
             secret = directory / "secret"
             secret.write_text("a secret of sixteen characters or more\n")
@@ -82,18 +94,36 @@ class Cluster:
         cluster = {
             "node-name": name or f"node{place + 1}",
             "raft-dir": str(directory / "raft"),
-            "raft-bootstrap": place == 0,
+            "raft-bootstrap": "force" if self.at_once and not self.nodes else place == 0,
             "bind-addr": self.host(place),
             "members": [seed for at, seed in enumerate(seeds) if at != place],
             **self.ports[place],
             **self.cluster,
         }
-        store = store_flags(self.store, directory / "store")
-        conf = yaml.safe_dump({"cluster": cluster, "mqtt": {"options": {"sys-topic-resend-interval": 1}}})
+        store = store_flags(self.store, directory / "store", self.redis, cluster["node-name"])
         settings = {**self.settings, **settings}
+        mqtt = {"options": {"sys-topic-resend-interval": 1}, **settings.pop("mqtt", {})}
+        conf = yaml.safe_dump({"cluster": cluster, "mqtt": mqtt})
         if self.network:
             settings["prefix"] = (*self.network.prefix(place), *settings.get("prefix", ()))
         return SpawnedBroker(conf=conf, arguments=store, **settings)
+
+    def bring_back(self, *places):
+        """Starts these nodes again, all at once: none is up before it has found a majority."""
+
+        def start(place):
+            self.nodes[place] = self.spawn(place)
+
+        with ThreadPoolExecutor(len(places)) as pool:
+            list(pool.map(start, places))
+
+    def await_ready(self, *places, seconds=None):
+        """Returns once each of these nodes, or of all, has had a lease."""
+        for place in places or range(len(self.nodes)):
+            deadline = Deadline(f"node{place + 1} is ready", seconds)
+            with self.inside(place):
+                while not is_ready(self.nodes[place]):
+                    deadline.pause()
 
     def await_votes(self):
         """Returns once all nodes vote: before that the end of one may be that of the majority."""
@@ -110,6 +140,15 @@ class Cluster:
     def kill(self):
         for node in self.nodes:
             node.kill()
+
+
+def is_ready(node):
+    try:
+        return get(node, "/readyz")[0] == 200
+    except ConnectionError:
+        # one that begins anew does not listen for a moment
+        assert node.process.poll() is None, f"a node has ended:\n{node.log_tail()}"
+        return False
 
 
 def get(node, path, *, method="GET", headers=None):

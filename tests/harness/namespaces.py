@@ -66,8 +66,13 @@ class Namespaces:
 
     def cut(self, one, other):
         """Neither hears the other any more."""
-        for place, silent in ((one, other), (other, one)):
-            run(*self.prefix(place), "nft", f"add rule inet cut in ip saddr {self.host(silent)} drop")
+        self.lose(one, other)
+        self.lose(other, one)
+
+    def lose(self, sender, receiver, percent=100):
+        """So many of the packets in this direction do not arrive."""
+        some = f"numgen random mod 100 < {percent}" if percent < 100 else ""
+        run(*self.prefix(receiver), "nft", f"add rule inet cut in ip saddr {self.host(sender)} {some} drop")
 
     def heal(self):
         for place in range(self._count):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A real redis of its own, on a free loopback port, that syncs each write."""
+"""A real redis of its own, on a free port, that syncs each write."""
 
 import shutil
 import signal
@@ -13,24 +13,25 @@ from .transport import LOOPBACK
 TRIES = 5
 
 
-def store_flags(way, path, redis=None):
+def store_flags(way, path, redis=None, name="c01"):
     """The flags of a broker with that store; `redis` is there for the way of that name."""
     if redis is None:
         return (f"--storage-way={way}", f"--storage-path={path}")
-    return (f"--storage-way={way}", f"--redis={redis.address}", "--node-name=c01")
+    return (f"--storage-way={way}", f"--redis={redis.address}", f"--node-name={name}")
 
 
 class Redis:
-    """Up when the constructor returns. Its data outlives `kill`, and `start` reads them again."""
+    """Up when the constructor returns. Its data outlives `kill`, and `start` reads them again. It asks for no password:
+    another `host` than loopback is for `harness.namespaces`."""
 
-    def __init__(self):
+    def __init__(self, host=LOOPBACK):
         if shutil.which("redis-server") is None:
             raise RuntimeError("redis-server is not installed; the Debian package is redis-server")
         self._directory = tempfile.TemporaryDirectory(prefix="corqtt-redis-")
-        self.port, self.process = None, None
+        self.host, self.port, self.process = host, None, None
         for _ in range(TRIES):
             # free now; whoever takes it meanwhile makes this one end, and another one is tried
-            with socket.create_server((LOOPBACK, 0)) as free:
+            with socket.create_server((host, 0)) as free:
                 self.port = free.getsockname()[1]
             try:
                 return self.start()
@@ -40,13 +41,13 @@ class Redis:
 
     @property
     def address(self):
-        return f"{LOOPBACK}:{self.port}"
+        return f"{self.host}:{self.port}"
 
     def start(self):
         self.process = subprocess.Popen(
             [
                 "redis-server",
-                *("--bind", LOOPBACK, "--port", str(self.port), "--dir", self._directory.name),
+                *("--bind", self.host, "--protected-mode", "no", "--port", str(self.port), "--dir", self._directory.name),
                 *("--appendonly", "yes", "--appendfsync", "always", "--save", "", "--daemonize", "no"),
             ],
             stdin=subprocess.DEVNULL,
@@ -66,7 +67,7 @@ class Redis:
     def command(self, *words):
         """The first bytes of the answer."""
         sent = b"".join(b"$%d\r\n%s\r\n" % (len(word), word) for word in (each.encode() for each in words))
-        with socket.create_connection((LOOPBACK, self.port), DEADLINE) as link:
+        with socket.create_connection((self.host, self.port), DEADLINE) as link:
             link.sendall(b"*%d\r\n%s" % (len(words), sent))
             return link.recv(1 << 16)
 

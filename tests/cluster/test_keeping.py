@@ -1,0 +1,56 @@
+# SPDX-License-Identifier: Apache-2.0
+"""One short run for each kind of fault; `scripts/cluster.sh keeping` does them in full."""
+
+import contextlib
+import subprocess
+
+import pytest
+
+from cluster.keeping import FAULTS, Plan, run
+from harness.namespaces import Namespaces
+
+# fault -> seconds; 4 are more than a lease and than `link-stall`
+SHORT = {
+    "kill-follower": 4,
+    "kill-leader": 1,
+    "kill-old-holder": 0,
+    "kill-new-holder": 0,
+    "kill-all": 0,
+    "power-cut": 0,
+    "stop-2s": 2,
+    "partition-10s": 4,
+    "link-cut": 2,
+    "one-way-leader-follower1": 2,
+    "loss-30-percent": 2,
+    "rolling-restart": 0,
+}
+
+
+@pytest.fixture
+def network(fault):
+    if not FAULTS[fault].needs_network:
+        yield None
+        return
+    try:
+        made = Namespaces(3)
+    except (OSError, subprocess.CalledProcessError):
+        pytest.skip("faults of the network need root, iproute2 and nftables")
+    with contextlib.closing(made):
+        yield made
+
+
+@pytest.mark.parametrize("fault", SHORT)
+def test_nothing_acknowledged_is_lost(tmp_path, fault, network):
+    figures, details = run(Plan(fault, seconds=SHORT[fault], margin=0.5, rate=20), network, tmp_path)
+    print(details)
+    assert figures["verdict"] == "ok", figures
+    assert figures["acked"] > 0
+
+
+def test_what_is_lost_is_counted(tmp_path):
+    """Memory keeps nothing, and the count says so."""
+    plan = Plan("kill-follower", seconds=0, margin=0.5, rate=20, store="memory", patience=1)
+    figures, details = run(plan, parent=tmp_path)
+    assert figures["verdict"] == "BROKEN"
+    assert figures["lost"] > 0
+    assert "lost at away" in details

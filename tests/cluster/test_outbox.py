@@ -1,0 +1,159 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Messages for sessions whose node is down, and their clients."""
+
+import time
+
+from cluster.sessions import admitted, attempt, await_held, payloads_so_far, resumed, sleeper, unavailable
+from harness import V5, V311, Deadline, unique
+from harness.wire import opened
+
+QUOTA_EXCEEDED = 0x97
+SOON = {"link-stall": "1s"}
+
+
+def await_outbox_bytes(node, peer, fact):
+    deadline = Deadline(f"the metric of the outbox for {peer}")
+    while not fact(node.metric("corqtt_outbox_bytes", peer=peer)):
+        deadline.pause()
+
+
+def test_what_is_acknowledged_for_a_dead_node_outlives_both_nodes(own_cluster):
+    cluster = own_cluster(cluster=SOON)
+    topics, payloads = {qos: unique("t/") for qos in (1, 2)}, [b"%d" % number for number in range(5)]
+    names = {qos: sleeper(cluster.nodes[2], topic) for qos, topic in topics.items()}
+    publisher, _ = admitted(cluster.nodes[1], V5, unique("c"))
+    cluster.nodes[2].kill()
+    for qos, topic in topics.items():
+        for payload in payloads:
+            assert publisher.publish(topic, payload, qos=qos).reason == 0
+    cluster.nodes[1].kill()
+    cluster.bring_back(1, 2)
+    # a message of another connection might overtake them
+    await_held(cluster.nodes[1], [])
+    publisher, _ = opened(cluster.nodes[1])
+    for qos, topic in topics.items():
+        client = resumed(cluster.nodes[2], V5, names[qos])
+        assert [client.expect_message().payload for _ in payloads] == payloads
+        assert payloads_so_far(client, publisher, topic, qos) == []
+
+
+def test_a_node_tells_what_it_holds_for_whom(own_cluster):
+    cluster, topic = own_cluster(cluster=SOON), unique("t/")
+    first, second, third = cluster.nodes
+    sleeper(third, topic)
+    publisher, _ = opened(first)
+    await_held(first, [])
+    began = time.monotonic()
+    third.kill()
+    for _ in range(3):
+        assert publisher.publish(topic, bytes(1000), qos=1).reason == 0
+    (held,) = await_held(first, ["node3"], messages=3)
+    assert held.keys() == {"node", "messages", "bytes", "age_seconds"}
+    assert held["messages"] == 3
+    assert held["bytes"] >= 3000
+    assert 0 <= held["age_seconds"] <= time.monotonic() - began + 1
+    await_outbox_bytes(first, "node3", lambda found: found >= 3000)
+    await_held(second, [])
+    cluster.bring_back(2)
+    await_held(first, [])
+    await_outbox_bytes(first, "node3", lambda found: found == 0)
+
+
+def test_a_full_outbox_refuses_and_keeps_what_it_has(own_cluster):
+    cluster, topic = own_cluster(cluster=SOON | {"outbox-bytes": "1MiB"}), unique("t/")
+    name = sleeper(cluster.nodes[2], topic)
+    publisher, _ = opened(cluster.nodes[0])
+    cluster.nodes[2].kill()
+    filler, taken = bytes(64 << 10), 0
+    while (reason := publisher.publish(topic, bytes([taken]) + filler, qos=1).reason) == 0:
+        taken += 1
+        assert taken <= 16, "more than the outbox has room for"
+    assert reason == QUOTA_EXCEEDED
+    assert taken > 0
+    # nobody gets what is refused, or each repeat would be one more copy
+    watcher, _ = opened(cluster.nodes[0])
+    watcher.subscribe(topic, 0)
+    assert publisher.publish(topic, b"x" + filler, qos=2).reason == QUOTA_EXCEEDED
+    publisher.publish(topic, b"next")
+    assert watcher.expect_message().payload == b"next"
+    # no matching subscribers: other topics do not notice
+    assert publisher.publish(unique("t/"), filler, qos=1).reason == 0x10
+    cluster.bring_back(2)
+    await_held(cluster.nodes[0], [])
+    found = payloads_so_far(resumed(cluster.nodes[2], V5, name), publisher, topic, 1)
+    assert [payload[0] for payload in found] == list(range(taken))
+
+
+def test_what_a_full_store_has_no_room_for_waits_in_the_outbox(own_cluster):
+    cluster, topic = own_cluster(), unique("t/")
+    cluster.nodes[2].stop()
+    cluster.nodes[2] = cluster.spawn(2, mqtt={"limits": {"store-bytes": 4 << 20}})
+    cluster.await_ready()
+    name = sleeper(cluster.nodes[2], topic)
+    publisher, _ = opened(cluster.nodes[0])
+    deadline, sent = Deadline("the first node keeps messages for the third", 60), 0
+    while not cluster.nodes[0].metric("corqtt_outbox_messages", peer="node3"):
+        filler = bytes(64 << 10) * (sent < 100)
+        assert publisher.publish(topic, sent.to_bytes(4, "big") + filler, qos=1).reason == 0
+        sent += 1
+        deadline.pause()
+    client = resumed(cluster.nodes[2], V5, name)
+    assert [int.from_bytes(client.expect_message().payload[:4], "big") for _ in range(sent)] == list(range(sent))
+
+
+def test_a_full_outbox_drops_its_oldest_if_told_to(own_cluster):
+    cluster, topic = own_cluster(cluster=SOON | {"outbox-bytes": "1MiB", "outbox-full": "drop-oldest"}), unique("t/")
+    name = sleeper(cluster.nodes[2], topic)
+    publisher, _ = opened(cluster.nodes[0])
+    cluster.nodes[2].kill()
+    filler, numbers = bytes(64 << 10), list(range(40))
+    for number in numbers:
+        assert publisher.publish(topic, bytes([number]) + filler, qos=1).reason == 0
+    cluster.bring_back(2)
+    await_held(cluster.nodes[0], [])
+    kept = [payload[0] for payload in payloads_so_far(resumed(cluster.nodes[2], V5, name), publisher, topic, 1)]
+    assert 0 < len(kept) <= 16
+    # the first may have been given to the link before that stalled, and then it stays
+    newest = kept[1:] if kept[0] == 0 else kept
+    assert newest == numbers[-len(newest) :]
+
+
+def test_clients_wait_for_the_node_that_holds_their_sessions(own_cluster):
+    """Unless they ask for a Clean Start."""
+    cluster, topic = own_cluster(cluster=SOON | {"holder-timeout": "300s"}), unique("t/")
+    names = {version: sleeper(cluster.nodes[2], topic, version) for version in (V311, V5)}
+    impatient = sleeper(cluster.nodes[2], topic)
+    publisher, _ = opened(cluster.nodes[0])
+    publisher.publish(topic, b"queued", qos=2)
+    cluster.nodes[2].kill()
+    publisher.publish(topic, b"held", qos=2)
+    for version, name in names.items():
+        assert attempt(cluster.nodes[1], version, name)[1].reason == unavailable(version)
+    assert not admitted(cluster.nodes[1], V5, impatient, clean=True)[1].resumed
+    cluster.bring_back(2)
+    for version, name in names.items():
+        client = resumed(cluster.nodes[1], version, name)
+        assert [client.expect_message().payload for _ in range(2)] == [b"queued", b"held"]
+
+
+def test_a_session_starts_fresh_without_its_holder_and_gets_what_was_stranded_late(own_cluster):
+    """As far as it has subscribed to that again."""
+    cluster, base = own_cluster(cluster=SOON | {"holder-timeout": "6s"}), unique("t")
+    topic = f"{base}/wanted"
+    name = sleeper(cluster.nodes[2], f"{base}/+")
+    publisher, _ = opened(cluster.nodes[0])
+    publisher.publish(f"{base}/other", b"not wanted any more", qos=1)
+    for qos in (1, 2):
+        publisher.publish(topic, b"queued %d" % qos, qos=qos)
+    cluster.nodes[2].kill()
+    assert publisher.publish(topic, b"held", qos=2).reason == 0
+    client, connack = admitted(cluster.nodes[1], V5, name)
+    assert not connack.resumed
+    client.subscribe(topic, 2)
+    early = payloads_so_far(client, publisher, topic, 2)
+    cluster.bring_back(2)
+    late = [client.expect_message().payload for _ in range(3 - len(early))]
+    assert sorted(early + late) == [b"held", b"queued 1", b"queued 2"]
+    await_held(cluster.nodes[0], [])
+    for node in cluster.nodes:
+        assert payloads_so_far(client, opened(node)[0], topic, 2) == []
