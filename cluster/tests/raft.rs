@@ -40,6 +40,7 @@ struct Told {
 struct Node {
     id: NodeId,
     raft: RaftNode,
+    peers: Arc<Peers>,
     told: Arc<Mutex<Told>>,
     endpoint: Arc<Endpoint>,
     /// Its links, and whoever serves those of its peers.
@@ -159,6 +160,7 @@ impl Node {
         Self {
             id: id(number),
             raft,
+            peers,
             told,
             endpoint,
             tasks,
@@ -250,12 +252,29 @@ impl Cluster {
 
     async fn stop_all(&mut self) {
         for number in 1..=3 {
-            self.stop(number).await;
+            if self.nodes[number as usize - 1].is_some() {
+                self.stop(number).await;
+            }
         }
     }
 
     fn running(&self) -> impl Iterator<Item = &Node> {
         self.nodes.iter().flatten()
+    }
+
+    /// Who leads, and the index of an entry of its term.
+    async fn leader(&self) -> (u64, u64) {
+        let (begun, entry) = (Instant::now(), ban("before"));
+        let mut tries = tokio::time::interval(PERIOD);
+        loop {
+            for node in self.running() {
+                if let Ok(agreed) = node.raft.propose_as_leader(&entry, LIMIT).await {
+                    return (node.id.0.get(), agreed.index);
+                }
+            }
+            assert!(begun.elapsed() < LIMIT, "nobody leads");
+            tries.tick().await;
+        }
     }
 
     async fn all_have(&self, bans: &[&str]) {
@@ -382,6 +401,53 @@ fn one_of_three_agrees_on_nothing_and_all_go_on_from_their_disks() {
             })
             .await;
         }
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
+fn a_new_leader_confirms_no_index_below_an_entry_of_its_own_term() {
+    run(async {
+        let mut cluster = Cluster::new().await;
+        let (former, last) = cluster.leader().await;
+        cluster.stop(former).await;
+        let raft = &cluster.node(former % 3 + 1).raft;
+        let (begun, mut tries) = (Instant::now(), tokio::time::interval(PERIOD / 20));
+        let confirmed = loop {
+            if let Ok(index) = raft.confirmed_index(LIMIT).await {
+                break index;
+            }
+            assert!(begun.elapsed() < LIMIT, "nobody leads");
+            tries.tick().await;
+        };
+        assert!(confirmed > last);
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
+fn a_silent_leader_is_waited_for_only_until_another_one_leads() {
+    run(async {
+        let mut cluster = Cluster::new().await;
+        let (former, _) = cluster.leader().await;
+        let follower = cluster.node(former % 3 + 1);
+        cluster.all_have(&["before"]).await;
+        let socket = UdpSocket::bind("127.0.0.1:0").expect("a port");
+        let address = socket.local_addr().expect("it is bound");
+        let silent = Endpoint::new(socket, &cluster.identity).expect("an endpoint");
+        let admitting = async {
+            let caller = silent.accept().await.expect("it is dialled");
+            let knock = caller.knock().await.expect("the same secret");
+            knock.admit(b"").await.expect("a link")
+        };
+        let (link, _unread) = tokio::join!(follower.endpoint.dial(address, b""), admitting);
+        follower.peers.set(id(former), link.expect("a link"));
+        cluster.node(former).raft.stop().await;
+        // unlike a proposal's try, this question would outlast the test
+        let asking = tokio::time::timeout(LIMIT, follower.raft.confirmed_index(2 * LIMIT));
+        let (asked, agreed) = tokio::join!(asking, follower.ban("after"));
+        assert!(asked.is_ok(), "it still waits for the former leader");
+        assert_eq!(agreed, Ok(Answer::Done));
         cluster.stop_all().await;
     });
 }

@@ -109,8 +109,9 @@ impl AsyncUdpSocket for Socket {
         Ok(self.address)
     }
 
+    /// So nobody probes for larger packets, whose padding takes long to read.
     fn may_fragment(&self) -> bool {
-        false
+        true
     }
 }
 

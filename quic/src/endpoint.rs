@@ -136,12 +136,17 @@ impl Endpoint {
         let (mut send, mut recv) = connection.open_bi().await?;
         write_short(&mut send, hello).await?;
         send.finish()?;
+        let said_at = tokio::time::Instant::now();
         let answer = match read_short(&mut recv, "an answer to a hello", HELLO_BYTES_MAX).await {
             Ok(answer) => answer,
             // a refusal ends the link: its reason says more than the end of the stream
             Err(LinkError::Ended) => return Err(connection.closed().await.into()),
             Err(error) => return Err(error),
         };
+        // this process may have stood still with the answer in its socket: the peer has given the link up, and cannot say so
+        if said_at.elapsed() >= SILENCE_MAX {
+            return Err(LinkError::Ended);
+        }
         Ok(Link::new(connection, answer))
     }
 

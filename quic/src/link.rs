@@ -27,8 +27,8 @@ const KIND_REQUEST: u8 = 2;
 
 /// A stream's header (bytes).
 const HEADER_BYTES_MAX: usize = 1 << 10;
-/// A request's body, or an answer (bytes).
-const REQUEST_BYTES_MAX: usize = 64 << 20;
+/// A request's body, or an answer (bytes): it may hold what a frame does.
+const REQUEST_BYTES_MAX: usize = crate::FRAME_BYTES_MAX;
 /// Before streams, whose priority is 0: raft asks this way, and must not wait behind publishes.
 const REQUEST_PRIORITY: i32 = 1;
 /// What a stream gives the link at a time (bytes); it waits until the link has taken it.

@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
@@ -246,10 +247,30 @@ impl RaftNode {
             return self.write(entry.clone()).await;
         }
         let proposal = Proposal(entry.clone());
-        match self.peers.ask(leader, PROPOSE, &proposal, TRY_MAX).await {
+        match self.ask_leader(leader, PROPOSE, &proposal, TRY_MAX).await {
             // it goes, another one comes
-            Ok(Err(RaftFailure::Ended(_))) | Err(_) => Err(RaftFailure::NoLeader),
-            Ok(answer) => answer,
+            Err(RaftFailure::Ended(_)) => Err(RaftFailure::NoLeader),
+            answer => answer,
+        }
+    }
+
+    /// Only until another one leads: the link to a leader that was killed is silent for longer than an election takes.
+    async fn ask_leader<T: DeserializeOwned>(
+        &self,
+        leader: NodeId,
+        kind: u8,
+        question: &(impl Serialize + Sync),
+        limit: Duration,
+    ) -> Result<T, RaftFailure> {
+        let deposed = async {
+            while self.leader().is_none_or(|now| now == leader) {
+                tokio::time::sleep(RETRY).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            answer = self.peers.ask(leader, kind, question, limit) => answer.unwrap_or(Err(RaftFailure::NoLeader)),
+            () = deposed => Err(RaftFailure::NoLeader),
         }
     }
 
@@ -272,8 +293,7 @@ impl RaftNode {
                 .await
                 .unwrap_or(Err(RaftFailure::NoLeader));
         }
-        let asked = self.peers.ask(leader, CONFIRM, &(), limit).await;
-        asked.unwrap_or(Err(RaftFailure::NoLeader))
+        self.ask_leader(leader, CONFIRM, &(), limit).await
     }
 
     /// As leader: a node listens from now on, and catches up.
