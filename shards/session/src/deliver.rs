@@ -60,6 +60,7 @@ pub enum DropReason {
     /// It lay in the outbox for a node that is no member any more.
     NodeRemoved,
     /// Its session began anew elsewhere while this node was down: it was in flight with QoS 2, or nobody subscribes to it now.
+    /// Or it comes from a node that was adopted while it stood still, and its publisher is refused.
     Stranded,
 }
 
@@ -581,7 +582,8 @@ impl Session {
             && self.outbound.len() < usize::from(limits.inflight_max)
     }
 
-    /// Hands a message to the client: written to `out` (that of its connection, `None` without one), or queued.
+    /// Hands a message to the client: written to `out` (that of its connection; `None` without one, or if that is not to
+    /// be written now), or queued.
     #[inline]
     pub fn deliver(
         &mut self,
@@ -626,6 +628,7 @@ impl Session {
                 drops,
             );
         }
+        let is_written = out.is_some();
         // it passes through the queue only for its packet id, and a full memory does not keep it out
         let passes = limits.memory_full
             && self.queue.is_empty()
@@ -691,7 +694,7 @@ impl Session {
         } else {
             self.enqueue(outgoing, &grant, qos, limits, drops, now)
         };
-        if delivered == Delivered::Queued {
+        if delivered == Delivered::Queued && is_written {
             // those that have expired before it make room
             while self.may_commit(limits) && !self.commit_unless_expired(drops, now) {}
         }
@@ -722,7 +725,8 @@ impl Session {
     }
 
     /// The next message of the queue is of QoS 2 and may be given its packet id, which a store keeps before PUBLISH is
-    /// written. Not while an earlier connection's messages are still to be resent.
+    /// written. One of QoS 1 behind such lines up with them, or each change of QoS would take a commit of its own; a shared
+    /// group's stays where another member can get it. Not while an earlier connection's messages are still to be resent.
     #[inline]
     fn may_commit(&self, limits: &Limits) -> bool {
         self.kept
@@ -730,10 +734,9 @@ impl Session {
             && self.resend == self.fresh
             && usize::from(self.unacked) + self.fresh < usize::from(self.receive_maximum)
             && self.outbound.len() < usize::from(limits.inflight_max)
-            && self
-                .queue
-                .front()
-                .is_some_and(|queued| queued.qos == QoS::ExactlyOnce)
+            && self.queue.front().is_some_and(|queued| {
+                queued.qos == QoS::ExactlyOnce || self.fresh > 0 && !queued.is_shared()
+            })
     }
 
     /// Gives the next message of the queue its packet id, unless it has expired `[MQTT5-3.3.2-5]`: then it goes, and that is
@@ -752,16 +755,23 @@ impl Session {
             return;
         };
         let id = self.free_packet_id();
+        let waits = queued.qos == QoS::ExactlyOnce;
         if let Some(journal) = self.journal() {
             journal.begun(queued.seq, id);
-            journal.after(Effect::Publish(id));
+            if waits {
+                journal.after(Effect::Publish(id));
+            }
         }
         let flight = Flight {
             message: Some(queued.message),
             extra: queued.extra,
             qos: queued.qos,
             retain: queued.retain,
-            step: Step::Committing,
+            step: if waits {
+                Step::Committing
+            } else {
+                Step::FirstDue
+            },
             seq: queued.seq,
             receipt: queued.receipt,
         };
@@ -1342,7 +1352,7 @@ impl Session {
             return Ok(None);
         };
         match self.outbound.at(position) {
-            Some(flight) if flight.qos == QoS::AtLeastOnce => {}
+            Some(flight) if flight.qos == QoS::AtLeastOnce && flight.step.was_sent() => {}
             Some(flight) if flight.step.was_sent() => return Err(OTHER_ACK),
             _ => return Ok(None),
         }

@@ -393,12 +393,13 @@ impl Session {
         self.will.as_deref()
     }
 
-    /// How long ago its connection ended, as far as its expiry tells (ms).
+    /// How long ago its connection ended, as far as its expiry or the delay of its will tells (ms).
     #[must_use]
     pub fn left_ago_ms(&self, now: Now) -> u64 {
-        self.expires_at_ms.map_or(0, |at_ms| {
-            let left_ms = at_ms.saturating_sub(now.mono_ms);
-            (u64::from(self.session_expiry_secs) * 1000).saturating_sub(left_ms)
+        let expiry = self.expires_at_ms.zip(Some(self.session_expiry_secs));
+        let delay = self.will_at_ms.zip(self.will().map(|will| will.delay_secs));
+        expiry.or(delay).map_or(0, |(at_ms, secs)| {
+            (u64::from(secs) * 1000).saturating_sub(at_ms.saturating_sub(now.mono_ms))
         })
     }
 

@@ -146,7 +146,7 @@ fn qos_2_messages_wait_for_the_store_together_and_others_behind_them() {
     kept.deliver(b'2', ExactlyOnce);
     kept.deliver(b'3', AtLeastOnce);
     assert_eq!(kept.bench.sent(), b"");
-    assert_eq!(kept.changes(), ["+1=1 #1", "+2=2 #2", "+3=3"]);
+    assert_eq!(kept.changes(), ["+1=1 #1", "+2=2 #2", "+3=3 #3"]);
     let sent = kept.kept();
     let expected = [
         publish_v311(0x34, 1, b'1'),
@@ -154,7 +154,33 @@ fn qos_2_messages_wait_for_the_store_together_and_others_behind_them() {
         publish_v311(0x32, 3, b'3'),
     ];
     assert_eq!(sent, expected.concat());
-    assert_eq!(kept.changes(), ["3 #3"]);
+    assert_eq!(kept.changes(), [""; 0]);
+}
+
+#[test]
+fn a_queue_that_alternates_qos_2_and_1_is_sent_in_order_after_one_commit() {
+    let mut kept = Kept::new(opening(Version::V311));
+    kept.bench.close();
+    for qos in [ExactlyOnce, AtLeastOnce, ExactlyOnce, AtLeastOnce] {
+        kept.deliver(b'x', qos);
+    }
+    kept.changes();
+    kept.bench.reconnect(opening(Version::V311));
+    assert_eq!(kept.bench.sent(), b"");
+    assert_eq!(kept.changes(), ["1 #1", "2 #2", "3 #3", "4 #4"]);
+    let expected = [(0x34, 1), (0x32, 2), (0x34, 3), (0x32, 4)];
+    let expected = expected.map(|(first, id)| publish_v311(first, id, b'x'));
+    assert_eq!(kept.kept(), expected.concat());
+}
+
+#[test]
+fn puback_for_a_packet_id_that_was_not_sent_yet_is_ignored() {
+    let mut kept = Kept::new(opening(Version::V311));
+    kept.deliver(b'1', ExactlyOnce);
+    kept.deliver(b'2', AtLeastOnce);
+    assert!(!kept.bench.puback(2));
+    assert_eq!(kept.changes(), ["+1=1 #1", "+2=2 #2"]);
+    assert!(kept.kept().ends_with(&publish_v311(0x32, 2, b'2')));
 }
 
 #[test]
@@ -369,4 +395,15 @@ fn a_restored_session_expires_as_if_it_had_been_there() {
     bench.session.restore_left(will(4), 3000, bench.now);
     assert_eq!(bench.session.expires_at_ms, Some(bench.now.mono_ms + 7000));
     assert_eq!(bench.session.will_at_ms, Some(bench.now.mono_ms + 1000));
+}
+
+#[test]
+fn a_session_that_never_expires_knows_by_its_will_when_its_client_left() {
+    let mut bench = Bench::open(Opening {
+        will: will(10),
+        ..opening(Version::V5)
+    });
+    bench.close();
+    bench.now.mono_ms += 3000;
+    assert_eq!(bench.session.left_ago_ms(bench.now), 3000);
 }
