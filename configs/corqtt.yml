@@ -181,7 +181,7 @@ mqtt:
     # limit
     # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes
     #store-bytes: 0
-    # longest time to say good-bye to clients at SIGTERM
+    # longest time to say good-bye to clients at SIGTERM; in a cluster also how long their wills wait for them
     # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 86400 seconds
     #drain-timeout: 30s
   options:

@@ -162,7 +162,8 @@ def copy():
     listed = subprocess.run(["git", "ls-files", "-z"], cwd=ROOT, check=True, capture_output=True, text=True).stdout
     for name in filter(None, listed.split("\0")):
         (COPY / name).parent.mkdir(parents=True, exist_ok=True)
-        shutil.copy2(ROOT / name, COPY / name)
+        # with the time of now, or cargo would keep what it built of the last mutant
+        shutil.copy(ROOT / name, COPY / name)
 
 
 class NotJudged(Exception):

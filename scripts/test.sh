@@ -190,8 +190,7 @@ stage_cluster() {
 stage_simulation() {
   simulate simulation --seeds "${SIMULATION_SEEDS:-500}"
   simulate placement --placement --seeds 20
-  # without wills: about one seed in 1,500 still loses or doubles one (ARCHITECTURE.md, Simulation)
-  simulate keeping --keeping --wills false --seeds "${SIMULATION_SEEDS:-500}"
+  simulate keeping --keeping --seeds "${SIMULATION_SEEDS:-500}"
 }
 
 # Simulates clusters: name, options.

@@ -6,6 +6,8 @@
 //!  shards ◄─ inboxes ─ cluster's thread: Exchange ◄── CoreEvent (tables), streams (messages)
 //! ```
 
+mod wills;
+
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,17 +18,16 @@ use anyhow::Context;
 use corqtt_cluster::{
     Answer, Boot, Bootstrap, Carried, Carrier, Claim, Core, CoreEvent, CoreSettings, Credentials,
     Delta, Entry, Exchange, Farewell, HandOvers, Holder, MEMBERS_MAX, Output, OwnClients, OwnRows,
-    OwnWills, Proposer, Shards, Timeouts, Verdict, Way, Will, WillId, Wish, decode_will,
-    encode_will,
+    OwnWills, Proposer, Shards, Timeouts, Verdict, Way, Will, Wish, encode_will,
 };
 use corqtt_port::calendar::Calendar;
 use corqtt_port::claims::{self, Lease, Said, Told};
 use corqtt_port::copies::{Copies, Difference};
 use corqtt_port::estate::Estates;
 use corqtt_port::handover::Fate;
-use corqtt_port::kernel::wall_ms;
+use corqtt_port::kernel::{boottime_ns, wall_ms};
 use corqtt_port::lane::{self, Receiver, Sender};
-use corqtt_port::routes::{Batch, Mark, Serial};
+use corqtt_port::routes::{Batch, Mark};
 use corqtt_shards::ToShard;
 use corqtt_topics::ShardId;
 use nix::sys::signal::{Signal, kill};
@@ -116,6 +117,8 @@ pub(crate) struct Node<'a> {
     pub(crate) owner: Owner,
     /// How long a client waits for its CONNACK.
     pub(crate) connect_timeout: Duration,
+    /// How long one that is sent away has to come back, before its will is sent.
+    pub(crate) drain_timeout: Duration,
     /// What its shards know of retained messages.
     pub(crate) copies: Arc<Copies>,
     /// What expires here does so by it.
@@ -130,7 +133,9 @@ pub(crate) struct Node<'a> {
 pub(crate) struct Member {
     exchange: Arc<Exchange>,
     clients: Arc<Mutex<OwnClients>>,
-    wills: Mutex<OwnWills>,
+    wills: Arc<Mutex<OwnWills>>,
+    /// See [`Node::drain_timeout`].
+    drain_timeout: Duration,
     lease: Arc<Lease>,
     inboxes: Vec<Sender<ToShard>>,
     /// Which shard a client id belongs to.
@@ -270,6 +275,7 @@ impl Member {
             inboxes,
             owner,
             connect_timeout,
+            drain_timeout,
             copies,
             calendar,
             estates,
@@ -297,7 +303,8 @@ impl Member {
         Ok(Arc::new(Self {
             exchange,
             clients: Arc::new(Mutex::new(clients)),
-            wills: Mutex::default(),
+            wills: Arc::default(),
+            drain_timeout,
             lease: lanes.lease.clone(),
             inboxes,
             owner,
@@ -353,6 +360,7 @@ impl Member {
             owner: self.owner.clone(),
             tell: Box::new(move |shard, told| inboxes[shard].push(ToShard::Told(told))),
             clients: self.clients.clone(),
+            wills: self.wills.clone(),
             lease: self.lease.clone(),
             calendar: self.calendar,
             exchange: self.exchange.clone(),
@@ -438,10 +446,11 @@ impl Member {
                 let push = |said| proposer.push(vec![said]);
                 lock(&self.wills).say((*client_id).into(), will, push);
             }
-            Said::WillSent { number } => {
-                let sent = lock(&self.wills).is_sent(number);
-                proposer.push(sent.into_iter().collect());
+            Said::WillDeferred { client_id, number } => {
+                self.defer_will(proposer, client_id, number)
             }
+            Said::WillKept { index } => lock(&self.wills).handle_kept(index),
+            Said::WillSent { number } => self.will_is_over(proposer, number),
             Said::Ban { client_id, banned } => {
                 let (member, asking) = (self.clone(), proposer.clone());
                 proposer.spawn(async move { member.ban(&asking, &client_id, banned).await });
@@ -585,57 +594,6 @@ impl Member {
         self.inboxes[(self.owner)(client_id)].push(ToShard::Told(told));
     }
 
-    /// A dead node's will is to be sent by this node.
-    fn will_is_due(self: &Arc<Self>, id: WillId, client_id: &str, will: &Will) {
-        let Some(proposer) = self.proposer.get() else {
-            return;
-        };
-        let Some(number) = lock(&self.wills).is_due(id, client_id.into()) else {
-            return;
-        };
-        let delay = Duration::from_secs(will.delay_secs.into());
-        let (will, username) = match decode_will(&will.message, 0) {
-            Ok(decoded) => decoded,
-            Err(error) => {
-                return log::error!(client = client_id, error:% = error; "a will of a dead node cannot be sent");
-            }
-        };
-        let (member, client_id) = (self.clone(), Box::<str>::from(client_id));
-        let lease = self.lease.clone();
-        let asking = proposer.clone();
-        let send = move || {
-            if lock(&member.wills).give(id, number) {
-                let mut will = will;
-                let (row, _) = asking.client(&client_id);
-                if row.is_some_and(|row| row.connected.is_some()) {
-                    // it is at another node since, and may have retained something newer
-                    Arc::make_mut(&mut will.message).retain = false;
-                }
-                let is_known = !member.exchange.intake().note(Serial::of_will(will.name));
-                member.tell(&client_id, |client_id| Told::Will {
-                    client_id,
-                    username,
-                    will,
-                    number,
-                    is_known,
-                });
-            }
-        };
-        if delay.is_zero() && lease.is_current() {
-            // its client may be back with the next entry: it is sent all the same
-            return send();
-        }
-        let waiting = proposer.spawn(async move {
-            tokio::time::sleep(delay).await;
-            // until then it may be another node's without this one knowing
-            while !lease.is_current() {
-                tokio::time::sleep(RETRY).await;
-            }
-            send();
-        });
-        lock(&self.wills).waits(id, number, waiting);
-    }
-
     fn handle_output(self: &Arc<Self>, output: &Output) {
         match output {
             Output::Taken {
@@ -762,7 +720,8 @@ impl Member {
                 }
                 self.has_applied(index);
             }
-            CoreEvent::Lease(until_ns) => {
+            // after a stop, the first one of a new start may be over already
+            CoreEvent::Lease(until_ns) if until_ns > boottime_ns() => {
                 self.hand_on_stranded();
                 self.lease.extend(until_ns);
                 self.may_open();
@@ -985,6 +944,7 @@ pub(crate) mod tests {
                 inboxes: vec![sender],
                 owner: Arc::new(|_| 0),
                 connect_timeout: Duration::from_secs(20),
+                drain_timeout: Duration::ZERO,
                 copies: Arc::new(Copies::shared(0, at as u64 + 1)),
                 calendar: Calendar::begin(),
                 cpu: None,
@@ -1088,6 +1048,7 @@ pub(crate) mod tests {
             inboxes: vec![sender],
             owner: Arc::new(|_| 0),
             connect_timeout: Duration::ZERO,
+            drain_timeout: Duration::ZERO,
             copies: Arc::new(Copies::shared(0, 1)),
             calendar: Calendar::begin(),
             cpu: None,

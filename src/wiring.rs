@@ -129,12 +129,10 @@ impl Broker {
             receivers.push(receiver);
         }
         // late: it ends a broker that has the same redis
-        let opened = edges.open(settings)?;
+        let mut opened = edges.open(settings)?;
         let mut newest = 0;
-        if let Some(opened) = &opened {
-            config.hash_seed = opened.hash_seed;
-            config.start = opened.start;
-            config.calendar = opened.calendar;
+        if let Some(opened) = &mut opened {
+            opened.serve(&mut config);
             newest = opened.newest_stamp();
         }
         let copies = Arc::new(match settings.cluster {
@@ -202,6 +200,7 @@ impl Broker {
                     inboxes: inboxes.clone(),
                     owner: Arc::new(owner(&config)),
                     connect_timeout: settings.limits.connect_timeout,
+                    drain_timeout: settings.limits.drain_timeout,
                     copies,
                     calendar: config.calendar,
                     cpu: spare_cpu(&config.cpus),
@@ -355,6 +354,8 @@ impl Broker {
             Err(NOT_IN_CLUSTER)
         } else if !ended {
             Err("after a shard had failed")
+        } else if self.leave == Leave::Leave && !leaves {
+            Err("as a member still: its store is needed")
         } else {
             Ok(())
         }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 fn sources() -> Vec<(PathBuf, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut found = Vec::new();
-    let mut folders: Vec<PathBuf> = ["src", "shards", "bench", "fuzz", "tests"]
+    let mut folders: Vec<PathBuf> = ["src", "shards", "cluster", "quic", "bench", "fuzz", "tests"]
         .iter()
         .map(|name| root.join(name))
         .collect();
@@ -62,4 +62,19 @@ fn crates_with_rules_forbid_unsafe_code() {
         missing.is_empty(),
         "without forbid(unsafe_code): {missing:?}"
     );
+}
+
+#[test]
+fn every_rule_of_the_cluster_names_tests_that_exist() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let read = |path: &str| fs::read_to_string(root.join(path)).expect(path);
+    for rule in read("tests/cluster/rules.tsv").lines().skip(1) {
+        for test in rule.split('\t').nth(2).expect(rule).split(' ') {
+            let (path, name) = test.split_once("::").expect(rule);
+            assert!(
+                read(path).contains(&format!(" {name}(")),
+                "there is no {test}"
+            );
+        }
+    }
 }

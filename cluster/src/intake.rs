@@ -95,3 +95,84 @@ impl Intake {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use corqtt_codec::Message;
+    use corqtt_port::routes::Label;
+    use corqtt_topics::ShardId;
+
+    use super::*;
+
+    const INDEX: u64 = 10;
+
+    /// A message for plain subscribers and a group, which is to be kept.
+    fn batch(serial: Option<Serial>) -> Batch {
+        let mut batch = Batch::new(ShardId(0), 1);
+        let message = Message {
+            topic: "t".into(),
+            ..Message::placeholder()
+        };
+        let mut publish = batch.put_publish(&message.as_ref(), 0, true, ["$share/g/t"]);
+        publish.index = INDEX;
+        publish.label = Some(Arc::new(Label {
+            serial,
+            ..Label::default()
+        }));
+        batch.items.push(Item::Publish(publish));
+        batch.is_awaited = true;
+        batch
+    }
+
+    /// Whether plain subscribers get it, and whether the group does.
+    fn passes(intake: &Intake, serial: Serial) -> [bool; 2] {
+        let mut batch = batch(Some(serial));
+        intake.blank_repeats(&mut batch);
+        let [Item::Publish(publish)] = &batch.items[..] else {
+            panic!("it stays in its batch")
+        };
+        [publish.plain, !publish.groups.is_empty()]
+    }
+
+    #[test]
+    fn what_is_to_be_kept_waits_until_the_node_knows_where_its_sessions_are() {
+        for (is_informed, applied, until_ns, awaited) in [
+            (false, INDEX, u64::MAX, Some(INDEX)),
+            (true, INDEX - 1, 0, Some(INDEX)),
+            (true, INDEX, 0, None),
+            (true, INDEX - 1, u64::MAX, None),
+        ] {
+            let (intake, lease) = (Intake::default(), Arc::new(Lease::default()));
+            lease.set_applied(applied);
+            lease.extend(until_ns);
+            intake.guard(lease);
+            intake.set_informed(is_informed);
+            assert_eq!(intake.holds(&batch(None)), awaited);
+        }
+    }
+
+    #[test]
+    fn a_serial_that_came_before_or_that_the_store_had_is_for_nobody() {
+        let intake = Intake::default();
+        intake.note(Serial {
+            stream: 1,
+            number: 5,
+        });
+        for (stream, number, is_new) in [
+            (1, 4, false),
+            (1, 5, false),
+            (1, 7, true),
+            (2, 1, true),
+            (1, 7, false),
+        ] {
+            assert_eq!(passes(&intake, Serial { stream, number }), [is_new; 2]);
+        }
+    }
+
+    #[test]
+    fn the_second_copy_of_a_will_is_for_groups_only() {
+        let intake = Intake::default();
+        assert_eq!(passes(&intake, Serial::of_will(9)), [true, true]);
+        assert_eq!(passes(&intake, Serial::of_will(9)), [false, true]);
+    }
+}

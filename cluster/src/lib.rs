@@ -36,7 +36,7 @@ pub use core::{
     is_member_directory,
 };
 pub use corqtt_quic::{Identity, InvalidIdentity, LinkNumbers};
-pub use corqtt_wire::{InvalidWire, decode_will, encode_will};
+pub use corqtt_wire::{InvalidWire, decode_will, encode_will, is_deferred};
 pub use entry::{
     Boot, Claim, Delta, Entry, InvalidEntry, NodeId, Rows, Stage, Timeouts, Want, Will, WillId,
     decode_entry, encode_entry,

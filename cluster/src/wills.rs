@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! This node's wills in the tables, and those of dead nodes that it sends.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use compact_str::CompactString;
+use corqtt_wire::defer_will;
 use tokio::task::AbortHandle;
 
 use crate::entry::{Delta, Will, WillId};
@@ -13,8 +14,14 @@ use crate::entry::{Delta, Will, WillId};
 pub struct OwnWills {
     /// By client, with the ticket that it was pushed under.
     said: BTreeMap<CompactString, (Will, u64)>,
+    /// The ticket of the last change of those.
+    pushed: u64,
     /// What was pushed up to this ticket is in the tables.
     settled: u64,
+    /// Wills that are published and still rows: (ticket that takes the row away, index at which it was matched), both ascending.
+    published: VecDeque<(u64, u64)>,
+    /// Of clients that this node has sent away, by number: whose, and the ticket of the row.
+    deferred: BTreeMap<u64, (CompactString, u64)>,
     /// Of dead nodes, until the tables know that they are sent.
     due: HashMap<WillId, Due, foldhash::fast::RandomState>,
     /// Which will a number stands for.
@@ -71,6 +78,7 @@ impl OwnWills {
             client_id: client_id.clone(),
             will: will.clone(),
         });
+        self.pushed = ticket;
         match will {
             Some(will) => self.said.insert(client_id, (will, ticket)),
             None => self.said.remove(&client_id),
@@ -78,8 +86,56 @@ impl OwnWills {
     }
 
     /// What was pushed up to this ticket is in the tables.
-    pub const fn handle_settled(&mut self, ticket: u64) {
+    pub fn handle_settled(&mut self, ticket: u64) {
         self.settled = ticket;
+        while self
+            .published
+            .pop_front_if(|(of, _)| *of <= ticket)
+            .is_some()
+        {}
+    }
+
+    /// What was said last takes away the row of a will that was matched at that index.
+    pub fn handle_kept(&mut self, index: u64) {
+        if self.pushed > self.settled {
+            while self.published.pop_back_if(|(_, of)| *of >= index).is_some() {}
+            self.published.push_back((self.pushed, index));
+        }
+    }
+
+    /// The lowest index at which a will was matched that others would send again if this node died now.
+    pub(crate) fn floor(&self) -> Option<u64> {
+        self.published.front().map(|(_, index)| *index)
+    }
+
+    /// A client is sent away, and has so long to come back; `push` as for [`Self::say`]. Its will, and what stands for that
+    /// until [`Self::is_sent`]; `None`: it has none.
+    pub fn defer(
+        &mut self,
+        client_id: &str,
+        delay_secs: u32,
+        push: impl FnOnce(Delta) -> u64,
+    ) -> Option<(Will, u64)> {
+        let (mut will, _) = self.said.remove(client_id)?;
+        will.delay_secs = delay_secs;
+        defer_will(&mut will.message);
+        self.say(client_id.into(), Some(will.clone()), push);
+        self.last += 1;
+        self.deferred
+            .insert(self.last, (client_id.into(), self.pushed));
+        Some((will, self.last))
+    }
+
+    /// Whether a will that was deferred here is still this node's row for its client.
+    #[must_use]
+    pub fn is_still_deferred(&self, number: u64) -> bool {
+        self.deferred
+            .get(&number)
+            .is_some_and(|(client_id, ticket)| {
+                self.said
+                    .get(client_id)
+                    .is_some_and(|(_, last)| last == ticket)
+            })
     }
 
     /// All of the node's rows.
@@ -162,8 +218,18 @@ impl OwnWills {
         }
     }
 
-    /// It is published: what the tables are to know.
+    /// It is published, or will never be: what the tables are to know.
     pub fn is_sent(&mut self, number: u64) -> Option<Delta> {
+        let is_own_row = self.is_still_deferred(number);
+        if let Some((client_id, _)) = self.deferred.remove(&number)
+            && is_own_row
+        {
+            self.said.remove(&client_id);
+            return Some(Delta::Will {
+                client_id,
+                will: None,
+            });
+        }
         let id = *self.numbers.get(&number)?;
         let due = self.due.get_mut(&id)?;
         due.stage = Stage::Sent;
@@ -257,6 +323,31 @@ mod tests {
         assert_eq!(wills.is_due(id(1), "a".into()), None);
         assert!(wills.is_sent(number).is_some());
         assert!(wills.due.is_empty() && wills.numbers.is_empty());
+    }
+
+    #[test]
+    fn a_published_will_holds_the_floor_until_its_row_is_gone() {
+        let mut wills = OwnWills::new();
+        for (ticket, index) in [(1, 20), (2, 10), (3, 30)] {
+            wills.say("a".into(), None, |_| ticket);
+            wills.handle_kept(index);
+        }
+        let floors = [1, 2, 3].map(|ticket| {
+            wills.handle_settled(ticket);
+            wills.floor()
+        });
+        assert_eq!(floors, [Some(10), Some(30), None]);
+    }
+
+    #[test]
+    fn the_end_of_a_deferred_will_leaves_the_next_one_of_its_client() {
+        let mut wills = OwnWills::new();
+        wills.say("a".into(), Some(will(0)), |_| 1);
+        let (_, number) = wills.defer("a", 30, |_| 2).expect("it has one");
+        assert!(wills.is_still_deferred(number));
+        wills.say("a".into(), Some(will(0)), |_| 3);
+        assert_eq!(wills.is_sent(number), None);
+        assert_eq!((wills.rows().count(), wills.deferred.len()), (1, 0));
     }
 
     #[test]

@@ -462,6 +462,35 @@ fn a_node_that_stands_still_is_dead_and_begins_again_when_it_goes_on() {
 }
 
 #[test]
+fn the_founders_timeouts_hold_on_nodes_with_other_settings() {
+    let mut founder = Node::new("one", &[], Bootstrap::Force);
+    founder.start();
+    let others = ["two", "three"].map(|name| {
+        let mut node = Node::new(name, &[&founder], Bootstrap::No);
+        node.settings.timeouts = Timeouts {
+            dead_node: 3 * LIMIT,
+            lease: LIMIT,
+        };
+        node.start();
+        node
+    });
+    let lease_ns = founder.settings.timeouts.lease.as_nanos() as u64;
+    for node in &others {
+        node.wait_for_members(3, 3);
+        node.state().wait_for(|told| told.has_lease);
+        assert!(node.proposer().status().lease_until_ns <= Some(boottime_ns() + lease_ns));
+    }
+    // behind these both halves of the change of voters are agreed on
+    for filter in ["a", "b"] {
+        let ticket = founder.subscribe(filter);
+        founder.state().wait_for(|told| told.settled >= ticket);
+    }
+    founder.state().hold(true);
+    others[0].wait_for_members(2, 3);
+    founder.state().hold(false);
+}
+
+#[test]
 fn a_node_has_a_lease_only_while_its_rows_are_in_the_tables() {
     let nodes = three();
     let third = nodes[2].state();

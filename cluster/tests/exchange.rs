@@ -11,10 +11,10 @@ use corqtt_cluster::{
     Bootstrap, Carried, Carrier, Core, CoreEvent, CoreSettings, Exchange, Farewell, NodeId, Output,
     OwnRows, Proposer, Shards, Timeouts, Want as NodeWant,
 };
-use corqtt_codec::{Message, QoS};
+use corqtt_codec::{Message, MessageRef, Payload, QoS, TopicName};
 use corqtt_port::calendar::Calendar;
 use corqtt_port::copies::{Copies, Difference};
-use corqtt_port::routes::{Batch, Item, Mark, Publish};
+use corqtt_port::routes::{Batch, Item, Mark};
 use corqtt_topics::{Interest, Retained, ShardId, Stamp, Want};
 
 use common::{Directory, core_settings};
@@ -285,24 +285,15 @@ fn messages(shard: u8, first: u64, topics: &[&str]) -> Batch {
         ..Batch::new(ShardId(shard), first)
     };
     for topic in topics {
-        let publish = Publish {
-            topic: batch.put_topic(topic),
-            properties: 0..0,
-            small: batch.put_text(b"payload"),
-            large: None,
+        let message = MessageRef {
+            topic: TopicName::trusted(topic),
             qos: QoS::AtLeastOnce,
             retain: false,
+            properties: &[],
             expires_at_ms: None,
-            publisher: 0,
-            plain: true,
-            groups: 0..0,
-            id: None,
-            is_owed: false,
-            passed_on: 0,
-            retained: None,
-            index: 0,
-            label: None,
+            payload: Payload::borrowed(b"payload"),
         };
+        let publish = batch.put_publish(&message, 0, true, []);
         batch.items.push(Item::Publish(publish));
     }
     batch
@@ -362,6 +353,25 @@ fn interest_is_marked_when_both_nodes_shards_have_it() {
     // what is known already is settled already
     one.wants(0, 8, "t/#");
     assert_eq!(one.mark(0, 1, 8), [0; 0]);
+}
+
+#[test]
+fn interest_is_marked_when_what_the_other_node_had_sent_is_kept() {
+    let [one, two] = pair();
+    let lane = ShardId(3);
+    two.wait_until(|_| two.copies.linked() == lane.bit());
+    two.publish(0, lane.0, 1, &["t"]);
+    let earlier = one.batch(0);
+    one.wants(0, 1, "t");
+    for shard in [0, 1] {
+        two.kept(shard, &two.batch(shard), &[]);
+    }
+    // a stall takes longer than an answer
+    two.wait_until(|_| two.copies.linked() == 0);
+    let is_of_tables = |(_, mark): &(ShardId, Mark)| mark.from == ShardId(1);
+    assert!(!one.take(|(_, marks, _)| Some(marks.iter().any(is_of_tables))));
+    one.kept(0, &earlier, &[]);
+    one.mark(0, 1, 1);
 }
 
 #[test]

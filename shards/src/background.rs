@@ -135,8 +135,13 @@ impl Shard {
         }
     }
 
-    /// Publishes wills of all sessions. A will that waits for its delay cannot outlive the process either.
+    /// Publishes wills of all sessions. A will that waits for its delay cannot outlive the process either, unless a store or a
+    /// cluster has it.
     pub(crate) fn publish_wills(&mut self, from: u32) {
+        let (has_cluster, leaves) = (
+            self.is_current() && self.copies.linked() != 0,
+            self.departing.is_for_good(),
+        );
         let end = self
             .sessions
             .slots
@@ -147,8 +152,11 @@ impl Shard {
                 return self.jobs.push_back(Job::Wills(session));
             }
             let slot = &mut self.sessions.slots[session as usize];
-            // what waits for its delay in a session that is kept goes on waiting after the next start
-            let stays = slot.session.is_kept() && slot.session.will_waits();
+            let stays = if slot.session.is_persistent() && slot.session.will_waits() {
+                slot.session.is_kept() || has_cluster && leaves
+            } else {
+                has_cluster && slot.will_is_said
+            };
             if slot.used
                 && !stays
                 && let Some(will) = slot.session.take_will()

@@ -7,9 +7,8 @@ use corqtt_codec::{Connect, ReasonCode};
 use corqtt_port::ConnectionKey;
 use corqtt_port::auth::Identity;
 use corqtt_port::claims::{Claim, Said, Told, Verdict};
-use corqtt_port::store::Will;
 
-use crate::connect::{Admitted, OTHER_USER, Pending, kept_will};
+use crate::connect::{Admitted, OTHER_USER, Pending};
 use crate::extended::connect_of;
 use crate::lanes::Waiter;
 use crate::limits::Limited;
@@ -29,12 +28,6 @@ impl Claiming {
     pub(crate) const fn packet(&self) -> &[u8] {
         &self.packet
     }
-}
-
-/// Whether every node keeps it.
-fn is_row(will: &corqtt_session::Will, bytes_max: usize) -> bool {
-    let message = &will.message;
-    message.topic.len() + message.properties.len() + message.payload.len() <= bytes_max
 }
 
 impl Shard {
@@ -97,42 +90,6 @@ impl Shard {
         }
     }
 
-    /// Its will, or that there is none any more, is said if the cluster is to know.
-    pub(crate) fn say_will(&mut self, session: u32) {
-        if self.claims.is_none() {
-            return;
-        }
-        let bytes_max = self.config.limits.will_row_bytes_max;
-        let slot = &mut self.sessions.slots[session as usize];
-        let will = slot.session.will();
-        let will = will.filter(|will| is_row(will, bytes_max)).map(kept_will);
-        // [MQTT5-3.1.3-9] when the session ends, if that comes first
-        let expiry_secs = slot.session.session_expiry_secs();
-        let will = will.map(|will| Will {
-            delay_secs: will.delay_secs.min(expiry_secs),
-            ..will
-        });
-        if will.is_none() && slot.session.will().is_some() {
-            let client = slot.session.client_id();
-            log::warn!(client = client, will_row_max = bytes_max; "its will is larger than will-row-max: if this node dies it is not sent before this node is back");
-        }
-        if will.is_some() || slot.will_is_said {
-            slot.will_is_said = will.is_some();
-            let client_id = slot.client_id();
-            let username = slot.session.username().map(Into::into);
-            self.say(Said::Will {
-                client_id,
-                username,
-                will,
-            });
-        }
-    }
-
-    /// Whether a restored will is the cluster's: another node has sent it, or will.
-    pub(crate) fn is_wills_row(&self, will: &corqtt_session::Will) -> bool {
-        self.claims.is_some() && is_row(will, self.config.limits.will_row_bytes_max)
-    }
-
     /// What the cluster tells of a client.
     pub(crate) fn handle_told(&mut self, told: Told) {
         match told {
@@ -176,15 +133,15 @@ impl Shard {
                 number,
                 is_known,
             } => {
-                let testator = self.checks_publish.then(|| Identity {
-                    client_id,
+                let testator = Identity {
+                    client_id: client_id.clone(),
                     username,
                     remote: "".into(),
-                });
+                };
                 let mut will = will_of(&will);
                 will.is_known = is_known;
                 self.send_will(will, testator);
-                self.say(Said::WillSent { number });
+                self.say_of_will(&client_id, Said::WillSent { number });
             }
             Told::Ban { client_id, banned } => self.ban_is_agreed(&client_id, banned),
             Told::Over { number, wills } => {
@@ -202,17 +159,6 @@ impl Shard {
                     self.close_lost(session, ReasonCode::USE_ANOTHER_SERVER, why);
                 }
             }
-        }
-    }
-
-    /// Another node sends it.
-    fn forget_will(&mut self, client_id: &str) {
-        if let Some(session) = self.sessions.find(client_id)
-            && self.sessions.slots[session as usize].will_is_said
-        {
-            self.sessions.slots[session as usize].session.take_will();
-            self.keep_no_will(session);
-            self.say_will(session);
         }
     }
 

@@ -844,7 +844,11 @@ impl Shard {
             let at_ms = self.now.wall_ms;
             self.keeping.push(Op::Left { client_id, at_ms });
         }
-        let testator = closed.will.as_ref().and_then(|_| self.testator(session));
+        let will = closed.will.map(|will| (will, self.testator(session)));
+        let slot = &mut self.sessions.slots[session as usize];
+        // its row goes behind the will, not with the session
+        let said =
+            (will.is_some() && std::mem::take(&mut slot.will_is_said)).then(|| slot.client_id());
         if closed.ended {
             self.end_session(session);
         } else {
@@ -869,10 +873,12 @@ impl Shard {
                 }
             }
         }
-        if let Some(will) = closed.will {
+        if let Some((will, testator)) = will {
             self.send_will(*will, testator);
         }
-        if !closed.ended {
+        if let Some(client_id) = said {
+            self.say_no_will(client_id);
+        } else if !closed.ended {
             self.say_will(session);
         }
     }
@@ -903,7 +909,7 @@ impl Shard {
         let slot = &mut self.sessions.slots[session as usize];
         let will = slot.session.take_will();
         let said = slot.will_is_said.then(|| slot.client_id());
-        let testator = will.as_ref().and_then(|_| self.testator(session));
+        let will = will.map(|will| (will, self.testator(session)));
         let slot = &mut self.sessions.slots[session as usize];
         let kept = slot.session.is_kept();
         let former = Former::Member {
@@ -942,15 +948,11 @@ impl Shard {
         self.sessions.retire(session);
         self.end_subscriptions(session);
         self.redispatch(unsent, Former::Ended { is_one_commit });
-        if let Some(will) = will {
+        if let Some((will, testator)) = will {
             self.send_will(*will, testator);
         }
         if let Some(client_id) = said {
-            self.say(Said::Will {
-                client_id,
-                username: None,
-                will: None,
-            });
+            self.say_no_will(client_id);
         }
     }
 

@@ -33,6 +33,13 @@ pub(crate) struct Departing {
     looked_at: usize,
 }
 
+impl Departing {
+    /// Other nodes take the sessions.
+    pub(crate) fn is_for_good(&self) -> bool {
+        self.directions.departure == Some(Departure::Leaving)
+    }
+}
+
 impl Shard {
     pub(crate) fn handle_directions(&mut self, directions: Directions) {
         self.departing.directions = directions;
@@ -62,7 +69,8 @@ impl Shard {
             {
                 continue;
             }
-            self.close_soon(slot, self.farewell(slot));
+            let close = self.farewell(slot);
+            self.close_soon(slot, close);
             left -= 1;
             if left == 0 {
                 break;
@@ -74,15 +82,20 @@ impl Shard {
 
     /// How a connection ends because this node departs; [`Shard::close`] adds the Server Reference.
     ///
-    /// It publishes no will: one with a delay stays with a session that goes on, any other is dropped.
-    pub(crate) fn farewell(&self, slot: u32) -> Close {
-        let session = self.wires.slots[slot as usize].session;
-        let session = self.sessions.slots.get(session as usize);
+    /// A will with a delay stays with a session that goes on; any other is deferred, if it is a row.
+    pub(crate) fn farewell(&mut self, slot: u32) -> Close {
+        let connection = &self.wires.slots[slot as usize];
+        let session = self.sessions.slots.get(connection.session as usize);
         let persistent = session
             .map(|of| &of.session)
             .filter(|of| of.is_persistent());
+        let is_persistent = persistent.is_some();
+        let will_waits = persistent.is_some_and(|session| session.will_waits());
+        if connection.stage == Stage::Live && !connection.closing && !will_waits {
+            self.defer_will(connection.session);
+        }
         let directions = &self.departing.directions;
-        let can_follow = persistent.is_none() && !directions.references.is_empty();
+        let can_follow = !is_persistent && !directions.references.is_empty();
         let (reason, why) = match directions.departure {
             Some(Departure::Drained) => (ReasonCode::USE_ANOTHER_SERVER, DRAINED),
             Some(Departure::Leaving) => (ReasonCode::SERVER_MOVED, LEAVING),
@@ -94,7 +107,7 @@ impl Shard {
         Close {
             reason: Some(reason),
             why: Why::Broker(why),
-            keep_will: persistent.is_some_and(|session| session.will_waits()),
+            keep_will: true,
         }
     }
 

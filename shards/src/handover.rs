@@ -81,10 +81,12 @@ impl Shard {
             Ask::Tidy {
                 members,
                 full,
+                wound_up,
                 arrived,
                 applied,
             } => {
                 self.outboxes.set_members(&members, &full);
+                self.tenures.wound_up = wound_up;
                 self.tidy_tenures(&arrived, applied);
                 Reply::Left(Left {
                     until: self.tenures.until,
@@ -115,6 +117,8 @@ impl Shard {
             (Step::Freeze, _) => self.freeze(&client_id, began),
             (Step::Shadow(filters), _) => self.shadow(&client_id, began, filters),
             (Step::Copy { cut, is_whole }, Some(session)) => self.copy(session, cut, is_whole),
+            // other sessions may have come since its shadow began
+            (Step::Adopt { .. }, Some(_)) if !self.takes_sessions() => Reply::Refused,
             (Step::Adopt { cut, copy }, Some(session)) => self.adopt_copy(session, cut, *copy),
             (Step::Thaw, Some(session)) => self.thaw(session),
             (_, None) => Reply::Missing,
@@ -161,6 +165,7 @@ impl Shard {
         lanes
             .map(|(_, lane)| lane.floor())
             .chain(waiting)
+            .chain(self.wills.floor())
             .fold(self.applied(), u64::min)
     }
 
@@ -181,7 +186,8 @@ impl Shard {
             match self.sessions.slots[session as usize].connection {
                 // this node leaves, and has asked for it
                 slot if slot != NONE && self.draining.is_some() => {
-                    self.close_now(slot, self.farewell(slot))
+                    let close = self.farewell(slot);
+                    self.close_now(slot, close);
                 }
                 _ => self.close_taken(session),
             }
@@ -202,15 +208,16 @@ impl Shard {
         Reply::Filters(filters.collect())
     }
 
+    /// A node that is only drained does: it may be a dead one's heir.
+    fn takes_sessions(&self) -> bool {
+        let is_full =
+            self.keeping.is_full || self.keeping.is_behind() || self.session_limits.memory_full;
+        !is_full && self.draining.is_none()
+    }
+
     fn shadow(&mut self, client_id: &str, began: u64, filters: Vec<Filter>) -> Reply {
-        let has_room =
-            !(self.keeping.is_full || self.keeping.is_behind() || self.session_limits.memory_full);
         let fits = !self.keeping.records || client_id.len() <= CLIENT_ID_BYTES_MAX;
-        if !has_room
-            || !fits
-            || self.unwelcome().is_some()
-            || self.sessions.find(client_id).is_some()
-        {
+        if !self.takes_sessions() || !fits || self.sessions.find(client_id).is_some() {
             return Reply::Refused;
         }
         let session = self.add_absent(Session::new(client_id, None));

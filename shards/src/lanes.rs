@@ -135,6 +135,8 @@ pub(crate) enum Waiter {
     Ban,
     /// The cluster, of the next session that was ended elsewhere.
     Dropped,
+    /// The cluster, of the next will that was published.
+    Will,
     /// The cluster, for the reply with this ticket.
     Reply(u64),
 }

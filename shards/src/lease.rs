@@ -4,6 +4,7 @@
 //! begun new ones elsewhere.
 
 use corqtt_codec::ReasonCode;
+use corqtt_session::Deadline;
 
 use crate::lanes::{ToShard, Waiter};
 use crate::limits::Limited;
@@ -13,6 +14,9 @@ use crate::wires::{Close, NONE, Stage, Why};
 
 /// How often a shard looks whether the lease is there (ms).
 const LOOK_MS: u64 = 20;
+
+/// So long after its lease is back a shard has heard which of its sessions are stranded (ms).
+const INFORMED_MS: u64 = 1000;
 
 /// Connections that one look after `fence-timeout` goes through.
 const SWEPT_MAX: usize = 4096;
@@ -40,7 +44,20 @@ impl Shard {
             self.swept = 0;
         } else {
             self.cut_off_since_ms.get_or_insert(self.now.mono_ms);
+            self.expires_from_ms = self.now.mono_ms + INFORMED_MS;
         }
+    }
+
+    /// Whether a session outlasts its expiry for now: if its client came to another node in time, it has messages to hand on.
+    pub(crate) fn puts_off_expiry(&mut self, session: u32) -> bool {
+        let slot = &self.sessions.slots[session as usize];
+        let is_put_off = self.now.mono_ms < self.expires_from_ms
+            && slot.used
+            && matches!(slot.session.poll_deadline(), Some(Deadline::Expiry(_)));
+        if is_put_off {
+            self.session_deadline(session, self.expires_from_ms);
+        }
+        is_put_off
     }
 
     /// Whether a connection is neither to be read nor written now.

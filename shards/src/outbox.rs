@@ -17,7 +17,7 @@ use corqtt_codec::{MessageId, MessageRef, QoS};
 use corqtt_port::outbox::{Backlog, Parcel, page};
 use corqtt_port::routes::{Mark, Serial};
 use corqtt_port::store::{Op, Token};
-use corqtt_session::{Counted, DropReason, SHARED_PAYLOAD_BYTES_MIN};
+use corqtt_session::{Counted, DropReason, Drops, SHARED_PAYLOAD_BYTES_MIN};
 use corqtt_topics::{Publisher, ShardId, Stamp};
 
 use crate::keeping::{Keeping, bits};
@@ -255,6 +255,18 @@ impl Outbox {
         }
         self.spilled += 1;
         true
+    }
+
+    /// Drops the oldest parcel if it has expired and nobody waits for it `[MQTT5-3.3.2-5]`.
+    fn expire_next(&mut self, now_ms: u64, keeping: &mut Keeping, drops: &mut Drops) -> bool {
+        let oldest = self.entries.front().filter(|_| self.spilled > 0);
+        let expires_at_ms = oldest.and_then(|entry| entry.parcel.message.expires_at_ms);
+        let has_expired = expires_at_ms.is_some_and(|at_ms| at_ms <= now_ms);
+        if has_expired {
+            self.remove(0, keeping);
+            drops.count(DropReason::Expired);
+        }
+        has_expired
     }
 
     fn backlog(&self, now_ms: u64) -> Backlog {
@@ -500,6 +512,7 @@ impl Shard {
                 has_more |= steps(|| outbox.spill_next(stalled_ms, keeping));
             } else {
                 has_more |= steps(|| outbox.spill_next(u64::MAX, keeping));
+                has_more |= steps(|| outbox.expire_next(now_ms, keeping, &mut self.drops));
             }
             let backlog = outbox.backlog(now_ms);
             if std::mem::replace(&mut outbox.told, backlog) != backlog {

@@ -766,13 +766,14 @@ impl Shard {
         } else if !self.may_keep(qos, outgoing, routed) {
             return;
         }
-        let slot = &mut self.sessions.slots[session as usize];
-        let connection = slot.connection;
-        let out = if connection == NONE {
+        let connection = self.sessions.slots[session as usize].connection;
+        // what counts as sent with QoS 2 is lost if the session turns out to be stranded
+        let out = if connection == NONE || qos > QoS::AtMostOnce && self.is_fenced(connection) {
             None
         } else {
             Some(self.wires.output(connection))
         };
+        let slot = &mut self.sessions.slots[session as usize];
         let before = slot.session.inflight_len();
         let delivered = slot.session.deliver(
             outgoing,
@@ -1002,6 +1003,7 @@ impl Shard {
                 }
                 Waiter::Ban => self.ban_is_kept(),
                 Waiter::Dropped => self.drop_is_kept(),
+                Waiter::Will => self.will_is_kept(),
                 Waiter::Reply(ticket) => self.reply_may_go(ticket),
                 Waiter::Receipt(_) => {}
             }
@@ -1120,6 +1122,10 @@ impl Shard {
                         let number = batch.first + index as u64;
                         self.refused[usize::from(from.0)].push(number);
                     }
+                }
+                Item::Publish(publish) if is_node && self.is_stale(from, publish.index) => {
+                    self.drops.count(DropReason::Stranded);
+                    self.refused[usize::from(from.0)].push(batch.first + index as u64);
                 }
                 Item::Publish(publish) => {
                     let message = batch.message(publish);
@@ -1732,18 +1738,18 @@ impl Shard {
         }
     }
 
-    /// Publishes a will.
-    pub(crate) fn publish_will(&mut self, will: Will) {
+    /// Publishes a will; whether the store is to have something of it.
+    pub(crate) fn publish_will(&mut self, will: Will) -> bool {
         let (name, is_known) = (will.name, will.is_known);
         let message = will.into_message(self.now);
         self.publish_own(
             &message,
             (name != 0).then_some(NamedWill { name, is_known }),
-        );
+        )
     }
 
-    /// Publishes a message as the broker.
-    pub(crate) fn publish_own(&mut self, message: &Message, will: Option<NamedWill>) {
+    /// Publishes a message as the broker; whether the store is to have something of it.
+    pub(crate) fn publish_own(&mut self, message: &Message, will: Option<NamedWill>) -> bool {
         let mut routed = self.route(
             message.as_ref(),
             Publisher::default(),
@@ -1751,9 +1757,10 @@ impl Shard {
             will,
             || Next::Nothing,
         );
+        let is_stored = routed.stored || routed.held.is_some();
         if let Some(serial) = routed.will_serial(routed.matched) {
             self.say(Said::Marked(serial));
-            if routed.stored || routed.held.is_some() {
+            if is_stored {
                 self.keeping.mark(serial, self.now.wall_ms);
             }
         }
@@ -1763,6 +1770,7 @@ impl Shard {
         if let Some(owed) = routed.held.take() {
             self.move_away(*owed, routed.retained);
         }
+        is_stored
     }
 
     /// What other shards are still to get of a message goes there behind a record of its own. To whoever gets it, it comes

@@ -227,6 +227,8 @@ pub struct Shard {
     pub(crate) held_answers: Vec<Answer>,
     /// Since when (monotonic ms) this node is cut off from its cluster, as of this turn.
     pub(crate) cut_off_since_ms: Option<u64>,
+    /// No session expires by the wheel before (monotonic ms).
+    pub(crate) expires_from_ms: u64,
     /// Connections that are neither read nor written until then.
     pub(crate) fenced: HashSet<ConnectionKey>,
     /// Slots that were looked through for others, since this node is cut off for too long.
@@ -398,6 +400,7 @@ impl Shard {
             claims: ports.claims,
             lease: ports.lease,
             cut_off_since_ms: None,
+            expires_from_ms: 0,
             fenced: HashSet::new(),
             swept: 0,
             looks_at_lease: false,
@@ -929,7 +932,9 @@ impl Shard {
                             self.session_deadline(slot, self.now.mono_ms + SESSION_PAUSE_MS);
                         } else {
                             sessions += 1;
-                            self.session_timer(slot);
+                            if !self.puts_off_expiry(slot) {
+                                self.session_timer(slot);
+                            }
                         }
                     }
                 }
@@ -1213,7 +1218,12 @@ impl Shard {
         if slot.connection == NONE || !slot.session.wants_pump(&self.config.session) {
             return;
         }
-        let out = self.wires.output(slot.connection);
+        let connection = slot.connection;
+        if self.is_fenced(connection) {
+            return;
+        }
+        let slot = &mut self.sessions.slots[session as usize];
+        let out = self.wires.output(connection);
         let limits = &self.session_limits;
         let before = slot.session.inflight_len();
         let sent = slot.session.pump(
@@ -1378,7 +1388,6 @@ impl Shard {
         if self.wires.slots[slot as usize].stage == Stage::Lingering {
             return;
         }
-        // all wills are published but those that wait in the store for the next start
         let close = self.farewell(slot);
         self.close_soon(slot, close);
     }

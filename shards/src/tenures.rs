@@ -14,7 +14,7 @@ use corqtt_port::handover::Tenure;
 use corqtt_port::routes::Label;
 use corqtt_port::store::Op;
 use corqtt_session::{DropReason, Frame, Grant, Outgoing};
-use corqtt_topics::{ClientKey, Matches, Publisher, Subscription};
+use corqtt_topics::{ClientKey, Matches, Publisher, ShardId, Subscription};
 
 use crate::keeping::bits;
 use crate::router::Routed;
@@ -34,6 +34,8 @@ pub(crate) struct Tenures {
     stand_ins: BTreeMap<u32, Key>,
     /// The highest `until` among them; 0: there is none.
     pub(crate) until: u64,
+    /// Peers whose messages from below an index have outlived the tenures: (raft id, that index).
+    pub(crate) wound_up: Vec<(u64, u64)>,
 }
 
 impl Tenures {
@@ -93,6 +95,14 @@ impl Shard {
         }
         self.tenures.until = self.tenures.until.max(tenure.until);
         self.tenures.all.insert(key, (tenure, stand_in));
+    }
+
+    /// Whether nobody can tell any more which sessions have had what came on a lane and was matched at that index.
+    #[inline]
+    pub(crate) fn is_stale(&self, lane: ShardId, index: u64) -> bool {
+        self.tenures.wound_up.iter().any(|&(peer, died_at)| {
+            (1..died_at).contains(&index) && self.copies.nodes().behind(lane) == Some(peer)
+        })
     }
 
     /// Whether a plain subscription of that slot takes a message; a stand-in relays it instead.

@@ -1,27 +1,56 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Wills on their way out: whether their client may still publish them is asked again when they are sent.
+//! Wills on their way out.
 //!
-//! The connection is gone by then, so an answer that comes late finds the will by a number in its place.
+//! ```text
+//!  auth: may its client still publish it? ─► published ─► committed ─► the cluster takes its row away
+//! ```
+//!
+//! The connection is gone by then, so an answer that comes late finds the will by a number in its place. Until the commit the row
+//! is all that a crash would leave of the will.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::Arc;
 
-use corqtt_port::ConnectionKey;
 use corqtt_port::auth::{Answer, Identity, Question, Verdict, Wish};
+use corqtt_port::claims::Said;
+use corqtt_port::{ConnectionKey, store};
 use corqtt_session::Will;
 
+use crate::connect::kept_will;
+use crate::lanes::Waiter;
 use crate::shard::Shard;
 use crate::wires::NONE;
 
-/// Wills that wait for auth; at most one per session is on its way.
+/// A shard's wills between their sessions and their subscribers.
 #[derive(Debug, Default)]
 pub(crate) struct Wills {
-    waiting: HashMap<u32, Will>,
+    /// For auth, with their clients; at most one per session.
+    waiting: HashMap<u32, (Arc<str>, Will)>,
     next: u32,
+    /// Whose wait for a commit, in its order, and the index at which each was matched.
+    unkept: VecDeque<(Arc<str>, u64)>,
+    /// By client, for those of both that are rows.
+    withheld: BTreeMap<Arc<str>, Withheld>,
+    /// By client: the index of one that is committed, and whose row waits for a later one.
+    kept: BTreeMap<Arc<str>, u64>,
+}
+
+/// What the cluster hears of a client's wills when none of them is on its way any more.
+#[derive(Debug, Default)]
+struct Withheld {
+    on_their_way: usize,
+    words: Vec<Said>,
 }
 
 impl Wills {
     pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
+    }
+
+    /// The lowest index at which one was matched whose row this shard has not given up.
+    pub(crate) fn floor(&self) -> Option<u64> {
+        let unkept = self.unkept.front().map(|(_, index)| index);
+        self.kept.values().chain(unkept).min().copied()
     }
 
     /// What stands for a will in a question. No connection has this slot.
@@ -37,51 +66,180 @@ impl Wills {
     }
 }
 
+/// Whether every node keeps it.
+fn is_row(will: &Will, bytes_max: usize) -> bool {
+    let message = &will.message;
+    message.topic.len() + message.properties.len() + message.payload.len() <= bytes_max
+}
+
 impl Shard {
-    /// As whom a session's will is sent; `None` where nobody is asked. The address of its connection is not known any
-    /// more.
-    pub(crate) fn testator(&self, session: u32) -> Option<Identity> {
+    /// As whom a session's will is sent. The address of its connection is not known any more.
+    pub(crate) fn testator(&self, session: u32) -> Identity {
         let session = &self.sessions.slots[session as usize].session;
-        self.checks_publish.then(|| Identity {
+        Identity {
             client_id: session.client_id().into(),
             username: session.username().map(Into::into),
             remote: "".into(),
-        })
+        }
     }
 
     /// Sends a will, if its client may still publish to that topic.
-    pub(crate) fn send_will(&mut self, will: Will, testator: Option<Identity>) {
-        let Some(identity) = testator else {
-            return self.publish_will(will);
-        };
+    pub(crate) fn send_will(&mut self, will: Will, testator: Identity) {
+        let client_id = testator.client_id.clone();
+        if will.name != 0 {
+            self.wills
+                .withheld
+                .entry(client_id.clone())
+                .or_default()
+                .on_their_way += 1;
+        }
+        if !self.checks_publish {
+            return self.decide_will(client_id, will, &Verdict::Allow);
+        }
         let number = self.wills.next;
         self.wills.next = number.wrapping_add(1);
         let question = Question {
             connection: Wills::key(number),
-            identity,
+            identity: testator,
             wish: Wish::Publish(will.message.topic.as_str().into()),
         };
         match self.auth.ask(question) {
-            Some(verdict) => self.decide_will(will, &verdict),
+            Some(verdict) => self.decide_will(client_id, will, &verdict),
             None => {
-                self.wills.waiting.insert(number, will);
+                self.wills.waiting.insert(number, (client_id, will));
             }
         }
     }
 
     /// Auth answered late.
     pub(crate) fn will_answered(&mut self, answer: &Answer) {
-        if let Some(will) = self.wills.waiting.remove(&answer.connection.generation) {
-            self.decide_will(will, &answer.verdict);
+        if let Some((client_id, will)) = self.wills.waiting.remove(&answer.connection.generation) {
+            self.decide_will(client_id, will, &answer.verdict);
         }
     }
 
-    fn decide_will(&mut self, will: Will, verdict: &Verdict) {
-        match verdict {
+    fn decide_will(&mut self, client_id: Arc<str>, will: Will, verdict: &Verdict) {
+        let (is_row, index) = (will.name != 0, self.applied());
+        let is_stored = match verdict {
             Verdict::Deny(reason) => {
                 log::info!(topic = will.message.topic.as_str(), reason:% = reason; "will refused");
+                false
             }
             _ => self.publish_will(will),
+        };
+        if is_row && is_stored && !self.keeping.is_full {
+            self.wills.unkept.push_back((client_id, index));
+            self.keeping.wait(Waiter::Will);
+        } else if is_row {
+            self.will_is_out(&client_id);
+        }
+    }
+
+    /// The store has the first of those that wait for it.
+    pub(crate) fn will_is_kept(&mut self) {
+        if let Some((client_id, index)) = self.wills.unkept.pop_front() {
+            self.wills.kept.entry(client_id.clone()).or_insert(index);
+            self.will_is_out(&client_id);
+        }
+    }
+
+    fn will_is_out(&mut self, client_id: &str) {
+        match self.wills.withheld.get_mut(client_id) {
+            Some(withheld) if withheld.on_their_way > 1 => withheld.on_their_way -= 1,
+            _ => {
+                let withheld = self.wills.withheld.remove(client_id).unwrap_or_default();
+                let kept = self.wills.kept.remove(client_id);
+                let kept = kept.map(|index| Said::WillKept { index });
+                for said in withheld.words.into_iter().chain(kept) {
+                    self.say(said);
+                }
+            }
+        }
+    }
+
+    /// Says something that would take the place of a row of that client, once no will needs the row.
+    pub(crate) fn say_of_will(&mut self, client_id: &str, said: Said) {
+        let Some(Withheld { words, .. }) = self.wills.withheld.get_mut(client_id) else {
+            return self.say(said);
+        };
+        if matches!(said, Said::Will { .. }) {
+            words.retain(|earlier| matches!(earlier, Said::WillSent { .. }));
+        }
+        words.push(said);
+    }
+
+    /// Its will, or that there is none any more, is said if the cluster is to know.
+    pub(crate) fn say_will(&mut self, session: u32) {
+        if self.claims.is_none() {
+            return;
+        }
+        let bytes_max = self.config.limits.will_row_bytes_max;
+        let slot = &mut self.sessions.slots[session as usize];
+        let will = slot.session.will();
+        let will = will.filter(|will| is_row(will, bytes_max)).map(kept_will);
+        // [MQTT5-3.1.3-9] when the session ends, if that comes first
+        let expiry_secs = slot.session.session_expiry_secs();
+        let will = will.map(|will| store::Will {
+            delay_secs: will.delay_secs.min(expiry_secs),
+            ..will
+        });
+        if will.is_none() && slot.session.will().is_some() {
+            let client = slot.session.client_id();
+            log::warn!(client = client, will_row_max = bytes_max; "its will is larger than will-row-max: if this node dies it is not sent before this node is back");
+        }
+        if will.is_some() || slot.will_is_said {
+            slot.will_is_said = will.is_some();
+            let client_id = slot.client_id();
+            let username = slot.session.username().map(Into::into);
+            self.say_of_will(
+                &client_id.clone(),
+                Said::Will {
+                    client_id,
+                    username,
+                    will,
+                },
+            );
+        }
+    }
+
+    /// The row of a client's will is to go; its session may be gone.
+    pub(crate) fn say_no_will(&mut self, client_id: Arc<str>) {
+        let (username, will) = (None, None);
+        self.say_of_will(
+            &client_id.clone(),
+            Said::Will {
+                client_id,
+                username,
+                will,
+            },
+        );
+    }
+
+    /// Whether a restored will is the cluster's: another node has sent it, or will.
+    pub(crate) fn is_wills_row(&self, will: &Will) -> bool {
+        self.claims.is_some() && is_row(will, self.config.limits.will_row_bytes_max)
+    }
+
+    /// Its client is sent away: a will that is a row is the cluster's from now on.
+    pub(crate) fn defer_will(&mut self, session: u32) {
+        let slot = &mut self.sessions.slots[session as usize];
+        if std::mem::take(&mut slot.will_is_said) {
+            let (client_id, number) = (slot.client_id(), slot.number);
+            slot.session.take_will();
+            self.keep_no_will(session);
+            self.say_of_will(&client_id.clone(), Said::WillDeferred { client_id, number });
+        }
+    }
+
+    /// Another node sends it, unless the row is that of an earlier one.
+    pub(crate) fn forget_will(&mut self, client_id: &str) {
+        if let Some(session) = self.sessions.find(client_id)
+            && self.sessions.slots[session as usize].will_is_said
+            && !self.wills.withheld.contains_key(client_id)
+        {
+            self.sessions.slots[session as usize].session.take_will();
+            self.keep_no_will(session);
+            self.say_will(session);
         }
     }
 }

@@ -143,7 +143,8 @@ pub(super) async fn remove(
     let sessions = proposer.sessions_held_by(row.node);
     if !removal.force {
         return Err(conflict(format!(
-            "with {name} go {sessions} sessions that only its store has, and what is queued for them; \
+            "with {name} go {sessions} sessions that only its store has, what is queued for them, and what its outboxes \
+             still hold for other nodes; \
              start it again to keep them, or give them up with ?force=true"
         )));
     }

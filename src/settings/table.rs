@@ -271,7 +271,7 @@ pub(super) const ROWS: &[Row] = &[
          quarters; 0 = no limit"),
     key("mqtt.limits.store-bytes", SIZE, Is("0"),
         "bytes that the rows of a store may take, beyond which what would have to be kept is refused; 0 = no limit"),
-    key("mqtt.limits.drain-timeout", seconds(1, 86_400), Is("30s"), "longest time to say good-bye to clients at SIGTERM"),
+    key("mqtt.limits.drain-timeout", seconds(1, 86_400), Is("30s"), "longest time to say good-bye to clients at SIGTERM; in a cluster also how long their wills wait for them"),
 
     key("mqtt.options.client-write-buffer-size", bytes(0, 1024 * MIB), Is("0"), "a hint in bytes; 0 = as needed")
         .unused("buffers are lent to busy connections only and grow as needed"),

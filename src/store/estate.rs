@@ -38,7 +38,7 @@ pub(crate) fn estates(settings: &Settings) -> Option<Arc<dyn Estates>> {
 }
 
 /// Under the same prefix as this node's own.
-struct InRedis(RedisSettings);
+pub(super) struct InRedis(pub(super) RedisSettings);
 
 impl Estates for InRedis {
     fn pulse_period(&self) -> Duration {
@@ -317,6 +317,8 @@ impl Estate for Inherited {
             .iter()
             .map(|stream| (Table::Marks, stream.to_be_bytes().into()));
         self.store.engine.fetch(keys.collect())?;
+        // a will may be in one outbox twice
+        let mut seen = BTreeSet::new();
         for item in std::mem::take(&mut batch.items) {
             let Item::Publish(mut publish) = item else {
                 continue;
@@ -330,7 +332,9 @@ impl Estate for Inherited {
                     .map(|row| decode::<MarkRow>(&row))
                     .transpose()
                     .map_err(io::Error::other)?;
-                if mark.is_some_and(|mark| mark.number >= serial.number) {
+                if mark.is_some_and(|mark| mark.number >= serial.number)
+                    || !seen.insert((serial.stream, serial.number))
+                {
                     publish.blank();
                 } else {
                     ops.push(Op::Marked { serial, at_ms });

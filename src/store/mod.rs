@@ -335,6 +335,8 @@ pub(crate) struct Opened {
     lasting: [u64; LASTING.len()],
     /// What was over when it was restored.
     cleared: Cleared,
+    /// A session that has expired here may have been stranded before that, which only the cluster knows.
+    is_of_cluster: bool,
     /// Starts on this store before this one.
     pub(crate) start: u32,
     /// Keyed hash of client ids: the same in every start, since what is owed is owed to shards.
@@ -446,6 +448,7 @@ fn begin(mut engine: Box<dyn Engine>, place: &str, former: Former) -> anyhow::Re
         calendar,
         alive_at_ms,
         cleared: Cleared::default(),
+        is_of_cluster: false,
         lasting,
         start: u32::try_from(start).context("a store has been started too often")?,
         hash_seed,
@@ -453,6 +456,14 @@ fn begin(mut engine: Box<dyn Engine>, place: &str, former: Former) -> anyhow::Re
 }
 
 impl Opened {
+    /// It is the store of these shards, whose names and times go on from its own.
+    pub(crate) const fn serve(&mut self, config: &mut corqtt_shards::Config) {
+        config.hash_seed = self.hash_seed;
+        config.start = self.start;
+        config.calendar = self.calendar;
+        self.is_of_cluster = config.nodes > 0;
+    }
+
     /// The time of the newest stamp that a retained message in it ever had (ns).
     #[must_use]
     pub(crate) const fn newest_stamp(&self) -> u64 {
@@ -496,6 +507,7 @@ impl Opened {
         quiet.give_back(
             self.alive_at_ms,
             now_ms,
+            !self.is_of_cluster,
             &mut cleared,
             &mut each,
             &mut retain,

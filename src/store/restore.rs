@@ -105,18 +105,21 @@ impl Quiet<'_> {
     }
 
     /// Takes out what is over by now, and notes that nobody is connected: since `alive_at_ms`, which is when the process
-    /// last said that it lives (by the calendar). Bodies of what is left, as far as they were read ahead.
+    /// last said that it lives (by the calendar). Bodies of what is left, as far as they were read ahead. Without
+    /// `ends_sessions` those that have expired stay for their shards to end.
     pub(crate) fn clear(
         &mut self,
         alive_at_ms: u64,
         now_ms: u64,
+        ends_sessions: bool,
         cleared: &mut Cleared,
     ) -> Result<Ahead> {
         self.sweep(
             Table::Sessions,
             |_, key, value| {
                 let row: SessionRow<'_> = decode(value)?;
-                let is_over = row.is_over(row.left_at_ms.unwrap_or(alive_at_ms), now_ms);
+                let is_over =
+                    ends_sessions && row.is_over(row.left_at_ms.unwrap_or(alive_at_ms), now_ms);
                 let is_wrong = is_over || row.left_at_ms.is_none();
                 let client_id = rows::text(key)?.to_owned();
                 Ok(is_wrong.then_some((client_id, row.left_at_ms, is_over)))
@@ -307,13 +310,14 @@ impl Quiet<'_> {
         &mut self,
         alive_at_ms: u64,
         now_ms: u64,
+        ends_sessions: bool,
         cleared: &mut Cleared,
         each: Take<'_>,
         retain: &mut (dyn FnMut(Op) -> anyhow::Result<()> + Send),
     ) -> anyhow::Result<()> {
         let walk = self.engine.walk(Table::Retained)?;
         let mut give_sessions = |quiet: &mut Self| {
-            let ahead = quiet.clear(alive_at_ms, now_ms, cleared)?;
+            let ahead = quiet.clear(alive_at_ms, now_ms, ends_sessions, cleared)?;
             quiet.stream(ahead, each)
         };
         let expired = match walk {

@@ -26,6 +26,9 @@ use crate::args::StoreCommand;
 use crate::logging::Ended;
 use crate::settings::Secret;
 
+#[cfg(feature = "doubles")]
+mod estates;
+
 /// The embedded ones.
 const WAYS: [StorageWay; 2] = [StorageWay::Redb, StorageWay::Fjall];
 
@@ -134,8 +137,8 @@ const HASH_SEED: u64 = 7;
 /// A store that is opened anew whenever something is asked back.
 struct Reopened {
     way: StorageWay,
-    /// And a name that no other store there has.
-    redis: Option<(Arc<Server>, String)>,
+    /// Opens one that is in no directory.
+    remote: Option<Box<dyn Fn() -> Box<dyn Engine>>>,
     directory: Directory,
     open: Option<(Box<dyn Engine>, Book)>,
 }
@@ -144,24 +147,29 @@ impl Reopened {
     fn new(way: StorageWay) -> Self {
         Self {
             way,
-            redis: None,
+            remote: None,
             directory: Directory::new(),
             open: None,
         }
     }
 
     fn redis(server: &Arc<Server>, name: impl ToString) -> Self {
+        let (server, name) = (server.clone(), name.to_string());
+        Self::remote(move || Box::new(server.open(&name)))
+    }
+
+    fn remote(open: impl Fn() -> Box<dyn Engine> + 'static) -> Self {
         Self {
-            redis: Some((server.clone(), name.to_string())),
+            remote: Some(Box::new(open)),
             ..Self::new(StorageWay::Redis)
         }
     }
 
     fn open(&mut self) -> Quiet<'_> {
-        let (way, path, redis) = (self.way, &self.directory.0, &self.redis);
+        let (way, path, remote) = (self.way, &self.directory.0, &self.remote);
         let (engine, book) = self.open.get_or_insert_with(|| {
-            let engine = match redis {
-                Some((server, name)) => Box::new(server.open(name)),
+            let engine = match remote {
+                Some(open) => open(),
                 None => {
                     if !exists(way, path) {
                         create(way, path).expect("it is made");
@@ -210,7 +218,7 @@ fn give_back(
         Ok(())
     };
     quiet
-        .give_back(alive_at_ms, now_ms, cleared, &mut each, &mut retain)
+        .give_back(alive_at_ms, now_ms, true, cleared, &mut each, &mut retain)
         .expect("it can be read");
     in_order(ops, retained)
 }
@@ -631,7 +639,7 @@ fn an_expired_session_is_given_back_with_what_others_of_its_group_are_to_get() {
         let mut cleared = Cleared::default();
         let mut quiet = store.open();
         quiet
-            .clear(1_000, 60_000, &mut cleared)
+            .clear(1_000, 60_000, true, &mut cleared)
             .expect("it is cleared");
         assert_eq!(cleared.sessions, 1, "{way}");
         let ops = store.restored();
@@ -711,7 +719,7 @@ fn what_expired_meanwhile_is_gone() {
         assert_eq!(left_at_ms, Some(10_000));
         let mut quiet = store.open();
         quiet
-            .clear(60_000, 70_000, &mut cleared)
+            .clear(60_000, 70_000, true, &mut cleared)
             .expect("it can be read");
         assert_eq!(cleared.sessions, 2);
     }

@@ -108,7 +108,7 @@ def cut_off(cluster, place, seconds, others=None):
 @contextlib.contextmanager
 def later(cluster, place, seconds):
     """Its wall clock is ahead, from a start on; what elapses is the same for all."""
-    cluster.nodes[place].stop()
+    cluster.nodes[place].kill()
     clock = {"LD_PRELOAD": FAKETIME, "FAKETIME": f"+{seconds}s", "FAKETIME_DONT_FAKE_MONOTONIC": "1"}
     cluster.nodes[place] = cluster.spawn(place, env=clock)
     yield

@@ -36,13 +36,11 @@ from harness.redis import Redis
 
 COUNTS = (
     *("acked", "lost", "qos2_doubled", "qos1_doubled", "misordered", "wills_lost", "wills_twice", "connected_twice"),
-    *("late", "given_up", "fresh", "sessions_lost", "refused", "moving"),
+    *("late", "given_up", "fresh", "sessions_lost", "refused", "moving", "qos1_uncaused"),
 )
 COLUMNS = ("commit", "fault", "store", "dead_node_timeout", "holder_timeout", *COUNTS, "pause", "verdict")
 # for nodes to have their leases, and clients to be let in
 READY_SECONDS = 60
-# the broker's own, which is not named: a previous binary need not know the setting
-DEFAULT_HOLDER_TIMEOUT = 30
 # sessions that set out for another node, within so many seconds, when one of the two is to be killed
 MOVERS, MOVING_SECONDS = 20, 0.1
 # its network is beside those of the nodes
@@ -98,7 +96,6 @@ class Scene:
             client(Receiver, place, "clean-hops", self.senders[other].topics, clean=True, stay=1),
         ]
         groups = []
-        # who hears all publishers takes one QoS: a queue in which the two alternate waits for the disk at each change
         for qos in (1, 2):
             topics = f"numbered/+/{qos}"
             receivers += everywhere(Receiver, f"q{qos}-sub", topics)
@@ -140,6 +137,7 @@ class Scene:
         crowd.during(stack.close)
         crowd.during(lambda: self.cluster.await_ready(*self.remaining, seconds=READY_SECONDS))
         ended = time.monotonic()
+        tally.fault = began, ended
         # the timeout runs from the last lease on
         if ended - began + LEASE_SECONDS >= plan.holder_timeout:
             tally.down_at = down_at
@@ -332,9 +330,7 @@ def redis_for(plan, network):
 def run(plan, network=None, parent="target"):
     """The figures of one run by column, and the details if it has failed."""
     fault = FAULTS[plan.fault]
-    timeouts = {"dead-node-timeout": f"{plan.dead_node_timeout}s"}
-    if plan.holder_timeout != DEFAULT_HOLDER_TIMEOUT:
-        timeouts["holder-timeout"] = f"{plan.holder_timeout}s"
+    timeouts = {"dead-node-timeout": f"{plan.dead_node_timeout}s", "holder-timeout": f"{plan.holder_timeout}s"}
     with (
         redis_for(plan, network) as redis,
         running(parent, network=network, store=plan.store, redis=redis, cluster=timeouts, program=plan.previous) as cluster,
@@ -379,7 +375,7 @@ def arguments():
     flag("--holder-timeout", type=int, default=Plan.holder_timeout, metavar="SECONDS", help="300, which is longer than each fault")
     flag("--seconds", type=float, help="how long each fault lasts, instead of its own time")
     flag("--rate", type=float, default=Plan.rate, help="messages per second of each of the five publishers (100)")
-    flag("--store", choices=("redb", "fjall", "redis"), default=Plan.store)
+    flag("--store", choices=("redb", "fjall", "redis", "memory"), default=Plan.store)
     flag("--for-good", action="store_true", help="only kills of one node, which never returns; dead-node-timeout is 10 (redis)")
     flag("--previous", type=lambda path: Path(path).resolve(), metavar="BINARY", help="what nodes run before a rolling restart")
     flag("--patience", type=float, default=Plan.patience, metavar="SECONDS", help="how long nothing may come at the end (60)")
@@ -409,7 +405,7 @@ def main():
             patience=asked.patience,
             store=asked.store,
             dead_node_timeout=asked.dead_node_timeout or (10, 300)[number % 2],
-            holder_timeout=DEFAULT_HOLDER_TIMEOUT if fault in previous else asked.holder_timeout,
+            holder_timeout=asked.holder_timeout,
             previous=previous.get(fault),
             for_good=asked.for_good,
         )

@@ -1,13 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
 """Steps that tests of persistent sessions in a cluster share."""
 
+import contextlib
+import subprocess
+import time
+
+import pytest
+
 from harness import V5, Deadline, unique
 from harness.cluster import get
+from harness.namespaces import Namespaces
 from harness.wire import CONNACK, Wire, connect, disconnect, persistent
 
 UNAVAILABLE, TAKEN_OVER = 0x88, 0x8E
 # at most; it takes about 15 with a `dead-node-timeout` of 10
 ADOPTION_SECONDS = 90
+# the shortest that a node takes
+HASTY = {"lease": "1s", "dead-node-timeout": "3s"}
 
 
 def unavailable(version):
@@ -47,10 +56,10 @@ def leave(wire, reason=None, block=None):
     wire.close()
 
 
-def sleeper(node, topic_filter, version=V5):
+def sleeper(node, topic_filter, version=V5, **settings):
     """The name of a new session with this subscription, whose client is away."""
     name = unique("c")
-    wire, _ = admitted(node, version, name)
+    wire, _ = admitted(node, version, name, **settings)
     wire.subscribe(topic_filter, 2)
     leave(wire)
     return name
@@ -63,11 +72,31 @@ def payloads_so_far(wire, publisher, topic, qos):
     return list(iter(lambda: wire.expect_message().payload, marker))
 
 
+def namespaces(count):
+    """A context with so many networks; the test is skipped where there can be none."""
+    try:
+        return contextlib.closing(Namespaces(count))
+    except (OSError, subprocess.CalledProcessError):
+        pytest.skip("faults of the network need root, iproute2 and nftables")
+
+
+def throughout(seconds):
+    """Moments to look at what has to outlast a timeout."""
+    end = time.monotonic() + seconds
+    while time.monotonic() < end:
+        time.sleep(0.1)
+        yield
+
+
+def is_logged(cluster, words):
+    return any(words in line for node in cluster.nodes for line in list(node.lines))
+
+
 def await_adoption(cluster, place):
     """Returns once another node has all sessions of this one."""
     deadline = Deadline(f"node{place + 1} is adopted", ADOPTION_SECONDS)
     said = f"all sessions of a dead node are adopted node=node{place + 1}"
-    while not any(said in line for node in cluster.nodes for line in list(node.lines)):
+    while not is_logged(cluster, said):
         deadline.pause()
 
 

@@ -3,6 +3,8 @@
 
 * lost: acknowledged (PUBACK, PUBREC), and never delivered to a persistent session that wanted it, or to none of a shared group;
 * qos2_doubled, qos1_doubled: delivered more than once to a session, or within a shared group. QoS 1 may be;
+* qos1_uncaused: those of qos1_doubled that the fault does not explain, since they had come a lease before it or were published
+  a lease after it, among clients that change their node only when they have to;
 * misordered: first delivered after a later one of the same connection of a publisher, topic and QoS. What was sent on two
   connections has no place in that order, and there is none within a group;
 * wills_lost, wills_twice: at each persistent session that subscribed to them;
@@ -19,10 +21,14 @@ Where a node was down for `holder-timeout` sessions may start fresh, and these a
 """
 
 import collections
+import math
 
 from crash.crash import acknowledged_by
 
-BROKEN = ("lost", "qos2_doubled", "misordered", "wills_lost", "wills_twice", "connected_twice", "sessions_lost", "refused")
+BROKEN = (
+    *("lost", "qos2_doubled", "qos1_uncaused", "misordered"),
+    *("wills_lost", "wills_twice", "connected_twice", "sessions_lost", "refused"),
+)
 # a node that is cut off goes on delivering until its lease is over
 LEASE_SECONDS = 2
 # in the details: messages for each client and finding, and lines of a client's diary
@@ -39,6 +45,8 @@ class Tally:
         self.counts = collections.Counter()
         self.details = []
         self.concerned = set()
+        # from its beginning until all nodes were ready again
+        self.fault = (-math.inf, math.inf)
 
     @property
     def broken(self):
@@ -78,6 +86,7 @@ class Tally:
             repeated = doubled(audience)
             for qos in (1, 2):
                 self.add(f"qos{qos}_doubled", audience, [key for key in repeated if key[1] == qos])
+            self.add("qos1_uncaused", audience, [key for key in repeated if key[1] == 1 and self.is_uncaused(key, audience)])
             if len(audience) == 1:
                 self.add("late" if self.may_start_fresh(audience[0]) else "misordered", audience, self.overtaken(audience[0]))
         for client in self.crowd.clients:
@@ -89,6 +98,13 @@ class Tally:
         for name, place in self.crowd.abandoned.values():
             self.counts["connected_twice"] += 1
             self.tell(name, f"still has a former connection to node{place + 1}")
+
+    def is_uncaused(self, key, audience):
+        sender, (began, ended) = self.senders[key[0]], self.fault
+        if any(each.stay < math.inf for each in audience) or (sender.stay < math.inf and key in sender.repeated):
+            return False
+        came_at = min(moment.at for each in audience for moment in each.arrivals.get(key, ()))
+        return came_at < began - LEASE_SECONDS or sender.sent[key].at > ended + LEASE_SECONDS
 
     def count_wills(self, mortals, heirs):
         for heir in heirs:

@@ -5,11 +5,28 @@ import contextlib
 
 import pytest
 
-from cluster.faults import stopped
-from cluster.keeping import READY_SECONDS, Plan, run
-from cluster.sessions import admitted, await_adoption, await_held, leave, payloads_so_far, resumed, sleeper
-from harness import V5, unique
+from cluster.faults import cut_off, stopped
+from cluster.figures import running
+from cluster.keeping import READY_SECONDS, REDIS_PLACE, Plan, redis_for, run
+from cluster.sessions import (
+    HASTY,
+    admitted,
+    await_adoption,
+    await_held,
+    is_logged,
+    leave,
+    namespaces,
+    payloads_so_far,
+    resumed,
+    sleeper,
+    throughout,
+)
+from harness import V5, Deadline, unique
+from harness.cluster import Cluster, get
 from harness.redis import Redis
+
+# longer than an heir listens to a store
+PULSE_SECONDS = 13
 
 
 @pytest.fixture
@@ -47,3 +64,55 @@ def test_a_stopped_node_is_adopted_and_begins_anew_without_what_it_had(redis, ow
     assert clients[early].expect_message().payload == b"end"
     assert [clients[late].expect_message().payload for _ in range(3)] == [b"queued", b"held", b"end"]
     assert payloads_so_far(clients[late], admitted(third, V5, unique("c"))[0], topic, 2) == []
+
+
+def test_a_node_that_is_cut_off_and_reaches_redis_keeps_its_sessions(tmp_path):
+    with (
+        namespaces(REDIS_PLACE + 1) as network,
+        redis_for(Plan("partition-10s", store="redis"), network) as redis,
+        running(tmp_path, network=network, store="redis", redis=redis, cluster=dict(HASTY)) as cluster,
+    ):
+        cluster.await_ready()
+        with cluster.inside(2):
+            name = sleeper(cluster.nodes[2], unique("t/"))
+            publisher, _ = admitted(cluster.nodes[2], V5, unique("c"), clean=True, block=None)
+        with cut_off(cluster, 2, 0):
+            deadline = Deadline("node3 is taken for dead", READY_SECONDS)
+            while not is_logged(cluster, "a node is dead"):
+                deadline.pause()
+            for _ in throughout(PULSE_SECONDS):
+                # on a busy machine the commits of an idle node may come late
+                publisher.publish("pulse", b"x", retain=True)
+                assert not is_logged(cluster, "adopts the sessions")
+        cluster.await_ready(seconds=READY_SECONDS)
+        with cluster.inside(2):
+            resumed(cluster.nodes[2], V5, name)
+
+
+def test_drained_heirs_adopt_a_session_and_what_another_dead_node_kept_for_it(request, tmp_path, redis):
+    timeouts, topic = {"link-stall": "1s", "holder-timeout": "300s"}, unique("t/")
+    cluster = Cluster(5, directory=tmp_path, store="redis", redis=redis, cluster=timeouts, at_once=True, level="info")
+    request.addfinalizer(cluster.kill)
+    cluster.await_votes()
+    cluster.await_ready()
+    *heirs, sender, holder = cluster.nodes
+
+    def order(what):
+        for number, heir in enumerate(heirs, 1):
+            assert get(heir, f"/api/v1/node/node{number}/{what}", method="POST")[0] == 200
+
+    name, payloads = sleeper(holder, topic), [b"%d" % number for number in range(3)]
+    publisher, _ = admitted(sender, V5, unique("c"))
+    order("drain")
+    holder.kill()
+    for payload in payloads:
+        assert publisher.publish(topic, payload, qos=2).reason == 0
+    sender.kill()
+    for place in (3, 4):
+        await_adoption(cluster, place)
+    order("undrain")
+    cluster.await_ready(0, 1, 2)
+    client = resumed(heirs[0], V5, name)
+    assert sorted(client.expect_message().payload for _ in payloads) == payloads
+    for heir in heirs:
+        assert payloads_so_far(client, admitted(heir, V5, unique("c"))[0], topic, 2) == []

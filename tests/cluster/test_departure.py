@@ -5,7 +5,8 @@ import time
 
 import pytest
 
-from harness import V5, V311, Deadline
+from cluster.sessions import admitted, payloads_so_far
+from harness import V5, V311, Deadline, unique
 from harness.cluster import Cluster, get
 from harness.wire import CONNACK, DISCONNECT, Wire, connect, opened, persistent, properties, will_of
 
@@ -17,12 +18,12 @@ def start(tmp_path):
     """Starts a node for each reference (None: it has none); `leave` is that of the last one."""
     cluster = Cluster(0, directory=tmp_path, places=3)
 
-    def start(*references, leave="drain"):
+    def start(*references, leave="drain", **settings):
         for place, reference in enumerate(references):
             env = {"CORQTT_SERVER_REFERENCE": reference} if reference else {}
             if place == len(references) - 1:
                 env["CORQTT_LEAVE"] = leave
-            cluster.nodes.append(cluster.spawn(place, env=env))
+            cluster.nodes.append(cluster.spawn(place, env=env, **settings))
         cluster.await_votes()
         deadline = Deadline("all nodes are linked")
         for node in cluster.nodes:
@@ -83,12 +84,10 @@ def refusal(node, version=V5, **settings):
 
 def test_a_drained_node_sends_clients_away_and_keeps_their_sessions(start):
     first, second, third = start(ONE, TWO, THREE)
-    watcher, _ = opened(first)
-    watcher.subscribe("wills", 1)
-    will = will_of(V5, "wills", b"gone")
-    clean, _ = opened(third, will=will)
+    publisher, _ = opened(first)
+    clean, _ = opened(third)
     old, _ = opened(third, V311)
-    kept, _ = opened(third, V5, "kept", will=will, **persistent(V5))
+    kept, _ = opened(third, V5, "kept", **persistent(V5))
     kept.subscribe("news", 1)
     # nobody is sent to a node that is drained itself
     assert order(second, "node2/drain")[0] == 200
@@ -101,7 +100,7 @@ def test_a_drained_node_sends_clients_away_and_keeps_their_sessions(start):
     assert status == 503
     assert "drained" in answer["detail"]
     assert get(third, "/healthz")[0] == 200
-    assert watcher.publish("news", b"meanwhile", qos=1).reason == 0
+    assert publisher.publish("news", b"meanwhile", qos=1).reason == 0
 
     assert order(first, "node2/undrain") == (200, {"node": "node2", "drained": False})
     deadline = Deadline("undrained nodes are named, and ready")
@@ -110,8 +109,31 @@ def test_a_drained_node_sends_clients_away_and_keeps_their_sessions(start):
     assert order(third, "node3/undrain")[0] == 200
     kept, _ = opened(third, V5, "kept", **persistent(V5))
     assert kept.expect_message().payload == b"meanwhile"
-    kept.publish("wills", b"none before this", qos=1)
-    assert watcher.expect_message().payload == b"none before this"
+
+
+@pytest.mark.parametrize("cause", ("order", "sigterm"))
+def test_the_will_of_a_client_that_is_sent_away_is_published_only_if_it_stays_away(start, cause):
+    first, second, third = start(ONE, TWO, THREE, mqtt={"limits": {"drain-timeout": "6s"}})
+    watcher, _ = admitted(first, V5, "watcher")
+    watcher.subscribe("wills", 1)
+    clients = [opened(third, V5, name, will=will_of(V5, "wills", name.encode()), will_qos=1)[0] for name in ("back", "away")]
+    for client in clients:
+        # behind this SUBACK every node has its will
+        client.subscribe(unique("t/"))
+    began = time.monotonic()
+    if cause == "order":
+        assert order(third, "node3/drain")[0] == 200
+    else:
+        third.terminate()
+    for client in clients:
+        told(client)
+    back, _ = admitted(second, V5, "back", clean=True, block=None)
+    assert watcher.expect_message().payload == b"away"
+    assert time.monotonic() - began >= 6
+    deadline = Deadline("no will is left")
+    while first.metric("corqtt_table_rows", table="wills"):
+        deadline.pause()
+    assert payloads_so_far(watcher, back, "wills", 1) == []
 
 
 def test_clients_of_a_drained_node_do_not_go_all_at_once(start):

@@ -4,8 +4,14 @@
 import contextlib
 import signal
 
+import pytest
+
+from cluster.faults import follower
+from cluster.figures import running
+from cluster.sessions import HASTY, is_logged, namespaces, throughout
 from harness import V5, Deadline, unique
 from harness.cluster import PORTS, Cluster, free_ports, get
+from harness.namespaces import run
 from harness.wire import CONNACK, DISCONNECT, PUBACK, PUBLISH, Wire, connect, persistent, publish
 from harness.wire import opened as opened_as
 
@@ -120,3 +126,19 @@ def test_a_node_may_start_without_its_cluster(tmp_path):
     opened_as(cluster.nodes[2], V5, name)
     assert early.expect(DISCONNECT).reason == 0x8E
     cluster.stop()
+
+
+@pytest.mark.parametrize("port, loss", [("bind-port", "notify leave"), ("peer-port", "link to a peer is down")])
+def test_a_node_that_is_heard_in_one_way_is_not_dead(tmp_path, port, loss):
+    with namespaces(3) as network, running(tmp_path, network=network, cluster=dict(HASTY)) as cluster:
+        cluster.await_ready()
+        place = follower(cluster)
+        marks = {other: cluster.nodes[other].log_mark() for other in range(3) if other != place}
+        for other in marks:
+            for sender, receiver in ((place, other), (other, place)):
+                packets = f"ip saddr {network.host(sender)} th dport {cluster.ports[receiver][port]}"
+                run(*network.prefix(receiver), "nft", f"add rule inet cut in {packets} drop")
+        for other, mark in marks.items():
+            cluster.nodes[other].await_line(loss, since=mark)
+        for _ in throughout(4):
+            assert not is_logged(cluster, "a node is dead")

@@ -1,13 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """One short run for each kind of fault; `scripts/cluster.sh keeping` does them in full."""
 
-import contextlib
-import subprocess
-
 import pytest
 
 from cluster.keeping import FAULTS, Plan, run
-from harness.namespaces import Namespaces
+from cluster.sessions import namespaces
 
 # fault -> seconds; 4 are more than a lease and than `link-stall`
 SHORT = {
@@ -31,11 +28,7 @@ def network(fault):
     if not FAULTS[fault].needs_network:
         yield None
         return
-    try:
-        made = Namespaces(3)
-    except (OSError, subprocess.CalledProcessError):
-        pytest.skip("faults of the network need root, iproute2 and nftables")
-    with contextlib.closing(made):
+    with namespaces(3) as made:
         yield made
 
 

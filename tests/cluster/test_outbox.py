@@ -1,11 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
 """Messages for sessions whose node is down, and their clients."""
 
+import os
 import time
 
-from cluster.sessions import admitted, attempt, await_held, payloads_so_far, resumed, sleeper, unavailable
+import pytest
+
+from cluster.sessions import admitted, attempt, await_held, payloads_so_far, resumed, sleeper, throughout, unavailable
 from harness import V5, V311, Deadline, unique
-from harness.wire import opened
+from harness.wire import opened, persistent
 
 QUOTA_EXCEEDED = 0x97
 SOON = {"link-stall": "1s"}
@@ -70,6 +73,11 @@ def test_a_full_outbox_refuses_and_keeps_what_it_has(own_cluster):
         assert taken <= 16, "more than the outbox has room for"
     assert reason == QUOTA_EXCEEDED
     assert taken > 0
+    for percent in ("percent=5", "percent=8"):
+        cluster.nodes[0].await_line("an outbox fills up", percent)
+    deadline, shards = Deadline("the refusal is counted"), range(int(os.environ.get("CORQTT_TEST_SHARDS", "1")))
+    while sum(cluster.nodes[0].metric("corqtt_messages_dropped_total", shard=at, reason="outbox-full") for at in shards) != 1:
+        deadline.pause()
     # nobody gets what is refused, or each repeat would be one more copy
     watcher, _ = opened(cluster.nodes[0])
     watcher.subscribe(topic, 0)
@@ -136,11 +144,13 @@ def test_clients_wait_for_the_node_that_holds_their_sessions(own_cluster):
         assert [client.expect_message().payload for _ in range(2)] == [b"queued", b"held"]
 
 
-def test_a_session_starts_fresh_without_its_holder_and_gets_what_was_stranded_late(own_cluster):
+@pytest.mark.parametrize("expires", (False, True), ids=("lasts", "expires-meanwhile"))
+def test_a_session_starts_fresh_without_its_holder_and_gets_what_was_stranded_late(own_cluster, expires):
     """As far as it has subscribed to that again."""
     cluster, base = own_cluster(cluster=SOON | {"holder-timeout": "6s"}), unique("t")
     topic = f"{base}/wanted"
-    name = sleeper(cluster.nodes[2], f"{base}/+")
+    name = sleeper(cluster.nodes[2], f"{base}/+", **persistent(V5, 12 if expires else 600))
+    expired_at = time.monotonic() + 13
     publisher, _ = opened(cluster.nodes[0])
     publisher.publish(f"{base}/other", b"not wanted any more", qos=1)
     for qos in (1, 2):
@@ -151,6 +161,9 @@ def test_a_session_starts_fresh_without_its_holder_and_gets_what_was_stranded_la
     assert not connack.resumed
     client.subscribe(topic, 2)
     early = payloads_so_far(client, publisher, topic, 2)
+    if expires:
+        for _ in throughout(expired_at - time.monotonic()):
+            client.expect_alive()
     cluster.bring_back(2)
     late = [client.expect_message().payload for _ in range(3 - len(early))]
     assert sorted(early + late) == [b"held", b"queued 1", b"queued 2"]

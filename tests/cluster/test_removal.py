@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from cluster.sessions import await_held
+from cluster.sessions import await_held, resumed, sleeper
 from harness import V5, Deadline, unique
 from harness.cluster import Cluster, get
 from harness.wire import opened, persistent, will_of
@@ -28,10 +28,9 @@ def await_states(node, wanted):
 @pytest.mark.parametrize("leave, left", [("leave", {}), ("drain", {"node3": "dead"}), ("now", {"node3": "dead"})])
 def test_a_node_takes_leave_as_it_was_told_to(tmp_path, leave, left):
     # the others agree without it
-    cluster = Cluster(2, directory=tmp_path)
+    cluster = Cluster(2, directory=tmp_path, mqtt={"limits": {"drain-timeout": "1s"}})
     first, _ = cluster.nodes
-    cluster.settings["env"] = {"CORQTT_LEAVE": leave}
-    last = cluster.spawn(2)
+    last = cluster.spawn(2, env={"CORQTT_LEAVE": leave}, mqtt={})
     stay = {"node1": "alive", "node2": "alive"}
     await_states(first, stay | {"node3": "alive"})
     topic = unique("t/")
@@ -39,7 +38,7 @@ def test_a_node_takes_leave_as_it_was_told_to(tmp_path, leave, left):
     watcher.subscribe(topic, 1)
     client, _ = opened(last, V5, unique("c"), will=will_of(V5, topic, b"gone"))
     last.stop()
-    # sent by the node itself, or by the other one
+    # by another node, which waits for a client that was sent away as long as its own drain-timeout says
     assert watcher.expect_message().payload == b"gone"
     await_states(first, stay | left)
     client.close()
@@ -47,7 +46,23 @@ def test_a_node_takes_leave_as_it_was_told_to(tmp_path, leave, left):
         # nobody waits for it
         publisher, _ = opened(first, V5, unique("c"))
         assert publisher.publish(topic, b"alone", qos=1).reason == 0
-    cluster.stop()
+    cluster.kill()
+
+
+def test_a_node_with_something_in_its_outbox_stays_a_member(own_cluster):
+    settings = {"env": {"CORQTT_LEAVE": "leave"}, "mqtt": {"limits": {"drain-timeout": "4s"}}}
+    cluster, topic = own_cluster(cluster={"link-stall": "1s", "holder-timeout": "300s"}, **settings), unique("t/")
+    _, second, third = cluster.nodes
+    name = sleeper(third, topic)
+    publisher, _ = opened(second)
+    third.kill()
+    assert publisher.publish(topic, b"held", qos=1).reason == 0
+    publisher.close()
+    second.terminate()
+    assert second.wait() != 0
+    second.await_line("has not left the cluster for good")
+    cluster.bring_back(1, 2)
+    assert resumed(cluster.nodes[2], V5, name).expect_message().payload == b"held"
 
 
 def test_only_a_dead_node_is_removed_and_only_by_force(cluster):

@@ -31,6 +31,12 @@ def fence(cluster, watchers, base):
     return [sorted(messages_until(watcher, end)) for watcher in watchers]
 
 
+def test_a_will_above_will_row_max_is_warned_of(cluster):
+    name = unique("c")
+    with_will(cluster.nodes[0], unique("t/"), name=name, payload=bytes(17 << 10)).close()
+    cluster.nodes[0].await_line("larger than will-row-max", name)
+
+
 def test_wills_of_a_dead_node_are_sent_once(cluster):
     """Whichever node sends them, also when the dead one is back with what its store kept; one that its client took back, or
     that was sent, is not sent."""

@@ -316,12 +316,10 @@ impl Process {
         began_ns: u64,
     ) -> anyhow::Result<Self> {
         let mut config = wiring::config(settings, &mut Vec::new())?;
-        let opened = node.disk.as_mut().map(Disk::open).transpose()?;
+        let mut opened = node.disk.as_mut().map(Disk::open).transpose()?;
         let mut newest = 0;
-        if let Some(opened) = &opened {
-            config.hash_seed = opened.hash_seed;
-            config.start = opened.start;
-            config.calendar = opened.calendar;
+        if let Some(opened) = &mut opened {
+            opened.serve(&mut config);
             newest = opened.newest_stamp();
         }
         let config = Arc::new(config);
@@ -511,6 +509,7 @@ async fn join(
         inboxes: inboxes.to_vec(),
         owner: Arc::new(wiring::owner(config)),
         connect_timeout: settings.limits.connect_timeout,
+        drain_timeout: settings.limits.drain_timeout,
         copies: copies.clone(),
         calendar: config.calendar,
         cpu: None,

@@ -595,3 +595,20 @@ pub(crate) async fn ask_to_join(
     let asked = peers.ask(member, JOIN, name, JOIN_MAX).await;
     asked.unwrap_or(Err(RaftFailure::NoLeader))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_hello_of_another_cluster_is_refused() {
+        let hello = |node, cluster| Hello {
+            node: NodeId::new(node).expect("not 0"),
+            name: "node".into(),
+            cluster: NonZeroU64::new(cluster),
+            links: SocketAddr::from(([127, 0, 0, 1], 1)),
+        };
+        let refusals = [0, 7, 8].map(|cluster| hello(1, 7).refusal(&hello(2, cluster)));
+        assert_eq!(refusals, [None, None, Some("a node of another cluster")]);
+    }
+}

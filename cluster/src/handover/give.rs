@@ -109,6 +109,8 @@ impl HandOvers {
                 .ok_or(Hindrance::Ended)?
                 .awaited,
         );
+        awaited.sort_unstable();
+        awaited.dedup();
         let is_whole = self.await_arrival(&awaited, cut).await?;
         loop {
             if let Reply::Copy(copy) = self

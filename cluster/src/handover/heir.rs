@@ -298,6 +298,7 @@ impl Heir {
 
     /// Hand-overs that share their cut.
     async fn adopt(&self, clients: &[CompactString]) -> Outcome<()> {
+        let death = self.node.await_wills().await;
         let shadowing = stream::iter(clients.to_vec()).map(|client_id| self.shadow(client_id));
         let shadows: Vec<_> = shadowing.buffer_unordered(AT_ONCE).collect().await;
         if shadows.contains(&Err(Hindrance::NoRoom)) {
@@ -309,6 +310,7 @@ impl Heir {
         };
         let cut = self.node.propose(first, *began, Stage::Cut).await?;
         let is_whole = self.collect(cut).await?;
+        self.node.no_death_since(death)?;
         let finish = |(client_id, began): (CompactString, u64)| async move {
             let (of, calendar) = (client_id.clone(), self.calendar);
             let copy = self.with(move |estate, _| {

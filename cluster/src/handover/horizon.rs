@@ -34,6 +34,8 @@ struct Peer {
     unlinked_since: Option<Instant>,
     /// Since when it has not reached that floor: it may be cut off from the leader alone.
     lags: Option<(Instant, u64)>,
+    /// The last death of which the shards know that it is wound up.
+    wound_up: Option<u64>,
 }
 
 impl Horizon {
@@ -65,9 +67,28 @@ impl HandOvers {
     /// The other members of which something may still come.
     pub(super) fn senders(&self) -> Vec<NodeId> {
         let mut members = self.members();
-        self.proposer
-            .look(|tables| members.retain(|node| !tables.is_wound_up(*node)));
+        members.retain(|node| {
+            let told = lock(&self.horizon.peers)
+                .get(node)
+                .and_then(|peer| peer.wound_up);
+            told.is_none() || told != self.proposer.look(|tables| tables.died_at(*node))
+        });
         members
+    }
+
+    /// What the shards are told of these members now; see [`Ask::Tidy`].
+    pub(super) fn note_wound_up(&self, members: &[NodeId]) -> Vec<(u64, u64)> {
+        let note = |&node: &NodeId| {
+            let now = self
+                .proposer
+                .look(|tables| tables.died_at(node).filter(|_| tables.is_wound_up(node)));
+            let mut peers = lock(&self.horizon.peers);
+            let known = &mut peers.entry(node).or_default().wound_up;
+            // a process that stood still counts another start before it finds its store taken
+            *known = now.or(*known);
+            Some((node.0.get(), (*known)?))
+        };
+        members.iter().filter_map(note).collect()
     }
 
     /// For how long there has been no link to a member, to the second.
@@ -167,7 +188,7 @@ impl HandOvers {
                     Reply::Floor(floor) => floor,
                     _ => 0,
                 });
-            let floor = floors.min().unwrap_or(0);
+            let floor = floors.chain(self.floor_of_wills()).min().unwrap_or(0);
             if floor >= wanted || Instant::now() >= until {
                 return floor;
             }

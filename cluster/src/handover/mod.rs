@@ -19,6 +19,7 @@ mod give;
 mod heir;
 mod horizon;
 mod take;
+mod wills;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -42,6 +43,7 @@ use crate::entry::{Entry, NodeId, Stage};
 use crate::exchange::Exchange;
 use crate::machine::{Answer, Machine, Move};
 use crate::threads::lock;
+use crate::wills::OwnWills;
 
 /// Sessions that come to a node at a time, or that it gives away when it leaves.
 const AT_ONCE: usize = 64;
@@ -64,6 +66,8 @@ pub struct Holder {
     pub tell: Box<dyn Fn(usize, Told) + Send + Sync>,
     /// Its clients.
     pub clients: Arc<Mutex<OwnClients>>,
+    /// Their wills.
+    pub wills: Arc<Mutex<OwnWills>>,
     /// How long it may trust the tables.
     pub lease: Arc<Lease>,
     /// What expires there does so by it.
@@ -96,6 +100,9 @@ pub struct HandOvers {
     /// Sessions that are going, by the index that their hand-over began with.
     giving: Mutex<BTreeMap<u64, give::Giving>>,
     horizon: horizon::Horizon,
+    /// The horizon that ends all of the shards' tenures.
+    tenures_until: AtomicU64,
+    mourning: Mutex<wills::Mourning>,
     /// When each peer said last that its store has no room.
     full: Mutex<BTreeMap<NodeId, Instant>>,
     /// The dead nodes whose stores this one has.
@@ -192,12 +199,15 @@ impl HandOvers {
             places: Semaphore::new(AT_ONCE),
             giving: Mutex::default(),
             horizon: horizon::Horizon::default(),
+            tenures_until: AtomicU64::new(0),
+            mourning: Mutex::default(),
             full: Mutex::default(),
             estates: Mutex::default(),
             estates_turn: tokio::sync::Mutex::default(),
         });
         proposer.answer_with(&hand_overs);
         proposer.spawn(hand_overs.clone().tend());
+        proposer.spawn(hand_overs.clone().keep_tidy());
         if let Some(estates) = hand_overs.holder.estates.clone() {
             proposer.spawn(hand_overs.clone().watch_estates(estates));
         }
@@ -221,6 +231,7 @@ impl HandOvers {
         let replies = self.ask_shards(&Ask::Tidy {
             members: members.iter().map(|node| node.0.get()).collect(),
             full: full.keys().map(|node| node.0.get()).collect(),
+            wound_up: self.note_wound_up(&members),
             arrived: self.horizon.arrived(),
             applied: self.proposer.look(Machine::applied),
         });
@@ -278,18 +289,32 @@ impl HandOvers {
         in_time(answering).await
     }
 
+    /// What may wait for peers for long.
     async fn tend(self: Arc<Self>) {
+        loop {
+            sleep(TIDY_PERIOD).await;
+            if self.holder.lease.is_current() {
+                self.void_stuck().await;
+                self.advance_horizon(self.tenures_until.load(Ordering::Relaxed))
+                    .await;
+            }
+        }
+    }
+
+    /// What has to be done on time: a pause ends unless it is asked for again.
+    async fn keep_tidy(self: Arc<Self>) {
         loop {
             sleep(TIDY_PERIOD).await;
             self.watch_links();
             if self.holder.lease.is_current() {
-                self.void_stuck().await;
                 let left = self.tidy().await;
+                self.tenures_until.store(left.until, Ordering::Relaxed);
                 if left.is_full {
                     let members = self.members().into_iter();
-                    join_all(members.map(|peer| self.ask_peer(peer, &Question::Pause))).await;
+                    let pauses = members.map(|peer| self.ask_peer(peer, &Question::Pause));
+                    // who is silent sends nothing either
+                    let _ = timeout(TIDY_PERIOD, join_all(pauses)).await;
                 }
-                self.advance_horizon(left.until).await;
             }
         }
     }

@@ -30,6 +30,7 @@ impl HandOvers {
     pub(super) async fn take(self: &Arc<Self>, client_id: &str) -> Outcome<()> {
         let me = self.proposer.me();
         let place = self.places.acquire().await.map_err(|_| Hindrance::NoRoom)?;
+        let death = self.await_wills().await;
         if self.proposer.look(|tables| tables.is_moving(client_id, me))
             || lock(&self.taking).contains(client_id)
         {
@@ -55,7 +56,7 @@ impl HandOvers {
         place.forget();
         let running = tokio::spawn(async move {
             let began = Instant::now();
-            let outcome = this.run(&client_id).await;
+            let outcome = this.run(&client_id, death).await;
             lock(&this.taking).remove(&client_id);
             this.places.add_permits(1);
             let (client, from) = (client_id.as_str(), holder.name.as_str());
@@ -72,10 +73,11 @@ impl HandOvers {
         running.await.unwrap_or(Err(Hindrance::Ended))
     }
 
-    /// From the first entry to the last.
-    async fn run(self: &Arc<Self>, client_id: &CompactString) -> Outcome<()> {
+    /// From the first entry to the last; `death` as [`Self::await_wills`] gave it.
+    async fn run(self: &Arc<Self>, client_id: &CompactString, death: u64) -> Outcome<()> {
         let own = self.freeze(client_id).await?;
         let end = self.fetch(client_id, own.from, own.began).await;
+        let end = self.no_death_since(death).and(end);
         self.propose(client_id, own.began, end.unwrap_or(Stage::Void))
             .await?;
         end.map(drop)

@@ -70,6 +70,18 @@ impl Machine {
         row.is_dead.then_some(row.died_at)
     }
 
+    /// The last entry that ended a start of any member; 0: none has.
+    pub(crate) fn last_death(&self) -> u64 {
+        let deaths = self.state.nodes.values().map(|row| row.died_at);
+        deaths.max().unwrap_or(0)
+    }
+
+    /// Some will of a start that is over is to be sent at once; may look at all that are due.
+    pub(crate) fn owes_wills(&self) -> bool {
+        let mut due = self.state.due.iter().flat_map(|(_, wills)| wills);
+        due.any(|will| will.delay_secs == 0 && !corqtt_wire::is_deferred(&will.message))
+    }
+
     /// Nothing can come any more that a dead node had matched.
     pub(crate) fn is_wound_up(&self, node: NodeId) -> bool {
         self.state

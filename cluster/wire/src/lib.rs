@@ -33,6 +33,7 @@ const WILL_VERSION: u8 = 2;
 
 const QOS: u8 = 0b0000_0011;
 const RETAIN: u8 = 0b0000_0100;
+const DEFERRED: u8 = 0b0000_1000;
 
 /// Which stream a link begins to carry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -99,16 +100,25 @@ impl StreamHeader {
     /// # Errors
     /// When they are none that this version knows.
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidWire> {
-        match bytes.split_first() {
-            Some((&VERSION, rest)) => match postcard::take_from_bytes::<Self>(rest) {
-                Ok((header, [])) if header.shard < header.shards && header.shards <= 64 => {
-                    Ok(header)
-                }
-                _ => Err(InvalidWire::Header),
-            },
-            Some((version, _)) => Err(InvalidWire::Version(*version)),
-            None => Err(InvalidWire::Header),
-        }
+        let header: Self = decode(bytes, VERSION, InvalidWire::Header)?;
+        let is_good = header.shard < header.shards && header.shards <= 64;
+        is_good.then_some(header).ok_or(InvalidWire::Header)
+    }
+}
+
+/// A byte with the version, then postcard to the end.
+fn decode<'a, T: Deserialize<'a>>(
+    bytes: &'a [u8],
+    version: u8,
+    malformed: InvalidWire,
+) -> Result<T, InvalidWire> {
+    let (&found, rest) = bytes.split_first().ok_or(malformed)?;
+    if found != version {
+        return Err(InvalidWire::Version(found));
+    }
+    match postcard::take_from_bytes(rest) {
+        Ok((fields, [])) => Ok(fields),
+        _ => Err(malformed),
     }
 }
 
@@ -171,21 +181,27 @@ pub fn encode_will(will: &Will, user: Option<&str>) -> Vec<u8> {
     postcard::to_extend(&fields, vec![WILL_VERSION]).expect("a will is a plain value")
 }
 
+/// Notes in the bytes of a will that its client was sent away: it is void if the client comes to any node in time.
+pub fn defer_will(bytes: &mut [u8]) {
+    if let [WILL_VERSION, flags, ..] = bytes {
+        *flags |= DEFERRED;
+    }
+}
+
+/// Whether [`defer_will`] was called on them.
+#[must_use]
+pub const fn is_deferred(bytes: &[u8]) -> bool {
+    matches!(bytes, [WILL_VERSION, flags, ..] if *flags & DEFERRED != 0)
+}
+
 /// The will of those bytes, to be sent after `delay_secs`, and as whom.
 ///
 /// # Errors
 /// When they are none that this version knows.
 pub fn decode_will(bytes: &[u8], delay_secs: u32) -> Result<(Will, Option<Arc<str>>), InvalidWire> {
-    let rest = match bytes.split_first() {
-        Some((&WILL_VERSION, rest)) => rest,
-        Some((version, _)) => return Err(InvalidWire::Version(*version)),
-        None => return Err(InvalidWire::Will),
-    };
-    let Ok((fields, [])) = postcard::take_from_bytes::<WillFields<'_>>(rest) else {
-        return Err(InvalidWire::Will);
-    };
+    let fields: WillFields<'_> = decode(bytes, WILL_VERSION, InvalidWire::Will)?;
     let qos = QoS::from_bits(fields.flags & QOS).ok_or(InvalidWire::Will)?;
-    let is_good = fields.flags & !(QOS | RETAIN) == 0
+    let is_good = fields.flags & !(QOS | RETAIN | DEFERRED) == 0
         && TopicName::parse(fields.topic).is_ok()
         && PublishProperties::may_be_forwarded(fields.properties);
     if !is_good {

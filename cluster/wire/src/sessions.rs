@@ -12,7 +12,7 @@ use corqtt_port::store::Terms;
 use corqtt_topics::Subscription;
 use serde::{Deserialize, Serialize};
 
-use crate::{InvalidWire, VERSION, as_bytes, decode_will, encode_will};
+use crate::{InvalidWire, VERSION, as_bytes, decode, decode_will, encode_will};
 
 /// Above all sequence numbers: there is always a next one.
 const SEQ_MAX: u64 = 1 << 63;
@@ -28,7 +28,7 @@ pub fn encode_filters(filters: &[Filter]) -> Vec<u8> {
 /// # Errors
 /// When they are not what [`encode_filters`] makes.
 pub fn decode_filters(bytes: &[u8]) -> Result<Vec<Filter>, InvalidWire> {
-    let fields: Vec<FilterFields<'_>> = decode(bytes)?;
+    let fields: Vec<FilterFields<'_>> = decode(bytes, VERSION, InvalidWire::Session)?;
     let filters = fields.iter().map(FilterFields::filter);
     filters.collect::<Option<_>>().ok_or(InvalidWire::Session)
 }
@@ -55,23 +55,12 @@ pub fn encode_session(copy: &SessionCopy, now_ms: u64) -> Vec<u8> {
 /// # Errors
 /// When they are not what [`encode_session`] makes.
 pub fn decode_session(bytes: &[u8], now_ms: u64) -> Result<SessionCopy, InvalidWire> {
-    let fields: SessionFields<'_> = decode(bytes)?;
+    let fields: SessionFields<'_> = decode(bytes, VERSION, InvalidWire::Session)?;
     fields.copy(now_ms).ok_or(InvalidWire::Session)
 }
 
 fn encode(fields: &impl Serialize) -> Vec<u8> {
     postcard::to_extend(fields, vec![VERSION]).expect("a session is a plain value")
-}
-
-fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, InvalidWire> {
-    match bytes.split_first() {
-        Some((&VERSION, rest)) => match postcard::take_from_bytes(rest) {
-            Ok((fields, [])) => Ok(fields),
-            _ => Err(InvalidWire::Session),
-        },
-        Some((version, _)) => Err(InvalidWire::Version(*version)),
-        None => Err(InvalidWire::Session),
-    }
 }
 
 #[derive(Serialize, Deserialize)]

@@ -123,6 +123,19 @@ pub enum Said {
         /// What, and how long after the connection's end.
         will: Option<Will>,
     },
+    /// A client is sent away, and the will that was said last is not the shard's any more: it is published only if the client stays
+    /// away from all nodes.
+    WillDeferred {
+        /// Whose.
+        client_id: Arc<str>,
+        /// Of the connection that ends.
+        number: u64,
+    },
+    /// The store has what came of a will, and what was said just before takes its row away.
+    WillKept {
+        /// At which it was matched.
+        index: u64,
+    },
     /// What [`Told::Will`] was about is published.
     WillSent {
         /// As told.
@@ -206,7 +219,7 @@ pub enum Told {
         /// Whose wills it had.
         wills: Vec<Arc<str>>,
     },
-    /// A client's node is dead, and this one publishes its will, now; [`Said::WillSent`] follows.
+    /// A client's node is dead, or has sent it away, and this one publishes its will, now; [`Said::WillSent`] follows.
     Will {
         /// Whose.
         client_id: Arc<str>,

@@ -52,6 +52,9 @@ pub enum Ask {
         members: Vec<u64>,
         /// Those of them whose stores have no room: what is for them stays in its outbox.
         full: Vec<u64>,
+        /// Those whose stores an heir has emptied, each with the index of its death. What one has matched before is refused from now
+        /// on: it can only come from a process that stood still, was never acknowledged, and no tenure waits for it.
+        wound_up: Vec<(u64, u64)>,
         /// Nothing will come any more that was matched at these indexes.
         arrived: Range<u64>,
         /// The last entry that this node has applied: what names a later one is of a former cluster.

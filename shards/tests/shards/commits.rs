@@ -20,6 +20,7 @@ pub(super) struct Recording(Arc<Mutex<Recorded>>);
 struct Recorded {
     batches: Vec<Batch>,
     is_held: bool,
+    held_from: Option<fn(&Op) -> bool>,
 }
 
 impl Store for Recording {
@@ -30,6 +31,8 @@ impl Store for Recording {
     fn put(&mut self, batch: Batch) -> Option<Token> {
         let mut recorded = self.0.lock().expect("no panic");
         let token = batch.token;
+        let begins = recorded.held_from.take_if(|is| batch.ops.iter().any(*is));
+        recorded.is_held |= begins.is_some();
         recorded.batches.push(batch);
         (!recorded.is_held).then_some(token)
     }
@@ -62,6 +65,11 @@ impl Recording {
 
     pub(super) fn hold(&self, is_held: bool) {
         self.0.lock().expect("no panic").is_held = is_held;
+    }
+
+    /// Holds from the first batch with such an operation on.
+    pub(super) fn hold_from(&self, is: fn(&Op) -> bool) {
+        self.0.lock().expect("no panic").held_from = Some(is);
     }
 
     /// Answers the last batch.
@@ -1639,4 +1647,30 @@ fn the_store_hears_of_a_retained_message_that_has_expired() {
     };
     store.await_that(|batches| payloads(batches) == [&b"x"[..], b""]);
     assert_eq!(broker.numbers()[0].retained, 0);
+}
+
+#[test]
+fn suback_and_unsuback_wait_for_the_commit_that_holds_the_change() {
+    let store = Recording::default();
+    let broker = store.broker(1, |_| {});
+    let unsubscribe = packet(0xA2, &[vec![0, 2], client::text("t")].concat());
+    let mut client = Client::open(broker.address);
+    client.send(&connect_bytes(4, "c", 0, &[]));
+    assert_eq!(client.packet().0, 0x20);
+    let mut ask = |request: &[u8], answer: u8, is_it: fn(&Op) -> bool| {
+        store.hold_from(is_it);
+        client.send(request);
+        store.await_that(|batches| batches.iter().flatten().any(is_it));
+        expect_silence(&mut client);
+        store.hold(false);
+        store.answer(&broker);
+        assert_eq!(client.packet().0, answer);
+    };
+    ask(&subscribe_bytes(1, "t", 1), 0x90, |op| {
+        matches!(op, Op::Subscribed { .. })
+    });
+    ask(&unsubscribe, 0xB0, |op| {
+        matches!(op, Op::Unsubscribed { .. })
+    });
+    broker.drain(client);
 }

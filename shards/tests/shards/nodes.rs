@@ -4,6 +4,7 @@
 use std::cell::RefCell;
 use std::collections::VecDeque;
 
+use corqtt_codec::{MessageRef, Payload, TopicName};
 use corqtt_port::ConnectionKey;
 use corqtt_port::auth::{Answer, Question, Verdict, Wish};
 use corqtt_port::claims::Lease;
@@ -276,24 +277,15 @@ fn batch_of(
         is_awaited: true,
         ..Batch::new(from, number)
     };
-    let mut publish = Publish {
-        topic: batch.put_topic(topic),
-        properties: 0..0,
-        small: batch.put_text(b"payload"),
-        large: None,
+    let message = MessageRef {
+        topic: TopicName::trusted(topic),
         qos: QoS::AtLeastOnce,
         retain: false,
+        properties: &[],
         expires_at_ms: None,
-        publisher: 7,
-        plain,
-        groups: batch.put_groups(groups.split_terminator('\0')),
-        id: None,
-        is_owed: false,
-        passed_on: 0,
-        retained: None,
-        index: 0,
-        label: None,
+        payload: Payload::borrowed(b"payload"),
     };
+    let mut publish = batch.put_publish(&message, 7, plain, groups.split_terminator('\0'));
     change(&mut publish);
     batch.items.push(Item::Publish(publish));
     batch
@@ -957,4 +949,17 @@ fn after_fence_timeout_their_clients_are_sent_elsewhere() {
         kept.expect_goodbye(0x9C);
         member.broker.drain(());
     });
+}
+
+#[test]
+fn a_node_that_may_publish_without_the_lease_acknowledges_and_counts() {
+    let accepts = |config: &mut Config| config.limits.publishes_without_lease = true;
+    let member = Member::leased(SOME[0], accepts, Some(Arc::default()));
+    let mut watcher = member.subscriber("w", "t", 0);
+    let mut client = member.broker.client("c");
+    client.send(&publish_bytes(0x32, "t", 9, b"one"));
+    assert_eq!(client.packet(), (0x40, vec![0, 9]));
+    assert_eq!(watcher.message().1, b"one");
+    assert_eq!(member.broker.limited("lease-publish"), 1);
+    member.broker.drain((client, watcher));
 }

@@ -2,16 +2,22 @@
 //! What is committed before what is sent, between nodes: outboxes, marks and hand-overs. The tests are store and cluster.
 
 use corqtt_codec::Version;
-use corqtt_port::claims::{Said, Told};
+use corqtt_port::claims::{Said, Told, Verdict};
 use corqtt_port::handover::{Ask, Fate, Filter, Reply, SessionCopy, Step};
 use corqtt_port::routes::{Label, Serial};
-use corqtt_port::store::{Op, Terms};
+use corqtt_port::store::{Op, Terms, Will};
 use corqtt_session::Change;
 use corqtt_topics::Subscription;
 
 use super::*;
 use crate::commits::{Recording, expect_silence};
 
+/// Flags of CONNECT; the will is of QoS 1.
+const PERSISTENT: u8 = 0;
+const CLEAN: u8 = 0x02;
+const WILL: u8 = 0x0C;
+/// The raft id of the first peer.
+const PEER: u64 = 7;
 const SHARD: ShardId = ShardId(0);
 /// The cut at which the session of `c` comes, and the one at which it goes.
 const CAME: u64 = 10;
@@ -22,24 +28,36 @@ struct Keeper {
     member: Member,
     store: Recording,
     said: Receiver<Said>,
+    lease: Arc<Lease>,
 }
 
 impl Keeper {
     /// `claims`: it asks its cluster before it lets clients in, and answers that.
     fn start(claims: bool) -> Self {
+        Self::with(claims, |_| {})
+    }
+
+    fn with(claims: bool, change: impl FnOnce(&mut Config)) -> Self {
+        let lease = Arc::new(Lease::default());
+        lease.extend(u64::MAX);
         let (store, (say, said)) = (Recording::default(), lane::blocking());
-        let patient = |config: &mut Config| config.limits.link_stall = 10 * DEADLINE;
+        let patient = |config: &mut Config| {
+            config.limits.link_stall = 10 * DEADLINE;
+            change(config);
+        };
         let member = Member::equipped(SOME[0], patient, |ports| {
             ports.store = Box::new(store.clone());
+            ports.lease = Some(lease.clone());
             ports.claims = claims.then(|| say.clone());
         });
-        member.copies.nodes().set_behind(member.nodes[0].lane, 7);
+        member.copies.nodes().set_behind(member.nodes[0].lane, PEER);
         member.copies.set_linked(member.nodes[0].lane, true);
         member.wants(0, 1, "t/#", PLAIN);
         Self {
             member,
             store,
             said,
+            lease,
         }
     }
 
@@ -91,17 +109,100 @@ impl Keeper {
         ));
     }
 
-    fn reply(&self) -> Reply {
+    /// The first that is wanted of what it says.
+    fn hear<T>(&self, mut wanted: impl FnMut(Said) -> Option<T>) -> T {
         loop {
             let mut heard = Vec::new();
             self.said.wait(&mut heard, Some(DEADLINE));
-            assert!(!heard.is_empty(), "it replies");
-            for said in heard {
-                if let Said::Reply(_, reply) = said {
-                    return reply;
-                }
+            assert!(!heard.is_empty(), "it says so");
+            if let Some(found) = heard.into_iter().find_map(&mut wanted) {
+                return found;
             }
         }
+    }
+
+    fn reply(&self) -> Reply {
+        self.hear(|said| match said {
+            Said::Reply(_, reply) => Some(reply),
+            _ => None,
+        })
+    }
+
+    /// No will's row is taken back before the answer.
+    fn floor(&self, peer: Option<u64>) -> u64 {
+        self.tell(Told::Ask(1, Ask::Floor { peer }));
+        self.hear(|said| {
+            assert!(!takes_row_back(&said), "{said:?}");
+            match said {
+                Said::Reply(_, Reply::Floor(floor)) => Some(floor),
+                _ => None,
+            }
+        })
+    }
+
+    /// The client `c`, whose claim is granted.
+    fn client(&self, flags: u8) -> Client {
+        let mut client = Client::open(self.member.broker.address);
+        let will = (flags & WILL != 0).then(|| [text("t/will"), text("gone")].concat());
+        client.send(&connect_bytes(4, "c", flags, &will.unwrap_or_default()));
+        let claim = self.hear(|said| match said {
+            Said::Claim(claim) => Some(claim),
+            _ => None,
+        });
+        self.tell(Told::Verdict {
+            connection: claim.connection,
+            client_id: claim.client_id,
+            verdict: Verdict::Granted {
+                number: 1,
+                clean_start: claim.clean_start,
+            },
+        });
+        assert_eq!(client.packet(), (0x20, vec![0, 0]));
+        client
+    }
+
+    fn subscriber(&self, filter: &str) -> Client {
+        let (mut client, tables) = (self.client(PERSISTENT), &self.member.tables);
+        client.send(&subscribe_bytes(1, filter, 2));
+        let (_, number, _) = tables.interest();
+        self.member.mark(tables, SHARD, number, number, &[]);
+        assert_eq!(client.packet().0, 0x90);
+        client
+    }
+
+    /// A subscriber for whom messages of QoS 0, 2 and 1 have come since the lease is over.
+    fn fenced(&self) -> Client {
+        let (client, member) = (self.subscriber("t/#"), &self.member);
+        self.lease.revoke();
+        // the turn that answers may have begun with the lease
+        self.expect_no_reply();
+        for (number, qos) in (1..).zip([QoS::AtMostOnce, QoS::ExactlyOnce, QoS::AtLeastOnce]) {
+            member.publish_changed(1, 0, number, "t/1", true, "", |publish| publish.qos = qos);
+        }
+        member.nodes[1].kept(SHARD, 3);
+        self.expect_no_reply();
+        client
+    }
+
+    fn end(&self, fate: Fate) {
+        self.tell(Told::Ended {
+            client_id: "c".into(),
+            epoch: GOES + 1,
+            fate,
+        });
+    }
+
+    /// The will that `publish` brings about is a row, and holds the floor, exactly until it is committed.
+    fn expect_row_until_commit(&self, publish: impl FnOnce()) {
+        self.lease.set_applied(CAME);
+        self.store.hold_from(is_posted);
+        publish();
+        self.batch_with(is_posted);
+        self.lease.set_applied(GOES);
+        assert_eq!(self.floor(None), CAME);
+        self.let_commit();
+        self.hear(|said| takes_row_back(&said).then_some(()));
+        assert_eq!(self.floor(None), GOES);
     }
 
     /// A later question is answered first.
@@ -157,6 +258,14 @@ fn adopt() -> Step {
 
 const fn is_posted(op: &Op) -> bool {
     matches!(op, Op::Posted(_))
+}
+
+fn is_relayed(op: &Op) -> bool {
+    matches!(op, Op::Posted(parcel) if parcel.only.as_deref() == Some("c"))
+}
+
+const fn takes_row_back(said: &Said) -> bool {
+    matches!(said, Said::Will { will: None, .. } | Said::WillSent { .. })
 }
 
 fn enqueued(ops: &[Op]) -> Vec<&str> {
@@ -286,20 +395,166 @@ fn what_comes_late_is_relayed_in_the_commit_that_marks_it() {
     keeper.batch_with(|op| matches!(op, Op::Tenure(tenure) if tenure.until == GOES));
     keeper.expect_no_reply();
     keeper.let_commit();
-    keeper.tell(Told::Ended {
-        client_id: "c".into(),
-        epoch: GOES + 1,
-        fate: Fate::Copied { shared_upto: 0 },
-    });
+    keeper.end(Fate::Copied { shared_upto: 0 });
     for (number, index) in (1..).zip([CAME - 1, GOES, GOES - 1]) {
         keeper.arrive(number, index);
     }
     let ops = keeper.batch_with(|op| matches!(op, Op::Marked { serial, .. } if serial.number == 3));
-    assert!(
-        ops.iter()
-            .any(|op| matches!(op, Op::Posted(parcel) if parcel.only.as_deref() == Some("c")))
-    );
+    assert!(ops.iter().any(is_relayed));
     let (_, item, topic, ..) = keeper.member.nodes[0].publish();
     assert_eq!((item, topic.as_str()), (1, "t/19"));
+    keeper.member.broker.drain(());
+}
+
+#[test]
+fn what_a_linked_peer_does_not_keep_in_time_is_stored_and_acknowledged() {
+    let hasty = |config: &mut Config| config.limits.link_stall = Duration::from_millis(50);
+    let keeper = Keeper::with(false, hasty);
+    let mut publisher = keeper.member.broker.client("p");
+    publisher.send(&publish_bytes(0x32, "t/1", 1, b"x"));
+    assert_eq!(keeper.member.nodes[0].publish().2, "t/1");
+    assert_eq!(publisher.packet(), (0x40, vec![0, 1]));
+    assert!(keeper.store.batches().iter().flatten().any(is_posted));
+    keeper.member.broker.drain(publisher);
+}
+
+#[test]
+fn what_has_expired_leaves_the_outbox_for_a_peer_that_is_down() {
+    let keeper = Keeper::start(false);
+    let (member, peer) = (&keeper.member, &keeper.member.nodes[0]);
+    member.copies.set_linked(peer.lane, false);
+    let mut publisher = Client::open(member.broker.address);
+    publisher.send(&connect_bytes(5, "p", CLEAN, &[]));
+    assert_eq!(publisher.packet().0, 0x20);
+    for (topic, expiry_secs) in [("t/expires", 1), ("t/lasts", 255)] {
+        let properties = [5, 0x02, 0, 0, 0, expiry_secs];
+        publisher.send(&publish_bytes(0x32, topic, 1, &properties));
+        assert_eq!(publisher.packet().0, 0x40);
+    }
+    keeper.batch_with(|op| matches!(op, Op::Unposted { .. }));
+    assert_eq!(member.broker.dropped("expired"), 1);
+    member.copies.set_linked(peer.lane, true);
+    assert_eq!(peer.publish().2, "t/lasts");
+    keeper.member.broker.drain(publisher);
+}
+
+#[test]
+fn the_floor_for_a_peer_stays_at_what_it_has_not_kept() {
+    let keeper = Keeper::start(true);
+    let (mut publisher, peer) = (keeper.client(CLEAN), &keeper.member.nodes[0]);
+    keeper.lease.set_applied(CAME);
+    publisher.send(&publish_bytes(0x32, "t/1", 1, b"x"));
+    let (_, item, ..) = peer.publish();
+    keeper.lease.set_applied(GOES);
+    assert_eq!(keeper.floor(Some(PEER)), CAME);
+    keeper.member.mark(peer, SHARD, item, item, &[]);
+    assert_eq!(publisher.packet().0, 0x40);
+    assert_eq!(keeper.floor(Some(PEER)), GOES);
+    keeper.member.broker.drain(publisher);
+}
+
+#[test]
+fn other_members_get_only_the_shared_messages_that_a_sessions_copy_lacks() {
+    let keeper = Keeper::with(true, |config| config.session.inflight_max = 1);
+    let (client, member) = (keeper.subscriber("$share/g/s/+"), &keeper.member);
+    for (number, topic) in (1..).zip(["s/sent", "s/copied", "s/left"]) {
+        member.publish(1, 0, number, topic, false, "$share/g/s/+\0");
+    }
+    member.nodes[1].kept(SHARD, 3);
+    member.wants(0, 2, "$share/g/s/+", ONE_MEMBER);
+    keeper.ask(Step::Freeze);
+    assert!(matches!(keeper.reply(), Reply::Filters(_)));
+    keeper.end(Fate::Copied { shared_upto: 2 });
+    assert_eq!(member.nodes[0].publish().2, "s/left");
+    keeper.member.broker.drain(client);
+}
+
+#[test]
+fn a_will_stays_a_row_until_it_is_committed() {
+    for session in [CLEAN, PERSISTENT] {
+        let keeper = Keeper::start(true);
+        let client = keeper.client(session | WILL);
+        keeper.expect_row_until_commit(|| drop(client));
+        keeper.member.broker.drain(());
+    }
+}
+
+#[test]
+fn a_will_of_a_dead_node_stays_a_row_until_it_is_committed() {
+    let keeper = Keeper::start(true);
+    let message = Arc::new(Message {
+        topic: "t/will".into(),
+        qos: QoS::AtLeastOnce,
+        ..Message::placeholder()
+    });
+    let told = Told::Will {
+        client_id: "c".into(),
+        username: None,
+        will: Will {
+            message,
+            delay_secs: 0,
+            expiry_secs: None,
+            name: 9,
+        },
+        number: 1,
+        is_known: false,
+    };
+    keeper.expect_row_until_commit(|| keeper.tell(told));
+    keeper.member.broker.drain(());
+}
+
+#[test]
+fn a_will_above_will_row_max_is_no_row() {
+    let keeper = Keeper::with(true, |config| config.limits.will_row_bytes_max = 9);
+    drop(keeper.client(CLEAN | WILL));
+    keeper.hear(|said| {
+        assert!(!matches!(said, Said::Will { .. }));
+        matches!(said, Said::Ended { .. }).then_some(())
+    });
+    assert_eq!(keeper.member.nodes[0].publish().2, "t/will");
+    keeper.member.broker.drain(());
+}
+
+#[test]
+fn a_fenced_connection_is_written_only_when_the_lease_is_back() {
+    let keeper = Keeper::start(true);
+    let mut client = keeper.fenced();
+    let stream = client.stream();
+    stream.set_nonblocking(true).expect("a socket option");
+    assert!(stream.peek(&mut [0]).is_err(), "nothing has come");
+    stream.set_nonblocking(false).expect("a socket option");
+    keeper.lease.extend(u64::MAX);
+    assert_eq!([(); 3].map(|()| client.packet().0), [0x30, 0x34, 0x32]);
+    keeper.member.broker.drain(client);
+}
+
+#[test]
+fn all_that_was_kept_for_a_fenced_connection_is_relayed_if_its_session_is_stranded() {
+    let keeper = Keeper::start(true);
+    let client = keeper.fenced();
+    keeper.end(Fate::Stranded);
+    let ops = keeper.batch_with(is_relayed);
+    assert_eq!(ops.into_iter().filter(is_relayed).count(), 2);
+    keeper.member.broker.drain(client);
+}
+
+#[test]
+fn what_a_node_that_is_wound_up_had_matched_is_refused() {
+    let (keeper, woken) = (Keeper::giving(), PEER + 1);
+    let peer = &keeper.member.nodes[1];
+    keeper.member.copies.nodes().set_behind(peer.lane, woken);
+    let tidy = Ask::Tidy {
+        members: vec![PEER, woken],
+        full: Vec::new(),
+        wound_up: vec![(woken, CAME)],
+        arrived: 0..GOES,
+        applied: GOES,
+    };
+    keeper.tell(Told::Ask(0, tidy));
+    keeper.arrive(1, CAME - 1);
+    assert_eq!(peer.kept(SHARD, 1), [1]);
+    keeper.arrive(2, GOES);
+    assert!(peer.kept(SHARD, 2).is_empty());
+    assert_eq!(enqueued(&keeper.store.batches().concat()), ["t/20"]);
     keeper.member.broker.drain(());
 }

@@ -1,0 +1,71 @@
+// SPDX-License-Identifier: Apache-2.0
+//! No session moves between two copies of a will: it is a node that knows the second one, not the session.
+//!
+//! A will is sent again when its node's start ends between publishing it and taking its row away. So as long as the row is there
+//! it holds that node's floor, a hand-over begins only when the wills of starts that are over have been sent, and it is void if
+//! another start ends meanwhile.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::{HandOvers, Hindrance, Outcome};
+use crate::machine::Machine;
+use crate::threads::lock;
+
+/// Between two looks at the wills that are due.
+const LOOK_PERIOD: Duration = Duration::from_millis(20);
+
+/// The wait for the wills of starts that are over.
+#[derive(Debug, Default)]
+pub(super) struct Mourning {
+    /// The last entry that ended one.
+    death: u64,
+    /// `None`: it is over.
+    since: Option<Instant>,
+}
+
+impl HandOvers {
+    /// Waits until no will is owed, for `holder-timeout` at most; up to which death that holds.
+    pub(super) async fn await_wills(&self) -> u64 {
+        loop {
+            let death = self.proposer.look(Machine::last_death);
+            if !self.mourns(death) {
+                return death;
+            }
+            sleep(LOOK_PERIOD).await;
+        }
+    }
+
+    fn mourns(&self, death: u64) -> bool {
+        let mut mourning = lock(&self.mourning);
+        if mourning.death != death {
+            *mourning = Mourning {
+                death,
+                since: Some(Instant::now()),
+            };
+        }
+        mourning.since = mourning.since.filter(|since| {
+            since.elapsed() < self.holder.holder_timeout && self.proposer.look(Machine::owes_wills)
+        });
+        mourning.since.is_some()
+    }
+
+    /// Fails if a start has ended after that one.
+    pub(super) fn no_death_since(&self, death: u64) -> Outcome<()> {
+        let is_last = self.proposer.look(Machine::last_death) == death;
+        is_last.then_some(()).ok_or(Hindrance::Ended)
+    }
+
+    /// The lowest index at which this node has matched a will that may be sent again. Of its former start it knows nothing, and
+    /// that is over only when the tables have this one.
+    pub(super) fn floor_of_wills(&self) -> Option<u64> {
+        let boot = lock(&self.holder.clients).boot();
+        let own = self.proposer.look(|tables| tables.node(self.proposer.me()));
+        if own.is_some_and(|row| row.boot == boot) {
+            lock(&self.holder.wills).floor()
+        } else {
+            Some(0)
+        }
+    }
+}

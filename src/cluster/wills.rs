@@ -1,0 +1,119 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Wills that no session has any more: those of dead nodes, and those of clients that were sent away.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use corqtt_cluster::{Proposer, Will, WillId, decode_will, is_deferred};
+use corqtt_port::claims::Told;
+use corqtt_port::routes::Serial;
+use tokio::time::{Instant, sleep};
+
+use super::{Member, RETRY, lock};
+
+/// Between two looks for a client that was sent away.
+const LOOK_PERIOD: Duration = Duration::from_secs(1);
+
+impl Member {
+    /// A dead node's will is to be sent by this node.
+    pub(super) fn will_is_due(self: &Arc<Self>, id: WillId, client_id: &str, will: &Will) {
+        let Some(proposer) = self.proposer.get() else {
+            return;
+        };
+        let Some(number) = lock(&self.wills).is_due(id, client_id.into()) else {
+            return;
+        };
+        let is_deferred = is_deferred(&will.message);
+        // its client may be back with the next entry: it is sent all the same
+        if will.delay_secs == 0 && !is_deferred && self.lease.is_current() {
+            lock(&self.wills).give(id, number);
+            return self.send_will(proposer, client_id, will, number);
+        }
+        let (member, asking) = (self.clone(), proposer.clone());
+        let (client_id, will) = (Box::<str>::from(client_id), will.clone());
+        let waiting = proposer.spawn(async move {
+            if !is_deferred {
+                sleep(Duration::from_secs(will.delay_secs.into())).await;
+                // until then it may be another node's without this one knowing
+                while !member.lease.is_current() {
+                    sleep(RETRY).await;
+                }
+            } else if member.comes_back(&asking, &client_id, 0).await {
+                return member.will_is_over(&asking, number);
+            }
+            if lock(&member.wills).give(id, number) {
+                member.send_will(&asking, &client_id, &will, number);
+            }
+        });
+        lock(&self.wills).waits(id, number, waiting);
+    }
+
+    /// This node sends a client away. If it stops before the client's time is over, another one waits in its place.
+    pub(super) fn defer_will(
+        self: &Arc<Self>,
+        proposer: &Proposer,
+        client_id: Arc<str>,
+        connection: u64,
+    ) {
+        let delay_secs = self.drain_timeout.as_secs().clamp(1, u32::MAX.into()) as u32;
+        let push = |said| proposer.push(vec![said]);
+        let Some((will, number)) = lock(&self.wills).defer(&client_id, delay_secs, push) else {
+            return;
+        };
+        let (member, asking) = (self.clone(), proposer.clone());
+        proposer.spawn(async move {
+            if !member.comes_back(&asking, &client_id, connection).await
+                && lock(&member.wills).is_still_deferred(number)
+            {
+                member.send_will(&asking, &client_id, &will, number);
+            } else {
+                member.will_is_over(&asking, number);
+            }
+        });
+    }
+
+    /// It is published, or will never be.
+    pub(super) fn will_is_over(&self, proposer: &Proposer, number: u64) {
+        let sent = lock(&self.wills).is_sent(number);
+        proposer.push(sent.into_iter().collect());
+    }
+
+    /// Whether a client is seen within `drain-timeout` at another node, or here with a connection above that number.
+    /// No is said with a lease only.
+    async fn comes_back(&self, proposer: &Proposer, client_id: &str, former: u64) -> bool {
+        let began = Instant::now();
+        loop {
+            let (row, _) = proposer.client(client_id);
+            let connected = row.and_then(|row| row.connected);
+            let is_back =
+                connected.is_some_and(|(at, number)| at != proposer.me() || number > former);
+            if is_back || began.elapsed() >= self.drain_timeout && self.lease.is_current() {
+                return is_back;
+            }
+            sleep(LOOK_PERIOD).await;
+        }
+    }
+
+    fn send_will(&self, proposer: &Proposer, client_id: &str, will: &Will, number: u64) {
+        let (mut will, username) = match decode_will(&will.message, 0) {
+            Ok(decoded) => decoded,
+            Err(error) => {
+                log::error!(client = client_id, error:% = error; "a will of a dead node cannot be sent");
+                return self.will_is_over(proposer, number);
+            }
+        };
+        let (row, _) = proposer.client(client_id);
+        if row.is_some_and(|row| row.connected.is_some()) {
+            // it is at another node since, and may have retained something newer
+            Arc::make_mut(&mut will.message).retain = false;
+        }
+        let is_known = !self.exchange.intake().note(Serial::of_will(will.name));
+        self.tell(client_id, |client_id| Told::Will {
+            client_id,
+            username,
+            will,
+            number,
+            is_known,
+        });
+    }
+}
