@@ -703,6 +703,7 @@ impl Member {
                     self.is_dead(before);
                 }
                 lock(&self.clients).begin(boot);
+                self.exchange.intake().handle_begun(self.lease.applied());
                 self.exchange.intake().set_informed(true);
                 for (client_id, epoch, fate) in ended {
                     self.end_session(&client_id, epoch, fate);

@@ -114,7 +114,10 @@ impl Arriving {
         let (count, first) = (frame.count, frame.first);
         let read = || decode_publishes(&frame.body, count, first, known, ShardId(0), ahead_ms);
         let batch = (known < count).then(read).transpose();
-        let batch = batch.map_err(NotReceived::Unreadable)?;
+        let mut batch = batch.map_err(NotReceived::Unreadable)?;
+        if let Some(batch) = &mut batch {
+            intake.confine_repeats(batch, frame.applied);
+        }
         if let Some(index) = batch.as_ref().and_then(|batch| intake.holds(batch)) {
             return Err(NotReceived::Early(index));
         }

@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
+use corqtt_codec::QoS;
 use corqtt_port::claims::Lease;
-use corqtt_port::routes::{Batch, Item, Serial, WILLS_MARKED_MAX};
+use corqtt_port::routes::{Batch, Item, PASSED_ON_MAX, Serial, WILLS_MARKED_MAX};
 
 use crate::threads::lock;
 
@@ -18,6 +19,8 @@ pub struct Intake {
     /// Without one nothing waits.
     lease: OnceLock<Arc<Lease>>,
     is_informed: AtomicBool,
+    /// What peers sent before they had applied more than this was meant for an earlier process.
+    began_at: OnceLock<u64>,
 }
 
 /// What the shards were given, in this process or an earlier one.
@@ -56,6 +59,27 @@ impl Intake {
     /// Whether the shards have been told of every session that is over here, as far as this node has applied the log.
     pub fn set_informed(&self, is_informed: bool) {
         self.is_informed.store(is_informed, Ordering::Release);
+    }
+
+    /// This node has caught up to an index, and is about to say its rows.
+    pub fn handle_begun(&self, index: u64) {
+        // its later starts are the same process
+        let _ = self.began_at.set(index);
+    }
+
+    /// QoS 0 that an earlier process may have given to a member of a shared group goes on to no other node. `applied`: its sender's.
+    pub(crate) fn confine_repeats(&self, batch: &mut Batch, applied: u64) {
+        if self.began_at.get().is_some_and(|index| applied > *index) {
+            return;
+        }
+        for item in &mut batch.items {
+            if let Item::Publish(publish) = item
+                && publish.qos == QoS::AtMostOnce
+                && !publish.groups.is_empty()
+            {
+                publish.passed_on = PASSED_ON_MAX;
+            }
+        }
     }
 
     /// The shards have had a stream up to this message in another way; whether that is news.
@@ -149,6 +173,24 @@ mod tests {
             intake.set_informed(is_informed);
             assert_eq!(intake.holds(&batch(None)), awaited);
         }
+    }
+
+    #[test]
+    fn qos_0_for_a_group_of_an_earlier_process_is_not_passed_on() {
+        let intake = Intake::default();
+        let passed_on = |qos, applied| {
+            let mut batch = batch(None);
+            if let [Item::Publish(publish)] = &mut batch.items[..] {
+                publish.qos = qos;
+            }
+            intake.confine_repeats(&mut batch, applied);
+            matches!(&batch.items[..], [Item::Publish(publish)] if publish.passed_on < PASSED_ON_MAX)
+        };
+        assert!(!passed_on(QoS::AtMostOnce, INDEX));
+        intake.handle_begun(INDEX);
+        assert!(!passed_on(QoS::AtMostOnce, INDEX));
+        assert!(passed_on(QoS::AtMostOnce, INDEX + 1));
+        assert!(passed_on(QoS::AtLeastOnce, INDEX));
     }
 
     #[test]
