@@ -3,7 +3,7 @@
 
 * lost: acknowledged (PUBACK, PUBREC), and never delivered to a persistent session that wanted it, or to none of a shared group;
 * qos2_doubled, qos1_doubled: delivered more than once to a session, or within a shared group. QoS 1 may be;
-* qos1_uncaused: those of qos1_doubled that the fault does not explain, since they had come a lease before it or were published
+* qos1_uncaused: those of qos1_doubled that the fault does not explain, since they had come twice before it or were published
   a lease after it, among clients that change their node only when they have to;
 * misordered: first delivered after a later one of the same connection of a publisher, topic and QoS. What was sent on two
   connections has no place in that order, and there is none within a group;
@@ -103,8 +103,8 @@ class Tally:
         sender, (began, ended) = self.senders[key[0]], self.fault
         if any(each.stay < math.inf for each in audience) or (sender.stay < math.inf and key in sender.repeated):
             return False
-        came_at = min(moment.at for each in audience for moment in each.arrivals.get(key, ()))
-        return came_at < began - LEASE_SECONDS or sender.sent[key].at > ended + LEASE_SECONDS
+        _, again_at, *_ = sorted(moment.at for each in audience for moment in each.arrivals.get(key, ()))
+        return again_at < began or sender.sent[key].at > ended + LEASE_SECONDS
 
     def count_wills(self, mortals, heirs):
         for heir in heirs:
