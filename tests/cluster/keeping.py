@@ -7,7 +7,7 @@ counted when everything is back; `tally.py` says what the columns mean. `moving`
 for CONNACK when the fault began, `pause` the longest wait in seconds of a client that stayed at a node which was not hit.
 
 With `--store redis` the nodes share one redis, which no fault hits. With `--for-good` too, a killed node never returns: another
-adopts its sessions, and all its clients go elsewhere.
+adopts its sessions, and all its clients go elsewhere. With any other store that counts what is lost.
 """
 
 import argparse
@@ -209,7 +209,8 @@ def plain(fault, *arguments):
 def killed_for_good(cluster, place):
     cluster.nodes[place].kill()
     yield
-    await_adoption(cluster, place)
+    if cluster.store == "redis":
+        await_adoption(cluster, place)
 
 
 def kill_one(scene):
@@ -376,14 +377,14 @@ def arguments():
     flag("--seconds", type=float, help="how long each fault lasts, instead of its own time")
     flag("--rate", type=float, default=Plan.rate, help="messages per second of each of the five publishers (100)")
     flag("--store", choices=("redb", "fjall", "redis", "memory"), default=Plan.store)
-    flag("--for-good", action="store_true", help="only kills of one node, which never returns; dead-node-timeout is 10 (redis)")
+    flag("--for-good", action="store_true", help="only kills of one node, which never returns; dead-node-timeout is 10")
     flag("--previous", type=lambda path: Path(path).resolve(), metavar="BINARY", help="what nodes run before a rolling restart")
     flag("--patience", type=float, default=Plan.patience, metavar="SECONDS", help="how long nothing may come at the end (60)")
     flag("--commit", help="what the binary was built from, if not from this tree")
     asked = parser.parse_args()
     if asked.for_good:
-        if asked.store != "redis" or asked.dead_node_timeout not in (None, Plan.dead_node_timeout):
-            parser.error(f"--for-good needs --store redis, and a dead-node-timeout of {Plan.dead_node_timeout}")
+        if asked.dead_node_timeout not in (None, Plan.dead_node_timeout):
+            parser.error(f"--for-good needs a dead-node-timeout of {Plan.dead_node_timeout}")
         asked.dead_node_timeout = Plan.dead_node_timeout
     faults = KILLS_OF_ONE if asked.for_good else FAULTS
     asked.faults = [name for name in faults if any(word in name for word in asked.only.split(","))]
