@@ -446,7 +446,8 @@ def test_a_subscription_identifier_that_is_not_available_ends_its_client(spawn, 
         (limits(subscriptions=1), lambda client: client.send(subscribe(V5, 9, ("a", 0), ("b", 0))), "subscriptions"),
         (
             limits(retained_messages=1),
-            lambda client: client.send(*(publish(V5, topic, b"x", retain=True) for topic in ("a", "b"))),
+            # one after the other: two shards may each take the last place at the same moment
+            lambda client: [client.publish(topic, b"x", qos=1, retain=True) for topic in ("a", "b")],
             "retained-messages",
         ),
         (

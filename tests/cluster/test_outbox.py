@@ -121,8 +121,9 @@ def test_a_full_outbox_drops_its_oldest_if_told_to(own_cluster):
     await_held(cluster.nodes[0], [])
     kept = [payload[0] for payload in payloads_so_far(resumed(cluster.nodes[2], V5, name), publisher, topic, 1)]
     assert 0 < len(kept) <= 16
-    # the first may have been given to the link before that stalled, and then it stays
-    newest = kept[1:] if kept[0] == 0 else kept
+    # what was given to the link before that ended stays: one for each link-stall
+    newest = [number for place, number in enumerate(kept) if number != place]
+    assert len(newest) >= 8
     assert newest == numbers[-len(newest) :]
 
 

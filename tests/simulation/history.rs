@@ -30,6 +30,7 @@ pub(super) struct Subscription {
     /// Place of the connection.
     pub(super) connection: usize,
     pub(super) filter: String,
+    pub(super) qos: u8,
     pub(super) asked_ms: u64,
     /// SUBACK came, with success.
     pub(super) accepted_ms: Option<u64>,

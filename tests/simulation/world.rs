@@ -441,6 +441,7 @@ impl World {
         self.history.subscriptions.push(Subscription {
             connection,
             filter: filter.to_owned(),
+            qos: options & 0b11,
             asked_ms: self.now_ms,
             accepted_ms: None,
             is_unsure: false,

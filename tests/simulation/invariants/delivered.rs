@@ -54,7 +54,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
 }
 
 /// Whether a member that went just then may have been the one that it was sent to. Only QoS 1 goes on to another one, once the
-/// session is over: QoS 2 must not [MQTT5-4.8.2-5], and nobody knows of QoS 0.
+/// session is over: QoS 2 must not [MQTT5-4.8.2-5], and nobody knows of QoS 0, which may be all that the member was granted.
 fn may_be_gone_with_member(history: &History, publish: &Publish) -> bool {
     let mut members = history.subscriptions.iter().filter(|subscription| {
         subscription.filter.starts_with("$share/") && matches(&subscription.filter, &publish.topic)
@@ -71,6 +71,6 @@ fn may_be_gone_with_member(history: &History, publish: &Publish) -> bool {
         });
         // a session that stays is a member too, and may keep it for its client
         let stays = connection.is_kept && connection.ended_ms.is_some();
-        stays || has_gone && (publish.qos != 1 || was_killed)
+        stays || has_gone && (publish.qos != 1 || member.qos == 0 || was_killed)
     })
 }
