@@ -444,7 +444,7 @@ def main():
     parser.add_argument("--sync", default="always", help="storage-sync: what is lost then is counted, and fails")
     parser.add_argument("--reject", action="store_true", help="small queues: what they refuse may be missing, what is acknowledged not")
     parser.add_argument("--outage", type=float, metavar="SECONDS", help="takes redis away for so long instead of killing the broker")
-    parser.add_argument("--table", action="store_true", help="a few kills for each cell of README.md's table of what is lost when")
+    parser.add_argument("--table", action="store_true", help="a few kills for each cell of the table in docs/delivery-guarantees.md")
     parser.add_argument("--patience", type=float, default=DRAIN_SECONDS, metavar="SECONDS", help="how long nothing may come at the end (60)")
     parser.add_argument("--json", type=Path, metavar="FILE")
     asked = parser.parse_args()

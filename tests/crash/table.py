@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs each cell of README.md's table of what is lost when, and says whether it is as the table says; `scripts/crash.sh
---table` runs it.
+"""Runs each cell of the table of losses in docs/delivery-guarantees.md, and says whether it is as the table says;
+`scripts/crash.sh --table` runs it.
 
 The words of a cell are judged by what a few kills lost: how long before its crash the oldest message was acknowledged that
 is not there any more.
@@ -31,18 +31,18 @@ def lost_within(milliseconds):
 # what the table may say, and whether a result is like that; None: it is not this broker's to say
 LOSSES = {
     "nothing": lambda result: result.is_clean(),
-    "the last so many ms": lost_within(SYNC_MS),
+    "the last interval": lost_within(SYNC_MS),
     "the last second": lost_within(1000),
-    "what was not written yet": lambda result: result.lost > 0,
+    "what the kernel had not written": lambda result: result.lost > 0,
     "everything": lambda result: result.lost > 0 and result.sessions > 0,
     "anything": lambda result: not result.is_clean(),
-    "what redis loses": None,
+    "what Redis loses": None,
 }
 
 
 def cells():
     """(store, storage-sync, column's heading, what `--power` simulates, what is lost)"""
-    text = (ROOT / "README.md").read_text()
+    text = (ROOT / "docs/delivery-guarantees.md").read_text()
     table = re.search(rf"^{re.escape(HEADING)}.*\n\|[-|]+\n(?:\|.*\n)+", text, re.M).group()
     heading, _, *rows = ([cell.strip() for cell in line.strip("|").split("|")] for line in table.splitlines())
     for store, sync, *losses in rows:
