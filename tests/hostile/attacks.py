@@ -459,7 +459,9 @@ def tls_cut(front):
     def cut(made, budget, way):
         def script(peer):
             if (yield from handshake(peer, made, budget)) is None:
-                front.fault(f"closed before byte {budget} of a good handshake")
+                # on a loaded machine the attacker itself may be slower than connect-timeout
+                if time.monotonic() - peer.began < front.size["timeout"]:
+                    front.fault(f"closed before byte {budget} of a good handshake")
                 return
             front.facts[f"cut, {way}"] += 1
             if way == "closed":
