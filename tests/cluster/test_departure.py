@@ -28,7 +28,7 @@ def start(tmp_path):
         deadline = Deadline("all nodes are linked")
         for node in cluster.nodes:
             while sum(each["linked"] for each in get(node, "/cluster/ms")[1]) < len(references) - 1:
-                deadline.left()
+                deadline.pause()
         return cluster.nodes
 
     yield start
@@ -105,7 +105,7 @@ def test_a_drained_node_sends_clients_away_and_keeps_their_sessions(start):
     assert order(first, "node2/undrain") == (200, {"node": "node2", "drained": False})
     deadline = Deadline("undrained nodes are named, and ready")
     while refusal(third) != (0x9C, TWO) or get(second, "/readyz")[0] != 200:
-        deadline.left()
+        deadline.pause()
     assert order(third, "node3/undrain")[0] == 200
     kept, _ = opened(third, V5, "kept", **persistent(V5))
     assert kept.expect_message().payload == b"meanwhile"
@@ -154,6 +154,6 @@ def test_orders_that_cannot_be_carried_out_say_why(start):
     opened(first)[0].expect_alive()
     deadline = Deadline("a node with a lease knows who is no member")
     while order(first, "node9/drain")[0] != 404:
-        deadline.left()
+        deadline.pause()
     second.kill()
     assert order(first, "node2/drain")[0] == 503

@@ -56,7 +56,7 @@ def stopped(nodes):
 def await_node(node, status, what):
     deadline = Deadline(what)
     while get(node, "/readyz")[0] != status:
-        deadline.left()
+        deadline.pause()
 
 
 def await_cut_off(node):

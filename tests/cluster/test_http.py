@@ -8,7 +8,7 @@ from harness.cluster import get
 def awaited(node, path, fact, what):
     deadline = Deadline(what)
     while not fact(found := get(node, path)):
-        deadline.left()
+        deadline.pause()
     return found
 
 
@@ -69,4 +69,4 @@ def test_metrics_tell_of_links_and_of_tables_that_are_equal(cluster, worlds):
     for table in ("routes", "clients", "wills"):
         deadline = Deadline(f"equal {table}")
         while len({node.metric("corqtt_table_digest", table=table) for node in cluster.nodes}) > 1:
-            deadline.left()
+            deadline.pause()

@@ -44,7 +44,7 @@ def test_a_recovered_node_goes_on_alone_and_others_join_it_anew(pair):
     assert lost.publish("kept", b"before", qos=1).reason == 0
     deadline = Deadline("the will is known")
     while second.metric("corqtt_table_rows", table="wills") < 1:
-        deadline.left()
+        deadline.pause()
     status, said = recover(pair, "--confirm")
     assert status == 1 and "stop the node first" in said
     pair.kill()

@@ -22,7 +22,7 @@ def states(node):
 def await_states(node, wanted):
     deadline = Deadline(f"members that are {wanted}")
     while states(node) != wanted:
-        deadline.left()
+        deadline.pause()
 
 
 @pytest.mark.parametrize("leave, left", [("leave", {}), ("drain", {"node3": "dead"}), ("now", {"node3": "dead"})])

@@ -16,7 +16,7 @@ def equal(nodes):
     """Waits until all of them retain the same."""
     deadline = Deadline("all nodes retain the same")
     while len({node.metric("corqtt_table_digest", table="retained") for node in nodes}) > 1:
-        deadline.left()
+        deadline.pause()
 
 
 def retain(publisher, topic, payload, qos=1):

@@ -67,7 +67,7 @@ def test_wills_of_a_dead_node_are_sent_once(cluster):
     cluster.nodes[2] = cluster.spawn(2)
     deadline = Deadline("the node is back")
     while get(cluster.nodes[2], "/readyz")[0] != 200:
-        deadline.left()
+        deadline.pause()
     assert fence(cluster, watchers, base) == [[], []]
 
 

@@ -3,9 +3,9 @@
 
 import collections
 import contextlib
+import functools
 import http.client
 import json
-import os
 import random
 import socket
 from concurrent.futures import ThreadPoolExecutor
@@ -23,15 +23,25 @@ PORTS = ("bind-port", "raft-port", "peer-port")
 
 # below those that the kernel gives to outgoing connections (net.ipv4.ip_local_port_range): so nobody has one when a node
 # that was killed comes back to it
-PORTS_FROM, PORTS_PER_WORKER = 15_000, 1_000
+PORTS_FROM, PORTS_UNTIL, PORTS_PER_WORKER = 15_000, 32_000, 400
 # given out last: a cluster that still runs keeps asking at those of its seeds that are not there
 RECENT_PORTS = collections.deque(maxlen=200)
 
 
+@functools.cache
+def own_ports():
+    """The first port of a range that no other test process uses, and the abstract socket that reserves the range."""
+    reservation = socket.socket(socket.AF_UNIX)
+    for first in reversed(range(PORTS_FROM, PORTS_UNTIL - PORTS_PER_WORKER, PORTS_PER_WORKER)):
+        with contextlib.suppress(OSError):
+            reservation.bind(f"\0corqtt-test-ports-{first}")
+            return first, reservation
+    raise RuntimeError("other test processes have reserved all port ranges")
+
+
 def free_ports(count):
-    """Ports that are free for TCP and UDP, and that no other worker of this run looks at."""
-    worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw")) % 16
-    first = PORTS_FROM + worker * PORTS_PER_WORKER
+    """Ports that are free for TCP and UDP, and that no other test process looks at."""
+    first, _ = own_ports()
     found = []
     for port in random.sample(range(first, first + PORTS_PER_WORKER), PORTS_PER_WORKER):
         if port in RECENT_PORTS:
@@ -131,7 +141,7 @@ class Cluster:
         for place, node in enumerate(self.nodes):
             with self.inside(place):
                 while any(each["raft"] == "learner" for each in get(node, "/cluster/ms")[1]):
-                    deadline.left()
+                    deadline.pause()
 
     def stop(self):
         for node in self.nodes:

@@ -62,7 +62,7 @@ class Redis:
                 if self.command("PING") == b"+PONG\r\n":
                     return
             except OSError:
-                deadline.left()
+                deadline.pause()
 
     def command(self, *words):
         """The first bytes of the answer."""
