@@ -32,8 +32,8 @@ done
 release_binaries
 
 # on the disk that the tree is on: a directory for temporary files may be none
-mkdir -p target
-dir=$(mktemp -d target/durable.XXXXXX)
+mkdir -p "${CARGO_TARGET_DIR:-target}"
+dir=$(mktemp -d "${CARGO_TARGET_DIR:-target}/durable.XXXXXX")
 redis=
 trap '[ -z "$redis" ] || kill "$redis"; wait; rm -rf "$dir"' EXIT
 

@@ -22,7 +22,8 @@ from contextlib import contextmanager
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
-COPY = ROOT / "target/mutants/tree"
+OUTER_TARGET = ROOT / (os.environ.get("CARGO_TARGET_DIR") or "target")
+COPY = OUTER_TARGET / "mutants/tree"
 TARGET = COPY.parent / "target"
 CARGO = (ROOT / "scripts/cargo-flags").read_text().split()
 TABLE = ROOT / "tests/specification/statements.tsv"
@@ -206,7 +207,7 @@ def run(test, late):
     environment = {**os.environ, "CORQTT_BIN": str(built / "corqtt"), "CORQTT_DOUBLES_BIN": str(built / "corqtt-doubles")}
     environment.update(CORQTT_TEST_SHARDS="1", CORQTT_TEST_RUNTIME="auto", CORQTT_TEST_DOUBLES="doubles" if late else "")
     environment.update(CORQTT_DOUBLES_SEED="1", TMPDIR=str(COPY.parent))
-    python = ROOT / "target/test-venv/bin/pytest"
+    python = OUTER_TARGET / "test-venv/bin/pytest"
     command = [python, "-c", "tests/pytest.ini", "--rootdir", "tests", "-qx", "--tb", "no", path, "-k", function]
     ended = subprocess.run(command, cwd=COPY, env=environment, capture_output=True, text=True)
     last = ended.stdout.strip().splitlines()[-1]

@@ -2,7 +2,7 @@
 #
 # Sourced from the tree's root: what the tests need of Python, in target/test-venv.
 
-readonly VENV=$PWD/target/test-venv
+readonly VENV=${CARGO_TARGET_DIR:-$PWD/target}/test-venv
 
 python_packages() {
   # a copy of the list tells whether the environment is up to date

@@ -18,12 +18,12 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
 from harness import DEADLINE, certificates
+from harness.broker import TARGET
 from harness.transport import LOOPBACK, listener
 
 HERE = Path(__file__).parent
-ROOT = HERE.parents[1]
 MQTTJS = Path(
-    os.environ.get("CORQTT_TEST_MQTTJS", ROOT / "target/test-mqttjs/node_modules/mqtt/dist/mqtt.min.js")
+    os.environ.get("CORQTT_TEST_MQTTJS", TARGET / "test-mqttjs/node_modules/mqtt/dist/mqtt.min.js")
 )
 BROWSERS = ("chromium", "chromium-browser", "google-chrome")
 # a cold browser on a busy machine

@@ -9,6 +9,7 @@ import time
 from pathlib import Path
 
 from harness import V5, Deadline, unique
+from harness.broker import TARGET
 from harness.cluster import Cluster, get
 from harness.wire import PUBACK, SUBACK, Wire, publish, subscribe
 
@@ -24,7 +25,7 @@ def client(node):
 
 
 @contextlib.contextmanager
-def running(parent="target", **settings):
+def running(parent=TARGET, **settings):
     """A cluster of three on the disk of this tree, or below `parent`; if something is amiss, its logs say more."""
     with tempfile.TemporaryDirectory(prefix="corqtt-cluster-", dir=parent) as directory:
         cluster = Cluster(3, directory=Path(directory).resolve(), level="info", at_once=True, **settings)

@@ -31,6 +31,7 @@ from cluster.sessions import await_adoption
 from cluster.tally import LEASE_SECONDS, Tally
 from crash.power import Power
 from harness import V5, V311
+from harness.broker import TARGET
 from harness.namespaces import Namespaces
 from harness.redis import Redis
 
@@ -328,7 +329,7 @@ def redis_for(plan, network):
         return contextlib.closing(Redis(network.host(REDIS_PLACE)))
 
 
-def run(plan, network=None, parent="target"):
+def run(plan, network=None, parent=TARGET):
     """The figures of one run by column, and the details if it has failed."""
     fault = FAULTS[plan.fault]
     timeouts = {"dead-node-timeout": f"{plan.dead_node_timeout}s", "holder-timeout": f"{plan.holder_timeout}s"}

@@ -43,6 +43,7 @@ def test_nothing_acknowledged_is_lost_with_a_node_that_never_returns(tmp_path):
     assert figures["acked"] > 0
 
 
+@pytest.mark.full
 def test_a_stopped_node_is_adopted_and_begins_anew_without_what_it_had(redis, own_cluster):
     cluster, topic = own_cluster(store="redis", redis=redis, cluster={"holder-timeout": "300s"}), unique("t/")
     first, second, third = cluster.nodes
@@ -66,6 +67,7 @@ def test_a_stopped_node_is_adopted_and_begins_anew_without_what_it_had(redis, ow
     assert payloads_so_far(clients[late], admitted(third, V5, unique("c"))[0], topic, 2) == []
 
 
+@pytest.mark.full
 def test_a_node_that_is_cut_off_and_reaches_redis_keeps_its_sessions(tmp_path):
     with (
         namespaces(REDIS_PLACE + 1) as network,
@@ -89,6 +91,7 @@ def test_a_node_that_is_cut_off_and_reaches_redis_keeps_its_sessions(tmp_path):
             resumed(cluster.nodes[2], V5, name)
 
 
+@pytest.mark.full
 def test_drained_heirs_adopt_a_session_and_what_another_dead_node_kept_for_it(request, tmp_path, redis):
     timeouts, topic = {"link-stall": "1s", "holder-timeout": "300s"}, unique("t/")
     cluster = Cluster(5, directory=tmp_path, store="redis", redis=redis, cluster=timeouts, at_once=True, level="info")

@@ -21,6 +21,9 @@ SHORT = {
     "loss-30-percent": 2,
     "rolling-restart": 0,
 }
+IN_DEFAULT_TIER = ("kill-leader", "kill-old-holder", "partition-10s")
+# seconds; long enough that some messages are durably acknowledged before the fault, and must not come again
+MARGIN = 1.5
 
 
 @pytest.fixture
@@ -32,9 +35,9 @@ def network(fault):
         yield made
 
 
-@pytest.mark.parametrize("fault", SHORT)
+@pytest.mark.parametrize("fault", [pytest.param(name, marks=[pytest.mark.full] * (name not in IN_DEFAULT_TIER)) for name in SHORT])
 def test_nothing_acknowledged_is_lost(tmp_path, fault, network):
-    figures, details = run(Plan(fault, seconds=SHORT[fault], margin=0.5, rate=20), network, tmp_path)
+    figures, details = run(Plan(fault, seconds=SHORT[fault], margin=MARGIN, rate=20), network, tmp_path)
     print(details)
     assert figures["verdict"] == "ok", figures
     assert figures["acked"] > 0

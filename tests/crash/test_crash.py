@@ -17,8 +17,15 @@ def test_nothing_acknowledged_is_lost_at_random_instants(way):
     assert result.is_clean(), vars(result)
 
 
-@pytest.mark.parametrize("step", STEPS)
-@pytest.mark.parametrize("way", ("redb", "fjall"))
+@pytest.mark.parametrize(
+    "way, step",
+    [
+        # the default tier takes the engines in turn
+        pytest.param(way, step, marks=[pytest.mark.full] * ((number + turn) % 2))
+        for turn, way in enumerate(("redb", "fjall"))
+        for number, step in enumerate(STEPS)
+    ],
+)
 def test_nothing_acknowledged_is_lost_at_a_step(way, step):
     result = crash(way, rounds=4, seed=SEED, crash_at=step)
     assert result.is_clean(), vars(result)

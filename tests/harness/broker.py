@@ -17,6 +17,7 @@ from . import DEADLINE, Deadline
 from .transport import CHOSEN, ENCRYPTED, LOOPBACK, PROTOCOLS, Endpoint, listener
 
 ROOT = Path(__file__).resolve().parents[2]
+TARGET = ROOT / (os.environ.get("CARGO_TARGET_DIR") or "target")
 ATTACHED = re.compile(r"attached listener address=(\S+) id=(\S+) protocol=(\S+)")
 LINES_KEPT = 4000
 
@@ -255,8 +256,8 @@ class SpawnedBroker(Broker):
 def binary():
     """The binary under test; the build with delaying doubles if CORQTT_TEST_DOUBLES is set."""
     if os.environ.get("CORQTT_TEST_DOUBLES"):
-        return os.environ.get("CORQTT_DOUBLES_BIN", str(ROOT / "target/ci/corqtt-doubles"))
-    return os.environ.get("CORQTT_BIN", str(ROOT / "target/ci/corqtt"))
+        return os.environ.get("CORQTT_DOUBLES_BIN", str(TARGET / "ci/corqtt-doubles"))
+    return os.environ.get("CORQTT_BIN", str(TARGET / "ci/corqtt"))
 
 
 def external():

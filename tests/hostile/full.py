@@ -27,8 +27,9 @@ from http.client import HTTPException
 from pathlib import Path
 
 from harness import Deadline
+from harness.broker import TARGET
 from hostile.attacks import ATTACKS, MIB
-from hostile.stage import ROOT, Attacker, Target, answers, settled, sockets, witnessed
+from hostile.stage import Attacker, Target, answers, settled, sockets, witnessed
 
 BROKER_CPU, OTHERS_CPU = 0, 1
 RATE = 1000
@@ -49,7 +50,7 @@ PATIENCE_SECONDS = 900
 
 
 def bench():
-    return os.environ.get("CORQTT_BENCH", str(ROOT / "target/release/corqtt-bench"))
+    return os.environ.get("CORQTT_BENCH", str(TARGET / "release/corqtt-bench"))
 
 
 class Machine:

@@ -18,7 +18,7 @@ import time
 from pathlib import Path
 
 from harness import V311
-from harness.broker import ROOT, SpawnedBroker
+from harness.broker import TARGET, SpawnedBroker
 from harness.redis import store_flags
 from harness.wire import PUBACK, PUBLISH, Wire, ack, persistent, publish
 
@@ -162,9 +162,8 @@ def main():
     asked = parser.parse_args()
     held = True
     # on the disk of the tree: a directory for temporary files may be memory
-    target = ROOT / "target"
-    target.mkdir(exist_ok=True)
-    with tempfile.TemporaryDirectory(prefix="corqtt-large-", dir=target) as directory:
+    TARGET.mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory(prefix="corqtt-large-", dir=TARGET) as directory:
         for way in asked.store or ("redb", "fjall"):
             result = measure(way, Path(directory), asked.sessions, asked.retained, asked.shards, asked.seed, asked.kill)
             print(json.dumps(result), flush=True)

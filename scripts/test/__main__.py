@@ -1,0 +1,79 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Runs the tests and installs what they need.
+
+Needs a Rust toolchain, Go, Node, Python 3 and git. Missing Debian packages are installed with apt-get, which needs root
+or sudo without a password. Everything else goes into the target folder (CARGO_TARGET_DIR), including one log per job in
+test-results/. The exit status is 0 if no test failed.
+"""
+
+import argparse
+import fcntl
+import os
+import shutil
+import sys
+
+import tools
+from paths import CERTIFICATES, RESULTS, TARGET, TEMPORARY
+from plan import plan
+from report import Report
+from scheduler import Scheduler
+from stages import FULL_ONLY, STAGES
+
+
+def parse_arguments() -> argparse.Namespace:
+    stages = [f"  {name:<14}{stage.__doc__}{' [full tier]' * (name in FULL_ONLY)}" for name, stage in STAGES.items()]
+    parser = argparse.ArgumentParser(
+        prog="scripts/test.sh",
+        description=__doc__,
+        epilog="\n".join(["stages:", *stages]),
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    parser.add_argument("stages", nargs="*", metavar="STAGE", help="run only these stages")
+    parser.add_argument("--full", action="store_true", help="the full tier: all combinations and all stages; takes hours")
+    parser.add_argument("--list", action="store_true", help="print the jobs instead of running them")
+    parser.add_argument("--no-build", action="store_true", help="test the broker binaries that are in the target folder")
+    arguments = parser.parse_intermixed_args()
+    if unknown := [name for name in arguments.stages if name not in STAGES]:
+        parser.error(f"unknown stage {unknown[0]}; the stages are {', '.join(STAGES)}")
+    arguments.stages = arguments.stages or [name for name in STAGES if arguments.full or name not in FULL_ONLY]
+    return arguments
+
+
+def prepare() -> None:
+    """Empties the folders of the last run, and sets the environment that all jobs share."""
+    for folder in (RESULTS, TEMPORARY):
+        shutil.rmtree(folder, ignore_errors=True)
+        folder.mkdir()
+    CERTIFICATES.mkdir()
+    os.environ.update(
+        CARGO_TARGET_DIR=str(TARGET),
+        CARGO_TERM_COLOR="never",
+        CORQTT_STORAGE_WAY="memory",
+        CORQTT_TEST_CERTIFICATES=str(CERTIFICATES),
+        PATH=f"{TARGET}/tools/bin:{os.environ['PATH']}:/usr/sbin:/sbin",
+        TMPDIR=str(TEMPORARY),
+    )
+
+
+def main() -> int:
+    arguments = parse_arguments()
+    steps = plan(arguments.stages, arguments.full, done=[tools.BROKER.name, tools.RELEASE.name] if arguments.no_build else [])
+    if arguments.list:
+        for step in steps:
+            print(f"{step.stage:<14}{step.job.load.name.lower():<12}{step.job.name}")
+        return 0
+    TARGET.mkdir(parents=True, exist_ok=True)
+    with (TARGET / "test.lock").open("w") as lock:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            print(f"Another test run is using {TARGET}. Wait for it, or set CARGO_TARGET_DIR.", file=sys.stderr)
+            return 2
+        prepare()
+        report = Report()
+        if interrupted_by := Scheduler(steps, report).run():
+            return 128 + interrupted_by
+        return 0 if report.close() else 1
+
+
+sys.exit(main())

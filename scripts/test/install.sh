@@ -1,0 +1,67 @@
+#!/usr/bin/env bash
+# SPDX-License-Identifier: Apache-2.0
+#
+# The set-up steps that tools.py names: install.sh STEP [ARGUMENT...] runs the function install_STEP.
+
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/../.."
+
+readonly TARGET=${CARGO_TARGET_DIR:-$PWD/target}
+
+as_root() {
+  if [ "$(id -u)" -eq 0 ]; then
+    "$@"
+  else
+    # Jobs have no terminal on which sudo could ask.
+    sudo --non-interactive "$@"
+  fi
+}
+
+# Arguments: the packages. STOP_SERVICES names the services that they start.
+install_debian() {
+  if ! command -v apt-get >/dev/null || ! as_root true; then
+    echo "Cannot run apt-get as root. Install these packages, then run the tests again: $*" >&2
+    return 1
+  fi
+  # apt-get update fails at once if another apt runs, so test runs in other checkouts take turns.
+  local apt=(flock --close /var/lib/apt env DEBIAN_FRONTEND=noninteractive apt-get -q -o DPkg::Lock::Timeout=600) service
+  as_root "${apt[@]}" update
+  as_root "${apt[@]}" install -y --no-install-recommends "$@"
+  for service in ${STOP_SERVICES:-}; do
+    if [ -d /run/systemd/system ]; then
+      as_root systemctl disable --now --quiet "$service"
+    else
+      # Containers usually do not start it in the first place.
+      as_root service "$service" stop || true
+    fi
+  done
+}
+
+install_python() {
+  # shellcheck source=/dev/null
+  . scripts/python-packages.sh
+  python_packages
+}
+
+# Arguments: a folder with package.json, and the folder that gets its scripts and node_modules.
+install_npm() {
+  local source=$1 copy=$2
+  local installed=$copy/node_modules/.package-lock.copy
+  mkdir -p "$copy"
+  rm -f "$copy"/*.js
+  cp "$source"/*.js "$source"/package{,-lock}.json "$copy/"
+  if ! cmp -s "$source/package-lock.json" "$installed"; then
+    (cd "$copy" && npm ci --no-audit --no-fund)
+    cp "$source/package-lock.json" "$installed"
+  fi
+}
+
+install_fuzzers() {
+  cargo +nightly --version
+  if ! command -v cargo-fuzz >/dev/null; then
+    CARGO_TARGET_DIR=$TARGET/tools/build cargo install --locked --root "$TARGET/tools" cargo-fuzz
+  fi
+  cargo +nightly fuzz build --target-dir "$TARGET/fuzz"
+}
+
+"install_$1" "${@:2}"

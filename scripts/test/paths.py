@@ -1,0 +1,15 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Where the tests find their sources and put their files. Everything they write is in cargo's target folder."""
+
+import os
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+TARGET = ROOT / (os.environ.get("CARGO_TARGET_DIR") or "target")
+# One log per job. This folder and TEMPORARY are emptied when a run starts.
+RESULTS = TARGET / "test-results"
+TEMPORARY = TARGET / "test-tmp"
+CERTIFICATES = TEMPORARY / "certificates"
+VENV = TARGET / "test-venv"
+MQTTJS = TARGET / "test-mqttjs"
+JS_LINTERS = TARGET / "test-linters"

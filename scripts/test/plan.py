@@ -1,0 +1,51 @@
+# SPDX-License-Identifier: Apache-2.0
+"""From the names of stages to the jobs of a run, with the set-up that they need."""
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass, field
+
+import tools
+from job import Job, Package
+from stages import STAGES
+
+SETUP = "set-up"
+
+
+@dataclass
+class Step:
+    """A job, its stage, and the names of the jobs that must have succeeded before it starts."""
+
+    job: Job
+    stage: str
+    after: list[str] = field(default_factory=list)
+
+
+def plan(stages: Sequence[str], full: bool, done: Collection[str] = ()) -> list[Step]:
+    """Each job once, in the order in which they may start. `done` names set-up jobs to leave out."""
+    steps: dict[str, Step] = {}
+    missing: dict[Package, list[Step]] = {}
+
+    def add(job: Job, stage: str) -> None:
+        if job.name in steps:
+            if steps[job.name].job.command != job.command:
+                raise ValueError(f"two different jobs are named {job.name}")
+            return
+        step = steps[job.name] = Step(job, stage)
+        for need in job.needs:
+            if isinstance(need, Package):
+                if not need.is_installed():
+                    missing.setdefault(need, []).append(step)
+            elif need.name not in done:
+                add(need, SETUP)
+                step.after.append(need.name)
+
+    for stage in stages:
+        for job in STAGES[stage](full):
+            add(job, stage)
+    if missing:
+        apt = tools.apt(list(missing))
+        add(apt, SETUP)
+        for waiting in missing.values():
+            for step in waiting:
+                step.after.append(apt.name)
+    return sorted(steps.values(), key=lambda step: step.job.load)

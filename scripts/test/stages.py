@@ -1,0 +1,206 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The stages of scripts/test.sh.
+
+A stage is a function that yields its jobs; `--help` prints the first line of its docstring. The default tier runs every
+suite at least once, and spreads shard counts, drivers, stores and transports over the passes. The full tier adds the
+other combinations.
+"""
+
+import os
+import re
+import subprocess
+from collections.abc import Callable, Iterator
+
+import tools
+from job import Job, Load
+from paths import ROOT, TEMPORARY
+from suites import Variant, count_cargo, mqtt_js, paho_go, pytest, simulate
+from tools import CARGO_FLAGS
+
+Stage = Callable[[bool], Iterator[Job]]
+STAGES: dict[str, Stage] = {}
+# Stages that run only with --full, or by name.
+FULL_ONLY = ("release", "fuzz", "mutants")
+
+DOUBLES = Variant(build="doubles")
+MATRIX = [*(Variant(shards, driver) for driver in ("epoll", "glommio") for shards in (1, 2, 4)), DOUBLES]
+TRANSPORTS = [Variant(transport=name) for name in ("tls", "mtls", "ws", "wss", "unix", "proxy1", "proxy2")]
+NAMESPACES = (tools.IPROUTE, tools.NFTABLES)
+
+
+def stage(function: Stage) -> Stage:
+    STAGES[function.__name__] = function
+    return function
+
+
+def extra(full: bool, *variants: Variant) -> tuple[Variant, ...]:
+    """Variants that only the full tier runs."""
+    return variants if full else ()
+
+
+def full_only(full: bool) -> list[str]:
+    """The pytest markers that this tier leaves out."""
+    return [] if full else ["full"]
+
+
+@stage
+def lint(_full: bool) -> Iterator[Job]:
+    """formatting, linters, licences, the specification table, the systemd unit"""
+    yield Job("statements", ["scripts/statements.py"], Load.BACKGROUND)
+    for script in ("mutants", "crash-mutants", "simulation-mutants"):
+        yield Job(f"{script}-check", [f"scripts/{script}.py", "--check"], Load.BACKGROUND)
+    linters = {"python": [tools.PYTHON], "shell": [tools.SHELLCHECK], "go": [], "javascript": [tools.NODE_LINTERS]}
+    for language, needs in linters.items():
+        yield Job(f"lint-{language}", ["scripts/lint/lint.sh", language], Load.BACKGROUND, needs)
+    skip = None if tools.has_program("systemd-analyze") else "systemd-analyze is not installed"
+    yield Job("systemd-unit", ["scripts/lint/lint.sh", "systemd"], Load.BACKGROUND, skip=skip)
+
+    yield Job("rustfmt", ["cargo", "fmt", "--all", "--check"], Load.BACKGROUND)
+    no_warnings = ["--", "-D", "warnings"]
+    yield Job("clippy", ["cargo", "clippy", *CARGO_FLAGS, "--all-targets", *no_warnings], Load.COMPILER)
+    # Without the features that only tests have.
+    as_shipped = ["--locked", "--profile", "ci", "--package", "corqtt"]
+    yield Job("clippy-as-shipped", ["cargo", "clippy", *as_shipped, *no_warnings], Load.COMPILER)
+    yield Job("rustdoc", ["cargo", "doc", *CARGO_FLAGS, "--no-deps"], Load.COMPILER, env={"RUSTDOCFLAGS": "-D warnings"})
+    skip = None if tools.has_program("cargo-deny") else "cargo-deny is not installed, so licences and bans are not checked"
+    yield Job("cargo-deny", ["cargo", "deny", "--all-features", "check", "licenses", "bans", "sources"], Load.BACKGROUND, skip=skip)
+
+
+@stage
+def unit(_full: bool) -> Iterator[Job]:
+    """cargo test of the workspace, and a store on a disk that is full"""
+    test = ["cargo", "test", *CARGO_FLAGS]
+    yield Job("unit", [*test, "--no-fail-fast"], Load.EXCLUSIVE, [tools.UNIT_TESTS, tools.REDIS], count=count_cargo)
+
+    # The small file system exists only in the test's mount namespace.
+    mount = 'mkdir -p "$0" && mount -t tmpfs -o size=160m tmpfs "$0" && exec "$@"'
+    disk = TEMPORARY / "small-disk"
+    unshare = ["unshare", "--map-root-user", "--mount"]
+    may_mount = tools.has_program("unshare") and not subprocess.call([*unshare, "true"], stderr=subprocess.DEVNULL)
+    yield Job(
+        "full-disk",
+        [*unshare, "sh", "-c", mount, disk, *test, "--lib", "--", "--ignored", "a_disk_that_is_really_full"],
+        Load.EXCLUSIVE,
+        [tools.UNIT_TESTS],
+        {"CORQTT_TEST_SMALL_DISK": disk},
+        count=count_cargo,
+        skip=None if may_mount else "mounting a file system needs root or user namespaces",
+    )
+
+
+@stage
+def behaviour(full: bool) -> Iterator[Job]:
+    """MQTT behaviour, with paho-mqtt"""
+    needs = [tools.IPROUTE]
+    yield pytest("behaviour", Variant(4, "glommio"), needs=needs)
+    yield pytest("behaviour", Variant(transport="unix", build="doubles"), needs=needs, without=[] if full else ["heavy"])
+    for variant in extra(full, *MATRIX, Variant(store="redb"), Variant(store="fjall"), *TRANSPORTS):
+        yield pytest("behaviour", variant, needs=needs)
+
+
+@stage
+def wire(full: bool) -> Iterator[Job]:
+    """the rules of the protocol, with hand-written bytes"""
+    spread = (
+        Variant(1, "epoll", store="redb"),
+        Variant(2, "glommio", transport="wss"),
+        Variant(4, "epoll", store="fjall", transport="proxy2"),
+        Variant(transport="mtls", build="doubles"),
+    )
+    others = extra(full, Variant(2, "epoll"), Variant(2, "glommio"), Variant(store="redb"), DOUBLES, *TRANSPORTS)
+    for variant in (*spread, *others):
+        yield pytest("wire", variant)
+
+
+@stage
+def transports(full: bool) -> Iterator[Job]:
+    """TLS, WebSocket, PROXY headers, unix sockets, several listeners"""
+    for variant in (Variant(2, "epoll"), *extra(full, Variant(2, "glommio"))):
+        yield pytest("transports", variant)
+
+
+@stage
+def hostile(full: bool) -> Iterator[Job]:
+    """hostile input and overload, beside a well-behaved client"""
+    for variant in (Variant(2, "epoll"), *extra(full, Variant(1))):
+        yield pytest("hostile", variant, load=Load.EXCLUSIVE, workers=3)
+
+
+@stage
+def stores(full: bool) -> Iterator[Job]:
+    """what each store restores after a restart, a full store, a Redis outage"""
+    for variant in (Variant(2, "glommio"), *extra(full, Variant(2, "epoll"))):
+        yield pytest("stores", variant, needs=[tools.REDIS])
+
+
+@stage
+def crash(full: bool) -> Iterator[Job]:
+    """the broker is killed under load, and at each step of storing a message"""
+    yield pytest("crash", Variant(1), needs=[tools.REDIS], without=full_only(full))
+
+
+@stage
+def cluster(full: bool) -> Iterator[Job]:
+    """clusters of real brokers, with kills and network faults"""
+    common = {"needs": [tools.REDIS, *NAMESPACES], "load": Load.EXCLUSIVE}
+    yield pytest("cluster", Variant(2, "glommio"), without=full_only(full), **common)
+    if full:
+        long_tests = [f"--ignore=tests/cluster/test_{name}.py" for name in ("keeping", "adoption")]
+        yield pytest("cluster", Variant(1, "epoll"), arguments=long_tests, **common)
+
+
+@stage
+def simulation(full: bool) -> Iterator[Job]:
+    """simulated clusters with faults, one per seed (SIMULATION_SEEDS: 60, or 500 with --full)"""
+    seeds = int(os.environ.get("SIMULATION_SEEDS") or (500 if full else 60))
+    yield simulate("simulation", seeds)
+    yield simulate("simulation-keeping", seeds, "--keeping")
+    yield simulate("simulation-placement", 20 if full else 4, "--placement")
+
+
+@stage
+def mqttjs(full: bool) -> Iterator[Job]:
+    """MQTT.js under Node"""
+    yield from map(mqtt_js, (Variant(1, "epoll", transport="ws"), *extra(full, *MATRIX, *TRANSPORTS)))
+
+
+@stage
+def browser(_full: bool) -> Iterator[Job]:
+    """MQTT.js in headless Chromium"""
+    yield pytest("browser", Variant(), needs=[tools.NODE, tools.CHROMIUM], workers=2)
+
+
+@stage
+def go(full: bool) -> Iterator[Job]:
+    """paho.mqtt.golang, with the workload of mqtt-stresser"""
+    yield from map(paho_go, (Variant(4, "epoll"), *extra(full, *MATRIX)))
+
+
+@stage
+def mosquitto(full: bool) -> Iterator[Job]:
+    """mosquitto_pub, mosquitto_sub and mosquitto_rr"""
+    for variant in (Variant(1, "glommio"), *extra(full, *MATRIX)):
+        yield pytest("mosquitto_clients", variant, needs=[tools.MOSQUITTO_CLIENTS])
+
+
+@stage
+def release(_full: bool) -> Iterator[Job]:
+    """one pass of the main suites against the release build"""
+    variant = Variant(build="release")
+    for folder in ("behaviour", "wire", "transports", "stores"):
+        yield pytest(folder, variant, needs=[tools.IPROUTE, tools.REDIS])
+    yield pytest("cluster", variant, needs=[tools.REDIS, *NAMESPACES], load=Load.EXCLUSIVE, without=["full"])
+
+
+@stage
+def fuzz(_full: bool) -> Iterator[Job]:
+    """each fuzz target for FUZZ_SECONDS (60)"""
+    for target in re.findall(r'^\[\[bin\]\]\nname = "(.*)"', (ROOT / "fuzz/Cargo.toml").read_text(), re.MULTILINE):
+        yield Job(f"fuzz-{target}", ["scripts/test/fuzz.sh", target], Load.EXCLUSIVE, [tools.FUZZERS])
+
+
+@stage
+def mutants(_full: bool) -> Iterator[Job]:
+    """deliberate bugs in protocol, store and cluster, each of which a test must catch"""
+    for script in ("mutants", "crash-mutants", "simulation-mutants"):
+        yield Job(script, [f"scripts/{script}.py"], Load.EXCLUSIVE, [tools.PYTHON])

@@ -1,0 +1,116 @@
+# SPDX-License-Identifier: Apache-2.0
+"""One pass of a suite as a job, for each test runner, and how to count the tests in its output."""
+
+import os
+import random
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+import tools
+from job import Counts, Job, Load, Package
+from paths import MQTTJS, ROOT, TARGET, VENV
+
+DOUBLES_SEED = os.environ.get("CORQTT_DOUBLES_SEED") or str(random.randrange(1 << 15))
+
+
+@dataclass(frozen=True)
+class Variant:
+    """How the broker runs in one pass. Tests about a particular store or transport choose their own."""
+
+    shards: int = 2
+    driver: str = "auto"
+    store: str = "memory"
+    transport: str = "tcp"
+    # "ci", "release", or "doubles": the ci build whose auth, store and routes answer late and out of order.
+    build: str = "ci"
+
+    def __str__(self) -> str:
+        words = (self.driver, self.store, self.transport, self.build)
+        return "-".join([str(self.shards), *(word for word in words if word not in ("auto", "memory", "tcp", "ci"))])
+
+    @property
+    def binary(self) -> Job:
+        return tools.RELEASE if self.build == "release" else tools.BROKER
+
+    @property
+    def env(self) -> dict[str, str | Path]:
+        env: dict[str, str | Path] = {
+            "CORQTT_BIN": TARGET / ("release" if self.build == "release" else "ci") / "corqtt",
+            "CORQTT_DOUBLES_BIN": TARGET / "ci/corqtt-doubles",
+            "CORQTT_STORAGE_WAY": self.store,
+            "CORQTT_TEST_SHARDS": str(self.shards),
+            "CORQTT_TEST_RUNTIME": self.driver,
+            "CORQTT_TEST_TRANSPORT": self.transport,
+            "CORQTT_TEST_DOUBLES": "",
+        }
+        if self.build == "doubles":
+            env.update(CORQTT_BIN=env["CORQTT_DOUBLES_BIN"], CORQTT_TEST_DOUBLES="doubles", CORQTT_DOUBLES_SEED=DOUBLES_SEED)
+        return env
+
+
+def pytest(
+    folder: str,
+    variant: Variant,
+    *,
+    needs: Sequence[Job | Package] = (),
+    load: Load = Load.SUITE,
+    without: Sequence[str] = (),
+    arguments: Sequence[str] = (),
+    workers: int = 6,
+) -> Job:
+    """The tests in tests/FOLDER, except those with one of the markers in `without` (see tests/pytest.ini)."""
+    command = [VENV / "bin/pytest", "-c", "tests/pytest.ini", "--rootdir", "tests", f"tests/{folder}", *arguments]
+    command += ["-q", "-n", str(workers), "--dist", "worksteal", "-r", "fEs", "--tb", "short", "--durations", "10"]
+    if without:
+        command += ["-m", " and ".join(f"not {marker}" for marker in without)]
+    return Job(f"{folder}-{variant}", command, load, [variant.binary, tools.PYTHON, *needs], variant.env, count=count_pytest)
+
+
+def mqtt_js(variant: Variant) -> Job:
+    needs = [variant.binary, tools.NODE, tools.TEST_CERTIFICATES]
+    command = ["node", "--test", "--test-reporter=spec"]
+    return Job(f"mqttjs-{variant}", command, needs=needs, env=variant.env, cwd=MQTTJS, count=count_node)
+
+
+def paho_go(variant: Variant) -> Job:
+    command = ["go", "test", "-count=1", "-v", "./..."]
+    return Job(f"go-{variant}", command, needs=[variant.binary], env=variant.env, cwd=ROOT / "tests/pahogo", count=count_go)
+
+
+def simulate(name: str, seeds: int, *flags: str) -> Job:
+    command = [TARGET / "ci/corqtt-simulation", *flags, "--seeds", str(seeds)]
+    return Job(name, command, Load.BACKGROUND, [tools.BROKER], count=count_seeds)
+
+
+def total(pattern: str, text: str) -> int:
+    """The sum of the numbers that the pattern's group matches."""
+    return sum(map(int, re.findall(pattern, text, re.MULTILINE)))
+
+
+def count_pytest(output: str) -> Counts:
+    closing = "".join(re.findall(r"^\d+ \w+.* in [\d.]+s.*$", output, re.MULTILINE)[-1:])
+    return Counts(
+        total(r"(\d+) passed", closing),
+        total(r"(\d+) (?:failed|error)", closing),
+        total(r"(\d+) skipped", closing),
+        re.findall(r"^SKIPPED \[\d+\] \S+ (.*)", output, re.MULTILINE),
+    )
+
+
+def count_cargo(output: str) -> Counts:
+    passed, failed, ignored = (total(rf"^test result: .*?(\d+) {word};", output) for word in ("passed", "failed", "ignored"))
+    return Counts(passed, failed, ignored, re.findall(r"\.\.\. ignored, (.*)", output))
+
+
+def count_node(output: str) -> Counts:
+    return Counts(*(total(rf"^\S+ (?:{words}) (\d+)$", output) for words in ("pass", "fail|cancelled", "skipped")))
+
+
+def count_go(output: str) -> Counts:
+    return Counts(*(len(re.findall(f"^--- {word}", output, re.MULTILINE)) for word in ("PASS", "FAIL", "SKIP")))
+
+
+def count_seeds(output: str) -> Counts:
+    return Counts(total(r"^(\d+) seeds passed", output), total(r"^\d+ seeds passed, (\d+) failed", output))

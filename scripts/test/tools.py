@@ -1,0 +1,58 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What jobs can need: builds, Debian packages, and packages from PyPI and npm. Each is set up once per run."""
+
+import importlib.util
+import os
+import shutil
+from collections.abc import Sequence
+
+from job import Job, Load, Package
+from paths import CERTIFICATES, JS_LINTERS, MQTTJS, ROOT, VENV
+
+INSTALL = ROOT / "scripts/test/install.sh"
+# Every cargo command takes the same flags, so that all share one build of the dependencies.
+CARGO_FLAGS = (ROOT / "scripts/cargo-flags").read_text().split()
+
+
+def has_program(name: str) -> bool:
+    return shutil.which(name, path=f"{os.environ.get('PATH', os.defpath)}:/usr/sbin:/sbin") is not None
+
+
+def debian(name: str, *programs: str, service: str | None = None) -> Package:
+    """A package that counts as installed if any of these programs is found."""
+    return Package(name, lambda: any(map(has_program, programs)), service)
+
+
+def apt(packages: Sequence[Package]) -> Job:
+    """The one job that installs all missing packages of a run."""
+    names = [package.name for package in packages]
+    services = " ".join(package.service for package in packages if package.service)
+    return Job("debian-packages", [INSTALL, "debian", *names], Load.SETUP, env={"STOP_SERVICES": services})
+
+
+CHROMIUM = debian("chromium", "chromium", "chromium-browser", "google-chrome")
+IPROUTE = debian("iproute2", "ip")
+MOSQUITTO_CLIENTS = debian("mosquitto-clients", "mosquitto_pub")
+NFTABLES = debian("nftables", "nft")
+PYTHON_VENV = Package("python3-venv", lambda: importlib.util.find_spec("ensurepip") is not None)
+REDIS = debian("redis-server", "redis-server", service="redis-server")
+SHELLCHECK = debian("shellcheck", "shellcheck")
+
+# With a test among the targets, the dependencies get the features that the unit tests need too.
+BROKER = Job("build", ["cargo", "build", *CARGO_FLAGS, "--bins", "--test", "tidy"], Load.SETUP)
+UNIT_TESTS = Job("build-unit-tests", ["cargo", "test", *CARGO_FLAGS, "--no-run"], Load.COMPILER, [BROKER])
+RELEASE = Job("build-release", ["cargo", "build", "--locked", "--release", "--workspace"], Load.COMPILER)
+FUZZERS = Job(
+    "build-fuzzers",
+    [INSTALL, "fuzzers"],
+    Load.COMPILER,
+    optional="needs a nightly Rust toolchain and cargo-fuzz; the stage unit runs the fuzz targets as ordinary tests",
+)
+
+PYTHON = Job("python-packages", [INSTALL, "python"], Load.SETUP, [PYTHON_VENV])
+NODE = Job("npm-packages", [INSTALL, "npm", "tests/mqttjs", MQTTJS], Load.SETUP)
+NODE_LINTERS = Job("npm-linters", [INSTALL, "npm", "scripts/lint", JS_LINTERS], Load.SETUP)
+# For suites that cannot make their own.
+TEST_CERTIFICATES = Job(
+    "certificates", [VENV / "bin/python", "tests/harness/certificates.py", CERTIFICATES], Load.SETUP, [PYTHON]
+)
