@@ -1,0 +1,116 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What programs rely on, as a set of lines: flags, exit codes, the shapes of HTTP answers, and metrics.
+
+A later release may add lines. A line that is gone is a removal or a change of type.
+"""
+
+import re
+import subprocess
+import urllib.request
+from collections.abc import Callable, Iterable, Iterator
+from pathlib import Path
+
+from cluster.figures import running
+from cluster.sessions import admitted, await_held, sleeper
+from harness import DEADLINE, V5, Deadline
+from harness.broker import Broker, SpawnedBroker, binary
+from harness.cluster import get
+from harness.redis import store_flags
+
+JSON_TYPES = {dict: "object", list: "array", str: "string", int: "integer", float: "number", bool: "boolean", type(None): "null"}
+# The values of these labels depend on the run.
+VARYING_LABELS = ("shard", "peer", "version", "le")
+COMMAND_LINES = ("--version", "--help", "--check", "--no-such-flag", "--check --shards=many", "--check --conf=missing.yml")
+NODE_ROUTES = (
+    *("/healthz", "/readyz", "/mqtt/stats", "/api/v1/mqtt/stat/overall", "/api/v1/mqtt/stat/online"),
+    *("/cluster/conf", "/api/v1/mqtt/config", "/api/v1/node/config"),
+)
+CLUSTER_ROUTES = ("/cluster/ms", "/api/v1/cluster/nodes", "/api/v1/cluster/stat/online", "/api/v1/cluster/stat/overall")
+
+
+def command_line(folder: Path) -> Iterator[str]:
+    for arguments in COMMAND_LINES:
+        ended = subprocess.run([binary(), *arguments.split()], cwd=folder, capture_output=True, timeout=DEADLINE, check=False)
+        yield f"corqtt {arguments}: exit code {ended.returncode}"
+    usage = subprocess.check_output([binary(), "--help"], text=True, timeout=DEADLINE)
+    yield from (f"flag {flag}" for flag in re.findall(r"^  (--[\w-]+)", usage, re.MULTILINE))
+
+
+def single_node(folder: Path) -> Iterator[str]:
+    broker = SpawnedBroker(arguments=store_flags("redb", folder / "store"))
+    try:
+        for path in NODE_ROUTES:
+            yield from answer(broker, "GET", path)
+        yield from answer(broker, "GET", "/no/such/route", 404)
+        yield from answer(broker, "POST", "/metrics", 405)
+        yield from metrics(broker)
+    finally:
+        broker.kill()
+
+
+def cluster(folder: Path) -> Iterator[str]:
+    with running(folder, cluster={"link-stall": "1s", "dead-node-timeout": "6s"}) as nodes:
+        nodes.await_ready()
+        first, _, third = nodes.nodes
+        for path in (*NODE_ROUTES, *CLUSTER_ROUTES):
+            yield from answer(first, "GET", path, is_settled=lambda body: "missing" not in str(body))
+        yield from metrics(first)
+        yield from answer(first, "POST", "/api/v1/node/node1/drain")
+        yield from answer(first, "GET", "/readyz", 503)
+        yield from answer(first, "POST", "/api/v1/node/node1/undrain")
+        yield from answer(first, "POST", "/api/v1/node/nobody/drain", 404)
+
+        sleeper(third, "held")
+        publisher, _ = admitted(first, V5, "publisher")
+        third.kill()
+        assert publisher.publish("held", b"x", qos=1).reason == 0
+        await_held(first, ["node3"])
+        yield from answer(first, "GET", "/api/v1/cluster/held")
+        yield from answer(first, "GET", "/api/v1/cluster/stat/overall")
+        yield from answer(first, "DELETE", "/api/v1/node/node3", 409)
+        yield from answer(first, "DELETE", "/api/v1/node/node3?force=true")
+
+
+PARTS: dict[str, Callable[[Path], Iterator[str]]] = {"command": command_line, "node": single_node, "cluster": cluster}
+
+
+def describe(part: str, folder: Path) -> set[str]:
+    """The lines of the binary under test."""
+    return {f"{part}: {line}" for line in PARTS[part](folder)}
+
+
+def lost(released: Iterable[str], current: set[str]) -> list[str]:
+    """The lines of a release that no longer hold. A field that was null there may have any type now."""
+    fields = {line.rpartition(" is ")[0] for line in current}
+    return [line for line in released if line not in current and line.removesuffix(" is null") not in fields]
+
+
+def answer(
+    node: Broker, method: str, path: str, status: int = 200, is_settled: Callable[[object], bool] = lambda _: True
+) -> Iterator[str]:
+    """Asks again while the answer is another one, because a node on a loaded machine may be without a lease for a moment."""
+    deadline = Deadline(f"{method} {path} answers {status}")
+    while (found := get(node, path, method=method))[0] != status or not is_settled(found[1]):
+        deadline.pause()
+    return shape(f"{method} {path} {status} body", found[1])
+
+
+def shape(path: str, value: object) -> Iterator[str]:
+    yield f"{path} is {JSON_TYPES[type(value)]}"
+    if isinstance(value, dict):
+        for key, item in value.items():
+            yield from shape(f"{path}.{key}", item)
+    elif isinstance(value, list):
+        for item in value:
+            yield from shape(f"{path}[]", item)
+
+
+def metrics(node: Broker) -> Iterator[str]:
+    host, port = node.http
+    with urllib.request.urlopen(f"http://{host}:{port}/metrics", timeout=DEADLINE) as response:
+        text = response.read().decode()
+    for name, kind in re.findall(r"^# TYPE (\S+) (\S+)$", text, re.MULTILINE):
+        yield f"metric {name} is {kind}"
+    for name, labels in re.findall(r"^(\w+)\{(.*)\} ", text, re.MULTILINE):
+        for label, value in re.findall(r'(\w+)="([^"]*)"', labels):
+            yield f"metric {name} has {label}" + ("" if label in VARYING_LABELS else f"={value}")

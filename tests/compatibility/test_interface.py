@@ -1,0 +1,29 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A program written against a release keeps working: flags, exit codes, HTTP answers and metrics only gain."""
+
+import pytest
+
+from compatibility.archives import RELEASES
+from compatibility.interface import PARTS, describe, lost, shape
+
+
+@pytest.mark.parametrize("part", PARTS)
+def test_nothing_that_a_release_had_is_gone(part, tmp_path):
+    lines = {line for release in RELEASES for line in (release / "interface.txt").read_text().splitlines()}
+    released = sorted(line for line in lines if line.startswith(f"{part}: "))
+    assert released
+    assert lost(released, describe(part, tmp_path)) == []
+
+
+@pytest.mark.parametrize(
+    "current, expected",
+    [
+        ({"nodes": [{"port": 2, "added": True}], "path": "named now", "added": {}}, []),
+        ({"nodes": [{"port": "2"}], "path": None}, ["body.nodes[].port is integer"]),
+        ({"nodes": [{"port": None}], "path": None}, ["body.nodes[].port is integer"]),
+        ({"nodes": [{"port": 2}]}, ["body.path is null"]),
+    ],
+)
+def test_additions_pass_and_removals_or_other_types_fail(current, expected):
+    released = shape("body", {"nodes": [{"port": 1}], "path": None})
+    assert lost(released, set(shape("body", current))) == expected

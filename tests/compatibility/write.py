@@ -1,0 +1,119 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Writes the fixtures of a release. They are written once, and never again with a later binary.
+
+    CORQTT_BIN=RELEASE PYTHONPATH=tests target/test-venv/bin/python -m compatibility.write COMMIT --banning=PATCHED
+
+8f472fa stores bans but has no route that makes one. PATCHED is that commit built with 8f472fa/ban.patch. It runs only
+while a ban is made; RELEASE writes everything else. Brokers end by SIGKILL, so their files are as a crash leaves them.
+"""
+
+import argparse
+import contextlib
+import lzma
+import subprocess
+import tempfile
+from collections.abc import Sequence
+from pathlib import Path
+
+from cluster.sessions import admitted, attempt, await_held
+from compatibility import archives, interface
+from compatibility.content import BANNED, Content
+from harness import V5, Deadline
+from harness.broker import SpawnedBroker, binary
+from harness.cluster import Cluster
+from harness.redis import Redis, store_flags
+from harness.wire import UNSUBACK, unsubscribe
+
+
+class ClusterApart(Cluster):
+    """A node remembers its peers' addresses. These are loopback addresses on which no other test listens."""
+
+    def host(self, place: int) -> str:
+        return f"127.84.72.{place + 1}"
+
+
+def await_ban(node: SpawnedBroker, client_id: str) -> None:
+    deadline = Deadline(f"{client_id} is banned")
+    while attempt(node, V5, client_id, clean=True, block=None)[1].reason != BANNED:
+        # The patch makes the ban when metrics are read.
+        node.metric("corqtt_store_full")
+        deadline.pause()
+
+
+def write_store(flags: Sequence[str], banning: Path) -> None:
+    broker = SpawnedBroker(arguments=flags, program=banning, env={"BAN": "single-banned"})
+    await_ban(broker, "single-banned")
+    broker.stop()
+    broker = SpawnedBroker(arguments=flags, shards=2)
+    content = Content("single", [broker])
+    content.write()
+    broker.kill()
+
+
+def write_cluster(folder: Path, banning: Path) -> None:
+    """The content "early" is in the raft snapshot, the content "late" in the log after it."""
+    cluster = ClusterApart(3, directory=folder, cluster={"link-stall": "1s"}, shards=2, level="info")
+
+    def restart(**settings: object) -> None:
+        cluster.kill()
+        cluster.settings.update({"program": None, "env": None} | settings)
+        cluster.bring_back(0, 1, 2)
+        cluster.await_ready()
+
+    def write(prefix: str) -> Content:
+        content = Content(prefix, cluster.nodes)
+        restart(program=banning, env={"BAN": content.banned})
+        for node in cluster.nodes:
+            await_ban(node, content.banned)
+        restart()
+        content.write()
+        return content
+
+    try:
+        cluster.await_votes()
+        content = write("early")
+        fill_log(cluster)
+        content = write("late")
+        publisher, _ = admitted(cluster.nodes[0], V5, "publisher", clean=True, block=None)
+        cluster.nodes[2].kill()
+        content.write_to_outbox(publisher)
+        await_held(cluster.nodes[0], ["node3"])
+    finally:
+        cluster.kill()
+
+
+def fill_log(cluster: Cluster) -> None:
+    """Changes routes until every node has made a raft snapshot."""
+    client, _ = admitted(cluster.nodes[0], V5, "filler", clean=True, block=None)
+    while not all(node.metric("corqtt_raft_snapshot_index") for node in cluster.nodes):
+        for _ in range(200):
+            client.subscribe("filler")
+            client.send(unsubscribe(V5, 1, "filler"))
+            client.expect(UNSUBACK)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("commit", help="names the folder of the fixtures")
+    parser.add_argument("--banning", type=lambda path: Path(path).resolve(), required=True, metavar="PATCHED")
+    arguments = parser.parse_args()
+    release = archives.HERE / arguments.commit
+    release.mkdir(exist_ok=True)
+    with tempfile.TemporaryDirectory() as temporary:
+        folder = Path(temporary)
+        for way in ("redb", "fjall"):
+            write_store(store_flags(way, folder / way), arguments.banning)
+            archives.pack(folder / way, release / f"{way}.tar.xz")
+        dump = subprocess.check_output([binary(), "store", "dump", *store_flags("redb", folder / "redb")])
+        (release / "dump.xz").write_bytes(lzma.compress(dump))
+        with contextlib.closing(Redis()) as redis:
+            write_store(store_flags("redis", None, redis), arguments.banning)
+            archives.export_keys(redis, release / "redis.xz")
+        write_cluster(folder / "cluster", arguments.banning)
+        archives.pack(folder / "cluster", release / "cluster.tar.xz")
+        lines = sorted(line for part in interface.PARTS for line in interface.describe(part, folder))
+        (release / "interface.txt").write_text("".join(f"{line}\n" for line in lines))
+
+
+if __name__ == "__main__":
+    main()
