@@ -10,8 +10,6 @@ from dataclasses import dataclass
 
 from job import Job, Load
 
-LOWEST_PRIORITY = 19
-
 
 @dataclass(frozen=True)
 class Exit:
@@ -26,22 +24,18 @@ class Process:
     """Starts the job, with its output in the job's log."""
 
     def __init__(self, job: Job) -> None:
-        def prepare() -> None:
-            os.setpgrp()
-            if job.load in (Load.COMPILER, Load.BACKGROUND):
-                os.nice(LOWEST_PRIORITY)
-
+        niceness = 19 if job.load in (Load.COMPILER, Load.BACKGROUND) else 0
         self._started = time.monotonic()
         with job.log.open("w") as log:
             self._child = subprocess.Popen(
-                # Through env, a missing program is an ordinary failure with a message in the log.
-                ["env", *job.command],
+                # Through nice, a missing program is an ordinary failure with a message in the log.
+                ["nice", "-n", str(niceness), *job.command],
                 cwd=job.cwd,
                 env={**os.environ, **job.env},
                 stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
-                preexec_fn=prepare,  # noqa: PLW1509 - the runner has no threads
+                process_group=0,
             )
 
     def poll(self) -> Exit | None:

@@ -92,7 +92,7 @@ def unit(_full: bool) -> Iterator[Job]:
 def behaviour(full: bool) -> Iterator[Job]:
     """MQTT behaviour, with paho-mqtt"""
     needs = [tools.IPROUTE]
-    yield pytest("behaviour", Variant(4, "glommio"), needs=needs)
+    yield pytest("behaviour", Variant(4, "glommio", store="redb"), needs=needs)
     yield pytest("behaviour", Variant(transport="unix", build="doubles"), needs=needs, without=[] if full else ["heavy"])
     for variant in extra(full, *MATRIX, Variant(store="redb"), Variant(store="fjall"), *TRANSPORTS):
         yield pytest("behaviour", variant, needs=needs)
@@ -150,6 +150,12 @@ def cluster(full: bool) -> Iterator[Job]:
 
 
 @stage
+def compatibility(_full: bool) -> Iterator[Job]:
+    """stores, raft folders, flags, HTTP answers and metrics of earlier releases"""
+    yield pytest("compatibility", Variant(), needs=[tools.REDIS], load=Load.EXCLUSIVE, workers=3)
+
+
+@stage
 def simulation(full: bool) -> Iterator[Job]:
     """simulated clusters with faults, one per seed (SIMULATION_SEEDS: 60, or 500 with --full)"""
     seeds = int(os.environ.get("SIMULATION_SEEDS") or (500 if full else 60))
@@ -184,12 +190,19 @@ def mosquitto(full: bool) -> Iterator[Job]:
 
 
 @stage
+def docs(_full: bool) -> Iterator[Job]:
+    """the README's commands, and the links between the Markdown pages"""
+    yield pytest("docs", Variant(), needs=[tools.CURL, tools.IPROUTE, tools.MOSQUITTO_CLIENTS], load=Load.EXCLUSIVE, workers=2)
+
+
+@stage
 def release(_full: bool) -> Iterator[Job]:
     """one pass of the main suites against the release build"""
     variant = Variant(build="release")
     for folder in ("behaviour", "wire", "transports", "stores"):
         yield pytest(folder, variant, needs=[tools.IPROUTE, tools.REDIS])
-    yield pytest("cluster", variant, needs=[tools.REDIS, *NAMESPACES], load=Load.EXCLUSIVE, without=["full"])
+    for folder in ("cluster", "compatibility"):
+        yield pytest(folder, variant, needs=[tools.REDIS, *NAMESPACES], load=Load.EXCLUSIVE, without=["full"])
 
 
 @stage

@@ -31,6 +31,7 @@ def apt(packages: Sequence[Package]) -> Job:
 
 
 CHROMIUM = debian("chromium", "chromium", "chromium-browser", "google-chrome")
+CURL = debian("curl", "curl")
 IPROUTE = debian("iproute2", "ip")
 MOSQUITTO_CLIENTS = debian("mosquitto-clients", "mosquitto_pub")
 NFTABLES = debian("nftables", "nft")
