@@ -15,6 +15,7 @@
 //! bounded by the deepest filter, whatever the topic looks like.
 #![forbid(unsafe_code)]
 
+pub mod acl;
 mod filters;
 mod groups;
 mod hash;

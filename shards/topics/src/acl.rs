@@ -1,0 +1,118 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Access control lists: which topics a client may publish to, subscribe to and receive.
+//!
+//! * An [`Acl`] holds no client's name. `%u` and `%c` are compared when a topic is judged, so clients with the same rules share
+//!   one value, and a name can never act as a wildcard.
+//! * Judging neither allocates nor locks.
+
+mod rule;
+mod rules;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+pub use rule::{Names, Permission, Rule};
+pub use rules::{Matching, Rules};
+
+/// What a client does with a topic.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action {
+    /// It receives a message.
+    Read,
+    /// It publishes one.
+    Write,
+}
+
+/// The rules of one client: the entries of the black and white list that apply to it, then those of its source.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Acl {
+    list: Box<[Arc<Rules>]>,
+    source: Arc<Rules>,
+}
+
+/// The outcome for one topic or filter.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Decision<'a> {
+    /// The client may.
+    pub allowed: bool,
+    /// The rule that decided; `None`: no rule matches.
+    pub rule: Option<&'a Rule>,
+    /// That rule is one of the list, not of the source.
+    pub by_list: bool,
+}
+
+impl Acl {
+    /// The first entry of `list` with a matching rule decides, then `source`; without a match the client is refused.
+    #[must_use]
+    pub fn new(list: Vec<Arc<Rules>>, source: Arc<Rules>) -> Self {
+        Self {
+            list: list.into(),
+            source,
+        }
+    }
+
+    /// The entries of the list.
+    #[must_use]
+    pub const fn list(&self) -> &[Arc<Rules>] {
+        &self.list
+    }
+
+    /// The rules of the source.
+    #[must_use]
+    pub const fn source(&self) -> &Arc<Rules> {
+        &self.source
+    }
+
+    /// How many rules there are: judging a subscription looks at each.
+    #[must_use]
+    pub fn rule_count(&self) -> usize {
+        self.layers().map(|rules| rules.rules().len()).sum()
+    }
+
+    /// Judges a topic name.
+    #[must_use]
+    pub fn judge(&self, action: Action, topic: &str, names: Names<'_>) -> Decision<'_> {
+        let mut layers = self.layers().enumerate();
+        let found = layers.find_map(|(at, rules)| Some((at, rules.decide(action, topic, names)?)));
+        Decision {
+            allowed: found.is_some_and(|(_, rule)| rule.permission().allows(action)),
+            rule: found.map(|(_, rule)| rule),
+            by_list: found.is_some_and(|(at, _)| at < self.list.len()),
+        }
+    }
+
+    /// Judges a topic filter, given without `$share/GROUP/`, by the rule that covers all of it.
+    #[must_use]
+    pub fn judge_subscription(&self, filter: &str, names: Names<'_>) -> Decision<'_> {
+        let decision = self.judge(Action::Read, filter, names);
+        if decision.rule.is_some() {
+            return decision;
+        }
+        let rule = self.source.grant_of_a_part(filter, names);
+        Decision {
+            allowed: rule.is_some(),
+            rule,
+            by_list: false,
+        }
+    }
+
+    /// True if the client may read every topic that `filter` matches, so that its deliveries need not be judged.
+    #[must_use]
+    pub fn reads_all_of(&self, filter: &str, names: Names<'_>) -> bool {
+        for rules in self.layers() {
+            let covering = rules.decide(Action::Read, filter, names);
+            if rules.hides_a_part(filter, covering, names) {
+                return false;
+            }
+            if let Some(rule) = covering {
+                return rule.permission().allows(Action::Read);
+            }
+        }
+        false
+    }
+
+    fn layers(&self) -> impl Iterator<Item = &Rules> {
+        self.list.iter().chain([&self.source]).map(|rules| &**rules)
+    }
+}

@@ -1,0 +1,136 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A set of rules, compiled to find the one that decides.
+
+use super::Action;
+use super::rule::{Names, Permission, Relation, Rule};
+
+/// Up to so many rules, looking at each is quicker than searching.
+const SCAN_MAX: usize = 16;
+
+/// Which of the matching rules decides.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Matching {
+    /// The longest filter in bytes; on a tie, the one that refuses. Wildcards match `$` topics too.
+    Longest,
+    /// As `Longest`, and a rule also matches all topics below it (`prefix-match`).
+    LongestPrefix,
+    /// As in mosquitto: a `deny` wins, otherwise any rule that allows the action. A leading wildcard matches no `$` topic, and
+    /// a subscription is granted if a part of it may be read.
+    Mosquitto,
+}
+
+/// The rules of a user, or of an entry of the black and white list. Equal rules give equal values, in whatever order they came.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct Rules {
+    /// Ordered by [`Rule::prefix`], without repeats.
+    rules: Box<[Rule]>,
+    matching: Matching,
+    /// Of the longest prefix.
+    prefix_bytes_max: usize,
+}
+
+impl Rules {
+    /// Compiles `rules`.
+    #[must_use]
+    pub fn new(rules: impl IntoIterator<Item = Rule>, matching: Matching) -> Self {
+        let mut rules: Vec<Rule> = rules.into_iter().collect();
+        rules.sort_unstable_by(|a, b| (a.prefix(), a).cmp(&(b.prefix(), b)));
+        rules.dedup();
+        let prefix_bytes_max = rules.iter().map(|rule| rule.prefix().len()).max();
+        Self {
+            rules: rules.into(),
+            matching,
+            prefix_bytes_max: prefix_bytes_max.unwrap_or(0),
+        }
+    }
+
+    /// Everything is allowed.
+    #[must_use]
+    pub fn allow_all() -> Self {
+        Self::new([Rule::new("#", Permission::ReadWrite)], Matching::Longest)
+    }
+
+    /// All of them.
+    #[must_use]
+    pub const fn rules(&self) -> &[Rule] {
+        &self.rules
+    }
+
+    /// The deciding one among the rules that cover a topic or a filter.
+    pub(super) fn decide(&self, action: Action, subject: &str, names: Names<'_>) -> Option<&Rule> {
+        let mut best: Option<(&Rule, (usize, bool))> = None;
+        self.for_candidates(subject, |rule| {
+            if let Some(rank) = self.rank(rule, action)
+                && best.is_none_or(|(_, best)| rank > best)
+                && self.relates(rule, Relation::Covers, subject, names)
+            {
+                best = Some((rule, rank));
+            }
+        });
+        best.map(|(rule, _)| rule)
+    }
+
+    /// Whether a rule that forbids reading outranks `covering` on some topic of `filter`.
+    pub(super) fn hides_a_part(
+        &self,
+        filter: &str,
+        covering: Option<&Rule>,
+        names: Names<'_>,
+    ) -> bool {
+        let to_beat = covering.and_then(|rule| self.rank(rule, Action::Read));
+        self.rules.iter().any(|rule| {
+            !rule.permission().allows(Action::Read)
+                && self.rank(rule, Action::Read) > to_beat
+                && self.relates(rule, Relation::Overlaps, filter, names)
+        })
+    }
+
+    /// With mosquitto's meaning: a rule that lets the client read some topic of `filter`.
+    pub(super) fn grant_of_a_part(&self, filter: &str, names: Names<'_>) -> Option<&Rule> {
+        if self.matching != Matching::Mosquitto {
+            return None;
+        }
+        self.rules.iter().find(|rule| {
+            rule.permission().allows(Action::Read)
+                && self.relates(rule, Relation::Overlaps, filter, names)
+        })
+    }
+
+    /// Of two matching rules the higher one decides. `None`: this one has no say on `action`.
+    fn rank(&self, rule: &Rule, action: Action) -> Option<(usize, bool)> {
+        let refuses = !rule.permission().allows(action);
+        match self.matching {
+            Matching::Longest | Matching::LongestPrefix => Some((rule.filter().len(), refuses)),
+            Matching::Mosquitto if refuses && rule.permission() != Permission::Deny => None,
+            Matching::Mosquitto => Some((0, refuses)),
+        }
+    }
+
+    fn relates(&self, rule: &Rule, relation: Relation, subject: &str, names: Names<'_>) -> bool {
+        if self.matching == Matching::Mosquitto
+            && subject.starts_with('$') != rule.filter().starts_with('$')
+        {
+            return false;
+        }
+        let covers_below = self.matching == Matching::LongestPrefix;
+        rule.is(relation, subject, names, covers_below)
+    }
+
+    /// Visits at least the rules whose prefix is some leading levels of `subject`.
+    fn for_candidates<'a>(&'a self, subject: &str, mut visit: impl FnMut(&'a Rule)) {
+        if self.rules.len() <= SCAN_MAX {
+            return self.rules.iter().for_each(visit);
+        }
+        let subject = subject.as_bytes();
+        let ends = 0..=subject.len().min(self.prefix_bytes_max);
+        let ends =
+            ends.filter(|&end| end == 0 || subject.get(end).is_none_or(|&next| next == b'/'));
+        for end in ends {
+            let prefix = &subject[..end];
+            let first = self.rules.partition_point(|rule| rule.prefix() < prefix);
+            let same = self.rules[first..].iter();
+            same.take_while(|rule| rule.prefix() == prefix)
+                .for_each(&mut visit);
+        }
+    }
+}
