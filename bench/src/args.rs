@@ -79,12 +79,21 @@ const TARGETS: &[Flag] = &[
         "write all runs and their medians to this file",
     ),
 ];
-const TRANSPORT: &[Flag] = &[flag(
-    "transport",
-    "tcp|tls|ws|wss",
-    "tcp",
-    "what the clients speak MQTT over",
-)];
+const TRANSPORT: &[Flag] = &[
+    flag(
+        "transport",
+        "tcp|tls|ws|wss",
+        "tcp",
+        "what the clients speak MQTT over",
+    ),
+    flag(
+        "user",
+        "NAME",
+        "",
+        "user name of the clients; {n} in it becomes the number of the connection, from 0",
+    ),
+    flag("password", "TEXT", "", "their password"),
+];
 const PROTOCOL: &[Flag] = &[flag("protocol", "4|5", "4", "MQTT 3.1.1 or 5.0")];
 const LOAD: &[Flag] = &[
     flag(

@@ -9,6 +9,7 @@
 use std::io::{self, ErrorKind, Read, Write};
 use std::mem;
 use std::net::TcpStream;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -18,6 +19,7 @@ use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, ipproto};
 use rustix::time::Timespec;
 
+use crate::credentials::Credentials;
 use crate::transport::{Dial, Layers};
 use crate::wire::{self, Hello, Protocol, kind};
 
@@ -30,6 +32,7 @@ const ANSWER_BYTES: usize = 64 * 1024;
 pub(crate) struct Link {
     stream: TcpStream,
     layers: Layers,
+    credentials: Option<Arc<Credentials>>,
     pub(crate) protocol: Protocol,
     pub(crate) receive_maximum: u16,
     /// The beginning of a packet whose end has not arrived.
@@ -63,7 +66,7 @@ impl Link {
             link.handshake()
                 .with_context(|| format!("no handshake with {addr}"))?;
         }
-        wire::connect(&mut link.out, hello);
+        link.greet(hello);
         link.flush()?;
         let body = link
             .answer(kind::CONNACK)
@@ -110,6 +113,7 @@ impl Link {
         Ok(Self {
             stream,
             layers: Layers::new(dial)?,
+            credentials: dial.credentials.clone(),
             protocol,
             receive_maximum: u16::MAX,
             rest: Vec::new(),
@@ -118,6 +122,13 @@ impl Link {
             wire: Vec::new(),
             written: 0,
         })
+    }
+
+    /// Queues CONNECT.
+    pub(crate) fn greet(&mut self, hello: &Hello) {
+        let login = self.credentials.as_deref().map(Credentials::next);
+        let login = login.as_ref().map(|(user, password)| (&**user, *password));
+        wire::connect(&mut self.out, hello, login);
     }
 
     /// The layers are open: packets may be queued.

@@ -24,6 +24,7 @@ mod clock;
 mod compare;
 mod connect;
 mod cost;
+mod credentials;
 mod disturb;
 mod fsync;
 mod idle;
@@ -190,7 +191,16 @@ fn run_disturb(args: &Args) -> Result<bool> {
     ];
     // found out here rather than by the first probe
     Way::parse(args)?.to(endpoint)?;
-    for name in ["probe-rate", "nice", "protocol", "transport", "ca", "cpu"] {
+    for name in [
+        "probe-rate",
+        "nice",
+        "protocol",
+        "transport",
+        "user",
+        "password",
+        "ca",
+        "cpu",
+    ] {
         if let Some(value) = args.text(name) {
             probe.push(format!("--{name}={value}"));
         }

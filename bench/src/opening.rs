@@ -67,7 +67,7 @@ impl Opening {
             self.read(scratch)?;
         }
         if self.stage == Stage::Handshake && self.link.is_open() {
-            wire::connect(&mut self.link.out, &self.hello);
+            self.link.greet(&self.hello);
             self.stage = Stage::Greeting;
         }
         // a socket that takes no more turns writable again, which is the next step

@@ -21,6 +21,7 @@ use rustls::pki_types::ServerName;
 use rustls::{ClientConfig, ClientConnection, HandshakeKind};
 
 use crate::args::Args;
+use crate::credentials::Credentials;
 use crate::target::Endpoint;
 use crate::tls::{self, RECORD_MAX_BYTES, Tickets};
 use crate::websocket::WebSocket;
@@ -69,6 +70,7 @@ impl fmt::Display for Transport {
 pub(crate) struct Way {
     pub(crate) transport: Transport,
     ca: Option<PathBuf>,
+    credentials: Option<Credentials>,
 }
 
 impl Way {
@@ -76,6 +78,7 @@ impl Way {
         Self {
             transport: Transport::Tcp,
             ca: None,
+            credentials: None,
         }
     }
 
@@ -87,6 +90,7 @@ impl Way {
         Ok(Self {
             transport,
             ca: args.text("ca").map(Into::into),
+            credentials: Credentials::parse(args)?,
         })
     }
 
@@ -95,6 +99,7 @@ impl Way {
         Self {
             transport: Transport::Tls,
             ca: Some(ca),
+            credentials: None,
         }
     }
 
@@ -120,6 +125,7 @@ impl Way {
             addr: endpoint.addr(self.transport)?,
             transport: self.transport,
             tls,
+            credentials: self.credentials.clone().map(Arc::new),
         })
     }
 }
@@ -130,6 +136,7 @@ pub(crate) struct Dial {
     pub(crate) addr: SocketAddr,
     transport: Transport,
     tls: Option<Arc<ClientConfig>>,
+    pub(crate) credentials: Option<Arc<Credentials>>,
 }
 
 pub(crate) struct Layers {
@@ -327,6 +334,7 @@ mod tests {
         let message: Vec<u8> = (0..40_000_u32).map(|at| at as u8).collect();
         for transport in Transport::ALL {
             let way = Way {
+                credentials: None,
                 transport,
                 ca: Some(path("ca.pem")),
             };

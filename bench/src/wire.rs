@@ -154,14 +154,20 @@ pub(crate) struct Hello {
 /// How long a persistent session of a 5.0 client may outlive its connection.
 const SESSION_EXPIRY_SECS: u32 = 3600;
 
-pub(crate) fn connect(out: &mut Vec<u8>, hello: &Hello) {
+/// `login`: user name and password.
+pub(crate) fn connect(out: &mut Vec<u8>, hello: &Hello, login: Option<(&str, Option<&str>)>) {
+    let (user, password) = login.map_or((None, None), |(user, password)| (Some(user), password));
     let mut body = Vec::with_capacity(32 + hello.client_id.len());
     put_text(&mut body, "MQTT");
     body.push(match hello.protocol {
         Protocol::V311 => 4,
         Protocol::V5 => 5,
     });
-    body.push(if hello.clean { 0x02 } else { 0x00 });
+    body.push(
+        u8::from(user.is_some()) << 7
+            | u8::from(password.is_some()) << 6
+            | u8::from(hello.clean) << 1,
+    );
     body.extend_from_slice(&hello.keep_alive_secs.to_be_bytes());
     if hello.protocol == Protocol::V5 {
         if hello.clean {
@@ -172,6 +178,9 @@ pub(crate) fn connect(out: &mut Vec<u8>, hello: &Hello) {
         }
     }
     put_text(&mut body, &hello.client_id);
+    for text in user.into_iter().chain(password) {
+        put_text(&mut body, text);
+    }
     put_packet(out, kind::CONNECT << 4, &body);
 }
 
@@ -445,13 +454,20 @@ mod tests {
             clean: true,
             keep_alive_secs: 60,
         };
-        connect(&mut out, &hello);
+        connect(&mut out, &hello, None);
         assert_eq!(out, b"\x10\x0e\x00\x04MQTT\x04\x02\x00\x3c\x00\x02ab");
+
+        out.clear();
+        connect(&mut out, &hello, Some(("u", Some("p"))));
+        assert_eq!(
+            out,
+            b"\x10\x14\x00\x04MQTT\x04\xc2\x00\x3c\x00\x02ab\x00\x01u\x00\x01p"
+        );
 
         out.clear();
         hello.protocol = Protocol::V5;
         hello.clean = false;
-        connect(&mut out, &hello);
+        connect(&mut out, &hello, None);
         assert_eq!(
             out,
             b"\x10\x14\x00\x04MQTT\x05\x00\x00\x3c\x05\x11\x00\x00\x0e\x10\x00\x02ab"
