@@ -19,6 +19,9 @@ pub(super) fn text(now: Moment, record: &Record<'_>) -> String {
     let mut line = format!("{now} {} ", record.level());
     push(&mut line, Escape::Text, record.args());
     each_pair(record, |key, value| {
+        if is_none(&value) {
+            return;
+        }
         line.push(' ');
         push(&mut line, Escape::Text, key);
         line.push('=');
@@ -55,6 +58,23 @@ fn each_pair(record: &Record<'_>, pair: impl FnMut(Key<'_>, Value<'_>)) {
     }
     // the visitor never fails
     let _ = record.key_values().visit(&mut Pairs(pair));
+}
+
+/// An optional value that is absent: as text it could not be told from a client named `None`.
+fn is_none(value: &Value<'_>) -> bool {
+    struct IsNone(bool);
+    impl VisitValue<'_> for IsNone {
+        fn visit_any(&mut self, _value: Value<'_>) -> Result<(), kv::Error> {
+            Ok(())
+        }
+
+        fn visit_null(&mut self) -> Result<(), kv::Error> {
+            self.0 = true;
+            Ok(())
+        }
+    }
+    let mut is_none = IsNone(false);
+    value.visit(&mut is_none).is_ok() && is_none.0
 }
 
 /// A value without spaces and quotes stands bare, any other one in quotes.
