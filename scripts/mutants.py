@@ -114,8 +114,8 @@ MUTANTS = {
     ),
     "MQTT5-4.12.1-2": (
         "shards/src/extended.rs",
-        'return self.violation(slot, *reason, "a proof that was not accepted");',
-        "return log::debug!(reason:% = reason; \"a proof that was not accepted\");",
+        'Verdict::Deny(reason) => return self.violation(slot, reason, refused),',
+        "Verdict::Deny(reason) => return log::debug!(reason:% = reason; \"{refused}\"),",
         "tests/wire/test_auth.py::test_failed_reauthentication_ends_the_connection",
     ),
     "MQTT5-4.13.1-1": (

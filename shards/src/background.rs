@@ -118,16 +118,12 @@ impl Shard {
                 self.continue_publish(slot, &packet, &topic, &Verdict::Allow, true);
                 self.make_ready(slot);
             }
-            Some(Pending::Behind {
-                packet,
-                assigned,
-                authentication,
-            }) => {
+            Some(Pending::Behind { packet, admitted }) => {
                 connection.asking = false;
                 // it is looked at in each turn until the old connection is read
                 self.work -= connect_work(packet.len());
                 if let Some(connect) = connect_of(&packet) {
-                    self.open_session(slot, &connect, &packet, assigned, authentication);
+                    self.open_session(slot, &connect, &packet, admitted);
                     self.make_ready(slot);
                 }
             }
@@ -162,8 +158,8 @@ impl Shard {
                 && let Some(will) = slot.session.take_will()
             {
                 self.keep_no_will(session);
-                let testator = self.testator(session);
-                self.send_will(*will, testator);
+                let owner = self.will_owner(session);
+                self.send_will(*will, owner);
                 self.say_will(session);
             }
         }

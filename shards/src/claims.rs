@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use corqtt_codec::{Connect, ReasonCode};
 use corqtt_port::ConnectionKey;
-use corqtt_port::auth::Identity;
+use corqtt_port::auth::Owner;
 use corqtt_port::claims::{Claim, Said, Told, Verdict};
 
 use crate::connect::{Admitted, OTHER_USER, Pending};
@@ -14,6 +14,7 @@ use crate::lanes::Waiter;
 use crate::limits::Limited;
 use crate::restore::will_of;
 use crate::shard::Shard;
+use crate::wills::WillOwner;
 use crate::wires::{Close, NONE, Stage, Why};
 
 /// A CONNECT that waits for its client id.
@@ -37,11 +38,6 @@ impl Shard {
         }
     }
 
-    /// A client id belongs to a user where somebody checks who that is.
-    pub(crate) const fn checks_users(&self) -> bool {
-        self.checks_publish || self.checks_subscribe
-    }
-
     /// Asks the cluster for the client id of a CONNECT.
     pub(crate) fn claim(
         &mut self,
@@ -50,15 +46,12 @@ impl Shard {
         packet: &[u8],
         admitted: Admitted,
     ) {
-        let client_id = admitted.assigned.as_deref().unwrap_or(connect.client_id);
+        let client_id = admitted.client_id(connect);
         self.say(Said::Claim(Claim {
             shard: self.me,
             connection: self.wires.key(slot),
             client_id: client_id.into(),
-            username: connect
-                .username
-                .filter(|_| self.checks_users())
-                .map(Into::into),
+            username: admitted.owner(connect).key(client_id).map(Into::into),
             clean_start: connect.clean_start,
             expiry_secs: self.expiry_secs(connect).0,
         }));
@@ -74,16 +67,12 @@ impl Shard {
     /// The store has given a session back: the cluster is to know who holds it.
     pub(crate) fn declare_held(&mut self, session: u32) {
         if self.claims.is_some() {
-            let checks_users = self.checks_users();
+            let username = self.login_key(session).map(Into::into);
             let slot = &mut self.sessions.slots[session as usize];
             slot.is_held = true;
             let said = Said::Held {
                 client_id: slot.client_id(),
-                username: slot
-                    .session
-                    .username()
-                    .filter(|_| checks_users)
-                    .map(Into::into),
+                username,
                 expiry_secs: slot.session.session_expiry_secs(),
             };
             self.say(said);
@@ -133,14 +122,10 @@ impl Shard {
                 number,
                 is_known,
             } => {
-                let testator = Identity {
-                    client_id: client_id.clone(),
-                    username,
-                    remote: "".into(),
-                };
+                let owner = WillOwner::new(client_id.clone(), Owner::decode(username.as_deref()));
                 let mut will = will_of(&will);
                 will.is_known = is_known;
-                self.send_will(will, testator);
+                self.send_will(will, owner);
                 self.say_of_will(&client_id, Said::WillSent { number });
             }
             Told::Ban { client_id, banned } => self.ban_is_agreed(&client_id, banned),

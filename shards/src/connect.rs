@@ -8,13 +8,14 @@ use corqtt_codec::{
     ConnAck, ConnAckProperties, Connect, Frame, Packet, QoS, ReasonCode, Version, decode, encode,
 };
 use corqtt_port::ConnectionKey;
-use corqtt_port::auth::{Identity, Question, Verdict, Wish};
+use corqtt_port::auth::Verdict;
 use corqtt_port::events::Event;
 use corqtt_port::kernel;
 use corqtt_port::store::{self, CLIENT_ID_BYTES_MAX, Op};
 use corqtt_session::{Opening, Session, Will};
 use corqtt_transport::Carry;
 
+use crate::access::Granted;
 use crate::background::Job;
 use crate::claims::Claiming;
 use crate::connection::{ANSWER_MS, NOT_CONNECT, keep_alive_ms};
@@ -37,8 +38,7 @@ pub(crate) enum Pending {
     /// CONNECT waits until what its client sent before it closed its old connection is read.
     Behind {
         packet: Box<[u8]>,
-        assigned: Option<Box<str>>,
-        authentication: Option<(Box<str>, Box<[u8]>)>,
+        admitted: Admitted,
     },
     /// CONNECT waits for the cluster.
     Claim(Claiming),
@@ -94,12 +94,20 @@ pub(crate) struct Terms {
 }
 
 /// A client that may connect.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Admitted {
     pub(crate) assigned: Option<Box<str>>,
     pub(crate) authentication: Option<(Box<str>, Box<[u8]>)>,
+    /// `None`: nobody is authenticated.
+    pub(crate) granted: Option<Box<Granted>>,
     /// Of its connection, among all of this node; 0: there is no cluster.
     pub(crate) number: u64,
+}
+
+impl Admitted {
+    pub(crate) fn client_id<'a>(&'a self, connect: &Connect<'a>) -> &'a str {
+        self.assigned.as_deref().unwrap_or(connect.client_id)
+    }
 }
 
 /// A CONNECT that is refused.
@@ -141,7 +149,7 @@ pub(crate) fn kept_will(will: &Will) -> store::Will {
 
 /// The will of a client. A bridge of mosquitto has one that says below `$SYS` that it is gone: nobody here hears that, but the
 /// bridge is welcome.
-fn will_of<'a, 'b>(connect: &'a Connect<'b>) -> Option<&'a corqtt_codec::Will<'b>> {
+pub(crate) fn will_of<'a, 'b>(connect: &'a Connect<'b>) -> Option<&'a corqtt_codec::Will<'b>> {
     let is_notice = |topic: &str| {
         let id = topic.strip_prefix("$SYS/broker/connection/");
         id.and_then(|id| id.strip_suffix("/state"))
@@ -205,9 +213,13 @@ impl Shard {
             return self.refuse_limited(slot, &connect, limit, ReasonCode::QUOTA_EXCEEDED);
         }
         let Some(question) = self.connect_question(slot, &connect, client_id) else {
-            return self.open_session(slot, &connect, &rest[..size], assigned, None);
+            let admitted = Admitted {
+                assigned,
+                ..Admitted::default()
+            };
+            return self.open_session(slot, &connect, &rest[..size], admitted);
         };
-        match self.auth.ask(question) {
+        match self.access.ask(question) {
             Some(verdict) => self.connect_verdict(slot, &connect, &rest[..size], assigned, verdict),
             None => {
                 let packet = rest[..size].into();
@@ -301,7 +313,7 @@ impl Shard {
         }
         if let Some(method) = connect.authentication_method
             // [MQTT5-4.12.0-1]
-            && !self.auth.knows_method(method)
+            && !self.access.knows_method(method)
         {
             return refused(
                 ReasonCode::BAD_AUTHENTICATION_METHOD,
@@ -359,52 +371,6 @@ impl Shard {
         }
     }
 
-    pub(crate) fn identity(&self, slot: u32, client_id: &str, username: Option<&str>) -> Identity {
-        Identity {
-            client_id: client_id.into(),
-            username: username.map(Into::into),
-            remote: self.wires.slots[slot as usize].peer.to_string().into(),
-        }
-    }
-
-    /// What to ask about a live connection.
-    pub(crate) fn question(&self, slot: u32, wish: Wish) -> Question {
-        let session =
-            &self.sessions.slots[self.wires.slots[slot as usize].session as usize].session;
-        let identity = self.identity(slot, session.client_id(), session.username());
-        Question {
-            connection: self.wires.key(slot),
-            identity,
-            wish,
-        }
-    }
-
-    fn connect_question(
-        &self,
-        slot: u32,
-        connect: &Connect<'_>,
-        client_id: &str,
-    ) -> Option<Question> {
-        // nobody is asked where everybody may do everything
-        if !self.checks_publish && !self.checks_subscribe && connect.authentication_method.is_none()
-        {
-            return None;
-        }
-        let wish = Wish::Connect {
-            version: connect.version,
-            password: connect.password.map(Into::into),
-            method: connect.authentication_method.map(Into::into),
-            data: connect.authentication_data.map(Into::into),
-            will_topic: will_of(connect).map(|will| will.topic.as_str().into()),
-        };
-        let identity = self.identity(slot, client_id, connect.username);
-        Some(Question {
-            connection: self.wires.key(slot),
-            identity,
-            wish,
-        })
-    }
-
     /// Auth answered a CONNECT late.
     pub(crate) fn connect_answered(
         &mut self,
@@ -416,39 +382,6 @@ impl Shard {
         if let Some(connect) = connect_of(packet) {
             self.connect_verdict(slot, &connect, packet, assigned, verdict);
         }
-    }
-
-    /// The authority's answer to CONNECT, or to the last step of an exchange; `packet` holds the CONNECT.
-    pub(crate) fn connect_verdict(
-        &mut self,
-        slot: u32,
-        connect: &Connect<'_>,
-        packet: &[u8],
-        assigned: Option<Box<str>>,
-        verdict: Verdict,
-    ) {
-        let data = match verdict {
-            Verdict::Allow | Verdict::Filters(_) => Box::default(),
-            Verdict::Authenticated { data } => data,
-            Verdict::Continue { data } => {
-                return self.challenge(slot, connect, packet, assigned, &data);
-            }
-            // [MQTT5-3.1.4-2] [MQTT5-4.12.0-4]
-            Verdict::Deny(reason) => {
-                let obscure = self.config.compatibilities.obscure_not_authorized;
-                let reason = if obscure {
-                    ReasonCode::UNSPECIFIED_ERROR
-                } else {
-                    reason
-                };
-                return self.refuse(slot, connect, reason, "not authorized");
-            }
-        };
-        // [MQTT5-4.12.0-5] [MQTT5-4.12.0-6] CONNACK names the method of CONNECT, or none
-        let authentication = connect
-            .authentication_method
-            .map(|method| (method.into(), data));
-        self.open_session(slot, connect, packet, assigned, authentication);
     }
 
     /// CONNACK with an error, then the connection closes `[MQTT-3.2.2-5] [MQTT5-3.2.2-7]`.
@@ -495,7 +428,15 @@ impl Shard {
         why: Why,
     ) {
         let version = self.wires.slots[slot as usize].version;
-        let told = self.obscured(reason);
+        let is_bad_login =
+            reason == ReasonCode::BAD_USER_NAME_OR_PASSWORD && matches!(why, Why::Denied(_));
+        // comqtt's clients before 5.0 know a refused login by code 5
+        let hides_login = !version.is_v5() || self.config.compatibilities.obscure_not_authorized;
+        let told = self.obscured(if is_bad_login && hides_login {
+            ReasonCode::NOT_AUTHORIZED
+        } else {
+            reason
+        });
         // [MQTT-3.2.2-6] no return code says what is wrong with a will
         let unspeakable = !version.is_v5()
             && matches!(
@@ -590,8 +531,7 @@ impl Shard {
         slot: u32,
         connect: &Connect<'_>,
         packet: &[u8],
-        assigned: Option<Box<str>>,
-        authentication: Option<(Box<str>, Box<[u8]>)>,
+        admitted: Admitted,
     ) {
         // its own deadline is that much later than its beginning
         let timeout = self.config.limits.connect_timeout;
@@ -603,8 +543,7 @@ impl Shard {
             let connection = &mut self.wires.slots[slot as usize];
             connection.pending = Some(Box::new(Pending::Behind {
                 packet: packet.into(),
-                assigned,
-                authentication,
+                admitted,
             }));
             connection.asking = true;
             connection.stage = Stage::Connecting;
@@ -613,11 +552,6 @@ impl Shard {
                 LastWords::BehindStore => self.keeping.wait(Waiter::Connect(key)),
             };
         }
-        let admitted = Admitted {
-            assigned,
-            authentication,
-            number: 0,
-        };
         if self.claims.is_none() {
             self.admit_client(slot, connect, admitted);
         } else if let Some(refused) = self.refusal(connect, &admitted) {
@@ -638,13 +572,14 @@ impl Shard {
             let why = "the store is far behind, and would have to keep its session";
             return refused(ReasonCode::SERVER_UNAVAILABLE, why);
         }
-        let client_id = admitted.assigned.as_deref().unwrap_or(connect.client_id);
+        let client_id = admitted.client_id(connect);
         if self.bans.contains(client_id) {
             return refused(ReasonCode::BANNED, "its client id is banned");
         }
-        if self.checks_users()
+        if self.access.is_on()
             && let Some(existing) = self.sessions.find(client_id)
-            && self.sessions.slots[existing as usize].session.username() != connect.username
+            && let Some(key) = self.login_key(existing)
+            && Some(key) != admitted.owner(connect).key(client_id)
         {
             return refused(ReasonCode::NOT_AUTHORIZED, OTHER_USER);
         }
@@ -687,12 +622,8 @@ impl Shard {
             self.refuse(slot, connect, refused.reason, refused.why);
             return false;
         }
-        let Admitted {
-            assigned,
-            authentication,
-            number,
-        } = admitted;
-        let client_id = assigned.as_deref().unwrap_or(connect.client_id);
+        let (client_id, number) = (admitted.client_id(connect), admitted.number);
+        let username = admitted.owner(connect).username;
         if number == 0 && self.is_outdated(slot, client_id) {
             // before CONNACK there is no DISCONNECT
             let why = "a later connection has its client id";
@@ -738,7 +669,7 @@ impl Shard {
             Some(session) => session,
             // [MQTT5-3.1.2-6]
             None => {
-                let session = Session::new(client_id, connect.username);
+                let session = Session::new(client_id, username);
                 let session = self.sessions.add(session);
                 let hash = self.sessions.slots[session as usize].hash;
                 self.publish_rates.begin(session, hash);
@@ -749,10 +680,19 @@ impl Shard {
         let of_session = &mut self.sessions.slots[session as usize];
         of_session.connection = slot;
         of_session.number = number;
+        of_session.session.set_username(username);
         let connection = &mut self.wires.slots[slot as usize];
         connection.session = session;
         connection.stage = Stage::Connecting;
-        let terms = self.terms(connect, session_present, assigned, authentication);
+        if let Some(granted) = admitted.granted {
+            self.log_in(session, *granted);
+        }
+        let terms = self.terms(
+            connect,
+            session_present,
+            admitted.assigned,
+            admitted.authentication,
+        );
         let persistent = terms.opening.session_expiry_secs > 0;
         let of_session = &mut self.sessions.slots[session as usize];
         // one that goes on was held before, if only for as long as this connection
@@ -801,16 +741,15 @@ impl Shard {
         expiry_secs: u32,
         fresh: bool,
     ) -> bool {
-        let slot = &mut self.sessions.slots[session as usize];
-        if !slot.session.is_kept() {
+        if !self.sessions.slots[session as usize].session.is_kept() {
             return false;
         }
         let terms = store::Terms {
-            username: slot.session.username().map(Into::into),
+            username: self.owner(session).encode(),
             version,
             expiry_secs,
         };
-        let client_id = slot.client_id();
+        let client_id = self.sessions.slots[session as usize].client_id();
         self.keeping.push(Op::Session {
             client_id,
             terms,
@@ -942,7 +881,7 @@ impl Shard {
             self.connection_deadline(slot, at);
         }
         if let Some((method, _)) = &terms.authentication {
-            self.methods.insert(slot, Method::new(method.clone()));
+            self.access.set_method(slot, Method::new(method.clone()));
         }
         if let Some(will) = &mut terms.opening.will
             && self.is_wills_row(will)

@@ -700,12 +700,19 @@ impl Shard {
                 reason,
             });
         }
-        if log::log_enabled!(log::Level::Debug) && was_live {
+        if was_live && matches!(close.why, Why::Denied(_)) {
+            self.connection_refused(
+                self.client_of(slot),
+                peer,
+                &close.why,
+                "client disconnected",
+            );
+        } else if log::log_enabled!(log::Level::Debug) && was_live {
             let client = self.sessions.slots[session as usize].session.client_id();
             log::debug!(client = client, remote:% = peer, reason:% = close.why; "client disconnected");
         } else if !was_live && !matches!(close.why, Why::Limit(_)) {
             // limits have lines of their own
-            self.connection_refused(self.client_of(slot), peer, &close.why);
+            self.connection_refused(self.client_of(slot), peer, &close.why, "connection refused");
         }
         // a client that did not end it itself may be writing: closing at once would answer that with a reset, which
         // takes back what it has not read yet
@@ -822,6 +829,7 @@ impl Shard {
         }
         let slot = &mut self.sessions.slots[session as usize];
         if !was_live {
+            self.access.disconnect(session);
             // its CONNACK never left: as if it had not come, but for what that CONNECT ended
             if slot.session.poll_deadline().is_none() && !slot.session.is_persistent() {
                 self.end_session(session);
@@ -844,7 +852,8 @@ impl Shard {
             let at_ms = self.now.wall_ms;
             self.keeping.push(Op::Left { client_id, at_ms });
         }
-        let will = closed.will.map(|will| (will, self.testator(session)));
+        let will = closed.will.map(|will| (will, self.will_owner(session)));
+        self.access.disconnect(session);
         let slot = &mut self.sessions.slots[session as usize];
         // its row goes behind the will, not with the session
         let said =
@@ -873,8 +882,8 @@ impl Shard {
                 }
             }
         }
-        if let Some((will, testator)) = will {
-            self.send_will(*will, testator);
+        if let Some((will, owner)) = will {
+            self.send_will(*will, owner);
         }
         if let Some(client_id) = said {
             self.say_no_will(client_id);
@@ -909,7 +918,7 @@ impl Shard {
         let slot = &mut self.sessions.slots[session as usize];
         let will = slot.session.take_will();
         let said = slot.will_is_said.then(|| slot.client_id());
-        let will = will.map(|will| (will, self.testator(session)));
+        let will = will.map(|will| (will, self.will_owner(session)));
         let slot = &mut self.sessions.slots[session as usize];
         let kept = slot.session.is_kept();
         let former = Former::Member {
@@ -945,11 +954,12 @@ impl Shard {
             .leave_groups_step(ClientKey(session), MEMBERSHIPS_MAX, &mut self.changes);
         self.left_pages.remove(&session);
         self.hand_overs.forget(session);
+        self.access.set_login(session, None);
         self.sessions.retire(session);
         self.end_subscriptions(session);
         self.redispatch(unsent, Former::Ended { is_one_commit });
-        if let Some((will, testator)) = will {
-            self.send_will(*will, testator);
+        if let Some((will, owner)) = will {
+            self.send_will(*will, owner);
         }
         if let Some(client_id) = said {
             self.say_no_will(client_id);
@@ -1015,6 +1025,14 @@ impl Shard {
                 let why = Why::Broker("what its session needs was not kept in time");
                 self.refuse_why(slot, None, ReasonCode::SERVER_UNAVAILABLE, why);
             }
+            Stage::Connecting
+                if !connection.closing
+                    && connection.asking
+                    && matches!(connection.pending.as_deref(), Some(Pending::Connect { .. })) =>
+            {
+                let why = Why::Broker("its login was not checked in time");
+                self.refuse_why(slot, None, ReasonCode::SERVER_UNAVAILABLE, why);
+            }
             // it waits for us, among thousands who came at once
             Stage::Opening if connection.ready && now < at_ms + OPENING_GRACE_MS => {
                 self.connection_deadline(slot, now + UNREAD_LOOK_MS);
@@ -1073,8 +1091,8 @@ impl Shard {
                     if let Some(next) = slot.session.poll_deadline() {
                         self.session_deadline(session, next.at_ms());
                     }
-                    let testator = self.testator(session);
-                    self.send_will(*will, testator);
+                    let owner = self.will_owner(session);
+                    self.send_will(*will, owner);
                     self.say_will(session);
                 }
             }

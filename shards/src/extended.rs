@@ -132,7 +132,7 @@ impl Shard {
                 data: auth.data.map(Into::into),
             },
         };
-        match self.auth.ask(question) {
+        match self.access.ask(question) {
             Some(verdict) => self.connect_verdict(slot, &connect, &packet, assigned, verdict),
             None => {
                 let connection = &mut self.wires.slots[slot as usize];
@@ -146,7 +146,7 @@ impl Shard {
     /// AUTH on a live connection: the client authenticates anew.
     pub(crate) fn handle_auth(&mut self, slot: u32, auth: &Auth<'_>) {
         // [MQTT5-4.12.0-7] a CONNECT without a method leaves none here
-        let Some(method) = self.methods.get(&slot) else {
+        let Some(method) = self.access.method(slot) else {
             let what = "AUTH after a CONNECT without an authentication method";
             return self.violation(slot, ReasonCode::PROTOCOL_ERROR, what);
         };
@@ -170,8 +170,8 @@ impl Shard {
                 data: auth.data.map(Into::into),
             },
         );
-        match self.auth.ask(question) {
-            Some(verdict) => self.auth_verdict(slot, &verdict),
+        match self.access.ask(question) {
+            Some(verdict) => self.auth_verdict(slot, verdict),
             None => {
                 let connection = &mut self.wires.slots[slot as usize];
                 connection.asking = true;
@@ -181,26 +181,44 @@ impl Shard {
     }
 
     /// The authority's answer to AUTH on a live connection.
-    pub(crate) fn auth_verdict(&mut self, slot: u32, verdict: &Verdict) {
-        let Some(method) = self.methods.get_mut(&slot) else {
+    pub(crate) fn auth_verdict(&mut self, slot: u32, verdict: Verdict) {
+        let Some(method) = self.access.method(slot) else {
             return;
         };
         method.under_way = matches!(verdict, Verdict::Continue { .. });
         let name = method.name.clone();
+        let session = self.wires.slots[slot as usize].session;
+        let refused = "a proof that was not accepted";
         let (reason, data) = match verdict {
             // [MQTT5-4.12.0-2]
-            Verdict::Continue { data } => (ReasonCode::CONTINUE_AUTHENTICATION, &**data),
-            Verdict::Authenticated { data } => (ReasonCode::SUCCESS, &**data),
-            Verdict::Allow | Verdict::Filters(_) => (ReasonCode::SUCCESS, &[][..]),
+            Verdict::Continue { data } => (ReasonCode::CONTINUE_AUTHENTICATION, data),
+            Verdict::Authenticated { data } => (ReasonCode::SUCCESS, data),
+            Verdict::Allow | Verdict::Filters(_) => (ReasonCode::SUCCESS, Box::default()),
+            Verdict::Grant(grant) => {
+                let (granted, data) = self.granted(slot, *grant);
+                if !self.log_in_again(session, granted) {
+                    let cause = "it authenticated again as another user".into();
+                    return self.end_access(session, ReasonCode::NOT_AUTHORIZED, cause, true);
+                }
+                (ReasonCode::SUCCESS, data)
+            }
             // [MQTT5-4.12.1-2]
-            Verdict::Deny(reason) => {
-                return self.violation(slot, *reason, "a proof that was not accepted");
+            Verdict::Deny(reason) => return self.violation(slot, reason, refused),
+            Verdict::Renew(_) => return self.violation(slot, ReasonCode::NOT_AUTHORIZED, refused),
+            Verdict::Refuse { reason, cause } => {
+                // DISCONNECT has neither 0x86 nor 0x88
+                let reason = match reason {
+                    ReasonCode::SERVER_UNAVAILABLE | ReasonCode::SERVER_BUSY => {
+                        ReasonCode::SERVER_BUSY
+                    }
+                    _ => ReasonCode::NOT_AUTHORIZED,
+                };
+                return self.end_access(session, reason, cause, true);
             }
         };
-        let session = self.wires.slots[slot as usize].session;
         let state = &self.sessions.slots[session as usize].session;
         let bytes_max = state.packet_bytes_max();
-        if !self.write_auth(slot, reason, &name, data, bytes_max) {
+        if !self.write_auth(slot, reason, &name, &data, bytes_max) {
             self.violation(slot, ReasonCode::PACKET_TOO_LARGE, TOO_SMALL);
         }
     }

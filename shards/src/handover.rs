@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use corqtt_codec::{Message, TopicFilter};
+use corqtt_port::auth::Owner;
 use corqtt_port::claims::Said;
 use corqtt_port::handover::{Ask, Carried, Fate, Filter, Left, Reply, SessionCopy, Step};
 use corqtt_port::store::{CLIENT_ID_BYTES_MAX, Op, Terms};
@@ -260,7 +261,7 @@ impl Shard {
         let moving = &self.hand_overs.moving[&session];
         let copy = SessionCopy {
             terms: Terms {
-                username: state.username().map(Into::into),
+                username: self.owner(session).encode(),
                 version: state.version(),
                 expiry_secs: state.session_expiry_secs(),
             },
@@ -293,12 +294,10 @@ impl Shard {
         let will = will.filter(|will| will.name != 0 || !self.is_wills_row(will));
         let slot = &mut self.sessions.slots[session as usize];
         let client_id = slot.client_id();
-        let mut state = Session::restored(
-            &client_id,
-            terms.username.as_deref(),
-            terms.version,
-            terms.expiry_secs,
-        );
+        let owner = Owner::decode(terms.username.as_deref());
+        self.access.set_login(session, owner.login);
+        let mut state =
+            Session::restored(&client_id, owner.username, terms.version, terms.expiry_secs);
         state.restore_left(will, left_ago_ms, self.now);
         if self.keeping.records {
             state.keep();

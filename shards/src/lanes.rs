@@ -58,6 +58,8 @@ pub enum ToShard {
     RetainedPage(RetainedPage),
     /// From auth; see [`Answer`].
     Auth(Answer),
+    /// From auth, when users or rules may have changed: the shard renews the rules of all its clients. Nobody retries.
+    Recheck,
     /// From the store; see [`Stored`].
     Store(Stored),
     /// From the cluster; see [`Told`].

@@ -14,6 +14,7 @@
 //! * Work is counted, so that a turn ends soon however much there is to do; what is left goes on in the next one.
 #![forbid(unsafe_code)]
 
+mod access;
 mod admission;
 mod background;
 mod bans;

@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use corqtt_codec::ReasonCode;
 use corqtt_port::ConnectionKey;
+use corqtt_port::auth::Identity;
+use corqtt_topics::acl::Action;
 
 use crate::connection::MISDIRECTED;
 use crate::listener::Peer;
@@ -137,6 +139,7 @@ pub(crate) struct Lines {
     /// About PUBLISH packets that were refused, and filters.
     publishes: Line,
     subscriptions: Line,
+    wills: Line,
     connections: FewLines,
 }
 
@@ -357,8 +360,11 @@ impl Shard {
         self.meter.publishes_refused.count(reason.name());
         self.admission.lines.publishes.count();
         if let Some(times) = self.admission.lines.publishes.due(self.now.mono_ms) {
-            let client = self.sessions.slots[session as usize].session.client_id();
-            log::info!(client = client, topic = topic, reason:% = reason, times = times; "publish refused");
+            let (client, user, remote) = self.named(session);
+            let rule = self
+                .ruling(session, Action::Write, topic)
+                .map(|rule| rule.to_string());
+            log::info!(client = client, user = user, remote:% = remote, topic = topic, reason:% = reason, rule = rule.as_deref(), times = times; "publish refused");
         }
     }
 
@@ -368,14 +374,41 @@ impl Shard {
         self.meter.subscriptions_refused.count(reason.name());
         self.admission.lines.subscriptions.count();
         if let Some(times) = self.admission.lines.subscriptions.due(self.now.mono_ms) {
-            let client = self.sessions.slots[session as usize].session.client_id();
-            log::info!(client = client, filter = filter, reason:% = reason, times = times; "subscription refused");
+            let (client, user, remote) = self.named(session);
+            let rule = self
+                .ruling(session, Action::Read, filter)
+                .map(|rule| rule.to_string());
+            log::info!(client = client, user = user, remote:% = remote, filter = filter, reason:% = reason, rule = rule.as_deref(), times = times; "subscription refused");
         }
     }
 
-    /// A connection ended before its client was accepted. `client`: who it is, if its CONNECT could be read.
+    /// Client id, user name and address of a connected session.
+    fn named(&self, session: u32) -> (&str, Option<&str>, Peer) {
+        let slot = &self.sessions.slots[session as usize];
+        let peer = self.wires.slots[slot.connection as usize].peer;
+        (slot.session.client_id(), slot.session.username(), peer)
+    }
+
+    /// A will was not published; `rule` says why.
     #[cold]
-    pub(crate) fn connection_refused(&self, client: Option<&str>, peer: Peer, why: &Why) {
+    pub(crate) fn will_refused(&self, owner: &Identity, topic: &str, rule: &dyn Display) {
+        self.admission.lines.wills.count();
+        if let Some(times) = self.admission.lines.wills.due(self.now.mono_ms) {
+            let (client, user) = (&*owner.client_id, owner.username.as_deref());
+            log::info!(client = client, user = user, remote = &*owner.remote, topic = topic, rule:% = rule, times = times; "will refused");
+        }
+    }
+
+    /// A connection ended before its client was accepted, or its access was taken away. `client`: who it is, if its CONNECT could
+    /// be read.
+    #[cold]
+    pub(crate) fn connection_refused(
+        &self,
+        client: Option<&str>,
+        peer: Peer,
+        why: &Why,
+        what: &str,
+    ) {
         // who went by itself, or never spoke MQTT, is no news
         let level = match why {
             Why::Client(what) if !MISDIRECTED.contains(what) => log::Level::Debug,
@@ -386,12 +419,12 @@ impl Shard {
         {
             return;
         }
-        match client.filter(|id| !id.is_empty()) {
-            Some(client) => {
-                log::log!(level, client = client, remote:% = peer, reason:% = why; "connection refused");
-            }
-            None => log::log!(level, remote:% = peer, reason:% = why; "connection refused"),
-        }
+        let client = client.filter(|id| !id.is_empty());
+        let user = match why {
+            Why::Denied(denial) => denial.username.as_deref(),
+            _ => None,
+        };
+        log::log!(level, client = client, user = user, remote:% = peer, reason:% = why; "{what}");
     }
 
     /// Tells what came since the last line, where a second has passed.
@@ -405,6 +438,9 @@ impl Shard {
         }
         if let Some(times) = self.admission.lines.subscriptions.due(self.now.mono_ms) {
             log::info!(times = times; "subscription refused");
+        }
+        if let Some(times) = self.admission.lines.wills.due(self.now.mono_ms) {
+            log::info!(times = times; "will refused");
         }
         for (reason, name) in Limited::REASONS {
             if let Some(times) = self.admission.lines.due(reason, self.now.mono_ms) {

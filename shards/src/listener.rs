@@ -61,6 +61,13 @@ pub(crate) enum Peer {
 }
 
 impl Peer {
+    pub(crate) const fn address(self) -> Option<SocketAddr> {
+        match self {
+            Self::Ip(address) => Some(address),
+            Self::Unix => None,
+        }
+    }
+
     pub(crate) const fn ip(self) -> Option<IpAddr> {
         match self {
             Self::Ip(address) => Some(address.ip()),

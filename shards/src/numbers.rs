@@ -147,7 +147,9 @@ impl Meter {
             Why::Layers(error) => error.layer(),
             Why::Limit(limit) => limit.name(),
             Why::Malformed(error) => error.reason().name(),
-            Why::Broker(_) => close.reason.map_or(BY_BROKER, |reason| reason.name()),
+            Why::Broker(_) | Why::Denied(_) => {
+                close.reason.map_or(BY_BROKER, |reason| reason.name())
+            }
         };
         if was_live {
             self.connected -= 1;
@@ -303,6 +305,8 @@ impl Shard {
             closed: meter.closed.0.clone(),
             publishes_refused: meter.publishes_refused.0.clone(),
             subscriptions_refused: meter.subscriptions_refused.0.clone(),
+            acl_allowed: self.access.decisions(true),
+            acl_denied: self.access.decisions(false),
             connections_opening: connections - meter.connected - meter.lingering,
             connections_lingering: meter.lingering,
             clients_connected: meter.connected,

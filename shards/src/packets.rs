@@ -14,6 +14,7 @@ use corqtt_session::{
 };
 use corqtt_topics::{ClientKey, Publisher, Stamp};
 
+use crate::access::{Access, Rules};
 use crate::background::{Job, Next};
 use crate::connect::Pending;
 use crate::connection::QOS_BITS;
@@ -199,8 +200,13 @@ impl Shard {
                 return self.violation(slot, violation.reason, violation.text);
             }
         };
-        if self.checks_publish {
-            return self.ask_publish(slot, publish, &topic, received);
+        if self.access.is_on() {
+            if !self.rules_allow_publish(session, topic.name().as_str()) {
+                return self.deny_publish(slot, publish, topic.name());
+            }
+            if self.access.asks_publish() {
+                return self.ask_publish(slot, publish, &topic, received);
+            }
         }
         self.accept_publish(slot, publish, topic.name(), received);
     }
@@ -213,7 +219,7 @@ impl Shard {
         received: Received<'_>,
     ) {
         let question = self.question(slot, Wish::Publish(topic.name().as_str().into()));
-        match self.auth.ask(question) {
+        match self.access.ask(question) {
             Some(verdict) => self.publish_verdict(slot, publish, topic.name(), received, &verdict),
             None => {
                 let connection = &mut self.wires.slots[slot as usize];
@@ -235,14 +241,35 @@ impl Shard {
         verdict: &Verdict,
     ) {
         match verdict {
-            Verdict::Deny(reason) => self.refuse_publish(slot, publish, *reason),
+            Verdict::Deny(reason) | Verdict::Refuse { reason, .. } => {
+                self.refuse_publish(slot, publish, topic, *reason)
+            }
             _ => self.accept_publish(slot, publish, topic, received),
         }
     }
 
+    /// The client's rules forbid it, or have lapsed.
+    #[cold]
+    fn deny_publish(&mut self, slot: u32, publish: &Publish<'_>, topic: TopicName<'_>) {
+        let connection = &self.wires.slots[slot as usize];
+        let has_lapsed = matches!(self.access.rules(connection.session), Rules::Lapsed(_));
+        if has_lapsed && publish.qos > QoS::AtMostOnce && !connection.version.is_v5() {
+            // an acknowledgement would lose a message that the client may well be allowed to publish
+            let why = "its rules have lapsed, since the auth source is failing";
+            return self.violation(slot, ReasonCode::SERVER_UNAVAILABLE, why);
+        }
+        self.refuse_publish(slot, publish, topic, ReasonCode::NOT_AUTHORIZED);
+    }
+
     /// The message is dropped. Before 5.0 the client cannot be told, and is acknowledged as if it were not
     /// `[MQTT-3.3.5-2]`; in 5.0 the reason is one of PUBACK and PUBREC `[MQTT5-3.4.2-1] [MQTT5-3.5.2-1]`.
-    fn refuse_publish(&mut self, slot: u32, publish: &Publish<'_>, reason: ReasonCode) {
+    fn refuse_publish(
+        &mut self,
+        slot: u32,
+        publish: &Publish<'_>,
+        topic: TopicName<'_>,
+        reason: ReasonCode,
+    ) {
         let connection = &self.wires.slots[slot as usize];
         let session = connection.session;
         let told = if connection.version.is_v5() {
@@ -250,8 +277,7 @@ impl Shard {
         } else {
             ReasonCode::SUCCESS
         };
-        let topic = publish.topic.map_or("", TopicName::as_str);
-        self.publish_refused(session, topic, reason);
+        self.publish_refused(session, topic.as_str(), reason);
         let out = self.wires.output(slot);
         let state = &mut self.sessions.slots[session as usize].session;
         state.acknowledge(publish.qos, publish.packet_id, told, 0, out);
@@ -268,7 +294,7 @@ impl Shard {
         // an alias stands for many bytes
         self.work -= (name.len() / NAME_BYTES_PER_WORK) as i64;
         if corqtt_topics::is_system(name) {
-            return self.refuse_publish(slot, publish, ReasonCode::NOT_AUTHORIZED);
+            return self.refuse_publish(slot, publish, topic, ReasonCode::NOT_AUTHORIZED);
         }
         let levels_max = self.config.limits.topic_levels_max;
         // a topic has at most one level more than it has bytes
@@ -568,6 +594,9 @@ impl Shard {
         if Wills::is_key(answer.connection) {
             return self.will_answered(&answer);
         }
+        if Access::is_renewal(answer.connection) {
+            return self.renewal_answered(answer.connection, answer.verdict);
+        }
         let Some(slot) = self.wires.find(answer.connection) else {
             return;
         };
@@ -590,7 +619,7 @@ impl Shard {
             Pending::Connect { packet, assigned } => {
                 self.connect_answered(slot, &packet, assigned, answer.verdict)
             }
-            Pending::Auth => self.auth_verdict(slot, &answer.verdict),
+            Pending::Auth => self.auth_verdict(slot, answer.verdict),
             Pending::Subscribe(under_way) => {
                 self.continue_subscribing(slot, under_way, Some(&answer.verdict))
             }

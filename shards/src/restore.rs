@@ -6,6 +6,7 @@ use std::num::NonZeroU32;
 use std::sync::{Arc, mpsc};
 
 use corqtt_codec::{Message, MessageId, PacketId, RetainHandling, TopicFilter};
+use corqtt_port::auth::Owner;
 use corqtt_port::claims::Said;
 use corqtt_port::store::{self, Op};
 use corqtt_session::{Change, Held, SHARED_PAYLOAD_BYTES_MIN, Session, Will};
@@ -64,14 +65,12 @@ impl Shard {
                 client_id, terms, ..
             } => {
                 self.finish_reviving(reviving);
-                let mut session = Session::restored(
-                    &client_id,
-                    terms.username.as_deref(),
-                    terms.version,
-                    terms.expiry_secs,
-                );
+                let owner = Owner::decode(terms.username.as_deref());
+                let mut session =
+                    Session::restored(&client_id, owner.username, terms.version, terms.expiry_secs);
                 session.keep();
                 let session = self.add_absent(session);
+                self.access.set_login(session, owner.login);
                 self.declare_held(session);
                 reviving.session = Some(session);
             }

@@ -18,6 +18,7 @@ use corqtt_topics::{
 };
 use smallvec::SmallVec;
 
+use crate::access::Reading;
 use crate::background::{FanOut, Job, Next};
 use crate::keeping::{Forward, bits};
 use crate::lanes::Waiter;
@@ -756,6 +757,14 @@ impl Shard {
             return;
         }
         let qos = grant.qos.min(outgoing.message().qos);
+        let mut is_postponed = false;
+        if self.access.judges_deliveries(session) {
+            match self.judge_delivery(session, outgoing.message().topic.as_str(), qos) {
+                Reading::Allowed => {}
+                Reading::Denied => return,
+                Reading::Postponed => is_postponed = true,
+            }
+        }
         let keeps = self.keeping.records
             && qos > QoS::AtMostOnce
             && self.sessions.slots[session as usize].session.is_kept();
@@ -768,7 +777,9 @@ impl Shard {
         }
         let connection = self.sessions.slots[session as usize].connection;
         // what counts as sent with QoS 2 is lost if the session turns out to be stranded
-        let out = if connection == NONE || qos > QoS::AtMostOnce && self.is_fenced(connection) {
+        let out = if connection == NONE
+            || qos > QoS::AtMostOnce && (is_postponed || self.is_fenced(connection))
+        {
             None
         } else {
             Some(self.wires.output(connection))

@@ -19,6 +19,7 @@ use corqtt_port::kernel::{self, boottime_ns};
 use corqtt_port::lane::{Receiver, Sender};
 use corqtt_port::store::Store;
 use corqtt_session::{Drops, Frame, Now};
+use corqtt_topics::acl::Action;
 use corqtt_topics::{Interest, Matches, Partition, Retained, ShardId};
 use corqtt_transport::{Carry, Transport};
 use rustix::event::epoll::{self, EventData, EventFlags};
@@ -28,13 +29,13 @@ use rustix::time::{
     timerfd_settime,
 };
 
+use crate::access::{Access, Rules, names_of};
 use crate::admission::Admission;
 use crate::background::{FanOut, Job};
 use crate::bans::Bans;
 use crate::config::Config;
 use crate::copies::Surveying;
 use crate::departure::Departing;
-use crate::extended::Method;
 use crate::handover::HandOvers;
 use crate::keeping::{Keeping, Unkept};
 use crate::lanes::{DrainStep, Lane, ToShard, Waiter};
@@ -192,8 +193,6 @@ pub struct Shard {
     pub(crate) now: Now,
     pub(crate) wires: Wires,
     pub(crate) sessions: Sessions,
-    /// Authentication methods of the connections that used one, by slot.
-    pub(crate) methods: HashMap<u32, Method>,
     pub(crate) topics: Partition,
     pub(crate) retained: Retained,
     pub(crate) lanes: Vec<Lane>,
@@ -206,9 +205,7 @@ pub struct Shard {
     pub(crate) drops: Drops,
     pub(crate) counters: Counters,
     pub(crate) meter: Meter,
-    pub(crate) auth: Box<dyn Auth>,
-    pub(crate) checks_publish: bool,
-    pub(crate) checks_subscribe: bool,
+    pub(crate) access: Access,
     pub(crate) keeping: Keeping,
     pub(crate) bans: Bans,
     pub(crate) outboxes: Outboxes,
@@ -372,7 +369,6 @@ impl Shard {
             now,
             wires: Wires::default(),
             sessions: Sessions::new(config.hash_seed),
-            methods: HashMap::new(),
             topics,
             retained: match ports.copies.digests() {
                 Some(digests) => Retained::shared(digests.clone()),
@@ -389,9 +385,7 @@ impl Shard {
             drops: Drops::default(),
             counters: Counters::default(),
             meter: Meter::new(usize::from(config.lanes()), ports.clients),
-            checks_publish: ports.auth.checks_publish(),
-            checks_subscribe: ports.auth.checks_subscribe(),
-            auth: ports.auth,
+            access: Access::new(ports.auth),
             bans: Bans::default(),
             outboxes: Outboxes::new(seed),
             hand_overs: HandOvers::default(),
@@ -532,6 +526,7 @@ impl Shard {
             || self.keeping.has_due()
             || self.keeping.wants_commit()
             || self.outboxes.has_more
+            || self.access.has_renewals()
             || self.finished
     }
 
@@ -618,6 +613,7 @@ impl Shard {
         self.continue_fan_outs();
         self.handle_late();
         self.continue_jobs();
+        self.renew_rules();
         self.with_work(SERVED_WORK, Self::serve_ready);
         self.with_work(HANDSHAKES_WORK, Self::serve_handshakes);
         self.serve_bulk();
@@ -839,9 +835,7 @@ impl Shard {
             self.meter.lingered();
         }
         self.wires.remove(slot);
-        if !self.methods.is_empty() {
-            self.methods.remove(&slot);
-        }
+        self.access.forget_method(slot);
     }
 
     fn take_messages(&mut self) {
@@ -881,6 +875,7 @@ impl Shard {
                 }
                 ToShard::RetainedPage(page) => self.handle_retained_page(page),
                 ToShard::Auth(answer) => self.handle_verdict(answer),
+                ToShard::Recheck => self.access.renew_all(self.now.mono_ms),
                 ToShard::Store(answer) => self.handle_store(answer),
                 ToShard::Told(told) => self.handle_told(told),
                 ToShard::Difference(difference) => self.survey(difference),
@@ -938,6 +933,7 @@ impl Shard {
                         }
                     }
                 }
+                Timer::Access(session) => self.access_timer(session),
                 Timer::Accept => self.resume_listeners(),
                 Timer::SendAway => self.send_clients_away(),
                 Timer::Publish => self.resume_publishers(),
@@ -1222,11 +1218,19 @@ impl Shard {
         if self.is_fenced(connection) {
             return;
         }
+        let acl = match self.access.rules(session) {
+            Rules::Unknown | Rules::Unrestricted => None,
+            Rules::Acl(acl) => Some(&**acl),
+            Rules::Lapsed(_) => return,
+        };
         let slot = &mut self.sessions.slots[session as usize];
         let out = self.wires.output(connection);
         let limits = &self.session_limits;
         let before = slot.session.inflight_len();
-        let sent = slot.session.pump(
+        let sent = slot.session.pump_allowed(
+            |session, topic| {
+                acl.is_none_or(|acl| acl.judge(Action::Read, topic, names_of(session)).allowed)
+            },
             out,
             &mut self.frame,
             limits,
@@ -1454,7 +1458,7 @@ impl Shard {
 
 /// An entry of the wheel is no further away than this (ms). An earlier one does not take a later one out, so a slot
 /// that is used again and again gathers entries until then.
-const LOOK_AGAIN_MS: u64 = 10 * 60 * 1000;
+pub(crate) const LOOK_AGAIN_MS: u64 = 10 * 60 * 1000;
 /// How often retained messages are looked through for expired ones (ms).
 const SWEEP_MS: u64 = 1000;
 /// While the broker goes down, messages are taken for so long. Those that come later are not acknowledged.

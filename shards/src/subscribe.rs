@@ -282,7 +282,7 @@ impl Shard {
             let asked;
             let verdict = match verdict {
                 Some(verdict) => verdict,
-                None if under_way.unsubscribe || !self.checks_subscribe => &Verdict::Allow,
+                None if under_way.unsubscribe || !self.access.asks_subscribe() => &Verdict::Allow,
                 None => match self.ask_subscribe(slot, &filters[under_way.done..]) {
                     Some(verdict) => {
                         asked = verdict;
@@ -326,7 +326,7 @@ impl Shard {
             (filter.filter().into(), options.qos)
         });
         let question = self.question(slot, Wish::Subscribe(wanted.collect()));
-        self.auth.ask(question)
+        self.access.ask(question)
     }
 
     /// Subscribes to a part of the filters, which are checked.
@@ -351,7 +351,7 @@ impl Shard {
             under_way.done += FILTER_LENGTH_BYTES + filter.len() + OPTIONS_BYTES;
             let parsed = TopicFilter::trusted(filter);
             let denied = match verdict {
-                Verdict::Deny(reason) => Some(*reason),
+                Verdict::Deny(reason) | Verdict::Refuse { reason, .. } => Some(*reason),
                 Verdict::Filters(reasons) => {
                     asked += 1;
                     reasons
@@ -363,6 +363,9 @@ impl Shard {
             };
             let checked = match denied {
                 Some(reason) => Err(reason),
+                None if !self.rules_allow_subscription(session, parsed) => {
+                    Err(ReasonCode::NOT_AUTHORIZED)
+                }
                 None => self.check_filter(slot, parsed),
             };
             let filter = match checked {
@@ -449,18 +452,9 @@ impl Shard {
             let filter = TopicFilter::trusted(filter);
             // [MQTT-3.10.4-1] [MQTT-3.10.4-2] [MQTT5-3.10.4-1] [MQTT5-3.10.4-2]; what the session has begun to send is
             // not touched [MQTT-3.10.4-3] [MQTT5-3.10.4-3]
-            let existed = self
-                .topics
-                .unsubscribe(ClientKey(session), filter, &mut self.changes);
+            let existed = self.end_subscription(session, filter);
             if !filter.is_shared() {
                 self.stop_retained(slot, filter.filter());
-            }
-            let state = &self.sessions.slots[session as usize].session;
-            if existed && state.is_kept() {
-                self.keeping.push(Op::Unsubscribed {
-                    client_id: state.client_id().into(),
-                    filter: filter.full().into(),
-                });
             }
             // [MQTT5-3.11.3-2]
             let code = if existed {
@@ -477,6 +471,21 @@ impl Shard {
                 filters: named,
             });
         }
+    }
+
+    /// Ends a subscription, in the store too; whether there was one.
+    pub(crate) fn end_subscription(&mut self, session: u32, filter: TopicFilter<'_>) -> bool {
+        let existed = self
+            .topics
+            .unsubscribe(ClientKey(session), filter, &mut self.changes);
+        let state = &self.sessions.slots[session as usize].session;
+        if existed && state.is_kept() {
+            self.keeping.push(Op::Unsubscribed {
+                client_id: state.client_id().into(),
+                filter: filter.full().into(),
+            });
+        }
+        existed
     }
 
     /// Whether the client has room for the answer to so many filters; if not, the connection ends, since there is no

@@ -19,6 +19,8 @@ pub(crate) enum Timer {
     Connection(u32),
     /// Session slot: expiry, will delay.
     Session(u32),
+    /// Session slot: renewal of its rules, expiry of its credentials.
+    Access(u32),
     /// Listeners that rest.
     Accept,
     /// The next clients of a drained node.

@@ -9,15 +9,19 @@
 //! is all that a crash would leave of the will.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::fmt::Display;
 use std::sync::Arc;
 
-use corqtt_port::auth::{Answer, Identity, Question, Verdict, Wish};
+use corqtt_port::auth::{Answer, Identity, Owner, Question, Verdict, Wish};
 use corqtt_port::claims::Said;
 use corqtt_port::{ConnectionKey, store};
 use corqtt_session::Will;
+use corqtt_topics::acl::{Action, Names};
 
+use crate::access::{Judged, Rules, Ruling};
 use crate::connect::kept_will;
 use crate::lanes::Waiter;
+use crate::listener::Peer;
 use crate::shard::Shard;
 use crate::wires::NONE;
 
@@ -25,7 +29,7 @@ use crate::wires::NONE;
 #[derive(Debug, Default)]
 pub(crate) struct Wills {
     /// For auth, with their clients; at most one per session.
-    waiting: HashMap<u32, (Arc<str>, Will)>,
+    waiting: HashMap<u32, (Identity, Will)>,
     next: u32,
     /// Whose wait for a commit, in its order, and the index at which each was matched.
     unkept: VecDeque<(Arc<str>, u64)>,
@@ -33,6 +37,32 @@ pub(crate) struct Wills {
     withheld: BTreeMap<Arc<str>, Withheld>,
     /// By client: the index of one that is committed, and whose row waits for a later one.
     kept: BTreeMap<Arc<str>, u64>,
+}
+
+/// As whom a will is sent.
+#[derive(Debug)]
+pub(crate) struct WillOwner {
+    identity: Identity,
+    /// Those of its connection, if that has only just ended.
+    rules: Rules,
+}
+
+impl WillOwner {
+    pub(crate) fn new(client_id: Arc<str>, owner: Owner<'_>) -> Self {
+        let remote = owner
+            .login
+            .map(|login| login.remote.map_or(Peer::Unix, Peer::Ip));
+        let identity = Identity {
+            client_id,
+            username: owner.username.map(Into::into),
+            remote: remote.map_or_else(Arc::default, |peer| peer.to_string().into()),
+            listener: None,
+            certificate: None,
+            login: owner.login,
+        };
+        let rules = Rules::Unknown;
+        Self { identity, rules }
+    }
 }
 
 /// What the cluster hears of a client's wills when none of them is on its way any more.
@@ -73,60 +103,84 @@ fn is_row(will: &Will, bytes_max: usize) -> bool {
 }
 
 impl Shard {
-    /// As whom a session's will is sent. The address of its connection is not known any more.
-    pub(crate) fn testator(&self, session: u32) -> Identity {
-        let session = &self.sessions.slots[session as usize].session;
-        Identity {
-            client_id: session.client_id().into(),
-            username: session.username().map(Into::into),
-            remote: "".into(),
+    /// As whom a session's will is sent.
+    pub(crate) fn will_owner(&self, session: u32) -> WillOwner {
+        let client_id = self.sessions.slots[session as usize].session.client_id();
+        WillOwner {
+            rules: self.access.rules(session).clone(),
+            ..WillOwner::new(client_id.into(), self.owner(session))
         }
     }
 
-    /// Sends a will, if its client may still publish to that topic.
-    pub(crate) fn send_will(&mut self, will: Will, testator: Identity) {
-        let client_id = testator.client_id.clone();
+    /// Sends a will, if its client may still publish to that topic: by the rules of its connection, or else the authority is asked.
+    pub(crate) fn send_will(&mut self, will: Will, owner: WillOwner) {
+        let WillOwner { identity, rules } = owner;
         if will.name != 0 {
             self.wills
                 .withheld
-                .entry(client_id.clone())
+                .entry(identity.client_id.clone())
                 .or_default()
                 .on_their_way += 1;
         }
-        if !self.checks_publish {
-            return self.decide_will(client_id, will, &Verdict::Allow);
+        if !self.access.is_on() || rules == Rules::Unrestricted {
+            return self.release_will(identity.client_id, will);
+        }
+        let topic = will.message.topic.as_str();
+        if let Rules::Acl(acl) = &rules {
+            let names = Names {
+                client_id: &identity.client_id,
+                username: identity.username.as_deref().unwrap_or_default(),
+            };
+            let decision = acl.judge(Action::Write, topic, names);
+            let ruling = Ruling::Of(decision);
+            return self.decide_will(identity, will, (!decision.allowed).then_some(&ruling));
         }
         let number = self.wills.next;
         self.wills.next = number.wrapping_add(1);
         let question = Question {
             connection: Wills::key(number),
-            identity: testator,
-            wish: Wish::Publish(will.message.topic.as_str().into()),
+            identity: identity.clone(),
+            wish: Wish::Publish(topic.into()),
         };
-        match self.auth.ask(question) {
-            Some(verdict) => self.decide_will(client_id, will, &verdict),
+        match self.access.ask(question) {
+            Some(verdict) => self.will_verdict(identity, will, &verdict),
             None => {
-                self.wills.waiting.insert(number, (client_id, will));
+                self.wills.waiting.insert(number, (identity, will));
             }
         }
     }
 
     /// Auth answered late.
     pub(crate) fn will_answered(&mut self, answer: &Answer) {
-        if let Some((client_id, will)) = self.wills.waiting.remove(&answer.connection.generation) {
-            self.decide_will(client_id, will, &answer.verdict);
+        if let Some((owner, will)) = self.wills.waiting.remove(&answer.connection.generation) {
+            self.will_verdict(owner, will, &answer.verdict);
         }
     }
 
-    fn decide_will(&mut self, client_id: Arc<str>, will: Will, verdict: &Verdict) {
-        let (is_row, index) = (will.name != 0, self.applied());
-        let is_stored = match verdict {
-            Verdict::Deny(reason) => {
-                log::info!(topic = will.message.topic.as_str(), reason:% = reason; "will refused");
-                false
-            }
-            _ => self.publish_will(will),
+    fn will_verdict(&mut self, owner: Identity, will: Will, verdict: &Verdict) {
+        let refusal: Option<&dyn Display> = match verdict {
+            Verdict::Deny(reason) => Some(reason),
+            Verdict::Refuse { cause, .. } => Some(cause),
+            _ => None,
         };
+        self.decide_will(owner, will, refusal);
+    }
+
+    fn decide_will(&mut self, owner: Identity, will: Will, refusal: Option<&dyn Display>) {
+        self.access.count(Judged::Will, refusal.is_none());
+        let Some(rule) = refusal else {
+            return self.release_will(owner.client_id, will);
+        };
+        self.will_refused(&owner, will.message.topic.as_str(), rule);
+        if will.name != 0 {
+            self.will_is_out(&owner.client_id);
+        }
+    }
+
+    /// Publishes a will that is allowed.
+    fn release_will(&mut self, client_id: Arc<str>, will: Will) {
+        let (is_row, index) = (will.name != 0, self.applied());
+        let is_stored = self.publish_will(will);
         if is_row && is_stored && !self.keeping.is_full {
             self.wills.unkept.push_back((client_id, index));
             self.keeping.wait(Waiter::Will);
@@ -190,7 +244,7 @@ impl Shard {
         if will.is_some() || slot.will_is_said {
             slot.will_is_said = will.is_some();
             let client_id = slot.client_id();
-            let username = slot.session.username().map(Into::into);
+            let username = self.owner(session).encode().map(Into::into);
             self.say_of_will(
                 &client_id.clone(),
                 Said::Will {

@@ -14,6 +14,7 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use rustix::time::Timespec;
 
+use crate::access::Denial;
 use crate::connect::Pending;
 use crate::layers::Layered;
 use crate::limits::Limited;
@@ -582,6 +583,8 @@ pub(crate) enum Why {
     Client(&'static str),
     /// The broker ended it.
     Broker(&'static str),
+    /// The authority or a rule ended it; the client is not told the cause.
+    Denied(Box<Denial>),
     /// The broker ended it because of a limit, which told the log itself.
     Limit(Limited),
     /// Malformed or forbidden bytes.
@@ -599,7 +602,11 @@ impl Why {
             Self::Broker(text) => Some((*text).into()),
             Self::Limit(limit) => Some(limit.name().into()),
             Self::Malformed(error) => Some(error.to_string().into()),
-            Self::Disconnected(_) | Self::Client(_) | Self::Transport(_) | Self::Layers(_) => None,
+            Self::Disconnected(_)
+            | Self::Client(_)
+            | Self::Denied(_)
+            | Self::Transport(_)
+            | Self::Layers(_) => None,
         }
     }
 }
@@ -613,6 +620,7 @@ impl std::fmt::Display for Why {
             Self::Disconnected(reason) => write!(f, "client: DISCONNECT {reason}"),
             Self::Client(text) => write!(f, "client: {text}"),
             Self::Broker(text) => write!(f, "broker: {text}"),
+            Self::Denied(denial) => write!(f, "access: {}", denial.cause),
             Self::Limit(limit) => write!(f, "limit: {}", limit.name()),
             Self::Malformed(error) => write!(f, "client sent a malformed packet: {error}"),
             Self::Transport(errno) => write!(f, "connection: {errno}"),

@@ -189,6 +189,20 @@ fn of_shards(page: &mut Page, shards: &[Numbers]) {
             }
         }
     }
+    let name = "corqtt_acl_decisions_total";
+    page.family(name, Counter, "what access rules have judged, and how");
+    for (shard, of) in &shards {
+        for (outcome, counts) in [("allow", &of.acl_allowed), ("deny", &of.acl_denied)] {
+            for (action, count) in counts {
+                let labels = [
+                    ("shard", &**shard),
+                    ("action", action),
+                    ("outcome", outcome),
+                ];
+                page.sample(name, &labels, count);
+            }
+        }
+    }
     for (name, help, durations) in DURATIONS {
         page.family(name, Kind::Histogram, help);
         for (shard, of) in &shards {

@@ -1042,7 +1042,8 @@ impl Machine {
     fn judge(&mut self, index: u64, claim: Claim) -> Verdict {
         let mut is_held_here = false;
         if let Some(row) = self.state.clients.get(&claim.client_id) {
-            if row.user != claim.user {
+            // a session from before authentication was on goes to the first client with its id
+            if row.user.is_some() && row.user != claim.user {
                 return Verdict::OtherUser;
             }
             if let Some(holder) = row.holder()

@@ -105,6 +105,10 @@ pub struct Numbers {
     pub publishes_refused: ByReason,
     /// Filters that were refused, but for those beyond a limit.
     pub subscriptions_refused: ByReason,
+    /// What rules allowed, by what was judged.
+    pub acl_allowed: ByReason,
+    /// What they denied.
+    pub acl_denied: ByReason,
     /// Connections whose client is not connected yet.
     pub connections_opening: u64,
     /// Connections that were told goodbye and are not closed yet.

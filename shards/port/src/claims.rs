@@ -65,7 +65,7 @@ pub struct Claim {
     pub connection: ConnectionKey,
     /// Client identifier, after assignment.
     pub client_id: Arc<str>,
-    /// User name of CONNECT.
+    /// Its login key, if it has one.
     pub username: Option<Arc<str>>,
     /// Ends a session that there is.
     pub clean_start: bool,
@@ -91,7 +91,7 @@ pub enum Said {
     Held {
         /// Whose.
         client_id: Arc<str>,
-        /// As whom.
+        /// Its login key, if it has one.
         username: Option<Arc<str>>,
         /// How long it stays without a connection (s).
         expiry_secs: u32,
@@ -118,7 +118,7 @@ pub enum Said {
     Will {
         /// Whose.
         client_id: Arc<str>,
-        /// As whom it is published.
+        /// As whom it is published: the text of an [`Owner`](crate::auth::Owner).
         username: Option<Arc<str>>,
         /// What, and how long after the connection's end.
         will: Option<Will>,
@@ -223,7 +223,7 @@ pub enum Told {
     Will {
         /// Whose.
         client_id: Arc<str>,
-        /// As whom it is published.
+        /// As whom it is published: the text of an [`Owner`](crate::auth::Owner).
         username: Option<Arc<str>>,
         /// What.
         will: Will,

@@ -143,7 +143,7 @@ pub enum Op {
 /// What a session was made with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Terms {
-    /// The user that it belongs to.
+    /// Whose it is: the text of an [`Owner`](crate::auth::Owner).
     pub username: Option<Box<str>>,
     /// Of its last connection.
     pub version: Version,

@@ -62,6 +62,8 @@ pub enum DropReason {
     /// Its session began anew elsewhere while this node was down: it was in flight with QoS 2, or nobody subscribes to it now.
     /// Or it comes from a node that was adopted while it stood still, and its publisher is refused.
     Stranded,
+    /// The client's rules forbid it to read the topic.
+    NotAuthorized,
 }
 
 /// Dropped messages by reason, counted since start.
@@ -70,7 +72,7 @@ pub struct Drops([u64; Self::REASONS.len()]);
 
 impl Drops {
     /// All reasons with their names in metrics.
-    pub const REASONS: [(DropReason, &'static str); 16] = [
+    pub const REASONS: [(DropReason, &'static str); 17] = [
         (DropReason::Expired, "expired"),
         (DropReason::TooLarge, "too-large"),
         (DropReason::OutBuffer, "out-buffer"),
@@ -87,6 +89,7 @@ impl Drops {
         (DropReason::OutboxRefused, "outbox-refused"),
         (DropReason::NodeRemoved, "node-removed"),
         (DropReason::Stranded, "stranded"),
+        (DropReason::NotAuthorized, "not-authorized"),
     ];
 
     /// Counts one.
@@ -1114,6 +1117,21 @@ impl Session {
         messages_max: usize,
         now: Now,
     ) -> usize {
+        self.pump_allowed(|_, _| true, out, frame, limits, drops, messages_max, now)
+    }
+
+    /// As [`Session::pump`]; a message whose topic `may_read` refuses is dropped and counted.
+    #[expect(clippy::too_many_arguments, reason = "those of `pump`, and the judge")]
+    pub fn pump_allowed(
+        &mut self,
+        may_read: impl Fn(&Self, &str) -> bool,
+        out: &mut Output,
+        frame: &mut Frame,
+        limits: &Limits,
+        drops: &mut Drops,
+        messages_max: usize,
+        now: Now,
+    ) -> usize {
         let mut written = 0;
         if !self.connected {
             return 0;
@@ -1123,7 +1141,7 @@ impl Session {
                 break;
             }
             let sent = if self.resend > 0 {
-                let sent = self.resend_next(out, frame, limits, drops, now);
+                let sent = self.resend_next(&may_read, out, frame, limits, drops, now);
                 match sent {
                     // these wait for the store together
                     None if self.may_commit(limits) => {
@@ -1133,7 +1151,7 @@ impl Session {
                     sent => sent,
                 }
             } else {
-                self.send_queued(out, frame, limits, drops, now)
+                self.send_queued(&may_read, out, frame, limits, drops, now)
             };
             match sent {
                 None => break,
@@ -1146,6 +1164,7 @@ impl Session {
     /// Sends the next message of the queue. `None`: it must wait, or there is none. False: it was dropped.
     fn send_queued(
         &mut self,
+        may_read: impl Fn(&Self, &str) -> bool,
         out: &mut Output,
         frame: &mut Frame,
         limits: &Limits,
@@ -1155,9 +1174,16 @@ impl Session {
         if !self.may_begin(limits) {
             return None;
         }
+        let next = self.queue.front()?.message();
+        let expires_at_ms = next.expires_at_ms;
+        if !may_read(self, next.topic.as_str()) {
+            drops.count(DropReason::NotAuthorized);
+            self.drop_oldest();
+            return Some(false);
+        }
         // [MQTT5-3.3.2-5]
         let mut expiry_secs = None;
-        if let Some(expires_at_ms) = self.queue.front()?.message().expires_at_ms {
+        if let Some(expires_at_ms) = expires_at_ms {
             expiry_secs = remaining_secs(expires_at_ms, now);
             if expiry_secs.is_none() {
                 drops.count(DropReason::Expired);
@@ -1224,6 +1250,7 @@ impl Session {
     /// `[MQTT5-4.4.0-1]`. `None`: it must wait. True: a PUBLISH.
     fn resend_next(
         &mut self,
+        may_read: impl Fn(&Self, &str) -> bool,
         out: &mut Output,
         frame: &mut Frame,
         limits: &Limits,
@@ -1288,22 +1315,27 @@ impl Session {
             group: None,
         };
         // [MQTT-3.3.1-1] [MQTT5-3.3.1-1] DUP on every redelivery
-        let sent = self.send(
-            &mut outgoing,
-            &grant,
-            qos,
-            Some(id),
-            !first,
-            expiry_secs,
-            out,
-            limits,
-            drops,
-        );
+        let sent = if may_read(self, message.as_ref().topic.as_str()) {
+            self.send(
+                &mut outgoing,
+                &grant,
+                qos,
+                Some(id),
+                !first,
+                expiry_secs,
+                out,
+                limits,
+                drops,
+            )
+        } else {
+            drops.count(DropReason::NotAuthorized);
+            Delivered::Dropped(DropReason::NotAuthorized)
+        };
         if sent == Delivered::Sent {
             self.unacked += 1;
             return Some(true);
         }
-        // [MQTT5-3.1.2-25] too large for this connection: as if it had been completed
+        // [MQTT5-3.1.2-25] too large for this connection, or forbidden to it: as if it had been completed
         if may_be_known {
             // the client may hold it since an earlier connection, and its id until PUBREL comes
             if let Some(flight) = self.outbound.get_mut(id) {

@@ -39,7 +39,6 @@ pub struct Opening {
 pub struct Session {
     pub(crate) client_id: CompactString,
     /// Of client id and user name.
-    #[expect(dead_code, reason = "it counts as long as it lives")]
     names_bytes: Counted,
     pub(crate) username: Option<Box<str>>,
     pub(crate) version: Version,
@@ -211,6 +210,15 @@ impl Session {
     #[must_use]
     pub fn username(&self) -> Option<&str> {
         self.username.as_deref()
+    }
+
+    /// A connection with this user name has taken the session.
+    pub fn set_username(&mut self, username: Option<&str>) {
+        if self.username() != username {
+            let others = self.names_bytes.bytes() - self.username().map_or(0, str::len);
+            self.names_bytes = Counted::new(others + username.map_or(0, str::len));
+            self.username = username.map(Into::into);
+        }
     }
 
     /// The version of the present or last connection.

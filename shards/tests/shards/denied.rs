@@ -53,6 +53,7 @@ impl Auth for Strict {
                 }
             },
             Wish::Continue { .. } => unreachable!("no method is known"),
+            Wish::Renew { .. } => unreachable!("no rules were granted"),
         };
         let Some(to) = &self.late else {
             return Some(verdict);

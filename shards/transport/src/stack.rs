@@ -247,6 +247,12 @@ impl Transport {
         self.source.take()
     }
 
+    /// The certificate that the client showed and that was verified (DER).
+    #[must_use]
+    pub fn peer_certificate(&self) -> Option<&[u8]> {
+        self.tls.as_ref()?.peer_certificate()
+    }
+
     /// TLS is still at its handshake, whose steps take long.
     #[inline]
     #[must_use]

@@ -311,6 +311,12 @@ impl Tls {
         }
     }
 
+    /// The certificate that the client showed and that was verified (DER).
+    #[must_use]
+    pub fn peer_certificate(&self) -> Option<&[u8]> {
+        Some(self.connection.peer_certificates()?.first()?)
+    }
+
     /// The handshake is not over.
     #[inline]
     #[must_use]

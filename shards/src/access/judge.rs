@@ -1,0 +1,135 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Publishes, subscriptions and deliveries, judged by the rules of their session.
+
+use std::fmt;
+
+use corqtt_codec::{QoS, ReasonCode, TopicFilter};
+use corqtt_session::{DropReason, Session};
+use corqtt_topics::ClientKey;
+use corqtt_topics::acl::{Action, Decision, Names};
+
+use super::table::{Judged, Reading, Rules};
+use crate::shard::Shard;
+
+/// Rules that are looked at for what a packet or delivery costs.
+const RULES_PER_WORK: usize = 4;
+/// Subscriptions times rules that are compared when a session gets other rules; beyond that each delivery is judged.
+const COMPARISONS_MAX: usize = 4096;
+
+/// What decided, for the log.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Ruling<'a> {
+    Of(Decision<'a>),
+    Lapsed,
+}
+
+impl fmt::Display for Ruling<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Of(decision) => match decision.rule {
+                Some(rule) if decision.by_list => write!(f, "{rule} (black and white list)"),
+                Some(rule) => rule.fmt(f),
+                None => f.write_str("none matches"),
+            },
+            Self::Lapsed => f.write_str("none, since the auth source is failing"),
+        }
+    }
+}
+
+/// What `%c` and `%u` stand for in the rules of a session.
+#[inline]
+pub(crate) fn names_of(session: &Session) -> Names<'_> {
+    Names {
+        client_id: session.client_id(),
+        username: session.username().unwrap_or_default(),
+    }
+}
+
+impl Shard {
+    #[inline]
+    pub(crate) fn rules_allow_publish(&mut self, session: u32, topic: &str) -> bool {
+        let names = || names_of(&self.sessions.slots[session as usize].session);
+        self.access.may_publish(session, topic, names)
+    }
+
+    /// Judges a filter of a SUBSCRIBE, and notes whether its deliveries have to be judged too.
+    pub(crate) fn rules_allow_subscription(
+        &mut self,
+        session: u32,
+        filter: TopicFilter<'_>,
+    ) -> bool {
+        let names = names_of(&self.sessions.slots[session as usize].session);
+        let acl = match self.access.rules(session) {
+            Rules::Unknown | Rules::Unrestricted => return true,
+            Rules::Lapsed(_) => return self.access.count(Judged::Subscribe, false),
+            Rules::Acl(acl) => acl,
+        };
+        self.work -= (acl.rule_count() / RULES_PER_WORK) as i64;
+        let is_allowed = acl.judge_subscription(filter.filter(), names).allowed;
+        if is_allowed && !acl.reads_all_of(filter.filter(), names) {
+            self.access.set_judges_deliveries(session, true);
+        }
+        self.access.count(Judged::Subscribe, is_allowed)
+    }
+
+    /// Judges a delivery; one that is denied is counted as dropped.
+    #[inline(never)]
+    pub(crate) fn judge_delivery(&mut self, session: u32, topic: &str, qos: QoS) -> Reading {
+        let names = names_of(&self.sessions.slots[session as usize].session);
+        let is_allowed = match self.access.rules(session) {
+            Rules::Unknown | Rules::Unrestricted => return Reading::Allowed,
+            Rules::Lapsed(_) if qos > QoS::AtMostOnce => return Reading::Postponed,
+            Rules::Lapsed(_) => false,
+            Rules::Acl(acl) => acl.judge(Action::Read, topic, names).allowed,
+        };
+        if self.access.count(Judged::Deliver, is_allowed) {
+            return Reading::Allowed;
+        }
+        self.drops.count(DropReason::NotAuthorized);
+        Reading::Denied
+    }
+
+    /// A session has other rules: its subscriptions are judged anew. A plain one that is forbidden now stays and gets nothing, so
+    /// it works again if the rules change back. A shared one ends, or its share of the group's messages would be lost.
+    pub(super) fn judge_subscriptions_anew(&mut self, session: u32) {
+        let Rules::Acl(acl) = self.access.rules(session) else {
+            return;
+        };
+        let client = ClientKey(session);
+        let names = names_of(&self.sessions.slots[session as usize].session);
+        let comparisons = self.topics.subscription_count(client) * acl.rule_count().max(1);
+        let filters = || {
+            let subscriptions = self.topics.subscriptions(client);
+            subscriptions.map(|(filter, _)| TopicFilter::trusted(filter))
+        };
+        let reads_all = comparisons <= COMPARISONS_MAX
+            && filters().all(|filter| acl.reads_all_of(filter.filter(), names));
+        let forbidden: Vec<Box<str>> = filters()
+            .filter(|filter| !reads_all && filter.is_shared())
+            .filter(|filter| !acl.judge_subscription(filter.filter(), names).allowed)
+            .map(|filter| filter.full().into())
+            .collect();
+        self.work -= (comparisons.min(COMPARISONS_MAX) / RULES_PER_WORK) as i64;
+        self.access.set_judges_deliveries(session, !reads_all);
+        for filter in &forbidden {
+            self.access.count(Judged::Subscribe, false);
+            self.subscription_refused(session, filter, ReasonCode::NOT_AUTHORIZED);
+            self.end_subscription(session, TopicFilter::trusted(filter));
+        }
+        self.spread_interest();
+    }
+
+    /// What forbids a session to publish to a topic, or to subscribe to a filter; `None`: its rules do not.
+    pub(crate) fn ruling(&self, session: u32, action: Action, subject: &str) -> Option<Ruling<'_>> {
+        let names = names_of(&self.sessions.slots[session as usize].session);
+        let decision = match (self.access.rules(session), action) {
+            (Rules::Unknown | Rules::Unrestricted, _) => return None,
+            (Rules::Lapsed(_), _) => return Some(Ruling::Lapsed),
+            (Rules::Acl(acl), Action::Write) => acl.judge(action, subject, names),
+            (Rules::Acl(acl), Action::Read) => {
+                acl.judge_subscription(TopicFilter::trusted(subject).filter(), names)
+            }
+        };
+        (!decision.allowed).then_some(Ruling::Of(decision))
+    }
+}

@@ -1,0 +1,253 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Logins: what the authority is asked at CONNECT, what comes of its verdict, and who owns a session.
+
+use std::sync::Arc;
+
+use corqtt_codec::{Connect, ReasonCode};
+use corqtt_port::auth::{Grant, Identity, Login, LoginKey, Owner, Proof, Question, Verdict, Wish};
+use corqtt_topics::acl::{Action, Names};
+
+use super::judge::Ruling;
+use super::table::{Judged, Terms, at_ms};
+use crate::connect::{Admitted, Pending, will_of};
+use crate::shard::Shard;
+use crate::wires::Why;
+
+/// A login that was accepted, on its way to its session.
+#[derive(Debug)]
+pub(crate) struct Granted {
+    login: Login,
+    /// Replaces the user name of CONNECT.
+    username: Option<Arc<str>>,
+    /// `None`: the authority is asked about each packet.
+    terms: Option<Terms>,
+    /// Monotonic ms.
+    expires_at_ms: u64,
+}
+
+/// Why the authority or a rule refuses a client, for the log alone.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Denial {
+    pub(crate) username: Option<Box<str>>,
+    pub(crate) cause: Box<str>,
+}
+
+impl Admitted {
+    /// As whom the client of `connect` comes.
+    pub(crate) fn owner<'a>(&'a self, connect: &Connect<'a>) -> Owner<'a> {
+        let granted = self.granted.as_deref();
+        let username = granted.and_then(|granted| granted.username.as_deref());
+        Owner {
+            username: username.or(connect.username),
+            login: granted.map(|granted| granted.login),
+        }
+    }
+}
+
+impl Shard {
+    /// A client before its CONNACK.
+    pub(crate) fn identity(&self, slot: u32, client_id: &str, username: Option<&str>) -> Identity {
+        let connection = &self.wires.slots[slot as usize];
+        Identity {
+            client_id: client_id.into(),
+            username: username.map(Into::into),
+            remote: connection.peer.to_string().into(),
+            listener: Some(connection.listener),
+            certificate: None,
+            login: None,
+        }
+    }
+
+    /// What to ask about a live connection.
+    pub(crate) fn question(&self, slot: u32, wish: Wish) -> Question {
+        let session = self.wires.slots[slot as usize].session;
+        let state = &self.sessions.slots[session as usize].session;
+        Question {
+            connection: self.wires.key(slot),
+            identity: Identity {
+                login: self.access.login(session),
+                ..self.identity(slot, state.client_id(), state.username())
+            },
+            wish,
+        }
+    }
+
+    /// `None`: nobody has to be asked.
+    pub(crate) fn connect_question(
+        &self,
+        slot: u32,
+        connect: &Connect<'_>,
+        client_id: &str,
+    ) -> Option<Question> {
+        if !self.access.is_on() && connect.authentication_method.is_none() {
+            return None;
+        }
+        let layers = self.wires.slots[slot as usize].layers.as_ref();
+        let certificate = layers.and_then(|layers| layers.transport.peer_certificate());
+        Some(Question {
+            connection: self.wires.key(slot),
+            identity: Identity {
+                certificate: certificate.map(Into::into),
+                ..self.identity(slot, client_id, connect.username)
+            },
+            wish: Wish::Connect {
+                version: connect.version,
+                password: connect.password.map(Into::into),
+                method: connect.authentication_method.map(Into::into),
+                data: connect.authentication_data.map(Into::into),
+                will_topic: will_of(connect).map(|will| will.topic.as_str().into()),
+            },
+        })
+    }
+
+    /// The authority's answer to CONNECT, or to the last step of an exchange; `packet` holds the CONNECT.
+    pub(crate) fn connect_verdict(
+        &mut self,
+        slot: u32,
+        connect: &Connect<'_>,
+        packet: &[u8],
+        assigned: Option<Box<str>>,
+        verdict: Verdict,
+    ) {
+        let (granted, data) = match verdict {
+            Verdict::Grant(grant) => self.granted(slot, *grant),
+            Verdict::Allow | Verdict::Filters(_) => (self.allowed(slot), Box::default()),
+            Verdict::Authenticated { data } => (self.allowed(slot), data),
+            Verdict::Continue { data } => {
+                return self.challenge(slot, connect, packet, assigned, &data);
+            }
+            // [MQTT5-3.1.4-2] [MQTT5-4.12.0-4]
+            Verdict::Refuse { reason, cause } => {
+                return self.deny(slot, connect, connect.username, reason, cause);
+            }
+            Verdict::Deny(reason) => {
+                let obscure = self.config.compatibilities.obscure_not_authorized;
+                let reason = if obscure {
+                    ReasonCode::UNSPECIFIED_ERROR
+                } else {
+                    reason
+                };
+                return self.refuse(slot, connect, reason, "not authorized");
+            }
+            Verdict::Renew(_) => {
+                return self.refuse(slot, connect, ReasonCode::NOT_AUTHORIZED, "not authorized");
+            }
+        };
+        let admitted = Admitted {
+            assigned,
+            // [MQTT5-4.12.0-5] [MQTT5-4.12.0-6] CONNACK names the method of CONNECT, or none
+            authentication: connect
+                .authentication_method
+                .map(|method| (method.into(), data)),
+            granted: self.access.is_on().then(|| Box::new(granted)),
+            number: 0,
+        };
+        match self.forbidden_will(connect, &admitted) {
+            None => self.open_session(slot, connect, packet, admitted),
+            Some(cause) => {
+                let username = admitted.owner(connect).username;
+                self.deny(slot, connect, username, ReasonCode::NOT_AUTHORIZED, cause);
+            }
+        }
+    }
+
+    /// A grant by this shard's clock, and its Authentication Data.
+    pub(crate) fn granted(&self, slot: u32, grant: Grant) -> (Granted, Box<[u8]>) {
+        let granted = Granted {
+            login: Login {
+                key: grant.key,
+                proof: grant.proof,
+                remote: self.wires.slots[slot as usize].peer.address(),
+            },
+            username: grant.username,
+            terms: Some(Terms::new(grant.lease, self.now.mono_ms)),
+            expires_at_ms: at_ms(grant.expires_in, self.now.mono_ms),
+        };
+        (granted, grant.data)
+    }
+
+    /// The plain yes of an authority that gives no rules.
+    fn allowed(&self, slot: u32) -> Granted {
+        Granted {
+            login: Login {
+                key: LoginKey::Username,
+                proof: Proof::Password,
+                remote: self.wires.slots[slot as usize].peer.address(),
+            },
+            username: None,
+            terms: None,
+            expires_at_ms: u64::MAX,
+        }
+    }
+
+    /// Why the client's rules forbid its will, if they do.
+    fn forbidden_will(&mut self, connect: &Connect<'_>, admitted: &Admitted) -> Option<Box<str>> {
+        let acl = admitted.granted.as_ref()?.terms.as_ref()?.acl.as_ref()?;
+        let topic = will_of(connect)?.topic.as_str();
+        let names = Names {
+            client_id: admitted.client_id(connect),
+            username: admitted.owner(connect).username.unwrap_or_default(),
+        };
+        let decision = acl.judge(Action::Write, topic, names);
+        let is_allowed = self.access.count(Judged::Will, decision.allowed);
+        let ruling = Ruling::Of(decision);
+        (!is_allowed).then(|| format!("its will for {topic} is forbidden, rule: {ruling}").into())
+    }
+
+    fn deny(
+        &mut self,
+        slot: u32,
+        connect: &Connect<'_>,
+        username: Option<&str>,
+        reason: ReasonCode,
+        cause: Box<str>,
+    ) {
+        let refused = Pending::Refused(connect.client_id.into());
+        self.wires.slots[slot as usize].pending = Some(Box::new(refused));
+        let username = username.map(Into::into);
+        let why = Why::Denied(Box::new(Denial { username, cause }));
+        self.refuse_why(slot, Some(connect), reason, why);
+    }
+
+    /// Whose a session is.
+    pub(crate) fn owner(&self, session: u32) -> Owner<'_> {
+        Owner {
+            username: self.sessions.slots[session as usize].session.username(),
+            login: self.access.login(session),
+        }
+    }
+
+    /// The login key that a session belongs to; `None`: whoever comes with its client id gets it.
+    pub(crate) fn login_key(&self, session: u32) -> Option<&str> {
+        let client_id = self.sessions.slots[session as usize].session.client_id();
+        self.owner(session).key(client_id)
+    }
+
+    /// A session has a new connection, or its connection has authenticated again: login and rules are the new ones.
+    pub(crate) fn log_in(&mut self, session: u32, granted: Granted) {
+        self.access.set_login(session, Some(granted.login));
+        let Some(terms) = granted.terms else {
+            return;
+        };
+        self.access.set_expiry(session, granted.expires_at_ms);
+        self.apply_terms(session, terms);
+        // the verdict may be older than a reload whose pass has gone by
+        let connecting_ms = 2 * self.config.limits.connect_timeout.as_millis() as u64;
+        let asked_ms = self.now.mono_ms.saturating_sub(connecting_ms);
+        if self.access.has_renewed_all_since(asked_ms) {
+            self.renew_by(session, self.now.mono_ms);
+        }
+    }
+
+    /// A live connection has authenticated again. False: as another user, which changes nothing.
+    pub(crate) fn log_in_again(&mut self, session: u32, granted: Granted) -> bool {
+        let owner = self.owner(session);
+        let username = granted.username.as_deref().or(owner.username);
+        let key = owner.login.map(|login| login.key);
+        let is_same = username == owner.username && key.is_none_or(|key| key == granted.login.key);
+        if is_same && self.access.is_on() {
+            self.log_in(session, granted);
+        }
+        is_same
+    }
+}

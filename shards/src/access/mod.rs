@@ -1,0 +1,15 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Who may do what on a shard: each session's login and rules, and the way to the authority.
+//!
+//! * Rules are judged here, by the shard: a publish or a delivery costs no allocation, lock or message.
+//! * A session has rules only while it has a connection. What is queued meanwhile is judged when it is sent.
+//! * Without authentication no table here has an entry.
+
+mod judge;
+mod login;
+mod renewal;
+mod table;
+
+pub(crate) use judge::{Ruling, names_of};
+pub(crate) use login::{Denial, Granted};
+pub(crate) use table::{Access, Judged, Reading, Rules};

@@ -1,0 +1,137 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Keeping the rules of connected clients current: renewal, lapse, revocation and expiry.
+
+use corqtt_codec::ReasonCode;
+use corqtt_port::ConnectionKey;
+use corqtt_port::auth::{Question, Verdict, Wish};
+
+use super::login::Denial;
+use super::table::{Rules, Terms};
+use crate::shard::{LOOK_AGAIN_MS, Shard};
+use crate::wheel::{Timer, Wheel};
+use crate::wires::{Close, Stage, Why};
+
+/// Sessions that a turn looks at for renewals.
+const RENEWALS_PER_TURN: usize = 128;
+/// What a renewal costs, in packets or deliveries.
+const RENEWAL_WORK: i64 = 8;
+/// A renewal that failed is repeated after one to two times this (ms), so that the clients of a shard spread out.
+const RETRY_MS: u64 = 1000;
+
+impl Shard {
+    /// A connected session has these terms from now on.
+    pub(super) fn apply_terms(&mut self, session: u32, terms: Terms) {
+        let had_lapsed = matches!(self.access.rules(session), Rules::Lapsed(_));
+        if self.access.set_terms(session, terms) {
+            self.judge_subscriptions_anew(session);
+        }
+        self.access_deadline(session);
+        if had_lapsed {
+            self.pump(session);
+        }
+    }
+
+    pub(super) fn renew_by(&mut self, session: u32, at_ms: u64) {
+        self.access.renew_by(session, at_ms);
+        self.access_deadline(session);
+    }
+
+    /// Makes sure that the wheel looks at a session when something of its access is due.
+    fn access_deadline(&mut self, session: u32) {
+        if let Some((at_ms, timer)) = self.access.deadline(session) {
+            let tick = Wheel::tick_of(at_ms.min(self.now.mono_ms + LOOK_AGAIN_MS));
+            if timer.needs(tick) {
+                self.wheel.insert(tick, Timer::Access(session));
+            }
+        }
+    }
+
+    /// The wheel reached such an entry.
+    pub(crate) fn access_timer(&mut self, session: u32) {
+        let now_ms = self.now.mono_ms;
+        let tick = Wheel::tick_now(now_ms);
+        if self.access.handle_timeout(session, tick, now_ms) {
+            let cause = "its credentials have expired".into();
+            return self.end_access(session, ReasonCode::MAXIMUM_CONNECT_TIME, cause, true);
+        }
+        self.access_deadline(session);
+    }
+
+    /// Asks for the rules of the sessions that are due, some in each turn.
+    pub(crate) fn renew_rules(&mut self) {
+        for _ in 0..RENEWALS_PER_TURN {
+            if !self.access.has_renewals() {
+                return;
+            }
+            let Some((session, key)) = self.access.poll_renewal() else {
+                continue;
+            };
+            self.work -= RENEWAL_WORK;
+            let acl = match self.access.rules(session) {
+                Rules::Acl(acl) | Rules::Lapsed(acl) => Some(acl.clone()),
+                Rules::Unknown | Rules::Unrestricted => None,
+            };
+            let slot = self.sessions.slots[session as usize].connection;
+            let question = Question {
+                connection: key,
+                ..self.question(slot, Wish::Renew { acl })
+            };
+            if let Some(verdict) = self.access.ask(question) {
+                self.renewal_answered(key, verdict);
+            }
+        }
+    }
+
+    pub(crate) fn renewal_answered(&mut self, key: ConnectionKey, verdict: Verdict) {
+        let Some(session) = self.access.renewed(key) else {
+            return;
+        };
+        self.work -= RENEWAL_WORK;
+        let (reason, cause) = match verdict {
+            Verdict::Renew(lease) => {
+                return self.apply_terms(session, Terms::new(lease, self.now.mono_ms));
+            }
+            Verdict::Refuse { reason, cause } => (reason, cause),
+            Verdict::Deny(reason) => (reason, "not authorized".into()),
+            // an authority that does not renew
+            _ => (ReasonCode::SERVER_UNAVAILABLE, Box::default()),
+        };
+        if matches!(
+            reason,
+            ReasonCode::SERVER_UNAVAILABLE | ReasonCode::SERVER_BUSY
+        ) {
+            let pause_ms = RETRY_MS + self.random() % RETRY_MS;
+            self.renew_by(session, self.now.mono_ms + pause_ms);
+        } else {
+            // a client that may no longer publish has no will either
+            self.end_access(session, ReasonCode::NOT_AUTHORIZED, cause, false);
+        }
+    }
+
+    /// Closes the connection of a session.
+    pub(crate) fn end_access(
+        &mut self,
+        session: u32,
+        reason: ReasonCode,
+        cause: Box<str>,
+        keep_will: bool,
+    ) {
+        let of_session = &self.sessions.slots[session as usize];
+        let slot = of_session.connection;
+        let username = of_session.session.username().map(Into::into);
+        let why = Why::Denied(Box::new(Denial { username, cause }));
+        let connection = &self.wires.slots[slot as usize];
+        if connection.closing {
+            return;
+        }
+        if connection.stage != Stage::Live {
+            return self.refuse_why(slot, None, ReasonCode::NOT_AUTHORIZED, why);
+        }
+        let close = Close {
+            reason: Some(self.obscured(reason)),
+            why,
+            keep_will,
+        };
+        self.close_soon(slot, close);
+    }
+}

@@ -1,0 +1,501 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The state of access control on one shard, by session slot.
+
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::Duration;
+
+use corqtt_port::ConnectionKey;
+use corqtt_port::admin::ByReason;
+use corqtt_port::auth::{Auth, Lease, Login, Question, Verdict};
+use corqtt_topics::acl::{Acl, Action, Names};
+
+use crate::extended::Method;
+use crate::wheel::Earliest;
+
+/// Renewals that a shard has asked for and that are not answered yet.
+const RENEWALS_MAX: usize = 256;
+/// Stands for the slot in the question of a renewal; no connection and no will has it.
+const RENEWAL_SLOT: u32 = u32::MAX - 1;
+/// A time that never comes (monotonic ms).
+const NEVER: u64 = u64::MAX;
+
+/// What is judged by rules, as metrics name it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Judged {
+    Publish,
+    Subscribe,
+    Deliver,
+    Will,
+}
+
+const JUDGED_NAMES: [&str; 4] = ["publish", "subscribe", "deliver", "will"];
+
+/// The rules of a session now.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Rules {
+    /// It has no connection, or its authority is asked about each packet.
+    #[default]
+    Unknown,
+    /// It may do everything.
+    Unrestricted,
+    /// These apply.
+    Acl(Arc<Acl>),
+    /// These could not be renewed in time: nothing is allowed until they are.
+    Lapsed(Arc<Acl>),
+}
+
+/// Whether a session gets a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reading {
+    Allowed,
+    Denied,
+    /// Its rules have lapsed: the message waits in its queue.
+    Postponed,
+}
+
+/// A [`Lease`] by the shard's clock (monotonic ms).
+#[derive(Clone, Debug)]
+pub(crate) struct Terms {
+    pub(super) acl: Option<Arc<Acl>>,
+    renew_at_ms: u64,
+    lapses_at_ms: u64,
+}
+
+impl Terms {
+    pub(super) fn new(lease: Lease, now_ms: u64) -> Self {
+        Self {
+            acl: lease.acl,
+            renew_at_ms: at_ms(lease.renew_in, now_ms),
+            lapses_at_ms: at_ms(lease.lapses_in, now_ms),
+        }
+    }
+}
+
+pub(super) fn at_ms(span: Option<Duration>, now_ms: u64) -> u64 {
+    let span_ms = span.and_then(|span| u64::try_from(span.as_millis()).ok());
+    now_ms.saturating_add(span_ms.unwrap_or(NEVER))
+}
+
+#[derive(Debug, Default)]
+struct Client {
+    login: Option<Login>,
+    rules: Rules,
+    /// Monotonic ms; they count while it has rules.
+    renew_at_ms: u64,
+    lapses_at_ms: u64,
+    expires_at_ms: u64,
+    /// The number of the renewal whose answer counts; 0: none.
+    renewal: u32,
+    /// It is in [`Renewals::due`].
+    is_due: bool,
+    /// Of this slot: outlives the session.
+    timer: Earliest,
+}
+
+/// Sessions whose rules are to be asked for again.
+#[derive(Debug, Default)]
+struct Renewals {
+    due: VecDeque<u32>,
+    /// The next session of a pass over all.
+    pass: Option<u32>,
+    /// When the last pass began (monotonic ms).
+    pass_at_ms: Option<u64>,
+    /// Sessions by the number of their question.
+    asked: HashMap<u32, u32>,
+    number: u32,
+}
+
+/// Access control of one shard.
+pub(crate) struct Access {
+    auth: Box<dyn Auth>,
+    checks_connect: bool,
+    checks_publish: bool,
+    checks_subscribe: bool,
+    /// Authentication methods of the connections that used one, by connection slot.
+    methods: HashMap<u32, Method>,
+    clients: Vec<Client>,
+    /// Beside `clients`, and small enough for a fan-out: some delivery to this session may be forbidden.
+    judges_deliveries: Vec<bool>,
+    renewals: Renewals,
+    /// The last publish that rules allowed, since a client mostly sends many in a row to one topic.
+    last_publisher: Option<u32>,
+    last_topic: String,
+    /// By [`Judged`]: denied, allowed.
+    decisions: [[u64; 2]; JUDGED_NAMES.len()],
+}
+
+impl Access {
+    pub(crate) fn new(auth: Box<dyn Auth>) -> Self {
+        Self {
+            checks_connect: auth.checks_connect(),
+            checks_publish: auth.checks_publish(),
+            checks_subscribe: auth.checks_subscribe(),
+            auth,
+            methods: HashMap::new(),
+            clients: Vec::new(),
+            judges_deliveries: Vec::new(),
+            renewals: Renewals::default(),
+            last_publisher: None,
+            last_topic: String::new(),
+            decisions: Default::default(),
+        }
+    }
+
+    /// Clients are authenticated, and sessions belong to their login keys.
+    #[inline]
+    pub(crate) const fn is_on(&self) -> bool {
+        self.checks_connect
+    }
+
+    /// The authority is asked about each PUBLISH.
+    #[inline]
+    pub(crate) const fn asks_publish(&self) -> bool {
+        self.checks_publish
+    }
+
+    /// The authority is asked about each SUBSCRIBE.
+    pub(crate) const fn asks_subscribe(&self) -> bool {
+        self.checks_subscribe
+    }
+
+    pub(crate) fn knows_method(&self, method: &str) -> bool {
+        self.auth.knows_method(method)
+    }
+
+    /// The verdict at once, or `None` and later an answer in the inbox.
+    pub(crate) fn ask(&mut self, question: Question) -> Option<Verdict> {
+        self.auth.ask(question)
+    }
+
+    pub(crate) fn method(&mut self, connection: u32) -> Option<&mut Method> {
+        self.methods.get_mut(&connection)
+    }
+
+    pub(crate) fn set_method(&mut self, connection: u32, method: Method) {
+        self.methods.insert(connection, method);
+    }
+
+    pub(crate) fn forget_method(&mut self, connection: u32) {
+        if !self.methods.is_empty() {
+            self.methods.remove(&connection);
+        }
+    }
+
+    pub(crate) fn login(&self, session: u32) -> Option<Login> {
+        self.clients.get(session as usize)?.login
+    }
+
+    /// A session has this login from now on; `None` also when it has ended.
+    pub(crate) fn set_login(&mut self, session: u32, login: Option<Login>) {
+        if !self.checks_connect {
+            return;
+        }
+        if self.clients.len() <= session as usize {
+            self.clients
+                .resize_with(session as usize + 1, Client::default);
+            self.judges_deliveries.resize(self.clients.len(), false);
+        }
+        self.clients[session as usize].login = login;
+    }
+
+    pub(crate) fn rules(&self, session: u32) -> &Rules {
+        let client = self.clients.get(session as usize);
+        client.map_or(&Rules::Unknown, |client| &client.rules)
+    }
+
+    /// A session with a login gets rules. True: they are others than it had, and all its deliveries are judged until
+    /// [`Access::set_judges_deliveries`].
+    pub(super) fn set_terms(&mut self, session: u32, terms: Terms) -> bool {
+        let client = &mut self.clients[session as usize];
+        client.renew_at_ms = terms.renew_at_ms;
+        client.lapses_at_ms = terms.lapses_at_ms;
+        client.renewal = 0;
+        self.set_rules(session, terms.acl.map_or(Rules::Unrestricted, Rules::Acl))
+    }
+
+    pub(super) fn set_expiry(&mut self, session: u32, at_ms: u64) {
+        self.clients[session as usize].expires_at_ms = at_ms;
+    }
+
+    /// The connection of a session has ended.
+    pub(crate) fn disconnect(&mut self, session: u32) {
+        if let Some(client) = self.clients.get_mut(session as usize) {
+            client.renewal = 0;
+            self.set_rules(session, Rules::Unknown);
+        }
+    }
+
+    fn set_rules(&mut self, session: u32, rules: Rules) -> bool {
+        let client = &mut self.clients[session as usize];
+        let has_changed = client.rules != rules;
+        if has_changed {
+            self.judges_deliveries[session as usize] =
+                matches!(rules, Rules::Acl(_) | Rules::Lapsed(_));
+            self.last_publisher = None;
+        }
+        // also when they are equal: the authority shares its latest value with others
+        client.rules = rules;
+        has_changed
+    }
+
+    /// Some delivery to this session may be forbidden.
+    #[inline]
+    pub(crate) fn judges_deliveries(&self, session: u32) -> bool {
+        self.judges_deliveries.get(session as usize) == Some(&true)
+    }
+
+    pub(super) fn set_judges_deliveries(&mut self, session: u32, judges: bool) {
+        self.judges_deliveries[session as usize] = judges;
+    }
+
+    /// Whether the rules of a session let it publish to `topic`; without rules it may.
+    #[inline]
+    pub(super) fn may_publish<'a>(
+        &mut self,
+        session: u32,
+        topic: &str,
+        names: impl FnOnce() -> Names<'a>,
+    ) -> bool {
+        if self.last_publisher == Some(session) && self.last_topic == topic {
+            return self.count(Judged::Publish, true);
+        }
+        let is_allowed = match self.rules(session) {
+            Rules::Unknown | Rules::Unrestricted => return true,
+            Rules::Acl(acl) => acl.judge(Action::Write, topic, names()).allowed,
+            Rules::Lapsed(_) => false,
+        };
+        if is_allowed {
+            self.last_publisher = Some(session);
+            self.last_topic.clear();
+            self.last_topic.push_str(topic);
+        }
+        self.count(Judged::Publish, is_allowed)
+    }
+
+    /// Counts a decision, and returns it.
+    #[inline]
+    pub(crate) const fn count(&mut self, judged: Judged, is_allowed: bool) -> bool {
+        self.decisions[judged as usize][is_allowed as usize] += 1;
+        is_allowed
+    }
+
+    /// How often rules allowed, or denied, by what was judged.
+    pub(crate) fn decisions(&self, is_allowed: bool) -> ByReason {
+        let counts = self.decisions.map(|each| each[usize::from(is_allowed)]);
+        JUDGED_NAMES.into_iter().zip(counts).collect()
+    }
+
+    /// When a session is to be looked at next (monotonic ms), and its entry in the timer wheel.
+    pub(super) fn deadline(&mut self, session: u32) -> Option<(u64, &mut Earliest)> {
+        let client = self.clients.get_mut(session as usize)?;
+        let lapses_at_ms = match client.rules {
+            Rules::Unknown => return None,
+            Rules::Acl(_) => client.lapses_at_ms,
+            Rules::Unrestricted | Rules::Lapsed(_) => NEVER,
+        };
+        let at_ms = lapses_at_ms
+            .min(client.renew_at_ms)
+            .min(client.expires_at_ms);
+        (at_ms != NEVER).then_some((at_ms, &mut client.timer))
+    }
+
+    /// The timer of a session has fired by the tick `tick`; true: its credentials have expired.
+    pub(super) fn handle_timeout(&mut self, session: u32, tick: u64, now_ms: u64) -> bool {
+        let client = &mut self.clients[session as usize];
+        if !client.timer.fires(tick) || client.rules == Rules::Unknown {
+            return false;
+        }
+        let has_expired = client.expires_at_ms <= now_ms;
+        if client.renew_at_ms <= now_ms {
+            client.renew_at_ms = NEVER;
+            if !std::mem::replace(&mut client.is_due, true) {
+                self.renewals.due.push_back(session);
+            }
+        }
+        if let Rules::Acl(acl) = &client.rules
+            && client.lapses_at_ms <= now_ms
+        {
+            let lapsed = Rules::Lapsed(acl.clone());
+            self.set_rules(session, lapsed);
+        }
+        has_expired
+    }
+
+    /// The rules of a session are asked for again by `at_ms`.
+    pub(super) fn renew_by(&mut self, session: u32, at_ms: u64) {
+        let client = &mut self.clients[session as usize];
+        client.renew_at_ms = client.renew_at_ms.min(at_ms);
+    }
+
+    /// The rules of all sessions are asked for again.
+    pub(crate) const fn renew_all(&mut self, now_ms: u64) {
+        self.renewals.pass = Some(0);
+        self.renewals.pass_at_ms = Some(now_ms);
+    }
+
+    /// Whether [`Access::renew_all`] was called at `since_ms` or later.
+    pub(super) fn has_renewed_all_since(&self, since_ms: u64) -> bool {
+        self.renewals.pass_at_ms >= Some(since_ms)
+    }
+
+    /// [`Access::poll_renewal`] has something.
+    #[inline]
+    pub(crate) fn has_renewals(&self) -> bool {
+        let renewals = &self.renewals;
+        (renewals.pass.is_some() || !renewals.due.is_empty()) && renewals.asked.len() < RENEWALS_MAX
+    }
+
+    /// Takes the next session that is due, and gives its question a key. `None` also for one that needs no renewal.
+    pub(super) fn poll_renewal(&mut self) -> Option<(u32, ConnectionKey)> {
+        let renewals = &mut self.renewals;
+        let session = match renewals.due.pop_front() {
+            Some(session) => {
+                self.clients[session as usize].is_due = false;
+                session
+            }
+            None => {
+                let session = renewals.pass.take()?;
+                renewals.pass =
+                    Some(session + 1).filter(|next| (*next as usize) < self.clients.len());
+                session
+            }
+        };
+        let client = self.clients.get_mut(session as usize)?;
+        if client.rules == Rules::Unknown {
+            return None;
+        }
+        renewals.number = renewals.number.checked_add(1).unwrap_or(1);
+        client.renewal = renewals.number;
+        renewals.asked.insert(renewals.number, session);
+        let key = ConnectionKey {
+            slot: RENEWAL_SLOT,
+            generation: renewals.number,
+        };
+        Some((session, key))
+    }
+
+    /// Whether [`Access::poll_renewal`] made this key.
+    pub(crate) const fn is_renewal(key: ConnectionKey) -> bool {
+        key.slot == RENEWAL_SLOT
+    }
+
+    /// A renewal is answered: its session, unless that has another connection or a later renewal by now.
+    pub(super) fn renewed(&mut self, key: ConnectionKey) -> Option<u32> {
+        let session = self.renewals.asked.remove(&key.generation)?;
+        (self.clients[session as usize].renewal == key.generation).then_some(session)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corqtt_port::auth::{LoginKey, Proof};
+    use corqtt_topics::acl::{self, Matching, Permission, Rule};
+
+    use super::*;
+
+    struct Silent;
+
+    impl Auth for Silent {
+        fn checks_connect(&self) -> bool {
+            true
+        }
+
+        fn checks_publish(&self) -> bool {
+            false
+        }
+
+        fn checks_subscribe(&self) -> bool {
+            false
+        }
+
+        fn knows_method(&self, _method: &str) -> bool {
+            false
+        }
+
+        fn ask(&mut self, _question: Question) -> Option<Verdict> {
+            None
+        }
+    }
+
+    const LOGIN: Login = Login {
+        key: LoginKey::Username,
+        proof: Proof::Password,
+        remote: None,
+    };
+
+    /// Renewed after a second, lapsed after two.
+    fn terms(filter: &str) -> Terms {
+        let rules = acl::Rules::new([Rule::new(filter, Permission::Write)], Matching::Longest);
+        let lease = Lease {
+            acl: Some(Arc::new(Acl::new(Vec::new(), Arc::new(rules)))),
+            renew_in: Some(Duration::from_secs(1)),
+            lapses_in: Some(Duration::from_secs(2)),
+        };
+        Terms::new(lease, 0)
+    }
+
+    fn connected(sessions: u32) -> Access {
+        let mut access = Access::new(Box::new(Silent));
+        for session in 0..sessions {
+            access.set_login(session, Some(LOGIN));
+            access.set_terms(session, terms("a"));
+            access.set_expiry(session, NEVER);
+        }
+        access
+    }
+
+    fn may_publish(access: &mut Access, topic: &str) -> bool {
+        let (client_id, username) = ("c", "u");
+        access.may_publish(0, topic, || Names {
+            client_id,
+            username,
+        })
+    }
+
+    #[test]
+    fn the_last_publish_is_judged_anew_by_other_rules() {
+        let mut access = connected(1);
+        assert!(may_publish(&mut access, "a"));
+        assert!(!access.set_terms(0, terms("a")));
+        assert!(access.set_terms(0, terms("b")));
+        assert!(!may_publish(&mut access, "a"));
+        assert!(may_publish(&mut access, "b"));
+    }
+
+    #[test]
+    fn rules_that_are_not_renewed_lapse() {
+        let mut access = connected(1);
+        assert!(!access.handle_timeout(0, 10, 1000));
+        assert!(access.has_renewals());
+        assert!(may_publish(&mut access, "a"));
+        assert!(!access.handle_timeout(0, 20, 2000));
+        assert!(!may_publish(&mut access, "a"));
+    }
+
+    #[test]
+    fn a_renewal_does_not_reach_the_next_connection() {
+        let mut access = connected(1);
+        access.renew_all(0);
+        let (_, key) = access.poll_renewal().expect("its only session");
+        access.disconnect(0);
+        access.set_terms(0, terms("b"));
+        assert_eq!(access.renewed(key), None);
+    }
+
+    #[test]
+    fn a_pass_reaches_everybody_with_a_bounded_number_asked() {
+        let mut access = connected(1000);
+        access.renew_all(0);
+        let mut renewed = Vec::new();
+        while access.has_renewals() {
+            let mut keys = Vec::new();
+            while access.has_renewals() {
+                keys.extend(access.poll_renewal().map(|(_, key)| key));
+            }
+            assert!(keys.len() <= RENEWALS_MAX);
+            renewed.extend(keys.into_iter().filter_map(|key| access.renewed(key)));
+        }
+        assert!(renewed.into_iter().eq(0..1000));
+    }
+}
