@@ -65,6 +65,14 @@ impl SettingsError {
     }
 }
 
+impl From<Problem> for SettingsError {
+    fn from(problem: Problem) -> Self {
+        Self {
+            problems: vec![problem],
+        }
+    }
+}
+
 impl fmt::Display for SettingsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (count, problem) in self.problems.iter().enumerate() {

@@ -18,6 +18,7 @@ mod in_force;
 mod layers;
 mod nearest;
 mod parts;
+pub mod side_file;
 mod table;
 mod value;
 mod yaml;

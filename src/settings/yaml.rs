@@ -56,22 +56,22 @@ pub(super) fn read(text: &str, file: &str, problems: &mut Vec<Problem>) -> FileS
 }
 
 #[derive(Debug)]
-struct Node {
-    line: usize,
-    content: Content,
+pub(super) struct Node {
+    pub(super) line: usize,
+    pub(super) content: Content,
 }
 
 #[derive(Debug)]
-enum Content {
+pub(super) enum Content {
     Null,
     Scalar(String),
     List(Vec<Node>),
     Map(Vec<(String, Node)>),
 }
 
-struct YamlError {
-    line: usize,
-    text: String,
+pub(super) struct YamlError {
+    pub(super) line: usize,
+    pub(super) text: String,
 }
 
 impl From<ScanError> for YamlError {
@@ -86,7 +86,7 @@ impl From<ScanError> for YamlError {
 type Events<'text> = Parser<'text, StrInput<'text>>;
 
 /// The file's one document, none if it is empty.
-fn parse(text: &str) -> Result<Option<Node>, YamlError> {
+pub(super) fn parse(text: &str) -> Result<Option<Node>, YamlError> {
     let mut events = Parser::new_from_str(text.trim_start_matches('\u{feff}'));
     let mut root = None;
     while let Some(event) = events.next_event() {
