@@ -3,8 +3,8 @@
 
 * lost: acknowledged (PUBACK, PUBREC), and never delivered to a persistent session that wanted it, or to none of a shared group;
 * qos2_doubled, qos1_doubled: delivered more than once to a session, or within a shared group. QoS 1 may be;
-* qos1_uncaused: those of qos1_doubled that the fault does not explain, since they had come twice before it or were published
-  a lease after it, among clients that change their node only when they have to;
+* qos1_uncaused: those of qos1_doubled that the fault does not explain, since they had come twice before it, were published
+  a lease after it, or had been acknowledged on both sides several commits before it, among clients that change their node only when they have to;
 * misordered: first delivered after a later one of the same connection of a publisher, topic and QoS. What was sent on two
   connections has no place in that order, and there is none within a group;
 * wills_lost, wills_twice: at each persistent session that subscribed to them;
@@ -21,6 +21,7 @@ Where a node was down for `holder-timeout` sessions may start fresh, and these a
 """
 
 import collections
+import functools
 import math
 
 from crash.crash import acknowledged_by
@@ -31,6 +32,8 @@ BROKEN = (
 )
 # a node that is cut off goes on delivering until its lease is over
 LEASE_SECONDS = 2
+# a subscriber's PUBACK reaches its node's store within this time and so many round trips through the stores of all nodes
+PUBACK_SECONDS, PUBACK_ROUND_TRIPS = 0.5, 2
 # in the details: messages for each client and finding, and lines of a client's diary
 EXAMPLES, DIARY_LINES = 6, 40
 
@@ -103,8 +106,25 @@ class Tally:
         sender, (began, ended) = self.senders[key[0]], self.fault
         if any(each.stay < math.inf for each in audience) or (sender.stay < math.inf and key in sender.repeated):
             return False
-        _, again_at, *_ = sorted(moment.at for each in audience for moment in each.arrivals.get(key, ()))
-        return again_at < began or sender.sent[key].at > ended + LEASE_SECONDS
+        came_at, again_at, *_ = sorted(moment.at for each in audience for moment in each.arrivals.get(key, ()))
+        settled_at = max(came_at, sender.acknowledged.get(key, math.inf))
+        return again_at < began or settled_at < self.durable_until or sender.sent[key].at > ended + LEASE_SECONDS
+
+    @functools.cached_property
+    def durable_until(self):
+        """Acknowledgements from before this moment were committed when the fault began.
+
+        It is measured in commits, which lag on a loaded machine: PUBREC means that all nodes have committed a message.
+        """
+
+        def last_committed(sender, moment):
+            acknowledged = (key for key, at in sender.acknowledged.items() if key[1] == 2 and at < moment)
+            return max((sender.sent[key].at for key in acknowledged), default=-math.inf)
+
+        moment = self.fault[0]
+        for _ in range(PUBACK_ROUND_TRIPS):
+            moment = min(last_committed(each, moment) for each in self.senders.values() if not each.roams)
+        return moment - PUBACK_SECONDS
 
     def count_wills(self, mortals, heirs):
         for heir in heirs:
