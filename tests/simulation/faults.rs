@@ -20,11 +20,23 @@ pub(super) enum Fault {
     Unlink,
 }
 
+impl Fault {
+    /// Repairs are no faults, and every plan ends with an `Unlink`, whatever was drawn.
+    const fn is_counted(self) -> bool {
+        !matches!(
+            self,
+            Self::Start(_) | Self::Mend(..) | Self::Trouble(0) | Self::Unlink
+        )
+    }
+}
+
 /// All of a run.
 #[derive(Debug, Default)]
 pub(super) struct Faults {
     /// Each with its time (ms); once all is healed, those that have happened.
     pub(super) planned: Vec<(u64, Fault)>,
+    /// How many have happened; see [`Fault::is_counted`].
+    pub(super) fired: usize,
 }
 
 impl Faults {
@@ -84,6 +96,7 @@ impl Faults {
             .collect();
         for (_, fault) in due {
             log::info!("{fault:?}");
+            self.fired += usize::from(fault.is_counted());
             match fault {
                 Fault::Kill(node) => Self::kill(world, node),
                 Fault::Lose(node) => {

@@ -17,6 +17,7 @@
 
 mod client;
 mod consensus;
+mod coverage;
 mod faults;
 mod history;
 mod invariants;
@@ -38,6 +39,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use argh::FromArgs;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use coverage::Coverage;
 use keeping::Keeping;
 use trouble::Trouble;
 use world::World;
@@ -98,6 +100,11 @@ struct Asked {
 }
 
 impl Asked {
+    /// False if the flags ask for runs in which nothing need go wrong.
+    fn expects_faults(&self) -> bool {
+        self.faults != Some(false) || self.kills == Some(true) || self.outage == Some(true)
+    }
+
     /// The arguments that give one seed of this kind.
     fn arguments(&self, seed: u64) -> Vec<String> {
         let mut words = Vec::new();
@@ -122,7 +129,7 @@ impl Asked {
     }
 }
 
-/// The command's main function; fails if any seed did.
+/// The command's main function; fails if any seed did, if no fault fired, or if nothing was acknowledged.
 ///
 /// # Panics
 /// When this program cannot be started again.
@@ -171,6 +178,7 @@ fn all(asked: &Asked) -> ExitCode {
     let next = AtomicU64::new(asked.first);
     let end = asked.first + asked.seeds;
     let failed = Mutex::new(Vec::new());
+    let covered = Mutex::new(Coverage::default());
     let program = std::env::current_exe().expect("this program");
     let run = |seed: u64| -> Output {
         let mut command = Command::new(&program);
@@ -185,6 +193,7 @@ fn all(asked: &Asked) -> ExitCode {
             }
             let ended = run(seed);
             let mut said = String::from_utf8_lossy(&ended.stdout).into_owned();
+            *covered.lock().expect("nobody panics with it") += Coverage::find(&said);
             let is_other = asked.twice && run(seed).stdout != ended.stdout;
             if is_other {
                 said.push_str("  another run of it was another one\n");
@@ -204,8 +213,18 @@ fn all(asked: &Asked) -> ExitCode {
         }
     });
     let failed = failed.into_inner().expect("nobody panics with it").len() as u64;
+    let covered = covered.into_inner().expect("nobody panics with it");
+    let mut gap = None;
+    // placement has no faults, and expects each of its messages itself
+    if !asked.placement {
+        gap = covered.gap(asked.expects_faults());
+        match gap {
+            Some(gap) => println!("{covered}: the run proves nothing, because {gap}"),
+            None => println!("{covered}"),
+        }
+    }
     println!("{} seeds passed, {failed} failed", asked.seeds - failed);
-    if failed == 0 {
+    if failed == 0 && gap.is_none() {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE

@@ -3,6 +3,7 @@
 
 use anyhow::Context;
 
+use super::coverage::Coverage;
 use super::faults::Faults;
 use super::history::{matches, trace};
 use super::invariants;
@@ -62,6 +63,13 @@ impl Trouble {
             self.faults.turn(&mut self.world)?;
             self.act();
         }
+        let publishes = self.world.history.publishes.iter();
+        let coverage = Coverage {
+            faults: self.faults.fired,
+            acknowledged: publishes
+                .filter(|each| matches!(each.answered, Some((_, ..0x80))))
+                .count(),
+        };
         self.faults.heal(&mut self.world)?;
         let mut broken = Vec::new();
         let healed_ms = self.world.now_ms;
@@ -82,8 +90,7 @@ impl Trouble {
         broken.extend(self.farewell());
         let history = &self.world.history;
         let summary = format!(
-            "founded after {founded_ms} ms, {} faults, at rest after {rested_ms} ms; {} connections, {} publishes, {} messages, trace {:016x}",
-            self.faults.planned.len(),
+            "founded after {founded_ms} ms, {coverage}, at rest after {rested_ms} ms; {} connections, {} publishes, {} messages, trace {:016x}",
             history.connections.len(),
             history.publishes.len(),
             history.received.len(),

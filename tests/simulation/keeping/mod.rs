@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Asked;
+use super::coverage::Coverage;
 use super::faults::{Fault, Faults};
 use super::history::trace;
 use super::world::{NODES, World, pairs};
@@ -181,11 +182,15 @@ impl Keeping {
     fn summary(&self) -> String {
         let record = &self.record;
         let arrivals = record.messages.iter().map(|of| of.arrivals.len());
+        let acknowledged = record.messages.iter().filter_map(|of| of.acked_ms());
+        let coverage = Coverage {
+            faults: self.faults.fired,
+            acknowledged: acknowledged.filter(|ms| *ms < record.healed_ms).count(),
+        };
         format!(
-            "{:?}, holder-timeout {} ms, {} faults, healed at {} ms, over at {} ms; {} connections, {} fresh starts, {} messages, {} arrivals, trace {:016x}",
+            "{:?}, holder-timeout {} ms, {coverage}, healed at {} ms, over at {} ms; {} connections, {} fresh starts, {} messages, {} arrivals, trace {:016x}",
             self.kind,
             record.holder_timeout_ms,
-            record.faults.len(),
             record.healed_ms,
             self.world.now_ms,
             record.connections.len(),
