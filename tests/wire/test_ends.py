@@ -123,7 +123,8 @@ def test_an_earlier_connection_does_not_end_a_later_one(spawn, wire):
 @at_once
 def test_a_client_need_not_wait_for_connack(spawn, wire):
     """Section 3.1.4: what it sends behind CONNECT counts, however soon it is back."""
-    own = spawn(shards=1, arguments=["--storage-way=redb"])
+    # a connection waits one second at most for those before it, and their hundred commits must fit into that on any disk
+    own = spawn(shards=1, arguments=["--storage-way=redb", "--storage-sync=never"])
     topic, client_id = unique("t/"), unique()
     watcher = wire(V311, own)
     watcher.connect()
