@@ -57,7 +57,8 @@ class Report:
         self._started = time.monotonic()
         self._stages: dict[str, Totals] = collections.defaultdict(Totals)
         self._failures: list[str] = []
-        self._skips: list[str] = []
+        # The jobs in which tests were skipped, by reason.
+        self._skips: dict[str, list[str]] = collections.defaultdict(list)
 
     def started(self, step: Step) -> None:
         self._say(step, "started")
@@ -68,7 +69,7 @@ class Report:
     def skipped(self, step: Step, reason: str) -> None:
         self._say(step, f"skipped: {reason}")
         self._stages[step.stage].skipped += 1
-        self._skips.append(f"{step.job.name}: {reason}")
+        self._skips[reason].append(step.job.name)
 
     def ended(self, step: Step, ended: Exit) -> None:
         job, totals = step.job, self._stages[step.stage]
@@ -79,7 +80,8 @@ class Report:
         totals.passed += counts.passed
         totals.failed += counts.failed
         totals.skipped += counts.skipped
-        self._skips += [f"{job.name}: {reason}" for reason in dict.fromkeys(counts.skip_reasons)]
+        for reason in set(counts.skip_reasons):
+            self._skips[reason].append(job.name)
         verdict = "FAILED" if counts.failed else f"unavailable (see {job.log})" if ended.status else "ok"
         tests = f", {counts.passed} passed" if job.count else ""
         self._say(step, f"{verdict} after {clock(ended.seconds)}, CPU {clock(ended.cpu_seconds)}{tests}")
@@ -94,7 +96,8 @@ class Report:
         for name, of in self._stages.items():
             print(f"{name:<14}{clock(of.seconds):>7}{clock(of.cpu_seconds):>7}{of.passed:>8}{of.failed:>8}{of.skipped:>9}")
         print(f"The run took {clock(time.monotonic() - self._started)}; stages overlap.\n")
-        for title, lines in (("Skipped:", self._skips), ("Failed:", self._failures)):
+        skips = [f"{reason} ({', '.join(jobs)})" for reason, jobs in sorted(self._skips.items())]
+        for title, lines in (("Skipped:", skips), ("Failed:", self._failures)):
             if lines:
                 print(title, *(f"  {line}" for line in lines), "", sep="\n")
         totals = self._stages.values()

@@ -157,8 +157,8 @@ def compatibility(_full: bool) -> Iterator[Job]:
 
 @stage
 def simulation(full: bool) -> Iterator[Job]:
-    """simulated clusters with faults, one per seed (SIMULATION_SEEDS: 60, or 500 with --full)"""
-    seeds = int(os.environ.get("SIMULATION_SEEDS") or (500 if full else 60))
+    """simulated clusters with faults, one per seed (SIMULATION_SEEDS: 100, or 500 with --full)"""
+    seeds = int(os.environ.get("SIMULATION_SEEDS") or (500 if full else 100))
     yield simulate("simulation", seeds)
     yield simulate("simulation-keeping", seeds, "--keeping")
     yield simulate("simulation-placement", 20 if full else 4, "--placement")
