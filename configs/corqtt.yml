@@ -46,7 +46,7 @@
 #bridge-path:
 
 auth:
-  # what identifies a client (without username, clientid in this build)
+  # 1 and 2 switch the data source on; auth-mode in its file chooses what identifies a client
   # takes anonymous/0, username/1, clientid/2; flag --auth-way
   #way: anonymous
   # where credentials and access rules are
@@ -55,18 +55,22 @@ auth:
   # YAML file of that data source
   # takes a path; flag --auth-path; default: none
   #conf-path:
-  # YAML file with the black and white list (not in this build)
+  # YAML file with the black and white list
   # takes a path; default: none
   #blacklist-path:
+  # a verified client certificate gives the user name and replaces the password: its common name, or its first
+  # DNS name
+  # takes off, cn, san
+  #certificate-user: off
 
 mqtt:
-  # MQTT over TCP; :PORT is all interfaces; not named and with anonymous clients it is loopback only
+  # MQTT over TCP; :PORT is all interfaces; if not named, it is loopback only unless logins are checked
   # takes HOST:PORT, :PORT for all interfaces, or off; flag --tcp
   #tcp: ":1883"
-  # MQTT over WebSocket; not named and with anonymous clients it is loopback only
+  # MQTT over WebSocket; if not named, it is loopback only unless logins are checked
   # takes HOST:PORT, :PORT for all interfaces, or off; flag --ws
   #ws: ":1882"
-  # HTTP interface; not named and with anonymous clients it is loopback only
+  # HTTP interface; if not named, it is loopback only
   # takes HOST:PORT, :PORT for all interfaces, or off; flag --http
   #http: ":8080"
   # MQTT over QUIC (not in this build)
@@ -114,8 +118,8 @@ mqtt:
       # connections at once on this listener; 0 = only the global limit
       # takes a whole number
       #max-connections: 0
-      # what identifies a client on this listener (without username, clientid in this build)
-      # takes anonymous/0, username/1, clientid/2; default: auth.way
+      # what identifies a client on this listener; 0 allows everything here
+      # takes anonymous/0, username/1, clientid/2; default: auth-mode of the data source
       #auth:
       # Origins of browsers that may use WebSocket here
       # takes a list of texts; default: none

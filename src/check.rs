@@ -4,7 +4,7 @@
 use std::fmt::Write as _;
 
 use crate::settings::{Level, Limit, Settings, SettingsError, StorageSync, StorageWay};
-use crate::wiring;
+use crate::{auth, wiring};
 
 /// What `--check` prints, and its exit code: 0 when these settings can be used on this machine, else 1. Addresses,
 /// certificates and stores are not tried.
@@ -12,9 +12,11 @@ use crate::wiring;
 pub fn report(read: &Result<Settings, SettingsError>) -> (String, u8) {
     let problems: Vec<String> = match read {
         Ok(settings) => {
-            let missing = wiring::missing_here(settings);
-            if missing.is_empty() {
-                return (would_run(settings), 0);
+            let mut missing = wiring::missing_here(settings);
+            match auth::Config::read(settings) {
+                Ok(auth) if missing.is_empty() => return (would_run(settings, auth.as_ref()), 0),
+                Ok(_) => {}
+                Err(error) => missing.push(error),
             }
             missing.iter().map(|error| format!("{error:#}")).collect()
         }
@@ -27,7 +29,7 @@ pub fn report(read: &Result<Settings, SettingsError>) -> (String, u8) {
     (text, 1)
 }
 
-fn would_run(settings: &Settings) -> String {
+fn would_run(settings: &Settings, auth: Option<&auth::Config>) -> String {
     let mut text = format!("corqtt {} would run:\n", env!("CARGO_PKG_VERSION"));
     let mut item = |name: &str, value: std::fmt::Arguments<'_>| {
         line(&mut text, format_args!("  {name}: {value}"))
@@ -85,7 +87,10 @@ fn would_run(settings: &Settings) -> String {
             }
         }
     }
-    item("clients", format_args!("{}", settings.auth.way));
+    match auth {
+        Some(auth) => item("clients", format_args!("{}", auth.summary())),
+        None => item("clients", format_args!("{}", settings.auth.way)),
+    }
     match settings.limits.connections {
         Limit::Derived => item("connections", format_args!("limit of open files less 512")),
         Limit::None => item("connections", format_args!("no limit")),
@@ -139,10 +144,14 @@ fn would_run(settings: &Settings) -> String {
             );
         }
     }
-    if !settings.notices.is_empty() {
+    let notices = settings.notices.iter().map(|notice| notice.text.as_str());
+    let notes: Vec<_> = notices
+        .chain(auth.into_iter().flat_map(auth::Config::warnings))
+        .collect();
+    if !notes.is_empty() {
         text.push_str("notes:\n");
-        for notice in &settings.notices {
-            line(&mut text, format_args!("  {}", notice.text));
+        for note in notes {
+            line(&mut text, format_args!("  {note}"));
         }
     }
     text

@@ -39,6 +39,8 @@ pub(crate) struct Parts {
     pub(crate) http: Option<Http>,
     /// Answers HTTP until this thread does.
     pub(crate) meanwhile: Option<Meanwhile>,
+    /// `None`: authentication is off.
+    pub(crate) auth: Option<Arc<crate::auth::Metrics>>,
     pub(crate) notifier: Arc<Notifier>,
     pub(crate) log: LogHandle,
     /// Where the process stands when the thread begins.
@@ -303,6 +305,7 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<P
             store: parts.store,
             evicted: Arc::default(),
             cluster: parts.cluster,
+            auth: parts.auth,
             settings: parts.settings,
             maxima: parts.maxima,
         });

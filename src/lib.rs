@@ -2,6 +2,7 @@
 //! corqtt: a clustered MQTT broker. This package is the process around the crates: settings, logging, wiring.
 
 pub mod args;
+mod auth;
 pub mod check;
 mod cluster;
 mod edge;

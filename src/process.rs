@@ -13,11 +13,15 @@ use crate::args::Args;
 use crate::notify::{Notifier, SERVING};
 use crate::settings::Settings;
 use crate::wiring::{Broker, Edges};
-use crate::{args, check, logging, memory, recover, reload, settings, store};
+use crate::{args, auth, check, logging, memory, recover, reload, settings, store};
 
 /// Runs the broker until a signal ends it. The exit code is 0 after a drain, and where it had not started yet; 1 if it could
 /// not start or drain, 2 for a wrong command line.
 pub fn main(edges: Edges) -> ExitCode {
+    let mut words = std::env::args_os().skip(1);
+    if words.next().is_some_and(|word| word == "passwd") {
+        return auth::passwd::main(words);
+    }
     let args = match args::parse(std::env::args_os().skip(1)) {
         Ok(args) => args,
         Err(error) => {

@@ -225,6 +225,35 @@ pub fn identity(settings: &LinkTlsSettings) -> anyhow::Result<Identity> {
     )?)
 }
 
+/// The client's side of TLS to a server that `authorities` signed, or one of the system's authorities. `identity` names
+/// the files with the client's own certificate and key.
+pub(crate) fn client(
+    authorities: Option<&Path>,
+    identity: Option<(&Path, &Path)>,
+) -> anyhow::Result<Arc<rustls::ClientConfig>> {
+    let roots = authorities.map_or_else(system_roots, roots)?;
+    let builder = rustls::ClientConfig::builder_with_provider(ring::default_provider().into())
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots);
+    let Some((chain, own_key)) = identity else {
+        return Ok(Arc::new(builder.with_no_client_auth()));
+    };
+    let config = builder.with_client_auth_cert(certificates(chain)?, key(own_key)?);
+    config.map(Arc::new).with_context(|| {
+        let (chain, key) = (chain.display(), own_key.display());
+        format!("the certificate in {chain} does not belong to the key in {key}")
+    })
+}
+
+fn system_roots() -> anyhow::Result<RootCertStore> {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
+    if roots.is_empty() {
+        bail!("this system has no certificate authorities; install them, or name a ca-cert");
+    }
+    Ok(roots)
+}
+
 fn roots(path: &Path) -> anyhow::Result<RootCertStore> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(path)? {

@@ -25,6 +25,7 @@ use corqtt_transport::websocket::Origins;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::thread::CpuSet;
 
+use crate::auth::{self, Authority};
 use crate::cluster::{self, Cluster, Lanes};
 use crate::edge::{self, Edge, Http};
 use crate::http::Maxima;
@@ -73,6 +74,8 @@ pub struct Broker {
     inboxes: Vec<Sender<ToShard>>,
     certificates: Vec<Shown>,
     edge: Edge,
+    /// `None`: everybody may do everything.
+    authority: Option<Authority>,
     /// `None`: sessions end with the process.
     keeper: Option<Keeper>,
     /// `None`: a node by itself.
@@ -112,6 +115,7 @@ impl Broker {
             raft_dir.display()
         );
         let mut certificates = Vec::new();
+        let auth = auth::Config::read(settings)?;
         // a second broker is told of the address that is taken before it makes or opens anything
         let mut config = config(settings, &mut certificates)?;
         let http = settings.http.as_ref().map(Http::bind).transpose()?;
@@ -149,6 +153,9 @@ impl Broker {
             }
             None => (None, Vec::new()),
         };
+        let authority =
+            auth.map(|auth| Authority::start(auth, settings, &config.listeners, &inboxes));
+        let authority = authority.transpose()?;
         // in a cluster nobody listens before this node is in it
         restored.resize_with(inboxes.len(), || settings.cluster.is_some().then(nothing));
         let lanes = settings.cluster.is_some().then(Lanes::new).transpose()?;
@@ -163,10 +170,13 @@ impl Broker {
         let mut starting = Vec::new();
         let parts = (0..config.shards).zip(receivers).zip(restored);
         for ((number, inbox), restored) in parts {
-            let (auth, mut store, mut marks) = edges.ports(number, &inboxes);
+            let (mut auth, mut store, mut marks) = edges.ports(number, &inboxes);
             marks.extend(to_others.iter().cloned());
             if let Some(keeper) = &keeper {
                 store = keeper.store(number);
+            }
+            if let Some(authority) = &authority {
+                auth = authority.port(number);
             }
             let lanes_of = inboxes.iter().chain(&to_others).cloned();
             let ports = Ports {
@@ -232,6 +242,7 @@ impl Broker {
             sys_topic_interval: settings.sys_topic_interval,
             http,
             meanwhile,
+            auth: authority.as_ref().map(Authority::metrics),
             notifier: notifier.clone(),
             log: log.clone(),
             cluster: cluster.as_ref().map(Cluster::proposer),
@@ -279,6 +290,7 @@ impl Broker {
             inboxes,
             certificates,
             edge,
+            authority,
             keeper,
             cluster,
             leave: settings.leave,
@@ -306,7 +318,8 @@ impl Broker {
             }
         });
         let of_cluster = self.cluster.as_ref().and_then(Cluster::reload);
-        certificates.chain(of_cluster).collect()
+        let of_auth = self.authority.iter().flat_map(Authority::reload);
+        certificates.chain(of_cluster).chain(of_auth).collect()
     }
 
     /// Takes the broker down: wills first, then goodbyes. With `--leave=now` neither: other nodes send the wills.

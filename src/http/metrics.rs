@@ -113,6 +113,33 @@ fn of_process(page: &mut Page, overall: &Overall, process: OfProcess) {
     }
 }
 
+/// The lines of authentication.
+pub(super) fn of_auth(auth: &crate::auth::Metrics) -> String {
+    let mut page = Page(String::new());
+    let name = "corqtt_auth_logins_total";
+    page.family(name, Counter, "logins and re-authentications, by result");
+    for (result, count) in auth.logins() {
+        page.sample(name, &[("result", result)], count);
+    }
+    let name = "corqtt_auth_cache_lookups_total";
+    page.family(name, Counter, "lookups in the cache of accounts and rules");
+    for (result, count) in auth.cache_lookups() {
+        page.sample(name, &[("result", result)], count);
+    }
+    let name = "corqtt_auth_source_failures_total";
+    page.family(name, Counter, "lookups that the source did not answer");
+    page.sample(name, &[], auth.source_failures());
+    for (name, help, value) in auth.gauges() {
+        page.family(name, Gauge, help);
+        page.sample(name, &[], value);
+    }
+    let name = "corqtt_auth_source_seconds";
+    page.family(name, Kind::Histogram, "time of a lookup in the source");
+    let latency = auth.source_latency().clone();
+    page.histogram(name, &[], latency.counts(), latency.sum_ns());
+    page.0
+}
+
 type Value = fn(&Numbers) -> u64;
 type Reasons = fn(&Numbers) -> &ByReason;
 type Durations = fn(&Numbers) -> &Histogram;

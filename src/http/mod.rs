@@ -54,6 +54,8 @@ pub(crate) struct Sources {
     pub(crate) evicted: Arc<AtomicU64>,
     /// `None`: a node by itself.
     pub(crate) cluster: Option<Proposer>,
+    /// `None`: authentication is off.
+    pub(crate) auth: Option<Arc<crate::auth::Metrics>>,
     /// As they hold, secrets masked.
     pub(crate) settings: Value,
     pub(crate) maxima: Maxima,
@@ -164,7 +166,8 @@ async fn prometheus(State(sources): State<Arc<Sources>>) -> Result<Response, Fai
     };
     let cluster = sources.cluster.as_ref().map(Proposer::numbers);
     let store = sources.store.as_deref();
-    let text = metrics::text(&snapshot, process, store, cluster.as_ref());
+    let mut text = metrics::text(&snapshot, process, store, cluster.as_ref());
+    text.extend(sources.auth.as_deref().map(metrics::of_auth));
     Ok(([(CONTENT_TYPE, metrics::CONTENT)], text).into_response())
 }
 

@@ -21,6 +21,7 @@ pub(super) fn sources(rig: &Rig) -> Arc<Sources> {
         store: None,
         evicted: Arc::default(),
         cluster: None,
+        auth: None,
         settings: json!({"node": "a"}),
         maxima: Maxima::default(),
     })

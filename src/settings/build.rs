@@ -14,9 +14,9 @@ use corqtt_cluster::{TAGS_BYTES_MAX, tags_bytes};
 use corqtt_codec::PACKET_BYTES_MAX;
 
 use super::choices::{
-    AuthSource, AuthWay, BridgeWay, Choice, GroupStrategy, Leave, ListenerKind, LogFormat,
-    LogOutput, MinorityPublish, OutboxFull, QueueFull, RaftBootstrap, Runtime, StorageWay,
-    TlsVersion,
+    AuthSource, AuthWay, BridgeWay, CertificateUser, Choice, GroupStrategy, Leave, ListenerKind,
+    LogFormat, LogOutput, MinorityPublish, OutboxFull, QueueFull, RaftBootstrap, Runtime,
+    StorageWay, TlsVersion,
 };
 use super::error::Problem;
 use super::in_force;
@@ -56,7 +56,7 @@ impl Builder<'_> {
         let auth = self.auth();
         let blocks = std::mem::take(&mut self.listeners);
         let listeners = self.listeners(&blocks, &auth, &mut missing);
-        let http = self.http(&auth, &mut missing);
+        let http = self.http(&mut missing);
         let bridge = self.bridge();
         let cluster = self.cluster();
         let shared = self.shared();
@@ -301,10 +301,22 @@ impl Builder<'_> {
         let way = AuthWay::nth(values.choice("auth.way").unwrap_or_default());
         let source = AuthSource::nth(values.choice("auth.datasource").unwrap_or_default());
         let source_file = values.path("auth.conf-path");
+        let mut of_listeners = self
+            .listeners
+            .iter()
+            .filter_map(|(_, block)| block.choice("mqtt.listeners[].auth"));
+        let is_on_for_a_listener = of_listeners.any(|way| AuthWay::nth(way) != AuthWay::Anonymous);
         if way == AuthWay::Anonymous {
-            for name in ["auth.datasource", "auth.conf-path"] {
+            for name in [
+                "auth.datasource",
+                "auth.conf-path",
+                "auth.blacklist-path",
+                "auth.certificate-user",
+            ] {
+                // the first choice of each is its "none"
                 if let Some(named) = values.named(name)
-                    && named.value != Value::Choice(AuthSource::Free as usize)
+                    && named.value != Value::Choice(0)
+                    && !is_on_for_a_listener
                 {
                     let text = format!(
                         "{} does nothing while clients are anonymous (auth-way 0)",
@@ -333,6 +345,9 @@ impl Builder<'_> {
             source,
             source_file,
             blacklist_file: values.path("auth.blacklist-path"),
+            certificate_user: CertificateUser::nth(
+                values.choice("auth.certificate-user").unwrap_or_default(),
+            ),
         }
     }
 
@@ -348,6 +363,7 @@ impl Builder<'_> {
                 found.push(listener);
             }
         }
+        let mode = auth.effective_mode();
         let has_list = !found.is_empty();
         let values = self.values;
         let plain = |socket, is_named| ListenerSettings {
@@ -366,7 +382,7 @@ impl Builder<'_> {
         if let Some((address, is_named)) = tcp
             && (is_named || !has_list)
         {
-            let address = self.reachable("tcp", address, is_named, auth);
+            let address = self.reachable("tcp", address, is_named, mode);
             found.push(plain(ListenerSocket::Tcp(address), is_named));
         }
 
@@ -377,7 +393,7 @@ impl Builder<'_> {
             && (is_named || !has_list)
         {
             if self.parts.has(Part::WebSocket) {
-                let address = self.reachable("ws", address, is_named, auth);
+                let address = self.reachable("ws", address, is_named, mode);
                 found.push(plain(ListenerSocket::Ws(address), is_named));
             } else if !is_named {
                 missing.push(Missing {
@@ -411,32 +427,29 @@ impl Builder<'_> {
         if blocks.is_empty() {
             self.check_certificate_is_used();
         }
-        self.warn_of_open(&found, auth);
+        self.warn_of_open(&found, mode);
         found
     }
 
-    /// Where a listener is open: to this machine only, if nobody named it and clients are anonymous.
+    /// Where a listener is open: to this machine only, if nobody named it and it has no login.
     fn reachable(
         &mut self,
         flag: &str,
         address: Address,
         is_named: bool,
-        auth: &AuthSettings,
+        mode: AuthWay,
     ) -> Address {
-        if is_named || auth.way != AuthWay::Anonymous {
+        if is_named || mode != AuthWay::Anonymous {
             return address;
         }
         let port = address.port;
-        let what = match flag {
-            "http" => "its health checks",
-            _ => "it",
+        let (cause, what) = match flag {
+            "http" => ("there is no login for HTTP", "its health checks"),
+            _ => ("clients are anonymous", "it"),
         };
         self.notices.push(Notice {
             level: log::Level::Info,
-            text: format!(
-                "clients are anonymous, so the {flag} listener is open to this machine only; --{flag}=:{port} opens {what} to \
-                 all"
-            ),
+            text: format!("{cause}, so the {flag} listener is open to this machine only; --{flag}=:{port} opens {what} to all"),
         });
         Address::loopback(port)
     }
@@ -457,7 +470,7 @@ impl Builder<'_> {
     }
 
     /// Who may reach a listener may do everything there, unless clients are asked who they are.
-    fn warn_of_open(&mut self, listeners: &[ListenerSettings], auth: &AuthSettings) {
+    fn warn_of_open(&mut self, listeners: &[ListenerSettings], mode: AuthWay) {
         let is_open = |listener: &&ListenerSettings| {
             let (address, tls) = match &listener.socket {
                 ListenerSocket::Tcp(address) | ListenerSocket::Ws(address) => (address, None),
@@ -467,17 +480,15 @@ impl Builder<'_> {
                 ListenerSocket::Unix(_) => return false,
             };
             let asks = tls.is_some_and(|tls| tls.ca_cert.is_some());
-            !address.is_loopback()
-                && !asks
-                && listener.auth.unwrap_or(auth.way) == AuthWay::Anonymous
+            !address.is_loopback() && !asks && listener.auth.unwrap_or(mode) == AuthWay::Anonymous
         };
         let open = listeners.iter().filter(is_open);
         let open = open.map(|listener| format!("{} {}", listener.id, listener.socket.address()));
         let open: Vec<_> = open.collect();
         if !open.is_empty() {
             self.warn(format!(
-                "clients are anonymous: whoever reaches {} may publish and subscribe; let a firewall choose who does, \
-                 listen on 127.0.0.1, or ask for client certificates (tls or wss, with mqtt.tls.ca-cert)",
+                "clients are anonymous: whoever reaches {} may publish and subscribe; check logins (--auth-way), \
+                 use a firewall, listen on 127.0.0.1, or ask for client certificates (tls or wss, with mqtt.tls.ca-cert)",
                 open.join(", ")
             ));
         }
@@ -531,11 +542,11 @@ impl Builder<'_> {
         }
         let listener_auth = values.choice(&name("auth")).map(AuthWay::nth);
         if listener_auth.is_some_and(|way| way != AuthWay::Anonymous)
-            && auth.source == AuthSource::Free
+            && (auth.source == AuthSource::Free || auth.source_file.is_none())
             && self.parts.has(Part::AccessControl)
         {
             self.problems.push(
-                origin.problem("auth needs a source of credentials; name it with auth.datasource"),
+                origin.problem("auth needs a source of credentials; name it with auth.datasource and auth.conf-path"),
             );
         }
         let socket = if kind == ListenerKind::Unix {
@@ -601,7 +612,7 @@ impl Builder<'_> {
         })
     }
 
-    fn http(&mut self, auth: &AuthSettings, missing: &mut Vec<Missing>) -> Option<HttpSettings> {
+    fn http(&mut self, missing: &mut Vec<Missing>) -> Option<HttpSettings> {
         let address = self.values.address("mqtt.http")?;
         let is_named = self.values.named("mqtt.http").is_some();
         if !self.parts.has(Part::Http) {
@@ -614,7 +625,7 @@ impl Builder<'_> {
             return None;
         }
         Some(HttpSettings {
-            address: self.reachable("http", address, is_named, auth),
+            address: self.reachable("http", address, is_named, AuthWay::Anonymous),
             is_named,
         })
     }

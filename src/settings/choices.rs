@@ -78,6 +78,16 @@ choices! {
 }
 
 choices! {
+    /// Which name of a verified client certificate is the user name.
+    pub CertificateUser {
+        Off = "off",
+        CommonName = "cn",
+        /// The first DNS name among the subject's alternative names.
+        AlternativeName = "san",
+    }
+}
+
+choices! {
     /// Where events are bridged to.
     pub BridgeWay {
         Off = "none" | "0",

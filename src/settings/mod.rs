@@ -10,6 +10,7 @@
 //!
 //! `table` is the only place where keys, flags, kinds and defaults are written down.
 
+mod auth_mode;
 mod build;
 mod choices;
 mod document;
@@ -36,8 +37,8 @@ use std::time::Duration;
 use crate::args::Args;
 
 pub use choices::{
-    AuthSource, AuthWay, BridgeWay, GroupStrategy, Leave, LogFormat, MinorityPublish, OutboxFull,
-    QueueFull, RaftBootstrap, Runtime, StorageWay, TlsVersion,
+    AuthSource, AuthWay, BridgeWay, CertificateUser, GroupStrategy, Leave, LogFormat,
+    MinorityPublish, OutboxFull, QueueFull, RaftBootstrap, Runtime, StorageWay, TlsVersion,
 };
 pub use document::{help, manual, reference};
 pub use error::{Problem, SettingsError};
@@ -97,7 +98,7 @@ pub struct ListenerSettings {
     /// Its kind, and a number from the second of a kind on: `tcp`, `tcp-2`.
     pub id: String,
     pub socket: ListenerSocket,
-    /// Whether the operator asked for it; the default one listens on loopback while clients are anonymous.
+    /// Whether the operator asked for it; the default one listens on loopback unless logins are checked.
     pub is_named: bool,
     /// Load balancers whose PROXY header is believed.
     pub proxy_protocol_from: Vec<Cidr>,
@@ -291,6 +292,7 @@ pub struct AuthSettings {
     /// Settings of the source.
     pub source_file: Option<PathBuf>,
     pub blacklist_file: Option<PathBuf>,
+    pub certificate_user: CertificateUser,
 }
 
 /// How redis is reached.

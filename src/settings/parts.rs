@@ -83,6 +83,7 @@ const BUILT: &[Part] = &[
     Part::Fjall,
     Part::Redis,
     Part::Cluster,
+    Part::AccessControl,
 ];
 
 /// A set of parts: those of this build, or others in a test.

@@ -5,9 +5,9 @@
 //! Rows stand in the order of the documentation; rows of one YAML block stand together.
 
 use super::choices::{
-    AuthSource, AuthWay, BridgeWay, DISCOVERY_WAYS, GroupStrategy, Leave, ListenerKind, LogFormat,
-    LogOutput, MinorityPublish, OutboxFull, QueueFull, RAFT_IMPLS, RaftBootstrap, Runtime,
-    StorageWay, TlsVersion,
+    AuthSource, AuthWay, BridgeWay, CertificateUser, DISCOVERY_WAYS, GroupStrategy, Leave,
+    ListenerKind, LogFormat, LogOutput, MinorityPublish, OutboxFull, QueueFull, RAFT_IMPLS,
+    RaftBootstrap, Runtime, StorageWay, TlsVersion,
 };
 use super::parts::Part;
 use super::value::{Kind, Unit};
@@ -198,20 +198,24 @@ pub(super) const ROWS: &[Row] = &[
         .values_need(&[("kafka", Part::Bridge)]),
     key("bridge-path", Kind::Path, Preset::None, "YAML file of the bridge"),
 
-    key("auth.way", Kind::Choice(AuthWay::CHOICES), Is("anonymous"), "what identifies a client")
+    key("auth.way", Kind::Choice(AuthWay::CHOICES), Is("anonymous"),
+        "1 and 2 switch the data source on; auth-mode in its file chooses what identifies a client")
         .also("auth-way").flag("auth-way").values_need(WITH_CREDENTIALS),
     key("auth.datasource", Kind::Choice(AuthSource::CHOICES), Is("free"), "where credentials and access rules are")
         .also("auth-datasource").flag("auth-ds"),
     key("auth.conf-path", Kind::Path, Preset::None, "YAML file of that data source").also("auth-path").flag("auth-path"),
     key("auth.blacklist-path", Kind::Path, Preset::None, "YAML file with the black and white list")
         .needs(&[Part::AccessControl]),
+    key("auth.certificate-user", Kind::Choice(CertificateUser::CHOICES), Is("off"),
+        "a verified client certificate gives the user name and replaces the password: its common name, or its first DNS name")
+        .values_need(&[("cn", Part::AccessControl), ("san", Part::AccessControl)]),
 
     key("mqtt.tcp", Kind::Listen, Is(":1883"),
-        "MQTT over TCP; :PORT is all interfaces; not named and with anonymous clients it is loopback only").flag("tcp"),
+        "MQTT over TCP; :PORT is all interfaces; if not named, it is loopback only unless logins are checked").flag("tcp"),
     key("mqtt.ws", Kind::Listen, Is(":1882"),
-        "MQTT over WebSocket; not named and with anonymous clients it is loopback only")
+        "MQTT over WebSocket; if not named, it is loopback only unless logins are checked")
         .flag("ws").needs(&[Part::WebSocket]),
-    key("mqtt.http", Kind::Listen, Is(":8080"), "HTTP interface; not named and with anonymous clients it is loopback only")
+    key("mqtt.http", Kind::Listen, Is(":8080"), "HTTP interface; if not named, it is loopback only")
         .flag("http").needs(&[Part::Http]),
     key("mqtt.quic", Kind::Listen, Preset::None, "MQTT over QUIC").flag("quic").needs(&[Part::Quic]),
     flag("tls", Kind::Listen, Preset::None, "MQTT over TLS, with the certificate of mqtt.tls").needs(&[Part::Tls]),
@@ -238,8 +242,8 @@ pub(super) const ROWS: &[Row] = &[
     key("mqtt.listeners[].proxy-protocol-from", Kind::Cidrs, Preset::None,
         "load balancers that send a PROXY header, as address ranges").needs(&[Part::ProxyProtocol]),
     key("mqtt.listeners[].max-connections", COUNT, Is("0"), "connections at once on this listener; 0 = only the global limit"),
-    key("mqtt.listeners[].auth", Kind::Choice(AuthWay::CHOICES), Derived("auth.way"),
-        "what identifies a client on this listener").values_need(WITH_CREDENTIALS),
+    key("mqtt.listeners[].auth", Kind::Choice(AuthWay::CHOICES), Derived("auth-mode of the data source"),
+        "what identifies a client on this listener; 0 allows everything here").values_need(WITH_CREDENTIALS),
     key("mqtt.listeners[].allowed-origins", Kind::Texts, Preset::None, "Origins of browsers that may use WebSocket here")
         .needs(&[Part::WebSocket]),
 

@@ -60,6 +60,7 @@ pub(crate) use writer::{StoreNumbers, Tell};
 use crate::numbers::{LASTING, Lasting};
 use crate::settings::{RedisSettings, Settings, StorageSettings, StorageSync, StorageWay};
 pub(crate) use estate::estates;
+pub(crate) use redis::client as redis_client;
 
 /// Where an embedded store is while it is made.
 const NEW: &str = "NEW";

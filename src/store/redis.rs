@@ -199,7 +199,7 @@ pub(crate) fn place(settings: &RedisSettings) -> String {
     }
 }
 
-fn client(settings: &RedisSettings) -> redis::RedisResult<Client> {
+pub(crate) fn client(settings: &RedisSettings) -> redis::RedisResult<Client> {
     let address = settings.address.expose();
     let is_url = address.contains("://");
     let info = if is_url {

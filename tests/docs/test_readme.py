@@ -16,19 +16,27 @@ from docs.pages import Page
 from harness.broker import ROOT
 
 README = ROOT / "README.md"
-# Blocks that run until Ctrl-C, with the HTTP ports of the brokers that they start.
-SERVERS = {"cargo run --release": (8080,), "scripts/three-node.sh": (8080, 8081, 8082)}
+# The last lines of blocks that run until Ctrl-C, with the HTTP ports of the brokers that they start.
+SERVERS = {
+    "cargo run --release": (8080,),
+    "target/release/corqtt --auth-way=1 --auth-ds=file --auth-path=users.yml": (8080,),
+    "scripts/three-node.sh": (8080, 8081, 8082),
+}
 # Programs that end by themselves.
 CLIENTS = {"mosquitto_pub", "mosquitto_sub", "target/release/corqtt"}
 # This suite is one of its stages, so it cannot be run from here.
 TEST_SCRIPT = "scripts/test.sh"
 
 
+def last_line(block):
+    return block.content.strip().rpartition("\n")[2]
+
+
 def kind_of(block):
     """How to run a block. A block that fits no rule fails, so that none goes untested."""
     programs = {line.split()[0] for line in block.content.replace("\\\n", "").splitlines() if line.strip()}
     if block.info == "sh":
-        if block.content.strip() in SERVERS:
+        if last_line(block) in SERVERS:
             return "server"
         if programs == {TEST_SCRIPT}:
             return "tests"
@@ -53,7 +61,7 @@ def test_the_commands_work(checkout):
     for block in Page(README).code_blocks():
         kind = kind_of(block)
         if kind == "server":
-            checkout.serve(block.content, SERVERS[block.content.strip()])
+            checkout.serve(block.content, SERVERS[last_line(block)])
         elif kind == "clients":
             printed = checkout.run(block.content).splitlines()
             if promised := re.findall(r"# prints: (.*)", block.content):

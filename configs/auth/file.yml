@@ -1,0 +1,16 @@
+# Users and rules in this file: corqtt --auth-way=1 --auth-ds=file --auth-path=configs/auth/file.yml
+# `corqtt passwd FILE USER` sets a password, and SIGHUP makes the broker read the file again.
+
+users:
+  # No password admits these users until you set one.
+  dashboard:
+    acl:
+      "plant/#": 1
+      "$SYS/#": 1
+  press-1:
+    acl:
+      "plant/press/#": 2
+
+# Rules of every user: 0 deny, 1 read, 2 write, 3 both. %u is the user name, %c the client id.
+acl:
+  "devices/%u/#": 3

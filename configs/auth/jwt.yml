@@ -1,0 +1,12 @@
+# The password is a JSON Web Token: corqtt --auth-way=1 --auth-ds=jwt --auth-path=configs/auth/jwt.yml
+# Its claims: {"sub": "ann", "exp": 1900000000, "acl": {"plant/#": 3}}
+
+# Exactly one of these three:
+secret-file: /etc/corqtt/jwt.secret
+#public-key: /etc/corqtt/jwt.pem
+#jwks-file: /etc/corqtt/jwks.json
+
+#issuer: https://login.example.com
+#audience: mqtt
+user-claim: sub
+acl-claim: acl

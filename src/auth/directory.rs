@@ -1,0 +1,203 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The source as the policy sees it: behind the cache, with a timeout, and with one lookup in flight per key.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::{Duration, Instant};
+
+use corqtt_topics::acl::Rules;
+use tokio::sync::OnceCell;
+
+use super::cache::{Aged, Cache, Cached};
+use super::config::SourceFile;
+use super::fingerprint::Fingerprint;
+use super::interner::Interner;
+use super::metrics::Metrics;
+use super::password::Stored;
+use super::refusal::Refusal;
+use super::source::{Account, Accounts, Attempt, Failure, Http};
+
+/// A source that fails for some users only is named in the log at most this often.
+const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What a lookup is for, which decides how old a cached value may be.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Login,
+    /// The password did not match the cached account, which may have changed.
+    WrongPassword,
+    /// The new lease must be worth having.
+    Renewal,
+    /// As a login; while the source fails, the last value counts until its rules lapse.
+    Will,
+}
+
+/// The lookups in flight. Each gives its value and the time at which it began.
+type Flights<T> = RefCell<HashMap<Fingerprint, Rc<OnceCell<Result<(T, Instant), Refusal>>>>>;
+
+pub(super) struct Directory {
+    file: Rc<SourceFile>,
+    cache: RefCell<Cache>,
+    account_flights: Flights<Account>,
+    rules_flights: Flights<Arc<Rules>>,
+    metrics: Arc<Metrics>,
+    /// The log's last word on the source is that it fails.
+    is_logged_as_failing: Cell<bool>,
+    failure_logged_at: Cell<Option<Instant>>,
+}
+
+impl Directory {
+    pub(super) fn new(file: Rc<SourceFile>, metrics: Arc<Metrics>) -> Self {
+        metrics.cache_entries.store(0, Relaxed);
+        Self {
+            cache: RefCell::new(Cache::new(file.cache, Instant::now())),
+            account_flights: Flights::default(),
+            rules_flights: Flights::default(),
+            is_logged_as_failing: Cell::new(false),
+            failure_logged_at: Cell::new(None),
+            file,
+            metrics,
+        }
+    }
+
+    pub(super) async fn account(
+        &self,
+        accounts: &dyn Accounts,
+        key: &str,
+        purpose: Purpose,
+    ) -> Result<Aged<Account>, Refusal> {
+        self.get(&self.account_flights, key, purpose, async || {
+            accounts.account(key).await
+        })
+        .await
+    }
+
+    pub(super) async fn rules(
+        &self,
+        key: &str,
+        purpose: Purpose,
+        interner: &RefCell<Interner<Rules>>,
+    ) -> Result<Aged<Arc<Rules>>, Refusal> {
+        let fetch = async || {
+            let rules = self.file.source.rules(key).await?;
+            Ok(interner.borrow_mut().intern(rules))
+        };
+        self.get(&self.rules_flights, key, purpose, fetch).await
+    }
+
+    /// Asks an HTTP service about a login. With `cache.logins`, an accepted one is cached like an account.
+    pub(super) async fn check_login(
+        &self,
+        service: &Http,
+        attempt: &Attempt<'_>,
+    ) -> Result<(), Refusal> {
+        let login = self.file.cache.logins.then(|| service.fingerprint(attempt));
+        if login.is_some_and(|login| self.cached::<Account>(login, self.file.cache.ttl).is_some()) {
+            return Ok(());
+        }
+        let asked = Instant::now();
+        self.watch(service.check(attempt)).await??;
+        if let Some(login) = login {
+            self.keep(login, Account::Allowed(Stored::Unusable), asked);
+        }
+        Ok(())
+    }
+
+    pub(super) fn sweep(&self) {
+        let mut cache = self.cache.borrow_mut();
+        cache.sweep(self.file.cache.ttl * 2, Instant::now());
+        self.metrics.cache_entries.store(cache.len(), Relaxed);
+    }
+
+    async fn get<T: Cached>(
+        &self,
+        flights: &Flights<T>,
+        key: &str,
+        purpose: Purpose,
+        fetch: impl AsyncFnOnce() -> Result<T, Failure>,
+    ) -> Result<Aged<T>, Refusal> {
+        if !self.file.source.is_remote() {
+            let (value, age) = (self.watch(fetch()).await?, Duration::ZERO);
+            return Ok(Aged { value, age });
+        }
+        let key = Fingerprint::of(&[key.as_bytes()]);
+        let settings = self.file.cache;
+        let age_max = match purpose {
+            Purpose::Login | Purpose::Will => settings.ttl,
+            Purpose::WrongPassword => settings.negative_ttl,
+            Purpose::Renewal => settings.ttl / 2,
+        };
+        if let Some(found) = self.cached(key, age_max) {
+            return Ok(found);
+        }
+        let flight = flights.borrow_mut().entry(key).or_default().clone();
+        let fly = || async {
+            let asked = Instant::now();
+            let fetched = self.watch(fetch()).await;
+            flights.borrow_mut().remove(&key);
+            let value = fetched?;
+            self.keep(key, value.clone(), asked);
+            Ok((value, asked))
+        };
+        match flight.get_or_init(fly).await.clone() {
+            Ok((value, asked)) => Ok(Aged {
+                value,
+                age: asked.elapsed(),
+            }),
+            Err(refusal) if purpose == Purpose::Will => {
+                self.cached(key, settings.ttl * 2).ok_or(refusal)
+            }
+            Err(refusal) => Err(refusal),
+        }
+    }
+
+    fn cached<T: Cached>(&self, key: Fingerprint, age_max: Duration) -> Option<Aged<T>> {
+        let found = self.cache.borrow_mut().get(key, age_max, Instant::now());
+        let counter = match found {
+            Some(_) => &self.metrics.cache_hits,
+            None => &self.metrics.cache_misses,
+        };
+        counter.fetch_add(1, Relaxed);
+        found
+    }
+
+    fn keep(&self, key: Fingerprint, value: impl Cached, asked: Instant) {
+        let mut cache = self.cache.borrow_mut();
+        cache.put(key, value, asked);
+        self.metrics.cache_entries.store(cache.len(), Relaxed);
+    }
+
+    /// Bounds the time of a lookup, counts it, and logs when the source begins and ends to fail.
+    async fn watch<T>(
+        &self,
+        lookup: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Refusal> {
+        let (began, timeout) = (Instant::now(), self.file.timeout);
+        let result = tokio::time::timeout(timeout, lookup).await;
+        let result =
+            result.unwrap_or_else(|_| Err(Failure::new(format!("no answer within {timeout:?}"))));
+        self.metrics.count_lookup(began.elapsed(), result.is_err());
+        let source = &self.file.source;
+        match &result {
+            Ok(_) if self.is_logged_as_failing.replace(false) => {
+                log::info!(source = source.place(); "auth source works again");
+            }
+            Err(error) if self.is_time_to_log_failure() => {
+                log::error!(source = source.place(), error:% = error; "auth source fails: clients that are not cached are refused until it answers");
+                self.is_logged_as_failing.set(true);
+                self.failure_logged_at.set(Some(Instant::now()));
+            }
+            _ => {}
+        }
+        result.map_err(|error| Refusal::unavailable(format!("the source fails: {error}")))
+    }
+
+    fn is_time_to_log_failure(&self) -> bool {
+        let last = self.failure_logged_at.get();
+        !self.is_logged_as_failing.get()
+            && last.is_none_or(|last| last.elapsed() >= FAILURE_LOG_INTERVAL)
+    }
+}

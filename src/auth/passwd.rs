@@ -1,0 +1,223 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `corqtt passwd`: adds, changes and removes the users of a users file.
+
+mod document;
+
+use std::ffi::OsString;
+use std::fs::{self, File};
+use std::io::{self, BufRead, IsTerminal, Read, Write};
+use std::os::unix::fs::{MetadataExt, fchown};
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+
+use anyhow::{Context, ensure};
+use argh::FromArgs;
+use corqtt_topics::acl::Permission;
+
+use super::password::{NewHash, Scheme};
+use crate::settings::side_file;
+
+use document::Document;
+
+/// The longest password that CONNECT can carry.
+const PASSWORD_BYTES_MAX: usize = u16::MAX as usize;
+
+/// Adds a user to a users file (--auth-ds=file), or changes or removes one.
+#[derive(FromArgs)]
+#[argh(
+    help_triggers("-h", "--help"),
+    example = "{command_name} users.yml ann --acl 'plant/#=3'",
+    note = "The password is asked for at a terminal; otherwise it is the first line of standard input.",
+    note = "The file is created if it is missing. A running broker reads it again at SIGHUP."
+)]
+struct Command {
+    /// the users file
+    #[argh(positional)]
+    file: PathBuf,
+    /// the user name
+    #[argh(positional)]
+    user: String,
+    /// add or replace a rule; ACCESS is 0 deny, 1 read, 2 write or 3 both; may be repeated
+    #[argh(option, arg_name = "FILTER=ACCESS", from_str_fn(rule))]
+    acl: Vec<(String, Permission)>,
+    /// argon2id (default), bcrypt or scram; for a file with password-hash auto
+    #[argh(option, arg_name = "KIND", from_str_fn(new_hash))]
+    hash: Option<NewHash>,
+    /// change only the rules
+    #[argh(switch)]
+    keep_password: bool,
+    /// remove the user
+    #[argh(switch)]
+    delete: bool,
+}
+
+fn rule(text: &str) -> Result<(String, Permission), String> {
+    let (filter, access) = text.rsplit_once('=').unwrap_or((text, ""));
+    let access = access
+        .parse()
+        .ok()
+        .filter(|access| (0..=3).contains(access));
+    let access =
+        access.ok_or("expected FILTER=ACCESS with an access of 0 to 3, like 'plant/#=3'")?;
+    corqtt_codec::TopicFilter::parse(filter).map_err(|_| "this is not a topic filter")?;
+    Ok((filter.to_owned(), Permission::from_number(access)))
+}
+
+fn new_hash(text: &str) -> Result<NewHash, String> {
+    match text {
+        "argon2id" => Ok(NewHash::Argon2id),
+        "bcrypt" => Ok(NewHash::Bcrypt),
+        "scram" => Ok(NewHash::Scram),
+        _ => Err("expected argon2id, bcrypt or scram".to_owned()),
+    }
+}
+
+/// Runs the command with the words behind `passwd`. The exit code is 1 if it fails, and 2 for a wrong command line.
+pub(crate) fn main(words: impl Iterator<Item = OsString>) -> ExitCode {
+    let (text, code) = match parse(words) {
+        Ok(command) => match command.run() {
+            Ok(done) => (done, 0),
+            Err(error) => (format!("{error:#}"), 1),
+        },
+        Err(exit) if exit.status.is_ok() => (exit.output, 0),
+        Err(exit) => (
+            format!(
+                "{}\n`corqtt passwd --help` shows the usage",
+                exit.output.trim_end()
+            ),
+            2,
+        ),
+    };
+    // that nobody reads the output is no error
+    let _ = match code {
+        0 => writeln!(io::stdout(), "{}", text.trim_end()),
+        _ => writeln!(io::stderr(), "corqtt: {text}"),
+    };
+    ExitCode::from(code)
+}
+
+fn parse(words: impl Iterator<Item = OsString>) -> Result<Command, argh::EarlyExit> {
+    let words: Result<Vec<String>, _> = words.map(OsString::into_string).collect();
+    let words = words.map_err(|word| format!("{} is not UTF-8", word.display()))?;
+    // `--flag=value`, as the broker's other flags take it
+    let words = words.iter().flat_map(|word| match word.split_once('=') {
+        Some((flag, value)) if flag.starts_with("--") => vec![flag, value],
+        _ => vec![word.as_str()],
+    });
+    let command = Command::from_args(&["corqtt", "passwd"], &words.collect::<Vec<_>>())?;
+    if command.delete
+        && (command.keep_password || command.hash.is_some() || !command.acl.is_empty())
+    {
+        return Err("--delete cannot be combined with other flags"
+            .to_owned()
+            .into());
+    }
+    Ok(command)
+}
+
+impl Command {
+    /// Returns what to tell the operator.
+    fn run(&self) -> anyhow::Result<String> {
+        let name = &self.user;
+        ensure!(
+            !name.is_empty() && !name.contains(char::is_control),
+            "a user name must not be empty or hold control characters"
+        );
+        // a link keeps pointing at the file
+        let path = fs::canonicalize(&self.file).unwrap_or_else(|_| self.file.clone());
+        let directory = path
+            .parent()
+            .filter(|parent| !parent.as_os_str().is_empty())
+            .unwrap_or_else(|| Path::new("."));
+        // a bad file is reported before the prompt, and the lock is not held while somebody types
+        let stored = self.new_password(&self.read(&path)?)?;
+        let lock = File::open(directory).and_then(|lock| lock.lock().map(|()| lock));
+        let lock =
+            lock.with_context(|| format!("cannot lock the directory {}", directory.display()))?;
+        let document = self.read(&path)?;
+        let (file, old) = (self.file.display(), document.user(name));
+        ensure!(old.is_some() || !self.delete, "{file} has no user {name:?}");
+        let user = (!self.delete).then(|| {
+            let mut user = old.cloned().unwrap_or_default();
+            user.password = stored.or(user.password);
+            self.acl
+                .iter()
+                .for_each(|(filter, permission)| user.set_rule(filter, *permission));
+            user
+        });
+        let text = document.with_user(name, user.as_ref())?;
+        replace(&path, directory, &text)
+            .and_then(|()| lock.sync_all())
+            .with_context(|| format!("cannot write {file}"))?;
+        let mut done = match (old, &user) {
+            (_, None) => format!("removed {name:?} from {file}"),
+            (None, _) => format!("added {name:?} to {file}"),
+            _ => format!("changed {name:?} in {file}"),
+        };
+        if user.is_some_and(|user| document.denies_everything_to(&user)) {
+            done.push_str(
+                "\nthis user has no rules and may use no topic; --acl 'FILTER=3' adds a rule",
+            );
+        }
+        Ok(done)
+    }
+
+    fn read(&self, path: &Path) -> anyhow::Result<Document> {
+        let text = match side_file::read_text(path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+            read => read.with_context(|| format!("cannot read {}", self.file.display()))?,
+        };
+        Document::parse(&self.file.display().to_string(), text)
+    }
+
+    /// The value to store; `None` if the password stays.
+    fn new_password(&self, document: &Document) -> anyhow::Result<Option<String>> {
+        if self.delete || self.keep_password {
+            return Ok(None);
+        }
+        let scheme = document.scheme();
+        ensure!(
+            self.hash.is_none() || matches!(scheme, Scheme::Auto),
+            "--hash is for a file with password-hash auto; this file names its own kind"
+        );
+        let password = read_password()?;
+        ensure!(!password.is_empty(), "the password is empty");
+        ensure!(
+            password.len() <= PASSWORD_BYTES_MAX,
+            "the password is longer than MQTT allows"
+        );
+        scheme
+            .hash(&password, self.hash.unwrap_or(NewHash::Argon2id))
+            .map(Some)
+    }
+}
+
+fn read_password() -> anyhow::Result<String> {
+    if io::stdin().is_terminal() {
+        let password = rpassword::prompt_password("Password: ")?;
+        ensure!(
+            rpassword::prompt_password("Password again: ")? == password,
+            "the passwords differ"
+        );
+        return Ok(password);
+    }
+    let input = io::stdin().lock().take(2 * PASSWORD_BYTES_MAX as u64);
+    let line = input.lines().next().transpose();
+    let line = line
+        .context("cannot read a password from standard input")?
+        .unwrap_or_default();
+    Ok(line.trim_start_matches('\u{feff}').to_owned())
+}
+
+/// Replaces the file in one step. It keeps its owner and mode; a new one is for its owner only.
+fn replace(path: &Path, directory: &Path, text: &str) -> io::Result<()> {
+    let mut new = tempfile::NamedTempFile::new_in(directory)?;
+    if let Ok(old) = fs::metadata(path) {
+        fchown(&new, Some(old.uid()), Some(old.gid()))?;
+        new.as_file().set_permissions(old.permissions())?;
+    }
+    new.write_all(text.as_bytes())?;
+    new.as_file().sync_all()?;
+    new.persist(path)?;
+    Ok(())
+}

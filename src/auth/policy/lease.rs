@@ -1,0 +1,171 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The rules of an admitted client, for how long they hold, and whether the client may stay.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use corqtt_port::auth::{Identity, Lease, LoginKey, Proof};
+use corqtt_topics::acl::{Acl, Action, Names, Rules};
+
+use super::{Policy, key_of, name};
+use crate::auth::directory::Purpose;
+use crate::auth::list::Layers;
+use crate::auth::refusal::Refusal;
+use crate::auth::source::{Account, Logins, no_rules};
+use crate::settings::AuthWay;
+
+/// With a shorter `cache.ttl`, clients are still renewed only this often.
+const LEASE_MIN: Duration = Duration::from_secs(1);
+
+impl Policy {
+    /// `held`: the rules that the client has now.
+    pub(super) async fn renew(
+        &self,
+        client: &Identity,
+        held: Option<&Acl>,
+    ) -> Result<Lease, Refusal> {
+        let of_token = || held.map_or_else(no_rules, |acl| acl.source().clone());
+        self.current_lease(client, Purpose::Renewal, of_token).await
+    }
+
+    pub(super) async fn judge_will(&self, client: &Identity, topic: &str) -> Result<(), Refusal> {
+        // the token is gone, and allowed this topic at CONNECT
+        let of_token = || Arc::new(Rules::allow_all());
+        let Some(acl) = self
+            .current_lease(client, Purpose::Will, of_token)
+            .await?
+            .acl
+        else {
+            return Ok(());
+        };
+        let names = Names {
+            client_id: &client.client_id,
+            username: client.username.as_deref().unwrap_or(""),
+        };
+        let decision = acl.judge(Action::Write, topic, names);
+        let cause = match decision.rule {
+            _ if decision.allowed => return Ok(()),
+            Some(rule) if decision.by_list => format!("rule {rule} of the black and white list"),
+            Some(rule) => format!("rule {rule}"),
+            None => "no rule matches".to_owned(),
+        };
+        Err(Refusal::revoked(cause))
+    }
+
+    async fn current_lease(
+        &self,
+        client: &Identity,
+        purpose: Purpose,
+        of_token: impl FnOnce() -> Arc<Rules>,
+    ) -> Result<Lease, Refusal> {
+        let login = client.login.map(|login| (login.key, login.proof));
+        let (key, proof) = login.unwrap_or((LoginKey::None, Proof::Unchecked));
+        if proof == Proof::OpenListener {
+            return Ok(Lease::default());
+        }
+        let age = self
+            .standing(client, key, proof, purpose, Refusal::revoked)
+            .await?;
+        match proof {
+            Proof::Token => Ok(self.token_lease(client, of_token())),
+            _ => self.lease(client, age, purpose).await,
+        }
+    }
+
+    /// Checks that neither the list nor the source bars a client whose proof stands. Returns the age of its account, if
+    /// one was looked up.
+    pub(super) async fn standing(
+        &self,
+        client: &Identity,
+        key: LoginKey,
+        proof: Proof,
+        purpose: Purpose,
+        refuse: fn(String) -> Refusal,
+    ) -> Result<Option<Duration>, Refusal> {
+        // a will has no listener, whose `auth` may have had its login checked
+        let is_checked = self.login_key(client) != LoginKey::None || proof == Proof::Password;
+        if !is_checked || self.is_whitelisted(client, refuse)? {
+            return Ok(None);
+        }
+        let (Logins::Stored(accounts), Proof::Password | Proof::Certificate) =
+            (self.file.source.logins(), proof)
+        else {
+            return Ok(None);
+        };
+        let account = self
+            .directory
+            .account(accounts, name(key, client), purpose)
+            .await?;
+        match account.value {
+            Account::Forbidden(cause) => Err(refuse(cause.text().to_owned())),
+            // the holder of a certificate needs no account
+            Account::Unknown if proof == Proof::Password => {
+                Err(refuse("the user was deleted".to_owned()))
+            }
+            Account::Unknown | Account::Allowed(_) => Ok(Some(account.age)),
+        }
+    }
+
+    /// The client's rules from the list and the source.
+    pub(super) async fn lease(
+        &self,
+        client: &Identity,
+        account_age: Option<Duration>,
+        purpose: Purpose,
+    ) -> Result<Lease, Refusal> {
+        let (acl, rules_age) = match self.layers(client) {
+            Layers::AllowAll => (None, None),
+            Layers::Complete(layers) => (Some(self.acl(layers, no_rules())), None),
+            Layers::Partial(layers) => {
+                let key = name(key_of(self.file.acl_mode), client);
+                let rules = self
+                    .directory
+                    .rules(key, purpose, &self.common.rules)
+                    .await?;
+                (Some(self.acl(layers, rules.value)), Some(rules.age))
+            }
+        };
+        // files change at SIGHUP only, and then the shards are told to recheck
+        let is_remote = self.file.source.is_remote();
+        let ttl = self.file.cache.ttl.max(LEASE_MIN);
+        let left = |span: Duration, age: Option<Duration>| {
+            age.filter(|_| is_remote)
+                .map(|age| span.saturating_sub(age))
+        };
+        Ok(Lease {
+            acl,
+            // a tenth is left for the renewal itself
+            renew_in: left(ttl - ttl / 10, account_age.max(rules_age)),
+            lapses_in: left(ttl * 2, rules_age),
+        })
+    }
+
+    /// The list, then the rules of a token. They are kept even while the list overrides them, since they are nowhere else.
+    pub(super) fn token_lease(&self, client: &Identity, rules: Arc<Rules>) -> Lease {
+        let layers = match self.layers(client) {
+            Layers::AllowAll if self.file.acl_mode == AuthWay::Anonymous => {
+                return Lease::default();
+            }
+            Layers::AllowAll => vec![Arc::new(Rules::allow_all())],
+            Layers::Complete(layers) | Layers::Partial(layers) => layers,
+        };
+        Lease {
+            acl: Some(self.acl(layers, rules)),
+            ..Lease::default()
+        }
+    }
+
+    fn layers(&self, client: &Identity) -> Layers {
+        match self.file.acl_mode {
+            AuthWay::Anonymous => Layers::AllowAll,
+            AuthWay::Username | AuthWay::ClientId => self.list.layers(client),
+        }
+    }
+
+    fn acl(&self, layers: Vec<Arc<Rules>>, source: Arc<Rules>) -> Arc<Acl> {
+        self.common
+            .acls
+            .borrow_mut()
+            .intern(Acl::new(layers, source))
+    }
+}

@@ -1,0 +1,97 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A shard's end of the way to the auth thread. This code runs on the shard.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+use corqtt_port::auth::{Auth, Grant, Lease, LoginKey, Proof, Question, Verdict, Wish};
+use corqtt_port::lane::Sender;
+
+use super::metrics::Metrics;
+use super::policy::Listeners;
+use super::refusal::Refusal;
+use super::scram;
+use super::service::Command;
+
+/// The weight of the logins that may wait at once, on all shards together.
+const PENDING_MAX: usize = 16_384;
+/// A login weighs 1, and 1 more for each so many bytes that its client chose.
+const BYTES_PER_WEIGHT: usize = 2048;
+
+pub(super) struct Port {
+    pub(super) shard: u8,
+    pub(super) listeners: Listeners,
+    pub(super) commands: Sender<Command>,
+    pub(super) metrics: Arc<Metrics>,
+}
+
+impl Auth for Port {
+    fn checks_connect(&self) -> bool {
+        true
+    }
+
+    fn checks_publish(&self) -> bool {
+        false
+    }
+
+    fn checks_subscribe(&self) -> bool {
+        false
+    }
+
+    fn knows_method(&self, method: &str) -> bool {
+        method == scram::METHOD
+    }
+
+    fn ask(&mut self, question: Question) -> Option<Verdict> {
+        let weight = weight(&question);
+        if let Some(verdict) = self.answer_at_once(&question, weight) {
+            self.metrics.count_login(&verdict);
+            return Some(verdict);
+        }
+        self.metrics.pending.fetch_add(weight, Relaxed);
+        self.commands.push(Command::Ask {
+            shard: self.shard,
+            weight,
+            question,
+        });
+        None
+    }
+}
+
+impl Port {
+    fn answer_at_once(&self, question: &Question, weight: usize) -> Option<Verdict> {
+        // the shard bounds renewals and wills, and refusing one would cost a client its connection or its will
+        if weight == 0 {
+            return None;
+        }
+        if self.listeners.is_open(question.identity.listener) {
+            return Some(Verdict::Grant(Box::new(Grant {
+                username: None,
+                key: LoginKey::None,
+                proof: Proof::OpenListener,
+                lease: Lease::default(),
+                expires_in: None,
+                data: Box::default(),
+            })));
+        }
+        let is_full = self.metrics.pending.load(Relaxed) + weight > PENDING_MAX;
+        is_full.then(|| Refusal::busy("too many logins are waiting").into())
+    }
+}
+
+/// What a question counts against [`PENDING_MAX`]; 0 if it is no login.
+fn weight(Question { identity, wish, .. }: &Question) -> usize {
+    let bytes = |data: &Option<Box<[u8]>>| data.as_deref().map_or(0, <[u8]>::len);
+    let of_wish = match wish {
+        Wish::Connect {
+            password,
+            data,
+            will_topic,
+            ..
+        } => bytes(password) + bytes(data) + will_topic.as_deref().map_or(0, str::len),
+        Wish::Continue { data } => bytes(data),
+        Wish::Subscribe(_) | Wish::Publish(_) | Wish::Renew { .. } => return 0,
+    };
+    let names = identity.client_id.len() + identity.username.as_deref().map_or(0, str::len);
+    1 + (of_wish + names + bytes(&identity.certificate)) / BYTES_PER_WEIGHT
+}

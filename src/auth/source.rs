@@ -1,0 +1,182 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Where users and rules come from. A source only fetches: caching, timeouts and hashing are the caller's.
+
+mod http;
+mod jwt;
+mod mosquitto;
+mod mysql;
+mod postgres;
+mod redis;
+mod sql;
+mod users;
+
+use std::error::Error;
+use std::fmt;
+use std::sync::{Arc, LazyLock};
+
+use corqtt_topics::acl::{Matching, Permission, Rule, Rules};
+use futures_util::future::LocalBoxFuture;
+
+use super::password::{Scheme, Stored};
+use crate::settings::side_file::{Block, Field};
+
+pub(super) use self::redis::Redis;
+pub(super) use http::{Attempt, Http};
+pub(super) use jwt::Jwt;
+pub(super) use mysql::read as mysql;
+pub(super) use postgres::read as postgres;
+pub(super) use users::Users;
+
+/// A request to a source. The caller drops it at its timeout.
+pub(super) type Lookup<'a, T> = LocalBoxFuture<'a, Result<T, Failure>>;
+
+/// A source. It is built from its file on any thread, and then used on the auth thread only.
+pub(super) trait Source: Send {
+    /// What and where it is, for the log. It holds no secret.
+    fn place(&self) -> String;
+    /// Whether it is a server, whose answers are cached and change without SIGHUP.
+    fn is_remote(&self) -> bool;
+    fn logins(&self) -> Logins<'_>;
+    /// All rules of `key`.
+    fn rules<'a>(&'a self, key: &'a str) -> Lookup<'a, Arc<Rules>>;
+}
+
+/// Who checks a password.
+#[derive(Clone, Copy)]
+pub(super) enum Logins<'a> {
+    /// The broker, against what the source has stored.
+    Stored(&'a dyn Accounts),
+    /// An HTTP service.
+    Service(&'a Http),
+    /// The broker, by its signature: the password is a token.
+    Token(&'a Jwt),
+}
+
+/// A source that stores passwords.
+pub(super) trait Accounts {
+    fn scheme(&self) -> &Scheme;
+    fn account<'a>(&'a self, key: &'a str) -> Lookup<'a, Account>;
+    /// A value that takes as long to check as a typical user's.
+    fn decoy(&self) -> Stored {
+        self.scheme().decoy()
+    }
+}
+
+/// What a source has under a key.
+#[derive(Clone, PartialEq, Eq)]
+pub(super) enum Account {
+    Unknown,
+    Forbidden(Forbidden),
+    Allowed(Stored),
+}
+
+/// Why a user who exists may not log in.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Forbidden {
+    NotAllowed,
+    Malformed,
+}
+
+impl Forbidden {
+    pub(super) const fn text(self) -> &'static str {
+        match self {
+            Self::NotAllowed => "the user is not allowed",
+            Self::Malformed => "the user's record is malformed",
+        }
+    }
+}
+
+impl Account {
+    fn new(is_allowed: bool, password: Stored) -> Self {
+        if is_allowed {
+            Self::Allowed(password)
+        } else {
+            Self::Forbidden(Forbidden::NotAllowed)
+        }
+    }
+
+    /// The password to check against, or why no password admits this user.
+    pub(super) const fn password(&self) -> Result<&Stored, &'static str> {
+        match self {
+            Self::Unknown => Err("unknown user"),
+            Self::Forbidden(cause) => Err(cause.text()),
+            Self::Allowed(Stored::Unusable) => {
+                Err("the stored password is missing or does not fit password-hash")
+            }
+            Self::Allowed(stored) => Ok(stored),
+        }
+    }
+}
+
+/// Why a source gave no answer. It holds no secret.
+#[derive(Clone, Debug)]
+pub(super) struct Failure(String);
+
+impl Failure {
+    pub(super) const fn new(text: String) -> Self {
+        Self(text)
+    }
+
+    /// A client library's error with its causes, which often say more than the error itself.
+    fn of(error: &(dyn Error + 'static)) -> Self {
+        let mut text = error.to_string();
+        for cause in std::iter::successors(error.source(), |&cause| cause.source()) {
+            let cause = cause.to_string();
+            if !text.contains(&cause) {
+                text = format!("{text}: {cause}");
+            }
+        }
+        Self(text)
+    }
+}
+
+impl fmt::Display for Failure {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.0)
+    }
+}
+
+/// The rules of a key that has none: they deny everything.
+pub(super) fn no_rules() -> Arc<Rules> {
+    static NONE: LazyLock<Arc<Rules>> =
+        LazyLock::new(|| Arc::new(Rules::new([], Matching::Longest)));
+    NONE.clone()
+}
+
+/// Reads a YAML block from filter to access. An empty access denies, as in comqtt.
+pub(super) fn read_rules(block: Field<'_>) -> Vec<Rule> {
+    let rule = |(filter, access): (String, Field<'_>)| {
+        let expected = "0 (deny), 1 (read), 2 (write) or 3 (both)";
+        let access = access.parse(expected, |text| text.parse().ok());
+        Rule::new(&filter, Permission::from_number(access.unwrap_or(0)))
+    };
+    block.entries().into_iter().map(rule).collect()
+}
+
+/// Reads `prefix-match`.
+fn read_matching(root: &mut Block<'_>) -> Matching {
+    match root.take("prefix-match").bool() {
+        Some(true) => Matching::LongestPrefix,
+        Some(false) | None => Matching::Longest,
+    }
+}
+
+/// A rule from a filter and a decimal access; `None` if either is unreadable.
+fn rule_of_bytes(filter: &[u8], access: &[u8]) -> Option<Rule> {
+    let access = str::from_utf8(access).ok()?.trim().parse().ok()?;
+    Some(Rule::new(
+        str::from_utf8(filter).ok()?,
+        Permission::from_number(access),
+    ))
+}
+
+/// Rules from a JSON object from filter to integer. Any other shape gives no rules, which denies.
+fn rules_of_json(value: &serde_json::Value, matching: Matching) -> Arc<Rules> {
+    let rule = |(filter, access): (&String, &serde_json::Value)| {
+        Some(Rule::new(filter, Permission::from_number(access.as_i64()?)))
+    };
+    let rules: Option<Vec<Rule>> = value
+        .as_object()
+        .and_then(|object| object.iter().map(rule).collect());
+    Arc::new(Rules::new(rules.unwrap_or_default(), matching))
+}

@@ -1,0 +1,306 @@
+// SPDX-License-Identifier: Apache-2.0
+//! An HTTP service that checks logins and lists rules, with comqtt's requests and answers.
+//!
+//! With `method: get` the URL holds the password, so no error and no header repeats the URL.
+
+use std::fmt::Write;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use corqtt_port::auth::Identity;
+use corqtt_topics::acl::{Matching, Rules};
+use reqwest::header::CONTENT_TYPE;
+use reqwest::{Client, RequestBuilder, StatusCode, Url, redirect};
+use serde_json::Value;
+use tokio::sync::Semaphore;
+
+use super::{Failure, Logins, Lookup, Source, read_matching, rules_of_json};
+use crate::auth::fingerprint::Fingerprint;
+use crate::auth::refusal::Refusal;
+use crate::settings::AuthWay;
+use crate::settings::side_file::{Block, Field};
+use crate::tls;
+
+const JSON: &str = "application/json";
+const FORM: &str = "application/x-www-form-urlencoded";
+/// Each request in flight takes a connection.
+const REQUESTS_MAX: usize = 128;
+const REDIRECTS_MAX: usize = 10;
+const BODY_BYTES_MAX: usize = 4 << 20;
+
+pub(in crate::auth) struct Http {
+    client: Client,
+    permits: Semaphore,
+    auth_url: Option<Url>,
+    acl_url: Option<Url>,
+    encoding: Encoding,
+    has_extra_fields: bool,
+    allows_204: bool,
+    matching: Matching,
+}
+
+/// How the fields of a request are sent.
+#[derive(Clone, Copy)]
+enum Encoding {
+    Query,
+    Json,
+    Form,
+}
+
+/// A login for the service to check.
+pub(in crate::auth) struct Attempt<'a> {
+    pub(in crate::auth) key: &'a str,
+    pub(in crate::auth) password: &'a [u8],
+    pub(in crate::auth) client: &'a Identity,
+}
+
+type Fields = Vec<(&'static str, Vec<u8>)>;
+
+impl Http {
+    pub(in crate::auth) fn read(
+        root: &mut Block<'_>,
+        auth_mode: AuthWay,
+        acl_mode: AuthWay,
+        warnings: &mut Vec<String>,
+    ) -> Option<Self> {
+        let auth_url = read_url(root.take("auth-url"), auth_mode);
+        let acl_url = read_url(root.take("acl-url"), acl_mode);
+        let method = root.take("method").text().unwrap_or_default();
+        let encoding = match (method.as_str(), root.take("content-type").text().as_deref()) {
+            ("get", _) => Encoding::Query,
+            (_, Some(JSON)) => Encoding::Json,
+            _ => Encoding::Form,
+        };
+        if !matches!(method.to_ascii_lowercase().as_str(), "" | "post") && method != "get" {
+            warnings.push(format!(
+                "method {method:?} means POST; only \"get\" in lower case means GET"
+            ));
+        }
+        let is_encrypted = auth_url
+            .iter()
+            .chain(&acl_url)
+            .any(|url| url.scheme() == "https");
+        let client = read_client(root, is_encrypted);
+        let client = client.inspect_err(|error| root.refuse(format_args!("{error:#}")));
+        Some(Self {
+            permits: Semaphore::new(REQUESTS_MAX),
+            auth_url,
+            acl_url,
+            encoding,
+            has_extra_fields: root.take("extra-fields").bool().unwrap_or(false),
+            allows_204: root.take("allow-204").bool().unwrap_or(false),
+            matching: read_matching(root),
+            client: client.ok()?,
+        })
+    }
+
+    /// The outer error: the service fails. The inner one: it refuses the login.
+    pub(in crate::auth) async fn check(
+        &self,
+        attempt: &Attempt<'_>,
+    ) -> Result<Result<(), Refusal>, Failure> {
+        let Some(request) = self.request(self.auth_url.as_ref(), &self.login_fields(attempt))
+        else {
+            return Ok(Err(Refusal::login(
+                "there is no auth-url, or the password is not UTF-8, which JSON needs",
+            )));
+        };
+        let (status, body) = self.send(request).await?;
+        let says_allow = || {
+            serde_json::from_slice::<Value>(&body).is_ok_and(|answer| answer["result"] == "allow")
+        };
+        let is_allowed = body == b"1"
+            || (status == StatusCode::OK && says_allow())
+            || (status == StatusCode::NO_CONTENT && self.allows_204);
+        let refusal = || {
+            Refusal::login(format!(
+                "the service did not allow it (status {})",
+                status.as_u16()
+            ))
+        };
+        Ok(is_allowed.then_some(()).ok_or_else(refusal))
+    }
+
+    /// Stands for everything that the service is told about a login.
+    pub(in crate::auth) fn fingerprint(&self, attempt: &Attempt<'_>) -> Fingerprint {
+        let fields = self.login_fields(attempt);
+        let values: Vec<&[u8]> = fields.iter().map(|(_, value)| value.as_slice()).collect();
+        Fingerprint::of(&values)
+    }
+
+    fn login_fields(
+        &self,
+        Attempt {
+            key,
+            password,
+            client,
+        }: &Attempt<'_>,
+    ) -> Fields {
+        let mut fields = vec![
+            ("user", key.as_bytes().to_vec()),
+            ("password", password.to_vec()),
+        ];
+        if self.has_extra_fields {
+            let ip = client
+                .remote
+                .parse::<SocketAddr>()
+                .map(|remote| remote.ip().to_string());
+            fields.push(("clientid", client.client_id.as_bytes().to_vec()));
+            fields.push(("ip", ip.unwrap_or_default().into_bytes()));
+        }
+        fields
+    }
+
+    /// `None`: there is no URL, or JSON cannot carry a value.
+    fn request(&self, url: Option<&Url>, fields: &Fields) -> Option<RequestBuilder> {
+        let mut url = url?.clone();
+        Some(match self.encoding {
+            Encoding::Query => {
+                let own = url.query().filter(|query| !query.is_empty());
+                let own = own.map(|query| format!("{query}&")).unwrap_or_default();
+                url.set_query(Some(&format!("{own}{}", form(fields))));
+                self.client.get(url)
+            }
+            Encoding::Form => self
+                .client
+                .post(url)
+                .header(CONTENT_TYPE, FORM)
+                .body(form(fields)),
+            Encoding::Json => {
+                let member = |(name, value): &(&str, Vec<u8>)| {
+                    Some(format!(
+                        "\"{name}\":{}",
+                        Value::from(str::from_utf8(value).ok()?)
+                    ))
+                };
+                let members: Vec<String> = fields.iter().map(member).collect::<Option<_>>()?;
+                let body = format!("{{{}}}", members.join(","));
+                self.client.post(url).header(CONTENT_TYPE, JSON).body(body)
+            }
+        })
+    }
+
+    async fn send(&self, request: RequestBuilder) -> Result<(StatusCode, Vec<u8>), Failure> {
+        let failure = |error: reqwest::Error| Failure::of(&error.without_url());
+        let _permit = self.permits.acquire().await;
+        let mut response = request.send().await.map_err(failure)?;
+        let status = response.status();
+        if status.is_server_error() {
+            return Err(Failure::new(format!("status {status}")));
+        }
+        let mut body = Vec::new();
+        while let Some(chunk) = response.chunk().await.map_err(failure)? {
+            if body.len() + chunk.len() > BODY_BYTES_MAX {
+                return Err(Failure::new("the answer is larger than 4 MiB".to_owned()));
+            }
+            body.extend_from_slice(&chunk);
+        }
+        Ok((status, body))
+    }
+}
+
+impl Source for Http {
+    fn place(&self) -> String {
+        match self.auth_url.as_ref().or(self.acl_url.as_ref()) {
+            Some(url) => format!("HTTP service at {}", url.origin().ascii_serialization()),
+            None => "HTTP service".to_owned(),
+        }
+    }
+
+    fn is_remote(&self) -> bool {
+        true
+    }
+
+    fn logins(&self) -> Logins<'_> {
+        Logins::Service(self)
+    }
+
+    fn rules<'a>(&'a self, key: &'a str) -> Lookup<'a, Arc<Rules>> {
+        Box::pin(async move {
+            let request = self.request(self.acl_url.as_ref(), &vec![("user", key.into())]);
+            let request = request.ok_or_else(|| Failure::new("there is no acl-url".to_owned()))?;
+            let (_, body) = self.send(request).await?;
+            Ok(rules_of_json(
+                &serde_json::from_slice(&body).unwrap_or_default(),
+                self.matching,
+            ))
+        })
+    }
+}
+
+fn read_url(field: Field<'_>, mode: AuthWay) -> Option<Url> {
+    let field = match mode {
+        AuthWay::Anonymous => field,
+        AuthWay::Username | AuthWay::ClientId => field.required(),
+    };
+    field.parse("a URL that begins with http:// or https://", |text| {
+        Url::parse(text)
+            .ok()
+            .filter(|url| matches!(url.scheme(), "http" | "https"))
+    })
+}
+
+fn read_client(root: &mut Block<'_>, is_encrypted: bool) -> anyhow::Result<Client> {
+    let is_enabled = root.take("tls-enable").bool().unwrap_or(false);
+    let [certificate, key, authority] =
+        ["tls-cert", "tls-key", "tls-ca"].map(|key| root.take(key).path());
+    let is_identified = is_enabled && is_encrypted;
+    let identity = match (certificate.as_deref(), key.as_deref()) {
+        (Some(certificate), Some(key)) if is_identified => Some((certificate, key)),
+        (Some(_), None) | (None, Some(_)) if is_identified => {
+            anyhow::bail!("tls-cert and tls-key must be named together")
+        }
+        _ => None,
+    };
+    let tls = match is_encrypted {
+        true => Arc::unwrap_or_clone(tls::client(authority.as_deref(), identity)?),
+        false => unused_tls()?,
+    };
+    let redirects = redirect::Policy::custom(|attempt| {
+        let visited = attempt.previous();
+        let is_same_origin = visited
+            .first()
+            .is_some_and(|first| first.origin() == attempt.url().origin());
+        if is_same_origin && visited.len() <= REDIRECTS_MAX {
+            attempt.follow()
+        } else {
+            attempt.stop()
+        }
+    });
+    let builder = Client::builder()
+        .tls_backend_preconfigured(tls)
+        .user_agent(concat!("corqtt/", env!("CARGO_PKG_VERSION")))
+        .redirect(redirects)
+        .referer(false)
+        // passwords go to the named service, not to a proxy that the environment happens to name
+        .no_proxy();
+    Ok(builder.build()?)
+}
+
+/// reqwest wants TLS settings even for `http://`, and its own need the system's authorities, which a container may lack.
+fn unused_tls() -> anyhow::Result<rustls::ClientConfig> {
+    let builder = rustls::ClientConfig::builder_with_provider(
+        rustls::crypto::ring::default_provider().into(),
+    );
+    let builder = builder.with_safe_default_protocol_versions()?;
+    Ok(builder
+        .with_root_certificates(rustls::RootCertStore::empty())
+        .with_no_client_auth())
+}
+
+/// Percent-encodes bytes, which a password may be: the encoders of reqwest take UTF-8 only.
+fn form(fields: &Fields) -> String {
+    let mut text = String::new();
+    for (name, value) in fields {
+        let separator = if text.is_empty() { "" } else { "&" };
+        let _ = write!(text, "{separator}{name}=");
+        for &byte in value {
+            if byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+                text.push(char::from(byte));
+            } else {
+                let _ = write!(text, "%{byte:02X}");
+            }
+        }
+    }
+    text
+}

@@ -1,0 +1,157 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Users and rules in files: the `users` block of the source's file, or the two files of mosquitto that it names.
+
+use std::collections::HashMap;
+use std::path::Path;
+use std::sync::Arc;
+
+use corqtt_topics::acl::{Matching, Rule, Rules};
+
+use super::{Account, Accounts, Logins, Lookup, Source, mosquitto, read_matching, read_rules};
+use crate::auth::interner::Interner;
+use crate::auth::password::{Scheme, Stored};
+use crate::settings::side_file::{Block, Field};
+
+pub(in crate::auth) struct Users {
+    place: String,
+    scheme: Scheme,
+    accounts: HashMap<Box<str>, Account>,
+    /// Each with the common rules joined in.
+    rules: HashMap<Box<str>, Arc<Rules>>,
+    /// For a key without rules of its own.
+    common: Arc<Rules>,
+}
+
+/// The contents of the files, before the rules are compiled.
+#[derive(Default)]
+pub(super) struct Contents {
+    pub(super) accounts: HashMap<Box<str>, Account>,
+    pub(super) rules: HashMap<Box<str>, Vec<Rule>>,
+    pub(super) common: Vec<Rule>,
+    /// The names of users whose stored password does not fit `password-hash`.
+    unusable: Vec<String>,
+}
+
+impl Contents {
+    pub(super) fn add_account(&mut self, name: &str, is_allowed: bool, stored: Option<Stored>) {
+        if stored == Some(Stored::Unusable) {
+            self.unusable.push(name.to_owned());
+        }
+        let account = Account::new(is_allowed, stored.unwrap_or(Stored::Unusable));
+        self.accounts.insert(name.into(), account);
+    }
+
+    fn add_user(&mut self, name: &str, user: Field<'_>, scheme: &Scheme) {
+        let mut user = user.block();
+        let stored = user
+            .take("password")
+            .text()
+            .map(|text| scheme.stored(text.as_bytes()));
+        self.add_account(name, user.take("allow").bool().unwrap_or(true), stored);
+        let rules = read_rules(user.take("acl"));
+        if !rules.is_empty() {
+            self.rules.insert(name.into(), rules);
+        }
+    }
+}
+
+impl Users {
+    pub(in crate::auth) fn read(
+        root: &mut Block<'_>,
+        path: &Path,
+        warnings: &mut Vec<String>,
+    ) -> Self {
+        let scheme = Scheme::read(root, Scheme::Auto);
+        let mut matching = read_matching(root);
+        let [users, passwords, acl] =
+            ["users", "mosquitto-passwords", "mosquitto-acl"].map(|key| root.take(key));
+        if users.is_present() && (passwords.is_present() || acl.is_present()) {
+            users.refuse("cannot be combined with mosquitto-passwords or mosquitto-acl");
+        }
+        let mut contents = Contents {
+            common: read_rules(root.take("acl")),
+            ..Contents::default()
+        };
+        for (name, user) in users.entries() {
+            contents.add_user(&name, user, &scheme);
+        }
+        mosquitto::read_passwords(&passwords, &scheme, &mut contents);
+        mosquitto::read_acl(&acl, &mut contents);
+        if acl.is_present() {
+            matching = Matching::Mosquitto;
+        } else if passwords.is_present() && contents.common.is_empty() {
+            warnings.push(
+                "there is no mosquitto-acl, so every user may use every topic, as in mosquitto"
+                    .to_owned(),
+            );
+            contents.common = Rules::allow_all().rules().to_vec();
+        }
+        if let Some(first) = contents.unusable.first() {
+            let count = contents.unusable.len();
+            warnings.push(format!(
+                "the stored password of {count} user(s), first {first:?}, does not fit password-hash, so no password admits them"
+            ));
+        }
+        if contents.accounts.is_empty() {
+            warnings.push("there are no users; `corqtt passwd FILE USER` adds one".to_owned());
+        }
+        Self::compile(contents, scheme, matching, path)
+    }
+
+    fn compile(contents: Contents, scheme: Scheme, matching: Matching, path: &Path) -> Self {
+        let mut interner = Interner::<Rules>::default();
+        let mut join = |own: Vec<Rule>| {
+            interner.intern(Rules::new(
+                own.into_iter().chain(contents.common.clone()),
+                matching,
+            ))
+        };
+        Self {
+            place: format!("{} users of {}", contents.accounts.len(), path.display()),
+            common: join(Vec::new()),
+            rules: contents
+                .rules
+                .into_iter()
+                .map(|(name, own)| (name, join(own)))
+                .collect(),
+            accounts: contents.accounts,
+            scheme,
+        }
+    }
+}
+
+impl Source for Users {
+    fn place(&self) -> String {
+        self.place.clone()
+    }
+
+    fn is_remote(&self) -> bool {
+        false
+    }
+
+    fn logins(&self) -> Logins<'_> {
+        Logins::Stored(self)
+    }
+
+    fn rules<'a>(&'a self, key: &'a str) -> Lookup<'a, Arc<Rules>> {
+        Box::pin(async { Ok(self.rules.get(key).unwrap_or(&self.common).clone()) })
+    }
+}
+
+impl Accounts for Users {
+    fn scheme(&self) -> &Scheme {
+        &self.scheme
+    }
+
+    fn account<'a>(&'a self, key: &'a str) -> Lookup<'a, Account> {
+        Box::pin(async { Ok(self.accounts.get(key).cloned().unwrap_or(Account::Unknown)) })
+    }
+
+    fn decoy(&self) -> Stored {
+        let any = self
+            .accounts
+            .values()
+            .find_map(|account| account.password().ok());
+        any.cloned().unwrap_or_else(|| self.scheme.decoy())
+    }
+}

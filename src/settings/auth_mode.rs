@@ -1,0 +1,45 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `auth-mode` and `acl-mode` in the file of an auth source. The default addresses of the listeners depend on the first.
+
+use super::side_file::{self, Block};
+use super::{AuthSettings, AuthSource, AuthWay};
+
+impl AuthSource {
+    /// Reads `auth-mode` or `acl-mode`. If it is absent, comqtt's sources check nothing, and the others the user name.
+    pub(crate) fn mode(self, root: &mut Block<'_>, key: &'static str) -> AuthWay {
+        let named = root
+            .take(key)
+            .parse("0 (allow all), 1 (user name) or 2 (client id)", |word| {
+                let mut choices = AuthWay::CHOICES.iter();
+                choices
+                    .position(|choice| choice.words.contains(&word))
+                    .map(AuthWay::nth)
+            });
+        named.unwrap_or(match self {
+            Self::File | Self::Jwt => AuthWay::Username,
+            Self::Free | Self::Redis | Self::Mysql | Self::Postgresql | Self::Http => {
+                AuthWay::Anonymous
+            }
+        })
+    }
+}
+
+impl AuthSettings {
+    /// The key of logins on a listener without an `auth` of its own.
+    pub(super) fn effective_mode(&self) -> AuthWay {
+        let Some(file) = self
+            .source_file
+            .as_deref()
+            .filter(|_| self.way != AuthWay::Anonymous)
+        else {
+            return self.way;
+        };
+        let mode = side_file::read(file, |root| {
+            let mode = self.source.mode(root, "auth-mode");
+            root.ignore_rest();
+            mode
+        });
+        // the broker does not start with a bad file, and reports it then
+        mode.unwrap_or(self.way)
+    }
+}
