@@ -56,6 +56,13 @@ install_npm() {
   fi
 }
 
+# Argument: the folder that gets it. Debian has MariaDB only.
+install_mysql() {
+  if [ ! -x "$1/bin/mysqld" ]; then
+    micromamba create --yes --quiet --prefix "$1" --channel conda-forge mysql-server=8.4
+  fi
+}
+
 install_fuzzers() {
   cargo +nightly --version
   if ! command -v cargo-fuzz >/dev/null; then

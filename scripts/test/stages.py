@@ -6,6 +6,7 @@ suite at least once, and spreads shard counts, drivers, stores and transports ov
 other combinations.
 """
 
+import dataclasses
 import os
 import re
 import subprocess
@@ -13,7 +14,7 @@ from collections.abc import Callable, Iterator
 
 import tools
 from job import Job, Load
-from paths import ROOT, TEMPORARY
+from paths import MYSQL, ROOT, TEMPORARY
 from suites import Variant, count_cargo, mqtt_js, paho_go, pytest, simulate
 from tools import CARGO_FLAGS
 
@@ -117,6 +118,17 @@ def transports(full: bool) -> Iterator[Job]:
     """TLS, WebSocket, PROXY headers, unix sockets, several listeners"""
     for variant in (Variant(2, "epoll"), *extra(full, Variant(2, "glommio"))):
         yield pytest("transports", variant)
+
+
+@stage
+def auth(full: bool) -> Iterator[Job]:
+    """logins and access rules, against real Redis, PostgreSQL and MariaDB, an HTTP service and files"""
+    needs = [tools.REDIS, tools.POSTGRESQL, tools.MARIADB, tools.MOSQUITTO, tools.MOSQUITTO_CLIENTS]
+    # Each worker starts servers of its own.
+    yield pytest("auth", Variant(2, "epoll"), needs=needs, without=[*full_only(full), "mysql8"], workers=3)
+    if full:
+        job = pytest("auth", Variant(1, "glommio"), needs=[*needs, tools.MYSQL_8], arguments=["-m", "mysql8"], workers=2)
+        yield dataclasses.replace(job, env={**job.env, "CORQTT_TEST_MYSQLD": MYSQL / "bin/mysqld"})
 
 
 @stage

@@ -5,9 +5,10 @@ import importlib.util
 import os
 import shutil
 from collections.abc import Sequence
+from pathlib import Path
 
 from job import Job, Load, Package
-from paths import CERTIFICATES, JS_LINTERS, MQTTJS, ROOT, VENV
+from paths import CERTIFICATES, JS_LINTERS, MQTTJS, MYSQL, ROOT, VENV
 
 INSTALL = ROOT / "scripts/test/install.sh"
 # Every cargo command takes the same flags, so that all share one build of the dependencies.
@@ -33,8 +34,11 @@ def apt(packages: Sequence[Package]) -> Job:
 CHROMIUM = debian("chromium", "chromium", "chromium-browser", "google-chrome")
 CURL = debian("curl", "curl")
 IPROUTE = debian("iproute2", "ip")
+MARIADB = debian("mariadb-server", "mariadbd", service="mariadb")
+MOSQUITTO = debian("mosquitto", "mosquitto_passwd", service="mosquitto")
 MOSQUITTO_CLIENTS = debian("mosquitto-clients", "mosquitto_pub")
 NFTABLES = debian("nftables", "nft")
+POSTGRESQL = Package("postgresql", lambda: any(Path("/usr/lib/postgresql").glob("*/bin/initdb")), "postgresql")
 PYTHON_VENV = Package("python3-venv", lambda: importlib.util.find_spec("ensurepip") is not None)
 REDIS = debian("redis-server", "redis-server", service="redis-server")
 SHELLCHECK = debian("shellcheck", "shellcheck")
@@ -53,6 +57,7 @@ FUZZERS = Job(
 PYTHON = Job("python-packages", [INSTALL, "python"], Load.SETUP, [PYTHON_VENV])
 NODE = Job("npm-packages", [INSTALL, "npm", "tests/mqttjs", MQTTJS], Load.SETUP)
 NODE_LINTERS = Job("npm-linters", [INSTALL, "npm", "scripts/lint", JS_LINTERS], Load.SETUP)
+MYSQL_8 = Job("mysql", [INSTALL, "mysql", MYSQL], Load.SETUP, optional="MySQL 8 comes from conda-forge and needs micromamba")
 # For suites that cannot make their own.
 TEST_CERTIFICATES = Job(
     "certificates", [VENV / "bin/python", "tests/harness/certificates.py", CERTIFICATES], Load.SETUP, [PYTHON]

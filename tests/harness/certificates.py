@@ -91,9 +91,10 @@ class Authority:
         names = [x509.DNSName("localhost"), *(x509.IPAddress(each) for each in loopback)]
         return self._issue(name, ExtendedKeyUsageOID.SERVER_AUTH, names, -DAY, 30 * DAY, key)
 
-    def issue_client(self, name, *, expired=False):
+    def issue_client(self, name, *, expired=False, dns_names=None):
         valid = (-3 * DAY, -DAY) if expired else (-DAY, 30 * DAY)
-        return self._issue(name, ExtendedKeyUsageOID.CLIENT_AUTH, [x509.DNSName(name)], *valid)
+        names = [x509.DNSName(each) for each in ([name] if dns_names is None else dns_names)]
+        return self._issue(name, ExtendedKeyUsageOID.CLIENT_AUTH, names or [x509.RFC822Name("a@example.com")], *valid)
 
     def revoke(self, *names, file="crl.pem"):
         """Writes the list of revoked certificates, with just these names on it."""

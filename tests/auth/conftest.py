@@ -1,0 +1,38 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Fixtures of the suite for authentication. A worker starts each server once, when its first test needs it."""
+
+import contextlib
+import os
+
+import pytest
+
+from auth.deployment import Site
+from auth.sources import SOURCES, UsersFile
+
+
+@pytest.fixture(scope="session")
+def sources(tmp_path_factory):
+    """The source of a name: sources("redis")."""
+    started = {}
+    with contextlib.ExitStack() as stack:
+
+        def source(name):
+            if name == "mysql" and not os.environ.get("CORQTT_TEST_MYSQLD"):
+                pytest.skip("CORQTT_TEST_MYSQLD does not name the server of MySQL 8")
+            if name not in started:
+                started[name] = stack.enter_context(contextlib.closing(SOURCES[name](tmp_path_factory.mktemp(name))))
+            return started[name]
+
+        yield source
+
+
+@pytest.fixture
+def open_site(tmp_path_factory):
+    """Starts a broker: open_site(source, more keys of its file, ...). The default source is an empty users file."""
+    with contextlib.ExitStack() as stack:
+
+        def start(source=None, more=None, **options):
+            site = Site(tmp_path_factory.mktemp("site"), source or UsersFile(), more, **options)
+            return stack.enter_context(contextlib.closing(site))
+
+        yield start

@@ -1,0 +1,96 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A broker with authentication, and clients that log in to it."""
+
+import collections
+import contextlib
+
+import yaml
+
+from harness import V5, Deadline, unique
+from harness.broker import SpawnedBroker
+from harness.client import World
+from harness.wire import CONNACK, Wire, connect
+
+ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, UNAVAILABLE, BUSY = 0x00, 0x86, 0x87, 0x88, 0x89
+User = collections.namedtuple("User", "name password")
+
+
+def eventually(fact, what, seconds=None):
+    deadline = Deadline(what, seconds)
+    while not fact():
+        deadline.pause()
+
+
+def may_publish(client, topic):
+    """For a client of 5.0, which is told."""
+    reason = client.publish(topic, qos=1)
+    assert reason < 0x80 or reason == NOT_AUTHORIZED
+    return reason < 0x80
+
+
+class Site:
+    """`source` has `kind` and `settings`; `more` overrides keys of its file, and `auth` keys of the broker's block."""
+
+    def __init__(self, directory, source, more=None, *, blacklist=None, auth=None, **options):
+        self.source, self._more = source, more or {}
+        self.file, self.list = directory / "source.yml", directory / "list.yml"
+        self._write()
+        auth = {"way": 1, "datasource": source.kind, "conf-path": str(self.file), **(auth or {})}
+        if blacklist is not None:
+            self.list.write_text(yaml.safe_dump(blacklist))
+            auth["blacklist-path"] = str(self.list)
+        self.broker = SpawnedBroker(conf=yaml.safe_dump({"auth": auth}), **options)
+        self.world = World(self.broker, V5)
+
+    def _write(self):
+        self.file.write_text(yaml.safe_dump({**self.source.settings, **self._more}, allow_unicode=True))
+
+    def user(self, rules=None, *, name=None, password=None, allow=True):
+        """Adds or replaces a user in the source."""
+        user = User(name or unique("u"), password or unique("secret-"))
+        self.source.put(*user, rules or {}, allow)
+        self._publish_change()
+        return user
+
+    def delete(self, user):
+        self.source.delete(user.name)
+        self._publish_change()
+
+    def _publish_change(self):
+        if self.source.server is None:
+            self._write()
+            assert "read again" in self.reload()
+
+    def reload(self, subject="the source's settings"):
+        """Sends SIGHUP, and returns the log's line about that subject."""
+        mark = self.broker.log_mark()
+        self.broker.reload()
+        return self.broker.await_line(subject, "of=auth", since=mark)
+
+    def client(self, user, client_id=None, **options):
+        """A paho client that has not connected yet."""
+        client = self.world.client(client_id, **options)
+        client.paho.username_pw_set(*user)
+        return client
+
+    def connect(self, user, client_id=None, **options):
+        return self.client(user, client_id, **options).connect()
+
+    def login(self, user, client_id=None, *, version=V5, endpoint=None, **options):
+        """The reason code of CONNACK, as it is on the wire."""
+        name, password = user
+        password = password.encode() if isinstance(password, str) else password
+        with contextlib.closing(Wire(endpoint or self.broker, version, **options)) as wire:
+            wire.send(connect(version, client_id or unique("c"), username=name, password=password))
+            return wire.expect(CONNACK).reason
+
+    def cause(self, user, client_id=None, **options):
+        """Logs in, and returns the reason code with the log's line about that client."""
+        client_id = client_id or unique("c")
+        return self.login(user, client_id, **options), self.broker.await_line(client_id, "refused")
+
+    def close(self):
+        try:
+            self.world.close()
+        finally:
+            self.broker.stop()

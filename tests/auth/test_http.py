@@ -1,0 +1,122 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The requests that an HTTP service gets, and what its answers mean."""
+
+import contextlib
+import ssl
+
+import pytest
+
+from auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, may_publish
+from auth.service import Reply, Service
+from auth.sources import Settings
+from harness import certificates, unique
+
+JSON, FORM = "application/json", "application/x-www-form-urlencoded"
+
+
+@pytest.fixture
+def service():
+    with contextlib.closing(Service()) as service:
+        service.passwords["ann"] = "pw"
+        yield service
+
+
+def source(service, query=""):
+    urls = {"auth-url": service.url(f"/auth{query}"), "acl-url": service.url(f"/acl{query}")}
+    return Settings("http", {"auth-mode": 1, "acl-mode": 1, **urls})
+
+
+@pytest.mark.parametrize(
+    ("method", "content_type", "expected"),
+    [("get", JSON, ("GET", None)), ("post", JSON, ("POST", JSON)), ("GET", f"{JSON}; charset=utf-8", ("POST", FORM))],
+)
+def test_the_requests(open_site, service, method, content_type, expected):
+    name, password = "a&password=b +ä", 'p"=%41#\n'
+    service.passwords[name] = password
+    site = open_site(source(service), {"method": method, "content-type": content_type})
+    assert site.login((name, password)) == ACCEPTED
+    assert [(request.path, request.fields) for request in service.requests] == [
+        ("/auth", {"user": name, "password": password}),
+        ("/acl", {"user": name}),
+    ]
+    assert {(request.method, request.headers["Content-Type"]) for request in service.requests} == {expected}
+
+
+def test_extra_fields_a_binary_password_and_a_query_of_the_url(open_site, service):
+    site = open_site(source(service, "?token=1"), {"method": "get", "extra-fields": True})
+    site.login(("ann", b"\xff\x00"), "device")
+    fields = {"token": "1", "user": "ann", "password": "\udcff\x00", "clientid": "device", "ip": "127.0.0.1"}
+    assert service.requests[0].fields == fields
+
+
+@pytest.mark.parametrize("allow_204", [False, True])
+def test_the_answers_to_a_login(open_site, service, allow_204):
+    site = open_site(source(service), {"acl-mode": 0, "allow-204": allow_204})
+    for reply, reason in [
+        (Reply(200, "1"), ACCEPTED),
+        (Reply(403, "1"), ACCEPTED),
+        (Reply(200, '{"result": "allow"}'), ACCEPTED),
+        (Reply(204), ACCEPTED if allow_204 else BAD_LOGIN),
+        (Reply(200, "1\n"), BAD_LOGIN),
+        (Reply(200), BAD_LOGIN),
+        (Reply(200, '{"result": "deny"}'), BAD_LOGIN),
+        (Reply(401, '{"result": "allow"}'), BAD_LOGIN),
+        (Reply(503, "1"), UNAVAILABLE),
+        (Reply(200, "1" * 5_000_000), UNAVAILABLE),
+    ]:
+        service.reply = lambda _, reply=reply: reply
+        assert site.login(("ann", "pw")) == reason, (reply.status, reply.body[:30])
+
+
+def test_rules_of_another_shape_deny(open_site, service):
+    site = open_site(source(service), {"auth-mode": 0})
+    for body in ['{"#": 3}', '{"#": "3"}', '{"#": 3, "a": 1.5}', '["#"]', "1", ""]:
+        service.reply = lambda _, body=body: Reply(200, body)
+        assert may_publish(site.connect((unique("u"), "")), "t") == (body == '{"#": 3}'), body
+
+
+def test_a_redirect_is_followed_within_its_origin_only(open_site, service):
+    site = open_site(source(service), {"acl-mode": 0, "method": "get"})
+    with contextlib.closing(Service()) as other:
+        other.reply = lambda _: Reply(200, "1")
+        for target, reason in [("/moved", ACCEPTED), (other.url("/moved"), BAD_LOGIN), ("/auth", BAD_LOGIN)]:
+            moved = Reply(307, headers={"Location": target})
+            service.reply = lambda request, moved=moved: Reply(200, "1") if request.path == "/moved" else moved
+            assert site.login(("ann", "pw")) == reason, target
+        assert other.requests == []
+    assert not any(request.headers["Referer"] for request in service.requests)
+
+
+@pytest.mark.parametrize("cached", [False, True])
+def test_a_login_is_cached_only_if_asked_for(open_site, service, cached):
+    site = open_site(source(service), {"cache": {"logins": cached}})
+    assert site.login(("ann", "pw")) == ACCEPTED
+    del service.passwords["ann"]
+    assert site.login(("ann", "pw")) == (ACCEPTED if cached else BAD_LOGIN)
+    assert site.login(("ann", "other")) == BAD_LOGIN
+
+
+def test_a_failure_does_not_show_the_url_with_the_password(open_site, service):
+    site = open_site(source(service, "?token=service-secret"), {"method": "get"})
+    service.kill()
+    assert site.cause(("ann", "client-secret"))[0] == UNAVAILABLE
+    service.start()
+    site.broker.await_line("auth source fails")
+    assert "-secret" not in "".join(site.broker.lines)
+
+
+def test_https_with_an_own_authority_and_a_client_certificate(open_site):
+    authority = certificates.authority()
+    tls = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH, cafile=authority.ca)
+    tls.load_cert_chain(authority.file("server.pem"), authority.file("server.key"))
+    tls.verify_mode = ssl.CERT_REQUIRED
+    files = {"tls-cert": "client.pem", "tls-key": "client.key", "tls-ca": "ca.pem"}
+    good = {"tls-enable": True, **{key: str(authority.file(name)) for key, name in files.items()}}
+    with contextlib.closing(Service(tls)) as service:
+        service.passwords["ann"] = "pw"
+        for change, reason in [
+            ({}, ACCEPTED),
+            ({"tls-enable": False}, UNAVAILABLE),
+            ({"tls-ca": str(authority.file("another-ca.pem"))}, UNAVAILABLE),
+        ]:
+            assert open_site(source(service), {**good, **change}).login(("ann", "pw")) == reason, change

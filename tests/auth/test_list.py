@@ -1,0 +1,79 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The black and white list."""
+
+import yaml
+
+from auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, UNAVAILABLE, eventually, may_publish
+from auth.sources import BOTH, DENY, READ, WRITE, sample
+
+
+def test_the_first_matching_entry_decides_a_login_before_the_source(open_site):
+    entries = [
+        {"client": "stolen-*"},
+        {"client": "kiosk", "username": "guest", "allow": True},
+        {"remote": "127.0.0.2:*", "username": "*", "allow": True},
+        {"remote": "127.0.0.3:*", "allow": False},
+    ]
+    site = open_site(blacklist={"auth": entries})
+    ann = site.user()
+    reason, line = site.cause(ann, "stolen-1")
+    assert reason == BAD_LOGIN and "line 2 of the black and white list" in line
+    assert site.login(ann, "stolen-") == ACCEPTED
+    assert site.login(("guest", None), "kiosk") == ACCEPTED
+    assert site.login(("other", None), "kiosk") == BAD_LOGIN
+    assert site.login((None, None), source="127.0.0.2") == ACCEPTED
+    assert site.login((None, None), "stolen-2", source="127.0.0.2") == BAD_LOGIN
+    assert site.login(ann, source="127.0.0.3") == BAD_LOGIN
+
+
+def test_rules_fall_through_the_entries_to_the_source(open_site):
+    entries = [
+        {"username": "root"},
+        {"client": "press-*", "filters": {"plant/#": READ, "plant/%c/#": WRITE}},
+        {"filters": {"plant/#": DENY, "lobby": WRITE}},
+    ]
+    site = open_site(blacklist={"acl": entries})
+    ann, root = site.user({"plant/#": BOTH, "own": WRITE}), site.user(name="root")
+    topics = ("plant/press-1/a", "plant/other", "lobby", "own", "other")
+    for client, expected in [
+        (site.connect(root), [True, True, True, True, True]),
+        (site.connect(ann, "press-1"), [True, False, True, True, False]),
+        (site.connect(ann), [False, False, True, True, False]),
+    ]:
+        assert [may_publish(client, topic) for topic in topics] == expected
+
+
+def test_the_sample_keeps_sys_for_ops(open_site):
+    site = open_site(blacklist=sample("blacklist"))
+    assert site.connect(site.user(name="ops")).subscribe("$SYS/#") == [0]
+    assert site.connect(site.user({"#": BOTH})).subscribe("$SYS/#", "a") == [NOT_AUTHORIZED, 0]
+
+
+def test_a_part_whose_mode_is_0_is_not_asked(open_site):
+    site = open_site(more={"auth-mode": 0, "acl-mode": 0}, blacklist={"auth": [{"client": "*"}], "acl": [{"filters": {"#": 0}}]})
+    assert may_publish(site.connect(("anybody", "")), "t")
+
+
+def test_a_client_that_the_list_decides_alone_needs_no_source(open_site, sources):
+    entries = {"auth": [{"username": "ops", "allow": True}], "acl": [{"username": "ops", "filters": {"#": READ}}]}
+    site = open_site(sources("http"), blacklist=entries)
+    site.source.server.kill()
+    try:
+        assert (site.login(("ops", None)), site.login(("ann", "pw"))) == (ACCEPTED, UNAVAILABLE)
+    finally:
+        site.source.server.start()
+
+
+def test_sighup_applies_a_new_list_and_keeps_the_old_one_if_the_new_one_is_bad(open_site):
+    site = open_site(blacklist={})
+    ann = site.user({"#": BOTH})
+    stolen, other = site.connect(ann, "stolen"), site.connect(ann)
+    site.list.write_text(yaml.safe_dump({"auth": [{"client": "stolen"}], "acl": [{"filters": {"closed": DENY}}]}))
+    assert "read again" in site.reload("black and white list")
+    assert stolen.await_closed() == NOT_AUTHORIZED
+    eventually(lambda: not may_publish(other, "closed"), "the new rule applies")
+
+    site.list.write_text("auth:\n  - {client: stolen, alow: true}\n")
+    assert "list.yml:2" in site.reload("black and white list")
+    assert site.login(ann, "stolen") == BAD_LOGIN
+    assert may_publish(other, "open")

@@ -1,0 +1,112 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What is particular to Redis, and the cache."""
+
+import contextlib
+import json
+
+import pytest
+
+from auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, eventually, may_publish
+from auth.sources import BOTH, DENY, Settings
+from harness import V5, unique
+from harness.redis import Redis
+from harness.wire import CONNACK, Wire, connect
+
+
+@pytest.fixture
+def redis(sources):
+    return sources("redis")
+
+
+def test_records_are_read_as_comqtt_reads_them(open_site, redis):
+    site = open_site(redis, {"password-hash": None, "auth-prefix": "comqtt-auth"})
+    for record, password, reason in [
+        ('{"Password":"pw","ALLOW":true,"username":"other"}', "pw", ACCEPTED),
+        ('{"allow":true}', None, ACCEPTED),
+        ('{"allow":true}', "pw", BAD_LOGIN),
+        ('{"password":"pw"}', "pw", BAD_LOGIN),
+        ('{"password":"pw","allow":1}', "pw", BAD_LOGIN),
+        ('{"password":123,"allow":true}', "123", BAD_LOGIN),
+        ("pw", "pw", BAD_LOGIN),
+    ]:
+        redis.server.command("HSET", "comqtt-auth", name := unique("u"), record)
+        assert site.login((name, password)) == reason, record
+
+
+def test_an_access_that_is_no_number_is_skipped_and_another_number_denies(open_site, redis):
+    site = open_site(redis)
+    client = site.connect(site.user({"#": BOTH, "text": "none", "seven": 7, "negative": -1}))
+    assert [may_publish(client, topic) for topic in ("text", "seven", "negative")] == [True, False, False]
+
+
+@pytest.mark.parametrize("prefix_match", [False, True])
+def test_prefix_match_makes_a_rule_cover_the_topics_below_it(open_site, redis, prefix_match):
+    site = open_site(redis, {"prefix-match": prefix_match})
+    assert may_publish(site.connect(site.user({"#": BOTH, "secret": DENY})), "secret/x") != prefix_match
+
+
+def test_password_and_database_of_redis(open_site):
+    with contextlib.closing(Redis()) as server:
+        server.command("HSET", "comqtt:auth", "ann", json.dumps({"password": "pw", "allow": True}))
+        server.command("MOVE", "comqtt:auth", "3")
+        server.command("CONFIG", "SET", "requirepass", "right-secret")
+        for password, reason in [("right-secret", ACCEPTED), ("wrong-secret", UNAVAILABLE)]:
+            options = {"addr": server.address, "password": password, "db": 3}
+            site = open_site(Settings("redis", {"redis-options": options, "auth-mode": 1}))
+            assert site.login(("ann", "pw")) == reason
+        site.broker.await_line("auth source fails", "authentication")
+        assert "-secret" not in "".join(site.broker.lines)
+
+
+def test_a_crowd_with_one_name_causes_one_lookup_of_each_kind(open_site, redis):
+    site = open_site(redis, {"timeout": "1m"})
+    ann, metric = site.user({"#": BOTH}), site.broker.metric
+    eventually(lambda: metric("corqtt_auth_source_seconds_count") == 1, "the broker has probed its source")
+    with contextlib.ExitStack() as stack:
+        crowd = [stack.enter_context(contextlib.closing(Wire(site.broker, V5))) for _ in range(50)]
+        redis.server.pause()
+        try:
+            for wire in crowd:
+                wire.send(connect(V5, unique("c"), username=ann.name, password=ann.password.encode()))
+            eventually(lambda: metric("corqtt_auth_pending_logins") == len(crowd), "all wait")
+        finally:
+            redis.server.resume()
+        assert {wire.expect(CONNACK).reason for wire in crowd} == {ACCEPTED}
+    hits = metric("corqtt_auth_cache_lookups_total", result="hit")
+    assert site.login(ann) == ACCEPTED
+    assert metric("corqtt_auth_cache_lookups_total", result="hit") == hits + 2
+    assert metric("corqtt_auth_source_seconds_count") == 3
+    assert metric("corqtt_auth_pending_logins") == 0
+
+
+def test_a_new_user_and_a_new_password_work_after_the_negative_ttl(open_site, redis):
+    site = open_site(redis, {"cache": {"ttl": "1h", "negative-ttl": "200ms"}})
+    name = unique("u")
+    assert site.login((name, "pw")) == BAD_LOGIN
+    for _ in ("created", "changed"):
+        user = site.user(name=name)
+        eventually(lambda user=user: site.login(user) == ACCEPTED, "the password works")
+
+
+def test_sighup_empties_the_cache(open_site, redis):
+    site = open_site(redis, {"cache": {"ttl": "1h"}})
+    ann = site.user()
+    client = site.connect(ann)
+    site.user({"t": BOTH}, name=ann.name, password=ann.password)
+    assert not may_publish(site.connect(ann), "t")
+    site.reload()
+    eventually(lambda: may_publish(client, "t"), "the new rule applies")
+
+
+def test_the_cache_is_bounded(open_site, redis):
+    site = open_site(redis, {"cache": {"size": 5}})
+    for _ in range(20):
+        assert site.login(site.user()) == ACCEPTED
+    assert site.broker.metric("corqtt_auth_cache_entries") == 5
+
+
+def test_a_reload_cannot_turn_the_check_of_passwords_off(open_site, redis):
+    site = open_site(redis)
+    site.file.write_text("")
+    assert "auth-mode would become 0" in site.reload()
+    assert site.login(("nobody", "guess")) == BAD_LOGIN

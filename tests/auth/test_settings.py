@@ -1,0 +1,106 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The switches, the default addresses, and `--check`."""
+
+import re
+import subprocess
+
+import pytest
+import yaml
+
+from auth.deployment import ACCEPTED, BAD_LOGIN, may_publish
+from auth.sources import WRITE
+from harness import DEADLINE
+from harness.broker import ROOT, binary
+from harness.transport import listener
+
+
+@pytest.fixture
+def check(tmp_path):
+    """Runs `--check` with a source's file of this text; returns the exit status and the report."""
+
+    def run(kind, text, *flags, auth=None):
+        (tmp_path / "source.yml").write_text(text)
+        auth = {"way": 1, "datasource": kind, "conf-path": "source.yml", **(auth or {})}
+        (tmp_path / "corqtt.yml").write_text(yaml.safe_dump({"auth": auth}))
+        command = [binary(), "--conf=corqtt.yml", "--check", *flags]
+        done = subprocess.run(command, check=False, cwd=tmp_path, capture_output=True, text=True, timeout=DEADLINE)
+        return done.returncode, done.stdout
+
+    return run
+
+
+@pytest.mark.parametrize("name", ["redis", "mysql", "postgresql", "http", "file", "mosquitto", "jwt"])
+def test_every_sample_passes_the_check_without_a_warning(check, tmp_path, name):
+    text = (ROOT / f"configs/auth/{name}.yml").read_text()
+    for file, contents in [("passwd", "ann:$6$AAAA$AAAA"), ("acl", "pattern a/%u"), ("jwt.secret", "x" * 32)]:
+        (tmp_path / file).write_text(contents)
+    kind = re.search(r"--auth-ds=(\w+)", text)[1]
+    with_list = {"blacklist-path": str(ROOT / "configs/auth/blacklist.yml")}
+    status, report = check(kind, re.sub(r"/etc/\w+/", "", text), auth=with_list)
+    assert status == 0, report
+    assert "auth-mode username, acl-mode username" in report and "source.yml:" not in report
+
+
+@pytest.mark.parametrize(
+    ("kind", "text", "way", "address"),
+    [
+        ("redis", "auth-mode: 2", 1, ":1883"),
+        ("file", "", 2, ":1883"),
+        ("redis", "acl-mode: 1", 1, "127.0.0.1:1883"),
+        ("file", "auth-mode: 0", 1, "127.0.0.1:1883"),
+        ("redis", "auth-mode: 1", 0, "127.0.0.1:1883"),
+    ],
+)
+def test_an_unnamed_listener_leaves_loopback_only_if_logins_are_checked(check, kind, text, way, address):
+    _, report = check(kind, text, auth={"way": way})
+    assert f"listener: tcp {address}\n" in report
+    assert "http: 127.0.0.1:8080\n" in report
+
+
+@pytest.mark.parametrize(
+    ("kind", "text", "problem"),
+    [
+        ("redis", "auth-mode: 3", "source.yml:1: auth-mode: expected"),
+        ("redis", "auth-mode: 1\npassword-hash: 9", "source.yml:2: password-hash: expected"),
+        ("redis", "auth_mode: 1", "the nearest known key is auth-mode"),
+        ("redis", "redis-options: {addr: 'redis://:top-secret@[bad'}", "redis-options.addr: expected"),
+        ("mysql", "dsn: {schema: a, login-name: b}\npassword-hash: 1", 'source.yml:2: unknown key "password-hash"'),
+        ("postgresql", "dsn: {login-password: top-secret}", "dsn.schema: is required"),
+        ("http", "auth-mode: 1\nauth-url: ftp://a:top-secret@b", "source.yml:2: auth-url: expected"),
+        ("http", "auth-url: https://a\ntls-ca: absent.pem", "absent.pem"),
+        ("jwt", "issuer: a", "exactly one of secret-file"),
+        ("jwt", "secret-file: top-secret", "source.yml:1: secret-file: cannot use"),
+        ("file", "users: {ann: {acl: {a: read}}}", "users.ann.acl.a: expected 0 (deny)"),
+        ("file", "mosquitto-passwords: absent", "cannot read absent"),
+        ("file", "mosquitto-acl: corqtt.yml", "corqtt.yml:1: expected a line that begins with user"),
+    ],
+)
+def test_a_bad_file_is_named_with_line_and_key(check, kind, text, problem):
+    status, report = check(kind, text)
+    assert status == 1 and problem in report, report
+    assert "top-secret" not in report
+
+
+def test_risky_settings_are_warned_of(check, tmp_path):
+    (tmp_path / "list.yml").write_text("users: {ann: {}}\nauth:\n  - {username: ann, password: top-secret, allow: true}\n")
+    status, report = check("redis", "auth-mode: 1\nacl-mode: 2\n", auth={"blacklist-path": "list.yml"})
+    assert status == 0 and "top-secret" not in report
+    for warning in ("auth-mode and acl-mode differ", "list.yml:1: users is accepted", "list.yml:3: password is accepted"):
+        assert warning in report
+
+
+def test_way_0_reads_neither_source_nor_list(check):
+    assert check("redis", "not: [yaml", auth={"way": 0, "blacklist-path": "absent.yml"})[0] == 0
+
+
+@pytest.mark.parametrize("way", [0, 1])
+def test_a_listener_has_its_own_auth(open_site, way):
+    listeners = [("tcp", {**listener("tcp"), **own}) for own in ({"auth": 0}, {"auth": 2}, {})]
+    site = open_site(auth={"way": way}, listeners=listeners, blacklist={"acl": [{"filters": {"#": 0}}]})
+    _, by_client_id, default = site.broker.endpoints
+    ann = site.user({"a": WRITE})
+    assert may_publish(site.connect(("anybody", "")), "any")
+    assert site.login(("anybody", ann.password), ann.name, endpoint=by_client_id) == ACCEPTED
+    assert site.login(ann, endpoint=by_client_id) == BAD_LOGIN
+    assert site.login(ann, endpoint=default) == ACCEPTED
+    assert site.login((ann.name, "wrong"), endpoint=default) == (BAD_LOGIN if way else ACCEPTED)
