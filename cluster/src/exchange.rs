@@ -931,7 +931,7 @@ impl Carrier for Carried {
         let node = state.nodes[usize::from(place)].as_ref();
         for stream in node.iter().flat_map(|node| &node.streams) {
             let outgoing = stream.outgoing();
-            kept += outgoing.floor();
+            kept += outgoing.progress();
             waits |= outgoing.bytes() > 0;
         }
         let progress = state.progress.entry(peer).or_insert((kept, now));

@@ -231,7 +231,12 @@ async fn write_frames(stream: &Stream, send: &mut SendStream) -> Result<Infallib
             stream.pushed.notified().await;
             continue;
         }
-        send.write_all_chunks(&mut chunks).await?;
+        let mut left = &mut chunks[..];
+        while !left.is_empty() {
+            let written = send.write_chunks(left).await?;
+            left = &mut left[written.chunks..];
+            stream.outgoing().handle_written(written.bytes);
+        }
         chunks.clear();
     }
 }

@@ -30,6 +30,8 @@ pub struct Outgoing {
     /// The applied index that is to be told, and that was told over the present link.
     applied: u64,
     told: u64,
+    /// Bytes that links took of frames while these were the oldest.
+    oldest_written_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -136,6 +138,7 @@ impl Outgoing {
             bytes_max,
             applied: 0,
             told: 0,
+            oldest_written_bytes: 0,
         }
     }
 
@@ -186,6 +189,13 @@ impl Outgoing {
     #[must_use]
     pub fn floor(&self) -> u64 {
         self.frames.front().map_or(self.kept, |sent| sent.first - 1)
+    }
+
+    /// A number that changes while the oldest frame gets on: while the link takes its bytes, which may be many seconds for a
+    /// large one, and when the peer has kept it.
+    #[must_use]
+    pub fn progress(&self) -> u64 {
+        self.floor() + self.oldest_written_bytes
     }
 
     /// The last entry that the receiver has kept, as far as it said so.
@@ -271,6 +281,14 @@ impl Outgoing {
         })
     }
 
+    /// The link took so many bytes of the frames that were polled last.
+    pub const fn handle_written(&mut self, bytes: usize) {
+        // a peer that keeps nothing still takes later frames
+        if self.written == 1 {
+            self.oldest_written_bytes += bytes as u64;
+        }
+    }
+
     /// The receiver said how far it is.
     ///
     /// # Errors
@@ -345,6 +363,22 @@ mod tests {
             (outgoing.bytes(), outgoing.floor(), outgoing.outstanding()),
             (0, 6, 0)
         );
+    }
+
+    #[test]
+    fn bytes_of_the_oldest_frame_are_progress_and_those_of_later_ones_are_not() {
+        let mut outgoing = Outgoing::new(1 << 20);
+        outgoing.handle_opened(0).expect("nothing was received");
+        for is_progress in [true, false] {
+            push(&mut outgoing, 1);
+            polled(&mut outgoing);
+            let before = outgoing.progress();
+            outgoing.handle_written(1);
+            assert_eq!(outgoing.progress() > before, is_progress);
+        }
+        let before = outgoing.progress();
+        outgoing.handle_mark(&mark(1, 1)).expect("a mark");
+        assert!(outgoing.progress() > before);
     }
 
     #[test]
