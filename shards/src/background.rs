@@ -255,8 +255,9 @@ impl Shard {
         }
         match job.next {
             Next::Release(waiter) => {
-                if job.routed.stored && !job.routed.refused && self.keeping.lags() {
-                    self.keeping.wait(waiter);
+                let lags = job.routed.is_deferred || self.keeping.lags();
+                if job.routed.stored && !job.routed.refused && lags {
+                    self.keeping.wait_for(&job.routed, waiter);
                 } else {
                     let mut resolved = std::mem::take(&mut self.resolved);
                     resolved.push((waiter, job.routed.refused));
@@ -268,6 +269,7 @@ impl Shard {
                 if job.routed.refused {
                     self.refused[usize::from(from.0)].push(item);
                 }
+                self.unkept[usize::from(from.0)].is_deferred |= job.routed.is_deferred;
                 self.continue_batches(from);
             }
             Next::Nothing => {}

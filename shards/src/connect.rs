@@ -17,6 +17,7 @@ use corqtt_transport::Carry;
 
 use crate::access::Granted;
 use crate::background::Job;
+use crate::backpressure::Held;
 use crate::claims::Claiming;
 use crate::connection::{ANSWER_MS, NOT_CONNECT, keep_alive_ms};
 use crate::departure::SHUTTING_DOWN;
@@ -58,6 +59,8 @@ pub(crate) enum Pending {
         packet: bytes::Bytes,
         topic: Box<str>,
     },
+    /// PUBLISH waits for room on its way to a peer or to the store.
+    Held(Held),
     /// CONNECT is refused, and the connection is about to close: whose it was, for the log.
     Refused(Box<str>),
 }
@@ -73,7 +76,8 @@ impl Pending {
             | Self::Auth
             | Self::Subscribe(_)
             | Self::Publish { .. }
-            | Self::LookUp { .. } => return None,
+            | Self::LookUp { .. }
+            | Self::Held(_) => return None,
         };
         connect_of(packet).map(|connect| connect.client_id)
     }
@@ -516,9 +520,9 @@ impl Shard {
         if connection.stage != Stage::Live {
             return None;
         }
-        let (fans_out, waits) = (connection.fanning_out, connection.decoding_waits());
-        let is_read = !waits && !self.is_fenced(old);
-        let has_more = (is_read || fans_out) && self.wires.has_hung_up(old);
+        let goes_on = connection.fanning_out || connection.is_held();
+        let is_read = !connection.decoding_waits() && !self.is_fenced(old);
+        let has_more = (is_read || goes_on) && self.wires.has_hung_up(old);
         if has_more && is_read {
             self.make_ready(old);
         }

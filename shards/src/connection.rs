@@ -108,12 +108,16 @@ impl Shard {
             Stage::Lingering => return self.discard(slot),
             Stage::Opening | Stage::Connecting | Stage::Live => {}
         }
-        if connection.closing || connection.decoding_waits() || self.is_fenced(slot) {
+        let waits = connection.decoding_waits();
+        if connection.closing || waits && !connection.is_held() || self.is_fenced(slot) {
             return;
         }
         if self.owes_too_much(slot) {
             self.wires.slots[slot as usize].paused = true;
             return;
+        }
+        if waits {
+            return self.read_ahead(slot);
         }
         match self.wires.take_carry(slot) {
             Carry::Large {
@@ -166,7 +170,7 @@ impl Shard {
         slot.session.acks_waiting() > ACKS_WAITING_MAX || self.is_held_back(session)
     }
 
-    fn packet_bytes_max(&self) -> u32 {
+    pub(crate) fn packet_bytes_max(&self) -> u32 {
         match self.config.capabilities.packet_bytes_max {
             0 => u32::MAX,
             limit => limit,
@@ -297,7 +301,7 @@ impl Shard {
     }
 
     /// One read. `None`: the stream has ended (or broke: then it is closing already).
-    fn read(&mut self, slot: u32, into: &mut [u8]) -> Option<usize> {
+    pub(crate) fn read(&mut self, slot: u32, into: &mut [u8]) -> Option<usize> {
         let connection = &self.wires.slots[slot as usize];
         if connection.layers.is_some() && connection.stage != Stage::Lingering {
             return self.read_layered(slot, into);
@@ -471,7 +475,7 @@ impl Shard {
     }
 
     /// The client has closed. `stopped`: something that it sent before is still to be handled.
-    fn end_of_stream(&mut self, slot: u32, stopped: bool) {
+    pub(crate) fn end_of_stream(&mut self, slot: u32, stopped: bool) {
         let connection = &mut self.wires.slots[slot as usize];
         connection.readable = false;
         let why = match connection.stage {

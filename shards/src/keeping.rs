@@ -22,9 +22,11 @@ use corqtt_topics::{ShardId, Stamp};
 use hashbrown::{HashMap, HashSet};
 
 use crate::commit_delay::CommitDelay;
+use crate::config::Config;
 use crate::lanes::Waiter;
 use crate::router::Routed;
 use crate::shard::{SMALL_STEPS_PER_LOOK, Shard};
+use crate::store_backlog::{Entry, StoreBacklog};
 use crate::wires::NONE;
 
 /// Operations that gather for one commit before clients whose sessions would add more are refused: a store that does its work
@@ -40,6 +42,10 @@ const GATHERED_BYTES_MAX: usize = 256 << 20;
 const WAITERS_SWEPT_MIN: usize = 1 << 16;
 /// Retained messages that wait for one commit at most.
 const RETAINED_GATHERED_MAX: usize = 100_000;
+/// Operations that a turn takes from the backlog.
+const BACKLOG_STEP: usize = 1024;
+/// In place of the token of a mark that waits behind the backlog.
+const BEHIND_BACKLOG: Token = Token(u64::MAX);
 
 /// The shard's side of its store.
 pub(crate) struct Keeping {
@@ -51,6 +57,8 @@ pub(crate) struct Keeping {
     /// Messages in `ops` that were sent and may still go: (session slot, sequence number) to place.
     recent: HashMap<(u32, u64), u32, foldhash::fast::RandomState>,
     delay: CommitDelay,
+    /// What later batches are to hold.
+    pub(crate) backlog: StoreBacklog,
     /// It has so much that a session which waits for a commit adds no more: clients that come back to long queues would fill
     /// one that takes seconds, and everybody else waits for it.
     is_long: bool,
@@ -116,6 +124,8 @@ pub(crate) struct Unkept {
     /// Not only messages of sessions that count for the receipt.
     pub(crate) strict: bool,
     pub(crate) receipt: Option<Receipt>,
+    /// Some of it is in the backlog.
+    pub(crate) is_deferred: bool,
 }
 
 impl Unkept {
@@ -126,6 +136,7 @@ impl Unkept {
         self.stored |= stored;
         self.strict |= stored && routed.strict || routed.continues;
         self.receipt = routed.receipt.or(self.receipt);
+        self.is_deferred |= routed.is_deferred;
     }
 
     /// The rest comes in a later turn, and maybe in a later commit: the mark waits for that.
@@ -229,13 +240,15 @@ impl Receipts {
 }
 
 impl Keeping {
-    pub(crate) fn new(store: Box<dyn Store>, shards: u8, start: u32) -> Self {
+    pub(crate) fn new(store: Box<dyn Store>, config: &Config) -> Self {
+        let (shards, start) = (config.lanes(), config.start);
         Self {
             records: store.records(),
             store,
             ops: Ops::default(),
             recent: HashMap::default(),
             delay: CommitDelay::default(),
+            backlog: StoreBacklog::new(config.shards),
             is_long: false,
             long_ends_ms: 0,
             next_token: Token(1),
@@ -358,13 +371,39 @@ impl Keeping {
 
     /// Everything is kept, and what waited for it is done.
     pub(crate) fn is_settled(&self) -> bool {
-        self.ops.places() == 0 && !self.outstanding && !self.has_due()
+        self.ops.places() == 0 && !self.outstanding && !self.has_due() && self.backlog.is_empty()
     }
 
     /// `waiter` is told when everything up to now is kept.
     pub(crate) fn wait(&mut self, waiter: Waiter) {
         self.waiters.push_back((self.last_token(), waiter));
         self.hurry();
+    }
+
+    /// `waiter` is told when all copies of a message are kept.
+    pub(crate) fn wait_for(&mut self, routed: &Routed, waiter: Waiter) {
+        if routed.is_deferred {
+            self.backlog.wait(waiter);
+        } else {
+            self.wait(waiter);
+        }
+    }
+
+    /// An offline session got a copy of a broadcast. True: its journal is taken later, by way of the backlog.
+    pub(crate) fn defer(&mut self, session: u32) -> bool {
+        self.backlog.defer(session, self.ops.len())
+    }
+
+    /// All that was before `waiter` in the backlog is in the batch that gathers, or in an earlier one.
+    fn wait_behind_backlog(&mut self, waiter: Waiter) {
+        if let Waiter::Mark(from) = waiter {
+            let token = self.last_token();
+            let mut marks = self.marks[usize::from(from.0)].iter_mut();
+            if let Some(due) = marks.find(|due| due.token == BEHIND_BACKLOG) {
+                due.token = token;
+            }
+        }
+        self.wait(waiter);
     }
 
     /// Something waits for the batch that gathers, if there is one.
@@ -388,6 +427,18 @@ impl Keeping {
     /// That shard's stream is done up to `upto`, with a batch of which the store is to have so much. False: it is told when that
     /// is kept; once for all of its batches that wait for the same: while a store is away there may be any number.
     pub(crate) fn is_marked(&mut self, from: ShardId, upto: u64, batch: Unkept) -> bool {
+        if batch.is_deferred {
+            if let Some(unused) = batch.receipt {
+                self.receipts.close(unused);
+            }
+            self.marks[usize::from(from.0)].push_back(MarkDue {
+                token: BEHIND_BACKLOG,
+                receipt: None,
+                upto,
+            });
+            self.backlog.wait(Waiter::Mark(from));
+            return false;
+        }
         let token = self.last_token();
         let is_done = |receipt| !self.receipts.is_open(receipt);
         let is_received = !batch.strict && batch.receipt.is_some_and(is_done);
@@ -588,6 +639,7 @@ impl Keeping {
             return None;
         }
         self.delay.begin();
+        self.backlog.begin_slice();
         self.long_ends_ms = 0;
         let token = self.next_token;
         self.next_token.0 += 1;
@@ -683,6 +735,24 @@ impl Shard {
         self.keeping.effects.extend(effects);
         for receipt in unreceived {
             self.receipt_done(receipt);
+        }
+    }
+
+    /// Moves a part of the backlog into the batch that gathers.
+    #[inline]
+    pub(crate) fn continue_backlog(&mut self) {
+        let mut done = 0;
+        while done < BACKLOG_STEP
+            && let Some(entry) = self.keeping.backlog.poll()
+        {
+            let before = self.keeping.ops.places();
+            match entry {
+                Entry::Session(session) => self.note_news(session),
+                Entry::Waiter(waiter) => self.keeping.wait_behind_backlog(waiter),
+            }
+            let added = self.keeping.ops.places() - before;
+            self.keeping.backlog.add_to_slice(added);
+            done += added.max(1);
         }
     }
 

@@ -28,6 +28,9 @@ const OUTSTANDING_ITEMS_MAX: u64 = 64 * 1024;
 /// Bytes of those, as above.
 const OUTSTANDING_BYTES_MAX: usize = 32 << 20;
 
+/// The lane to a live peer takes so many times as much of QoS 1 and 2 whose source cannot be slowed, such as wills.
+const OVERFULL_TIMES: u64 = 4;
+
 /// A batch that holds so much is sent before the turn ends: its buffers stay small enough to be used again, where larger
 /// ones are the kernel's again each time.
 const BATCH_ITEMS_MAX: usize = 512;
@@ -153,6 +156,13 @@ struct Awaited {
     is_copy: bool,
 }
 
+/// An amount of items.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Volume {
+    pub(crate) items: u64,
+    pub(crate) bytes: u64,
+}
+
 /// The stream to one other shard.
 #[derive(Debug)]
 pub(crate) struct Lane {
@@ -184,6 +194,8 @@ pub(crate) struct Lane {
     /// The lowest index at which a message of the batch was matched.
     batch_floor: u64,
     held_bytes: usize,
+    /// Bytes of all batches that are released.
+    released_bytes: u64,
 }
 
 impl Lane {
@@ -206,6 +218,7 @@ impl Lane {
             held: VecDeque::new(),
             batch_floor: u64::MAX,
             held_bytes: 0,
+            released_bytes: 0,
         }
     }
 
@@ -229,6 +242,28 @@ impl Lane {
     pub(crate) fn is_full(&self) -> bool {
         self.next - self.released() > OUTSTANDING_ITEMS_MAX
             || self.held_bytes > OUTSTANDING_BYTES_MAX
+    }
+
+    /// Far too much is held.
+    pub(crate) fn is_overfull(&self) -> bool {
+        self.next - self.released() > OVERFULL_TIMES * OUTSTANDING_ITEMS_MAX
+            || self.held_bytes as u64 > OVERFULL_TIMES * OUTSTANDING_BYTES_MAX as u64
+    }
+
+    /// What is not [released](Self::released), including the batch that is not sent yet.
+    pub(crate) fn outstanding(&self) -> Volume {
+        Volume {
+            items: self.next - 1 - self.released(),
+            bytes: (self.held_bytes + self.batch.as_ref().map_or(0, bytes_of)) as u64,
+        }
+    }
+
+    /// What was released since the start.
+    pub(crate) const fn delivered(&self) -> Volume {
+        Volume {
+            items: self.released(),
+            bytes: self.released_bytes,
+        }
     }
 
     fn batch(&mut self, me: ShardId) -> &mut Batch {
@@ -411,16 +446,7 @@ impl Lane {
             return;
         };
         self.retains = false;
-        let large: usize = batch
-            .items
-            .iter()
-            .map(|item| match item {
-                Item::Publish(publish) => publish.large.as_ref().map_or(0, bytes::Bytes::len),
-                Item::Retain(message, _) => message.size(),
-                Item::Interest(_) => 0,
-            })
-            .sum();
-        let bytes = batch.bytes() + large;
+        let bytes = bytes_of(&batch);
         let floor = std::mem::replace(&mut self.batch_floor, u64::MAX);
         self.held.push_back((self.next - 1, bytes, floor));
         self.held_bytes += bytes;
@@ -475,9 +501,20 @@ impl Lane {
                 break;
             }
             self.held_bytes -= bytes;
+            self.released_bytes += *bytes as u64;
             self.held.pop_front();
         }
     }
+}
+
+/// Bytes of a batch, with the payloads that lie apart from it.
+fn bytes_of(batch: &Batch) -> usize {
+    let apart = batch.items.iter().map(|item| match item {
+        Item::Publish(publish) => publish.large.as_ref().map_or(0, bytes::Bytes::len),
+        Item::Retain(message, _) => message.size(),
+        Item::Interest(_) => 0,
+    });
+    batch.bytes() + apart.sum::<usize>()
 }
 
 #[cfg(test)]

@@ -17,6 +17,7 @@
 mod access;
 mod admission;
 mod background;
+mod backpressure;
 mod bans;
 mod claims;
 mod commit_delay;
@@ -45,6 +46,7 @@ mod router;
 mod sessions;
 mod shard;
 mod shares;
+mod store_backlog;
 mod subscribe;
 mod tenures;
 mod wheel;

@@ -76,11 +76,15 @@ pub enum Limited {
     PacketSize,
     /// A connection was closed: it had more messages unacknowledged than our Receive Maximum.
     ReceiveMaximum,
+    /// A PUBLISH with QoS 1 or 2 waits with its connection: much is queued for a peer that it goes to.
+    PeerBehind,
+    /// A PUBLISH with QoS 1 or 2 waits with its connection: much is queued for the store.
+    StoreBehind,
 }
 
 impl Limited {
     /// All reasons with their names in metrics and in the log; where it is a setting's, that of its key.
-    pub const REASONS: [(Self, &'static str); 25] = [
+    pub const REASONS: [(Self, &'static str); 27] = [
         (Self::Connections, "connections"),
         (Self::ListenerConnections, "max-connections"),
         (Self::ConnectionsPerIp, "connections-per-ip"),
@@ -106,6 +110,8 @@ impl Limited {
         (Self::AliasBytes, "alias-bytes"),
         (Self::PacketSize, "maximum-packet-size"),
         (Self::ReceiveMaximum, "receive-maximum"),
+        (Self::PeerBehind, "peer-behind"),
+        (Self::StoreBehind, "store-behind"),
     ];
 
     /// Its name in metrics and in the log.

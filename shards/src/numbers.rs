@@ -318,7 +318,7 @@ impl Shard {
             held_bytes: self.held_bytes() as u64,
             inflight: meter.inflight,
             inflight_dropped: meter.inflight_dropped,
-            store_gathered: self.keeping.gathered() as u64,
+            store_gathered: (self.keeping.gathered() + self.keeping.backlog.copies()) as u64,
             turn_cpu: meter.turns.cpu.clone(),
             turn_wall: meter.turns.wall.clone(),
             waited_for_shards: meter.waits.for_shards.clone(),

@@ -134,6 +134,12 @@ impl Outboxes {
         self.peers.get(&peer)?.indexes.0.keys().next().copied()
     }
 
+    /// Bytes that wait for room on that peer's lane. Nothing does while the peer's store is full.
+    pub(crate) fn unsent_bytes(&self, peer: u64) -> u64 {
+        let outbox = self.peers.get(&peer).filter(|outbox| !outbox.is_paused);
+        outbox.map_or(0, |outbox| outbox.bytes - outbox.sent_bytes)
+    }
+
     /// Some parcel is neither on its lane nor spilled.
     pub(crate) fn holds_back(&self) -> bool {
         let mut all = self.peers.values();
@@ -391,6 +397,10 @@ impl Shard {
             .outbox_bytes()
             .saturating_mul(1 + u64::from(is_accepted));
         let outbox = self.outboxes.peers.entry(peer).or_default();
+        if is_there && !outbox.is_paused && !is_accepted {
+            // backpressure bounds what clients add for a live peer
+            return Ok(());
+        }
         if !is_there && outbox.entries.is_empty() {
             outbox.others_bytes = self.copies.backlogs().of(peer).bytes;
         } else if is_there && outbox.spilled == 0 {

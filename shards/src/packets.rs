@@ -317,6 +317,9 @@ impl Shard {
             }));
             return self.jobs.push_back(Job::Packet(key));
         }
+        if self.holds_publish(slot, publish, topic, (received.bytes, received.whole)) {
+            return;
+        }
         let properties = publish.properties.forwarded();
         let large = received
             .whole
@@ -630,6 +633,7 @@ impl Shard {
             | Pending::Behind { .. }
             | Pending::Claim(_)
             | Pending::LookUp { .. }
+            | Pending::Held(_)
             | Pending::Refused(_)) => {
                 // that one waits for somebody else
                 connection.pending = Some(Box::new(other));

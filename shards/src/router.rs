@@ -26,6 +26,7 @@ use crate::limits::Limited;
 use crate::outbox::Away;
 use crate::shard::{Owing, SMALL_STEPS_PER_LOOK, Shard, WORK_MAX};
 use crate::shares::Retainable;
+use crate::store_backlog::BROADCAST_SUBSCRIBERS_MIN;
 use crate::wires::{Close, NONE, Stage, Why};
 
 /// Deliveries made at once; more go on in later turns.
@@ -156,6 +157,10 @@ pub(crate) struct Routed {
     pub(crate) is_marked: bool,
     /// Its name, if it is a will that is published here and has one; else 0.
     pub(crate) will: u64,
+    /// Its copies for offline sessions may wait in the store's backlog.
+    pub(crate) is_broadcast: bool,
+    /// Some of them do: its publisher waits behind the backlog.
+    pub(crate) is_deferred: bool,
 }
 
 impl Routed {
@@ -614,14 +619,19 @@ impl Shard {
         let publisher = publisher.client_id_hash;
         let is_there = self.there() & ShardId(shard).bit() != 0;
         let lane = &mut self.lanes[usize::from(shard)];
-        // what only clean sessions of a node that is gone want leaves room for what is kept for the others
-        let is_full = lane.is_full() || !is_there && !waits && lane.is_half_full();
+        let is_full = if is_node && is_there && message.qos > QoS::AtMostOnce {
+            // backpressure bounds what clients add for a live peer
+            (routed.moves || routed.passed_on > 0) && lane.is_overfull()
+        } else {
+            // what only clean sessions of a node that is gone want leaves room for what is kept for the others
+            lane.is_full() || !is_there && !waits && lane.is_half_full()
+        };
         if is_full && (is_node || message.qos == QoS::AtMostOnce) && routed.only().is_none() {
             self.counters.lane_full += 1;
             if is_node && retained.is_some() {
                 self.copies.missed(ShardId(shard));
             }
-            // a shard catches up, and so does a node if its publishers are slowed. A copy comes with the next comparison
+            // a copy comes with the next comparison
             let is_wanted = plain || !groups.is_empty();
             let is_told = waits || is_there && message.qos > QoS::AtMostOnce;
             routed.refused |= is_wanted && is_told;
@@ -669,6 +679,11 @@ impl Shard {
         let retained = outgoing.message().retain;
         let step = fan_out_step(outgoing.message().size());
         let now = matches.hits.len().min(step);
+        if matches.hits.len() >= BROADCAST_SUBSCRIBERS_MIN {
+            // QoS 2, and what leaves another place in the store, need all their copies in one commit
+            routed.is_broadcast = outgoing.message().qos == QoS::AtLeastOnce
+                && !(routed.moves || routed.is_owed || routed.is_marked);
+        }
         for hit in &matches.hits[..now] {
             let grant = Grant {
                 qos: hit.qos,
@@ -734,6 +749,7 @@ impl Shard {
                 retained: routed.retained,
                 index: routed.index,
                 label: routed.label.clone(),
+                is_broadcast: routed.is_broadcast,
                 ..Routed::default()
             },
         });
@@ -845,6 +861,10 @@ impl Shard {
                     _ => routed.strict = true,
                 }
             }
+            if routed.is_broadcast && connection == NONE && self.keeping.defer(session) {
+                (routed.is_deferred, routed.strict) = (true, true);
+                return;
+            }
         } else if reached && qos == QoS::AtLeastOnce && routed.lent != Receipt::default() {
             self.keeping.expect(routed.lent);
             routed.is_lent = true;
@@ -906,7 +926,7 @@ impl Shard {
                 }
                 if routed.stored {
                     self.meter.waits.store(self.keeping.last_token(), now_ns);
-                    self.keeping.wait(waiter);
+                    self.keeping.wait_for(routed, waiter);
                 }
             }
         }
@@ -1180,6 +1200,11 @@ impl Shard {
                 // any of them may be in what the store is still to have
                 self.owe(from, first);
                 self.keeping.wait(Waiter::Item { from, item: first });
+            }
+            if unkept.is_deferred {
+                self.owe(from, first);
+                let waiter = Waiter::Item { from, item: first };
+                self.keeping.backlog.wait(waiter);
             }
             let kept = self.kept_of(from, upto);
             self.send_mark(from, upto, kept, is_awaited);

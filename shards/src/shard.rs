@@ -32,6 +32,7 @@ use rustix::time::{
 use crate::access::{Access, Rules, names_of};
 use crate::admission::Admission;
 use crate::background::{FanOut, Job};
+use crate::backpressure::Paths;
 use crate::bans::Bans;
 use crate::config::Config;
 use crate::copies::Surveying;
@@ -209,6 +210,7 @@ pub struct Shard {
     pub(crate) keeping: Keeping,
     pub(crate) bans: Bans,
     pub(crate) outboxes: Outboxes,
+    pub(crate) paths: Paths,
     pub(crate) hand_overs: HandOvers,
     pub(crate) tenures: Tenures,
     pub(crate) claims: Option<Sender<Said>>,
@@ -388,9 +390,10 @@ impl Shard {
             access: Access::new(ports.auth),
             bans: Bans::default(),
             outboxes: Outboxes::new(seed),
+            paths: Paths::default(),
             hand_overs: HandOvers::default(),
             tenures: Tenures::default(),
-            keeping: Keeping::new(ports.store, config.lanes(), config.start),
+            keeping: Keeping::new(ports.store, &config),
             claims: ports.claims,
             lease: ports.lease,
             cut_off_since_ms: None,
@@ -512,7 +515,7 @@ impl Shard {
 
     fn has_work(&self) -> bool {
         let ready = !self.ready.is_empty() || !self.handshaking.is_empty() || !self.bulk.is_empty();
-        (ready && !self.lane_is_full())
+        ((ready || self.has_due_publishers()) && !self.lane_is_full())
             || !self.messages.is_empty()
             || self.runnable_batches | self.looking_up != 0
             || !self.wires.dirty.is_empty()
@@ -525,6 +528,7 @@ impl Shard {
             || !self.late.is_empty()
             || self.keeping.has_due()
             || self.keeping.wants_commit()
+            || self.keeping.backlog.has_due()
             || self.outboxes.has_more
             || self.access.has_renewals()
             || self.finished
@@ -614,11 +618,16 @@ impl Shard {
         self.handle_late();
         self.continue_jobs();
         self.renew_rules();
+        self.observe_paths();
+        if self.paths.is_active() {
+            self.with_work(SERVED_WORK, Self::release_publishers);
+        }
         self.with_work(SERVED_WORK, Self::serve_ready);
         self.with_work(HANDSHAKES_WORK, Self::serve_handshakes);
         self.serve_bulk();
         self.with_work(SERVED_WORK, Self::continue_paging);
         self.close_connections();
+        self.continue_backlog();
         self.commit();
         let busy = woken || self.work < WORK_MAX;
         self.tend_outboxes();
@@ -628,6 +637,10 @@ impl Shard {
         self.commit();
         // what came of connections that ended only now
         self.flush_lanes();
+        if self.paths.is_active() {
+            // a batch that has left for the store makes room
+            self.observe_paths();
+        }
         self.watch_memory();
         self.check_restored();
         self.check_drained();
@@ -1081,7 +1094,7 @@ impl Shard {
         self.work += before - BULK_WORK;
     }
 
-    fn stops_serving(&self) -> bool {
+    pub(crate) fn stops_serving(&self) -> bool {
         self.work <= 0 || self.lane_is_full() || self.fan_outs.len() >= FAN_OUTS_MAX
     }
 

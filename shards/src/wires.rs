@@ -141,6 +141,11 @@ impl Connection {
     pub(crate) const fn decoding_waits(&self) -> bool {
         self.asking || self.fanning_out || self.throttled
     }
+
+    /// Its PUBLISH waits for room on the way to a peer or to the store.
+    pub(crate) fn is_held(&self) -> bool {
+        matches!(self.pending.as_deref(), Some(Pending::Held(_)))
+    }
 }
 
 /// What a flush came to.

@@ -40,7 +40,7 @@ impl Store for Recording {
 
 impl Recording {
     /// All its shards have this store.
-    fn broker(&self, shards: u8, change: impl FnOnce(&mut Config)) -> Broker {
+    pub(super) fn broker(&self, shards: u8, change: impl FnOnce(&mut Config)) -> Broker {
         let store = self.clone();
         Broker::on(setup(shards, Runtime::Epoll, false), change, move |ports| {
             ports.store = Box::new(store.clone())

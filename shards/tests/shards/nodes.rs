@@ -17,6 +17,8 @@ use crate::client::{packet, parse, text};
 
 use super::*;
 
+#[path = "nodes/backpressure.rs"]
+mod backpressure;
 #[path = "nodes/keeping.rs"]
 mod keeping;
 

@@ -15,6 +15,7 @@ use crate::index::Index;
 use crate::interest::{ShardId, Want};
 use crate::matches::{Choice, Publisher};
 use crate::nodes::Nodes;
+use crate::partition::Reach;
 use crate::slab::{NONE, Slab};
 use crate::subscribers::{Subscriber, SubscriberList};
 use crate::subscription::ClientKey;
@@ -317,6 +318,20 @@ impl Group {
         let own = if self.online > 0 { me.bit() } else { 0 };
         let remotes = self.remotes.iter().filter(|remote| remote.online > 0);
         remotes.fold(own, |lanes, remote| lanes | remote.shard.bit())
+    }
+
+    /// Adds every shard and node that a message for this group may go to.
+    pub(crate) fn extend_reach(&self, me: ShardId, reach: &mut Reach) {
+        reach.subscriptions += usize::from(self.members.len() > 0);
+        if self.persistent > 0 {
+            reach.persistent |= me.bit();
+        }
+        for remote in &self.remotes {
+            reach.lanes |= remote.shard.bit();
+            if remote.persistent {
+                reach.persistent |= remote.shard.bit();
+            }
+        }
     }
 
     #[inline]

@@ -21,12 +21,14 @@ use crate::trie::Trie;
 
 mod look_up;
 mod many_groups;
+mod reach;
 
 use look_up::LookUp;
 pub use look_up::{Asker, Step};
 pub(crate) use many_groups::GROUP_BYTES_AT_ONCE;
 use many_groups::Walks;
 pub use many_groups::{GROUPS_AT_ONCE, GroupsLeft};
+pub use reach::Reach;
 
 /// One shard's partition of the trie; owned by that shard.
 ///

@@ -482,6 +482,27 @@ fn round_robin_weighs_shards_by_their_members() {
 }
 
 #[test]
+fn reach_has_every_member_of_a_group_and_takes_no_turn() {
+    let (mut shard, c) = (Shard::new(Strategy::RoundRobin), ShardId(2));
+    shard.subscribe(1, "$share/g/a", QOS0);
+    shard.client(2, true, false);
+    shard.subscribe(2, "+", QOS1);
+    let partition = &mut shard.partition;
+    partition.apply_interest(B, &group("$share/g/a", 1, 0, false));
+    partition.apply_interest(c, &plain("a", true, true));
+    let expected = Reach {
+        lanes: B.bit() | c.bit(),
+        persistent: A.bit() | c.bit(),
+        subscriptions: 2,
+    };
+    for chosen in ["1", "B", "1"] {
+        assert_eq!(shard.partition.reach(topic("a")), expected);
+        assert_eq!(shard.sequence("a", 1), chosen);
+    }
+    assert_eq!(shard.partition.reach(topic("b/c")), Reach::default());
+}
+
+#[test]
 fn the_own_shard_has_its_place_among_the_others() {
     let mut shard = Shard::new(Strategy::RoundRobin);
     shard.partition = Partition::new(B, 4, 7, Strategy::RoundRobin);
