@@ -464,6 +464,89 @@ pub(crate) const COMMANDS: &[Command] = &[
         ],
     },
     Command {
+        name: "hiccup",
+        about: "a steady load between two nodes, one of which is paused once; prints how they recover as JSON",
+        positional: "",
+        flags: &[
+            &[
+                flag("rate", "N", "", "QoS 1 messages of 256 bytes per second"),
+                flag(
+                    "pairs",
+                    "N",
+                    "200",
+                    "publishers, each with a persistent subscriber",
+                ),
+                flag(
+                    "pause-pid",
+                    "PID",
+                    "",
+                    "the subscribers' node, which gets SIGSTOP and SIGCONT",
+                ),
+                flag("pause", "SECONDS", "5", "how long that node is paused"),
+                flag(
+                    "after",
+                    "SECONDS",
+                    "20",
+                    "how long the load goes on after the pause",
+                ),
+                flag(
+                    "http",
+                    "host:port",
+                    "",
+                    "where the publishers' node serves /metrics",
+                ),
+            ],
+            PROTOCOL,
+            TARGETS,
+        ],
+    },
+    Command {
+        name: "burst",
+        about: "many large QoS 1 messages at once, beside sensors that send small ones; prints JSON",
+        positional: "",
+        flags: &[
+            &[
+                flag(
+                    "senders",
+                    "N",
+                    "100",
+                    "clients that send one large message each",
+                ),
+                flag("payload", "BYTES", "900000", "size of a large message"),
+                flag(
+                    "sensors",
+                    "N",
+                    "50",
+                    "unrelated publishers, each with a subscriber",
+                ),
+            ],
+            PROTOCOL,
+            TARGETS,
+        ],
+    },
+    Command {
+        name: "broadcast",
+        about: "QoS 1 messages to many offline sessions, while a persistent client connects; prints JSON",
+        positional: "",
+        flags: &[
+            &[
+                flag(
+                    "sessions",
+                    "N",
+                    "100000",
+                    "offline sessions; they expire an hour after the run",
+                ),
+                flag(
+                    "messages",
+                    "N",
+                    "20",
+                    "messages to all of them, sent at once",
+                ),
+            ],
+            TARGETS,
+        ],
+    },
+    Command {
         name: "fsync",
         about: "what the disk does by itself: writes with an fdatasync each, as JSON",
         positional: "DIR",

@@ -11,6 +11,7 @@
 //!                       |
 //!           transport: nothing, tls, websocket           disturb -> probe, a load beside it
 //!
+//! overload: hiccup, burst, broadcast, each with clients that have no part in it
 //! fsync: what the disk does by itself
 //! ```
 //!
@@ -31,6 +32,7 @@ mod idle;
 mod link;
 mod load;
 mod opening;
+mod overload;
 mod probe;
 mod relay;
 mod report;
@@ -60,7 +62,7 @@ use args::{Args, Asked};
 use compare::{Field, Group, Plan};
 use disturb::Disturbance;
 use probe::Probe;
-use scenario::Scenario;
+use scenario::{Figures, Scenario};
 use transport::Way;
 
 fn main() -> ExitCode {
@@ -89,6 +91,7 @@ fn run() -> Result<bool> {
         "suite" => run_suite(&args),
         "probe" => run_probe(&args),
         "disturb" => run_disturb(&args),
+        "hiccup" | "burst" | "broadcast" => Ok(print_figures(&overload::run(&args)?)),
         "fsync" => run_fsync(&args),
         "certificates" => make_certificates(&args),
         _ => run_compare(&args),
@@ -163,7 +166,11 @@ fn run_probe(args: &Args) -> Result<bool> {
     };
     let field = Field::parse(args)?;
     let broker = field.start_one()?;
-    let figures = probe::run(&broker.endpoint, &probe)?;
+    Ok(print_figures(&probe::run(&broker.endpoint, &probe)?))
+}
+
+/// Prints one line of JSON; true when the run had no failures.
+fn print_figures(figures: &Figures) -> bool {
     let mut values: serde_json::Map<String, Value> = figures
         .values
         .iter()
@@ -171,7 +178,7 @@ fn run_probe(args: &Args) -> Result<bool> {
         .collect();
     values.insert("failures".into(), json!(figures.failures));
     println!("{}", Value::Object(values));
-    Ok(figures.failures.is_empty())
+    figures.failures.is_empty()
 }
 
 fn run_disturb(args: &Args) -> Result<bool> {

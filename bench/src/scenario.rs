@@ -232,7 +232,7 @@ pub(crate) fn parse_protocol(args: &Args) -> Result<Protocol> {
     }
 }
 
-fn positive(args: &Args, name: &str) -> Result<u32> {
+pub(crate) fn positive(args: &Args, name: &str) -> Result<u32> {
     let number = args.number(name)?;
     ensure!(number > 0, "--{name} is more than nothing");
     Ok(number)

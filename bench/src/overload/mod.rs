@@ -1,0 +1,42 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//! Overload, and what it does to clients that have no part in it.
+//!
+//! Each scenario prints its figures as one line of JSON. It fails when a message is lost or a client is refused or disconnected;
+//! whoever runs it judges the times.
+
+mod broadcast;
+mod burst;
+mod client;
+mod hiccup;
+
+use std::thread::ScopedJoinHandle;
+
+use anyhow::Result;
+
+use crate::args::Args;
+use crate::clock;
+use crate::compare::Field;
+use crate::scenario::Figures;
+
+/// Runs the scenario that the command names.
+pub(crate) fn run(args: &Args) -> Result<Figures> {
+    let broker = Field::parse(args)?.start_one()?;
+    // names of this run, which an earlier one on the same broker did not use
+    let run = std::process::id() ^ clock::now_ns() as u32;
+    match args.command.name {
+        "hiccup" => hiccup::run(args, &broker.endpoint, run),
+        "burst" => burst::run(args, &broker.endpoint, run),
+        _ => broadcast::run(args, &broker.endpoint, run),
+    }
+}
+
+/// The result of a client's thread; its panic goes on here.
+fn joined<T>(thread: ScopedJoinHandle<'_, T>) -> T {
+    let result = thread.join();
+    result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+fn milliseconds(ns: u64) -> f64 {
+    clock::seconds(ns) * 1000.0
+}
