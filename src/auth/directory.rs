@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The source as the policy sees it: behind the cache, with a timeout, and with one lookup in flight per key.
 
-use std::cell::{Cell, RefCell};
+use std::cell::RefCell;
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -14,14 +14,12 @@ use tokio::sync::OnceCell;
 use super::cache::{Aged, Cache, Cached};
 use super::config::SourceFile;
 use super::fingerprint::Fingerprint;
+use super::health::Health;
 use super::interner::Interner;
 use super::metrics::Metrics;
 use super::password::Stored;
 use super::refusal::Refusal;
 use super::source::{Account, Accounts, Attempt, Failure, Http};
-
-/// A source that fails for some users only is named in the log at most this often.
-const FAILURE_LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What a lookup is for, which decides how old a cached value may be.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -44,9 +42,7 @@ pub(super) struct Directory {
     account_flights: Flights<Account>,
     rules_flights: Flights<Arc<Rules>>,
     metrics: Arc<Metrics>,
-    /// The log's last word on the source is that it fails.
-    is_logged_as_failing: Cell<bool>,
-    failure_logged_at: Cell<Option<Instant>>,
+    health: RefCell<Health>,
 }
 
 impl Directory {
@@ -56,8 +52,7 @@ impl Directory {
             cache: RefCell::new(Cache::new(file.cache, Instant::now())),
             account_flights: Flights::default(),
             rules_flights: Flights::default(),
-            is_logged_as_failing: Cell::new(false),
-            failure_logged_at: Cell::new(None),
+            health: RefCell::default(),
             file,
             metrics,
         }
@@ -133,6 +128,9 @@ impl Directory {
         if let Some(found) = self.cached(key, age_max) {
             return Ok(found);
         }
+        if purpose == Purpose::Renewal && !self.health.borrow_mut().admits_renewal(Instant::now()) {
+            return Err(Refusal::unavailable("the source is down"));
+        }
         let flight = flights.borrow_mut().entry(key).or_default().clone();
         let fly = || async {
             let asked = Instant::now();
@@ -180,24 +178,16 @@ impl Directory {
         let result =
             result.unwrap_or_else(|_| Err(Failure::new(format!("no answer within {timeout:?}"))));
         self.metrics.count_lookup(began.elapsed(), result.is_err());
-        let source = &self.file.source;
+        let (source, mut health) = (&self.file.source, self.health.borrow_mut());
         match &result {
-            Ok(_) if self.is_logged_as_failing.replace(false) => {
+            Ok(_) if health.handle_answer() => {
                 log::info!(source = source.place(); "auth source works again");
             }
-            Err(error) if self.is_time_to_log_failure() => {
+            Err(error) if health.handle_failure(Instant::now()) => {
                 log::error!(source = source.place(), error:% = error; "auth source fails: clients that are not cached are refused until it answers");
-                self.is_logged_as_failing.set(true);
-                self.failure_logged_at.set(Some(Instant::now()));
             }
             _ => {}
         }
         result.map_err(|error| Refusal::unavailable(format!("the source fails: {error}")))
-    }
-
-    fn is_time_to_log_failure(&self) -> bool {
-        let last = self.failure_logged_at.get();
-        !self.is_logged_as_failing.get()
-            && last.is_none_or(|last| last.elapsed() >= FAILURE_LOG_INTERVAL)
     }
 }

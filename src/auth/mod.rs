@@ -15,6 +15,7 @@ mod certificate;
 mod config;
 mod directory;
 mod fingerprint;
+mod health;
 mod interner;
 mod list;
 mod metrics;
@@ -122,8 +123,13 @@ impl Authority {
     }
 
     fn read_source(&self) -> Result<SourceFile, String> {
+        // a file that was truncated is valid, but would delete every user or let everybody in
+        if let Some(path) = &self.settings.source_file
+            && path.metadata().is_ok_and(|file| file.len() == 0)
+        {
+            return Err(format!("{} is empty", path.display()));
+        }
         let source = SourceFile::read(&self.settings).map_err(|error| one_line(&error))?;
-        // a file that an editor has just truncated is valid, and would let everybody in
         if self.checks_logins && source.auth_mode == AuthWay::Anonymous {
             return Err(
                 "auth-mode would become 0, which admits everybody; that needs a restart".into(),

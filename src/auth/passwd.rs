@@ -22,31 +22,40 @@ use document::Document;
 /// The longest password that CONNECT can carry.
 const PASSWORD_BYTES_MAX: usize = u16::MAX as usize;
 
-/// Adds a user to a users file (--auth-ds=file), or changes or removes one.
+const HELP: &str = "\
+corqtt passwd, for the users file of --auth-ds=file
+
+usage: corqtt passwd FILE USER [--flag=value]...
+
+Adds USER to FILE, or changes the user's password. The password is asked for at a terminal; otherwise it is the first
+line of standard input. FILE is created if it is missing. A running broker reads it again at SIGHUP.
+
+  --acl FILTER=ACCESS
+        add or replace a rule; ACCESS is 0 deny, 1 read, 2 write or 3 both; may be repeated
+  --hash argon2id|bcrypt|scram
+        how the password is stored, in a file with password-hash auto; default: argon2id
+  --keep-password
+        change only the rules
+  --delete
+        remove the user
+
+example: corqtt passwd users.yml ann --acl 'plant/#=3'
+";
+
+/// The command line, as [`HELP`] describes it.
 #[derive(FromArgs)]
-#[argh(
-    help_triggers("-h", "--help"),
-    example = "{command_name} users.yml ann --acl 'plant/#=3'",
-    note = "The password is asked for at a terminal; otherwise it is the first line of standard input.",
-    note = "The file is created if it is missing. A running broker reads it again at SIGHUP."
-)]
+#[argh(help_triggers("-h", "-help", "--help"))]
 struct Command {
-    /// the users file
     #[argh(positional)]
     file: PathBuf,
-    /// the user name
     #[argh(positional)]
     user: String,
-    /// add or replace a rule; ACCESS is 0 deny, 1 read, 2 write or 3 both; may be repeated
-    #[argh(option, arg_name = "FILTER=ACCESS", from_str_fn(rule))]
+    #[argh(option, from_str_fn(rule))]
     acl: Vec<(String, Permission)>,
-    /// argon2id (default), bcrypt or scram; for a file with password-hash auto
-    #[argh(option, arg_name = "KIND", from_str_fn(new_hash))]
+    #[argh(option, from_str_fn(new_hash))]
     hash: Option<NewHash>,
-    /// change only the rules
     #[argh(switch)]
     keep_password: bool,
-    /// remove the user
     #[argh(switch)]
     delete: bool,
 }
@@ -79,7 +88,7 @@ pub(crate) fn main(words: impl Iterator<Item = OsString>) -> ExitCode {
             Ok(done) => (done, 0),
             Err(error) => (format!("{error:#}"), 1),
         },
-        Err(exit) if exit.status.is_ok() => (exit.output, 0),
+        Err(exit) if exit.status.is_ok() => (HELP.to_owned(), 0),
         Err(exit) => (
             format!(
                 "{}\n`corqtt passwd --help` shows the usage",

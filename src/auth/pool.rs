@@ -4,7 +4,7 @@
 use std::io;
 use std::sync::mpsc::{self, Receiver, SyncSender};
 use std::sync::{Arc, Mutex, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use tokio::sync::oneshot;
 
@@ -44,15 +44,17 @@ impl Pool {
     /// Runs `job` on a thread of the pool.
     ///
     /// # Errors
-    /// 0x89 if the queue is full, or the result is not there within `timeout`. A job that has not begun by then is skipped.
+    /// 0x89 if the queue is full, or the result is not there within `timeout`.
     pub(super) async fn run<T: Send + 'static>(
         &self,
         timeout: Duration,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Refusal> {
         let (reply, result) = oneshot::channel();
+        // under lasting overload the oldest job is always about to time out: begun then, every hash would be wasted
+        let begin_by = Instant::now() + timeout / 4 * 3;
         let job = Box::new(move || {
-            if !reply.is_closed() {
+            if Instant::now() < begin_by {
                 let _ = reply.send(job());
             }
         });

@@ -95,3 +95,55 @@ fn weight(Question { identity, wish, .. }: &Question) -> usize {
     let names = identity.client_id.len() + identity.username.as_deref().map_or(0, str::len);
     1 + (of_wish + names + bytes(&identity.certificate)) / BYTES_PER_WEIGHT
 }
+
+#[cfg(test)]
+mod tests {
+    use corqtt_codec::ReasonCode;
+    use corqtt_port::auth::Identity;
+    use corqtt_port::{ConnectionKey, lane};
+
+    use super::*;
+
+    fn question(wish: Wish) -> Question {
+        Question {
+            connection: ConnectionKey {
+                slot: 0,
+                generation: 0,
+            },
+            identity: Identity {
+                client_id: "c".into(),
+                username: None,
+                remote: "127.0.0.1:1".into(),
+                listener: Some(0),
+                certificate: None,
+                login: None,
+            },
+            wish,
+        }
+    }
+
+    #[test]
+    fn waiting_logins_are_bounded_by_number_and_size_but_renewals_and_wills_pass() {
+        for (bytes, waiting) in [(10, PENDING_MAX), (15 * BYTES_PER_WEIGHT, PENDING_MAX / 16)] {
+            let mut port = Port {
+                shard: 0,
+                listeners: Listeners::default(),
+                commands: lane::blocking().0,
+                metrics: Arc::default(),
+            };
+            let login = question(Wish::Continue {
+                data: Some(vec![0; bytes].into()),
+            });
+            assert!((0..waiting).all(|_| port.ask(login.clone()).is_none()));
+            assert!(matches!(
+                port.ask(login),
+                Some(Verdict::Refuse {
+                    reason: ReasonCode::SERVER_BUSY,
+                    ..
+                })
+            ));
+            assert_eq!(port.ask(question(Wish::Renew { acl: None })), None);
+            assert_eq!(port.ask(question(Wish::Publish("will".into()))), None);
+        }
+    }
+}

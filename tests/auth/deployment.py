@@ -3,12 +3,14 @@
 
 import collections
 import contextlib
+import socket
 
 import yaml
 
 from harness import V5, Deadline, unique
 from harness.broker import SpawnedBroker
 from harness.client import World
+from harness.transport import LOOPBACK
 from harness.wire import CONNACK, Wire, connect
 
 ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, UNAVAILABLE, BUSY = 0x00, 0x86, 0x87, 0x88, 0x89
@@ -28,18 +30,33 @@ def may_publish(client, topic):
     return reason < 0x80
 
 
+@contextlib.contextmanager
+def killed(server):
+    """The server is down meanwhile. Its port refuses connections, and is held so that nobody else is given it."""
+    server.kill()
+    try:
+        with socket.socket() as holder:
+            holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            holder.bind((LOOPBACK, server.port))
+            yield
+    finally:
+        server.start()
+
+
 class Site:
     """`source` has `kind` and `settings`; `more` overrides keys of its file, and `auth` keys of the broker's block."""
 
     def __init__(self, directory, source, more=None, *, blacklist=None, auth=None, **options):
-        self.source, self._more = source, more or {}
+        # on a loaded machine, a hash at a low priority takes longer than the default timeouts
+        self.source, self._more = source, {"timeout": "1m", **(more or {})}
+        patient = {"limits": {"connect-timeout": "1m"}}
         self.file, self.list = directory / "source.yml", directory / "list.yml"
         self._write()
         auth = {"way": 1, "datasource": source.kind, "conf-path": str(self.file), **(auth or {})}
         if blacklist is not None:
             self.list.write_text(yaml.safe_dump(blacklist))
             auth["blacklist-path"] = str(self.list)
-        self.broker = SpawnedBroker(conf=yaml.safe_dump({"auth": auth}), **options)
+        self.broker = SpawnedBroker(conf=yaml.safe_dump({"auth": auth, "mqtt": patient}), **options)
         self.world = World(self.broker, V5)
 
     def _write(self):

@@ -82,9 +82,10 @@ def main() -> int:
     count = parser.parse_args().logins
     users = {f"user{number}": {"password": STORED} for number in range(count)}
     source = Settings("file", {"users": users, "acl": {"probe": BOTH}})
+    default_timeout, options = {"timeout": None}, {"level": "info", "arguments": ["--storage-way=memory"]}
     with (
         tempfile.TemporaryDirectory() as directory,
-        contextlib.closing(Site(Path(directory), source, level="info", arguments=["--storage-way=memory"])) as site,
+        contextlib.closing(Site(Path(directory), source, default_timeout, **options)) as site,
     ):
         return 0 if measure(site, count) else 1
 

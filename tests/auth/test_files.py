@@ -36,7 +36,7 @@ def passwd(*arguments, password=""):
 
 @pytest.mark.parametrize(("flags", "prefix"), [((), "$argon2id$"), (("--hash=bcrypt",), "$2b$10$"), (("--hash", "scram"), "SCRAM")])
 def test_passwd_adds_changes_and_removes_a_user(open_site, flags, prefix):
-    site = open_site(Settings("file", {"timeout": "1m"}))
+    site = open_site(Settings("file", {}))
 
     def edit(*arguments, **options):
         done = passwd(site.file, "ann: #1", *arguments, **options)
@@ -53,6 +53,11 @@ def test_passwd_adds_changes_and_removes_a_user(open_site, flags, prefix):
     assert site.login(("ann: #1", " first ")) == BAD_LOGIN
     edit("--delete")
     assert client.await_closed() == NOT_AUTHORIZED
+
+
+def test_passwd_explains_itself():
+    done = passwd("--help")
+    assert done.returncode == 0 and "usage: corqtt passwd FILE USER" in done.stdout
 
 
 def test_passwd_keeps_comments_mode_and_links(tmp_path):
@@ -102,11 +107,13 @@ def test_a_bad_users_file_leaves_the_old_one_in_force(open_site):
     site.file.write_text("users:\n  ann: {password: [top-secret]}\n")
     line = site.reload()
     assert "stay as they were" in line and "source.yml:2" in line and "top-secret" not in line
+    site.file.write_text("")
+    assert "source.yml is empty" in site.reload()
     assert site.login(ann) == ACCEPTED
     assert may_publish(client, "t")
 
 
-@pytest.mark.parametrize("line_end", ["\n", "\r\n"])
+@pytest.mark.parametrize("line_end", ["\n", "\r\n", "\r"])
 def test_mosquittos_acl_file_has_mosquittos_meaning(open_site, tmp_path, line_end):
     files = MosquittoFiles(tmp_path)
     files.put("ann", "pw", {})
@@ -127,6 +134,6 @@ def test_without_mosquittos_acl_file_every_topic_is_allowed(open_site, tmp_path)
 
 def test_a_password_that_cannot_be_checked_in_time_is_told_to_retry_whether_the_user_exists_or_not(open_site):
     slow = "$2b$13$" + "." * 53
-    site = open_site(Settings("file", {"timeout": "20ms", "users": {"ann": {"password": slow}}}))
+    site = open_site(Settings("file", {"users": {"ann": {"password": slow}}}), {"timeout": "20ms"})
     assert [site.login((name, "pw")) for name in ("nobody", "ann")] == [BUSY, BUSY]
     assert site.broker.metric("corqtt_auth_logins_total", result="busy") == 2

@@ -6,7 +6,7 @@ import ssl
 
 import pytest
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, may_publish
+from auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, killed, may_publish
 from auth.service import Reply, Service
 from auth.sources import Settings
 from harness import certificates, unique
@@ -98,9 +98,8 @@ def test_a_login_is_cached_only_if_asked_for(open_site, service, cached):
 
 def test_a_failure_does_not_show_the_url_with_the_password(open_site, service):
     site = open_site(source(service, "?token=service-secret"), {"method": "get"})
-    service.kill()
-    assert site.cause(("ann", "client-secret"))[0] == UNAVAILABLE
-    service.start()
+    with killed(service):
+        assert site.cause(("ann", "client-secret"))[0] == UNAVAILABLE
     site.broker.await_line("auth source fails")
     assert "-secret" not in "".join(site.broker.lines)
 

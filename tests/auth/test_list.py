@@ -3,7 +3,7 @@
 
 import yaml
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, UNAVAILABLE, eventually, may_publish
+from auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, UNAVAILABLE, eventually, killed, may_publish
 from auth.sources import BOTH, DENY, READ, WRITE, sample
 
 
@@ -57,11 +57,8 @@ def test_a_part_whose_mode_is_0_is_not_asked(open_site):
 def test_a_client_that_the_list_decides_alone_needs_no_source(open_site, sources):
     entries = {"auth": [{"username": "ops", "allow": True}], "acl": [{"username": "ops", "filters": {"#": READ}}]}
     site = open_site(sources("http"), blacklist=entries)
-    site.source.server.kill()
-    try:
+    with killed(site.source.server):
         assert (site.login(("ops", None)), site.login(("ann", "pw"))) == (ACCEPTED, UNAVAILABLE)
-    finally:
-        site.source.server.start()
 
 
 def test_sighup_applies_a_new_list_and_keeps_the_old_one_if_the_new_one_is_bad(open_site):

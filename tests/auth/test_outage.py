@@ -8,20 +8,11 @@ from threading import Event
 
 import pytest
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, eventually, may_publish
+from auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, eventually, killed, may_publish
 from auth.sources import BOTH, each
 from harness import V311, unique
 
 servers = pytest.mark.parametrize("name", each("redis", "postgresql", "mariadb", "mysql", "http"))
-
-
-@contextlib.contextmanager
-def killed(server):
-    server.kill()
-    try:
-        yield
-    finally:
-        server.start()
 
 
 @contextlib.contextmanager

@@ -59,7 +59,7 @@ def test_password_and_database_of_redis(open_site):
 
 
 def test_a_crowd_with_one_name_causes_one_lookup_of_each_kind(open_site, redis):
-    site = open_site(redis, {"timeout": "1m"})
+    site = open_site(redis)
     ann, metric = site.user({"#": BOTH}), site.broker.metric
     eventually(lambda: metric("corqtt_auth_source_seconds_count") == 1, "the broker has probed its source")
     with contextlib.ExitStack() as stack:
@@ -107,6 +107,6 @@ def test_the_cache_is_bounded(open_site, redis):
 
 def test_a_reload_cannot_turn_the_check_of_passwords_off(open_site, redis):
     site = open_site(redis)
-    site.file.write_text("")
+    site.file.write_text("acl-mode: 1")
     assert "auth-mode would become 0" in site.reload()
     assert site.login(("nobody", "guess")) == BAD_LOGIN

@@ -69,8 +69,12 @@ impl Policy {
             .directory
             .account(accounts, name, Purpose::WrongPassword)
             .await?;
-        let (salt, rounds) = match account.value.password().ok().and_then(stored_verifier) {
-            Some(verifier) => (verifier.salt, verifier.rounds),
+        let stored = account.value.password().ok();
+        let (salt, rounds) = match stored.and_then(stored_verifier) {
+            Some(verifier) => {
+                self.decoy.replace(stored.cloned());
+                (verifier.salt, verifier.rounds)
+            }
             None => {
                 let typical = stored_verifier(&self.decoy(accounts));
                 (

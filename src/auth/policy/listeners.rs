@@ -8,7 +8,7 @@ use corqtt_shards::Listener;
 use crate::settings::{AuthWay, Settings};
 
 /// By a listener's place in the shards' configuration. `None`: the `auth-mode` of the source's file applies.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(in crate::auth) struct Listeners(Arc<[Option<AuthWay>]>);
 
 impl Listeners {

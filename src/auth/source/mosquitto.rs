@@ -70,10 +70,10 @@ fn each_line(field: &Field<'_>, mut visit: impl FnMut(&str) -> Result<(), &'stat
         return;
     };
     let text = match side_file::read_text(&path) {
-        Ok(text) => text,
+        Ok(text) => text.replace("\r\n", "\n"),
         Err(error) => return field.refuse(format_args!("cannot read {}: {error}", path.display())),
     };
-    for (number, line) in (1..).zip(text.lines().map(str::trim_ascii)) {
+    for (number, line) in (1..).zip(text.split(['\n', '\r']).map(str::trim_ascii)) {
         if !line.is_empty()
             && !line.starts_with('#')
             && let Err(problem) = visit(line)
