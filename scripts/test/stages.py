@@ -71,7 +71,9 @@ def lint(_full: bool) -> Iterator[Job]:
 def unit(_full: bool) -> Iterator[Job]:
     """cargo test of the workspace, and a store on a disk that is full"""
     test = ["cargo", "test", *CARGO_FLAGS]
-    yield Job("unit", [*test, "--no-fail-fast"], Load.EXCLUSIVE, [tools.UNIT_TESTS, tools.REDIS], count=count_cargo)
+    # The long tests mostly wait for timers, so there are more threads than a small machine has cores.
+    threads = {"RUST_TEST_THREADS": str(max(4, len(os.sched_getaffinity(0))))}
+    yield Job("unit", [*test, "--no-fail-fast"], needs=[tools.UNIT_TESTS, tools.REDIS], env=threads, count=count_cargo)
 
     # The small file system exists only in the test's mount namespace.
     mount = 'mkdir -p "$0" && mount -t tmpfs -o size=160m tmpfs "$0" && exec "$@"'
@@ -81,9 +83,8 @@ def unit(_full: bool) -> Iterator[Job]:
     yield Job(
         "full-disk",
         [*unshare, "sh", "-c", mount, disk, *test, "--lib", "--", "--ignored", "a_disk_that_is_really_full"],
-        Load.EXCLUSIVE,
-        [tools.UNIT_TESTS],
-        {"CORQTT_TEST_SMALL_DISK": disk},
+        needs=[tools.UNIT_TESTS],
+        env={"CORQTT_TEST_SMALL_DISK": disk},
         count=count_cargo,
         skip=None if may_mount else "mounting a file system needs root or user namespaces",
     )
