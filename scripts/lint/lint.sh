@@ -30,7 +30,7 @@ lint_python() {
 
 lint_shell() {
   find_files '*.sh' .ci/run
-  shellcheck -- "${FILES[@]}"
+  shellcheck --external-sources -- "${FILES[@]}"
 }
 
 # go vet takes packages, so it checks each package that has a file which is not exempt.
