@@ -849,7 +849,8 @@ impl Machine {
             // what is said of it may have waited for long, on a node that was cut off. Who did not know of a session that is kept
             // does not end it
             let is_earlier = row.holder().is_some() || row.at_ms >= new.at_ms;
-            if is_elsewhere && row.epoch > since && is_earlier {
+            let is_other_users = row.user.is_some() && row.user != new.user;
+            if is_elsewhere && row.epoch > since && (is_earlier || is_other_users) {
                 return self.take(node, client_id, new.boot, connection);
             }
         }

@@ -580,15 +580,41 @@ fn a_connection_that_is_told_after_a_later_claim_of_its_node_is_late() {
 }
 
 #[test]
-fn another_user_does_not_get_a_client_id() {
+fn a_client_id_goes_to_the_first_user_and_to_no_other() {
     let mut cluster = Cluster::new();
     cluster.claim(A, "c", false, 3600);
     let answer = cluster.apply(Entry::Claim(Claim {
-        user: Some("mallory".into()),
-        ..claim(B, "c", 1, true, 0)
+        user: Some("ann".into()),
+        ..claim(A, "c", 2, false, 3600)
     }));
-    assert_eq!(answer, Answer::Claim(Verdict::OtherUser));
-    assert_eq!(cluster.outputs(), []);
+    assert!(matches!(answer, Answer::Claim(Verdict::Granted { .. })));
+    cluster.outputs();
+    for (number, user) in [(1, Some("mallory".into())), (2, None)] {
+        let answer = cluster.apply(Entry::Claim(Claim {
+            user,
+            ..claim(B, "c", number, true, 0)
+        }));
+        assert_eq!(answer, Answer::Claim(Verdict::OtherUser));
+        assert_eq!(cluster.outputs(), []);
+    }
+}
+
+#[test]
+fn another_user_at_a_node_that_lags_does_not_end_a_connection() {
+    let mut cluster = Cluster::new();
+    let since = cluster.index;
+    for (node, user, at_ms) in [(A, "ann", 1), (B, "mallory", 2)] {
+        let connected = Delta::Connected {
+            client_id: "c".into(),
+            user: Some(user.into()),
+            connection: 1,
+            since,
+            at_ms,
+        };
+        cluster.deltas(node, 1, 1, &[connected]);
+    }
+    let row = cluster.machines[1].client("c").expect("it is connected");
+    assert_eq!(row.connected, Some((A, 1)));
 }
 
 #[test]
