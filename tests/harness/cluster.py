@@ -63,7 +63,8 @@ def free_ports(count):
 class Cluster:
     """Nodes of one cluster; the first founds it, and is the seed of the others. `cluster` is what its block says beside;
     with `network` (`harness.namespaces`) each has a network of its own. `at_once`: the first does not spend seconds on
-    asking for a cluster that is there already. `redis` is shared by all, for the store of that name."""
+    asking for a cluster that is there already. `redis` is shared by all, for the store of that name. `more` are further
+    blocks of the settings file."""
 
     def __init__(
         self, count, *, directory, places=None, store="redb", redis=None, cluster=None, network=None, at_once=False, **settings
@@ -113,7 +114,7 @@ class Cluster:
         store = store_flags(self.store, directory / "store", self.redis, cluster["node-name"])
         settings = {**self.settings, **settings}
         mqtt = {"options": {"sys-topic-resend-interval": 1}, **settings.pop("mqtt", {})}
-        conf = yaml.safe_dump({"cluster": cluster, "mqtt": mqtt})
+        conf = yaml.safe_dump({"cluster": cluster, "mqtt": mqtt, **settings.pop("more", {})})
         if self.network:
             settings["prefix"] = (*self.network.prefix(place), *settings.get("prefix", ()))
         return SpawnedBroker(conf=conf, arguments=store, **settings)
