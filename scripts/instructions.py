@@ -1,0 +1,92 @@
+#!/usr/bin/env python3
+# SPDX-License-Identifier: Apache-2.0
+"""Instructions per delivered message of one or more brokers, counted by callgrind.
+
+    scripts/instructions.py --load 'p2p --qos=0' old=path/to/corqtt 'new=target/release/corqtt --some-flag'
+
+Each broker runs with one shard and the memory store under each load of corqtt-bench (CORQTT_BENCH). The count begins
+when the broker is ready. Ratios refer to the first broker.
+"""
+
+import argparse
+import os
+import re
+import shlex
+import socket
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.request
+from pathlib import Path
+
+LOADS = ["p2p --qos=0", "p2p --qos=1", "fan-out --qos=0"]
+START_SECONDS = 60
+
+
+def free_port() -> int:
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        return server.getsockname()[1]
+
+
+def fetch(port: int, path: str) -> str:
+    with urllib.request.urlopen(f"http://127.0.0.1:{port}{path}", timeout=START_SECONDS) as answer:
+        return answer.read().decode()
+
+
+def await_ready(broker: subprocess.Popen, http: int) -> None:
+    end = time.monotonic() + START_SECONDS
+    while broker.poll() is None and time.monotonic() < end:
+        try:
+            fetch(http, "/readyz")
+        except OSError:
+            time.sleep(0.1)
+        else:
+            return
+    sys.exit(f"the broker did not start: {shlex.join(broker.args)}")
+
+
+def measure(command: str, load: str, bench: str, seconds: float) -> float:
+    """Instructions of all threads of the broker per message that it sent."""
+    tcp, http = free_port(), free_port()
+    flags = ["--shards=1", "--runtime=epoll", "--storage-way=memory", "--level=error", "--ws=off"]
+    flags += [f"--tcp=127.0.0.1:{tcp}", f"--http=127.0.0.1:{http}"]
+    with tempfile.TemporaryDirectory() as directory:
+        counts = Path(directory, "callgrind.out")
+        valgrind = ["valgrind", "--quiet", "--tool=callgrind", f"--callgrind-out-file={counts}"]
+        with subprocess.Popen([*valgrind, *shlex.split(command), *flags]) as broker:
+            try:
+                await_ready(broker, http)
+                control = ["callgrind_control", str(broker.pid)]
+                subprocess.run([*control, "--zero"], check=True, capture_output=True)
+                run = [f"--target=broker=127.0.0.1:{tcp}", "--warmup=0", f"--duration={seconds}", "--stall=60"]
+                subprocess.run([bench, *shlex.split(load), *run], check=True, stdout=subprocess.DEVNULL)
+                subprocess.run([*control, "--dump"], check=True, capture_output=True)
+                messages = re.search(r"^messages_sent (\d+)$", fetch(http, "/metrics"), re.MULTILINE)
+            finally:
+                broker.kill()
+        instructions = re.search(r"^summary: (\d+)", Path(f"{counts}.1").read_text(), re.MULTILINE)
+    if not messages or not instructions:
+        sys.exit("the broker's metrics or callgrind's output lack the count")
+    return int(instructions[1]) / int(messages[1])
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("brokers", nargs="+", metavar="NAME=COMMAND")
+    parser.add_argument("--load", action="append", help=f"a command of corqtt-bench, repeatable; default: {LOADS}")
+    parser.add_argument("--seconds", type=float, default=3, help="of each load")
+    arguments = parser.parse_args()
+    bench = os.environ.get("CORQTT_BENCH") or f"{os.environ.get('CARGO_TARGET_DIR', 'target')}/release/corqtt-bench"
+    for load in arguments.load or LOADS:
+        print(load)
+        first = None
+        for broker in arguments.brokers:
+            name, _, command = broker.partition("=")
+            instructions = measure(command, load, bench, arguments.seconds)
+            first = first or instructions
+            print(f"  {name:12} {instructions:8.1f} instructions per message  {instructions / first:.3f}", flush=True)
+
+
+if __name__ == "__main__":
+    main()
