@@ -6,6 +6,7 @@
 //!  shards ◄─ inboxes ─ cluster's thread: Exchange ◄── CoreEvent (tables), streams (messages)
 //! ```
 
+pub(crate) mod secrets;
 mod wills;
 
 use std::net::SocketAddr;
@@ -787,7 +788,7 @@ impl Member {
 
 fn credentials(files: &Files) -> anyhow::Result<Credentials> {
     let secrets = match &files.secret {
-        Some(path) => secrets(path)?,
+        Some(path) => secrets::read(path)?,
         None => vec![NO_SECRET.to_owned()],
     };
     let certificates = files.tls.as_ref().map(tls::identity).transpose();
@@ -863,20 +864,6 @@ fn hold(clients: &mut OwnClients, said: Said) {
         let user = username.as_deref().map(Into::into);
         clients.hold((*client_id).into(), user, expiry_secs);
     }
-}
-
-/// One secret per line; the first is shown, all are accepted.
-fn secrets(path: &Path) -> anyhow::Result<Vec<String>> {
-    let shown = path.display();
-    let text = std::fs::read_to_string(path)
-        .with_context(|| format!("--cluster-secret-file: {shown} cannot be read"))?;
-    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty());
-    let secrets: Vec<String> = lines.map(ToOwned::to_owned).collect();
-    anyhow::ensure!(
-        !secrets.is_empty(),
-        "--cluster-secret-file: {shown} has no secret in it; write one of at least 16 characters on a line of its own"
-    );
-    Ok(secrets)
 }
 
 #[cfg(test)]

@@ -730,7 +730,16 @@ fn unusable(cpus: &[usize]) -> Option<usize> {
 pub fn missing_here(settings: &Settings) -> Vec<anyhow::Error> {
     let placed = placement(settings);
     let shards = placed.as_ref().map_or(1, |(shards, _)| *shards);
-    let checks = [placed.err(), runtime(settings, shards).err()];
+    let secret_file = settings
+        .cluster
+        .as_ref()
+        .and_then(|of| of.secret_file.as_deref());
+    let secrets = secret_file.map(crate::cluster::secrets::read);
+    let checks = [
+        placed.err(),
+        runtime(settings, shards).err(),
+        secrets.and_then(Result::err),
+    ];
     checks.into_iter().flatten().collect()
 }
 
