@@ -734,7 +734,7 @@ pub fn missing_here(settings: &Settings) -> Vec<anyhow::Error> {
         .cluster
         .as_ref()
         .and_then(|of| of.secret_file.as_deref());
-    let secrets = secret_file.map(crate::cluster::secrets::read);
+    let secrets = secret_file.map(cluster::secrets::read);
     let checks = [
         placed.err(),
         runtime(settings, shards).err(),
