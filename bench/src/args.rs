@@ -547,6 +547,50 @@ pub(crate) const COMMANDS: &[Command] = &[
         ],
     },
     Command {
+        name: "storm",
+        about: "a fleet with wills and subscriptions connects to a cluster all at once; prints its figures as JSON",
+        positional: "",
+        flags: &[&[
+            flag(
+                "node",
+                "host:port",
+                "",
+                "a node of the cluster; once for each",
+            ),
+            flag(
+                "clients",
+                "N",
+                "10000",
+                "devices, spread evenly over the nodes",
+            ),
+            flag(
+                "name",
+                "TEXT",
+                "device",
+                "begins their client ids and topics",
+            ),
+            flag(
+                "expiry",
+                "SECONDS",
+                "3600",
+                "of their sessions; 0 for clean ones",
+            ),
+            flag(
+                "shift",
+                "N",
+                "0",
+                "each device connects so many nodes further on",
+            ),
+            flag("at-most", "SECONDS", "60", "give up after this time"),
+            flag(
+                "hold",
+                "",
+                "",
+                "stay connected after the figures, until stdin ends",
+            ),
+        ]],
+    },
+    Command {
         name: "fsync",
         about: "what the disk does by itself: writes with an fdatasync each, as JSON",
         positional: "DIR",

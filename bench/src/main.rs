@@ -12,6 +12,7 @@
 //!           transport: nothing, tls, websocket           disturb -> probe, a load beside it
 //!
 //! overload: hiccup, burst, broadcast, each with clients that have no part in it
+//! storm: a fleet connects to a cluster
 //! fsync: what the disk does by itself
 //! ```
 //!
@@ -39,6 +40,7 @@ mod report;
 mod retained;
 mod scenario;
 mod stats;
+mod storm;
 mod stresser;
 mod suite;
 mod target;
@@ -92,6 +94,7 @@ fn run() -> Result<bool> {
         "probe" => run_probe(&args),
         "disturb" => run_disturb(&args),
         "hiccup" | "burst" | "broadcast" => Ok(print_figures(&overload::run(&args)?)),
+        "storm" => storm::run(&args),
         "fsync" => run_fsync(&args),
         "certificates" => make_certificates(&args),
         _ => run_compare(&args),

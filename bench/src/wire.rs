@@ -156,6 +156,17 @@ const SESSION_EXPIRY_SECS: u32 = 3600;
 
 /// `login`: user name and password.
 pub(crate) fn connect(out: &mut Vec<u8>, hello: &Hello, login: Option<(&str, Option<&str>)>) {
+    connect_with(out, hello, login, SESSION_EXPIRY_SECS, None);
+}
+
+/// `expiry_secs` is that of a persistent 5.0 session. `will` is topic and payload of a will with QoS 1.
+pub(crate) fn connect_with(
+    out: &mut Vec<u8>,
+    hello: &Hello,
+    login: Option<(&str, Option<&str>)>,
+    expiry_secs: u32,
+    will: Option<(&str, &str)>,
+) {
     let (user, password) = login.map_or((None, None), |(user, password)| (Some(user), password));
     let mut body = Vec::with_capacity(32 + hello.client_id.len());
     put_text(&mut body, "MQTT");
@@ -166,6 +177,7 @@ pub(crate) fn connect(out: &mut Vec<u8>, hello: &Hello, login: Option<(&str, Opt
     body.push(
         u8::from(user.is_some()) << 7
             | u8::from(password.is_some()) << 6
+            | will.map_or(0, |_| 0x0c)
             | u8::from(hello.clean) << 1,
     );
     body.extend_from_slice(&hello.keep_alive_secs.to_be_bytes());
@@ -174,10 +186,17 @@ pub(crate) fn connect(out: &mut Vec<u8>, hello: &Hello, login: Option<(&str, Opt
             body.push(0);
         } else {
             body.extend_from_slice(&[5, 0x11]);
-            body.extend_from_slice(&SESSION_EXPIRY_SECS.to_be_bytes());
+            body.extend_from_slice(&expiry_secs.to_be_bytes());
         }
     }
     put_text(&mut body, &hello.client_id);
+    if let Some((topic, payload)) = will {
+        if hello.protocol == Protocol::V5 {
+            body.push(0);
+        }
+        put_text(&mut body, topic);
+        put_text(&mut body, payload);
+    }
     for text in user.into_iter().chain(password) {
         put_text(&mut body, text);
     }

@@ -1,0 +1,130 @@
+// SPDX-License-Identifier: Apache-2.0
+
+//! Clients that are connected before a storm. At each node one publishes with QoS 1 to a persistent session at the next node,
+//! so that its PUBACK depends on the lease, a link and a store.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anyhow::{Result, bail, ensure};
+use hdrhistogram::Histogram;
+
+use super::read_packets;
+use crate::clock::{self, SECOND_NS};
+use crate::link::{Link, Poller};
+use crate::opening::SCRATCH_BYTES;
+use crate::transport::Dial;
+use crate::wire::{self, Hello, Protocol, STAMP_BYTES, Template, kind};
+
+const PROTOCOL: Protocol = Protocol::V311;
+/// Between two messages of a publisher. It is an open loop: latency counts from the time that a message was due.
+const PERIOD_NS: u64 = SECOND_NS / 100;
+/// How long the last PUBACKs are waited for.
+const PATIENCE_NS: u64 = 60 * SECOND_NS;
+
+struct Client {
+    link: Link,
+    /// `None`: it subscribes.
+    message: Option<Template>,
+    /// When each message without a PUBACK was due.
+    unacknowledged: VecDeque<u64>,
+}
+
+pub(super) struct Bystanders {
+    clients: Vec<Client>,
+}
+
+impl Bystanders {
+    pub(super) fn connect(nodes: &[Dial]) -> Result<Self> {
+        let run = clock::now_ns() as u32;
+        let mut clients = Vec::new();
+        for (number, node) in nodes.iter().enumerate() {
+            let topic = format!("bystander/{run:08x}/{number}");
+            let hello = |role: &str, clean| Hello {
+                protocol: PROTOCOL,
+                client_id: format!("{role}-{run:08x}-{number}"),
+                clean,
+                keep_alive_secs: 0,
+            };
+            let next = &nodes[(number + 1) % nodes.len()];
+            let mut subscriber = Link::open(next, &hello("subscriber", false))?;
+            subscriber.subscribe(std::slice::from_ref(&topic), 1)?;
+            let publisher = Link::open(node, &hello("publisher", true))?;
+            let message = Template::new(PROTOCOL, &topic, 1, run, 0, STAMP_BYTES);
+            let pair = [(subscriber, None), (publisher, Some(message))];
+            clients.extend(pair.map(|(link, message)| Client {
+                link,
+                message,
+                unacknowledged: VecDeque::new(),
+            }));
+        }
+        Ok(Self { clients })
+    }
+
+    /// Publishes until `is_over`, and waits for the last PUBACKs. Returns the latencies of all (ns).
+    pub(super) fn publish(mut self, is_over: &AtomicBool) -> Result<Histogram<u64>> {
+        let mut latencies = Histogram::new_with_bounds(1, 10 * PATIENCE_NS, 3)?;
+        let mut scratch = vec![0; SCRATCH_BYTES];
+        let mut poller = Poller::new()?;
+        for (token, client) in self.clients.iter().enumerate() {
+            poller.add(&client.link, token)?;
+        }
+        let (mut sent, mut due_ns) = (0, clock::now_ns());
+        loop {
+            let (now_ns, goes_on) = (clock::now_ns(), !is_over.load(Ordering::Relaxed));
+            if goes_on && due_ns <= now_ns {
+                for client in &mut self.clients {
+                    client.send(sent, due_ns)?;
+                }
+                (sent, due_ns) = (sent + 1, due_ns + PERIOD_NS);
+            }
+            let is_done = |client: &Client| client.unacknowledged.is_empty();
+            if !goes_on && self.clients.iter().all(is_done) {
+                break;
+            }
+            ensure!(now_ns < due_ns + PATIENCE_NS, "a PUBACK never came");
+            let timeout_ns = match goes_on {
+                true => due_ns.saturating_sub(now_ns),
+                false => PERIOD_NS,
+            };
+            for at in 0..poller.wait(timeout_ns)? {
+                let (token, _, _) = poller.event(at);
+                self.clients[token].receive(&mut scratch, &mut latencies)?;
+            }
+        }
+        for client in self.clients {
+            client.link.close();
+        }
+        Ok(latencies)
+    }
+}
+
+impl Client {
+    fn send(&mut self, number: u64, due_ns: u64) -> Result<()> {
+        if let Some(message) = &self.message {
+            let packet_id = (number % u64::from(u16::MAX)) as u16 + 1;
+            message.put(&mut self.link.out, packet_id, number, due_ns);
+            self.unacknowledged.push_back(due_ns);
+            self.link.flush()?;
+        }
+        Ok(())
+    }
+
+    fn receive(&mut self, scratch: &mut [u8], latencies: &mut Histogram<u64>) -> Result<()> {
+        read_packets(&mut self.link, scratch, |out, first, body| {
+            if first >> 4 == kind::PUBLISH {
+                let packet_id = wire::delivery(first, body, PROTOCOL)?.packet_id;
+                wire::ack(out, kind::PUBACK, packet_id);
+            } else if first >> 4 == kind::PUBACK
+                && let Some(due_ns) = self.unacknowledged.pop_front()
+            {
+                latencies.saturating_record(clock::now_ns() - due_ns);
+            } else {
+                bail!("the broker sent a packet with first byte {first:#04x}");
+            }
+            Ok(())
+        })?;
+        self.link.flush()?;
+        Ok(())
+    }
+}
