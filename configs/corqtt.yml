@@ -324,6 +324,10 @@ mqtt:
   # from its founding on
   # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 60 seconds
   #lease: 2s
+  # time that a node has to answer the raft leader; the default suits round trips up to 200 ms; a dead leader
+  # is replaced after 4 to 7 times this; set it equally on every node
+  # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of milliseconds, from 100 to 2000 milliseconds
+  #raft-timeout: 250ms
   # time after which a node that is cut off closes connections of persistent sessions
   # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 3600 seconds
   #fence-timeout: 10s

@@ -6,6 +6,7 @@
 //!  shards ◄─ inboxes ─ cluster's thread: Exchange ◄── CoreEvent (tables), streams (messages)
 //! ```
 
+mod claims;
 pub(crate) mod secrets;
 mod wills;
 
@@ -17,16 +18,16 @@ use std::time::Duration;
 
 use anyhow::Context;
 use corqtt_cluster::{
-    Answer, Boot, Bootstrap, Carried, Carrier, Claim, Core, CoreEvent, CoreSettings, Credentials,
-    Delta, Entry, Exchange, Farewell, HandOvers, Holder, MEMBERS_MAX, Output, OwnClients, OwnRows,
-    OwnWills, Proposer, Shards, Timeouts, Verdict, Way, Will, Wish, encode_will,
+    Boot, Bootstrap, Carried, Carrier, ClientEntry, Core, CoreEvent, CoreSettings, Credentials,
+    Delta, Exchange, Farewell, HandOvers, Holder, MEMBERS_MAX, Output, OwnClients, OwnRows,
+    OwnWills, Proposer, RaftTiming, Shards, Timeouts, Will, encode_will,
 };
 use corqtt_port::calendar::Calendar;
-use corqtt_port::claims::{self, Lease, Said, Told};
+use corqtt_port::claims::{Lease, Said, Told};
 use corqtt_port::copies::{Copies, Difference};
 use corqtt_port::estate::Estates;
 use corqtt_port::handover::Fate;
-use corqtt_port::kernel::{boottime_ns, wall_ms};
+use corqtt_port::kernel::boottime_ns;
 use corqtt_port::lane::{self, Receiver, Sender};
 use corqtt_port::routes::{Batch, Mark};
 use corqtt_shards::ToShard;
@@ -206,7 +207,8 @@ impl Cluster {
         let cpu = node.cpu;
         let core = core_settings(settings, node.name, node.directory, credentials)?;
         let member = Member::new(node, &lanes, settings.link_stall, tell)?;
-        let core = Core::start(core, member.rows(), member.ear(), member.carrier())?;
+        let timing = RaftTiming::new(settings.raft_timeout);
+        let core = Core::start_with(core, timing, member.rows(), member.ear(), member.carrier())?;
         let proposer = core.proposer();
         if let Some(cpu) = cpu {
             proposer.spawn(async move { pin(cpu) });
@@ -468,125 +470,16 @@ impl Member {
 
     /// Proposes a ban, or its end; all nodes hear of it when it is applied.
     async fn ban(&self, proposer: &Proposer, client_id: &str, banned: bool) {
-        let entry = Entry::Ban {
+        let entry = ClientEntry::Ban {
             client_id: client_id.into(),
             is_banned: banned,
         };
-        if let Err(error) = proposer.propose(&entry, self.claim_max).await {
+        let proposing = proposer.propose_batched(entry, self.queued_max(), self.claim_max);
+        if let Err(error) = proposing.await {
             log::warn!(client = client_id, banned = banned, error:% = error; "a ban was not agreed on in time");
             let banned = proposer.is_banned(client_id);
             self.tell(client_id, |client_id| Told::Ban { client_id, banned });
         }
-    }
-
-    fn claim(self: &Arc<Self>, proposer: &Proposer, asked: claims::Claim) {
-        if proposer.is_behind() {
-            return self.answer(&asked, claims::Verdict::Behind);
-        }
-        let wish = Wish {
-            client_id: (*asked.client_id).into(),
-            user: asked.username.as_deref().map(Into::into),
-            clean_start: asked.clean_start,
-            expiry_secs: asked.expiry_secs,
-        };
-        let (row, applied) = proposer.client(&asked.client_id);
-        let (me, now_ms) = (proposer.me(), wall_ms());
-        let way = lock(&self.clients).wish(me, wish, row.as_ref(), applied, now_ms);
-        match way {
-            Way::At(number, delta) => {
-                proposer.push(vec![delta]);
-                let clean_start = true;
-                let granted = claims::Verdict::Granted {
-                    number,
-                    clean_start,
-                };
-                self.answer(&asked, granted);
-            }
-            Way::Nowhere => self.answer(&asked, claims::Verdict::Unknown),
-            // there is nobody to agree with
-            Way::Claim(claim) if !self.lease.is_current() => {
-                lock(&self.clients).answered(proposer.me(), &claim, None);
-                self.answer(&asked, claims::Verdict::Unknown);
-            }
-            Way::Claim(claim) => {
-                let (member, asking) = (self.clone(), proposer.clone());
-                proposer.spawn(async move { member.agree(&asking, &asked, claim).await });
-            }
-        }
-    }
-
-    /// Proposes a claim, and tells the shard: in time, or that it is not known. Then nobody waits for it any more, and it
-    /// must not be granted later, when the client is elsewhere.
-    async fn agree(&self, proposer: &Proposer, asked: &claims::Claim, claim: Claim) {
-        let mut entry = Entry::Claim(claim.clone());
-        let mut is_answered = false;
-        loop {
-            match proposer.propose(&entry, self.claim_max).await {
-                Ok(agreed) if proposer.applied_here(agreed.index).await => {
-                    let mut verdict = self.claim_agreed(proposer, &claim, &agreed.answer);
-                    if !is_answered
-                        && verdict == claims::Verdict::HeldElsewhere
-                        && let Some(hand_overs) = self.hand_overs.get()
-                        && hand_overs.bring(&asked.client_id, self.claim_max).await
-                    {
-                        verdict = claims::Verdict::Again;
-                    }
-                    if !is_answered || matches!(verdict, claims::Verdict::Granted { .. }) {
-                        self.answer(asked, verdict);
-                    }
-                    return;
-                }
-                Ok(_) => return,
-                Err(error) => {
-                    if !is_answered {
-                        log::warn!(client = &*asked.client_id, error:% = error; "a client id was not agreed on in time");
-                        self.answer(asked, claims::Verdict::Unknown);
-                        is_answered = true;
-                        entry = Entry::Unclaimed {
-                            node: claim.node,
-                            boot: claim.boot,
-                            number: claim.number,
-                        };
-                    }
-                }
-            }
-            tokio::time::sleep(RETRY).await;
-            if lock(&self.clients).boot() != Some(claim.boot) {
-                return;
-            }
-        }
-    }
-
-    /// This node has applied a claim, and what came before it.
-    fn claim_agreed(&self, proposer: &Proposer, claim: &Claim, answer: &Answer) -> claims::Verdict {
-        let (row, _) = proposer.client(&claim.client_id);
-        let lives = lock(&self.clients).answered(proposer.me(), claim, row.as_ref());
-        if !lives && matches!(answer, Answer::Claim(Verdict::Granted { .. })) {
-            // whoever took it over ended a connection that never was
-            proposer.push(vec![Delta::Disconnected {
-                client_id: claim.client_id.clone(),
-                connection: claim.connection,
-            }]);
-        }
-        match answer {
-            Answer::Claim(Verdict::Granted { .. }) if lives => claims::Verdict::Granted {
-                number: claim.connection,
-                clean_start: claim.clean_start,
-            },
-            Answer::Claim(Verdict::HeldBy(_)) => claims::Verdict::HeldElsewhere,
-            Answer::Claim(Verdict::OtherUser) => claims::Verdict::OtherUser,
-            // the client is elsewhere meanwhile, or this start is over
-            _ => claims::Verdict::Unknown,
-        }
-    }
-
-    fn answer(&self, asked: &claims::Claim, verdict: claims::Verdict) {
-        let told = Told::Verdict {
-            connection: asked.connection,
-            client_id: asked.client_id.clone(),
-            verdict,
-        };
-        self.inboxes[usize::from(asked.shard.0)].push(ToShard::Told(told));
     }
 
     /// Tells the shard that a client id belongs to.
@@ -873,7 +766,7 @@ pub(crate) mod tests {
     use std::time::Instant;
 
     use corqtt_cluster::{Applied, CoreStatus, MemberStatus, NodeId, NodeRow, Tags};
-    use corqtt_port::ConnectionKey;
+    use corqtt_port::{ConnectionKey, claims};
 
     use super::*;
     use crate::settings::Settings;

@@ -10,7 +10,7 @@ use crate::entry::{Boot, Claim, Delta, NodeId};
 use crate::machine::{ClientRow, Kind};
 
 /// Claims of one node that have no answer; beyond, clients are told to come again.
-const OPEN_MAX: usize = 10_000;
+const OPEN_MAX: usize = 50_000;
 
 /// A session that this node holds.
 #[derive(Clone, Debug)]
@@ -146,7 +146,7 @@ impl OwnClients {
                 || row.user != wish.user
         });
         // two of one client would be judged in any order
-        if self.open.len() >= OPEN_MAX || self.waiting.contains(&wish.client_id) {
+        if self.waiting.contains(&wish.client_id) {
             return Way::Nowhere;
         }
         if wish.clean_start && wish.expiry_secs == 0 && !is_anothers {
@@ -164,7 +164,7 @@ impl OwnClients {
             }
             return Way::At(number, connected);
         }
-        let Some(boot) = self.boot else {
+        let Some(boot) = self.boot.filter(|_| self.open.len() < OPEN_MAX) else {
             return Way::Nowhere;
         };
         self.claim += 1;

@@ -8,6 +8,9 @@ use std::time::Duration;
 use compact_str::CompactString;
 use serde::{Deserialize, Serialize};
 
+use crate::batch::ClientEntry;
+use crate::level::ProtocolLevel;
+
 /// A node's raft id: drawn once, kept with its raft log, never used again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct NodeId(pub NonZeroU64);
@@ -284,6 +287,20 @@ pub enum Entry {
         /// Its outboxes are empty too, and so are those for it: nothing can come of it any more.
         is_wound_up: bool,
     },
+    /// Every member speaks this level, and the cluster uses it from now on. A lower level than the cluster's has no effect.
+    ProtocolLevel(ProtocolLevel),
+    /// Entries of different clients, applied in order with one index. Needs [`ProtocolLevel::BATCHES`].
+    Batch(Vec<ClientEntry>),
+}
+
+impl Entry {
+    /// The oldest format that has this kind of entry. It is written in that one, so that older releases can read it.
+    const fn version(&self) -> u8 {
+        match self {
+            Self::ProtocolLevel(_) | Self::Batch(_) => 2,
+            _ => 1,
+        }
+    }
 }
 
 /// How far a hand-over is. The last three end it; the first of them in the log wins.
@@ -304,8 +321,8 @@ pub enum Stage {
     Void,
 }
 
-/// The version of [`encode_entry`].
-const VERSION: u8 = 1;
+/// The latest version that [`encode_entry`] writes.
+const VERSION: u8 = 2;
 
 /// Bytes that are no entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -335,7 +352,7 @@ impl std::error::Error for InvalidEntry {}
 #[must_use]
 pub fn encode_entry(entry: &Entry) -> Vec<u8> {
     // fails for sequences of unknown length only, and no entry has any
-    postcard::to_extend(entry, vec![VERSION]).expect("entries are plain values")
+    postcard::to_extend(entry, vec![entry.version()]).expect("entries are plain values")
 }
 
 /// The entry of those bytes.
@@ -344,8 +361,8 @@ pub fn encode_entry(entry: &Entry) -> Vec<u8> {
 /// When they are none that this version knows.
 pub fn decode_entry(bytes: &[u8]) -> Result<Entry, InvalidEntry> {
     match bytes.split_first() {
-        Some((&VERSION, rest)) => match postcard::take_from_bytes(rest) {
-            Ok((entry, [])) => Ok(entry),
+        Some((&version @ 1..=VERSION, rest)) => match postcard::take_from_bytes::<Entry>(rest) {
+            Ok((entry, [])) if entry.version() == version => Ok(entry),
             _ => Err(InvalidEntry::Malformed),
         },
         Some((version, _)) => Err(InvalidEntry::Version(*version)),

@@ -10,6 +10,7 @@
 //! The [`Machine`] is a plain value: each node applies the same entries in the same order and has the same tables.
 #![forbid(unsafe_code)]
 
+mod batch;
 mod clients;
 mod core;
 mod entry;
@@ -18,6 +19,7 @@ mod gossip;
 mod handover;
 mod intake;
 mod lease;
+mod level;
 mod machine;
 mod merge;
 mod own;
@@ -28,6 +30,7 @@ mod testing;
 mod threads;
 mod wills;
 
+pub use batch::ClientEntry;
 pub use clients::{OwnClients, Way, Wish};
 pub use core::{
     Bootstrap, Carrier, Change, Core, CoreError, CoreEvent, CoreNumbers, CoreSettings, CoreStatus,
@@ -49,6 +52,7 @@ pub use gossip::{
 pub use handover::{HandOvers, Holder};
 pub use intake::Intake;
 pub use lease::Lease;
+pub use level::ProtocolLevel;
 pub use machine::{
     Answer, Census, ClientRow, InvalidSnapshot, Kind, MEMBERS_MAX, Machine, NodeRow, Output,
     Refusal, TableNumbers, Verdict,
@@ -56,7 +60,7 @@ pub use machine::{
 pub use merge::{Marked, Merge};
 pub use own::OwnRoutes;
 pub use raft::{
-    Agreed, Applied, AskError, Consensus, Deciding, InvalidQuestion, Peers, RaftFailure, RaftNode,
-    RaftNumbers, Standing, StartError,
+    Agreed, Applied, AskError, BatchError, Consensus, Deciding, InvalidQuestion, Peers,
+    RaftFailure, RaftNode, RaftNumbers, RaftTiming, Standing, StartError,
 };
 pub use wills::OwnWills;

@@ -5,10 +5,12 @@ mod common;
 
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
-use corqtt_cluster::{Answer, Applied, Entry, NodeId, Output, Peers, RaftFailure, RaftNode};
+use corqtt_cluster::{
+    Answer, Applied, Entry, NodeId, Output, Peers, RaftFailure, RaftNode, RaftTiming,
+};
 use corqtt_quic::{Arrival, Endpoint, Identity, Knock};
 use tokio::task::JoinSet;
 
@@ -36,12 +38,36 @@ struct Told {
     bans: Vec<String>,
 }
 
+/// What a node does with requests that are larger than any heartbeat.
+#[derive(Debug, Default)]
+struct LargeRequests {
+    /// Each takes so long to arrive.
+    delay: Duration,
+    count: usize,
+}
+
+type Large = Arc<Mutex<LargeRequests>>;
+
+const LARGE_BYTES: usize = 10_000;
+
+async fn arrive(request: &[u8], large: &Large) {
+    if request.len() >= LARGE_BYTES {
+        let delay = {
+            let mut large = large.lock().expect("nobody panics with it");
+            large.count += 1;
+            large.delay
+        };
+        tokio::time::sleep(delay).await;
+    }
+}
+
 /// A node as long as it runs.
 struct Node {
     id: NodeId,
     raft: RaftNode,
     peers: Arc<Peers>,
     told: Arc<Mutex<Told>>,
+    large: Large,
     endpoint: Arc<Endpoint>,
     /// Its links, and whoever serves those of its peers.
     tasks: JoinSet<()>,
@@ -57,17 +83,19 @@ fn addresses() -> Addresses {
     })
 }
 
-async fn serve_link(knock: Knock, raft: RaftNode) {
+async fn serve_link(knock: Knock, raft: RaftNode, large: Large) {
     let Ok(arrivals) = knock.admit(b"").await else {
         return;
     };
     let mut answers = JoinSet::new();
     while let Ok(begun) = arrivals.next().await {
-        let raft = raft.clone();
+        let (raft, large) = (raft.clone(), large.clone());
         answers.spawn(async move {
-            if let Ok(Arrival::Request(request)) = begun.read().await
-                && let Ok(Some(answer)) = raft.answer(request.body()).await
-            {
+            let Ok(Arrival::Request(request)) = begun.read().await else {
+                return;
+            };
+            arrive(request.body(), &large).await;
+            if let Ok(Some(answer)) = raft.answer(request.body()).await {
                 // the peer may be gone
                 let _ = request.answer(&answer).await;
             }
@@ -75,13 +103,13 @@ async fn serve_link(knock: Knock, raft: RaftNode) {
     }
 }
 
-async fn serve(endpoint: Arc<Endpoint>, raft: RaftNode) {
+async fn serve(endpoint: Arc<Endpoint>, raft: RaftNode, large: Large) {
     let mut links = JoinSet::new();
     while let Some(caller) = endpoint.accept().await {
-        let raft = raft.clone();
+        let (raft, large) = (raft.clone(), large.clone());
         links.spawn(async move {
             if let Ok(knock) = caller.knock().await {
-                serve_link(knock, raft).await;
+                serve_link(knock, raft, large).await;
             }
         });
     }
@@ -142,7 +170,8 @@ impl Node {
         };
         let endpoint = Arc::new(Endpoint::new(socket, identity).expect("an endpoint"));
         let mut tasks = JoinSet::new();
-        tasks.spawn(serve(endpoint.clone(), raft.clone()));
+        let large = Large::default();
+        tasks.spawn(serve(endpoint.clone(), raft.clone(), large.clone()));
         for (at, address) in addresses.iter().enumerate() {
             if *address != own {
                 let peer = id(at as u64 + 1);
@@ -162,6 +191,7 @@ impl Node {
             raft,
             peers,
             told,
+            large,
             endpoint,
             tasks,
         }
@@ -176,6 +206,10 @@ impl Node {
     async fn ban(&self, client_id: &str) -> Result<Answer, RaftFailure> {
         let agreed = self.raft.propose(&ban(client_id), LIMIT).await;
         agreed.map(|agreed| agreed.answer)
+    }
+
+    fn large(&self) -> MutexGuard<'_, LargeRequests> {
+        self.large.lock().expect("nobody panics with it")
     }
 
     fn bans(&self) -> Vec<String> {
@@ -448,6 +482,56 @@ fn a_silent_leader_is_waited_for_only_until_another_one_leads() {
         let (asked, agreed) = tokio::join!(asking, follower.ban("after"));
         assert!(asked.is_ok(), "it still waits for the former leader");
         assert_eq!(agreed, Ok(Answer::Done));
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
+fn entries_that_take_longer_than_a_heartbeat_may_are_agreed_on() {
+    run(async {
+        let mut cluster = Cluster::new().await;
+        for node in cluster.running() {
+            node.large().delay = 2 * RaftTiming::default().timeout();
+        }
+        let large = "x".repeat(LARGE_BYTES);
+        assert_eq!(cluster.node(1).ban(&large).await, Ok(Answer::Done));
+        cluster.all_have(&[&large]).await;
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
+fn a_proposal_that_waits_at_the_leader_is_not_sent_again() {
+    run(async {
+        let mut cluster = Cluster::new().await;
+        let (number, _) = cluster.leader().await;
+        let (leader, follower) = (cluster.node(number), cluster.node(number % 3 + 1));
+        let term = leader.raft.numbers().term;
+        leader.large().delay = Duration::from_secs(3);
+        let agreed = follower.ban(&"x".repeat(LARGE_BYTES)).await;
+        assert_eq!(agreed, Ok(Answer::Done));
+        // a busy machine may cause an election, and that a second copy
+        let elections = leader.raft.numbers().term - term;
+        let copies = leader.large().count;
+        assert!(copies == 1 || elections > 0, "{copies} copies");
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
+fn few_large_entries_are_compacted_and_a_node_that_missed_them_catches_up() {
+    run(async {
+        let mut cluster = Cluster::new().await;
+        cluster.stop(3).await;
+        let large = "x".repeat(60_000);
+        for _ in 0..150 {
+            assert_eq!(cluster.node(1).ban(&large).await, Ok(Answer::Done));
+        }
+        for node in cluster.running() {
+            until("a snapshot", || node.raft.numbers().snapshot > 0).await;
+        }
+        cluster.start(3).await;
+        cluster.all_have(&[&large]).await;
         cluster.stop_all().await;
     });
 }

@@ -31,6 +31,8 @@ const HEADER_BYTES_MAX: usize = 1 << 10;
 const REQUEST_BYTES_MAX: usize = crate::FRAME_BYTES_MAX;
 /// Before streams, whose priority is 0: raft asks this way, and must not wait behind publishes.
 const REQUEST_PRIORITY: i32 = 1;
+/// Answers up to this size, as raft's are, go before larger ones such as the pages of a session (bytes).
+const URGENT_ANSWER_BYTES_MAX: usize = 8 << 10;
 /// What a stream gives the link at a time (bytes); it waits until the link has taken it.
 const WRITE_BYTES: usize = 256 << 10;
 /// Bodies below this are copied behind their header, larger ones are handed over (bytes).
@@ -158,6 +160,13 @@ impl Link {
             sent_packets: stats.path.sent_packets,
             lost_packets: stats.path.lost_packets,
         }
+    }
+
+    /// The size of the largest datagrams that it sends now (UDP payload). QUIC finds it by probing, and lowers it when the path
+    /// drops them.
+    #[must_use]
+    pub fn datagram_bytes(&self) -> u16 {
+        self.connection.stats().path.current_mtu
     }
 
     /// Carries a stream until the link ends, and says why. `header` (at most 1 KiB) tells the receiver which stream it
@@ -497,6 +506,9 @@ impl Request {
     /// # Errors
     /// When the link is over.
     pub async fn answer(mut self, body: &[u8]) -> Result<(), LinkError> {
+        if body.len() <= URGENT_ANSWER_BYTES_MAX {
+            self.send.set_priority(REQUEST_PRIORITY)?;
+        }
         write_long(&mut self.send, body).await?;
         Ok(self.send.finish()?)
     }

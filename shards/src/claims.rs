@@ -224,7 +224,7 @@ impl Shard {
 
     /// There is time for another claim, and somebody to answer: one of a client that has gone on would end its next connection.
     fn still_waits(&mut self, slot: u32) -> bool {
-        let claim_ms = self.config.limits.connect_timeout.as_millis() as u64 / 2;
+        let claim_ms = self.config.limits.connect_timeout.as_millis() as u64 / 5;
         let has_time = self.now.mono_ms + claim_ms < self.wires.slots[slot as usize].clock_ms;
         has_time && (self.says_more(slot) || !self.wires.has_hung_up(slot))
     }

@@ -9,7 +9,7 @@ use std::fmt::{Display, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use corqtt_cluster::{CoreNumbers, PeerNumbers, TableNumbers};
+use corqtt_cluster::{CoreNumbers, PeerNumbers, ProtocolLevel, TableNumbers};
 use corqtt_port::admin::{ByReason, Numbers};
 use corqtt_port::histogram::Histogram;
 
@@ -304,6 +304,16 @@ const OF_PEERS: [(&str, Kind, &str, OfPeer); 12] = [
     ("corqtt_outbox_bytes", Gauge, "what they count against outbox-bytes", |of| of.streams.outbox.bytes),
     ("corqtt_outbox_age_seconds", Gauge, "age of the oldest of them", |of| of.streams.outbox.age_secs),
 ];
+
+/// The lines that tell whether a rolling upgrade is complete.
+pub(super) fn protocol_level(level: ProtocolLevel) -> String {
+    let mut page = Page(String::new());
+    let name = "corqtt_cluster_protocol_level";
+    let help = "protocol level of the cluster; it rises when every member supports a higher one";
+    page.family(name, Gauge, help);
+    page.sample(name, &[], level);
+    page.0
+}
 
 fn of_cluster(page: &mut Page, cluster: &CoreNumbers) {
     let raft = &cluster.raft;

@@ -168,6 +168,8 @@ async fn prometheus(State(sources): State<Arc<Sources>>) -> Result<Response, Fai
     let store = sources.store.as_deref();
     let mut text = metrics::text(&snapshot, process, store, cluster.as_ref());
     text.extend(sources.auth.as_deref().map(metrics::of_auth));
+    let level = sources.cluster.as_ref().map(Proposer::protocol_level);
+    text.extend(level.map(metrics::protocol_level));
     Ok(([(CONTENT_TYPE, metrics::CONTENT)], text).into_response())
 }
 

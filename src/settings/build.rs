@@ -774,6 +774,7 @@ impl Builder<'_> {
             dead_node_timeout,
             node_forget_timeout,
             lease,
+            raft_timeout: seconds(values, "cluster.raft-timeout"),
             fence_timeout: seconds(values, "cluster.fence-timeout"),
             link_stall: seconds(values, "cluster.link-stall"),
             holder_timeout: seconds(values, "cluster.holder-timeout"),

@@ -334,6 +334,7 @@ pub struct ClusterSettings {
     /// None: never.
     pub node_forget_timeout: Option<Duration>,
     pub lease: Duration,
+    pub raft_timeout: Duration,
     pub fence_timeout: Duration,
     pub link_stall: Duration,
     pub holder_timeout: Duration,

@@ -353,6 +353,9 @@ pub(super) const ROWS: &[Row] = &[
     key("cluster.lease", Kind::Duration { unit: Unit::Seconds, min: 1, max: 60 }, Is("2s"),
         "time that a node may trust its copy of the cluster's table; the founder's holds for the whole cluster, from its \
          founding on"),
+    key("cluster.raft-timeout", Kind::Duration { unit: Unit::Millis, min: 100, max: 2000 }, Is("250ms"),
+        "time that a node has to answer the raft leader; the default suits round trips up to 200 ms; a dead leader is \
+         replaced after 4 to 7 times this; set it equally on every node"),
     key("cluster.fence-timeout", seconds(1, 3600), Is("10s"),
         "time after which a node that is cut off closes connections of persistent sessions"),
     key("cluster.link-stall", seconds(1, 3600), Is("3s"),

@@ -209,6 +209,11 @@ fn other_value(row: &Row, now: Option<&str>) -> String {
             .map(|choice| choice.name().to_owned())
             .find(differs)
             .expect("a choice has two words"),
+        Kind::Duration {
+            unit: value::Unit::Millis,
+            max: ..33_000,
+            ..
+        } => "330ms".into(),
         Kind::Duration { .. } | Kind::DurationOrNever { .. } => "33s".into(),
         Kind::Bytes { .. } => "2MiB".into(),
         Kind::Sync => "250".into(),

@@ -21,14 +21,17 @@ use super::Shared;
 use super::numbers::{Statistics, StreamNumbers, Tally};
 use super::strangers::{Door, Strangers};
 use crate::entry::{Entry, NodeId};
+use crate::level::ProtocolLevel;
+use crate::machine::Machine;
 use crate::raft::{Agreed, AskError, Peers, RaftFailure, RaftNode, network};
 use crate::threads::lock;
 
 /// A peer that cannot be reached is dialled again after so long, and later after twice as long.
 const REDIAL: Duration = Duration::from_millis(50);
 const REDIAL_MAX: Duration = Duration::from_secs(1);
-/// Questions of one peer that are answered at a time; the next one waits.
-const QUESTIONS_MAX: usize = 256;
+/// Questions of one peer that are answered at a time; the next one waits. Hand-overs in both directions and the streams
+/// of all shards must leave room for raft's, which they wait for.
+const QUESTIONS_MAX: usize = 768;
 /// How long becoming a member may take, before it is tried again.
 const JOIN_MAX: Duration = Duration::from_secs(5);
 /// A peer that is dialled in vain for so long, and dials itself, is dialled anew: it is there now, and QUIC's next try may be
@@ -41,6 +44,8 @@ const COMPARE_PERIOD: Duration = Duration::from_secs(30);
 const WATCH_PERIOD: Duration = Duration::from_millis(500);
 /// The version of a hello: nodes that could not read each other's entries or streams do not link.
 const VERSION: u8 = 2;
+/// Both ends log it.
+const TOO_OLD: &str = "a node of an older release than the cluster's protocol level allows; upgrade that node to the release of the others";
 
 /// What both ends of a link say of themselves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,27 +55,30 @@ pub(crate) struct Hello {
     pub(crate) cluster: Option<NonZeroU64>,
     /// Where it is dialled.
     pub(crate) links: SocketAddr,
+    /// The highest that it speaks. It follows the other fields, where nodes of the initial level ignore it and send nothing.
+    #[serde(skip)]
+    pub(crate) level: ProtocolLevel,
 }
 
 impl Hello {
     fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, vec![VERSION]).expect("a hello is a plain value")
+        postcard::to_extend(&(self, self.level), vec![VERSION]).expect("a hello is a plain value")
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
-        match bytes.split_first() {
-            Some((&VERSION, rest)) => postcard::from_bytes(rest).ok(),
-            _ => None,
-        }
+        let (hello, rest) = postcard::take_from_bytes(bytes.strip_prefix(&[VERSION])?).ok()?;
+        let level = rest.first().copied().map(ProtocolLevel).unwrap_or_default();
+        Some(Self { level, ..hello })
     }
 
-    /// Why one that says this is no peer of one that says `self`.
-    fn refusal(&self, other: &Self) -> Option<&'static str> {
+    /// Why one that says this is no peer of one that says `self`, in a cluster of that protocol level.
+    fn refusal(&self, other: &Self, level: ProtocolLevel) -> Option<&'static str> {
         if self.node == other.node {
             return Some("this node itself");
         }
         match (self.cluster, other.cluster) {
             (Some(own), Some(its)) if own != its => Some("a node of another cluster"),
+            _ if other.level < level => Some(TOO_OLD),
             _ => None,
         }
     }
@@ -174,17 +182,19 @@ async fn serve(
             return;
         }
     };
-    let Some((hello, arrivals)) = admit(knock, &greeting, &answers.strangers).await else {
+    let level = answers.raft.look(Machine::protocol_level);
+    let Some((hello, arrivals)) = admit(knock, &greeting, level, &answers.strangers).await else {
         return;
     };
     // nobody listens when this node goes
     let _ = called.send((hello.node, hello.links)).await;
-    answer(hello.node, &arrivals, answers).await;
+    answer(&hello, &arrivals, answers).await;
 }
 
 async fn admit(
     knock: Knock,
     greeting: &Greeting,
+    level: ProtocolLevel,
     strangers: &Strangers,
 ) -> Option<(Hello, Arrivals)> {
     let (own, from) = (greeting.hello(), knock.remote());
@@ -196,7 +206,7 @@ async fn admit(
         knock.refuse("a hello of another version");
         return None;
     };
-    if let Some(refusal) = own.refusal(&hello) {
+    if let Some(refusal) = own.refusal(&hello, level) {
         if are_news() {
             log::warn!(address:% = from, node = hello.name.as_str(), cause = refusal; "a link was refused");
         }
@@ -207,9 +217,14 @@ async fn admit(
     Some((hello, arrivals))
 }
 
-async fn answer(peer: NodeId, arrivals: &Arrivals, answers: Answering) {
+async fn answer(hello: &Hello, arrivals: &Arrivals, answers: Answering) {
+    let peer = hello.node;
     let mut answering = JoinSet::new();
     while let Ok(begun) = arrivals.next().await {
+        // it linked before the level was raised, and must not become a member now
+        if hello.level < answers.raft.look(Machine::protocol_level) {
+            return arrivals.close(TOO_OLD);
+        }
         while answering.try_join_next().is_some() {}
         if answering.len() >= QUESTIONS_MAX {
             answering.join_next().await;
@@ -332,12 +347,13 @@ async fn keep(dialler: Dialler, peer: NodeId, address: SocketAddr, called: Arc<N
     let mut is_told = false;
     loop {
         let hello = dialler.greeting.hello();
+        let level = dialler.raft.look(Machine::protocol_level);
         let in_vain = async {
             tokio::time::sleep(VAIN).await;
             called.notified().await;
         };
         let dialled = tokio::select! {
-            dialled = dial(&dialler.endpoint, &hello, peer, address) => dialled,
+            dialled = dial(&dialler.endpoint, &hello, level, peer, address) => dialled,
             () = in_vain => continue,
         };
         match dialled {
@@ -465,6 +481,7 @@ async fn tell_heard(heard: &Heard, peer: NodeId) -> std::convert::Infallible {
 async fn dial(
     endpoint: &Endpoint,
     hello: &Hello,
+    level: ProtocolLevel,
     peer: NodeId,
     address: SocketAddr,
 ) -> Result<Link, LinkError> {
@@ -472,7 +489,7 @@ async fn dial(
     let refusal = match Hello::decode(link.answer()) {
         None => Some("it greets in a version that is not known here"),
         Some(answer) if answer.node != peer => Some("it is another node"),
-        Some(answer) => hello.refusal(&answer),
+        Some(answer) => hello.refusal(&answer, level),
     };
     match refusal {
         None => Ok(link),
@@ -481,6 +498,11 @@ async fn dial(
             Err(LinkError::Refused(cause.to_owned()))
         }
     }
+}
+
+/// The highest protocol level that a peer speaks; `None`: there is no link to it.
+pub(super) fn level_of(peers: &Peers, peer: NodeId) -> Option<ProtocolLevel> {
+    Some(Hello::decode(peers.link(peer)?.answer())?.level)
 }
 
 /// Asks to become a member; in raft's form, beside its own questions.
@@ -600,15 +622,31 @@ pub(crate) async fn ask_to_join(
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_hello_of_another_cluster_is_refused() {
-        let hello = |node, cluster| Hello {
+    fn hello(node: u64, cluster: u64) -> Hello {
+        Hello {
             node: NodeId::new(node).expect("not 0"),
             name: "node".into(),
             cluster: NonZeroU64::new(cluster),
             links: SocketAddr::from(([127, 0, 0, 1], 1)),
-        };
-        let refusals = [0, 7, 8].map(|cluster| hello(1, 7).refusal(&hello(2, cluster)));
-        assert_eq!(refusals, [None, None, Some("a node of another cluster")]);
+            level: ProtocolLevel::SUPPORTED,
+        }
+    }
+
+    #[test]
+    fn a_hello_of_another_cluster_is_refused() {
+        let refusal = |cluster| hello(1, 7).refusal(&hello(2, cluster), ProtocolLevel::INITIAL);
+        let expected = [None, None, Some("a node of another cluster")];
+        assert_eq!([0, 7, 8].map(refusal), expected);
+    }
+
+    #[test]
+    fn a_hello_without_a_level_is_welcome_until_the_cluster_is_raised() {
+        let bytes = hello(2, 7).encode();
+        assert_eq!(Hello::decode(&bytes), Some(hello(2, 7)));
+        let old = Hello::decode(&bytes[..bytes.len() - 1]).expect("a hello");
+        assert_eq!(old.level, ProtocolLevel::INITIAL);
+        let refusal = |level| hello(1, 7).refusal(&old, level);
+        assert_eq!(refusal(ProtocolLevel::INITIAL), None);
+        assert_eq!(refusal(ProtocolLevel::BATCHES), Some(TOO_OLD));
     }
 }

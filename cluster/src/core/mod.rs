@@ -12,6 +12,7 @@
 
 mod birth;
 mod deaths;
+mod link_health;
 mod links;
 mod numbers;
 mod obstacles;
@@ -20,6 +21,7 @@ mod reception;
 mod recovery;
 mod strangers;
 mod surroundings;
+mod upgrade;
 mod voters;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -44,12 +46,16 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, interval, sleep, timeout, timeout_at};
 
+use crate::batch::ClientEntry;
 use crate::entry::{Boot, Delta, Entry, NodeId, Rows, Timeouts};
 use crate::gossip::{Card, Event, Settings as GossipSettings, Tags};
 use crate::handover::HandOvers;
 use crate::lease::Lease;
+use crate::level::ProtocolLevel;
 use crate::machine::{Answer, ClientRow, MEMBERS_MAX, Machine, NodeRow, Output, Refusal};
-use crate::raft::{Agreed, Applied, AskError, Peers, RaftFailure, RaftNode};
+use crate::raft::{
+    Agreed, Applied, AskError, BatchError, Batcher, Peers, RaftFailure, RaftNode, RaftTiming,
+};
 use crate::threads::{aside, lock};
 use birth::Birth;
 pub use birth::is_member_directory;
@@ -86,8 +92,7 @@ const ASK_SEEDS: Duration = Duration::from_secs(5);
 const RETRY: Duration = Duration::from_millis(100);
 /// How long a node that nobody leads waits before it asks whether it still is a member.
 const ASK_WHETHER_MEMBER: Duration = Duration::from_secs(3);
-/// Deltas of one entry, and about how many bytes they may take; of a series' part too. An entry has the time of a heartbeat to
-/// arrive and to be on the disk, over a slow link too, or it is sent again.
+/// Deltas of one entry, and about how many bytes they may take; of a series' part too. Other entries wait behind it.
 const DELTAS_MAX: usize = 1000;
 const PART_BYTES_MAX: usize = 64 << 10;
 /// What this node has to say may wait up to so many bytes; then it lets nobody in who would add to it.
@@ -334,6 +339,7 @@ struct Shared {
     settings: CoreSettings,
     me: NodeId,
     raft: RaftNode,
+    batcher: Batcher,
     peers: Arc<Peers>,
     greeting: Greeting,
     heard: Heard,
@@ -410,6 +416,27 @@ impl Proposer {
     /// When it is not agreed on within `limit`: it still may be.
     pub async fn propose(&self, entry: &Entry, limit: Duration) -> Result<Agreed, RaftFailure> {
         self.shared.raft.propose(entry, limit).await
+    }
+
+    /// Proposes an entry in one of this node's next batches. It may wait `queued_max` for its turn, and `in_flight_max` from
+    /// then on for its answer.
+    ///
+    /// # Errors
+    /// When either time is over. The error says whether the entry may still be applied.
+    pub async fn propose_batched(
+        &self,
+        entry: ClientEntry,
+        queued_max: Duration,
+        in_flight_max: Duration,
+    ) -> Result<Agreed, BatchError> {
+        let batcher = &self.shared.batcher;
+        batcher.propose(entry, queued_max, in_flight_max).await
+    }
+
+    /// The protocol level that every member speaks, as far as this node has applied the log.
+    #[must_use]
+    pub fn protocol_level(&self) -> ProtocolLevel {
+        self.shared.raft.look(Machine::protocol_level)
     }
 
     /// This node.
@@ -563,6 +590,20 @@ impl Core {
         on_event: impl FnMut(CoreEvent) + Send + 'static,
         carrier: Arc<dyn Carrier>,
     ) -> Result<Self, CoreError> {
+        Self::start_with(settings, RaftTiming::default(), rows, on_event, carrier)
+    }
+
+    /// As [`Self::start`], with other timers for raft than the default.
+    ///
+    /// # Errors
+    /// When an address or the directory cannot be used.
+    pub fn start_with(
+        settings: CoreSettings,
+        timing: RaftTiming,
+        rows: impl FnMut() -> OwnRows + Send + 'static,
+        on_event: impl FnMut(CoreEvent) + Send + 'static,
+        carrier: Arc<dyn Carrier>,
+    ) -> Result<Self, CoreError> {
         let (begun, beginning) = std_mpsc::channel();
         let (stop, stopped) = oneshot::channel();
         let run = move || {
@@ -573,7 +614,7 @@ impl Core {
             match runtime {
                 Ok(runtime) => {
                     runtime.block_on(async {
-                        match begin(settings, rows, on_event, carrier, &Real).await {
+                        match begin(settings, rows, on_event, carrier, &Real(timing)).await {
                             Ok(node) => {
                                 let ends = node.ends();
                                 if begun.send(Ok((node.proposer(), ends))).is_ok() {
@@ -746,10 +787,12 @@ pub async fn begin(
         name: settings.name.clone(),
         cluster,
         links,
+        level: ProtocolLevel::SUPPORTED,
     });
     let shared = Arc::new(Shared {
         settings,
         me,
+        batcher: Batcher::new(raft.clone()),
         raft,
         peers,
         greeting,
@@ -857,6 +900,9 @@ impl Opened {
         tasks.spawn(shared.clone().keep_directing());
         tasks.spawn(shared.clone().tell_cluster(gossip.clone(), birth.clone()));
         tasks.spawn(shared.clone().watch_quorum());
+        tasks.spawn(shared.clone().watch_link_health());
+        let batching = shared.clone();
+        tasks.spawn(async move { batching.batcher.run().await });
         tasks.spawn(shared.clone().keep_lease());
         tasks.spawn(shared.clone().follow_shards());
         tasks.spawn(shared.clone().lead());
@@ -1462,7 +1508,7 @@ impl Shared {
         let is_row = |node: &NodeId| rows.iter().any(|row| row.node == *node);
         for row in &rows {
             let is_known = voters.contains(&row.node) || learners.contains(&row.node);
-            if !is_known && self.peers.link(row.node).is_some() {
+            if !is_known && self.can_follow(row.node) {
                 log::info!(node = row.name.as_str(); "raft joining");
                 return self.raft.add_learner(row.node).await;
             }
@@ -1556,7 +1602,7 @@ impl Shared {
             let voters: Vec<NodeId> = voters.into_iter().collect();
             return self.raft.set_voters(&voters, true).await;
         }
-        Ok(())
+        self.raise_protocol_level(&rows).await
     }
 
     /// Gossip shows a node, or its link is up.
@@ -1951,14 +1997,24 @@ impl Saying {
             rows,
         };
         loop {
-            match shared.raft.propose(&entry, TRY_MAX).await {
+            // it stays queued however long it waits: a second copy would be no faster
+            let mut proposing = pin!(shared.raft.propose(&entry, Duration::MAX));
+            let proposed = loop {
+                match timeout(TRY_MAX, &mut proposing).await {
+                    Ok(proposed) => break proposed,
+                    Err(_) => {
+                        log::warn!(cause = "the cluster has no leader, or a slow one"; "this node's rows wait")
+                    }
+                }
+            };
+            match proposed {
                 Ok(Agreed { index, answer }) => match answer {
                     Answer::Refused(Refusal::NoMember) => return Err(Over::Removed),
                     Answer::Refused(refusal) => {
                         log::warn!(refusal:? = refusal; "the cluster does not take this node's rows");
                         return Err(Over::Dead);
                     }
-                    Answer::Done | Answer::Claim(_) => return Ok(index),
+                    Answer::Done | Answer::Claim(_) | Answer::Batch(_) => return Ok(index),
                 },
                 Err(error) => {
                     log::warn!(cause:% = error; "this node's rows wait");

@@ -13,7 +13,7 @@ use tokio::sync::mpsc;
 use super::{CoreError, CoreSettings};
 use crate::entry::NodeId;
 use crate::gossip::{Card, Event, Gossip, NotJoined, Settings as GossipSettings};
-use crate::raft::{Applied, Peers, RaftNode};
+use crate::raft::{Applied, Peers, RaftNode, RaftTiming};
 
 /// What changes in this node's tables is told by it.
 pub type OnApplied = Box<dyn FnMut(Applied) + Send + Sync>;
@@ -65,7 +65,7 @@ pub type Change<'a> = Box<dyn FnOnce(&mut Card) + Send + 'a>;
 
 /// The kernel's sockets, memberlist and openraft.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Real;
+pub(super) struct Real(pub(super) RaftTiming);
 
 fn failed(error: impl std::fmt::Display) -> CoreError {
     CoreError(error.to_string())
@@ -94,7 +94,7 @@ impl Surroundings for Real {
         on_applied: OnApplied,
     ) -> BoxFuture<'a, Result<RaftNode, CoreError>> {
         Box::pin(async move {
-            let started = RaftNode::start(me, directory, peers, on_applied).await;
+            let started = RaftNode::start_with(me, directory, self.0, peers, on_applied).await;
             started.map_err(failed)
         })
     }

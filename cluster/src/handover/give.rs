@@ -10,12 +10,16 @@ use corqtt_wire::{encode_filters, encode_session};
 use futures_util::{StreamExt, stream};
 use tokio::time::sleep;
 
-use super::{AT_ONCE, HandOvers, Hindrance, MOMENT, Outcome, Question, Response};
+use super::{HandOvers, Hindrance, MOMENT, Outcome, Question, Response};
 use crate::entry::NodeId;
 use crate::threads::lock;
 
 /// Of an answer (bytes): raft's questions share the link with it.
 const PAGE_BYTES: usize = 256 << 10;
+/// No further copy of a session is encoded while those on their way take this much.
+const COPIES_BYTES_MAX: usize = 64 << 20;
+/// Between two looks for that room.
+const ROOM_PERIOD: Duration = Duration::from_millis(20);
 /// Between two rounds of a node that leaves.
 const LEAVE_PERIOD: Duration = Duration::from_millis(100);
 
@@ -45,7 +49,7 @@ impl HandOvers {
                 let _ = self.ask_peer(peer, &Question::Take { client_id }).await;
             };
             stream::iter(held.into_iter().zip(takers))
-                .for_each_concurrent(AT_ONCE, give)
+                .for_each_concurrent(self.at_once(), give)
                 .await;
             sleep(LEAVE_PERIOD).await;
         }
@@ -85,11 +89,11 @@ impl HandOvers {
             sleep(MOMENT).await;
         }
         let answer = Vec::new();
-        lock(&self.giving).insert(began, Giving { awaited, answer });
+        lock(&self.giving).insert((began, client_id.clone()), Giving { awaited, answer });
         self.thaw_at_end(client_id.clone(), began);
         loop {
             if let Reply::Filters(filters) = self.step(&client_id, began, Step::Freeze).await? {
-                return self.first_page(began, encode_filters(&filters));
+                return self.first_page(began, &client_id, encode_filters(&filters));
             }
             sleep(MOMENT).await;
         }
@@ -105,7 +109,7 @@ impl HandOvers {
         let mut awaited = self.awaited();
         awaited.extend(
             &lock(&self.giving)
-                .get(&began)
+                .get(&(began, client_id.into()))
                 .ok_or(Hindrance::Ended)?
                 .awaited,
         );
@@ -117,26 +121,42 @@ impl HandOvers {
                 .step(client_id, began, Step::Copy { cut, is_whole })
                 .await?
             {
+                while self.giving_bytes() > COPIES_BYTES_MAX {
+                    sleep(ROOM_PERIOD).await;
+                }
                 let now_ms = self.holder.calendar.now_ms();
-                return self.first_page(began, encode_session(&copy, now_ms));
+                return self.first_page(began, client_id, encode_session(&copy, now_ms));
             }
             sleep(MOMENT).await;
         }
     }
 
-    fn first_page(&self, began: u64, answer: Vec<u8>) -> Outcome<Response> {
-        lock(&self.giving)
-            .get_mut(&began)
-            .ok_or(Hindrance::Ended)?
-            .answer = answer;
-        self.page(began, 0)
+    fn giving_bytes(&self) -> usize {
+        let giving = lock(&self.giving);
+        giving.values().map(|giving| giving.answer.len()).sum()
     }
 
-    pub(super) fn page(&self, began: u64, offset: usize) -> Outcome<Response> {
+    fn first_page(&self, began: u64, client_id: &str, answer: Vec<u8>) -> Outcome<Response> {
+        lock(&self.giving)
+            .get_mut(&(began, client_id.into()))
+            .ok_or(Hindrance::Ended)?
+            .answer = answer;
+        self.page(began, Some(client_id), 0)
+    }
+
+    /// Without a client id, of the only hand-over that began with that index.
+    pub(super) fn page(
+        &self,
+        began: u64,
+        client_id: Option<&str>,
+        offset: usize,
+    ) -> Outcome<Response> {
         let giving = lock(&self.giving);
-        let rest = giving
-            .get(&began)
-            .and_then(|giving| giving.answer.get(offset..));
+        let first = (began, CompactString::from(client_id.unwrap_or_default()));
+        let found = giving.range(first..).next().filter(|((index, of), _)| {
+            *index == began && client_id.is_none_or(|client_id| client_id == *of)
+        });
+        let rest = found.and_then(|(_, giving)| giving.answer.get(offset..));
         let rest = rest.ok_or(Hindrance::Ended)?;
         Ok(Response::Page {
             bytes: rest[..rest.len().min(PAGE_BYTES)].to_vec(),

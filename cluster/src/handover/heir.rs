@@ -27,9 +27,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
-use super::{
-    AT_ONCE, HandOvers, Hindrance, MOMENT, Outcome, Question, Response, STEP_MAX, TIDY_PERIOD,
-};
+use super::{HandOvers, Hindrance, MOMENT, Outcome, Question, Response, STEP_MAX, TIDY_PERIOD};
 use crate::entry::{Entry, NodeId, Stage};
 use crate::machine::Machine;
 use crate::threads::{aside, lock};
@@ -300,7 +298,10 @@ impl Heir {
     async fn adopt(&self, clients: &[CompactString]) -> Outcome<()> {
         let death = self.node.await_wills().await;
         let shadowing = stream::iter(clients.to_vec()).map(|client_id| self.shadow(client_id));
-        let shadows: Vec<_> = shadowing.buffer_unordered(AT_ONCE).collect().await;
+        let shadows: Vec<_> = shadowing
+            .buffer_unordered(self.node.at_once())
+            .collect()
+            .await;
         if shadows.contains(&Err(Hindrance::NoRoom)) {
             return Err(Hindrance::NoRoom);
         }
@@ -329,7 +330,7 @@ impl Heir {
         };
         let ends: Vec<_> = stream::iter(shadows)
             .map(finish)
-            .buffer_unordered(AT_ONCE)
+            .buffer_unordered(self.node.at_once())
             .collect()
             .await;
         ends.into_iter().collect()
@@ -440,13 +441,13 @@ impl Heir {
 
     async fn say_adopted(&self, is_wound_up: bool) -> Outcome<u64> {
         let (node, died_at) = (self.dead, self.died_at);
-        self.node
-            .agree(&Entry::Adopted {
-                node,
-                died_at,
-                is_wound_up,
-            })
-            .await
+        let adopted = Entry::Adopted {
+            node,
+            died_at,
+            is_wound_up,
+        };
+        let proposing = self.node.proposer.propose(&adopted, STEP_MAX);
+        self.node.await_done(proposing).await
     }
 
     /// A member, which may be this node.

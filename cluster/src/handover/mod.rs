@@ -37,16 +37,21 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::batch::ClientEntry;
 use crate::clients::OwnClients;
 use crate::core::{HAND_OVER, Proposer};
-use crate::entry::{Entry, NodeId, Stage};
+use crate::entry::{NodeId, Stage};
 use crate::exchange::Exchange;
+use crate::level::ProtocolLevel;
 use crate::machine::{Answer, Machine, Move};
+use crate::raft::Agreed;
 use crate::threads::lock;
 use crate::wills::OwnWills;
 
 /// Sessions that come to a node at a time, or that it gives away when it leaves.
-const AT_ONCE: usize = 64;
+const AT_ONCE: usize = 256;
+/// The same while the cluster has no batches. Its older nodes answer 256 questions at a time, raft's among them.
+const UNBATCHED_AT_ONCE: usize = 64;
 /// How long one step may take: an entry, an answer of the other node, a commit.
 const STEP_MAX: Duration = Duration::from_secs(10);
 /// Between two looks at something that takes milliseconds.
@@ -96,9 +101,9 @@ pub struct HandOvers {
     asking: Mutex<BTreeMap<u64, oneshot::Sender<Reply>>>,
     /// Clients whose sessions are coming here, and room for more.
     taking: Mutex<BTreeSet<CompactString>>,
-    places: Semaphore,
-    /// Sessions that are going, by the index that their hand-over began with.
-    giving: Mutex<BTreeMap<u64, give::Giving>>,
+    places: Arc<Semaphore>,
+    /// Sessions that are going, by the index that their hand-over began with, and client.
+    giving: Mutex<BTreeMap<(u64, CompactString), give::Giving>>,
     horizon: horizon::Horizon,
     /// The horizon that ends all of the shards' tenures.
     tenures_until: AtomicU64,
@@ -124,7 +129,7 @@ pub(crate) enum Question {
         began: u64,
         cut: u64,
     },
-    /// Another page of what was asked for last.
+    /// Another page of what was asked for last, where no two hand-overs begin with one index.
     Page { began: u64, offset: usize },
     /// Below which index everything has arrived that was matched for who asks; the answer may wait a while for `wanted`.
     Floor { wanted: u64 },
@@ -144,6 +149,12 @@ pub(crate) enum Question {
         dead: NodeId,
         to: NodeId,
         parcels: heir::Packed,
+    },
+    /// [`Self::Page`] from [`ProtocolLevel::BATCHES`] on.
+    PageOf {
+        client_id: CompactString,
+        began: u64,
+        offset: usize,
     },
 }
 
@@ -196,7 +207,7 @@ impl HandOvers {
             tickets: AtomicU64::new(0),
             asking: Mutex::default(),
             taking: Mutex::default(),
-            places: Semaphore::new(AT_ONCE),
+            places: Arc::new(Semaphore::new(AT_ONCE)),
             giving: Mutex::default(),
             horizon: horizon::Horizon::default(),
             tenures_until: AtomicU64::new(0),
@@ -261,7 +272,12 @@ impl HandOvers {
                     began,
                     cut,
                 } => self.give_copy(&client_id, began, cut).await,
-                Question::Page { began, offset } => self.page(began, offset),
+                Question::Page { began, offset } => self.page(began, None, offset),
+                Question::PageOf {
+                    client_id,
+                    began,
+                    offset,
+                } => self.page(began, Some(&client_id), offset),
                 Question::Floor { wanted } => {
                     Ok(Response::Floor(self.floor(Some(peer), wanted).await))
                 }
@@ -347,7 +363,7 @@ impl HandOvers {
             this.proposer
                 .await_tables(|tables| !runs(tables, &client_id, began))
                 .await;
-            lock(&this.giving).remove(&began);
+            lock(&this.giving).remove(&(began, client_id.clone()));
             let (row, _) = this.proposer.client(&client_id);
             if row.is_some_and(|row| row.holder() == Some(this.proposer.me())) {
                 this.ask_step(&client_id, began, Step::Thaw).await;
@@ -358,7 +374,7 @@ impl HandOvers {
     /// The index of a stage, once this node has applied it.
     async fn propose(&self, client_id: &str, began: u64, stage: Stage) -> Outcome<u64> {
         let client_id = client_id.into();
-        self.agree(&Entry::HandOver {
+        self.agree(ClientEntry::HandOver {
             client_id,
             began,
             stage,
@@ -366,15 +382,35 @@ impl HandOvers {
         .await
     }
 
-    async fn agree(&self, entry: &Entry) -> Outcome<u64> {
+    async fn agree(&self, entry: ClientEntry) -> Outcome<u64> {
+        self.await_done(self.proposer.propose_batched(entry, STEP_MAX, STEP_MAX))
+            .await
+    }
+
+    /// The index of a proposal that had its effect, once this node has applied it.
+    async fn await_done<E>(
+        &self,
+        proposing: impl Future<Output = Result<Agreed, E>>,
+    ) -> Outcome<u64> {
         in_time(async {
-            let agreed = self.proposer.propose(entry, STEP_MAX).await;
-            let agreed = agreed.map_err(|_| Hindrance::CutOff)?;
+            let agreed = proposing.await.map_err(|_| Hindrance::CutOff)?;
             let is_done =
                 self.proposer.applied_here(agreed.index).await && agreed.answer == Answer::Done;
             is_done.then_some(agreed.index).ok_or(Hindrance::Ended)
         })
         .await
+    }
+
+    fn has_batches(&self) -> bool {
+        self.proposer.protocol_level() >= ProtocolLevel::BATCHES
+    }
+
+    /// How many hand-overs may run at a time.
+    fn at_once(&self) -> usize {
+        match self.has_batches() {
+            true => AT_ONCE,
+            false => UNBATCHED_AT_ONCE,
+        }
     }
 
     /// Has the client's shard take a step. Entries are applied on this thread, so the shard hears of the hand-over's end behind it.

@@ -9,8 +9,9 @@ use corqtt_port::handover::Step;
 use corqtt_wire::{decode_filters, decode_session};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{HandOvers, Hindrance, Outcome, Question, Response};
-use crate::entry::{Entry, NodeId, Stage};
+use super::{AT_ONCE, HandOvers, Hindrance, Outcome, Question, Response};
+use crate::batch::ClientEntry;
+use crate::entry::{NodeId, Stage};
 use crate::machine::Move;
 use crate::threads::lock;
 
@@ -29,7 +30,9 @@ impl HandOvers {
 
     pub(super) async fn take(self: &Arc<Self>, client_id: &str) -> Outcome<()> {
         let me = self.proposer.me();
-        let place = self.places.acquire().await.map_err(|_| Hindrance::NoRoom)?;
+        let permits = (AT_ONCE / self.at_once()) as u32;
+        let place = self.places.clone().acquire_many_owned(permits).await;
+        let place = place.map_err(|_| Hindrance::NoRoom)?;
         let death = self.await_wills().await;
         if self.proposer.look(|tables| tables.is_moving(client_id, me))
             || lock(&self.taking).contains(client_id)
@@ -52,13 +55,12 @@ impl HandOvers {
         }
         let (this, client_id) = (self.clone(), CompactString::from(client_id));
         lock(&self.taking).insert(client_id.clone());
-        // it goes with the task, which outlives whoever waits here
-        place.forget();
+        // the task has the place, and outlives whoever waits here
         let running = tokio::spawn(async move {
             let began = Instant::now();
             let outcome = this.run(&client_id, death).await;
             lock(&this.taking).remove(&client_id);
-            this.places.add_permits(1);
+            drop(place);
             let (client, from) = (client_id.as_str(), holder.name.as_str());
             match outcome {
                 Ok(()) => {
@@ -88,7 +90,7 @@ impl HandOvers {
         let node = self.proposer.me();
         let boot = lock(&self.holder.clients).boot().ok_or(Hindrance::CutOff)?;
         let frozen = self
-            .agree(&Entry::Freeze {
+            .agree(ClientEntry::Freeze {
                 client_id: client_id.clone(),
                 node,
                 boot,
@@ -109,7 +111,7 @@ impl HandOvers {
             client_id: client_id.into(),
             began,
         };
-        let filters = match self.read(from, began, question).await {
+        let filters = match self.read(from, client_id, began, question).await {
             Err(Hindrance::Missing) => return Ok(Stage::Missing),
             read => decode_filters(&read?).map_err(|_| Hindrance::Unreadable)?,
         };
@@ -120,7 +122,7 @@ impl HandOvers {
             began,
             cut,
         };
-        let copy = self.read(from, began, question).await?;
+        let copy = self.read(from, client_id, began, question).await?;
         self.adopt(client_id, began, cut, &copy).await?;
         Ok(Stage::Moved)
     }
@@ -149,7 +151,13 @@ impl HandOvers {
     }
 
     /// All pages of an answer.
-    async fn read(&self, from: NodeId, began: u64, mut question: Question) -> Outcome<Vec<u8>> {
+    async fn read(
+        &self,
+        from: NodeId,
+        client_id: &str,
+        began: u64,
+        mut question: Question,
+    ) -> Outcome<Vec<u8>> {
         let mut all = Vec::new();
         loop {
             let Response::Page { bytes, is_last } = self.ask_peer(from, &question).await? else {
@@ -160,7 +168,14 @@ impl HandOvers {
                 return Ok(all);
             }
             let offset = all.len();
-            question = Question::Page { began, offset };
+            question = match self.has_batches() {
+                true => Question::PageOf {
+                    client_id: client_id.into(),
+                    began,
+                    offset,
+                },
+                false => Question::Page { began, offset },
+            };
         }
     }
 }

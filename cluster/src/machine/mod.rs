@@ -21,7 +21,9 @@ use corqtt_port::handover;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::batch::ClientEntry;
 use crate::entry::{Boot, Claim, Delta, Entry, NodeId, Rows, Timeouts, Want, Will, WillId};
+use crate::level::ProtocolLevel;
 pub use census::Census;
 use moves::Fate;
 pub(crate) use moves::Move;
@@ -53,6 +55,9 @@ struct State {
     moves: BTreeMap<CompactString, Move>,
     /// The last entry.
     applied: u64,
+    /// A snapshot has it in its header, because version 3 has no place for it.
+    #[serde(skip)]
+    protocol_level: ProtocolLevel,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -165,6 +170,8 @@ pub enum Answer {
     Claim(Verdict),
     /// It is not.
     Refused(Refusal),
+    /// The answers to the entries of a batch, in their order.
+    Batch(Vec<Self>),
 }
 
 /// What becomes of a claim.
@@ -315,7 +322,10 @@ impl fmt::Display for InvalidSnapshot {
 
 impl std::error::Error for InvalidSnapshot {}
 
-const SNAPSHOT_VERSION: u8 = 3;
+/// The protocol level, then the tables.
+const SNAPSHOT_VERSION: u8 = 4;
+/// The tables alone. It is written at [`ProtocolLevel::INITIAL`], where a member may know no other version.
+const INITIAL_SNAPSHOT_VERSION: u8 = 3;
 
 /// Nodes of a cluster at most.
 pub const MEMBERS_MAX: usize = 12;
@@ -388,14 +398,16 @@ impl Machine {
         snapshot: &[u8],
         before: Option<&Self>,
     ) -> Result<Self, InvalidSnapshot> {
-        let rest = match snapshot.split_first() {
-            Some((&SNAPSHOT_VERSION, rest)) => rest,
-            Some((version, _)) => return Err(InvalidSnapshot::Version(*version)),
-            None => return Err(InvalidSnapshot::Malformed),
+        let (protocol_level, rest) = match snapshot {
+            [INITIAL_SNAPSHOT_VERSION, rest @ ..] => (ProtocolLevel::INITIAL, rest),
+            [SNAPSHOT_VERSION, level, rest @ ..] => (ProtocolLevel(*level), rest),
+            [] | [SNAPSHOT_VERSION] => return Err(InvalidSnapshot::Malformed),
+            [version, ..] => return Err(InvalidSnapshot::Version(*version)),
         };
-        let Ok((state, [])) = postcard::take_from_bytes::<State>(rest) else {
+        let Ok((mut state, [])) = postcard::take_from_bytes::<State>(rest) else {
             return Err(InvalidSnapshot::Malformed);
         };
+        state.protocol_level = protocol_level;
         let mut machine = Self {
             me,
             state,
@@ -411,8 +423,18 @@ impl Machine {
     /// All tables as bytes, for [`Self::restore`].
     #[must_use]
     pub fn snapshot(&self) -> Vec<u8> {
+        let header = match self.state.protocol_level {
+            ProtocolLevel::INITIAL => vec![INITIAL_SNAPSHOT_VERSION],
+            ProtocolLevel(level) => vec![SNAPSHOT_VERSION, level],
+        };
         // fails for sequences of unknown length only
-        postcard::to_extend(&self.state, vec![SNAPSHOT_VERSION]).expect("tables are plain values")
+        postcard::to_extend(&self.state, header).expect("tables are plain values")
+    }
+
+    /// The protocol level that every member speaks.
+    #[must_use]
+    pub const fn protocol_level(&self) -> ProtocolLevel {
+        self.state.protocol_level
     }
 
     /// The last entry that was applied; 0: none.
@@ -522,7 +544,19 @@ impl Machine {
     pub fn apply(&mut self, index: u64, entry: Entry) -> Answer {
         debug_assert!(index > self.state.applied, "each entry once, in order");
         self.state.applied = index;
+        self.execute(index, entry)
+    }
+
+    fn execute(&mut self, index: u64, entry: Entry) -> Answer {
         let done = match entry {
+            Entry::Batch(entries) => {
+                let execute = |entry: ClientEntry| self.execute(index, entry.into());
+                return Answer::Batch(entries.into_iter().map(execute).collect());
+            }
+            Entry::ProtocolLevel(level) => {
+                self.state.protocol_level = level.max(self.state.protocol_level);
+                Ok(())
+            }
             Entry::Founded { cluster, timeouts } => self.found(cluster, timeouts),
             Entry::Joined { node, name } => self.join(node, name),
             Entry::Rows { node, boot, rows } => self.rows(index, node, boot, rows),

@@ -1,4 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
+mod batches;
 mod hand_overs;
 
 use super::*;

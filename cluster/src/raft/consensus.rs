@@ -10,27 +10,22 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
-use openraft::error::{CheckIsLeaderError, ClientWriteError, InitializeError, RaftError};
+use openraft::error::{CheckIsLeaderError, ClientWriteError, Fatal, InitializeError, RaftError};
 use openraft::{ChangeMembers, Config, EmptyNode, Raft, SnapshotPolicy};
+use tokio::task::JoinSet;
 
+use super::compaction::{Compaction, SNAPSHOT_ENTRIES};
 use super::network::{self, InvalidQuestion, Network, Peers};
 use super::node::{Agreed, RaftFailure, StartError};
 use super::state::{Applied, Tables};
+use super::timing::RaftTiming;
 use super::{LogStore, Proposal, StateMachine, Types};
 use crate::entry::NodeId;
 use crate::machine::{Answer, Machine};
 
-/// An answer that takes longer than a heartbeat's interval counts as none.
-const HEARTBEAT_MS: u64 = 100;
-const ELECTION_MS: (u64, u64) = (400, 700);
-/// A leader that has heard of no quorum for so long does not lead any more.
-pub(super) const QUORUM_LOST: Duration = Duration::from_millis(2 * ELECTION_MS.1);
 /// A part of a snapshot, and how long it may take: it does not delay heartbeats by much.
 const SNAPSHOT_PART_BYTES: u64 = 256 << 10;
 const SNAPSHOT_PART_MS: u64 = 5_000;
-/// Entries between two snapshots, and those that stay for members that lag a little.
-const SNAPSHOT_ENTRIES: u64 = 10_000;
-const KEPT_ENTRIES: u64 = 2_000;
 
 /// What the members decide, once they have.
 pub type Deciding<'a, T> = BoxFuture<'a, Result<T, RaftFailure>>;
@@ -98,6 +93,11 @@ pub(super) struct Openraft {
     me: NodeId,
     raft: Raft<Types>,
     tables: Tables,
+    /// Held from handing a proposal to openraft until it is in the log. openraft syncs the log for each proposal, and handles
+    /// nothing else before its queue is empty. With one proposal in that queue, heartbeats and leases wait for one sync at most.
+    appending: tokio::sync::Mutex<()>,
+    /// Ends [`maintain`] when it is dropped.
+    _tasks: JoinSet<()>,
 }
 
 impl fmt::Debug for Openraft {
@@ -112,6 +112,7 @@ impl Openraft {
     pub(super) async fn start(
         me: NodeId,
         directory: &Path,
+        timing: RaftTiming,
         peers: Arc<Peers>,
         on_applied: Box<dyn FnMut(Applied) + Send + Sync>,
     ) -> Result<Self, StartError> {
@@ -121,20 +122,75 @@ impl Openraft {
         let tables = state.tables();
         let config = Config {
             cluster_name: "corqtt".to_owned(),
-            heartbeat_interval: HEARTBEAT_MS,
-            election_timeout_min: ELECTION_MS.0,
-            election_timeout_max: ELECTION_MS.1,
+            // openraft uses this interval as the timeout of its requests; `maintain` sends heartbeats more often
+            heartbeat_interval: timing.timeout().as_millis() as u64,
+            enable_heartbeat: false,
+            election_timeout_min: timing.election().start.as_millis() as u64,
+            election_timeout_max: timing.election().end.as_millis() as u64,
             snapshot_max_chunk_size: SNAPSHOT_PART_BYTES,
             install_snapshot_timeout: SNAPSHOT_PART_MS,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_ENTRIES),
-            max_in_snapshot_log_to_keep: KEPT_ENTRIES,
+            // `maintain` purges the log
+            max_in_snapshot_log_to_keep: u64::MAX,
             ..Config::default()
         };
-        let config = config.validate().expect("constants that fit each other");
+        let config = config.validate().expect("the timers fit each other");
         let raft = Raft::new(me.0.get(), Arc::new(config), Network(peers), log, state)
             .await
             .map_err(|error| StartError(format!("raft cannot start: {error}")))?;
-        Ok(Self { me, raft, tables })
+        let mut tasks = JoinSet::new();
+        let maintaining = maintain(raft.clone(), tables.clone(), timing);
+        // its error says that raft has ended, which every caller is told too
+        tasks.spawn(async { drop(maintaining.await) });
+        Ok(Self {
+            me,
+            raft,
+            tables,
+            appending: tokio::sync::Mutex::default(),
+            _tasks: tasks,
+        })
+    }
+
+    async fn append(
+        &self,
+        entry: Bytes,
+    ) -> Result<Agreed, RaftError<u64, ClientWriteError<u64, EmptyNode>>> {
+        let turn = self.appending.lock().await;
+        let written = self.raft.client_write_ff(Proposal(entry)).await?;
+        // openraft handles its queue in order, so this returns after the sync
+        self.raft.with_raft_state(|_| ()).await?;
+        drop(turn);
+        let Ok(written) = written.await else {
+            // the cause is in the error of any further request
+            self.raft.with_raft_state(|_| ()).await?;
+            return Err(Fatal::Stopped.into());
+        };
+        let written = written.map_err(RaftError::APIError)?;
+        Ok(Agreed {
+            index: written.log_id.index,
+            answer: written.data.unwrap_or(Answer::Done),
+        })
+    }
+}
+
+/// Sends a leader's heartbeats and compacts the log, until raft has ended.
+async fn maintain(raft: Raft<Types>, tables: Tables, timing: RaftTiming) -> Result<(), Fatal<u64>> {
+    let mut purged_behind = None;
+    loop {
+        tokio::time::sleep(timing.heartbeat_period()).await;
+        // does nothing on a follower
+        raft.trigger().heartbeat().await?;
+        if tables.compaction(Compaction::is_snapshot_due) {
+            raft.trigger().snapshot().await?;
+        }
+        let snapshot = raft.metrics().borrow().snapshot;
+        if snapshot != purged_behind
+            && let Some(index) = tables.compaction(Compaction::purgeable)
+        {
+            // openraft purges no entry that the snapshot lacks
+            raft.trigger().purge_log(index).await?;
+            purged_behind = snapshot;
+        }
     }
 }
 
@@ -187,15 +243,7 @@ impl Consensus for Openraft {
     }
 
     fn write(&self, entry: Bytes) -> Deciding<'_, Agreed> {
-        Box::pin(async {
-            match self.raft.client_write(Proposal(entry)).await {
-                Ok(written) => Ok(Agreed {
-                    index: written.log_id.index,
-                    answer: written.data.unwrap_or(Answer::Done),
-                }),
-                Err(error) => Err(not_written(error)),
-            }
-        })
+        Box::pin(async { self.append(entry).await.map_err(not_written) })
     }
 
     fn confirm(&self) -> Deciding<'_, u64> {

@@ -30,6 +30,9 @@ const PURGED: &str = "purged";
 /// Entries that a follower is sent at once take at most about this (bytes), or are one.
 const BATCH_BYTES_MAX: usize = 128 << 10;
 
+/// redb would keep up to 1 GiB. The log is read at its end, and once at a start.
+const CACHE_BYTES: usize = 4 << 20;
+
 type Id = LogId<u64>;
 type Failure = StorageError<u64>;
 
@@ -208,7 +211,9 @@ impl LogStore {
         };
         std::fs::create_dir_all(directory).map_err(|error| failed(error.to_string()))?;
         let prepare = || -> Result<Database, redb::Error> {
-            let database = Database::create(&path)?;
+            let database = Database::builder()
+                .set_cache_size(CACHE_BYTES)
+                .create(&path)?;
             let begun = database.begin_write()?;
             begun.open_table(LOG)?;
             begun.open_table(META)?;

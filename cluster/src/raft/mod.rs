@@ -1,12 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Raft as this cluster uses it: what openraft is given to keep its log, its vote and the machine.
 
+mod batcher;
+mod compaction;
 mod consensus;
 mod log;
 pub(crate) mod network;
 mod node;
 mod replay;
 mod state;
+mod timing;
 
 #[cfg(test)]
 mod tests;
@@ -14,11 +17,14 @@ mod tests;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+pub use batcher::BatchError;
+pub(crate) use batcher::Batcher;
 pub use consensus::{Consensus, Deciding, Standing};
 pub use network::{AskError, InvalidQuestion, Peers};
 pub use node::{Agreed, RaftFailure, RaftNode, RaftNumbers, StartError};
 pub(crate) use replay::replay;
 pub use state::Applied;
+pub use timing::RaftTiming;
 
 use log::LogStore;
 use state::StateMachine;

@@ -14,16 +14,17 @@ use std::time::Duration;
 
 use corqtt_quic::{Link, LinkError};
 use openraft::error::{
-    InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Unreachable,
+    Infallible, InstallSnapshotError, NetworkError, RPCError, RaftError, RemoteError, Unreachable,
 };
 use openraft::network::{Backoff, RPCOption, RaftNetwork, RaftNetworkFactory};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
     VoteRequest, VoteResponse,
 };
-use openraft::{EmptyNode, Raft};
+use openraft::{EmptyNode, LogId, Raft, Vote};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::task::JoinSet;
 
 use super::Types;
 use crate::entry::NodeId;
@@ -38,6 +39,8 @@ pub(crate) const CONFIRM: u8 = 5;
 
 /// A peer that cannot be reached is tried again after so long.
 const BACKOFF: Duration = Duration::from_millis(50);
+/// Entries that a peer has not answered are sent again after so long.
+const APPEND_MAX: Duration = Duration::from_secs(10);
 
 /// The links that this node has dialled, by peer.
 #[derive(Debug, Default)]
@@ -128,6 +131,20 @@ pub(crate) struct Network(pub(crate) Arc<Peers>);
 pub(crate) struct Peer {
     peers: Arc<Peers>,
     target: u64,
+    appending: Option<Appending>,
+}
+
+/// Entries on their way to a peer.
+///
+/// openraft gives them no more time than a heartbeat, and then asks again. Over a slow link or to a slow disk no copy would
+/// ever be in time, and each would delay the next. So the request outlives openraft's timeout, and the repeat takes its answer.
+#[derive(Debug)]
+struct Appending {
+    vote: Vote<u64>,
+    previous: Option<LogId<u64>>,
+    last: LogId<u64>,
+    /// One task, which ends when this is dropped.
+    request: JoinSet<Asked<AppendEntriesResponse<u64>, Infallible>>,
 }
 
 impl RaftNetworkFactory<Types> for Network {
@@ -137,6 +154,7 @@ impl RaftNetworkFactory<Types> for Network {
         Peer {
             peers: self.0.clone(),
             target,
+            appending: None,
         }
     }
 }
@@ -144,26 +162,60 @@ impl RaftNetworkFactory<Types> for Network {
 type Asked<A, E> = Result<A, RPCError<u64, EmptyNode, RaftError<u64, E>>>;
 
 impl Peer {
-    async fn ask<A, E>(
+    fn ask<A, E, Q>(
         &self,
         kind: u8,
-        question: &impl Serialize,
-        option: &RPCOption,
-    ) -> Asked<A, E>
+        question: Q,
+        limit: Duration,
+    ) -> impl Future<Output = Asked<A, E>> + use<A, E, Q>
     where
         A: DeserializeOwned,
         E: std::error::Error + DeserializeOwned,
+        Q: Serialize,
     {
-        let target = NodeId::new(self.target).ok_or_else(|| unreachable(&AskError::NoLink))?;
-        let asked = self
-            .peers
-            .ask(target, kind, question, option.hard_ttl())
-            .await;
-        let answer: Result<A, RaftError<u64, E>> = asked.map_err(|error| match error {
-            AskError::NoLink | AskError::Link(_) => unreachable(&error),
-            AskError::Silent(_) | AskError::Malformed => NetworkError::new(&error).into(),
-        })?;
-        answer.map_err(|error| RemoteError::new(self.target, error).into())
+        let (peers, target) = (self.peers.clone(), self.target);
+        async move {
+            let peer = NodeId::new(target).ok_or_else(|| unreachable(&AskError::NoLink))?;
+            let asked = peers.ask(peer, kind, &question, limit).await;
+            let answer: Result<A, RaftError<u64, E>> = asked.map_err(|error| match error {
+                AskError::NoLink | AskError::Link(_) => unreachable(&error),
+                AskError::Silent(_) | AskError::Malformed => NetworkError::new(&error).into(),
+            })?;
+            answer.map_err(|error| RemoteError::new(target, error).into())
+        }
+    }
+
+    /// Sends entries that end with `last`, unless they or their first part are on their way already.
+    async fn append(
+        &mut self,
+        question: AppendEntriesRequest<Types>,
+        last: LogId<u64>,
+    ) -> Asked<AppendEntriesResponse<u64>, Infallible> {
+        let (vote, previous) = (question.vote, question.prev_log_id);
+        let running = self.appending.take();
+        let running =
+            running.filter(|of| of.vote == vote && of.previous == previous && of.last <= last);
+        let running = running.unwrap_or_else(|| {
+            let mut request = JoinSet::new();
+            request.spawn(self.ask(APPEND, question, APPEND_MAX));
+            Appending {
+                vote,
+                previous,
+                last,
+                request,
+            }
+        });
+        // it stays there if openraft drops this future
+        let running = self.appending.insert(running);
+        let (sent, answer) = (running.last, running.request.join_next().await);
+        self.appending = None;
+        match answer.and_then(Result::ok) {
+            Some(Ok(AppendEntriesResponse::Success)) if sent < last => {
+                Ok(AppendEntriesResponse::PartialSuccess(Some(sent)))
+            }
+            Some(answer) => answer,
+            None => Err(unreachable(&AskError::NoLink)),
+        }
     }
 }
 
@@ -177,7 +229,10 @@ impl RaftNetwork<Types> for Peer {
         question: AppendEntriesRequest<Types>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<u64>, RPCError<u64, EmptyNode, RaftError<u64>>> {
-        self.ask(APPEND, &question, &option).await
+        match question.entries.last().map(|entry| entry.log_id) {
+            Some(last) => self.append(question, last).await,
+            None => self.ask(APPEND, question, option.hard_ttl()).await,
+        }
     }
 
     async fn install_snapshot(
@@ -188,7 +243,11 @@ impl RaftNetwork<Types> for Peer {
         InstallSnapshotResponse<u64>,
         RPCError<u64, EmptyNode, RaftError<u64, InstallSnapshotError>>,
     > {
-        self.ask(SNAPSHOT, &question, &option).await
+        // openraft reads the whole snapshot again after a failure, so a peer that is down has to fail slowly: by its timeout
+        while NodeId::new(self.target).is_some_and(|peer| self.peers.link(peer).is_none()) {
+            tokio::time::sleep(BACKOFF).await;
+        }
+        self.ask(SNAPSHOT, question, option.hard_ttl()).await
     }
 
     async fn vote(
@@ -196,7 +255,7 @@ impl RaftNetwork<Types> for Peer {
         question: VoteRequest<u64>,
         option: RPCOption,
     ) -> Result<VoteResponse<u64>, RPCError<u64, EmptyNode, RaftError<u64>>> {
-        self.ask(VOTE, &question, &option).await
+        self.ask(VOTE, question, option.hard_ttl()).await
     }
 
     fn backoff(&self) -> Backoff {

@@ -13,16 +13,18 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::Proposal;
-use super::consensus::{Consensus, Openraft, QUORUM_LOST};
+use super::consensus::{Consensus, Openraft};
 use super::network::{self, CONFIRM, InvalidQuestion, PROPOSE, Peers};
 use super::state::Applied;
+use super::timing::RaftTiming;
 use crate::entry::{Entry, NodeId, decode_entry, encode_entry};
 use crate::machine::{Answer, Machine};
 use crate::threads::lock;
 
-/// How long one try of a proposal may take before it is tried at another leader.
-const TRY_MAX: Duration = Duration::from_secs(2);
-const RETRY: Duration = Duration::from_millis(20);
+/// A proposal is sent again when the leader changes or the link to it ends. While neither happens it is still queued there, and
+/// a second copy would only add to the leader's load, so this limit is a last resort.
+const TRY_MAX: Duration = Duration::from_secs(30);
+pub(super) const RETRY: Duration = Duration::from_millis(20);
 
 /// One node's raft.
 #[derive(Clone)]
@@ -30,6 +32,7 @@ pub struct RaftNode {
     me: NodeId,
     consensus: Arc<dyn Consensus>,
     peers: Arc<Peers>,
+    timing: RaftTiming,
     /// Since when it leads without having heard of a quorum.
     alone_since: Arc<Mutex<Option<Instant>>>,
 }
@@ -113,6 +116,13 @@ impl fmt::Display for RaftFailure {
 
 impl std::error::Error for RaftFailure {}
 
+impl RaftFailure {
+    /// The same proposal may succeed at the next leader.
+    pub(super) const fn is_transient(&self) -> bool {
+        matches!(self, Self::NoLeader | Self::NotLeader(_))
+    }
+}
+
 impl RaftNode {
     /// Starts raft on its directory, inside a tokio runtime. `on_applied` hears what changes in the tables, on raft's own
     /// task: it must not wait.
@@ -125,8 +135,25 @@ impl RaftNode {
         peers: Arc<Peers>,
         on_applied: Box<dyn FnMut(Applied) + Send + Sync>,
     ) -> Result<Self, StartError> {
-        let raft = Openraft::start(me, directory, peers.clone(), on_applied).await?;
-        Ok(Self::over(me, peers, Arc::new(raft)))
+        Self::start_with(me, directory, RaftTiming::default(), peers, on_applied).await
+    }
+
+    /// As [`Self::start`], with other timers than the default.
+    ///
+    /// # Errors
+    /// When the directory cannot be used.
+    pub async fn start_with(
+        me: NodeId,
+        directory: &Path,
+        timing: RaftTiming,
+        peers: Arc<Peers>,
+        on_applied: Box<dyn FnMut(Applied) + Send + Sync>,
+    ) -> Result<Self, StartError> {
+        let raft = Openraft::start(me, directory, timing, peers.clone(), on_applied).await?;
+        Ok(Self {
+            timing,
+            ..Self::over(me, peers, Arc::new(raft))
+        })
     }
 
     /// On a log that the members agree on somehow.
@@ -136,6 +163,7 @@ impl RaftNode {
             me,
             consensus,
             peers,
+            timing: RaftTiming::default(),
             alone_since: Arc::default(),
         }
     }
@@ -164,6 +192,16 @@ impl RaftNode {
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
         self.consensus.leader()
+    }
+
+    /// This node leads, or has a link to the node that does.
+    pub(super) fn reaches_leader(&self) -> bool {
+        let is_reached = |leader| leader == self.me || self.peers.link(leader).is_some();
+        self.leader().is_some_and(is_reached)
+    }
+
+    pub(crate) const fn timing(&self) -> RaftTiming {
+        self.timing
     }
 
     /// Where raft stands here.
@@ -229,9 +267,7 @@ impl RaftNode {
         let trying = async {
             loop {
                 match self.try_propose(&bytes).await {
-                    Err(RaftFailure::NoLeader | RaftFailure::NotLeader(_)) => {
-                        tokio::time::sleep(RETRY).await;
-                    }
+                    Err(failure) if failure.is_transient() => tokio::time::sleep(RETRY).await,
                     done => break done,
                 }
             }
@@ -241,10 +277,16 @@ impl RaftNode {
             .unwrap_or(Err(RaftFailure::NoLeader))
     }
 
+    /// Proposes an entry to the present leader only.
+    pub(super) async fn propose_once(&self, entry: &Entry) -> Result<Agreed, RaftFailure> {
+        self.try_propose(&encode_entry(entry).into()).await
+    }
+
     async fn try_propose(&self, entry: &Bytes) -> Result<Agreed, RaftFailure> {
         let leader = self.leader().ok_or(RaftFailure::NoLeader)?;
         if leader == self.me {
-            return self.write(entry.clone()).await;
+            let writing = tokio::time::timeout(TRY_MAX, self.write(entry.clone()));
+            return self.while_led_by(leader, writing).await;
         }
         let proposal = Proposal(entry.clone());
         match self.ask_leader(leader, PROPOSE, &proposal, TRY_MAX).await {
@@ -254,13 +296,23 @@ impl RaftNode {
         }
     }
 
-    /// Only until another one leads: the link to a leader that was killed is silent for longer than an election takes.
     async fn ask_leader<T: DeserializeOwned>(
         &self,
         leader: NodeId,
         kind: u8,
         question: &(impl Serialize + Sync),
         limit: Duration,
+    ) -> Result<T, RaftFailure> {
+        let asking = self.peers.ask(leader, kind, question, limit);
+        self.while_led_by(leader, asking).await
+    }
+
+    /// Waits for a leader's answer until another node leads: the link to a leader that was killed is silent for longer than an
+    /// election takes.
+    async fn while_led_by<T, E>(
+        &self,
+        leader: NodeId,
+        answer: impl Future<Output = Result<Result<T, RaftFailure>, E>>,
     ) -> Result<T, RaftFailure> {
         let deposed = async {
             while self.leader().is_none_or(|now| now == leader) {
@@ -269,7 +321,7 @@ impl RaftNode {
         };
         tokio::select! {
             biased;
-            answer = self.peers.ask(leader, kind, question, limit) => answer.unwrap_or(Err(RaftFailure::NoLeader)),
+            answer = answer => answer.unwrap_or(Err(RaftFailure::NoLeader)),
             () = deposed => Err(RaftFailure::NoLeader),
         }
     }
@@ -347,10 +399,10 @@ impl RaftNode {
     pub async fn check_quorum(&self, now: Instant) {
         let standing = self.consensus.standing();
         let voters = standing.voters.iter().flatten().collect::<BTreeSet<_>>();
-        let heard = standing.quorum_heard;
+        let (heard, quorum_lost) = (standing.quorum_heard, self.timing.quorum_lost());
         let leads = standing.leader == Some(self.me);
         // a leader that is new has heard of none yet
-        let is_alone = leads && voters.len() > 1 && heard.is_none_or(|heard| heard > QUORUM_LOST);
+        let is_alone = leads && voters.len() > 1 && heard.is_none_or(|heard| heard > quorum_lost);
         let stands = {
             let mut since = lock(&self.alone_since);
             match *since {
@@ -362,7 +414,7 @@ impl RaftNode {
                     *since = Some(now);
                     false
                 }
-                Some(at) if now.duration_since(at) > QUORUM_LOST => {
+                Some(at) if now.duration_since(at) > quorum_lost => {
                     *since = None;
                     true
                 }

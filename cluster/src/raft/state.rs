@@ -12,6 +12,7 @@ use openraft::{
     StoredMembership,
 };
 
+use super::compaction::Compaction;
 use super::{Reply, Types, any};
 use crate::entry::{NodeId, decode_entry};
 use crate::machine::{Machine, Output};
@@ -37,6 +38,7 @@ struct Inner {
     machine: Machine,
     last: Option<Id>,
     membership: StoredMembership<u64, EmptyNode>,
+    compaction: Compaction,
 }
 
 /// The machine of one node; openraft's, its snapshots' and that of whoever looks something up.
@@ -79,12 +81,14 @@ impl StateMachine {
                     machine,
                     last: meta.last_log_id,
                     membership: meta.last_membership,
+                    compaction: Compaction::after_snapshot(bytes.len()),
                 }
             }
             None => Inner {
                 machine: Machine::new(me),
                 last: None,
                 membership: StoredMembership::default(),
+                compaction: Compaction::default(),
             },
         };
         Ok(Self {
@@ -113,6 +117,10 @@ impl Tables {
     /// Raft waits meanwhile.
     pub(crate) fn look<T>(&self, look: impl FnOnce(&Machine) -> T) -> T {
         look(&lock(&self.0).machine)
+    }
+
+    pub(super) fn compaction<T>(&self, look: impl FnOnce(&Compaction) -> T) -> T {
+        look(&lock(&self.0).compaction)
     }
 }
 
@@ -187,7 +195,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
         let (inner, files) = (self.inner.clone(), self.files.clone());
         let build = move || {
             let (meta, bytes) = {
-                let inner = lock(&inner);
+                let mut inner = lock(&inner);
                 let at = inner.last.map_or(0, |last| last.index);
                 let term = inner.last.map_or(0, |last| last.leader_id.term);
                 let meta = Meta {
@@ -195,7 +203,9 @@ impl RaftSnapshotBuilder<Types> for Builder {
                     last_membership: inner.membership.clone(),
                     snapshot_id: format!("{term}-{at}"),
                 };
-                (meta, inner.machine.snapshot())
+                let bytes = inner.machine.snapshot();
+                inner.compaction.handle_snapshot(bytes.len());
+                (meta, bytes)
             };
             files.write(&meta, &bytes).map(|()| (meta, bytes))
         };
@@ -227,6 +237,7 @@ impl RaftStateMachine<Types> for StateMachine {
         let mut replies = Vec::new();
         let mut inner = lock(&self.inner);
         for entry in entries {
+            let mut bytes = 0;
             let reply = match entry.payload {
                 EntryPayload::Blank => None,
                 EntryPayload::Membership(membership) => {
@@ -234,6 +245,7 @@ impl RaftStateMachine<Types> for StateMachine {
                     None
                 }
                 EntryPayload::Normal(proposal) => {
+                    bytes = proposal.0.len();
                     // what one node cannot read must not be skipped: its tables would differ
                     let decoded = decode_entry(&proposal.0).map_err(|error| {
                         StorageIOError::apply(entry.log_id, openraft::AnyError::new(&error))
@@ -241,6 +253,7 @@ impl RaftStateMachine<Types> for StateMachine {
                     Some(inner.machine.apply(entry.log_id.index, decoded))
                 }
             };
+            inner.compaction.handle_applied(entry.log_id.index, bytes);
             inner.last = Some(entry.log_id);
             replies.push(reply);
         }
@@ -277,6 +290,7 @@ impl RaftStateMachine<Types> for StateMachine {
         };
         let mut machine = Machine::restore(self.me, &bytes, Some(&self.inner().machine))
             .map_err(|error| unreadable(&error))?;
+        let compaction = Compaction::after_snapshot(bytes.len());
         let (files, written) = (self.files.clone(), meta.clone());
         aside(move || files.write(&written, &bytes))
             .await
@@ -290,6 +304,7 @@ impl RaftStateMachine<Types> for StateMachine {
             machine,
             last: meta.last_log_id,
             membership: meta.last_membership.clone(),
+            compaction,
         };
         (self.on_applied)(applied);
         Ok(())

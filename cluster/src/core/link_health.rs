@@ -1,0 +1,124 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Logs what is wrong with the network path to a peer: once, and again if it returns after it was gone.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::Shared;
+use crate::entry::NodeId;
+use crate::threads::lock;
+
+const LOOK_PERIOD: Duration = Duration::from_secs(1);
+/// A link that sends smaller datagrams than this (UDP payload) has lost larger ones. Common tunnels carry more.
+const FULL_SIZE_BYTES: u16 = 1_350;
+
+/// What one look at a peer's link shows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Symptom {
+    /// Gossip, whose packets are small, reaches the peer, and the link does not come up.
+    Unlinked,
+    /// The round trip leaves less than a fifth of raft's timeout.
+    Slow,
+    SmallDatagrams,
+}
+
+impl Symptom {
+    /// Looks in a row after which it is logged. Gossip takes seconds to miss a node that was killed.
+    const fn looks_min(self) -> u32 {
+        match self {
+            Self::Unlinked => 12,
+            Self::Slow | Self::SmallDatagrams => 5,
+        }
+    }
+}
+
+/// For how many looks in a row a peer has shown a symptom.
+#[derive(Debug, Default)]
+struct Streak {
+    symptom: Option<Symptom>,
+    looks: u32,
+}
+
+impl Streak {
+    /// Returns the symptom when it is time to log it.
+    fn handle_look(&mut self, symptom: Option<Symptom>) -> Option<Symptom> {
+        if symptom != self.symptom {
+            *self = Self { symptom, looks: 0 };
+        }
+        self.looks = self.looks.saturating_add(1);
+        symptom.filter(|symptom| self.looks == symptom.looks_min())
+    }
+}
+
+impl Shared {
+    pub(super) async fn watch_link_health(self: Arc<Self>) {
+        let mut streaks: BTreeMap<NodeId, Streak> = BTreeMap::new();
+        loop {
+            sleep(LOOK_PERIOD).await;
+            let alive: Vec<NodeId> = lock(&self.seen)
+                .iter()
+                .filter(|(node, seen)| seen.is_alive && **node != self.me)
+                .map(|(node, _)| *node)
+                .collect();
+            streaks.retain(|node, _| alive.contains(node));
+            for peer in alive {
+                self.look_at_link(peer, streaks.entry(peer).or_default());
+            }
+        }
+    }
+
+    fn look_at_link(&self, peer: NodeId, streak: &mut Streak) {
+        let timeout = self.raft.timing().timeout();
+        let link = self.peers.link(peer);
+        let path = link.map(|link| (link.numbers().round_trip, link.datagram_bytes()));
+        let symptom = match path {
+            None => Some(Symptom::Unlinked),
+            Some((round_trip, _)) if round_trip > timeout * 4 / 5 => Some(Symptom::Slow),
+            Some((_, bytes)) if bytes < FULL_SIZE_BYTES => Some(Symptom::SmallDatagrams),
+            Some(_) => None,
+        };
+        let Some(symptom) = streak.handle_look(symptom) else {
+            return;
+        };
+        let (name, (round_trip, bytes)) = (self.name_of(peer), path.unwrap_or_default());
+        let node = name.as_str();
+        match symptom {
+            Symptom::Unlinked => log::warn!(
+                node = node;
+                "gossip reaches a node but its link does not come up; unless the link was refused, check that the UDP peer-port is open and that the path does not drop full-size datagrams (MTU of 1280 or more)"
+            ),
+            Symptom::Slow => log::warn!(
+                node = node, round_trip_ms = round_trip.as_millis(), raft_timeout_ms = timeout.as_millis();
+                "link is too slow for raft; set cluster.raft-timeout to twice the round trip on every node"
+            ),
+            Symptom::SmallDatagrams => log::warn!(
+                node = node, datagram_bytes = bytes;
+                "link drops full-size datagrams and now sends smaller ones; check the MTU of the path, which must be 1280 or more"
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The looks, counted from 1, at which something is logged.
+    fn logged_at(streak: &mut Streak, symptom: Option<Symptom>, looks: u32) -> Vec<u32> {
+        let is_logged = |_: &u32| streak.handle_look(symptom).is_some();
+        (1..=looks).filter(is_logged).collect()
+    }
+
+    #[test]
+    fn a_symptom_is_logged_once_when_it_lasts_and_again_when_it_returns() {
+        let mut streak = Streak::default();
+        assert_eq!(logged_at(&mut streak, Some(Symptom::Slow), 4), [0; 0]);
+        assert_eq!(logged_at(&mut streak, None, 20), [0; 0]);
+        assert_eq!(logged_at(&mut streak, Some(Symptom::Slow), 20), [5]);
+        assert_eq!(logged_at(&mut streak, Some(Symptom::Unlinked), 20), [12]);
+        assert_eq!(logged_at(&mut streak, Some(Symptom::Slow), 20), [5]);
+    }
+}

@@ -1,0 +1,35 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Protocol levels, which let a cluster be upgraded one node at a time.
+//!
+//! Each node advertises the highest level that it speaks in the hello of its links. The cluster's own level is replicated. The
+//! leader raises it when every member speaks a higher one, and it never falls. A node uses an entry or a request only when the
+//! cluster has the level that introduced it, and links to no node below the cluster's level.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// A set of entries and requests between nodes. Each level includes those below it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ProtocolLevel(pub u8);
+
+impl ProtocolLevel {
+    /// The level of nodes that advertise none, and of a cluster that was never raised.
+    pub const INITIAL: Self = Self(1);
+    /// Adds [`crate::Entry::Batch`], and hand-overs that share a log index.
+    pub const BATCHES: Self = Self(2);
+    /// The highest level that this release speaks.
+    pub const SUPPORTED: Self = Self::BATCHES;
+}
+
+impl Default for ProtocolLevel {
+    fn default() -> Self {
+        Self::INITIAL
+    }
+}
+
+impl fmt::Display for ProtocolLevel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}

@@ -1,0 +1,104 @@
+// SPDX-License-Identifier: Apache-2.0
+//! When a snapshot replaces the log, and how much of the log stays behind it.
+//!
+//! Entries differ in size by a factor of a thousand, so both are bounded in entries and in bytes.
+
+use std::collections::VecDeque;
+
+/// Entries between two snapshots.
+pub(super) const SNAPSHOT_ENTRIES: u64 = 10_000;
+/// Bytes of entries between two snapshots, unless the last snapshot was larger. So writing snapshots costs no more than writing
+/// the log.
+const SNAPSHOT_BYTES: usize = 8 << 20;
+/// The end of the log that stays for members that lag a little.
+const KEPT_ENTRIES: usize = 2_000;
+const KEPT_BYTES: usize = 4 << 20;
+
+/// Follows the sizes of the entries that this process has applied.
+#[derive(Debug, Default)]
+pub(super) struct Compaction {
+    snapshot_bytes: usize,
+    bytes_since_snapshot: usize,
+    /// (index, bytes) of the entries that are to stay, ascending.
+    kept: VecDeque<(u64, usize)>,
+    kept_bytes: usize,
+    /// The last entry before those.
+    purgeable: Option<u64>,
+}
+
+impl Compaction {
+    /// For tables that were restored from a snapshot of this size.
+    pub(super) fn after_snapshot(snapshot_bytes: usize) -> Self {
+        Self {
+            snapshot_bytes,
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn handle_applied(&mut self, index: u64, bytes: usize) {
+        self.bytes_since_snapshot += bytes;
+        self.kept.push_back((index, bytes));
+        self.kept_bytes += bytes;
+        while (self.kept.len() > KEPT_ENTRIES || self.kept_bytes > KEPT_BYTES)
+            && let Some((index, bytes)) = self.kept.pop_front()
+        {
+            self.kept_bytes -= bytes;
+            self.purgeable = Some(index);
+        }
+    }
+
+    /// A snapshot of this size holds everything that was applied.
+    pub(super) const fn handle_snapshot(&mut self, bytes: usize) {
+        self.snapshot_bytes = bytes;
+        self.bytes_since_snapshot = 0;
+    }
+
+    pub(super) fn is_snapshot_due(&self) -> bool {
+        self.bytes_since_snapshot > SNAPSHOT_BYTES.max(self.snapshot_bytes)
+    }
+
+    /// Entries up to this index may go once a snapshot holds them.
+    pub(super) const fn purgeable(&self) -> Option<u64> {
+        self.purgeable
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    /// Applies entries of one MiB until a snapshot is due. Returns how many.
+    fn entries_until_due(compaction: &mut Compaction) -> Option<u64> {
+        (1..100).find(|index| {
+            compaction.handle_applied(*index, MIB);
+            compaction.is_snapshot_due()
+        })
+    }
+
+    #[test]
+    fn a_few_large_entries_make_a_snapshot_due_and_few_of_them_stay() {
+        let mut compaction = Compaction::default();
+        assert_eq!(entries_until_due(&mut compaction), Some(9));
+        assert_eq!(compaction.purgeable(), Some(5));
+    }
+
+    #[test]
+    fn the_log_may_grow_as_large_as_the_last_snapshot() {
+        let mut compaction = Compaction::default();
+        compaction.handle_snapshot(20 * MIB);
+        assert_eq!(entries_until_due(&mut compaction), Some(21));
+    }
+
+    #[test]
+    fn small_entries_stay_by_their_number() {
+        let mut compaction = Compaction::default();
+        for index in 1..=2_000 {
+            compaction.handle_applied(index, 10);
+        }
+        assert_eq!(compaction.purgeable(), None);
+        compaction.handle_applied(2_001, 10);
+        assert_eq!(compaction.purgeable(), Some(1));
+    }
+}

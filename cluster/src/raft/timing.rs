@@ -1,0 +1,47 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Raft's timers, all derived from the time that a follower has to answer.
+
+use std::ops::Range;
+use std::time::Duration;
+
+/// Raft's timers. They should be equal on all nodes of a cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RaftTiming {
+    timeout: Duration,
+}
+
+impl RaftTiming {
+    /// A follower has `timeout`, 10 ms at least, to answer a heartbeat.
+    #[must_use]
+    pub fn new(timeout: Duration) -> Self {
+        Self {
+            timeout: timeout.max(Duration::from_millis(10)),
+        }
+    }
+
+    /// An answer to a heartbeat that takes longer counts as none, and renews no lease.
+    #[must_use]
+    pub const fn timeout(self) -> Duration {
+        self.timeout
+    }
+
+    pub(super) fn heartbeat_period(self) -> Duration {
+        self.timeout * 3 / 5
+    }
+
+    /// A follower stands for election when its leader has been silent for the end of this range plus a time drawn from it.
+    pub(super) fn election(self) -> Range<Duration> {
+        self.timeout * 8 / 5..self.timeout * 14 / 5
+    }
+
+    /// A leader that has heard of no quorum for so long does not lead any more.
+    pub(super) fn quorum_lost(self) -> Duration {
+        2 * self.election().end
+    }
+}
+
+impl Default for RaftTiming {
+    fn default() -> Self {
+        Self::new(Duration::from_millis(250))
+    }
+}

@@ -1,0 +1,171 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Decides the shards' claims of client ids: at once, or through the cluster's log.
+//!
+//! A claim waits for its turn in the node's next batch. One that is refused before its turn costs raft nothing. Only a claim that
+//! was already sent has to be withdrawn, and a node has one batch of those at most.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use corqtt_cluster::{
+    Agreed, Answer, BatchError, Claim, ClientEntry, Delta, Proposer, Verdict, Way, Wish,
+};
+use corqtt_port::claims::{self, Told};
+use corqtt_port::kernel::wall_ms;
+use corqtt_shards::ToShard;
+use tokio::time::{Instant, sleep};
+
+use super::{Member, RETRY, lock};
+
+impl Member {
+    pub(super) fn claim(self: &Arc<Self>, proposer: &Proposer, asked: claims::Claim) {
+        if proposer.is_behind() {
+            return self.answer(&asked, claims::Verdict::Behind);
+        }
+        let wish = Wish {
+            client_id: (*asked.client_id).into(),
+            user: asked.username.as_deref().map(Into::into),
+            clean_start: asked.clean_start,
+            expiry_secs: asked.expiry_secs,
+        };
+        let (row, applied) = proposer.client(&asked.client_id);
+        let (me, now_ms) = (proposer.me(), wall_ms());
+        let way = lock(&self.clients).wish(me, wish, row.as_ref(), applied, now_ms);
+        match way {
+            Way::At(number, delta) => {
+                proposer.push(vec![delta]);
+                let clean_start = true;
+                let granted = claims::Verdict::Granted {
+                    number,
+                    clean_start,
+                };
+                self.answer(&asked, granted);
+            }
+            Way::Nowhere => self.answer(&asked, claims::Verdict::Unknown),
+            // there is nobody to agree with
+            Way::Claim(claim) if !self.lease.is_current() => {
+                lock(&self.clients).answered(proposer.me(), &claim, None);
+                self.answer(&asked, claims::Verdict::Unknown);
+            }
+            Way::Claim(claim) => {
+                let (member, asking) = (self.clone(), proposer.clone());
+                proposer.spawn(async move { member.agree(&asking, &asked, claim).await });
+            }
+        }
+    }
+
+    /// Proposes a claim and answers the shard in time, with a refusal if need be.
+    async fn agree(&self, proposer: &Proposer, asked: &claims::Claim, claim: Claim) {
+        let (entry, began) = (ClientEntry::Claim(claim.clone()), Instant::now());
+        // A claim that is sent has its full time, however long it was queued. Otherwise every claim of a long queue would be
+        // sent just before its deadline, and be withdrawn.
+        let proposing = proposer.propose_batched(entry, self.queued_max(), self.claim_max);
+        match proposing.await {
+            Ok(agreed) => {
+                if let Some(verdict) = self.verdict(proposer, &claim, &agreed).await {
+                    self.answer(asked, self.after_hand_over(asked, began, verdict).await);
+                }
+            }
+            Err(unsent @ (BatchError::Overloaded | BatchError::NoLeader)) => {
+                lock(&self.clients).answered(proposer.me(), &claim, None);
+                let verdict = match unsent {
+                    BatchError::Overloaded => claims::Verdict::Behind,
+                    _ => claims::Verdict::Unknown,
+                };
+                self.answer(asked, verdict);
+            }
+            Err(error) => {
+                log::debug!(client = &*asked.client_id, error:% = error; "a client id was not agreed on in time");
+                self.answer(asked, claims::Verdict::Unknown);
+                self.withdraw(proposer, asked, &claim).await;
+            }
+        }
+    }
+
+    /// How long an entry may wait for its turn. Together with `claim_max` this stays below `connect-timeout`.
+    pub(super) fn queued_max(&self) -> Duration {
+        self.claim_max * 4 / 5
+    }
+
+    /// Fetches a session that another node holds. Its claim is then made again.
+    async fn after_hand_over(
+        &self,
+        asked: &claims::Claim,
+        began: Instant,
+        verdict: claims::Verdict,
+    ) -> claims::Verdict {
+        // three quarters of `connect-timeout`, which leaves time for that claim
+        let limit = (self.claim_max * 3 / 2).saturating_sub(began.elapsed());
+        if verdict == claims::Verdict::HeldElsewhere
+            && let Some(hand_overs) = self.hand_overs.get()
+            && hand_overs.bring(&asked.client_id, limit).await
+        {
+            return claims::Verdict::Again;
+        }
+        verdict
+    }
+
+    /// Makes sure that a refused claim is not granted later, when its client is elsewhere. If it was granted already, the shard
+    /// gives the client id back.
+    async fn withdraw(&self, proposer: &Proposer, asked: &claims::Claim, claim: &Claim) {
+        let entry = ClientEntry::Unclaimed {
+            node: claim.node,
+            boot: claim.boot,
+            number: claim.number,
+        };
+        while lock(&self.clients).boot() == Some(claim.boot) {
+            let proposing = proposer.propose_batched(entry.clone(), self.claim_max, self.claim_max);
+            if let Ok(agreed) = proposing.await {
+                let verdict = self.verdict(proposer, claim, &agreed).await;
+                if let Some(granted @ claims::Verdict::Granted { .. }) = verdict {
+                    self.answer(asked, granted);
+                }
+                return;
+            }
+            sleep(RETRY).await;
+        }
+    }
+
+    /// What became of a claim, once this node has applied it. `None`: raft has ended.
+    async fn verdict(
+        &self,
+        proposer: &Proposer,
+        claim: &Claim,
+        agreed: &Agreed,
+    ) -> Option<claims::Verdict> {
+        let is_applied = proposer.applied_here(agreed.index).await;
+        is_applied.then(|| self.claim_agreed(proposer, claim, &agreed.answer))
+    }
+
+    /// This node has applied a claim, and what came before it.
+    fn claim_agreed(&self, proposer: &Proposer, claim: &Claim, answer: &Answer) -> claims::Verdict {
+        let (row, _) = proposer.client(&claim.client_id);
+        let lives = lock(&self.clients).answered(proposer.me(), claim, row.as_ref());
+        if !lives && matches!(answer, Answer::Claim(Verdict::Granted { .. })) {
+            // whoever took it over ended a connection that never was
+            proposer.push(vec![Delta::Disconnected {
+                client_id: claim.client_id.clone(),
+                connection: claim.connection,
+            }]);
+        }
+        match answer {
+            Answer::Claim(Verdict::Granted { .. }) if lives => claims::Verdict::Granted {
+                number: claim.connection,
+                clean_start: claim.clean_start,
+            },
+            Answer::Claim(Verdict::HeldBy(_)) => claims::Verdict::HeldElsewhere,
+            Answer::Claim(Verdict::OtherUser) => claims::Verdict::OtherUser,
+            // the client is elsewhere meanwhile, or this start is over
+            _ => claims::Verdict::Unknown,
+        }
+    }
+
+    fn answer(&self, asked: &claims::Claim, verdict: claims::Verdict) {
+        let told = Told::Verdict {
+            connection: asked.connection,
+            client_id: asked.client_id.clone(),
+            verdict,
+        };
+        self.inboxes[usize::from(asked.shard.0)].push(ToShard::Told(told));
+    }
+}
