@@ -82,6 +82,12 @@ struct Group {
     /// When somebody is elected, while nobody can lead.
     election_ms: Option<u64>,
     stalled_until_ms: u64,
+    /// What each entry costs the leader, one after the other (ms); 0: its disk keeps up with anything.
+    sync_ms: u64,
+    /// When the leader has synced all that it was given.
+    synced_ms: u64,
+    /// The most proposals that have waited at a leader.
+    waiting_peak: usize,
     /// What its leader was about to have agreed on, in order.
     offered: Vec<Bytes>,
     /// What comes again, and when (ms).
@@ -144,6 +150,7 @@ impl Group {
         };
         let chosen = *chosen;
         self.term += 1;
+        self.synced_ms = self.now_ms;
         self.election_ms = None;
         // the new one may have had some of what the former one had sent
         let offered = std::mem::take(&mut self.offered);
@@ -170,6 +177,9 @@ impl Log {
             leader: None,
             election_ms: None,
             stalled_until_ms: 0,
+            sync_ms: 0,
+            synced_ms: 0,
+            waiting_peak: 0,
             offered: Vec::new(),
             again: Vec::new(),
             snapshots: BTreeMap::new(),
@@ -190,6 +200,22 @@ impl Log {
     /// No more stalls, for a while.
     pub(super) fn go_on(&self) {
         lock(&self.0).stalled_until_ms = 0;
+        self.set_sync_ms(0);
+    }
+
+    /// From now on each entry takes the leader so long. What it was given before takes its time all the same.
+    pub(super) fn set_sync_ms(&self, sync_ms: u64) {
+        lock(&self.0).sync_ms = sync_ms;
+    }
+
+    /// The index of the last entry that is agreed on.
+    pub(super) fn last(&self) -> u64 {
+        lock(&self.0).last()
+    }
+
+    /// The most proposals that have waited at a leader at one time.
+    pub(super) fn waiting_peak(&self) -> usize {
+        lock(&self.0).waiting_peak
     }
 
     /// A process of a node begins, with what it had on its disk.
@@ -487,11 +513,16 @@ impl Part {
                 let leader = view.leader;
                 return Box::pin(async move { Err(RaftFailure::NotLeader(leader)) });
             }
-            let due_ms = group.now_ms + group.dice.roll() % AGREE_MS;
+            group.synced_ms = group.synced_ms.max(group.now_ms) + group.sync_ms;
+            let due_ms = group.synced_ms + group.dice.roll() % AGREE_MS;
+            let waiting = view.writing.iter().filter(|of| !of.answer.is_closed());
+            group.waiting_peak = group.waiting_peak.max(waiting.count() + 1);
             let is_anothers = match &what {
                 Logged::Entry(bytes) => match decode_entry(bytes) {
                     Ok(Entry::Rows { node, .. }) => node != self.me,
                     Ok(Entry::Claim(claim)) => claim.node != self.me,
+                    // a leader's own batch is repeated too: this stands for the others'
+                    Ok(Entry::Batch(_)) => true,
                     _ => false,
                 },
                 Logged::Blank | Logged::Members(_) => false,
@@ -575,7 +606,7 @@ impl Consensus for Part {
             return Box::pin(async move { Err(RaftFailure::NotLeader(leader)) });
         }
         // its own log may be older than it thinks: then no quorum confirms it
-        let due_ms = group.now_ms + 1 + group.dice.roll() % AGREE_MS;
+        let due_ms = group.now_ms + 1 + group.sync_ms + group.dice.roll() % AGREE_MS;
         let index = group.last();
         view.confirming.push(Confirming {
             due_ms,

@@ -1,7 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What goes wrong with nodes and between them, and when.
 
+use super::overload::Crowd;
 use super::world::{NODES, World, pairs};
+
+const OVERLOAD_ONE_IN: u64 = 4;
+const SLOW_COMMIT_MS: (u64, u64) = (5, 100);
 
 /// What goes wrong, and is right again.
 #[derive(Clone, Copy, Debug)]
@@ -18,6 +22,10 @@ pub(super) enum Fault {
     Trouble(u64),
     /// All links end, with what was on its way.
     Unlink,
+    /// Each entry takes the leader so long to commit (ms).
+    SlowCommits(u64),
+    /// A crowd of persistent clients connects at once.
+    Storm,
 }
 
 impl Fault {
@@ -25,7 +33,11 @@ impl Fault {
     const fn is_counted(self) -> bool {
         !matches!(
             self,
-            Self::Start(_) | Self::Mend(..) | Self::Trouble(0) | Self::Unlink
+            Self::Start(_)
+                | Self::Mend(..)
+                | Self::Trouble(0)
+                | Self::SlowCommits(0)
+                | Self::Unlink
         )
     }
 }
@@ -37,6 +49,7 @@ pub(super) struct Faults {
     pub(super) planned: Vec<(u64, Fault)>,
     /// How many have happened; see [`Fault::is_counted`].
     pub(super) fired: usize,
+    pub(super) crowd: Crowd,
 }
 
 impl Faults {
@@ -75,6 +88,16 @@ impl Faults {
                 }
             }
         }
+        if world.chance(OVERLOAD_ONE_IN) {
+            let at_ms = world.between((world.now_ms, end_ms));
+            let slow = Fault::SlowCommits(world.between(SLOW_COMMIT_MS));
+            let until_ms = at_ms + world.between((500, 6_000));
+            self.planned.extend([
+                (at_ms, slow),
+                (at_ms, Fault::Storm),
+                (until_ms, Fault::SlowCommits(0)),
+            ]);
+        }
         // nothing comes behind it that would tell what was lost
         self.planned.push((end_ms, Fault::Unlink));
         self.planned.sort_by_key(|(at_ms, _)| *at_ms);
@@ -84,6 +107,7 @@ impl Faults {
     pub(super) fn turn(&mut self, world: &mut World) -> anyhow::Result<()> {
         let since_ms = world.now_ms;
         world.turn();
+        self.crowd.turn(world);
         for node in 0..NODES {
             if world.nodes[node].is_inherited() {
                 self.planned.push((world.now_ms, Fault::Kill(node)));
@@ -110,6 +134,8 @@ impl Faults {
                 Fault::Cut(one, other) => world.network.set_cut(one, other, true),
                 Fault::Mend(one, other) => world.network.set_cut(one, other, false),
                 Fault::Trouble(percent) => world.network.troubled = percent,
+                Fault::SlowCommits(sync_ms) => world.log.set_sync_ms(sync_ms),
+                Fault::Storm => self.crowd.arrive(world),
                 Fault::Unlink => {
                     for (one, other) in pairs() {
                         world.nodes[one].unlink(world.nodes[other].id);

@@ -24,6 +24,7 @@ mod invariants;
 mod keeping;
 mod network;
 mod node;
+mod overload;
 mod placement;
 mod presence;
 mod trouble;

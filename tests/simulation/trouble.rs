@@ -6,8 +6,8 @@ use anyhow::Context;
 use super::coverage::Coverage;
 use super::faults::Faults;
 use super::history::{matches, trace};
-use super::invariants;
 use super::world::{LAST_MS, NODES, Visit, World};
+use super::{invariants, overload};
 
 /// All is as it should be within so long after it was healed (ms).
 const RESTED_MS: u64 = 5_000;
@@ -71,7 +71,7 @@ impl Trouble {
                 .count(),
         };
         self.faults.heal(&mut self.world)?;
-        let mut broken = Vec::new();
+        let mut broken = Vec::from_iter(self.recover()?);
         let healed_ms = self.world.now_ms;
         // deltas may wait for their next entry
         while self.world.history.healed_ms + RESTS_MS > self.world.now_ms {
@@ -97,6 +97,16 @@ impl Trouble {
             trace(history)
         );
         Ok((summary, broken))
+    }
+
+    /// Lives on until the cluster has got over a crowd, if one came. Returns what is wrong if it does not.
+    fn recover(&mut self) -> anyhow::Result<Option<String>> {
+        let end_ms = self.world.now_ms + overload::RESTED_MS;
+        while self.world.now_ms < end_ms && self.faults.crowd.unrest(&self.world).is_some() {
+            self.faults.turn(&mut self.world)?;
+        }
+        self.world.history.healed_ms = self.world.now_ms;
+        Ok(self.faults.crowd.unrest(&self.world))
     }
 
     fn qos(&mut self) -> u8 {

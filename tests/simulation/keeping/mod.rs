@@ -19,6 +19,7 @@ use super::Asked;
 use super::coverage::Coverage;
 use super::faults::{Fault, Faults};
 use super::history::trace;
+use super::overload;
 use super::world::{NODES, World, pairs};
 use crate::store::simulated::{Disk, Disks};
 use client::{Client, Parting};
@@ -167,6 +168,7 @@ impl Keeping {
                 self.rest(ECHO_MS)?;
             }
         }
+        let overloaded = self.recover()?;
         self.record.faults.clone_from(&self.faults.planned);
         self.record.faults.sort_by_key(|(at_ms, _)| *at_ms);
         let closed = self
@@ -176,7 +178,21 @@ impl Keeping {
             .filter(|node| !node.is_open() && !node.is_lost);
         let closed = closed.map(|node| format!("nodes: n{} lets nobody in", node.number));
         let broken = closed.chain(invariants::broken(&self.record, &self.clients));
-        Ok((self.summary(), broken.collect()))
+        Ok((self.summary(), broken.chain(overloaded).collect()))
+    }
+
+    /// Lives on until the cluster has got over a crowd, if one came. Returns what is wrong with that.
+    fn recover(&mut self) -> anyhow::Result<Option<String>> {
+        let end_ms = self.world.now_ms + overload::RESTED_MS;
+        while self.world.now_ms < end_ms && self.faults.crowd.unrest(&self.world).is_some() {
+            self.turn(Self::come_back)?;
+        }
+        let lost = self.faults.crowd.sessions_lost();
+        // with a short holder-timeout sessions may begin anew
+        if lost > 0 && !self.kind.short_timeout {
+            return Ok(Some(format!("overload: {lost} sessions were lost")));
+        }
+        Ok(self.faults.crowd.unrest(&self.world))
     }
 
     fn summary(&self) -> String {

@@ -1,0 +1,135 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A crowd of clients that overloads the cluster, and what must hold afterwards.
+//!
+//! Each client begins a session, takes it to the next node, and ends it there. One that is refused tries again. In the end all
+//! were served, the log has come to rest, and the leader never had more than a few proposals of each node waiting.
+
+use super::client::{Hello, Packet, Wire};
+use super::world::{NODES, World};
+
+const CLIENTS: usize = 90;
+const RETRY_MS: (u64, u64) = (200, 600);
+/// The log is at rest when it has had no entry for so long (ms).
+const QUIET_MS: u64 = 1_500;
+/// It is so within this time after all was healed (ms).
+pub(super) const RESTED_MS: u64 = 15_000;
+/// A node has a batch, its rows, and an entry about members in flight, and one that it gave up at a change of the leader.
+const WAITING_MAX: usize = 4 * NODES;
+
+/// What a client's next connection is for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Visit {
+    Begin,
+    Move,
+    End,
+}
+
+#[derive(Debug)]
+struct Client {
+    id: String,
+    node: usize,
+    /// `None`: it is done.
+    visit: Option<Visit>,
+    wire: Option<Wire>,
+    comes_ms: u64,
+}
+
+/// Empty until [`Self::arrive`].
+#[derive(Debug, Default)]
+pub(super) struct Crowd {
+    clients: Vec<Client>,
+    sessions_lost: usize,
+    /// The log's last index, and since when it is (ms).
+    log_end: (u64, u64),
+}
+
+impl Crowd {
+    pub(super) fn arrive(&mut self, world: &World) {
+        let client = |number| Client {
+            id: format!("crowd{number}"),
+            node: number % NODES,
+            visit: Some(Visit::Begin),
+            wire: None,
+            comes_ms: world.now_ms,
+        };
+        self.clients = (0..CLIENTS).map(client).collect();
+    }
+
+    pub(super) fn turn(&mut self, world: &mut World) {
+        if self.log_end.0 != world.log.last() {
+            self.log_end = (world.log.last(), world.now_ms);
+        }
+        for client in &mut self.clients {
+            let visit = client.visit;
+            let is_present = client.turn(world);
+            self.sessions_lost +=
+                usize::from(visit == Some(Visit::Move) && is_present == Some(false));
+        }
+    }
+
+    /// Clients that did not find their session at the next node.
+    pub(super) const fn sessions_lost(&self) -> usize {
+        self.sessions_lost
+    }
+
+    /// What shows that the cluster has not got over the crowd; `None` also if none came.
+    pub(super) fn unrest(&self, world: &World) -> Option<String> {
+        let waiting = self.clients.iter().filter(|of| of.visit.is_some()).count();
+        let peak = world.log.waiting_peak();
+        if self.clients.is_empty() {
+            None
+        } else if peak > WAITING_MAX {
+            Some(format!("overload: {peak} proposals waited at the leader"))
+        } else if waiting > 0 {
+            Some(format!("overload: {waiting} clients are not let in"))
+        } else {
+            let is_busy = world.now_ms < self.log_end.1 + QUIET_MS;
+            is_busy.then(|| "overload: the log does not come to rest".to_owned())
+        }
+    }
+}
+
+impl Client {
+    /// Returns Session Present if it is let in now.
+    fn turn(&mut self, world: &mut World) -> Option<bool> {
+        let visit = self.visit?;
+        let Some(wire) = &mut self.wire else {
+            if self.comes_ms <= world.now_ms {
+                self.connect(visit, world);
+            }
+            return None;
+        };
+        let Some(Packet::Connected(0, is_present)) = wire.receive().into_iter().next()? else {
+            self.wire = None;
+            self.comes_ms = world.now_ms + world.between(RETRY_MS);
+            return None;
+        };
+        wire.disconnect();
+        self.wire = None;
+        self.visit = match visit {
+            Visit::Begin => {
+                self.node = (self.node + 1) % NODES;
+                Some(Visit::Move)
+            }
+            Visit::Move => Some(Visit::End),
+            Visit::End => None,
+        };
+        Some(is_present)
+    }
+
+    fn connect(&mut self, visit: Visit, world: &mut World) {
+        if world.nodes[self.node].is_lost {
+            self.node = (self.node + 1) % NODES;
+        }
+        let Ok(stream) = world.nodes[self.node].connect() else {
+            self.comes_ms = world.now_ms + world.between(RETRY_MS);
+            return;
+        };
+        self.wire.insert(Wire::new(stream)).connect(&Hello {
+            client_id: &self.id,
+            clean_start: visit == Visit::End,
+            expiry_secs: if visit == Visit::End { 0 } else { 600 },
+            will: None,
+        });
+    }
+}
