@@ -9,6 +9,7 @@
 #   scripts/cluster.sh handover    sessions with full queues that go from node to node, and one client id at all nodes in turn
 #   scripts/cluster.sh speed       CPU per message across two nodes, per client of three, and durable rates, beside a single node's
 #   scripts/cluster.sh overload    a paused node under load, a burst of large messages, a broadcast: what other clients notice
+#   scripts/cluster.sh storm       reconnect storms, a node's death, restarts, slow disks and links, a rolling upgrade (needs root)
 #
 # CORQTT_BIN and CORQTT_BENCH name binaries to take instead of building them. `--help` behind a word lists its flags.
 
@@ -16,9 +17,9 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 case ${1:-} in
-  figures | faults | keeping | handover | speed | overload) what=$1 ;;
+  figures | faults | keeping | handover | speed | overload | storm) what=$1 ;;
   *)
-    sed -n '4,13s/^# \?//p' "$0" >&2
+    sed -n '4,14s/^# \?//p' "$0" >&2
     exit 2
     ;;
 esac

@@ -1,0 +1,262 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the consensus of three nodes does under bulk events, on slow disks and links, and in a rolling upgrade.
+
+`scripts/cluster.sh storm` runs it. Each scenario has a cluster of its own, and yields figures with their limits.
+"""
+
+import argparse
+import contextlib
+import json
+import operator
+import os
+import re
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import NamedTuple
+
+from cluster.faults import follower
+from cluster.figures import await_equal_tables, client, running
+from cluster.fleet import PATIENCE_SECONDS, await_batches, await_rest, highest, wave
+from cluster.sessions import admitted, leave
+from harness import V5, Deadline, unique
+from harness.broker import SpawnedBroker, binary
+from harness.cluster import Cluster
+from harness.slow_disk import slow_disk
+from harness.slow_network import SlowNetwork
+from harness.wire import SUBACK, subscribe
+
+RELATIONS = {"=": operator.eq, "<": operator.lt}
+MIB = 1 << 20
+FILTERS_PER_CLIENT = 1000
+# of the scenarios that do not use corqtt-bench
+SMALL_FLEET = 600
+
+
+class Figure(NamedTuple):
+    what: str
+    value: float
+    relation: str | None = None
+    limit: float = 0
+
+    @property
+    def holds(self) -> bool:
+        return self.relation is None or RELATIONS[self.relation](self.value, self.limit)
+
+    def __str__(self) -> str:
+        wanted = f"  ({self.relation} {self.limit:,.5g}{'' if self.holds else ': NO'})" if self.relation else ""
+        return f"{self.what}: {self.value:,.{0 if self.value == int(self.value) else 2}f}{wanted}"
+
+
+Figures = Iterator[Figure]
+
+
+@contextlib.contextmanager
+def fleet(cluster: Cluster, clients: int, *flags: str) -> Iterator[dict]:
+    """The figures of one wave of `corqtt-bench storm`. Its clients stay connected until the block ends."""
+    nodes = [f"--node={node.host}:{node.port}" for node in cluster.nodes]
+    command = [os.environ["CORQTT_BENCH"], "storm", "--hold", f"--clients={clients}", *nodes, *flags]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as bench:
+        yield json.loads(bench.stdout.readline())
+
+
+def measured(cluster: Cluster, clients: int, *flags: str) -> dict:
+    """One wave, with its elections and entries up to the moment when the log is at rest again."""
+    first, term = await_rest(cluster), highest(cluster, "corqtt_raft_term")
+    with fleet(cluster, clients, *flags) as found:
+        began = time.monotonic()
+        found["entries"] = await_rest(cluster) - first
+        found["rest_seconds"] = time.monotonic() - began
+    found["elections"] = highest(cluster, "corqtt_raft_term") - term
+    return found
+
+
+def judged(name: str, found: dict, seconds_max: float, *, may_refuse: bool) -> Figures:
+    yield Figure(f"{name}: connected and subscribed", found["subscribed"], "=", found["clients"])
+    yield Figure(f"{name}: seconds", found["seconds"], "<", seconds_max)
+    yield Figure(f"{name}: refusals", found["refusals"], None if may_refuse else "=")
+    yield Figure(f"{name}: elections", found["elections"], "=")
+    yield Figure(f"{name}: a connected client's PUBACK, p99 in seconds", found["puback_p99_seconds"], "<", 0.5)
+    yield Figure(f"{name}: a connected client's PUBACK, longest", found["puback_max_seconds"], "<", 2)
+    yield Figure(f"{name}: raft entries", found["entries"])
+    yield Figure(f"{name}: seconds more until the log has had a quiet second", found["rest_seconds"], "<", 5)
+
+
+def moved(cluster: Cluster, clients: int) -> Figures:
+    found = measured(cluster, clients, "--shift=1")
+    yield from judged("moved", found, 25, may_refuse=True)
+    yield Figure("moved: sessions present", found["sessions_present"], "=", clients)
+
+
+def reconnect(asked: argparse.Namespace) -> Figures:
+    """Clean clients, then persistent ones, then those again at other nodes."""
+    with running() as cluster:
+        clean = measured(cluster, asked.clients, "--name=clean", "--expiry=0")
+        yield Figure("clean: seconds", clean["seconds"])
+        yield from judged("persistent", measured(cluster, asked.clients), 2 * clean["seconds"], may_refuse=False)
+        yield from moved(cluster, asked.clients)
+
+
+def slow_sync(asked: argparse.Namespace) -> Figures:
+    """The persistent waves with a delay in every fsync."""
+    with tempfile.TemporaryDirectory() as directory, running(env=slow_disk(Path(directory), asked.sync_ms)) as cluster:
+        yield from judged("persistent", measured(cluster, asked.clients), 30, may_refuse=True)
+        yield from moved(cluster, asked.clients)
+
+
+def death(asked: argparse.Namespace) -> Figures:
+    """A node with a third of the fleet is killed. Then the sessions of the others expire together."""
+    with running() as cluster:
+        victim = follower(cluster)
+        survivor = cluster.nodes[(victim + 1) % 3]
+        watcher = client(survivor)
+        watcher.subscribe("device/+/status")
+        with fleet(cluster, asked.clients, "--expiry=2"):
+            first, term = await_rest(cluster), highest(cluster, "corqtt_raft_term")
+            cluster.nodes[victim].kill()
+            topics = {watcher.receive(PATIENCE_SECONDS).topic}
+            began, owed = time.monotonic(), len(range(victim, asked.clients, 3))
+            topics.update(watcher.expect_message().topic for _ in range(owed - 1))
+            yield Figure("wills", len(topics), "=", owed)
+            yield Figure("seconds from the first to the last", time.monotonic() - began, "<", 5)
+            yield Figure("raft entries", (buried := await_rest(cluster)) - first, "<", owed / 10)
+        deadline = Deadline("the sessions expire", PATIENCE_SECONDS)
+        # the dead node's sessions stay, and so do those of the bench's other clients
+        while survivor.metric("corqtt_table_rows", table="clients") > owed + 10:
+            deadline.pause()
+        expired = asked.clients - owed
+        yield Figure(f"raft entries as {expired:,} leave and expire", await_rest(cluster) - buried, "<", expired / 10)
+        yield Figure("elections", highest(cluster, "corqtt_raft_term") - term, "=")
+
+
+def footprint(cluster: Cluster, place: int) -> tuple[float, float]:
+    """A node's resident memory and raft folder (MiB)."""
+    status = Path(f"/proc/{cluster.nodes[place].process.pid}/status").read_text()
+    resident = int(re.search(r"VmRSS:\s+(\d+)", status)[1]) / 1024
+    return resident, sum(path.stat().st_size for path in (cluster.directory / str(place) / "raft").iterdir()) / MIB
+
+
+def restarts(asked: argparse.Namespace) -> Figures:
+    """A node with many filters restarts ten times, and announces them all each time."""
+    with running() as cluster:
+        began = time.monotonic()
+        for number in range(asked.filters // FILTERS_PER_CLIENT):
+            wire, _ = admitted(cluster.nodes[2], V5, f"holder{number}")
+            wire.send(subscribe(V5, 1, *((f"site/{number}/device/{each}/commands", 1) for each in range(FILTERS_PER_CLIENT))))
+            wire.expect(SUBACK)
+            leave(wire)
+        yield Figure(f"seconds to subscribe {asked.filters:,} filters", time.monotonic() - began)
+        term, sizes = highest(cluster, "corqtt_raft_term"), []
+        for _ in range(10):
+            cluster.nodes[2].stop()
+            cluster.bring_back(2)
+            await_equal_tables(cluster)
+            await_rest(cluster)
+            sizes.append([max(both) for both in zip(footprint(cluster, 0), footprint(cluster, 1), strict=True)])
+        for what, series in zip(("memory", "raft folder"), zip(*sizes, strict=True), strict=True):
+            each = " ".join(f"{size:.0f}" for size in series)
+            yield Figure(f"a peer's {what} in MiB ({each}), last five to first five", max(series[5:]) / max(series[:5]), "<", 1.15)
+        yield Figure("elections", highest(cluster, "corqtt_raft_term") - term)
+
+
+def crosses(cluster: Cluster, payload: bytes = b"hello") -> bool:
+    """Whether a message from the last node reaches a new subscription at the first."""
+    topic = unique("t/")
+    with cluster.inside(0):
+        subscriber = client(cluster.nodes[0])
+    with cluster.inside(2):
+        publisher = client(cluster.nodes[2])
+    subscriber.subscribe(topic, 1)
+    publisher.publish(topic, payload, qos=1)
+    return subscriber.expect_message().payload == payload
+
+
+def serves(cluster: Cluster, name: str, names: list[str], shift: int) -> Figures:
+    """The small fleet, whose sessions exist, connects at those nodes."""
+    began = time.monotonic()
+    present, refusals = wave(cluster, names, shift)
+    yield Figure(f"{name}: sessions present ({refusals} refusals, {time.monotonic() - began:.1f} s)", present, "=", len(names))
+    yield Figure(f"{name}: a message crosses", crosses(cluster), "=", 1)
+
+
+def logs(node: SpawnedBroker, text: str) -> bool:
+    with contextlib.suppress(AssertionError):
+        node.await_lines(lambda lines: any(text in line for line in lines), text, 30)
+        return True
+    return False
+
+
+def slow_link(asked: argparse.Namespace) -> Figures:
+    """A cluster is founded and used over slow links, which then get too slow and drop large datagrams. Needs root."""
+    with contextlib.closing(SlowNetwork(3, asked.round_trip_ms / 1000)) as network, running(network=network) as cluster:
+        cluster.await_ready()
+        await_batches(cluster)
+        term, names = highest(cluster, "corqtt_raft_term"), [unique("c") for _ in range(SMALL_FLEET)]
+        wave(cluster, names)
+        yield from serves(cluster, f"{asked.round_trip_ms} ms", names, shift=1)
+        yield Figure("elections", highest(cluster, "corqtt_raft_term") - term, "=")
+        network.packet_bytes_max = 1300
+        yield Figure("packets of 1,300 bytes at most: a large message crosses", crosses(cluster, bytes(100_000)), "=", 1)
+        yield Figure("and the log says so", logs(cluster.nodes[2], "link drops full-size datagrams"), "=", 1)
+        network.round_trip = 0.4
+        yield Figure("400 ms: the log says so", logs(cluster.nodes[0], "link is too slow for raft"), "=", 1)
+        cluster.kill()
+        cluster.cluster["raft-timeout"] = "800ms"
+        network.round_trip = 0.01
+        cluster.bring_back(0, 1, 2)
+        network.round_trip = 0.4
+        yield from serves(cluster, "400 ms with raft-timeout 800ms", names, shift=1)
+
+
+def upgrade(asked: argparse.Namespace) -> Figures:
+    """A cluster of the previous release is upgraded a node at a time, and then refuses that release."""
+    with running(program=asked.previous) as cluster:
+        names = [unique("c") for _ in range(SMALL_FLEET)]
+        wave(cluster, names)
+        cluster.settings["program"] = binary()
+        for place in range(3):
+            cluster.nodes[place].stop()
+            cluster.bring_back(place)
+            cluster.await_ready()
+            yield from serves(cluster, f"{place + 1} of 3 upgraded", names, shift=place + 1)
+            level = highest(cluster, "corqtt_cluster_protocol_level")
+            yield Figure(f"{place + 1} of 3 upgraded: protocol level", level, "=", 2 if place == 2 else 1)
+        # so that it is up without its cluster
+        cluster.cluster["minority-start"] = True
+        cluster.nodes.append(cluster.spawn(3, program=asked.previous))
+        told = sum(logs(node, "upgrade that node") for node in (cluster.nodes[0], cluster.nodes[3]))
+        yield Figure("a node of the previous release is refused: ends that log the next step", told, "=", 2)
+
+
+SCENARIOS: dict[str, Callable[[argparse.Namespace], Figures]] = {
+    each.__name__.replace("_", "-"): each for each in (reconnect, slow_sync, death, restarts, slow_link, upgrade)
+}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="scripts/cluster.sh storm", description=__doc__.splitlines()[0])
+    parser.add_argument("scenarios", nargs="*", metavar="SCENARIO", help=f"{', '.join(SCENARIOS)} (all)")
+    parser.add_argument("--clients", type=int, default=10_000, help="of a storm (10000)")
+    parser.add_argument("--sync-ms", type=float, default=10, help="slow-sync: added to every fsync (10)")
+    parser.add_argument("--filters", type=int, default=500_000, help="restarts: of the node that restarts (500000)")
+    parser.add_argument("--round-trip-ms", type=int, default=150, help="slow-link: between any two nodes (150)")
+    parser.add_argument("--previous", type=os.path.abspath, help="upgrade: a corqtt of protocol level 1; skipped without")
+    asked = parser.parse_args()
+    if unknown := set(asked.scenarios) - set(SCENARIOS):
+        parser.error(f"no such scenario: {', '.join(sorted(unknown))}")
+    if "upgrade" in asked.scenarios and not asked.previous:
+        parser.error("upgrade needs --previous")
+    holds = True
+    for name in asked.scenarios or [name for name in SCENARIOS if name != "upgrade" or asked.previous]:
+        print(f"{name}: {SCENARIOS[name].__doc__}", flush=True)
+        for figure in SCENARIOS[name](asked):
+            holds &= figure.holds
+            print(f"  {figure}", flush=True)
+    sys.exit(not holds)
+
+
+if __name__ == "__main__":
+    main()

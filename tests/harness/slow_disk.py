@@ -1,0 +1,13 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A disk whose syncs take longer, for a broker that preloads `slow_disk.c`."""
+
+import subprocess
+from pathlib import Path
+
+
+def slow_disk(directory: Path, milliseconds: float) -> dict[str, str]:
+    """The environment of such a broker. The library is built in `directory`."""
+    library = directory.resolve() / "slow_disk.so"
+    source = Path(__file__).with_suffix(".c")
+    subprocess.run(["cc", "-O2", "-Wall", "-Werror", "-shared", "-fPIC", "-o", library, source], check=True)
+    return {"LD_PRELOAD": str(library), "SYNC_DELAY_US": str(round(1000 * milliseconds))}
