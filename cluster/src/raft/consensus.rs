@@ -96,7 +96,7 @@ pub(super) struct Openraft {
     /// Held from handing a proposal to openraft until it is in the log. openraft syncs the log for each proposal, and handles
     /// nothing else before its queue is empty. With one proposal in that queue, heartbeats and leases wait for one sync at most.
     appending: tokio::sync::Mutex<()>,
-    /// Ends [`maintain`] when it is dropped.
+    /// [`allow_elections`] and [`maintain`], which end when this is dropped.
     _tasks: JoinSet<()>,
 }
 
@@ -125,6 +125,8 @@ impl Openraft {
             // openraft uses this interval as the timeout of its requests; `maintain` sends heartbeats more often
             heartbeat_interval: timing.timeout().as_millis() as u64,
             enable_heartbeat: false,
+            // see `allow_elections`
+            enable_elect: false,
             election_timeout_min: timing.election().start.as_millis() as u64,
             election_timeout_max: timing.election().end.as_millis() as u64,
             snapshot_max_chunk_size: SNAPSHOT_PART_BYTES,
@@ -139,6 +141,7 @@ impl Openraft {
             .await
             .map_err(|error| StartError(format!("raft cannot start: {error}")))?;
         let mut tasks = JoinSet::new();
+        tasks.spawn(allow_elections(raft.clone(), timing));
         let maintaining = maintain(raft.clone(), tables.clone(), timing);
         // its error says that raft has ended, which every caller is told too
         tasks.spawn(async { drop(maintaining.await) });
@@ -171,6 +174,21 @@ impl Openraft {
             answer: written.data.unwrap_or(Answer::Done),
         })
     }
+}
+
+/// Gives a node that starts the time to link and hear its leader. openraft's election timer has run while the snapshot was read,
+/// so the node would stand at once, and its higher term would depose a healthy leader.
+async fn allow_elections(raft: Raft<Types>, timing: RaftTiming) {
+    // in steps, so that a stall of this thread does not use up the time
+    const HEARTBEATS: u32 = 8;
+    for _ in 0..HEARTBEATS {
+        tokio::time::sleep(timing.heartbeat_period()).await;
+        let members = raft.metrics().borrow().membership_config.clone();
+        if members.voter_ids().count() == 1 {
+            break;
+        }
+    }
+    raft.runtime_config().elect(true);
 }
 
 /// Sends a leader's heartbeats and compacts the log, until raft has ended.
