@@ -16,7 +16,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 release_binaries
 
 readonly USERS=10000 ROUNDS=${ROUNDS:-5}
-readonly RULES=('bench/+/+' 'idle/+/%c' 'devices/%c/#' 'users/%u/#' 'plant/+/temperature' 'plant/+/setpoint' 'alerts/#'
+readonly RULES=('bench/+/+' 'idle/+/+' 'devices/%c/#' 'users/%u/#' 'plant/+/temperature' 'plant/+/setpoint' 'alerts/#'
   'config/global' 'firmware/+/latest')
 dir=$(mktemp -d)
 redis=

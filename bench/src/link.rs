@@ -23,6 +23,18 @@ use crate::credentials::Credentials;
 use crate::transport::{Dial, Layers};
 use crate::wire::{self, Hello, Protocol, kind};
 
+/// The code of a CONNACK that refuses.
+#[derive(Debug)]
+pub(crate) struct Refused(pub(crate) u8);
+
+impl std::fmt::Display for Refused {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "code {:#04x}", self.0)
+    }
+}
+
+impl std::error::Error for Refused {}
+
 /// How long a broker may take to answer CONNECT or SUBSCRIBE.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
@@ -72,12 +84,10 @@ impl Link {
             .answer(kind::CONNACK)
             .with_context(|| format!("{addr} did not answer CONNECT"))?;
         let welcome = wire::connack(&body, hello.protocol)?;
-        ensure!(
-            welcome.code == 0,
-            "{addr} refused CONNECT of {} with code {:#04x}",
-            hello.client_id,
-            welcome.code
-        );
+        if welcome.code != 0 {
+            let context = format!("{addr} refused CONNECT of {}", hello.client_id);
+            return Err(anyhow::Error::new(Refused(welcome.code)).context(context));
+        }
         link.receive_maximum = welcome.receive_maximum;
         Ok(link)
     }

@@ -17,7 +17,7 @@ use rustix::process::{
 use rustix::thread::{CpuSet, sched_setaffinity};
 
 use crate::cost::Cost;
-use crate::link::Link;
+use crate::link::{Link, Refused};
 use crate::transport::{Transport, Way};
 use crate::wire::{Hello, Protocol};
 
@@ -320,7 +320,12 @@ impl Running {
         };
         let dial = Way::tcp().to(&self.endpoint)?;
         let greet = || -> Result<()> {
-            Link::open(&dial, &hello)?.close();
+            match Link::open(&dial, &hello) {
+                Ok(link) => link.close(),
+                // a broker that asks for a login is ready too
+                Err(error) if matches!(error.downcast_ref(), Some(Refused(4 | 5))) => {}
+                Err(error) => return Err(error),
+            }
             for addr in self.endpoint.addrs() {
                 TcpStream::connect(addr).with_context(|| format!("cannot connect to {addr}"))?;
             }
