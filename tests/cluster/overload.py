@@ -68,7 +68,8 @@ def hiccup(asked: argparse.Namespace) -> bool:
         f"hiccup: {rate:,.0f} messages per second, the subscribers' node paused for 5 s: the outbox has"
         f" {found['outbox_max']:,.0f} at most and is empty {after(found['outbox_empty_s'])} (at most {RECOVERY_SECONDS});"
         f" an unrelated pair's delay is {before_ms:.1f} ms before, {found['pair_max_ms']:,.0f} ms at most,"
-        f" back {after(found['pair_back_s'])}, and {after_ms:.1f} ms in the end",
+        f" back {after(found['pair_back_s'])}, and {after_ms:.1f} ms in the end;"
+        f" the publishers are then {found['unsent']:,.0f} messages behind their schedule",
         not found["failures"] and found["outbox_empty_s"] is not None and after_ms <= 2 * before_ms + SLACK_MS,
     )
 
