@@ -25,8 +25,8 @@ SESSION = "shards/session/src/"
 MUTANTS = {
     "acknowledged-before-kept": (
         "shards/src/keeping.rs",
-        "            Some(Ok(batch)) => self.keeping.store.put(batch),",
-        "            Some(Ok(batch)) => {\n                let token = batch.token;\n                self.keeping.store.put(batch);\n                Some(token)\n            }",
+        "                .and_then(|batch| self.keeping.store.put(batch)),",
+        "                .map(|batch| {\n                    let token = batch.token;\n                    self.keeping.store.put(batch);\n                    token\n                }),",
         "",
         "lost",
     ),

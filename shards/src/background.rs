@@ -297,6 +297,7 @@ impl Shard {
             Ask::Bans => Answer::Bans(self.bans.list()),
             Ask::Publish(message) => {
                 self.publish_own(&message, None);
+                self.report_inline(&message);
                 Answer::Done
             }
             Ask::System(mut messages) => {

@@ -9,7 +9,6 @@ use corqtt_codec::{
 };
 use corqtt_port::ConnectionKey;
 use corqtt_port::auth::Verdict;
-use corqtt_port::events::Event;
 use corqtt_port::kernel;
 use corqtt_port::store::{self, CLIENT_ID_BYTES_MAX, Op};
 use corqtt_session::{Opening, Session, Will};
@@ -905,15 +904,7 @@ impl Shard {
         let state = &self.sessions.slots[session as usize].session;
         let peer = self.wires.slots[slot as usize].peer;
         log::debug!(client = state.client_id(), remote:% = peer, protocol = version as u8, clean = terms.clean_start; "client connected");
-        if let Some(events) = &self.events {
-            events.push(Event::Connected {
-                client_id: state.client_id().into(),
-                username: state.username().map(Into::into),
-                remote: peer.to_string().into(),
-                version,
-                clean: terms.clean_start,
-            });
-        }
+        self.report_connected(slot, terms.clean_start);
         // [MQTT-4.6.0-4] [MQTT5-4.6.0-4] what was begun is sent again at once, before an answer of the store adds to it
         self.send_queued(session);
         self.take_up_pages(slot, session);

@@ -9,7 +9,6 @@ use corqtt_codec::{
     DecodeError, Disconnect, Packet, ReasonCode, check_first, encode, frame, frame_len,
 };
 use corqtt_port::claims::Said;
-use corqtt_port::events::Event;
 use corqtt_port::kernel::{boottime_ns, wall_ms};
 use corqtt_port::store::Op;
 use corqtt_session::Deadline;
@@ -692,17 +691,8 @@ impl Shard {
         let held_bytes = self.held_bytes();
         drop(self.wires.take_carry(slot));
         self.meter.connection_ended(close, was_live);
-        if was_live && let Some(events) = &self.events {
-            let reason = match (close.reason, close.keep_will) {
-                (Some(reason), _) => reason,
-                (None, true) => ReasonCode::UNSPECIFIED_ERROR,
-                (None, false) => ReasonCode::NORMAL_DISCONNECTION,
-            };
-            let client_id = self.sessions.slots[session as usize].session.client_id();
-            events.push(Event::Disconnected {
-                client_id: client_id.into(),
-                reason,
-            });
+        if was_live {
+            self.report_disconnected(session, close);
         }
         if was_live && matches!(close.why, Why::Denied(_)) {
             self.connection_refused(
@@ -919,6 +909,12 @@ impl Shard {
 
     /// As [`Shard::end_session`], without a word to the cluster.
     pub(crate) fn drop_session(&mut self, session: u32) {
+        self.report_session_ended(session);
+        self.remove_session(session);
+    }
+
+    /// As [`Shard::drop_session`], without an event: for a session that goes on at another node.
+    pub(crate) fn remove_session(&mut self, session: u32) {
         let slot = &mut self.sessions.slots[session as usize];
         let will = slot.session.take_will();
         let said = slot.will_is_said.then(|| slot.client_id());

@@ -423,7 +423,10 @@ impl Shard {
         }
         let left = self.sessions.slots[session as usize].session.inflight_len();
         self.meter.inflight_changed(inflight, left);
-        self.drop_session(session);
+        match fate {
+            Fate::Copied { .. } => self.remove_session(session),
+            Fate::Ended | Fate::Stranded => self.drop_session(session),
+        }
         for carried in stranded {
             match &carried.message {
                 Some(message) if carried.may_go_elsewhere() => {

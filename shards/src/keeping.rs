@@ -771,7 +771,9 @@ impl Shard {
         let kept = match self.keeping.next_batch(self.now.mono_ms) {
             None => None,
             Some(Err(token)) => Some(token),
-            Some(Ok(batch)) => self.keeping.store.put(batch),
+            Some(Ok(batch)) => self
+                .commit_behind_bridge(batch)
+                .and_then(|batch| self.keeping.store.put(batch)),
         };
         if self.now.mono_ms >= self.keeping.long_ends_ms {
             self.end_long();
@@ -780,6 +782,13 @@ impl Shard {
             self.handle_kept(token);
         }
         kept.is_some()
+    }
+
+    /// Hands the store a batch that had to wait for the bridge.
+    pub(crate) fn put_commit(&mut self, batch: store::Batch) {
+        if let Some(token) = self.keeping.store.put(batch) {
+            self.handle_kept(token);
+        }
     }
 
     /// The store says something.

@@ -9,6 +9,7 @@ use corqtt_codec::{Message, MessageId, MessageRef};
 use corqtt_port::ConnectionKey;
 use corqtt_port::admin::Query;
 use corqtt_port::auth::Answer;
+use corqtt_port::bridge::FromBridge;
 use corqtt_port::claims::Told;
 use corqtt_port::copies::Difference;
 use corqtt_port::departure::Directions;
@@ -65,6 +66,8 @@ pub enum ToShard {
     Recheck,
     /// From the store; see [`Stored`].
     Store(Stored),
+    /// From the Kafka bridge; see [`FromBridge`].
+    Bridge(FromBridge),
     /// From the cluster; see [`Told`].
     Told(Told),
     /// From the cluster; see [`Difference`].

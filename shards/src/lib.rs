@@ -27,6 +27,7 @@ mod connection;
 mod copies;
 mod departure;
 mod driver;
+mod events;
 mod extended;
 mod handover;
 mod keeping;

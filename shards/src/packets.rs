@@ -7,7 +7,6 @@ use corqtt_codec::{
     decode_ack, decode_publish, decode_unchecked, encode,
 };
 use corqtt_port::auth::{Answer, Verdict, Wish};
-use corqtt_port::events::Event;
 use corqtt_port::store::{Op, Owed};
 use corqtt_session::{
     DropReason, FEWER_RECEIVED, Inbound, PublishTopic, Receipt, SHARED_PAYLOAD_BYTES_MIN, Violation,
@@ -339,16 +338,6 @@ impl Shard {
             },
         };
         let session = self.wires.slots[slot as usize].session;
-        if let Some(events) = &self.events {
-            let client_id = self.sessions.slots[session as usize]
-                .session
-                .client_id()
-                .into();
-            events.push(Event::Published {
-                client_id,
-                message: std::sync::Arc::new(message.to_message()),
-            });
-        }
         let client_id_hash = self.sessions.slots[session as usize].publisher;
         let publisher = Publisher {
             client: Some(ClientKey(session)),
@@ -366,23 +355,47 @@ impl Shard {
             };
             return self.acknowledge(slot, qos, id, refused);
         }
+        if self.events.as_ref().is_some_and(|all| all.want(name)) {
+            return self.route_observed(slot, publish, message, publisher);
+        }
         let routed = self.route(message, publisher, source, None, || Next::Nothing);
         self.acknowledge(slot, qos, id, routed);
     }
 
     /// The message of a PUBLISH went where it should: acknowledge it, now or when the answers are in.
-    fn acknowledge(&mut self, slot: u32, qos: QoS, id: Option<PacketId>, mut routed: Routed) {
+    #[inline]
+    pub(crate) fn acknowledge(
+        &mut self,
+        slot: u32,
+        qos: QoS,
+        id: Option<PacketId>,
+        routed: Routed,
+    ) {
         if qos == QoS::AtMostOnce {
             return;
         }
-        let connection = &self.wires.slots[slot as usize];
-        let session = connection.session;
         if qos == QoS::AtLeastOnce && routed.is_done() {
+            let session = self.wires.slots[slot as usize].session;
             let out = self.wires.output(slot);
             let state = &mut self.sessions.slots[session as usize].session;
             state.acknowledge(qos, id, routed.reason(), 0, out);
             return;
         }
+        self.acknowledge_later(slot, qos, id, routed, 0);
+    }
+
+    /// Acknowledges QoS 1 or 2 once the answers that `routed` names are in, and `more` that the caller owes to the
+    /// returned waiter.
+    pub(crate) fn acknowledge_later(
+        &mut self,
+        slot: u32,
+        qos: QoS,
+        id: Option<PacketId>,
+        mut routed: Routed,
+        more: u16,
+    ) -> Option<Waiter> {
+        let connection = &self.wires.slots[slot as usize];
+        let session = connection.session;
         let is_closed = routed.refused && !connection.version.is_v5();
         // it was opened for sessions that then did not take the message
         if (is_closed || !routed.stored)
@@ -392,7 +405,8 @@ impl Shard {
         }
         if is_closed {
             // [MQTT-4.8.0-2] before 5.0 there is no way to refuse but to close without an acknowledgement
-            return self.violation(slot, ReasonCode::QUOTA_EXCEEDED, REFUSED);
+            self.violation(slot, ReasonCode::QUOTA_EXCEEDED, REFUSED);
+            return None;
         }
         // a QoS 2 publisher that is kept: PUBREC waits until the store has the packet id
         let is_kept = self.sessions.slots[session as usize].session.is_kept();
@@ -407,7 +421,8 @@ impl Shard {
                 .as_ref()
                 .map_or(0, |owed| owed.receivers().count_ones() as u16)
             + u16::from(routed.stored)
-            + u16::from(routed.continues);
+            + u16::from(routed.continues)
+            + more;
         let out = self.wires.output(slot);
         let state = &mut self.sessions.slots[session as usize];
         let key = state
@@ -426,6 +441,7 @@ impl Shard {
                 fan_out.next = Next::Release(waiter);
             }
         }
+        key.map(|key| self.sessions.waiter(session, key))
     }
 
     /// The record of a QoS 2 message says which shards are still to get it, and they do once that is kept.

@@ -1005,6 +1005,7 @@ impl Shard {
                     });
                     let frees = slot.session.release(key, error, out);
                     self.freed_by_refusal(session, frees, waiter);
+                    self.report_answer(session);
                     if connection != NONE {
                         self.resume(connection);
                         self.wake_pages(connection);

@@ -37,6 +37,7 @@ use crate::bans::Bans;
 use crate::config::Config;
 use crate::copies::Surveying;
 use crate::departure::Departing;
+use crate::events::Observers;
 use crate::handover::HandOvers;
 use crate::keeping::{Keeping, Unkept};
 use crate::lanes::{DrainStep, Lane, ToShard, Waiter};
@@ -236,7 +237,7 @@ pub struct Shard {
     pub(crate) looks_at_lease: bool,
     /// The driver was told to wait for an event or the timer.
     waits: bool,
-    pub(crate) events: Option<Sender<Event>>,
+    pub(crate) events: Option<Box<Observers>>,
     pub(crate) admission: Arc<Admission>,
     pub(crate) publish_rates: PublishRates,
     pub(crate) memory: Memory,
@@ -405,7 +406,7 @@ impl Shard {
             dropping: VecDeque::new(),
             held: Vec::new(),
             held_answers: Vec::new(),
-            events: ports.events,
+            events: Observers::of(ports.events),
             admission: ports.admission,
             publish_rates: PublishRates::new(config.limits.publishes_per_sec),
             memory: Memory::new(config.limits.memory_bytes_max),
@@ -637,6 +638,7 @@ impl Shard {
         self.commit();
         // what came of connections that ended only now
         self.flush_lanes();
+        self.flush_events();
         if self.paths.is_active() {
             // a batch that has left for the store makes room
             self.observe_paths();
@@ -890,6 +892,7 @@ impl Shard {
                 ToShard::Auth(answer) => self.handle_verdict(answer),
                 ToShard::Recheck => self.access.renew_all(self.now.mono_ms),
                 ToShard::Store(answer) => self.handle_store(answer),
+                ToShard::Bridge(message) => self.handle_bridge(message),
                 ToShard::Told(told) => self.handle_told(told),
                 ToShard::Difference(difference) => self.survey(difference),
                 ToShard::Unlinked(lane) => self.handle_unlinked(lane),

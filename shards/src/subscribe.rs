@@ -14,7 +14,6 @@ use corqtt_codec::{
     SubscribeOptions, TopicFilter, Unsubscribe, UnsubscribeFilters, Version,
 };
 use corqtt_port::auth::{Verdict, Wish};
-use corqtt_port::events::Event;
 use corqtt_port::store::{NAMES_BYTES_MAX, Op};
 use corqtt_session::AckKey;
 use corqtt_topics::{ClientKey, Subscription};
@@ -426,15 +425,7 @@ impl Shard {
             // [MQTT-3.8.4-5] [MQTT5-3.8.4-7]
             under_way.codes.push(options.qos.bits());
         }
-        if let Some(events) = &self.events
-            && !granted.is_empty()
-        {
-            let client_id = self.sessions.slots[session as usize].session.client_id();
-            events.push(Event::Subscribed {
-                client_id: client_id.into(),
-                filters: granted,
-            });
-        }
+        self.report_subscribed(session, under_way.packet_id, granted);
     }
 
     /// Unsubscribes from a part of the filters, which are checked.
@@ -464,13 +455,7 @@ impl Shard {
             };
             under_way.codes.push(code.0);
         }
-        if let Some(events) = &self.events {
-            let client_id = self.sessions.slots[session as usize].session.client_id();
-            events.push(Event::Unsubscribed {
-                client_id: client_id.into(),
-                filters: named,
-            });
-        }
+        self.report_unsubscribed(session, under_way.packet_id, named);
     }
 
     /// Ends a subscription, in the store too; whether there was one.

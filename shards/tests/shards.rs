@@ -825,6 +825,8 @@ fn a_listener_pauses_without_descriptors_and_goes_on() {
 
 #[path = "shards/bans.rs"]
 mod bans;
+#[path = "shards/bridge.rs"]
+mod bridge;
 #[path = "shards/broadcasts.rs"]
 mod broadcasts;
 #[path = "shards/claims.rs"]

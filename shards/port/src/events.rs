@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What happened on a shard, for bridges and hooks.
+//! What happened on a shard, for a program that embeds the shards. The Kafka bridge has [its own port](crate::bridge).
 
 use std::sync::Arc;
 
 use corqtt_codec::{Message, ReasonCode, Version};
 
-/// Shard to bridge. Only made while somebody listens. A bridge bounds its own buffer and counts what it drops;
+/// Shard to listener. Only made while somebody listens. The lane is not bounded, so the listener must keep up;
 /// nobody retries.
 #[derive(Clone, Debug)]
 pub enum Event {

@@ -6,7 +6,8 @@
 //!              ├──────────────► auth    (questions, verdicts)
 //!   shard ◄───┼──────────────► routes  (other shards, later other nodes: interest, publishes, marks)
 //!              ├──────────────► claims  (whose a client id is, in a cluster)
-//!              ├──────────────► events  (what happened, for bridges)
+//!              ├──────────────► bridge  (entries for Kafka, "durable up to batch")
+//!              ├──────────────► events  (what happened, for a program that embeds the shards)
 //!              └──────────────► admin   (queries about clients and numbers)
 //! ```
 //!
@@ -17,6 +18,7 @@
 
 pub mod admin;
 pub mod auth;
+pub mod bridge;
 pub mod calendar;
 pub mod claims;
 pub mod copies;

@@ -497,6 +497,14 @@ impl Session {
         Some(waiting.ack.packet_type)
     }
 
+    /// The number of answers that a waiting PUBACK or PUBREC is still owed, and its reason so far.
+    #[must_use]
+    pub fn waiting_ack(&self, key: AckKey) -> Option<(u16, ReasonCode)> {
+        let index = key.sequence.wrapping_sub(self.acks.first) as usize;
+        let waiting = self.acks.publishes.get(index).filter(|_| !key.subscription);
+        waiting.map(|waiting| (waiting.owed, waiting.ack.reason))
+    }
+
     /// Nobody hears the acknowledgement of a message: its connection is gone, even if the client has another one, and has not
     /// sent the message again.
     #[must_use]

@@ -1,0 +1,57 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A shard's way to the Kafka bridge: batches of entries go out, confirmations come back.
+//!
+//! * A shard hands over at most one [`Batch`] per turn, and asks [`Backlog::has_room`] before it adds an entry.
+//! * The bridge takes every entry that it is handed, so a shard decides alone whether a publish is refused.
+
+mod backlog;
+mod entry;
+mod rules;
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+pub use backlog::Backlog;
+pub use entry::{Action, Entry, Publish};
+pub use rules::Rules;
+
+/// Bridge to shard. Nobody retries: an inbox drops a message only when its shard has ended.
+#[derive(Debug)]
+pub enum FromBridge {
+    /// Sent once, before the shard starts: from now on its events go to the bridge.
+    Attach(Box<Port>),
+    /// The entries of the shard's batches up to this number are on disk or in Kafka.
+    Durable(u64),
+}
+
+/// What a shard needs to feed the bridge.
+#[derive(Debug)]
+pub struct Port {
+    /// Which publishes are sent.
+    pub topics: Rules,
+    /// Which filters appear in subscribe and unsubscribe entries.
+    pub filters: Rules,
+    /// PUBACK and PUBREC wait for [`FromBridge::Durable`].
+    pub acks_wait: bool,
+    /// Shared by the bridge and all shards.
+    pub backlog: Arc<Backlog>,
+    /// Takes the batches.
+    pub sink: Box<dyn Sink>,
+}
+
+/// The bridge's end of a [`Port`].
+pub trait Sink: Debug + Send {
+    /// Hands over a batch without waiting.
+    fn push(&self, batch: Batch);
+}
+
+/// Shard to bridge: the entries of one turn, in order.
+#[derive(Debug)]
+pub struct Batch {
+    /// Counts the shard's batches from 1.
+    pub number: u64,
+    /// The shard waits for [`FromBridge::Durable`] with this number.
+    pub is_awaited: bool,
+    /// One [`Entry::encode`] after the other.
+    pub entries: Vec<u8>,
+}

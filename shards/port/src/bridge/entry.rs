@@ -1,0 +1,136 @@
+// SPDX-License-Identifier: Apache-2.0
+//! One event for the bridge, and its bytes.
+//!
+//! The bridge's buffer stores these bytes on disk. The order and the types of fields and variants are therefore a
+//! stored format: a change needs a new version of the buffer.
+
+use serde::{Deserialize, Serialize, Serializer};
+
+/// What a client did, and when.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Entry<'a> {
+    /// Milliseconds since 1970.
+    pub at_ms: u64,
+    /// Client identifier.
+    pub client_id: &'a str,
+    /// Empty if the client gave none.
+    pub username: &'a str,
+    /// What it did.
+    #[serde(borrow)]
+    pub action: Action<'a>,
+}
+
+/// The kinds of [`Entry`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Action<'a> {
+    /// CONNACK with success was sent.
+    Connect {
+        /// `ip:port`.
+        remote: &'a str,
+        /// Name of the listener.
+        listener: &'a str,
+        /// Protocol level: 3, 4 or 5.
+        version: u8,
+        /// Clean Start.
+        clean: bool,
+    },
+    /// The connection ended.
+    Disconnect {
+        /// Empty after the client's own DISCONNECT.
+        cause: &'a str,
+    },
+    /// A message was accepted.
+    Publish(#[serde(borrow)] Publish<'a>),
+    /// Filters were granted.
+    Subscribe {
+        /// Of the SUBSCRIBE.
+        packet_id: u16,
+        /// As the client sent them.
+        #[serde(borrow)]
+        filters: Vec<&'a str>,
+    },
+    /// Filters were given up.
+    Unsubscribe {
+        /// Of the UNSUBSCRIBE; 0 when the session ended.
+        packet_id: u16,
+        /// As the client sent them.
+        #[serde(borrow)]
+        filters: Vec<&'a str>,
+    },
+}
+
+/// The message of an [`Action::Publish`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Publish<'a> {
+    /// 0 at QoS 0.
+    pub packet_id: u16,
+    /// 0, 1 or 2.
+    pub qos: u8,
+    /// The RETAIN flag.
+    pub retain: bool,
+    /// With its alias resolved.
+    pub topic: &'a str,
+    /// Message Expiry Interval, as the publisher set it.
+    pub expiry_secs: Option<u32>,
+    /// The properties that are forwarded to subscribers, as on the wire.
+    #[serde(serialize_with = "as_bytes")]
+    pub properties: &'a [u8],
+    /// The application's bytes.
+    #[serde(serialize_with = "as_bytes")]
+    pub payload: &'a [u8],
+}
+
+/// serde would write a slice byte by byte.
+fn as_bytes<S: Serializer>(bytes: &&[u8], serializer: S) -> Result<S::Ok, S::Error> {
+    serializer.serialize_bytes(bytes)
+}
+
+impl<'a> Entry<'a> {
+    /// Appends its bytes to `out`.
+    #[inline]
+    pub fn encode(&self, out: &mut Vec<u8>) {
+        postcard::to_io(self, out).expect("writing to a vector cannot fail");
+    }
+
+    /// The entry at the start of `bytes` and what follows it; `None` if no whole entry is there.
+    #[inline]
+    #[must_use]
+    pub fn decode(bytes: &'a [u8]) -> Option<(Self, &'a [u8])> {
+        postcard::take_from_bytes(bytes).ok()
+    }
+
+    /// Each entry of `bytes` with its own bytes, up to the first that cannot be decoded.
+    pub fn all(mut bytes: &'a [u8]) -> impl Iterator<Item = (Self, &'a [u8])> {
+        std::iter::from_fn(move || {
+            let (entry, rest) = Self::decode(bytes)?;
+            let own = &bytes[..bytes.len() - rest.len()];
+            bytes = rest;
+            Some((entry, own))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_are_read_back_up_to_one_that_is_cut_short() {
+        let entry = Entry {
+            at_ms: 1_767_225_600_000,
+            client_id: "c1",
+            username: "",
+            action: Action::Subscribe {
+                packet_id: 1,
+                filters: vec!["a/+", "b"],
+            },
+        };
+        let mut bytes = Vec::new();
+        entry.encode(&mut bytes);
+        let own = bytes.clone();
+        entry.encode(&mut bytes);
+        assert_eq!(Entry::all(&bytes).count(), 2);
+        bytes.pop();
+        assert!(Entry::all(&bytes).eq([(entry, &own[..])]));
+    }
+}
