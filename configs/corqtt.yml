@@ -37,7 +37,7 @@
 # takes always, never, or a duration of an hour at most (a number alone: milliseconds); flag --storage-sync
 #storage-sync: always
 
-# where events are bridged to (without kafka in this build)
+# where connects, subscriptions and publishes are sent as records
 # takes none/0, kafka/1
 #bridge-way: none
 

@@ -4,7 +4,7 @@
 use std::fmt::Write as _;
 
 use crate::settings::{Level, Limit, Settings, SettingsError, StorageSync, StorageWay};
-use crate::{auth, wiring};
+use crate::{auth, bridge, wiring};
 
 /// What `--check` prints, and its exit code: 0 when these settings can be used on this machine, else 1. Addresses,
 /// certificates and stores are not tried.
@@ -13,10 +13,12 @@ pub fn report(read: &Result<Settings, SettingsError>) -> (String, u8) {
     let problems: Vec<String> = match read {
         Ok(settings) => {
             let mut missing = wiring::missing_here(settings);
-            match auth::Config::read(settings) {
-                Ok(auth) if missing.is_empty() => return (would_run(settings, auth.as_ref()), 0),
-                Ok(_) => {}
-                Err(error) => missing.push(error),
+            let auth = auth::Config::read(settings).map_err(|error| missing.push(error));
+            let bridge = bridge::Config::of(settings).map_err(|error| {
+                missing.extend(error.problems().iter().cloned().map(anyhow::Error::msg));
+            });
+            if let (Ok(auth), Ok(bridge), []) = (auth, bridge, missing.as_slice()) {
+                return (would_run(settings, auth.as_ref(), bridge.as_ref()), 0);
             }
             missing.iter().map(|error| format!("{error:#}")).collect()
         }
@@ -29,7 +31,11 @@ pub fn report(read: &Result<Settings, SettingsError>) -> (String, u8) {
     (text, 1)
 }
 
-fn would_run(settings: &Settings, auth: Option<&auth::Config>) -> String {
+fn would_run(
+    settings: &Settings,
+    auth: Option<&auth::Config>,
+    bridge: Option<&bridge::Config>,
+) -> String {
     let mut text = format!("corqtt {} would run:\n", env!("CARGO_PKG_VERSION"));
     let mut item = |name: &str, value: std::fmt::Arguments<'_>| {
         line(&mut text, format_args!("  {name}: {value}"))
@@ -90,6 +96,9 @@ fn would_run(settings: &Settings, auth: Option<&auth::Config>) -> String {
     match auth {
         Some(auth) => item("clients", format_args!("{}", auth.summary())),
         None => item("clients", format_args!("{}", settings.auth.way)),
+    }
+    if let Some(bridge) = bridge {
+        item("bridge", format_args!("{bridge}"));
     }
     match settings.limits.connections {
         Limit::Derived => item("connections", format_args!("limit of open files less 512")),

@@ -17,6 +17,7 @@ use corqtt_shards::{Clients, ToShard, listen_alone, open_each};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
+use crate::bridge;
 use crate::http::{self, Access, Maxima, Sources};
 use crate::logging::LogHandle;
 use crate::notify::Notifier;
@@ -49,6 +50,8 @@ pub(crate) struct Parts {
     pub(crate) cluster: Option<Proposer>,
     /// Of the store, if there is one that counts.
     pub(crate) store: Option<Arc<StoreNumbers>>,
+    /// Of the Kafka bridge, if there is one.
+    pub(crate) bridge: Option<Arc<bridge::Metrics>>,
     /// What the store keeps of the node's counters.
     pub(crate) lasting: Option<Arc<Lasting>>,
     /// They go on from there.
@@ -303,6 +306,7 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<P
             panel: panel.clone(),
             log_lines_dropped: Box::new(move || parts.log.lines_dropped()),
             store: parts.store,
+            bridge: parts.bridge,
             evicted: Arc::default(),
             cluster: parts.cluster,
             auth: parts.auth,

@@ -3,6 +3,7 @@
 
 pub mod args;
 mod auth;
+mod bridge;
 pub mod check;
 mod cluster;
 mod edge;

@@ -26,6 +26,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use rustix::thread::CpuSet;
 
 use crate::auth::{self, Authority};
+use crate::bridge::{self, Bridge};
 use crate::cluster::{self, Cluster, Lanes};
 use crate::edge::{self, Edge, Http};
 use crate::http::Maxima;
@@ -80,6 +81,8 @@ pub struct Broker {
     keeper: Option<Keeper>,
     /// `None`: a node by itself.
     cluster: Option<Cluster>,
+    /// `None`: nothing is sent to Kafka.
+    bridge: Option<Bridge>,
     /// How it takes leave of its cluster.
     leave: Leave,
 }
@@ -114,6 +117,7 @@ impl Broker {
             "{} belongs to a node of a cluster, which would miss what the others have if it ran by itself; name its --members, or remove that directory",
             raft_dir.display()
         );
+        let bridge = bridge::Config::of(settings)?;
         let mut certificates = Vec::new();
         let auth = auth::Config::read(settings)?;
         // a second broker is told of the address that is taken before it makes or opens anything
@@ -132,6 +136,9 @@ impl Broker {
             inboxes.push(sender);
             receivers.push(receiver);
         }
+        let bridge = bridge
+            .map(|config| Bridge::start(config, &inboxes))
+            .transpose()?;
         // late: it ends a broker that has the same redis
         let mut opened = edges.open(settings)?;
         let mut newest = 0;
@@ -251,6 +258,7 @@ impl Broker {
                 None => Phase::Serving,
             },
             store: keeper.as_ref().map(Keeper::numbers),
+            bridge: bridge.as_ref().map(Bridge::metrics),
             lasting: keeper.as_ref().map(Keeper::lasting),
             counters_go_on: settings.compatibilities.restore_sys_info_restart,
             settings: settings.in_force.clone(),
@@ -293,6 +301,7 @@ impl Broker {
             authority,
             keeper,
             cluster,
+            bridge,
             leave: settings.leave,
         })
     }
@@ -326,8 +335,19 @@ impl Broker {
     ///
     /// # Errors
     /// In words, what was wrong with its end: `timeout` passed before every connection was closed, say.
-    pub fn drain(self, timeout: Duration) -> Result<(), &'static str> {
+    pub fn drain(mut self, timeout: Duration) -> Result<(), &'static str> {
         let deadline = Instant::now() + timeout;
+        let is_abrupt = self.leave == Leave::Now && self.cluster.is_some();
+        let bridge = self.bridge.take();
+        let drained = self.drain_clients(timeout, deadline);
+        // last, since every goodbye is a record
+        if let Some(bridge) = bridge {
+            bridge.stop(if is_abrupt { Instant::now() } else { deadline });
+        }
+        drained
+    }
+
+    fn drain_clients(self, timeout: Duration, deadline: Instant) -> Result<(), &'static str> {
         self.edge.drain();
         if self.leave == Leave::Now && self.cluster.is_some() {
             return self.end_now();

@@ -13,6 +13,7 @@ use corqtt_cluster::{CoreNumbers, PeerNumbers, ProtocolLevel, TableNumbers};
 use corqtt_port::admin::{ByReason, Numbers};
 use corqtt_port::histogram::Histogram;
 
+use crate::bridge;
 use crate::numbers::{Overall, Snapshot};
 use crate::store::StoreNumbers;
 
@@ -285,6 +286,26 @@ fn of_store(page: &mut Page, store: &StoreNumbers, gathered: u64) {
     let name = "corqtt_store_commit_max_seconds";
     page.family(name, Gauge, "the longest since start");
     page.sample(name, &[], Seconds(load(&store.commit_max_ns)));
+}
+
+/// The lines of the Kafka bridge.
+pub(super) fn of_bridge(bridge: &bridge::Metrics) -> String {
+    let mut page = Page(String::new());
+    let name = "corqtt_bridge_records_total";
+    page.family(name, Counter, "records for Kafka, by what became of them");
+    for (outcome, count) in bridge.records() {
+        page.sample(name, &[("outcome", outcome)], count);
+    }
+    let name = "corqtt_bridge_errors_total";
+    page.family(name, Counter, "failed attempts to send or store records");
+    for (cause, count) in bridge.errors() {
+        page.sample(name, &[("cause", cause)], count);
+    }
+    for (name, help, value) in bridge.gauges() {
+        page.family(name, Gauge, help);
+        page.sample(name, &[], value);
+    }
+    page.0
 }
 
 type OfPeer = fn(&PeerNumbers) -> u64;

@@ -50,6 +50,8 @@ pub(crate) struct Sources {
     pub(crate) log_lines_dropped: Box<dyn Fn() -> u64 + Send + Sync>,
     /// Of the store, if there is one that counts.
     pub(crate) store: Option<Arc<StoreNumbers>>,
+    /// Of the Kafka bridge, if there is one.
+    pub(crate) bridge: Option<Arc<crate::bridge::Metrics>>,
     /// Connections that were closed to make room for newer ones.
     pub(crate) evicted: Arc<AtomicU64>,
     /// `None`: a node by itself.
@@ -168,6 +170,7 @@ async fn prometheus(State(sources): State<Arc<Sources>>) -> Result<Response, Fai
     let store = sources.store.as_deref();
     let mut text = metrics::text(&snapshot, process, store, cluster.as_ref());
     text.extend(sources.auth.as_deref().map(metrics::of_auth));
+    text.extend(sources.bridge.as_deref().map(metrics::of_bridge));
     let level = sources.cluster.as_ref().map(Proposer::protocol_level);
     text.extend(level.map(metrics::protocol_level));
     Ok(([(CONTENT_TYPE, metrics::CONTENT)], text).into_response())

@@ -19,6 +19,7 @@ pub(super) fn sources(rig: &Rig) -> Arc<Sources> {
         panel: rig.panel.clone(),
         log_lines_dropped: Box::new(|| 0),
         store: None,
+        bridge: None,
         evicted: Arc::default(),
         cluster: None,
         auth: None,

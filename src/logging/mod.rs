@@ -112,6 +112,8 @@ fn logger(
         .filter_level(settings.level.filter().min(LevelFilter::Warn))
         // and what libraries tell of their inner life is not for an operator
         .filter_module(OWN, settings.level.filter())
+        // rskafka warns of every failed attempt; the bridge reports an outage once
+        .filter_module("rskafka", LevelFilter::Off)
         .format(move |buffer, record| {
             let line = format(clock::now(), record);
             lane::write_framed(buffer, record.level(), &line)

@@ -84,6 +84,7 @@ const BUILT: &[Part] = &[
     Part::Redis,
     Part::Cluster,
     Part::AccessControl,
+    Part::Bridge,
 ];
 
 /// A set of parts: those of this build, or others in a test.

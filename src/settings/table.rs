@@ -194,7 +194,7 @@ pub(super) const ROWS: &[Row] = &[
         "when an embedded store is flushed to the disk: before each acknowledgement, every so many milliseconds, never")
         .flag("storage-sync"),
 
-    key("bridge-way", Kind::Choice(BridgeWay::CHOICES), Is("none"), "where events are bridged to")
+    key("bridge-way", Kind::Choice(BridgeWay::CHOICES), Is("none"), "where connects, subscriptions and publishes are sent as records")
         .values_need(&[("kafka", Part::Bridge)]),
     key("bridge-path", Kind::Path, Preset::None, "YAML file of the bridge"),
 

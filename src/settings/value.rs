@@ -287,7 +287,7 @@ impl Address {
     }
 
     /// Reads `:PORT` and `HOST:PORT`, an IPv6 host in brackets.
-    pub(super) fn read(text: &str) -> Option<Self> {
+    pub(crate) fn read(text: &str) -> Option<Self> {
         let (host, port) = text.rsplit_once(':')?;
         if port.is_empty() || !port.bytes().all(|b| b.is_ascii_digit()) {
             return None;

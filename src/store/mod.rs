@@ -50,6 +50,7 @@ use corqtt_shards::Restored;
 
 use book::{Book, Group};
 use calendar::{ALIVE, BOOT, ORIGIN};
+pub(crate) use engine::forget_unwritten;
 use engine::{Engine, EngineError, Table};
 use lock::{Former, Lock, PULSE};
 use reserve::{BESIDE_BYTES, RESERVE_BYTES, Reserve};

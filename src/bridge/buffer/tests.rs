@@ -1,0 +1,205 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The buffer on a real file, driven round by round.
+
+use std::ops::Range;
+
+use corqtt_port::bridge::{Action, Backlog, Publish};
+use corqtt_port::lane;
+use tempfile::TempDir;
+
+use super::*;
+
+/// Of each entry that [`Rig::publish`] makes.
+const ENTRY_BYTES: u64 = 20;
+
+struct Rig {
+    buffer: Buffer,
+    shard: Receiver<ToShard>,
+    batches: u64,
+}
+
+impl Rig {
+    fn open(directory: &TempDir, is_async: bool, limits: &str) -> Self {
+        let config = Config::parse(&format!(
+            "kafka-options: {{brokers: [k], topic: t, async: {is_async}}}\n\
+             routes: [{{filter: r, topic: routed}}]\n\
+             buffer: {{path: '{}', {limits}}}",
+            directory.path().display()
+        ));
+        let config = Arc::new(config.expect("valid settings"));
+        let metrics = Arc::new(Metrics::new(Arc::new(Backlog::new(None))));
+        let (inbox, shard) = lane::blocking();
+        Self {
+            buffer: Buffer::open(config, metrics, vec![inbox]).expect("a buffer"),
+            shard,
+            batches: 0,
+        }
+    }
+
+    /// One batch with a publish for each number.
+    fn publish(&mut self, topic: &str, numbers: Range<u32>) {
+        let mut entries = Vec::new();
+        for number in numbers {
+            let payload = number.to_be_bytes();
+            let action = Action::Publish(Publish {
+                packet_id: 1,
+                qos: 1,
+                retain: false,
+                topic,
+                expiry_secs: None,
+                properties: &[],
+                payload: &payload,
+            });
+            let entry = Entry {
+                at_ms: 1_000_000 + u64::from(number),
+                client_id: "c1",
+                username: "",
+                action,
+            };
+            entry.encode(&mut entries);
+        }
+        self.batches += 1;
+        self.buffer.metrics.backlog.add(entries.len() as u64);
+        let batch = Batch {
+            number: self.batches,
+            is_awaited: self.buffer.config.acks_wait,
+            entries,
+        };
+        self.input(Input::Batch { shard: 0, batch });
+    }
+
+    fn input(&mut self, input: Input) {
+        self.buffer.round([input].into_iter());
+    }
+
+    fn lease(&mut self, queue: usize) -> Option<Lease> {
+        let (reply, mut lease) = oneshot::channel();
+        self.input(Input::Next { queue, reply });
+        self.buffer.slots[queue].producer = None;
+        lease.try_recv().ok()
+    }
+
+    /// The numbers of all publishes in a queue, which is empty afterwards.
+    fn drain(&mut self, queue: usize) -> Vec<u32> {
+        let leases = std::iter::from_fn(|| self.lease(queue));
+        leases.flat_map(|lease| numbers(&lease)).collect()
+    }
+
+    fn confirmed(&self) -> Vec<u64> {
+        let mut messages = Vec::new();
+        self.shard.drain(&mut messages);
+        let number = |message| match message {
+            ToShard::Bridge(FromBridge::Durable(number)) => number,
+            other => panic!("unexpected {other:?}"),
+        };
+        messages.into_iter().map(number).collect()
+    }
+
+    fn stop(mut self) {
+        self.input(Input::Stop(Instant::now()));
+        assert!(self.buffer.is_done());
+        self.buffer.finish();
+    }
+}
+
+fn numbers(lease: &Lease) -> Vec<u32> {
+    let number = |(entry, _): (Entry<'_>, _)| match entry.action {
+        Action::Publish(publish) => u32::from_be_bytes(publish.payload.try_into().expect("four")),
+        other => panic!("unexpected {other:?}"),
+    };
+    Entry::all(&lease.entries).map(number).collect()
+}
+
+fn directory() -> TempDir {
+    tempfile::tempdir().expect("a directory")
+}
+
+#[test]
+fn a_backlog_spills_to_disk_and_drains_in_order() {
+    let directory = directory();
+    let mut rig = Rig::open(&directory, true, "memory-bytes: 4000, disk-bytes: 60000");
+    for first in (0..2000).step_by(100) {
+        rig.publish("a", first..first + 100);
+        let chunk_bytes = 64_000 / CHUNKS_MIN;
+        assert!(rig.buffer.sum(Queue::memory_bytes) <= 4000 + chunk_bytes);
+    }
+    assert_eq!(rig.buffer.metrics.backlog.total_bytes(), 2000 * ENTRY_BYTES);
+    assert_eq!(rig.buffer.metrics.oldest_ms.load(Relaxed), 1_000_000);
+    assert!(rig.drain(0).into_iter().eq(0..2000));
+    assert_eq!(rig.buffer.metrics.backlog.total_bytes(), 0);
+    assert_eq!(rig.buffer.metrics.oldest_ms.load(Relaxed), 0);
+}
+
+#[test]
+fn a_confirmed_batch_survives_a_crash_even_while_it_is_lent() {
+    let directory = directory();
+    let mut rig = Rig::open(&directory, false, "");
+    rig.publish("a", 0..10);
+    assert_eq!(rig.confirmed(), [1]);
+    assert!(rig.lease(0).is_some());
+    drop(rig);
+    assert!(
+        Rig::open(&directory, false, "")
+            .drain(0)
+            .into_iter()
+            .eq(0..10)
+    );
+}
+
+#[test]
+fn a_stop_keeps_what_was_not_sent_and_nothing_else() {
+    let directory = directory();
+    let mut rig = Rig::open(&directory, true, "");
+    rig.publish("a", 0..10);
+    rig.publish("r", 10..20);
+    rig.stop();
+    let mut rig = Rig::open(&directory, true, "");
+    assert!(rig.drain(1).into_iter().eq(10..20));
+    rig.publish("a", 20..30);
+    rig.stop();
+    let mut rig = Rig::open(&directory, true, "");
+    assert!(rig.drain(0).into_iter().eq((0..10).chain(20..30)));
+    assert!(rig.drain(1).is_empty());
+}
+
+#[test]
+fn entries_that_arrive_during_a_lease_are_not_removed_with_it() {
+    let directory = directory();
+    let mut rig = Rig::open(&directory, true, "");
+    rig.publish("a", 0..3);
+    assert_eq!(numbers(&rig.lease(0).expect("a lease")), [0, 1, 2]);
+    rig.publish("a", 3..5);
+    assert_eq!(rig.drain(0), [3, 4]);
+}
+
+#[test]
+fn drop_oldest_drops_from_the_oldest_queue_and_leaves_lent_entries_to_their_producer() {
+    let directory = directory();
+    let mut rig = Rig::open(&directory, true, "memory-bytes: 640, disk-bytes: 1920");
+    rig.publish("r", 0..8);
+    let lease = rig.lease(1).expect("a lease");
+    for first in (8..200).step_by(8) {
+        rig.publish("a", first..first + 8);
+        assert!(rig.buffer.sum(Queue::disk_bytes) <= 1920);
+    }
+    assert_eq!(lease.dropped_below(), 8 * ENTRY_BYTES);
+    assert_eq!(rig.buffer.metrics.backlog.dropped(), 64);
+    assert!(rig.drain(0).into_iter().eq(72..200));
+}
+
+#[test]
+fn while_the_disk_fails_a_batch_is_confirmed_only_once_kafka_has_it() {
+    let directory = directory();
+    let mut rig = Rig::open(&directory, false, "");
+    rig.buffer.disk_retry_at = Some(Instant::now() + Duration::from_secs(3600));
+    rig.publish("a", 0..3);
+    assert!(rig.confirmed().is_empty());
+    assert!(!rig.buffer.metrics.backlog.has_room(0, 1, true));
+    assert_eq!(rig.drain(0), [0, 1, 2]);
+    assert_eq!(rig.confirmed(), [1]);
+
+    rig.buffer.disk_retry_at = Some(Instant::now());
+    rig.publish("a", 3..4);
+    assert_eq!(rig.confirmed(), [2]);
+    assert!(rig.buffer.metrics.backlog.has_room(0, 1, true));
+}

@@ -1,0 +1,212 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The entries that wait for one Kafka topic, oldest first.
+//!
+//! ```text
+//!  head                 memory_start              end
+//!   │◄───── on disk ─────►│◄───── in memory ──────►│
+//!   │◄─ lent ─►│
+//! ```
+//!
+//! Positions are byte offsets, and each lies between two chunks. Lent entries stay in the queue until their producer
+//! is done with them.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use anyhow::Context;
+use corqtt_port::bridge::Entry;
+
+use super::disk::{Change, Chunk, Disk};
+
+/// A copy of the oldest entries of a queue, for its producer.
+#[derive(Debug)]
+pub(super) struct Lease {
+    pub(super) offset: u64,
+    pub(super) entries: Vec<u8>,
+    head: Arc<AtomicU64>,
+}
+
+impl Lease {
+    /// Entries below this offset were dropped since they were lent. The producer counts those that it has not sent.
+    pub(super) fn dropped_below(&self) -> u64 {
+        self.head.load(Ordering::Relaxed)
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Queue {
+    name: String,
+    /// Shared with leases.
+    head: Arc<AtomicU64>,
+    end: u64,
+    lent_end: u64,
+    memory: VecDeque<Chunk>,
+    chunk_bytes_max: usize,
+    /// The offsets of the chunks that the disk has, including those below `head` that are still to be deleted.
+    stored: Range<u64>,
+    /// The time of the entry at `head`, once it was looked up.
+    oldest_ms: Option<u64>,
+}
+
+impl Queue {
+    /// A queue whose chunks at `stored` are on disk.
+    pub(super) fn new(name: String, stored: Range<u64>, chunk_bytes_max: usize) -> Self {
+        Self {
+            name,
+            head: Arc::new(stored.start.into()),
+            end: stored.end,
+            lent_end: stored.start,
+            memory: VecDeque::new(),
+            chunk_bytes_max,
+            stored,
+            oldest_ms: None,
+        }
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.name
+    }
+
+    pub(super) const fn end(&self) -> u64 {
+        self.end
+    }
+
+    /// Entries below this offset are on disk or have left the queue.
+    pub(super) fn memory_start(&self) -> u64 {
+        self.memory.front().map_or(self.end, |chunk| chunk.offset)
+    }
+
+    pub(super) fn bytes(&self) -> u64 {
+        self.end - self.head()
+    }
+
+    pub(super) fn memory_bytes(&self) -> u64 {
+        self.end - self.memory_start()
+    }
+
+    pub(super) fn disk_bytes(&self) -> u64 {
+        self.memory_start() - self.head()
+    }
+
+    /// Appends one encoded entry.
+    pub(super) fn push(&mut self, entry: &[u8]) {
+        let bytes_max = self.chunk_bytes_max;
+        match self.memory.back_mut() {
+            Some(last)
+                if last.offset >= self.lent_end
+                    && last.entries.len() + entry.len() <= bytes_max =>
+            {
+                last.entries.extend_from_slice(entry);
+            }
+            last => {
+                if let Some(last) = last {
+                    last.entries.shrink_to_fit();
+                }
+                let mut entries = Vec::with_capacity(bytes_max.max(entry.len()));
+                entries.extend_from_slice(entry);
+                let offset = self.end;
+                self.memory.push_back(Chunk { offset, entries });
+            }
+        }
+        self.end += entry.len() as u64;
+    }
+
+    /// Lends about `bytes` of the oldest entries. The queue must not be empty.
+    pub(super) fn lend(&mut self, disk: Option<&Disk>, bytes: usize) -> anyhow::Result<Lease> {
+        let entries = self.read(disk, bytes)?;
+        self.lent_end = self.head() + entries.len() as u64;
+        Ok(Lease {
+            offset: self.head(),
+            entries,
+            head: self.head.clone(),
+        })
+    }
+
+    /// Removes what was lent; returns the bytes that this frees.
+    pub(super) fn end_lease(&mut self) -> u64 {
+        self.remove_below(self.lent_end)
+    }
+
+    /// Removes the oldest chunk. Returns its bytes, and the number of its entries unless they are lent.
+    pub(super) fn drop_oldest(&mut self, disk: Option<&Disk>) -> anyhow::Result<(u64, u64)> {
+        let chunk = self.read(disk, 1)?;
+        let is_lent = self.head() < self.lent_end;
+        let entries = if is_lent { 0 } else { count(&chunk) };
+        let bytes = self.remove_below(self.head() + chunk.len() as u64);
+        Ok((bytes, entries))
+    }
+
+    /// The time of the oldest entry; `None` if the queue is empty or its disk cannot be read.
+    pub(super) fn oldest_ms(&mut self, disk: Option<&Disk>) -> Option<u64> {
+        if self.oldest_ms.is_none() && self.bytes() > 0 {
+            let chunk = self.read(disk, 1).ok()?;
+            self.oldest_ms = Some(Entry::decode(&chunk).map_or(0, |(entry, _)| entry.at_ms));
+        }
+        self.oldest_ms
+    }
+
+    /// The number of entries that are in memory only.
+    pub(super) fn entries_in_memory(&self) -> u64 {
+        self.memory.iter().map(|chunk| count(&chunk.entries)).sum()
+    }
+
+    /// Whether the disk has chunks that have left the queue.
+    pub(super) fn has_garbage(&self) -> bool {
+        !self.stored.is_empty() && self.stored.start < self.head()
+    }
+
+    /// The change that deletes those chunks, and moves as many chunks to disk as fit into `bytes`.
+    pub(super) fn change(&self, bytes: u64) -> Change<'_> {
+        let limit = self.memory_start().saturating_add(bytes);
+        let fits = |chunk: &&Chunk| chunk.offset + chunk.entries.len() as u64 <= limit;
+        Change {
+            queue: &self.name,
+            head: self.head(),
+            added: self.memory.iter().take_while(fits).collect(),
+        }
+    }
+
+    /// A [`Self::change`] that added so many chunks is committed.
+    pub(super) fn committed(&mut self, chunks: usize) {
+        self.memory.drain(..chunks);
+        self.stored = self.head()..self.memory_start();
+    }
+
+    fn head(&self) -> u64 {
+        self.head.load(Ordering::Relaxed)
+    }
+
+    /// Whole chunks from `head` on: at least one, and no more once they have `bytes`.
+    fn read(&self, disk: Option<&Disk>, bytes: usize) -> anyhow::Result<Vec<u8>> {
+        if self.disk_bytes() > 0 {
+            let disk = disk.context("the buffer has no disk")?;
+            return disk.read(&self.name, self.head()..self.memory_start(), bytes);
+        }
+        let mut found = Vec::new();
+        for chunk in &self.memory {
+            found.extend_from_slice(&chunk.entries);
+            if found.len() >= bytes {
+                break;
+            }
+        }
+        Ok(found)
+    }
+
+    fn remove_below(&mut self, offset: u64) -> u64 {
+        debug_assert!(offset <= self.end);
+        let bytes = offset.saturating_sub(self.head());
+        if bytes > 0 {
+            self.head.store(offset, Ordering::Relaxed);
+            let gone = self.memory.partition_point(|chunk| chunk.offset < offset);
+            self.memory.drain(..gone);
+            self.oldest_ms = None;
+        }
+        bytes
+    }
+}
+
+fn count(entries: &[u8]) -> u64 {
+    Entry::all(entries).count() as u64
+}

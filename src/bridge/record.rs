@@ -1,0 +1,187 @@
+// SPDX-License-Identifier: Apache-2.0
+//! An entry as a Kafka record, in comqtt's format.
+
+use std::collections::BTreeMap;
+use std::io::Write as _;
+
+use base64::display::Base64Display;
+use base64::engine::general_purpose::STANDARD;
+use corqtt_codec::PublishProperties;
+use corqtt_port::bridge::{Action, Entry, Publish};
+use rskafka::chrono::DateTime;
+use rskafka::record::Record;
+use serde::{Serialize, Serializer};
+
+use super::config::Config;
+use super::routes::{Route, Value};
+
+/// Room for the names and numbers of a publish's JSON.
+const JSON_FRAME_BYTES: usize = 128;
+
+/// The record of `entry`, which takes `route`.
+pub(super) fn record(entry: &Entry<'_>, route: Option<&Route>, config: &Config) -> Record {
+    let (value, headers) = match (&entry.action, route) {
+        (Action::Publish(publish), Some(route)) if route.value == Value::Raw => {
+            (publish.payload.to_vec(), headers(entry, publish))
+        }
+        _ => (json(entry, config), BTreeMap::new()),
+    };
+    Record {
+        key: Some(key(entry, route)),
+        value: Some(value),
+        headers,
+        timestamp: DateTime::from_timestamp_millis(entry.at_ms.cast_signed()).unwrap_or_default(),
+    }
+}
+
+/// The key of the record of `entry`, which takes `route`.
+pub(super) fn key(entry: &Entry<'_>, route: Option<&Route>) -> Vec<u8> {
+    let secs = entry.at_ms / 1000;
+    let template = route.and_then(|route| route.key.as_ref());
+    let packet_id = match (&entry.action, template) {
+        (Action::Publish(publish), Some(template)) => {
+            return template.fill(entry, publish.topic).into_bytes();
+        }
+        (Action::Connect { .. } | Action::Disconnect { .. }, _) => {
+            return format!("{}-{secs}", entry.client_id).into_bytes();
+        }
+        (Action::Publish(publish), None) => publish.packet_id,
+        (Action::Subscribe { packet_id, .. } | Action::Unsubscribe { packet_id, .. }, _) => {
+            *packet_id
+        }
+    };
+    let mut key = Vec::with_capacity("65535-1767225600".len());
+    write!(key, "{packet_id}-{secs}").expect("writing to a vector cannot fail");
+    key
+}
+
+fn headers(entry: &Entry<'_>, publish: &Publish<'_>) -> BTreeMap<String, Vec<u8>> {
+    let (qos, retain) = (publish.qos.to_string(), publish.retain.to_string());
+    let headers = [
+        ("topic", publish.topic),
+        ("clientid", entry.client_id),
+        ("username", entry.username),
+        ("qos", &qos),
+        ("retain", &retain),
+    ];
+    let owned = headers.map(|(name, value)| (name.to_owned(), value.into()));
+    owned.into()
+}
+
+/// The value of a record. The order of the fields is comqtt's.
+#[derive(Default, Serialize)]
+struct Json<'a> {
+    action: &'a str,
+    clientid: &'a str,
+    username: &'a str,
+    #[serde(skip_serializing_if = "is_default")]
+    remote: &'a str,
+    #[serde(skip_serializing_if = "is_default")]
+    listener: &'a str,
+    #[serde(skip_serializing_if = "is_default")]
+    topics: &'a [&'a str],
+    #[serde(skip_serializing_if = "is_default")]
+    payload: Base64<'a>,
+    #[serde(skip_serializing_if = "is_default", rename = "protocolVersion")]
+    protocol_version: u8,
+    #[serde(skip_serializing_if = "is_default")]
+    clean: bool,
+    ts: u64,
+    #[serde(skip_serializing_if = "is_default")]
+    packetid: u16,
+    #[serde(skip_serializing_if = "is_default")]
+    node: &'a str,
+    #[serde(skip_serializing_if = "is_default")]
+    qos: u8,
+    #[serde(skip_serializing_if = "is_default")]
+    retain: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    properties: Option<Properties<'a>>,
+}
+
+#[derive(Default, PartialEq, Serialize)]
+struct Properties<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    content_type: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    response_topic: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    correlation_data: Option<Base64<'a>>,
+    #[serde(skip_serializing_if = "is_default")]
+    payload_format: u8,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    message_expiry: Option<u32>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    user: Vec<(&'a str, &'a str)>,
+}
+
+#[derive(Default, PartialEq)]
+struct Base64<'a>(&'a [u8]);
+
+impl Serialize for Base64<'_> {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.collect_str(&Base64Display::new(self.0, &STANDARD))
+    }
+}
+
+fn is_default<T: Default + PartialEq>(value: &T) -> bool {
+    *value == T::default()
+}
+
+fn json(entry: &Entry<'_>, config: &Config) -> Vec<u8> {
+    let mut json = Json {
+        clientid: entry.client_id,
+        username: entry.username,
+        ts: entry.at_ms / 1000,
+        ..Json::default()
+    };
+    if config.has_extra_fields {
+        json.node = &config.node;
+    }
+    match &entry.action {
+        Action::Connect {
+            remote,
+            listener,
+            version,
+            clean,
+        } => {
+            json.action = "connect";
+            (json.remote, json.listener) = (remote, listener);
+            (json.protocol_version, json.clean) = (*version, *clean);
+        }
+        Action::Disconnect { cause } => {
+            (json.action, json.payload) = ("disconnect", Base64(cause.as_bytes()));
+        }
+        Action::Publish(publish) => {
+            json.action = "publish";
+            json.topics = std::slice::from_ref(&publish.topic);
+            (json.payload, json.packetid) = (Base64(publish.payload), publish.packet_id);
+            if config.has_extra_fields {
+                (json.qos, json.retain) = (publish.qos, publish.retain);
+                json.properties = Some(properties(publish)).filter(|all| !is_default(all));
+            }
+        }
+        Action::Subscribe { filters, .. } => (json.action, json.topics) = ("subscribe", filters),
+        Action::Unsubscribe { filters, .. } => {
+            (json.action, json.topics) = ("unsubscribe", filters);
+        }
+    }
+    let topics_bytes: usize = json.topics.iter().map(|topic| topic.len()).sum();
+    let text_bytes = entry.client_id.len() + entry.username.len() + topics_bytes;
+    let payload_bytes = json.payload.0.len().div_ceil(3) * 4;
+    let mut value = Vec::with_capacity(JSON_FRAME_BYTES + text_bytes + payload_bytes);
+    serde_json::to_writer(&mut value, &json).expect("texts and numbers are always valid JSON");
+    value
+}
+
+fn properties<'a>(publish: &Publish<'a>) -> Properties<'a> {
+    let block = PublishProperties::from_forwarded(publish.properties);
+    Properties {
+        content_type: block.content_type(),
+        response_topic: block.response_topic().map(|topic| topic.as_str()),
+        correlation_data: block.correlation_data().map(Base64),
+        payload_format: block.payload_is_utf8.into(),
+        message_expiry: publish.expiry_secs,
+        user: block.user_properties().iter().collect(),
+    }
+}

@@ -1,0 +1,107 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Routes: which Kafka topic a publish goes to, and with which key and value.
+
+use corqtt_codec::{TopicFilter, TopicName};
+use corqtt_port::bridge::{Action, Entry};
+
+/// The routes of the file, and the topic of everything that takes none.
+#[derive(Debug)]
+pub(super) struct Routes {
+    default_topic: String,
+    routes: Vec<Route>,
+}
+
+#[derive(Debug)]
+pub(super) struct Route {
+    /// A valid MQTT filter.
+    pub(super) filter: String,
+    pub(super) topic: String,
+    /// `None`: comqtt's key.
+    pub(super) key: Option<KeyTemplate>,
+    pub(super) value: Value,
+}
+
+/// The form of a record's value.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Value {
+    Json,
+    /// The payload alone, and headers.
+    Raw,
+}
+
+impl Routes {
+    pub(super) const fn new(default_topic: String, routes: Vec<Route>) -> Self {
+        Self {
+            default_topic,
+            routes,
+        }
+    }
+
+    pub(super) fn default_topic(&self) -> &str {
+        &self.default_topic
+    }
+
+    /// The other Kafka topics that routes lead to, each once.
+    pub(super) fn other_topics(&self) -> Vec<&str> {
+        let topics = self.routes.iter().map(|route| route.topic.as_str());
+        let mut topics: Vec<_> = topics.filter(|name| *name != self.default_topic).collect();
+        topics.sort_unstable();
+        topics.dedup();
+        topics
+    }
+
+    /// The first route that matches, if the entry is a publish.
+    #[inline]
+    pub(super) fn find(&self, entry: &Entry<'_>) -> Option<&Route> {
+        let Action::Publish(publish) = &entry.action else {
+            return None;
+        };
+        self.routes.iter().find(|route| {
+            TopicFilter::trusted(&route.filter).matches(TopicName::trusted(publish.topic))
+        })
+    }
+}
+
+/// A route's `key`: text with placeholders.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct KeyTemplate(Vec<Piece>);
+
+#[derive(Debug, PartialEq, Eq)]
+enum Piece {
+    Text(String),
+    ClientId,
+    Username,
+    Topic,
+}
+
+impl KeyTemplate {
+    /// `None` if a `%` begins no known placeholder.
+    pub(super) fn parse(mut text: &str) -> Option<Self> {
+        let mut pieces = Vec::new();
+        while let Some((before, rest)) = text.split_once('%') {
+            let (letter, rest) = rest.split_at_checked(1)?;
+            pieces.push(Piece::Text(before.to_owned()));
+            pieces.push(match letter {
+                "c" => Piece::ClientId,
+                "u" => Piece::Username,
+                "t" => Piece::Topic,
+                "%" => Piece::Text("%".to_owned()),
+                _ => return None,
+            });
+            text = rest;
+        }
+        pieces.push(Piece::Text(text.to_owned()));
+        Some(Self(pieces))
+    }
+
+    /// The key of a publish of `entry` to `topic`.
+    pub(super) fn fill(&self, entry: &Entry<'_>, topic: &str) -> String {
+        let texts = self.0.iter().map(|piece| match piece {
+            Piece::Text(text) => text,
+            Piece::ClientId => entry.client_id,
+            Piece::Username => entry.username,
+            Piece::Topic => topic,
+        });
+        texts.collect()
+    }
+}
