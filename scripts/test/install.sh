@@ -63,6 +63,17 @@ install_mysql() {
   fi
 }
 
+# Argument: the version of Kafka. Its jars and Maven's own downloads stay in the target folder.
+install_kafka() {
+  local jars=$TARGET/test-kafka/$1
+  if [ ! -d "$jars" ]; then
+    mvn --batch-mode --quiet --file tests/kafka/pom.xml -Dmaven.repo.local="$TARGET/test-kafka/maven" \
+      -Dkafka.version="$1" -DoutputDirectory="$jars.new" \
+      org.apache.maven.plugins:maven-dependency-plugin:3.6.1:copy-dependencies
+    mv "$jars.new" "$jars"
+  fi
+}
+
 install_fuzzers() {
   cargo +nightly --version
   if ! command -v cargo-fuzz >/dev/null; then

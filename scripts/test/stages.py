@@ -169,6 +169,15 @@ def compatibility(_full: bool) -> Iterator[Job]:
 
 
 @stage
+def kafka(full: bool) -> Iterator[Job]:
+    """the Kafka bridge against a real Kafka, read back with kcat"""
+    for version, jars in list(tools.KAFKA_JARS.items())[: None if full else 1]:
+        # One worker, so that the tests share one Kafka.
+        job = pytest("kafka", Variant(2, "epoll"), needs=[jars, tools.KCAT], without=full_only(full), workers=1)
+        yield dataclasses.replace(job, name=f"kafka-{version}", env={**job.env, "CORQTT_TEST_KAFKA": version})
+
+
+@stage
 def simulation(full: bool) -> Iterator[Job]:
     """simulated clusters with faults, one per seed (SIMULATION_SEEDS: 100, or 500 with --full)"""
     seeds = int(os.environ.get("SIMULATION_SEEDS") or (500 if full else 100))

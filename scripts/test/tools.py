@@ -34,7 +34,10 @@ def apt(packages: Sequence[Package]) -> Job:
 CHROMIUM = debian("chromium", "chromium", "chromium-browser", "google-chrome")
 CURL = debian("curl", "curl")
 IPROUTE = debian("iproute2", "ip")
+JDK = debian("default-jdk-headless", "javac")
+KCAT = debian("kcat", "kcat")
 MARIADB = debian("mariadb-server", "mariadbd", service="mariadb")
+MAVEN = debian("maven", "mvn")
 MOSQUITTO = debian("mosquitto", "mosquitto_passwd", service="mosquitto")
 MOSQUITTO_CLIENTS = debian("mosquitto-clients", "mosquitto_pub")
 NFTABLES = debian("nftables", "nft")
@@ -58,6 +61,11 @@ PYTHON = Job("python-packages", [INSTALL, "python"], Load.SETUP, [PYTHON_VENV])
 NODE = Job("npm-packages", [INSTALL, "npm", "tests/mqttjs", MQTTJS], Load.SETUP)
 NODE_LINTERS = Job("npm-linters", [INSTALL, "npm", "scripts/lint", JS_LINTERS], Load.SETUP)
 MYSQL_8 = Job("mysql", [INSTALL, "mysql", MYSQL], Load.SETUP, optional="MySQL 8 comes from conda-forge and needs micromamba")
+# By version, the newest first.
+KAFKA_JARS = {
+    version: Job(f"kafka-jars-{version}", [INSTALL, "kafka", version], Load.SETUP, [JDK, MAVEN])
+    for version in (ROOT / "tests/kafka/versions").read_text().split()
+}
 # For suites that cannot make their own.
 TEST_CERTIFICATES = Job(
     "certificates", [VENV / "bin/python", "tests/harness/certificates.py", CERTIFICATES], Load.SETUP, [PYTHON]

@@ -1,0 +1,146 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The buffer while no Kafka is there: its limits, its policies, and restarts of the broker."""
+
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from harness import LARGE_DEADLINE, V5, V311
+from harness.wire import PUBACK, publish
+from kafka.bridge import Bridge, await_empty, await_sent, numbered, numbers_of, outcome, publish_numbered, until
+
+MIB = 1 << 20
+SMALL = {"memory-bytes": "32KiB", "disk-bytes": "96KiB"}
+
+
+def resident_bytes(broker, which="VmRSS"):
+    status = Path(f"/proc/{broker.process.pid}/status").read_text()
+    return int(re.search(rf"{which}:\s+(\d+) kB", status)[1]) * 1024
+
+
+@pytest.mark.parametrize("is_async", [False, True])
+def test_a_backlog_of_many_times_the_memory_drains_in_order(kafka, gate, bridged, client, is_async):
+    broker, bridge = bridged(gate.address, is_async=is_async, buffer={"memory-bytes": "2MiB"})
+    broker.await_line("cannot reach Kafka")
+    one, size, count = client(broker), 4096, 16_000
+    before = resident_bytes(broker)
+    for first in range(0, count, 400):
+        publish_numbered(one, "a", range(first, first + 400), size)
+        # with async: true the publisher could run ahead of a slow disk
+        written = (first + 400) * size - 3 * MIB
+        until(lambda at_least=written: broker.metric("corqtt_bridge_buffer_disk_bytes") >= at_least, "the backlog is on disk")
+    backlog = broker.metric("corqtt_bridge_buffer_bytes")
+    assert backlog >= 30 * 2 * MIB
+    until(lambda: broker.metric("corqtt_bridge_buffer_age_seconds") >= 1, "the backlog has an age")
+
+    gate.open()
+    await_empty(broker, LARGE_DEADLINE)
+    grown = resident_bytes(broker, "VmHWM") - before
+    print(f"backlog {backlog / MIB:.0f} MiB, peak of resident memory {grown / MIB:.1f} MiB above the start")
+    assert grown < backlog / 2
+    assert numbers_of(kafka.read(bridge.topic)) == list(range(count))
+    assert outcome(broker, "dropped_full") == 0 and broker.metric("corqtt_bridge_up") == 1
+
+
+@pytest.mark.parametrize(("is_async", "buffer"), [(True, {}), (False, {"full": "drop-oldest"}), (True, {"disk-bytes": 0})])
+def test_drop_oldest_keeps_the_newest_records_and_counts_the_others(kafka, gate, bridged, client, is_async, buffer):
+    broker, bridge = bridged(gate.address, is_async=is_async, buffer={**SMALL, **buffer})
+    assert set(publish_numbered(client(broker), "a", range(3000), size=200)) == {0x10}
+    until(lambda: broker.metric("corqtt_bridge_buffer_bytes") <= 128 << 10, "the buffer is within its limits")
+    broker.await_line("the bridge's buffer has no room")
+    gate.open()
+    until(lambda: outcome(broker, "sent") + outcome(broker, "dropped_full") == 3001, "each record is sent or counted")
+    kept = numbers_of(kafka.read(bridge.topic))
+    assert kept == list(range(3000 - len(kept), 3000))
+    assert 100 < len(kept) == outcome(broker, "sent") < 700
+    assert outcome(broker, "refused_full") == 0
+
+
+@pytest.mark.parametrize(("is_async", "buffer"), [(False, {}), (True, {"full": "refuse"})])
+def test_refuse_turns_away_bridged_qos_1_and_2_only(kafka, gate, bridged, client, is_async, buffer):
+    broker, bridge = bridged(gate.address, is_async=is_async, buffer={**SMALL, **buffer}, rules={"topics": ["a"], "filters": ["-"]})
+    subscriber, one, old = client(broker), client(broker), client(broker, version=V311)
+    subscriber.subscribe("#")
+    reasons = publish_numbered(one, "a", range(1000), size=200)
+    accepted = reasons.count(0)
+    assert 300 < accepted < 700 and reasons == [0] * accepted + [0x97] * (1000 - accepted)
+    assert one.publish("a", numbered(1000, 200), qos=2).reason == 0x97
+    one.publish("a", numbered(1001, 200))
+    assert one.publish("not-bridged", numbered(1002), qos=1).reason == 0
+    received = [int(subscriber.expect_message().payload.split()[0]) for _ in range(accepted + 2)]
+    assert received == [*range(accepted), 1001, 1002]
+    assert outcome(broker, "dropped_full") == 1
+    old.send(publish(V311, "a", numbered(1003, 200), qos=1, pid=1))
+    old.expect_closed()
+    assert outcome(broker, "refused_full") == 1000 - accepted + 2
+
+    gate.open()
+    await_empty(broker)
+    assert one.publish("a", numbered(1004, 200), qos=1).reason == 0
+    one.close()
+    subscriber.close()
+    broker.stop()
+    assert numbers_of(kafka.read(bridge.topic)) == [*range(accepted), 1004]
+
+
+def test_a_full_disk_refuses_publishes_and_loses_none(kafka, gate, spawn, client, tmp_path):
+    unshare = ["unshare", "--map-root-user", "--mount"]
+    if subprocess.call([*unshare, "true"], stderr=subprocess.DEVNULL):
+        pytest.skip("mounting a file system needs root or user namespaces")
+    small = tmp_path / "small"
+    small.mkdir()
+    bridge = Bridge(tmp_path, gate.address, buffer={"path": str(small)})
+    mount = 'mount -t tmpfs -o size=3m tmpfs "$0" && exec "$@"'
+    broker = spawn(conf=bridge.conf(), level="info", prefix=[*unshare, "sh", "-c", mount, str(small)])
+    one, other, count = client(broker), client(broker), 0
+
+    def is_failing():
+        return broker.metric("corqtt_bridge_errors_total", cause="disk") > 0
+
+    while not is_failing():
+        one.send(publish(V5, "a", numbered(count, 50_000), qos=1, pid=count + 1))
+        count += 1
+        until(lambda at_least=count * 50_000: broker.metric("corqtt_bridge_buffer_bytes") >= at_least, "it is in the buffer")
+    broker.await_line("the bridge cannot use its disk")
+    assert other.publish("a", numbered(count), qos=1).reason == 0x97
+
+    gate.open()
+    answers = [one.expect(PUBACK).reason for _ in range(count)]
+    broker.await_line("the bridge's disk works again")
+    until(lambda: other.publish("a", numbered(count), qos=1).reason == 0x10, "publishes are taken again")
+    await_empty(broker)
+    assert answers == [0x10] * count
+    assert sorted(numbers_of(kafka.read(bridge.topic))) == list(range(count + 1))
+
+
+def test_a_stop_without_kafka_leaves_memory_on_disk_for_the_next_start(kafka, gate, bridged, client, spawn):
+    broker, bridge = bridged(gate.address, is_async=True)
+    one = client(broker, "c1")
+    publish_numbered(one, "a", range(500))
+    assert broker.metric("corqtt_bridge_buffer_disk_bytes") == 0
+    one.close()
+    broker.stop()
+    broker.await_line("records stay in the bridge's buffer")
+
+    bridge.settings["kafka-options"]["brokers"] = [kafka.address()]
+    for _ in range(2):
+        again = spawn(conf=bridge.conf())
+        await_empty(again)
+        again.stop()
+    records = kafka.read(bridge.topic)
+    assert (numbers_of(records), len(records)) == (list(range(500)), 502)
+
+
+def test_a_stop_sends_the_last_records_and_the_goodbyes(kafka, bridged, client):
+    broker, bridge = bridged(kafka.address(), is_async=True)
+    one = client(broker, "c1")
+    await_sent(broker, 1)
+    publish_numbered(one, "a", range(2000))
+    broker.terminate()
+    one.expect_refused(0x8B)
+    one.close()
+    broker.stop()
+    records = kafka.read(bridge.topic)
+    assert (numbers_of(records), records[-1].json["action"]) == (list(range(2000)), "disconnect")
