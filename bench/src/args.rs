@@ -591,6 +591,15 @@ pub(crate) const COMMANDS: &[Command] = &[
         ]],
     },
     Command {
+        name: "kafka",
+        about: "a bare rskafka producer, the floor of the Kafka bridge: rate and CPU time as JSON",
+        positional: "HOST:PORT TOPIC",
+        flags: &[&[
+            flag("bytes", "N", "200", "of each record's value"),
+            flag("seconds", "SECONDS", "3", "how long"),
+        ]],
+    },
+    Command {
         name: "fsync",
         about: "what the disk does by itself: writes with an fdatasync each, as JSON",
         positional: "DIR",

@@ -14,6 +14,7 @@
 //! overload: hiccup, burst, broadcast, each with clients that have no part in it
 //! storm: a fleet connects to a cluster
 //! fsync: what the disk does by itself
+//! kafka: what a producer does by itself
 //! ```
 //!
 //! The generator is one thread on one CPU and shares no code with the broker.
@@ -30,6 +31,7 @@ mod credentials;
 mod disturb;
 mod fsync;
 mod idle;
+mod kafka;
 mod link;
 mod load;
 mod opening;
@@ -96,6 +98,7 @@ fn run() -> Result<bool> {
         "hiccup" | "burst" | "broadcast" => Ok(print_figures(&overload::run(&args)?)),
         "storm" => storm::run(&args),
         "fsync" => run_fsync(&args),
+        "kafka" => run_kafka(&args),
         "certificates" => make_certificates(&args),
         _ => run_compare(&args),
     }
@@ -153,6 +156,18 @@ fn run_fsync(args: &Args) -> Result<bool> {
         "p99_us": micros(0.99),
         "max_us": outcome.latency.max() as f64 / 1000.0,
     });
+    println!("{figures}");
+    Ok(true)
+}
+
+/// The figures of a bare Kafka producer as one line of JSON.
+fn run_kafka(args: &Args) -> Result<bool> {
+    let [broker, topic] = args.positional.as_slice() else {
+        anyhow::bail!("kafka wants a broker's HOST:PORT and a topic");
+    };
+    let for_ns = scenario::seconds_ns(args, "seconds")?;
+    let outcome = kafka::run(broker, topic, args.number("bytes")?, for_ns)?;
+    let figures = json!({"per_s": outcome.per_s, "cpu_ns_per_record": outcome.cpu_ns_per_record});
     println!("{figures}");
     Ok(true)
 }
