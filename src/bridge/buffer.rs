@@ -291,9 +291,12 @@ impl Buffer {
     fn disk_failed(&mut self, error: &anyhow::Error) {
         let now = Instant::now();
         let is_resting = self.disk_retry_at.is_some_and(|at| now < at);
+        let is_memory_full = self.is_memory_full();
         let Some(disk) = self.disk.as_mut().filter(|_| !is_resting) else {
             return;
         };
+        // at once, since opening the file again takes long
+        self.metrics.backlog.set_disk(true, is_memory_full);
         self.metrics.count_error(Cause::Disk);
         if self.disk_retry_at.is_none() {
             log::error!(path:% = disk.path().display(), error:% = error; "the bridge cannot use its disk, retrying; check the free space of buffer.path");
@@ -344,8 +347,7 @@ impl Buffer {
         metrics.disk_bytes.store(disk_bytes, Relaxed);
 
         let backlog = &metrics.backlog;
-        let is_memory_full = self.sum(Queue::memory_bytes) > self.config.buffer.memory_bytes;
-        backlog.set_disk(self.disk_retry_at.is_some(), is_memory_full);
+        backlog.set_disk(self.disk_retry_at.is_some(), self.is_memory_full());
         let counts = (backlog.dropped(), backlog.refused());
         if counts != self.warned_of && self.warnings.is_due() {
             let (dropped, refused) = (counts.0 - self.warned_of.0, counts.1 - self.warned_of.1);
@@ -378,6 +380,10 @@ impl Buffer {
         if lost > 0 {
             log::error!(records = lost; "records are lost: they reached neither Kafka nor the bridge's disk");
         }
+    }
+
+    fn is_memory_full(&self) -> bool {
+        self.sum(Queue::memory_bytes) > self.config.buffer.memory_bytes
     }
 
     fn sum(&self, of: impl Fn(&Queue) -> u64) -> u64 {

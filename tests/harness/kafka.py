@@ -29,7 +29,7 @@ SETTINGS = {
     "controller.listener.names": "CONTROLLER",
     "inter.broker.listener.name": "PLAINTEXT",
     "num.partitions": PARTITIONS,
-    "broker.session.timeout.ms": 3000,
+    "broker.session.timeout.ms": 60_000,
     "broker.heartbeat.interval.ms": 250,
     "log.cleaner.enable": "false",
     "log.index.size.max.bytes": 1 << 20,
@@ -140,6 +140,8 @@ class Kafka:
     def create(self, topic, partitions=1, settings=None):
         self.admin("create", topic, partitions, *(word for pair in (settings or {}).items() for word in pair))
         self.await_leaders(topic, [None] * partitions)
+        # a leader is listed before it serves
+        assert self.read(topic) == []
 
     def await_leaders(self, topic, brokers):
         """Returns once the topic's partitions have these leaders; None stands for any."""

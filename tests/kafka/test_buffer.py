@@ -44,11 +44,13 @@ def test_a_backlog_of_many_times_the_memory_drains_in_order(kafka, gate, bridged
     assert outcome(broker, "dropped_full") == 0 and broker.metric("corqtt_bridge_up") == 1
 
 
-@pytest.mark.parametrize(("is_async", "buffer"), [(True, {}), (False, {"full": "drop-oldest"}), (True, {"disk-bytes": 0})])
-def test_drop_oldest_keeps_the_newest_records_and_counts_the_others(kafka, gate, bridged, client, is_async, buffer):
+@pytest.mark.parametrize(
+    ("is_async", "buffer", "kib"), [(True, {}, 128), (False, {"full": "drop-oldest"}, 96), (True, {"disk-bytes": 0}, 32)]
+)
+def test_drop_oldest_keeps_the_newest_records_and_counts_the_others(kafka, gate, bridged, client, is_async, buffer, kib):
     broker, bridge = bridged(gate.address, is_async=is_async, buffer={**SMALL, **buffer})
     assert set(publish_numbered(client(broker), "a", range(3000), size=200)) == {0x10}
-    until(lambda: broker.metric("corqtt_bridge_buffer_bytes") <= 128 << 10, "the buffer is within its limits")
+    until(lambda: broker.metric("corqtt_bridge_buffer_bytes") <= kib << 10, "the buffer is within its limits")
     broker.await_line("the bridge's buffer has no room")
     gate.open()
     until(lambda: outcome(broker, "sent") + outcome(broker, "dropped_full") == 3001, "each record is sent or counted")
@@ -99,10 +101,13 @@ def test_a_full_disk_refuses_publishes_and_loses_none(kafka, gate, spawn, client
     def is_failing():
         return broker.metric("corqtt_bridge_errors_total", cause="disk") > 0
 
+    def is_written_or_failed():
+        return broker.metric("corqtt_bridge_buffer_disk_bytes") >= count * 50_000 or is_failing()
+
     while not is_failing():
         one.send(publish(V5, "a", numbered(count, 50_000), qos=1, pid=count + 1))
         count += 1
-        until(lambda at_least=count * 50_000: broker.metric("corqtt_bridge_buffer_bytes") >= at_least, "it is in the buffer")
+        until(is_written_or_failed, "the bridge has tried to write the message")
     broker.await_line("the bridge cannot use its disk")
     assert other.publish("a", numbered(count), qos=1).reason == 0x97
 

@@ -20,7 +20,8 @@ BURST = 20
 @pytest.fixture(scope="module")
 def own_kafka():
     """Creates no topic by itself. A test leaves it running."""
-    with contextlib.closing(Kafka({"auto.create.topics.enable": "false"})) as running:
+    # after a kill, Kafka starts only when its former session has timed out
+    with contextlib.closing(Kafka({"auto.create.topics.enable": "false", "broker.session.timeout.ms": 3000})) as running:
         yield running
 
 

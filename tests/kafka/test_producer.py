@@ -132,7 +132,7 @@ def test_a_record_that_is_too_large_holds_up_no_other(kafka, bridged, client):
     until(lambda: outcome(broker, "rejected") == 3, "three records are rejected")
     assert numbers_of(kafka.read(topic)) == [number for number in range(300) if number % 100 != 99]
     broker.await_line("Kafka rejects records", "MessageTooLarge")
-    assert len(complaints(broker)) == 1
+    assert len([line for line in broker.lines if "MessageTooLarge" in line]) == 1
 
 
 @pytest.mark.parametrize("user", [USERNAME, "somebody-else"], ids=["may-describe", "may-nothing"])

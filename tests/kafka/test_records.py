@@ -143,6 +143,7 @@ def test_a_message_that_a_queue_on_any_shard_refuses_makes_no_record(kafka, brid
     limits = "mqtt: {limits: {queue-messages: 3, queue-full: reject}}"
     broker, bridge = bridged(kafka.address(), conf=limits, shards=4, is_async=is_async)
     publisher, accepted = client(broker, "publisher"), []
+    await_sent(broker, 1)
     # of so many subscribers some are on the publisher's shard, and some are not
     for first in range(0, 240, 10):
         topic, away = unique("t/"), client(broker, **persistent(V5))
@@ -182,6 +183,7 @@ def test_take_over_clean_start_and_expiry_end_subscriptions(kafka, bridged, clie
 def test_a_thousand_filters_are_all_reported(kafka, bridged, client):
     broker, bridge = bridged(kafka.address())
     filters, one = [f"f/{number}" for number in range(1000)], client(broker)
+    await_sent(broker, 1)
     one.send(subscribe(V5, 1, *((each, 0) for each in filters)))
     one.expect(SUBACK)
     leave(one)
