@@ -124,6 +124,8 @@ class Kafka:
         self.process.wait()
 
     def close(self):
+        if self.process and self.process.poll() is not None:
+            print(f"Kafka had exited with {self.process.returncode}:\n{self._log.read_text()[-4000:]}")
         for process in filter(None, (self._admin, self.process)):
             with process:
                 process.kill()
