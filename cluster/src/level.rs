@@ -18,6 +18,8 @@ impl ProtocolLevel {
     pub const INITIAL: Self = Self(1);
     /// Adds [`crate::Entry::Batch`], and hand-overs that share a log index.
     pub const BATCHES: Self = Self(2);
+    /// A client id without a login key goes to the first client that has one.
+    pub const LOGIN_KEYS: Self = Self(2);
     /// The highest level that this release speaks.
     pub const SUPPORTED: Self = Self::BATCHES;
 }

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corqtt_cluster::{
-    Agreed, Answer, BatchError, Claim, ClientEntry, Delta, Proposer, Verdict, Way, Wish,
+    Agreed, Answer, BatchError, Claim, ClientEntry, Delta, Proposer, ProtocolLevel, Verdict, Way,
+    Wish,
 };
 use corqtt_port::claims::{self, Told};
 use corqtt_port::kernel::wall_ms;
@@ -22,13 +23,17 @@ impl Member {
         if proposer.is_behind() {
             return self.answer(&asked, claims::Verdict::Behind);
         }
+        let (row, applied) = proposer.client(&asked.client_id);
+        // below that level a row without a login key refuses every client that has one
+        let stays_keyless = row.as_ref().is_some_and(|row| row.user.is_none())
+            && proposer.protocol_level() < ProtocolLevel::LOGIN_KEYS;
+        let key = asked.username.as_deref().filter(|_| !stays_keyless);
         let wish = Wish {
             client_id: (*asked.client_id).into(),
-            user: asked.username.as_deref().map(Into::into),
+            user: key.map(Into::into),
             clean_start: asked.clean_start,
             expiry_secs: asked.expiry_secs,
         };
-        let (row, applied) = proposer.client(&asked.client_id);
         let (me, now_ms) = (proposer.me(), wall_ms());
         let way = lock(&self.clients).wish(me, wish, row.as_ref(), applied, now_ms);
         match way {

@@ -883,7 +883,8 @@ impl Machine {
             // what is said of it may have waited for long, on a node that was cut off. Who did not know of a session that is kept
             // does not end it
             let is_earlier = row.holder().is_some() || row.at_ms >= new.at_ms;
-            let is_other_users = row.user.is_some() && row.user != new.user;
+            let is_other_users =
+                self.has_login_keys() && row.user.is_some() && row.user != new.user;
             if is_elsewhere && row.epoch > since && (is_earlier || is_other_users) {
                 return self.take(node, client_id, new.boot, connection);
             }
@@ -1074,11 +1075,17 @@ impl Machine {
         Ok(verdict.clone())
     }
 
+    /// Every member judges login keys as this release does.
+    fn has_login_keys(&self) -> bool {
+        self.state.protocol_level >= ProtocolLevel::LOGIN_KEYS
+    }
+
     fn judge(&mut self, index: u64, claim: Claim) -> Verdict {
         let mut is_held_here = false;
         if let Some(row) = self.state.clients.get(&claim.client_id) {
             // a session from before authentication was on goes to the first client with its id
-            if row.user.is_some() && row.user != claim.user {
+            let is_free = self.has_login_keys() && row.user.is_none();
+            if !is_free && row.user != claim.user {
                 return Verdict::OtherUser;
             }
             if let Some(holder) = row.holder()

@@ -584,10 +584,16 @@ fn a_connection_that_is_told_after_a_later_claim_of_its_node_is_late() {
 fn a_client_id_goes_to_the_first_user_and_to_no_other() {
     let mut cluster = Cluster::new();
     cluster.claim(A, "c", false, 3600);
-    let answer = cluster.apply(Entry::Claim(Claim {
-        user: Some("ann".into()),
-        ..claim(A, "c", 2, false, 3600)
-    }));
+    let anns = |number| {
+        Entry::Claim(Claim {
+            user: Some("ann".into()),
+            ..claim(A, "c", number, false, 3600)
+        })
+    };
+    // as a member of the first release judges it
+    assert_eq!(cluster.apply(anns(2)), Answer::Claim(Verdict::OtherUser));
+    cluster.apply(Entry::ProtocolLevel(ProtocolLevel::LOGIN_KEYS));
+    let answer = cluster.apply(anns(3));
     assert!(matches!(answer, Answer::Claim(Verdict::Granted { .. })));
     cluster.outputs();
     for (number, user) in [(1, Some("mallory".into())), (2, None)] {
@@ -603,6 +609,7 @@ fn a_client_id_goes_to_the_first_user_and_to_no_other() {
 #[test]
 fn another_user_at_a_node_that_lags_does_not_end_a_connection() {
     let mut cluster = Cluster::new();
+    cluster.apply(Entry::ProtocolLevel(ProtocolLevel::LOGIN_KEYS));
     let since = cluster.index;
     for (node, user, at_ms) in [(A, "ann", 1), (B, "mallory", 2)] {
         let connected = Delta::Connected {
