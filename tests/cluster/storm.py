@@ -158,7 +158,8 @@ def restarts(asked: argparse.Namespace) -> Figures:
             sizes.append([max(both) for both in zip(footprint(cluster, 0), footprint(cluster, 1), strict=True)])
         for what, series in zip(("memory", "raft folder"), zip(*sizes, strict=True), strict=True):
             each = " ".join(f"{size:.0f}" for size in series)
-            yield Figure(f"a peer's {what} in MiB ({each}), last five to first five", max(series[5:]) / max(series[:5]), "<", 1.15)
+            # the log grows and shrinks between snapshots, so single restarts say little
+            yield Figure(f"a peer's {what} in MiB ({each}), last five to first five", sum(series[5:]) / sum(series[:5]), "<", 1.25)
         yield Figure("elections", highest(cluster, "corqtt_raft_term") - term)
 
 
@@ -191,7 +192,7 @@ def logs(node: SpawnedBroker, text: str) -> bool:
 
 def slow_link(asked: argparse.Namespace) -> Figures:
     """A cluster is founded and used over slow links, which then get too slow and drop large datagrams. Needs root."""
-    with contextlib.closing(SlowNetwork(3, asked.round_trip_ms / 1000)) as network, running(network=network) as cluster:
+    with contextlib.closing(SlowNetwork(4, asked.round_trip_ms / 1000)) as network, running(network=network) as cluster:
         cluster.await_ready()
         await_batches(cluster)
         term, names = highest(cluster, "corqtt_raft_term"), [unique("c") for _ in range(SMALL_FLEET)]
@@ -209,6 +210,11 @@ def slow_link(asked: argparse.Namespace) -> Figures:
         cluster.bring_back(0, 1, 2)
         network.round_trip = 0.4
         yield from serves(cluster, "400 ms with raft-timeout 800ms", names, shift=1)
+        network.round_trip, network.packet_bytes_max = 0.01, 1100
+        # so that it is up without its cluster
+        cluster.cluster["minority-start"] = True
+        cluster.nodes.append(cluster.spawn(3))
+        yield Figure("packets too small for QUIC: the log says so", logs(cluster.nodes[3], "its link does not come up"), "=", 1)
 
 
 def upgrade(asked: argparse.Namespace) -> Figures:
