@@ -74,3 +74,11 @@ def test_sighup_applies_a_new_list_and_keeps_the_old_one_if_the_new_one_is_bad(o
     assert "list.yml:2" in site.reload("black and white list")
     assert site.login(ann, "stolen") == BAD_LOGIN
     assert may_publish(other, "open")
+
+
+def test_a_client_that_only_the_list_admitted_goes_with_its_entry(open_site):
+    site = open_site(blacklist={"auth": [{"client": "kiosk", "allow": True}]})
+    kiosk = site.connect(("guest", None), "kiosk")
+    site.list.write_text(yaml.safe_dump({"auth": []}))
+    assert "read again" in site.reload("black and white list")
+    assert kiosk.await_closed() == NOT_AUTHORIZED

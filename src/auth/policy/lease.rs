@@ -87,6 +87,10 @@ impl Policy {
         if !is_checked || self.is_whitelisted(client, refuse)? {
             return Ok(None);
         }
+        if proof == Proof::List {
+            let cause = "the black and white list no longer admits it";
+            return Err(refuse(cause.to_owned()));
+        }
         let (Logins::Stored(accounts), Proof::Password | Proof::Certificate) =
             (self.file.source.logins(), proof)
         else {
