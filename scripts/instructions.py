@@ -5,7 +5,7 @@
     scripts/instructions.py --load 'p2p --qos=0' old=path/to/corqtt 'new=target/release/corqtt --some-flag'
 
 Each broker runs with one shard and the memory store under each load of corqtt-bench (CORQTT_BENCH). The count begins
-when the broker is ready. Ratios refer to the first broker.
+when the broker is ready. Ratios refer to the first broker. Needs valgrind and strace.
 """
 
 import argparse
@@ -19,6 +19,9 @@ import tempfile
 import time
 import urllib.request
 from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
+from harness.callgrind import CALLGRIND
 
 LOADS = ["p2p --qos=0", "p2p --qos=1", "fan-out --qos=0"]
 START_SECONDS = 60
@@ -53,15 +56,15 @@ def measure(command: str, load: str, bench: str, seconds: float) -> float:
     flags += [f"--tcp=127.0.0.1:{tcp}", f"--http=127.0.0.1:{http}"]
     with tempfile.TemporaryDirectory() as directory:
         counts = Path(directory, "callgrind.out")
-        valgrind = ["valgrind", "--quiet", "--tool=callgrind", f"--callgrind-out-file={counts}"]
+        valgrind = [*CALLGRIND, f"--callgrind-out-file={counts}"]
         with subprocess.Popen([*valgrind, *shlex.split(command), *flags]) as broker:
             try:
                 await_ready(broker, http)
-                control = ["callgrind_control", str(broker.pid)]
-                subprocess.run([*control, "--zero"], check=True, capture_output=True)
+                control = ["vgdb", f"--pid={broker.pid}"]
+                subprocess.run([*control, "zero"], check=True, capture_output=True)
                 run = [f"--target=broker=127.0.0.1:{tcp}", "--warmup=0", f"--duration={seconds}", "--stall=60"]
                 subprocess.run([bench, *shlex.split(load), *run], check=True, stdout=subprocess.DEVNULL)
-                subprocess.run([*control, "--dump"], check=True, capture_output=True)
+                subprocess.run([*control, "dump"], check=True, capture_output=True)
                 messages = re.search(r"^messages_sent (\d+)$", fetch(http, "/metrics"), re.MULTILINE)
             finally:
                 broker.kill()

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from harness import V311, unique
 from harness.broker import SpawnedBroker
+from harness.callgrind import CALLGRIND
 from harness.kafka import PARTITIONS, Kafka
 from harness.wire import Wire, publish
 from kafka.bridge import Bridge, await_sent, outcome
@@ -29,10 +30,6 @@ VALUE_BYTES = 220
 # No rule takes a topic of the load, though one shares its first level.
 OTHER_RULES = {"topics": ["plant/alarms/#", "factory/+/power"]}
 CPU_RATIO_MAX, INSTRUCTIONS_MORE_MAX = 3.0, 0.05
-# From Linux 6.4 on, rustix finds the vDSO through prctl(PR_GET_AUXV), and valgrind has unmapped it there. If prctl fails,
-# rustix reads /proc/self/auxv, which valgrind corrects.
-WITHOUT_PRCTL = ["strace", "-D", "-f", "--seccomp-bpf", "-o", os.devnull, "--trace=prctl", "--inject=prctl:error=EINVAL"]
-CALLGRIND = [*WITHOUT_PRCTL, "valgrind", "-q", "--tool=callgrind"]
 
 
 class Load:
