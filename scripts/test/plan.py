@@ -48,4 +48,5 @@ def plan(stages: Sequence[str], full: bool, done: Collection[str] = ()) -> list[
         for waiting in missing.values():
             for step in waiting:
                 step.after.append(apt.name)
-    return sorted(steps.values(), key=lambda step: step.job.load)
+    # A build that tests wait for goes before the linters, which also use the compiler.
+    return sorted(steps.values(), key=lambda step: (step.job.load, step.stage != SETUP))

@@ -12,7 +12,7 @@ from harness.wire import AUTH, CONNACK, PUBACK, connect, packet, properties, pub
 METHOD = "corqtt-double"
 
 pytestmark = pytest.mark.skipif(
-    not os.environ.get("CORQTT_TEST_DOUBLES"), reason="the broker itself has no method yet; its doubles have one"
+    not os.environ.get("CORQTT_TEST_DOUBLES"), reason="needs the method of the doubles; tests/auth covers SCRAM"
 )
 
 
