@@ -3,7 +3,7 @@
 #
 # What access control costs, beside the same broker without it: scripts/access-bench.sh [messages] [idle] [logins]
 #
-#   messages  CPU per message with ten rules per client; `judged` has a rule that makes it judge every delivery
+#   messages  CPU per message with ten rules per client
 #   idle      memory per idle connection; with `redis` every client is a user of its own, and has a cache entry
 #   logins    logins per second against Redis with SHA-256; every client is a user of its own, so none is cached
 #
@@ -22,15 +22,15 @@ dir=$(mktemp -d)
 redis=
 trap '[ -z "$redis" ] || kill "$redis"; rm -rf "$dir"' EXIT
 
-# A users file with the nine rules and a tenth that denies: name, that rule.
+# A users file with the nine rules and a tenth that denies.
 users_file() {
   {
     echo 'password-hash: 0'
     echo 'users: {bench: {password: secret}}'
     echo 'acl:'
     printf '  "%s": 3\n' "${RULES[@]}"
-    echo "  \"$2\": 0"
-  } >"$dir/$1.yml"
+    echo '  "plant/+/key": 0'
+  } >"$dir/rules.yml"
 }
 
 start_redis() {
@@ -49,8 +49,7 @@ start_redis() {
   printf 'redis-options: {addr: "127.0.0.1:%s"}\nauth-mode: 1\nacl-mode: 1\npassword-hash: 4\n' "$port" >"$dir/redis.yml"
 }
 
-users_file rules 'plant/+/key'
-users_file judged 'bench/+/key'
+users_file
 start_redis
 open="$CORQTT_BIN --storage-way=memory --level=warn --http=off --ws=off --tcp=127.0.0.1:{port} --shards=1"
 file="$open --auth-way=1 --auth-ds=file --auth-path=$dir"
@@ -61,7 +60,7 @@ for part in "$@"; do
   case $part in
     messages)
       "$CORQTT_BENCH" compare p2p fan-out --qos=0 --rounds="$ROUNDS" --warmup=0.5 --duration=1.5 --user=bench --password=secret \
-        --spawn="open=$open" --spawn="rules=$file/rules.yml" --spawn="judged=$file/judged.yml"
+        --spawn="open=$open" --spawn="rules=$file/rules.yml"
       ;;
     idle)
       idle=("$CORQTT_BENCH" idle --connections="$USERS" --watch=1 --password=secret --spawn="open=$open")
