@@ -114,8 +114,8 @@ mod tests {
     use tokio::time::Instant;
 
     use super::*;
-    use crate::http::tests::sources;
-    use crate::panel::tests::{Rig, run};
+    use crate::edge::http::tests::sources;
+    use crate::edge::shard_queries::tests::{Rig, run};
 
     const CALLER: SocketAddr = SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::LOCALHOST), 4000);
 

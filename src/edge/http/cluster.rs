@@ -15,7 +15,7 @@ use serde_json::{Map, Value, json};
 use tokio::task::JoinSet;
 
 use super::{Failure, Sources};
-use crate::panel::ANSWER_MAX;
+use crate::edge::shard_queries::ANSWER_MAX;
 
 /// How long another node may take to tell its statistics: its shards have as long as here.
 const NODE_ANSWER_MAX: Duration = ANSWER_MAX.saturating_mul(2);
@@ -85,10 +85,10 @@ pub(super) async fn overall(State(sources): State<Arc<Sources>>) -> Result<Json<
     let proposer = proposer(&sources)?;
     let mut asking = JoinSet::new();
     for MemberStatus { row, .. } in proposer.status().members {
-        let (proposer, panel) = (proposer.clone(), sources.panel.clone());
+        let (proposer, queries) = (proposer.clone(), sources.queries.clone());
         asking.spawn(async move {
             let told = if row.node == proposer.me() {
-                Ok(panel.statistics().await)
+                Ok(queries.statistics().await)
             } else {
                 let told = proposer.statistics_of(row.node, NODE_ANSWER_MAX).await;
                 let told = told.map_err(|error| error.to_string());

@@ -4,6 +4,10 @@
 //!
 //! It shares nothing with the shards but lanes, so however slow its callers are, no client feels it.
 
+pub(crate) mod http;
+pub(crate) mod shard_queries;
+mod sys_topics;
+
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, mpsc};
@@ -18,14 +22,14 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::bridge;
-use crate::http::{self, Access, Maxima, Sources};
+use crate::edge::http::{Access, Maxima, Sources};
+use crate::edge::shard_queries::{ANSWER_MAX, Phase, ShardQueries};
+use crate::edge::sys_topics::System;
 use crate::logging::LogHandle;
 use crate::notify::Notifier;
 use crate::numbers::{Lasting, Node};
-use crate::panel::{ANSWER_MAX, Panel, Phase};
 use crate::settings::HttpSettings;
 use crate::store::StoreNumbers;
-use crate::system::System;
 use crate::wiring::Edges;
 
 /// How long the end of the thread may take; what it still does then is dropped with the process.
@@ -266,8 +270,8 @@ fn run(
         Err(error) => return drop(ready.send(Err(error))),
     };
     let mut over = phases.clone();
-    let panel = match runtime.block_on(begin(parts, phases)) {
-        Ok(panel) => panel,
+    let queries = match runtime.block_on(begin(parts, phases)) {
+        Ok(queries) => queries,
         Err(error) => return drop(ready.send(Err(error))),
     };
     // main waits for it
@@ -276,7 +280,7 @@ fn run(
         // the sender is only dropped with the broker
         let ends = |phase: &Phase| matches!(phase, Phase::Draining | Phase::Over);
         let _ = over.wait_for(ends).await;
-        let _ = panel.count().await;
+        let _ = queries.count().await;
         let _ = counting.send(());
         let _ = over.wait_for(|phase| *phase == Phase::Over).await;
     });
@@ -285,25 +289,25 @@ fn run(
 }
 
 /// Spawns everything, once `$SYS` is there.
-async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<Panel>> {
+async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<ShardQueries>> {
     let node = Node::start(parts.clients).with_lasting(parts.lasting, parts.counters_go_on);
-    let panel = Arc::new(Panel::new(parts.inboxes, parts.edges, node, phases)?);
-    let mut system = System::new(panel.clone(), parts.cluster.clone());
+    let queries = Arc::new(ShardQueries::new(parts.inboxes, parts.edges, node, phases)?);
+    let mut system = System::new(queries.clone(), parts.cluster.clone());
     if system.publish().await
-        && let Err(silent) = panel.settle().await
+        && let Err(silent) = queries.settle().await
     {
         log::warn!("$SYS may not be there at once: {silent}");
     }
     tokio::spawn(system.keep_publishing(parts.sys_topic_interval));
     if let Some(within) = parts.notifier.watchdog() {
-        tokio::spawn(watch_over(panel.clone(), parts.notifier, within));
+        tokio::spawn(watch_over(queries.clone(), parts.notifier, within));
     }
     if let Some(cluster) = &parts.cluster {
-        tokio::spawn(panel.clone().tell_nodes(cluster.statistics_asked()));
+        tokio::spawn(queries.clone().tell_nodes(cluster.statistics_asked()));
     }
     if let Some(Http { listeners, access }) = parts.http {
         let sources = Arc::new(Sources {
-            panel: panel.clone(),
+            queries: queries.clone(),
             log_lines_dropped: Box::new(move || parts.log.lines_dropped()),
             store: parts.store,
             bridge: parts.bridge,
@@ -320,11 +324,11 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<P
         drop(parts.meanwhile);
         tokio::spawn(http::serve(listeners, app, evicted));
     }
-    Ok(panel)
+    Ok(queries)
 }
 
 /// Tells the service manager that all is well as long as every shard answers.
-async fn watch_over(panel: Arc<Panel>, notifier: Arc<Notifier>, within: Duration) {
+async fn watch_over(queries: Arc<ShardQueries>, notifier: Arc<Notifier>, within: Duration) {
     // twice in the interval, as sd_watchdog_enabled(3) asks, and so that one late answer is no alarm
     let every = (within / 2).saturating_sub(ANSWER_MAX).max(within / 4);
     let mut ticks = interval(every);
@@ -332,8 +336,8 @@ async fn watch_over(panel: Arc<Panel>, notifier: Arc<Notifier>, within: Duration
     loop {
         ticks.tick().await;
         // shards end one by one in a drain, which has a deadline of its own
-        match panel.phase() {
-            Phase::Joining | Phase::Serving => match panel.snapshot().await {
+        match queries.phase() {
+            Phase::Joining | Phase::Serving => match queries.snapshot().await {
                 Ok(_) => notifier.alive(),
                 Err(silent) => {
                     log::error!("the service manager is not told that all is well: {silent}")

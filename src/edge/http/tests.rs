@@ -11,12 +11,12 @@ use hyper_util::service::TowerToHyperService;
 
 use super::access::Caller;
 use super::*;
-use crate::panel::tests::{Rig, run};
+use crate::edge::shard_queries::tests::{Rig, run};
 use crate::settings::{Address, Host, HttpSettings};
 
 pub(super) fn sources(rig: &Rig) -> Arc<Sources> {
     Arc::new(Sources {
-        panel: rig.panel.clone(),
+        queries: rig.queries.clone(),
         log_lines_dropped: Box::new(|| 0),
         store: None,
         bridge: None,

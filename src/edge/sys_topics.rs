@@ -11,8 +11,8 @@ use corqtt_codec::{Message, QoS};
 use corqtt_port::admin::Numbers;
 use tokio::time::{MissedTickBehavior, interval};
 
+use crate::edge::shard_queries::{Phase, ShardQueries};
 use crate::numbers::{Snapshot, total_of};
-use crate::panel::{Panel, Phase};
 
 /// The messages of each shard: each tells of itself, and the first of the whole node too.
 pub(crate) fn messages(snapshot: &Snapshot) -> Vec<VecDeque<Arc<Message>>> {
@@ -115,7 +115,7 @@ pub(crate) fn message(topic: &str, value: String) -> Message {
 /// Who publishes it.
 #[derive(Debug)]
 pub(crate) struct System {
-    panel: Arc<Panel>,
+    queries: Arc<ShardQueries>,
     /// `None`: a node by itself.
     cluster: Option<Proposer>,
     /// Topics of the cluster that have a message.
@@ -123,9 +123,9 @@ pub(crate) struct System {
 }
 
 impl System {
-    pub(crate) const fn new(panel: Arc<Panel>, cluster: Option<Proposer>) -> Self {
+    pub(crate) const fn new(queries: Arc<ShardQueries>, cluster: Option<Proposer>) -> Self {
         Self {
-            panel,
+            queries,
             cluster,
             told: BTreeSet::new(),
         }
@@ -133,7 +133,7 @@ impl System {
 
     /// Publishes once; false, with a log line, if shards do not answer.
     pub(crate) async fn publish(&mut self) -> bool {
-        let snapshot = match self.panel.snapshot().await {
+        let snapshot = match self.queries.snapshot().await {
             Ok(snapshot) => snapshot,
             Err(silent) => {
                 log::warn!("$SYS stays as it is: {silent}");
@@ -150,7 +150,7 @@ impl System {
             let rows = cluster.iter();
             first.extend(rows.map(|(topic, value)| Arc::new(message(topic, value.clone()))));
         }
-        let passed_over = self.panel.publish(all).await;
+        let passed_over = self.queries.publish(all).await;
         if passed_over > 0 {
             log::debug!(shards = passed_over; "$SYS is passed over where the last one is still on its way");
             self.told.extend(cluster.into_keys());
@@ -170,7 +170,7 @@ impl System {
         ticks.tick().await;
         loop {
             ticks.tick().await;
-            if !matches!(self.panel.phase(), Phase::Joining | Phase::Serving) {
+            if !matches!(self.queries.phase(), Phase::Joining | Phase::Serving) {
                 return;
             }
             self.publish().await;

@@ -2,7 +2,7 @@
 //! The HTTP interface: numbers for people, dashboards and Prometheus, and whether the broker is well.
 //!
 //! ```text
-//!  connection ─> serve: so many, so long ─> access: from where, to which name ─> a handler ─> panel ─> shards
+//!  connection ─> serve: so many, so long ─> access: from where, to which name ─> a handler ─> queries ─> shards
 //! ```
 //!
 //! Nothing here tells of a client or changes the broker, but for draining a node and removing a dead one. Errors are
@@ -31,8 +31,8 @@ use axum::{Json, Router};
 use corqtt_cluster::Proposer;
 use serde_json::{Value, json};
 
+use crate::edge::shard_queries::{Phase, ShardQueries, Silent};
 use crate::numbers::Overall;
-use crate::panel::{Panel, Phase, Silent};
 use crate::store::StoreNumbers;
 
 pub(crate) use access::Access;
@@ -45,7 +45,7 @@ const READY: &str = "/readyz";
 
 /// What handlers know.
 pub(crate) struct Sources {
-    pub(crate) panel: Arc<Panel>,
+    pub(crate) queries: Arc<ShardQueries>,
     /// Log lines that were dropped since start.
     pub(crate) log_lines_dropped: Box<dyn Fn() -> u64 + Send + Sync>,
     /// Of the store, if there is one that counts.
@@ -146,12 +146,12 @@ pub(crate) fn starting(access: Access) -> Router {
 }
 
 async fn overall(State(sources): State<Arc<Sources>>) -> Result<Json<Overall>, Failure> {
-    Ok(Json(sources.panel.snapshot().await?.overall.clone()))
+    Ok(Json(sources.queries.snapshot().await?.overall.clone()))
 }
 
 async fn online(State(sources): State<Arc<Sources>>) -> Result<Json<u64>, Failure> {
     Ok(Json(
-        sources.panel.snapshot().await?.overall.clients_connected,
+        sources.queries.snapshot().await?.overall.clients_connected,
     ))
 }
 
@@ -160,7 +160,7 @@ async fn settings(State(sources): State<Arc<Sources>>) -> Json<Value> {
 }
 
 async fn prometheus(State(sources): State<Arc<Sources>>) -> Result<Response, Failure> {
-    let snapshot = sources.panel.snapshot().await?;
+    let snapshot = sources.queries.snapshot().await?;
     let process = metrics::OfProcess {
         log_lines_dropped: (sources.log_lines_dropped)(),
         http_evicted: sources.evicted.load(Ordering::Relaxed),
@@ -179,15 +179,15 @@ async fn prometheus(State(sources): State<Arc<Sources>>) -> Result<Response, Fai
 /// Every thread that matters answers.
 async fn health(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failure> {
     // shards end one by one in a drain, and that is as it should be
-    if matches!(sources.panel.phase(), Phase::Joining | Phase::Serving) {
-        sources.panel.snapshot().await?;
+    if matches!(sources.queries.phase(), Phase::Joining | Phase::Serving) {
+        sources.queries.snapshot().await?;
     }
     Ok(Json(json!({"status": "ok"})))
 }
 
 /// New clients are welcome.
 async fn ready(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failure> {
-    let why = match sources.panel.phase() {
+    let why = match sources.queries.phase() {
         Phase::Serving if sources.cluster.as_ref().is_some_and(Proposer::is_drained) => {
             Some("this node is drained; POST /api/v1/node/NAME/undrain ends that".to_owned())
         }
@@ -207,7 +207,7 @@ async fn ready(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failu
             why,
         ));
     }
-    sources.panel.snapshot().await?;
+    sources.queries.snapshot().await?;
     let status = sources.cluster.as_ref().map(Proposer::status);
     let place = status.as_ref().map(cluster::place).transpose()?;
     Ok(Json(place.unwrap_or_else(|| json!({"status": "ready"}))))

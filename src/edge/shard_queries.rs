@@ -61,7 +61,7 @@ impl fmt::Display for Silent {
 
 /// What the edge thread knows of the broker.
 #[derive(Debug)]
-pub(crate) struct Panel {
+pub(crate) struct ShardQueries {
     node: Node,
     asking: Mutex<Asking>,
     phase: watch::Receiver<Phase>,
@@ -73,7 +73,7 @@ struct Asking {
     last: Option<(Instant, Result<Arc<Snapshot>, Silent>)>,
 }
 
-impl Panel {
+impl ShardQueries {
     /// For use in the runtime that this is called in.
     pub(crate) fn new(
         inboxes: Vec<Sender<ToShard>>,
@@ -249,9 +249,9 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// A panel and what its shards get. The panel lives in a runtime whose clock is the test's.
+    /// A `ShardQueries` and what its shards get. It lives in a runtime whose clock is the test's.
     pub(crate) struct Rig {
-        pub(crate) panel: Arc<Panel>,
+        pub(crate) queries: Arc<ShardQueries>,
         inboxes: Vec<Receiver<ToShard>>,
         pub(crate) phase: watch::Sender<Phase>,
     }
@@ -263,7 +263,9 @@ pub(crate) mod tests {
             let (tell, phase) = watch::channel(Phase::Serving);
             let node = Node::start(Arc::default());
             Self {
-                panel: Arc::new(Panel::new(senders, Edges::Real, node, phase).expect("a panel")),
+                panel: Arc::new(
+                    ShardQueries::new(senders, Edges::Real, node, phase).expect("a mailbox"),
+                ),
                 inboxes,
                 phase: tell,
             }
@@ -277,7 +279,7 @@ pub(crate) mod tests {
                 .into_iter()
                 .map(|message| match message {
                     ToShard::Admin(query) => query,
-                    other => panic!("a panel only asks: {other:?}"),
+                    other => panic!("only queries are expected: {other:?}"),
                 })
                 .collect()
         }
@@ -308,7 +310,7 @@ pub(crate) mod tests {
                     self.answer(*shard, 7);
                 }
             };
-            tokio::join!(self.panel.snapshot(), answers).0
+            tokio::join!(self.queries.snapshot(), answers).0
         }
     }
 
@@ -337,7 +339,7 @@ pub(crate) mod tests {
             let rig = Rig::new(1);
             let first = rig.snapshot(&[0]).await.expect("it answers");
             tokio::time::advance(FRESH / 2).await;
-            let second = rig.panel.snapshot().await.expect("it answered");
+            let second = rig.queries.snapshot().await.expect("it answered");
             assert!(Arc::ptr_eq(&first, &second));
             assert!(rig.questions(0).is_empty());
             tokio::time::advance(FRESH).await;
@@ -350,7 +352,7 @@ pub(crate) mod tests {
         run(async {
             let rig = Rig::new(1);
             let (ask, asked) = mpsc::channel(1);
-            tokio::spawn(rig.panel.clone().tell_nodes(asked));
+            tokio::spawn(rig.queries.clone().tell_nodes(asked));
             for is_stuck in [false, true] {
                 let (answer, answered) = tokio::sync::oneshot::channel();
                 ask.send(answer).await.expect("it listens");
@@ -394,7 +396,7 @@ pub(crate) mod tests {
     fn who_stops_waiting_leaves_nothing_behind() {
         run(async {
             let rig = Rig::new(1);
-            let impatient = timeout(ANSWER_MAX / 4, rig.panel.snapshot()).await;
+            let impatient = timeout(ANSWER_MAX / 4, rig.queries.snapshot()).await;
             assert!(impatient.is_err());
             // the question is still on its way, and its answer will do
             let snapshot = rig.snapshot(&[0]).await.expect("it answers");
@@ -406,12 +408,12 @@ pub(crate) mod tests {
     fn a_shard_that_is_still_publishing_gets_no_more() {
         run(async {
             let rig = Rig::new(1);
-            let message = Arc::new(crate::system::message("uptime", "1".to_owned()));
+            let message = Arc::new(crate::edge::sys_topics::message("uptime", "1".to_owned()));
             let rows = || vec![VecDeque::from([message.clone()])];
-            assert_eq!(rig.panel.publish(rows()).await, 0);
-            assert_eq!(rig.panel.publish(rows()).await, 1);
+            assert_eq!(rig.queries.publish(rows()).await, 0);
+            assert_eq!(rig.queries.publish(rows()).await, 1);
             assert_eq!(rig.answer(0, 0), 1);
-            assert_eq!(rig.panel.publish(rows()).await, 0);
+            assert_eq!(rig.queries.publish(rows()).await, 0);
         });
     }
 }
