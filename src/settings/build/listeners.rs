@@ -1,0 +1,318 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Settings of the MQTT and HTTP listeners, with their certificates.
+
+use std::path::PathBuf;
+
+use super::Builder;
+use crate::settings::choices::{AuthSource, AuthWay, ListenerKind, TlsVersion};
+use crate::settings::error::Problem;
+use crate::settings::layers::{Origin, Values};
+use crate::settings::parts::Part;
+use crate::settings::value::Address;
+use crate::settings::{
+    AuthSettings, HttpSettings, ListenerSettings, ListenerSocket, Missing, Notice, TlsSettings,
+};
+
+impl Builder<'_> {
+    pub(super) fn listeners(
+        &mut self,
+        blocks: &[(Origin, Values)],
+        auth: &AuthSettings,
+        missing: &mut Vec<Missing>,
+    ) -> Vec<ListenerSettings> {
+        let mut found = Vec::new();
+        for (origin, values) in blocks {
+            if let Some(listener) = self.listener(origin, values, auth) {
+                found.push(listener);
+            }
+        }
+        let mode = auth.effective_mode();
+        let has_list = !found.is_empty();
+        let values = self.values;
+        let plain = |socket, is_named| ListenerSettings {
+            id: String::new(),
+            socket,
+            is_named,
+            proxy_protocol_from: Vec::new(),
+            connections_max: None,
+            auth: None,
+            allowed_origins: Vec::new(),
+        };
+
+        let tcp = values
+            .address("mqtt.tcp")
+            .map(|address| (address, values.named("mqtt.tcp").is_some()));
+        if let Some((address, is_named)) = tcp
+            && (is_named || !has_list)
+        {
+            let address = self.reachable("tcp", address, is_named, mode);
+            found.push(plain(ListenerSocket::Tcp(address), is_named));
+        }
+
+        let ws = values
+            .address("mqtt.ws")
+            .map(|address| (address, values.named("mqtt.ws").is_some()));
+        if let Some((address, is_named)) = ws
+            && (is_named || !has_list)
+        {
+            if self.parts.has(Part::WebSocket) {
+                let address = self.reachable("ws", address, is_named, mode);
+                found.push(plain(ListenerSocket::Ws(address), is_named));
+            } else if !is_named {
+                missing.push(Missing {
+                    part: Part::WebSocket,
+                    text: "the ws listener is off".to_owned(),
+                });
+            }
+        }
+
+        for (name, kind) in [
+            ("--tls", ListenerKind::Tls),
+            ("--wss", ListenerKind::Wss),
+            ("mqtt.quic", ListenerKind::Quic),
+        ] {
+            if let Some((address, named)) = values.address(name).zip(values.named(name))
+                && let Some(tls) = self.tls(&named.origin, None)
+            {
+                found.push(plain(socket_with_tls(kind, address, tls), true));
+            }
+        }
+        if let Some(path) = values.path("--unix") {
+            found.push(plain(ListenerSocket::Unix(path), true));
+        }
+        if found.is_empty() {
+            self.problems.push(Problem::new(
+                "no listener for clients is on; name one with --tcp=:1883",
+                false,
+            ));
+        }
+        name_listeners(&mut found);
+        if blocks.is_empty() {
+            self.check_certificate_is_used();
+        }
+        self.warn_of_open(&found, mode);
+        found
+    }
+
+    /// Where a listener is open: to this machine only, if nobody named it and it has no login.
+    fn reachable(
+        &mut self,
+        flag: &str,
+        address: Address,
+        is_named: bool,
+        mode: AuthWay,
+    ) -> Address {
+        if is_named || mode != AuthWay::Anonymous {
+            return address;
+        }
+        let port = address.port;
+        let (cause, what) = match flag {
+            "http" => ("there is no login for HTTP", "its health checks"),
+            _ => ("clients are anonymous", "it"),
+        };
+        self.notices.push(Notice {
+            level: log::Level::Info,
+            text: format!("{cause}, so the {flag} listener is open to this machine only; --{flag}=:{port} opens {what} to all"),
+        });
+        Address::loopback(port)
+    }
+
+    /// comqtt encrypts its tcp and ws listeners where there is a certificate: what was encrypted there must not become
+    /// plain here without a word. A list says for each listener what it is.
+    fn check_certificate_is_used(&mut self) {
+        let mut encrypted = ["--tls", "--wss", "mqtt.quic"].into_iter();
+        if let Some(named) = self.values.named("mqtt.tls.server-cert")
+            && self.parts.has(Part::Tls)
+            && encrypted.all(|name| self.values.address(name).is_none())
+        {
+            self.problems.push(named.origin.problem(
+                "no listener uses this certificate; name one with --tls=:8883 or --wss=:8084, and close those in the clear \
+                 with --tcp=off --ws=off if all clients are to be encrypted, as comqtt did",
+            ));
+        }
+    }
+
+    /// Who may reach a listener may do everything there, unless clients are asked who they are.
+    fn warn_of_open(&mut self, listeners: &[ListenerSettings], mode: AuthWay) {
+        let is_open = |listener: &&ListenerSettings| {
+            let (address, tls) = match &listener.socket {
+                ListenerSocket::Tcp(address) | ListenerSocket::Ws(address) => (address, None),
+                ListenerSocket::Tls(address, tls)
+                | ListenerSocket::Wss(address, tls)
+                | ListenerSocket::Quic(address, tls) => (address, Some(tls)),
+                ListenerSocket::Unix(_) => return false,
+            };
+            let asks = tls.is_some_and(|tls| tls.ca_cert.is_some());
+            !address.is_loopback() && !asks && listener.auth.unwrap_or(mode) == AuthWay::Anonymous
+        };
+        let open = listeners.iter().filter(is_open);
+        let open = open.map(|listener| format!("{} {}", listener.id, listener.socket.address()));
+        let open: Vec<_> = open.collect();
+        if !open.is_empty() {
+            self.warn(format!(
+                "clients are anonymous: whoever reaches {} may publish and subscribe; check logins (--auth-way), \
+                 use a firewall, listen on 127.0.0.1, or ask for client certificates (tls or wss, with mqtt.tls.ca-cert)",
+                open.join(", ")
+            ));
+        }
+    }
+
+    /// One block of `mqtt.listeners`; None when it cannot be understood.
+    fn listener(
+        &mut self,
+        origin: &Origin,
+        values: &Values,
+        auth: &AuthSettings,
+    ) -> Option<ListenerSettings> {
+        let name = |name: &str| format!("mqtt.listeners[].{name}");
+        let kind = ListenerKind::nth(values.choice(&name("kind")).unwrap_or_default());
+        let Some(text) = values.text(&name("address")) else {
+            self.problems.push(
+                origin.problem("a listener needs an address: HOST:PORT, :PORT, or a path for unix"),
+            );
+            return None;
+        };
+        let is_encrypted = matches!(
+            kind,
+            ListenerKind::Tls | ListenerKind::Wss | ListenerKind::Quic
+        );
+        let is_websocket = matches!(kind, ListenerKind::Ws | ListenerKind::Wss);
+        let has_path = |key: &str| values.path(&name(key)).is_some();
+        let certificates = [
+            "tls.server-cert",
+            "tls.server-key",
+            "tls.ca-cert",
+            "tls.crl",
+        ];
+        for (is_wrong, what) in [
+            (
+                !is_encrypted && certificates.into_iter().any(has_path),
+                "tls is for kind: tls, wss or quic; this one would not be encrypted",
+            ),
+            (
+                !is_websocket && !values.texts(&name("allowed-origins")).is_empty(),
+                "allowed-origins is for kind: ws or wss",
+            ),
+            (
+                kind == ListenerKind::Unix
+                    && !values.cidrs(&name("proxy-protocol-from")).is_empty(),
+                "proxy-protocol-from is not for kind: unix, whose clients have no address",
+            ),
+        ] {
+            if is_wrong {
+                self.problems.push(origin.problem(what));
+            }
+        }
+        let listener_auth = values.choice(&name("auth")).map(AuthWay::nth);
+        if listener_auth.is_some_and(|way| way != AuthWay::Anonymous)
+            && (auth.source == AuthSource::Free || auth.source_file.is_none())
+            && self.parts.has(Part::AccessControl)
+        {
+            self.problems.push(
+                origin.problem("auth needs a source of credentials; name it with auth.datasource and auth.conf-path"),
+            );
+        }
+        let socket = if kind == ListenerKind::Unix {
+            ListenerSocket::Unix(PathBuf::from(text))
+        } else {
+            let Some(address) = Address::read(&text) else {
+                self.problems.push(origin.problem(format_args!(
+                    "{text:?} is not an address; expected HOST:PORT or :PORT for all interfaces"
+                )));
+                return None;
+            };
+            match kind {
+                ListenerKind::Ws => ListenerSocket::Ws(address),
+                ListenerKind::Tls | ListenerKind::Wss | ListenerKind::Quic => {
+                    socket_with_tls(kind, address, self.tls(origin, Some(values))?)
+                }
+                ListenerKind::Tcp | ListenerKind::Unix => ListenerSocket::Tcp(address),
+            }
+        };
+        Some(ListenerSettings {
+            id: String::new(),
+            socket,
+            is_named: true,
+            proxy_protocol_from: values.cidrs(&name("proxy-protocol-from")),
+            connections_max: values.above_zero(&name("max-connections")),
+            auth: listener_auth,
+            allowed_origins: values.texts(&name("allowed-origins")),
+        })
+    }
+
+    /// The certificates of a listener: its own, else those of `mqtt.tls`. None, and a problem, without any.
+    fn tls(&mut self, origin: &Origin, own: Option<&Values>) -> Option<TlsSettings> {
+        let path = |name: &str| {
+            own.and_then(|own| own.path(&format!("mqtt.listeners[].tls.{name}")))
+                .or_else(|| self.values.path(&format!("mqtt.tls.{name}")))
+        };
+        let (server_cert, server_key) = (path("server-cert"), path("server-key"));
+        let ca_cert = path("ca-cert");
+        let Some((server_cert, server_key)) = server_cert.zip(server_key) else {
+            // in a build without TLS, that it is missing says it all
+            if self.parts.has(Part::Tls) {
+                self.problems.push(origin.problem(
+                    "needs a certificate; name mqtt.tls.server-cert and mqtt.tls.server-key",
+                ));
+            }
+            return None;
+        };
+        let min_version = own.and_then(|own| own.choice("mqtt.listeners[].tls.min-version"));
+        let crl = own.and_then(|own| own.path("mqtt.listeners[].tls.crl"));
+        if crl.is_some() && ca_cert.is_none() {
+            self.problems.push(origin.problem(
+                "crl needs ca-cert: without it clients show no certificate that could be revoked",
+            ));
+            return None;
+        }
+        Some(TlsSettings {
+            ca_cert,
+            server_cert,
+            server_key,
+            min_version: TlsVersion::nth(min_version.unwrap_or_default()),
+            crl,
+            zero_rtt: self.values.bool("mqtt.tls.zero-rtt"),
+        })
+    }
+
+    pub(super) fn http(&mut self, missing: &mut Vec<Missing>) -> Option<HttpSettings> {
+        let address = self.values.address("mqtt.http")?;
+        let is_named = self.values.named("mqtt.http").is_some();
+        if !self.parts.has(Part::Http) {
+            if !is_named {
+                missing.push(Missing {
+                    part: Part::Http,
+                    text: "the http listener is off".to_owned(),
+                });
+            }
+            return None;
+        }
+        Some(HttpSettings {
+            address: self.reachable("http", address, is_named, AuthWay::Anonymous),
+            is_named,
+        })
+    }
+}
+
+fn socket_with_tls(kind: ListenerKind, address: Address, tls: TlsSettings) -> ListenerSocket {
+    match kind {
+        ListenerKind::Wss => ListenerSocket::Wss(address, tls),
+        ListenerKind::Quic => ListenerSocket::Quic(address, tls),
+        _ => ListenerSocket::Tls(address, tls),
+    }
+}
+
+/// The kind, and a number from the second of a kind on.
+fn name_listeners(listeners: &mut [ListenerSettings]) {
+    let mut names: Vec<&'static str> = Vec::new();
+    for listener in listeners {
+        let protocol = listener.socket.protocol();
+        names.push(protocol);
+        let count = names.iter().filter(|&&name| name == protocol).count();
+        listener.id = if count == 1 {
+            protocol.to_owned()
+        } else {
+            format!("{protocol}-{count}")
+        };
+    }
+}

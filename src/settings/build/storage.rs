@@ -1,0 +1,114 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Settings of the store: which engine, where, and how Redis is reached.
+
+use std::path::PathBuf;
+
+use super::{Builder, to};
+use crate::settings::choices::StorageWay;
+use crate::settings::layers::Values;
+use crate::settings::parts::Part;
+use crate::settings::value::Secret;
+use crate::settings::{Missing, Notice, RedisSettings, StorageSettings, StorageSync};
+
+impl Builder<'_> {
+    pub(super) fn storage(
+        &mut self,
+        node_name: &str,
+        missing: &mut Vec<Missing>,
+    ) -> StorageSettings {
+        let values = self.values;
+        let part_of = |way| match way {
+            StorageWay::Memory => None,
+            StorageWay::Redb => Some(Part::Redb),
+            StorageWay::Fjall => Some(Part::Fjall),
+            StorageWay::Redis => Some(Part::Redis),
+        };
+        let mut way = StorageWay::nth(values.choice("storage-way").unwrap_or_default());
+        if values.named("storage-way").is_some() {
+            // if it is missing, that was told with the other parts
+        } else if let Some(named) = values.named("redis.options.addr") {
+            way = StorageWay::Redis;
+            if self.parts.has(Part::Redis) {
+                let origin = &named.origin;
+                self.notices.push(Notice {
+                    level: log::Level::Info,
+                    text: format!(
+                        "{origin} selects the redis store, since storage-way is not named"
+                    ),
+                });
+            } else {
+                self.lacks(&named.origin, Part::Redis);
+            }
+        } else if let Some(part) = part_of(way).filter(|&part| !self.parts.has(part)) {
+            let of_embedded = values
+                .named("storage-path")
+                .or_else(|| values.named("storage-sync"));
+            if let Some(named) = of_embedded {
+                self.lacks(&named.origin, part);
+            }
+            missing.push(Missing {
+                part,
+                text: "sessions and retained messages are kept in memory and end with the process"
+                    .to_owned(),
+            });
+            way = StorageWay::Memory;
+        }
+        self.warn_of_other_stores(way);
+        let sync = if values.is_always("storage-sync") {
+            StorageSync::Always
+        } else {
+            values
+                .duration("storage-sync")
+                .map_or(StorageSync::Never, StorageSync::Every)
+        };
+        StorageSettings {
+            way,
+            path: values
+                .path("storage-path")
+                .unwrap_or_else(|| PathBuf::from("data").join(node_name)),
+            sync,
+        }
+    }
+
+    /// Flags and variables for a store that is not in use. Files of comqtt name the keys of all stores.
+    fn warn_of_other_stores(&mut self, way: StorageWay) {
+        let embedded = ["storage-path", "storage-sync"];
+        let redis = [
+            "redis.options.addr",
+            "redis.options.username",
+            "redis.options.password",
+            "redis.options.db",
+        ];
+        let idle = match way {
+            StorageWay::Memory => [&embedded[..], &redis].concat(),
+            StorageWay::Redb | StorageWay::Fjall => redis.to_vec(),
+            StorageWay::Redis => embedded.to_vec(),
+        };
+        for name in idle {
+            if let Some(named) = self
+                .values
+                .named(name)
+                .filter(|_| self.values.overrides_file(name))
+            {
+                self.warn(format!(
+                    "{} does nothing with the {way} store",
+                    named.origin
+                ));
+            }
+        }
+    }
+}
+
+pub(super) fn redis(values: &Values) -> RedisSettings {
+    RedisSettings {
+        address: Secret::new(values.text("redis.options.addr").unwrap_or_default()),
+        username: values.text("redis.options.username"),
+        password: values.text("redis.options.password").map(Secret::new),
+        database: values
+            .number("redis.options.db")
+            .map(to)
+            .unwrap_or_default(),
+        prefix: values.text("redis.prefix").unwrap_or_default(),
+        replicas: values.number("redis.replicas").map(to).unwrap_or_default(),
+    }
+}
