@@ -8,6 +8,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use corqtt_port::admin::{ByReason, Numbers};
 use corqtt_shards::Clients;
 use serde::Serialize;
+use utoipa::ToSchema;
 
 /// Counters that a store keeps beyond the process, as its rows name them. The first is a maximum.
 pub(crate) const LASTING: [&str; 9] = [
@@ -101,7 +102,7 @@ impl Snapshot {
 }
 
 /// comqtt's numbers, by its names.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, ToSchema)]
 pub(crate) struct Overall {
     pub(crate) version: &'static str,
     /// Wall clock, seconds since 1970.

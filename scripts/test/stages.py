@@ -133,6 +133,12 @@ def auth(full: bool) -> Iterator[Job]:
 
 
 @stage
+def api(full: bool) -> Iterator[Job]:
+    """the HTTP API, on one node and on three"""
+    yield pytest("api", Variant(2, "epoll"), needs=[tools.REDIS], load=Load.EXCLUSIVE, without=full_only(full), workers=2)
+
+
+@stage
 def hostile(full: bool) -> Iterator[Job]:
     """hostile input and overload, beside a well-behaved client"""
     for variant in (Variant(2, "epoll"), *extra(full, Variant(1))):

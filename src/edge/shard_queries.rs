@@ -263,7 +263,7 @@ pub(crate) mod tests {
             let (tell, phase) = watch::channel(Phase::Serving);
             let node = Node::start(Arc::default());
             Self {
-                panel: Arc::new(
+                queries: Arc::new(
                     ShardQueries::new(senders, Edges::Real, node, phase).expect("a mailbox"),
                 ),
                 inboxes,

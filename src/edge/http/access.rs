@@ -17,7 +17,8 @@ use axum::response::{IntoResponse, Response};
 
 use crate::settings::{Host, HttpSettings};
 
-use super::{Failure, HEALTH, READY};
+use super::error::Failure;
+use super::health::{HEALTH, READY};
 
 /// What proxies add to requests of others. Some add nothing.
 const PROXIED: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "via"];

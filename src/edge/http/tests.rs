@@ -8,9 +8,12 @@ use axum::body::{Body, to_bytes};
 use axum::http::HeaderMap;
 use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
+use serde_json::Value;
 
 use super::access::Caller;
+use super::health::joining;
 use super::*;
+use crate::edge::shard_queries::Phase;
 use crate::edge::shard_queries::tests::{Rig, run};
 use crate::settings::{Address, Host, HttpSettings};
 

@@ -4,30 +4,44 @@
 use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::{Path, State};
+use axum::extract::State;
 use axum::http::StatusCode;
 use serde_json::{Value, json};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
 
-use super::cluster::{conflict, no_member, place, proposer};
-use super::{Failure, Sources};
+use super::nodes::no_member;
+use crate::edge::http::error::Failure;
+use crate::edge::http::extract::PathParts;
+use crate::edge::http::health::place;
+use crate::edge::http::sources::Sources;
 
-/// Answered when that node refuses new clients; those that it has go over time.
-pub(super) async fn drain(
+pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
+    OpenApiRouter::new()
+        .routes(routes!(drain))
+        .routes(routes!(undrain))
+}
+
+/// Makes a node refuse new clients and send its clients away over time.
+#[utoipa::path(post, path = "/api/v1/node/{name}/drain", tag = "nodes", params(("name" = String, Path)), responses((status = OK, body = Object)))]
+async fn drain(
     State(sources): State<Arc<Sources>>,
-    Path(name): Path<String>,
+    PathParts(name): PathParts<String>,
 ) -> Result<Json<Value>, Failure> {
     order(&sources, &name, true).await
 }
 
-pub(super) async fn undrain(
+/// Makes a drained node accept clients again.
+#[utoipa::path(post, path = "/api/v1/node/{name}/undrain", tag = "nodes", params(("name" = String, Path)), responses((status = OK, body = Object)))]
+async fn undrain(
     State(sources): State<Arc<Sources>>,
-    Path(name): Path<String>,
+    PathParts(name): PathParts<String>,
 ) -> Result<Json<Value>, Failure> {
     order(&sources, &name, false).await
 }
 
 async fn order(sources: &Sources, name: &str, is_drained: bool) -> Result<Json<Value>, Failure> {
-    let proposer = proposer(sources)?;
+    let proposer = sources.proposer()?;
     let status = proposer.status();
     let found = status.members.iter().find(|member| member.row.name == name);
     let Some(member) = found else {
@@ -37,7 +51,7 @@ async fn order(sources: &Sources, name: &str, is_drained: bool) -> Result<Json<V
     };
     match proposer.set_drained(member.row.node, is_drained).await {
         Ok(true) => Ok(Json(json!({"node": name, "drained": is_drained}))),
-        Ok(false) => Err(conflict(format!(
+        Ok(false) => Err(Failure::conflict(format!(
             "{name} is shutting down; it takes clients after its next start"
         ))),
         Err(error) => Err(Failure::new(

@@ -6,61 +6,47 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Json;
-use axum::extract::rejection::QueryRejection;
-use axum::extract::{Path, Query, State};
+use axum::extract::State;
 use axum::http::StatusCode;
-use corqtt_cluster::{CoreStatus, MemberStatus, Proposer};
+use corqtt_cluster::{CoreStatus, MemberStatus};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 use tokio::task::JoinSet;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
 
-use super::{Failure, Sources};
+use crate::edge::http::error::Failure;
+use crate::edge::http::extract::{Params, PathParts};
+use crate::edge::http::health::place;
+use crate::edge::http::openapi::alias;
+use crate::edge::http::sources::Sources;
 use crate::edge::shard_queries::ANSWER_MAX;
 
 /// How long another node may take to tell its statistics: its shards have as long as here.
 const NODE_ANSWER_MAX: Duration = ANSWER_MAX.saturating_mul(2);
 
-/// Whether this node may trust its copy of the cluster's table now, who leads, and how many voters it reaches.
-pub(super) fn place(status: &CoreStatus) -> Result<Value, Failure> {
-    let leader = status.leader_name();
-    let (reached, voters) = status.voters_reached();
-    if !status.is_current() {
-        let detail = match leader {
-            Some(name) => format!(
-                "this node's copy of the cluster's table is not current; {name} leads, as far as it knows"
-            ),
-            None => "this node knows of no leader; most of the cluster's voters have to be up and to reach each other".to_owned(),
-        };
-        let from_here = match voters {
-            // the tables are not there yet
-            0 => String::new(),
-            _ => format!("; from here {reached} of {voters} voters are reached"),
-        };
-        return Err(Failure::new(
-            StatusCode::SERVICE_UNAVAILABLE,
-            "not ready",
-            format!("{detail}{from_here}"),
-        ));
-    }
-    Ok(json!({
-        "status": "ready",
-        "lease": true,
-        "leader": leader,
-        "voters": voters,
-        "voters_reached": reached,
-    }))
+pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
+    OpenApiRouter::new()
+        .routes(routes!(nodes))
+        .routes(alias("/cluster/ms", routes!(nodes)))
+        .routes(routes!(held))
+        .routes(routes!(online))
+        .routes(routes!(overall))
+        .routes(routes!(remove))
 }
 
-/// Members: `[{name, addr, port, state, raft, ...}]`.
-pub(super) async fn nodes(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failure> {
-    let status = proposer(&sources)?.status();
+/// The members of the cluster.
+#[utoipa::path(get, path = "/api/v1/cluster/nodes", tag = "nodes", responses((status = OK, body = Vec<Object>)))]
+async fn nodes(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failure> {
+    let status = sources.proposer()?.status();
     let members = status.members.iter().map(|member| node(&status, member));
     Ok(Json(members.collect()))
 }
 
-/// What this node stores for peers that are down or stall: `[{node, messages, bytes, age_seconds}]`.
-pub(super) async fn held(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failure> {
-    let peers = proposer(&sources)?.numbers().peers.into_iter();
+/// What this node stores for peers that are down or stall.
+#[utoipa::path(get, path = "/api/v1/cluster/held", tag = "nodes", responses((status = OK, body = Vec<Object>)))]
+async fn held(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failure> {
+    let peers = sources.proposer()?.numbers().peers.into_iter();
     let held = peers
         .filter(|peer| peer.streams.outbox.messages > 0)
         .map(|peer| {
@@ -75,14 +61,16 @@ pub(super) async fn held(State(sources): State<Arc<Sources>>) -> Result<Json<Val
     Ok(Json(held.collect()))
 }
 
-/// How many clients are connected to all nodes.
-pub(super) async fn online(State(sources): State<Arc<Sources>>) -> Result<Json<usize>, Failure> {
-    Ok(Json(proposer(&sources)?.clients_connected()))
+/// The number of clients that are connected to all nodes.
+#[utoipa::path(get, path = "/api/v1/cluster/stat/online", tag = "statistics", responses((status = OK, body = u64)))]
+async fn online(State(sources): State<Arc<Sources>>) -> Result<Json<usize>, Failure> {
+    Ok(Json(sources.proposer()?.clients_connected()))
 }
 
-/// comqtt's statistics of each member: `[{node, version, ...}]`, and `{node, missing: why}` of who did not tell them.
-pub(super) async fn overall(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failure> {
-    let proposer = proposer(&sources)?;
+/// The statistics of each node.
+#[utoipa::path(get, path = "/api/v1/cluster/stat/overall", tag = "statistics", responses((status = OK, body = Vec<Object>)))]
+async fn overall(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failure> {
+    let proposer = sources.proposer()?;
     let mut asking = JoinSet::new();
     for MemberStatus { row, .. } in proposer.status().members {
         let (proposer, queries) = (proposer.clone(), sources.queries.clone());
@@ -118,31 +106,25 @@ fn of_node(name: &str, told: Result<Value, String>) -> Value {
 
 /// What may be asked of a removal.
 #[derive(Debug, Deserialize)]
-pub(super) struct Removal {
+struct Removal {
     /// What only that node's store has is given up.
     #[serde(default)]
     force: bool,
 }
 
-/// A dead node is no member any more.
-pub(super) async fn remove(
+/// Removes a node from the cluster.
+#[utoipa::path(delete, path = "/api/v1/node/{name}", tag = "nodes", params(("name" = String, Path)), responses((status = OK, body = Object)))]
+async fn remove(
     State(sources): State<Arc<Sources>>,
-    Path(name): Path<String>,
-    removal: Result<Query<Removal>, QueryRejection>,
+    PathParts(name): PathParts<String>,
+    Params(removal): Params<Removal>,
 ) -> Result<Json<Value>, Failure> {
-    let proposer = proposer(&sources)?;
-    let Query(removal) = removal.map_err(|error| {
-        Failure::new(
-            StatusCode::BAD_REQUEST,
-            "bad request",
-            format!("{error}; force=true or nothing"),
-        )
-    })?;
+    let proposer = sources.proposer()?;
     let status = proposer.status();
     let row = &dead(&status, &name)?.row;
     let sessions = proposer.sessions_held_by(row.node);
     if !removal.force {
-        return Err(conflict(format!(
+        return Err(Failure::conflict(format!(
             "with {name} go {sessions} sessions that only its store has, what is queued for them, and what its outboxes \
              still hold for other nodes; \
              start it again to keep them, or give them up with ?force=true"
@@ -157,16 +139,12 @@ pub(super) async fn remove(
         )
     })?;
     if !is_removed {
-        return Err(conflict(format!(
+        return Err(Failure::conflict(format!(
             "{name} has come back meanwhile; stop it first, and wait until /cluster/ms says so"
         )));
     }
     log::warn!(node = name.as_str(), sessions = sessions; "a dead node was removed from the cluster");
     Ok(Json(json!({"removed": name, "sessions_lost": sessions})))
-}
-
-pub(super) fn conflict(detail: String) -> Failure {
-    Failure::new(StatusCode::CONFLICT, "conflict", detail)
 }
 
 /// The member of this name, if it can be removed.
@@ -188,7 +166,7 @@ fn dead<'a>(status: &'a CoreStatus, name: &str) -> Result<&'a MemberStatus, Fail
     let never_began = row.boot.is_none() && member.gossip.is_none() && !member.is_linked;
     if !row.is_dead && !never_began {
         agreed()?;
-        return Err(conflict(format!(
+        return Err(Failure::conflict(format!(
             "{name} is not dead; stop it first, and wait until /cluster/ms says so"
         )));
     }
@@ -204,16 +182,6 @@ pub(super) fn no_member(status: &CoreStatus, name: &str) -> Failure {
         members.join(", ")
     );
     Failure::new(StatusCode::NOT_FOUND, "not found", detail)
-}
-
-pub(super) fn proposer(sources: &Sources) -> Result<&Proposer, Failure> {
-    sources.cluster.as_ref().ok_or_else(|| {
-        Failure::new(
-            StatusCode::NOT_FOUND,
-            "not found",
-            "this broker is a node by itself; --members and --raft-bootstrap make a cluster",
-        )
-    })
 }
 
 fn node(status: &CoreStatus, member: &MemberStatus) -> Value {

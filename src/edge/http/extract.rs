@@ -1,0 +1,100 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Extractors that read requests as comqtt does, and reject them with a [`Failure`].
+
+use axum::body::Bytes;
+use axum::extract::{FromRequest, FromRequestParts, Path, Query, Request};
+use axum::http::StatusCode;
+use axum::http::request::Parts;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+
+use super::error::Failure;
+
+/// A JSON object in the body, whatever the `Content-Type` says. A field that is `null` counts as absent.
+#[derive(Debug)]
+pub(crate) struct JsonBody<T>(pub(crate) T);
+
+impl<T: DeserializeOwned, S: Send + Sync> FromRequest<S> for JsonBody<T> {
+    type Rejection = Failure;
+
+    async fn from_request(request: Request, state: &S) -> Result<Self, Failure> {
+        match Bytes::from_request(request, state).await {
+            Ok(body) => parse_body(&body).map(Self),
+            Err(rejection) if rejection.status() == StatusCode::PAYLOAD_TOO_LARGE => {
+                let detail = "the body exceeds the size limit of the HTTP API";
+                Err(Failure::new(rejection.status(), "body too large", detail))
+            }
+            Err(rejection) => Err(Failure::bad_request(rejection.body_text())),
+        }
+    }
+}
+
+fn parse_body<T: DeserializeOwned>(body: &[u8]) -> Result<T, Failure> {
+    // Windows editors put a byte order mark before the file that `curl -d @FILE` sends.
+    let body = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(body);
+    let mut fields: Map<String, Value> = serde_json::from_slice(body)
+        .map_err(|error| Failure::bad_request(format!("the body is no JSON object: {error}")))?;
+    fields.retain(|_, value| !value.is_null());
+    serde_json::from_value(fields.into())
+        .map_err(|error| Failure::bad_request(format!("a field of the body is wrong: {error}")))
+}
+
+/// The variable parts of the path, percent-decoded once.
+#[derive(Debug)]
+pub(crate) struct PathParts<T>(pub(crate) T);
+
+impl<T: DeserializeOwned + Send, S: Send + Sync> FromRequestParts<S> for PathParts<T> {
+    type Rejection = Failure;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Failure> {
+        match Path::from_request_parts(parts, state).await {
+            Ok(Path(found)) => Ok(Self(found)),
+            Err(rejection) => Err(Failure::bad_request(rejection.body_text())),
+        }
+    }
+}
+
+/// The query parameters. A value of the wrong type is an error.
+#[derive(Debug)]
+pub(crate) struct Params<T>(pub(crate) T);
+
+impl<T: DeserializeOwned, S: Send + Sync> FromRequestParts<S> for Params<T> {
+    type Rejection = Failure;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Failure> {
+        match Query::from_request_parts(parts, state).await {
+            Ok(Query(found)) => Ok(Self(found)),
+            Err(rejection) => Err(Failure::bad_request(rejection.body_text())),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde::Deserialize;
+
+    use super::*;
+
+    #[derive(Debug, Default, Deserialize, PartialEq)]
+    #[serde(default)]
+    struct Body {
+        name: String,
+        count: u8,
+    }
+
+    #[test]
+    fn absent_null_and_unknown_fields_and_a_byte_order_mark_are_accepted() {
+        for body in ["{}", r#"{"name":null,"other":1}"#, "\u{feff}{}\r\n"] {
+            let parsed: Body = parse_body(body.as_bytes()).expect(body);
+            assert_eq!(parsed, Body::default());
+        }
+    }
+
+    #[test]
+    fn a_body_that_is_no_object_or_has_a_wrong_type_is_a_bad_request() {
+        for body in ["", "[]", r#"["a",1]"#, "{", r#"{"count":"1"}"#] {
+            let failure = parse_body::<Body>(body.as_bytes()).expect_err(body);
+            assert_eq!(failure.status, StatusCode::BAD_REQUEST);
+        }
+    }
+}

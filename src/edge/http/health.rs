@@ -1,0 +1,95 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The health checks for load balancers and orchestrators.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use corqtt_cluster::{CoreStatus, Proposer};
+use serde_json::{Value, json};
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::error::Failure;
+use super::sources::Sources;
+use crate::edge::shard_queries::Phase;
+
+pub(super) const HEALTH: &str = "/healthz";
+pub(super) const READY: &str = "/readyz";
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
+    OpenApiRouter::new()
+        .routes(routes!(health))
+        .routes(routes!(ready))
+}
+
+/// Whether every shard answers.
+#[utoipa::path(get, path = "/healthz", tag = "health", responses((status = OK, body = Object)))]
+async fn health(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failure> {
+    // shards end one by one in a drain, and that is as it should be
+    if matches!(sources.queries.phase(), Phase::Joining | Phase::Serving) {
+        sources.queries.snapshot().await?;
+    }
+    Ok(Json(json!({"status": "ok"})))
+}
+
+/// Whether this node accepts clients.
+#[utoipa::path(get, path = "/readyz", tag = "health", responses((status = OK, body = Object)))]
+async fn ready(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failure> {
+    let why = match sources.queries.phase() {
+        Phase::Serving if sources.cluster.as_ref().is_some_and(Proposer::is_drained) => {
+            Some("this node is drained; POST /api/v1/node/NAME/undrain ends that".to_owned())
+        }
+        Phase::Serving => None,
+        Phase::Joining => {
+            let cluster = sources.cluster.as_ref();
+            Some(joining(cluster.and_then(Proposer::obstacle)))
+        }
+        Phase::Draining | Phase::Over => {
+            Some("the broker is shutting down; send new clients elsewhere".to_owned())
+        }
+    };
+    if let Some(why) = why {
+        return Err(Failure::unavailable("not ready", why));
+    }
+    sources.queries.snapshot().await?;
+    let status = sources.cluster.as_ref().map(Proposer::status);
+    let place = status.as_ref().map(place).transpose()?;
+    Ok(Json(place.unwrap_or_else(|| json!({"status": "ready"}))))
+}
+
+/// Why clients have to wait for this node's cluster.
+pub(super) fn joining(obstacle: Option<&str>) -> String {
+    let why = obstacle.map_or_else(String::new, |obstacle| format!(": {obstacle}"));
+    format!("this node has no place in its cluster yet{why}; send clients elsewhere")
+}
+
+/// Whether this node may trust its copy of the cluster's table now, who leads, and how many voters it reaches.
+pub(super) fn place(status: &CoreStatus) -> Result<Value, Failure> {
+    let leader = status.leader_name();
+    let (reached, voters) = status.voters_reached();
+    if !status.is_current() {
+        let detail = match leader {
+            Some(name) => format!(
+                "this node's copy of the cluster's table is not current; {name} leads, as far as it knows"
+            ),
+            None => "this node knows of no leader; most of the cluster's voters have to be up and to reach each other".to_owned(),
+        };
+        let from_here = match voters {
+            // the tables are not there yet
+            0 => String::new(),
+            _ => format!("; from here {reached} of {voters} voters are reached"),
+        };
+        return Err(Failure::unavailable(
+            "not ready",
+            format!("{detail}{from_here}"),
+        ));
+    }
+    Ok(json!({
+        "status": "ready",
+        "lease": true,
+        "leader": leader,
+        "voters": voters,
+        "voters_reached": reached,
+    }))
+}

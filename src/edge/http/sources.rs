@@ -1,0 +1,51 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The state that all handlers share.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+
+use corqtt_cluster::Proposer;
+use serde_json::Value;
+
+use super::error::Failure;
+use super::metrics::Maxima;
+use crate::edge::shard_queries::ShardQueries;
+use crate::store::StoreNumbers;
+
+/// Where handlers get their data.
+pub(crate) struct Sources {
+    pub(crate) queries: Arc<ShardQueries>,
+    /// Log lines that were dropped since start.
+    pub(crate) log_lines_dropped: Box<dyn Fn() -> u64 + Send + Sync>,
+    /// The store's metrics, if it has any.
+    pub(crate) store: Option<Arc<StoreNumbers>>,
+    /// The Kafka bridge's metrics, if there is a bridge.
+    pub(crate) bridge: Option<Arc<crate::bridge::Metrics>>,
+    /// Connections that were closed to make room for newer ones.
+    pub(crate) evicted: Arc<AtomicU64>,
+    /// `None` on a single node.
+    pub(crate) cluster: Option<Proposer>,
+    /// `None` if authentication is off.
+    pub(crate) auth: Option<Arc<crate::auth::Metrics>>,
+    /// The settings in force, with secrets masked.
+    pub(crate) settings: Value,
+    pub(crate) maxima: Maxima,
+}
+
+impl Sources {
+    /// The cluster, or the 404 that a single node answers on a cluster route.
+    pub(crate) fn proposer(&self) -> Result<&Proposer, Failure> {
+        self.cluster.as_ref().ok_or_else(|| {
+            Failure::not_found(
+                "this broker is a node by itself; --members and --raft-bootstrap make a cluster",
+            )
+        })
+    }
+}
+
+impl fmt::Debug for Sources {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sources").finish_non_exhaustive()
+    }
+}
