@@ -11,31 +11,28 @@
 #![forbid(unsafe_code)]
 
 mod batch;
-mod clients;
+mod carrier;
 mod core;
 mod entry;
 mod exchange;
 mod gossip;
 mod handover;
-mod intake;
 mod lease;
 mod level;
 mod machine;
-mod merge;
 mod own;
 mod raft;
 #[cfg(test)]
 #[path = "../tests/common/scaffold.rs"]
 mod testing;
 mod threads;
-mod wills;
 
 pub use batch::ClientEntry;
-pub use clients::{OwnClients, Way, Wish};
+pub use carrier::{Carrier, StreamNumbers};
 pub use core::{
-    Bootstrap, Carrier, Change, Core, CoreError, CoreEvent, CoreNumbers, CoreSettings, CoreStatus,
+    Bootstrap, Change, Core, CoreError, CoreEvent, CoreNumbers, CoreSettings, CoreStatus,
     Credentials, Farewell, GossipNumbers, Gossiping, MemberStatus, OnApplied, Opened, OwnRows,
-    PeerNumbers, Presence, Proposer, Recovery, StatisticsAsked, StreamNumbers, Surroundings, begin,
+    PeerNumbers, Presence, Proposer, Recovery, StatisticsAsked, Surroundings, begin,
     is_member_directory,
 };
 pub use corqtt_quic::{Identity, InvalidIdentity, LinkNumbers};
@@ -44,23 +41,20 @@ pub use entry::{
     Boot, Claim, Delta, Entry, InvalidEntry, NodeId, Rows, Stage, Timeouts, Want, Will, WillId,
     decode_entry, encode_entry,
 };
-pub use exchange::{Carried, Exchange, Shards};
+pub use exchange::{Carried, Exchange, Intake, Marked, Merge, Shards};
 pub use gossip::{
     Card, Event, Gossip, GossipError, NotJoined, OnStranger, Seal, Settings as GossipSettings,
     TAGS_BYTES_MAX, Tags, tags_bytes,
 };
 pub use handover::{HandOvers, Holder};
-pub use intake::Intake;
 pub use lease::Lease;
 pub use level::ProtocolLevel;
 pub use machine::{
     Answer, Census, ClientRow, InvalidSnapshot, Kind, MEMBERS_MAX, Machine, NodeRow, Output,
     Refusal, TableNumbers, Verdict,
 };
-pub use merge::{Marked, Merge};
-pub use own::OwnRoutes;
+pub use own::{OwnClients, OwnRoutes, OwnWills, Way, Wish};
 pub use raft::{
     Agreed, Applied, AskError, BatchError, Consensus, Deciding, InvalidQuestion, Peers,
     RaftFailure, RaftNode, RaftNumbers, RaftTiming, Standing, StartError,
 };
-pub use wills::OwnWills;

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::Shared;
+use super::shared::Shared;
 use crate::entry::NodeId;
 use crate::threads::lock;
 

@@ -11,8 +11,10 @@ use corqtt_port::departure::{Departure, Directions};
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
-use super::links::{DRAIN, REFERENCE};
-use super::{CoreEvent, Proposer, Shared};
+use super::event::CoreEvent;
+use super::handle::Proposer;
+use super::requests::{DRAIN, REFERENCE};
+use super::shared::{Reception, Shared};
 use crate::entry::NodeId;
 use crate::raft::AskError;
 
@@ -21,14 +23,6 @@ const ANSWER_MAX: Duration = Duration::from_secs(2);
 /// How long a peer may take to carry out an order: it asks its own peers first.
 const ORDER_MAX: Duration = ANSWER_MAX.saturating_mul(2);
 const ASK_PERIOD: Duration = Duration::from_secs(1);
-
-/// Whether this node takes clients.
-#[derive(Debug, Default)]
-pub(super) struct Reception {
-    /// Its `server-reference`, once it listens.
-    reference: Option<String>,
-    departure: Option<Departure>,
-}
 
 impl Proposer {
     /// This node listens: others may send their clients to `reference` from now on.

@@ -10,7 +10,7 @@ use corqtt_quic::{Endpoint, Identity, InvalidIdentity};
 use futures_util::future::BoxFuture;
 use tokio::sync::mpsc;
 
-use super::{CoreError, CoreSettings};
+use super::settings::{CoreError, CoreSettings};
 use crate::entry::NodeId;
 use crate::gossip::{Card, Event, Gossip, NotJoined, Settings as GossipSettings};
 use crate::raft::{Applied, Peers, RaftNode, RaftTiming};

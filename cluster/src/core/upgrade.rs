@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The leader raises the cluster's protocol level; see [`crate::level`].
 
-use super::{Shared, TRY_MAX, links};
+use super::hello::level_of;
+use super::shared::{Shared, TRY_MAX};
 use crate::entry::{Entry, NodeId};
 use crate::level::ProtocolLevel;
 use crate::machine::{Machine, NodeRow};
@@ -11,7 +12,7 @@ impl Shared {
     /// There is a link to the node, and it can read the log. An older node may have joined just as the level was raised.
     pub(super) fn can_follow(&self, node: NodeId) -> bool {
         let needed = self.raft.look(Machine::protocol_level);
-        links::level_of(&self.peers, node).is_some_and(|level| level >= needed)
+        level_of(&self.peers, node).is_some_and(|level| level >= needed)
     }
 
     /// Raises the level to the highest that all `members` speak. A member without a link may run any release, so it holds the
@@ -22,7 +23,7 @@ impl Shared {
     ) -> Result<(), RaftFailure> {
         let others = members.iter().filter(|row| row.node != self.me);
         let level = others
-            .map(|row| links::level_of(&self.peers, row.node).unwrap_or_default())
+            .map(|row| level_of(&self.peers, row.node).unwrap_or_default())
             .fold(ProtocolLevel::SUPPORTED, Ord::min);
         // a founder has no row at first
         if !members.is_empty() && level > self.raft.look(Machine::protocol_level) {

@@ -38,15 +38,14 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::batch::ClientEntry;
-use crate::clients::OwnClients;
 use crate::core::{HAND_OVER, Proposer};
 use crate::entry::{NodeId, Stage};
 use crate::exchange::Exchange;
 use crate::level::ProtocolLevel;
 use crate::machine::{Answer, Machine, Move};
+use crate::own::{OwnClients, OwnWills};
 use crate::raft::Agreed;
 use crate::threads::lock;
-use crate::wills::OwnWills;
 
 /// Sessions that come to a node at a time, or that it gives away when it leaves.
 const AT_ONCE: usize = 256;

@@ -7,14 +7,12 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use compact_str::CompactString;
-use corqtt_port::kernel::boottime_ns;
-use corqtt_port::outbox::Backlog;
 use corqtt_quic::{Link, LinkNumbers};
 use tokio::sync::{mpsc, oneshot};
 
-use super::Shared;
+use crate::carrier::StreamNumbers;
 use crate::entry::NodeId;
-use crate::machine::{NodeRow, TableNumbers};
+use crate::machine::TableNumbers;
 use crate::raft::RaftNumbers;
 use crate::threads::lock;
 
@@ -66,59 +64,6 @@ pub struct PeerNumbers {
     pub streams: StreamNumbers,
 }
 
-/// The ordered streams of this node's shards to a peer.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct StreamNumbers {
-    /// Entries for it so far.
-    pub entries: u64,
-    /// Of those, what it has not marked as handled,
-    pub unhandled: u64,
-    /// and what it has not marked as kept.
-    pub unkept: u64,
-    /// Bytes of the latter.
-    pub unkept_bytes: u64,
-    /// What is stored for it.
-    pub outbox: Backlog,
-}
-
-impl Shared {
-    pub(super) fn numbers(&self) -> CoreNumbers {
-        let (mut numbers, rows) = self.raft.look(|tables| {
-            let numbers = CoreNumbers {
-                routes: tables.route_numbers(),
-                clients: tables.client_numbers(),
-                wills: tables.will_numbers(),
-                ..CoreNumbers::default()
-            };
-            (numbers, tables.nodes().collect::<Vec<NodeRow>>())
-        });
-        numbers.raft = self.raft.numbers();
-        let until_ns = lock(&self.lease).until_ns().unwrap_or(0);
-        numbers.lease = Duration::from_nanos(until_ns.saturating_sub(boottime_ns()));
-        for row in rows {
-            let (is_alive, leaves) = match lock(&self.seen).get(&row.node) {
-                _ if row.node == self.me => (true, false),
-                Some(seen) => (seen.is_alive, seen.card.leaves),
-                None => (false, false),
-            };
-            let members = &mut numbers.gossip;
-            match (is_alive, leaves) {
-                (true, _) => members.alive += 1,
-                (false, true) => members.left += 1,
-                (false, false) => members.dead += 1,
-            }
-            if row.node != self.me {
-                numbers.peers.push(PeerNumbers {
-                    name: row.name,
-                    streams: self.carrier.numbers(row.node),
-                    ..self.tally.of(row.node)
-                });
-            }
-        }
-        numbers
-    }
-}
-
 /// What the links to each peer did, those that are over too.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tally(Arc<Mutex<BTreeMap<NodeId, Links>>>);
@@ -147,7 +92,7 @@ impl Tally {
     }
 
     /// Without its name and streams.
-    fn of(&self, peer: NodeId) -> PeerNumbers {
+    pub(super) fn of(&self, peer: NodeId) -> PeerNumbers {
         let tally = lock(&self.0);
         let Some(links) = tally.get(&peer) else {
             return PeerNumbers::default();

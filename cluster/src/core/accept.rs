@@ -1,0 +1,195 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Accepts the links that peers dial, and answers the requests that arrive on them.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use compact_str::CompactString;
+use corqtt_quic::{Arrival, Arrivals, Caller, Endpoint, Knock};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
+
+use super::dial::Heard;
+use super::hello::{Greeting, Hello, TOO_OLD};
+use super::metrics::Statistics;
+use super::requests::{
+    APPLIED, COMPARE, DRAIN, HAND_OVER, JOIN, JOIN_MAX, MEMBER, REFERENCE, STATISTICS,
+};
+use super::shared::Shared;
+use super::strangers::{Door, Strangers};
+use crate::carrier::Carrier;
+use crate::entry::{Entry, NodeId};
+use crate::level::ProtocolLevel;
+use crate::machine::Machine;
+use crate::raft::{RaftNode, network};
+
+/// Questions of one peer that are answered at a time; the next one waits. Hand-overs in both directions and the streams
+/// of all shards must leave room for raft's, which they wait for.
+const QUESTIONS_MAX: usize = 768;
+
+/// A peer that dials this node, and where it can be dialled itself.
+pub(crate) type Called = (NodeId, SocketAddr);
+
+/// Hears who dials, until the endpoint is closed. Dropping it ends their links.
+pub(crate) async fn accept(
+    endpoint: Arc<Endpoint>,
+    greeting: Greeting,
+    answers: Answering,
+    called: mpsc::Sender<Called>,
+) {
+    let mut links = JoinSet::new();
+    while let Some(caller) = endpoint.accept().await {
+        while links.try_join_next().is_some() {}
+        let (greeting, answers) = (greeting.clone(), answers.clone());
+        links.spawn(serve(caller, greeting, answers, called.clone()));
+    }
+}
+
+async fn serve(
+    caller: Caller,
+    greeting: Greeting,
+    answers: Answering,
+    called: mpsc::Sender<Called>,
+) {
+    let from = caller.remote();
+    let knock = match caller.knock().await {
+        Ok(knock) => knock,
+        Err(error) => {
+            if answers
+                .strangers
+                .are_news(from, Door::Links, Instant::now())
+            {
+                log::warn!(address:% = from, error:% = error; "a link was refused: the caller does not prove that it knows the cluster's secret");
+            }
+            return;
+        }
+    };
+    let level = answers.raft.look(Machine::protocol_level);
+    let Some((hello, arrivals)) = admit(knock, &greeting, level, &answers.strangers).await else {
+        return;
+    };
+    // nobody listens when this node goes
+    let _ = called.send((hello.node, hello.links)).await;
+    answer(&hello, &arrivals, answers).await;
+}
+
+async fn admit(
+    knock: Knock,
+    greeting: &Greeting,
+    level: ProtocolLevel,
+    strangers: &Strangers,
+) -> Option<(Hello, Arrivals)> {
+    let (own, from) = (greeting.hello(), knock.remote());
+    let are_news = || strangers.are_news(from, Door::Links, Instant::now());
+    let Some(hello) = Hello::decode(knock.hello()) else {
+        if are_news() {
+            log::warn!(address:% = from; "a link was refused: the peer greets in a version that is not known here");
+        }
+        knock.refuse("a hello of another version");
+        return None;
+    };
+    if let Some(refusal) = own.refusal(&hello, level) {
+        if are_news() {
+            log::warn!(address:% = from, node = hello.name.as_str(), cause = refusal; "a link was refused");
+        }
+        knock.refuse(refusal);
+        return None;
+    }
+    let arrivals = knock.admit(&own.encode()).await.ok()?;
+    Some((hello, arrivals))
+}
+
+async fn answer(hello: &Hello, arrivals: &Arrivals, answers: Answering) {
+    let peer = hello.node;
+    let mut answering = JoinSet::new();
+    while let Ok(begun) = arrivals.next().await {
+        // it linked before the level was raised, and must not become a member now
+        if hello.level < answers.raft.look(Machine::protocol_level) {
+            return arrivals.close(TOO_OLD);
+        }
+        while answering.try_join_next().is_some() {}
+        if answering.len() >= QUESTIONS_MAX {
+            answering.join_next().await;
+        }
+        let answers = answers.clone();
+        answering.spawn(async move {
+            match begun.read().await {
+                Ok(Arrival::Request(request)) => {
+                    if let Some(answer) = answers.answer(peer, request.body()).await {
+                        // the peer may be gone
+                        let _ = request.answer(&answer).await;
+                    }
+                }
+                Ok(Arrival::Stream(opening)) => answers.carrier.receive(peer, opening).await,
+                Err(_) => {}
+            }
+        });
+    }
+}
+
+/// Answers raft's questions, whoever wants to be a member, and whoever waits for this node's shards.
+#[derive(Clone)]
+pub(crate) struct Answering {
+    pub(crate) raft: RaftNode,
+    /// All shards have applied the entries up to this index.
+    pub(crate) applied: watch::Receiver<u64>,
+    /// Who asks is there.
+    pub(crate) heard: Heard,
+    pub(crate) carrier: Arc<dyn Carrier>,
+    pub(super) statistics: Statistics,
+    pub(super) shared: Arc<Shared>,
+    pub(super) strangers: Strangers,
+}
+
+impl Answering {
+    pub(crate) async fn answer(&self, from: NodeId, question: &[u8]) -> Option<Vec<u8>> {
+        self.heard.set(from, Instant::now());
+        let (kind, rest) = network::split(question).ok()?;
+        match kind {
+            JOIN => {
+                let name: CompactString = network::read(rest).ok()?;
+                let joined = Entry::Joined { node: from, name };
+                let answer = self.raft.propose(&joined, JOIN_MAX).await;
+                Some(network::written(&answer))
+            }
+            APPLIED => {
+                let index: u64 = network::read(rest).ok()?;
+                let mut applied = self.applied.clone();
+                let reached = applied.wait_for(|applied| *applied >= index);
+                // who asks does not wait longer
+                let reached = timeout(JOIN_MAX, reached).await.ok()?.is_ok();
+                // what it published before was matched without what that index says
+                reached.then(|| network::written(&self.carrier.sent(from)))
+            }
+            MEMBER => {
+                // as of now, by whoever leads
+                let index = self.raft.confirmed_index(JOIN_MAX).await.ok()?;
+                let mut applied = self.applied.clone();
+                let reached = applied.wait_for(|applied| *applied >= index);
+                timeout(JOIN_MAX, reached).await.ok()?.ok()?;
+                let (voters, learners) = self.raft.members();
+                let is_member = voters.contains(&from)
+                    || learners.contains(&from)
+                    || self.raft.look(|tables| tables.node(from).is_some());
+                Some(network::written(&is_member))
+            }
+            HAND_OVER => {
+                let hand_overs = self.shared.hand_overs.get()?.upgrade()?;
+                let answer = hand_overs.answer(from, network::read(rest).ok()?).await;
+                Some(network::written(&answer))
+            }
+            REFERENCE => Some(network::written(&self.shared.reference())),
+            DRAIN => {
+                let is_drained = network::read(rest).ok()?;
+                Some(network::written(&self.shared.set_drained(is_drained).await))
+            }
+            COMPARE => {
+                let sums: Vec<u8> = network::read(rest).ok()?;
+                Some(network::written(&self.carrier.compare(&sums)?))
+            }
+            STATISTICS => Some(network::written(&self.statistics.ask().await?)),
+            _ => self.raft.answer(question).await.ok().flatten(),
+        }
+    }
+}

@@ -1,0 +1,420 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Proposes this node's rows: all of them at the start of each incarnation, and then each change.
+//!
+//! One entry is in flight at a time, so deltas reach the log in the order of their tickets. The node gets no lease before
+//! all of its rows are in the tables.
+
+use std::pin::pin;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use super::birth::Birth;
+use super::event::{CoreEvent, OwnRows, Provide};
+use super::lease::ToSettle;
+use super::shared::{RETRY, Shared, TRY_MAX};
+use super::surroundings::Presence;
+use crate::entry::{Boot, Delta, Entry, Rows};
+use crate::gossip::Card;
+use crate::lease::Lease;
+use crate::machine::{Answer, Refusal};
+use crate::raft::Agreed;
+use crate::threads::{aside, lock};
+
+/// Between two entries with rows that nobody waits for.
+const PACE: Duration = Duration::from_millis(20);
+/// Deltas of one entry, and about how many bytes they may take; of a series' part too. Other entries wait behind it.
+const DELTAS_MAX: usize = 1000;
+const PART_BYTES_MAX: usize = 64 << 10;
+
+/// Deltas, with the ticket of the last of them.
+pub(super) type Pushed = (u64, Vec<Delta>);
+
+/// Says this node's rows, as long as it is a member.
+pub(super) struct Saying {
+    pub(super) shared: Arc<Shared>,
+    pub(super) birth: Arc<Mutex<Birth>>,
+    pub(super) died: watch::Receiver<Boot>,
+    pub(super) deltas: mpsc::UnboundedReceiver<Pushed>,
+    /// The last ticket that came.
+    pub(super) taken: u64,
+    /// Answers to the tables that the last start may not have said.
+    pub(super) answers: Vec<Delta>,
+    pub(super) settling: watch::Sender<Option<ToSettle>>,
+    /// Locked by this alone: what borrows this waits.
+    pub(super) provide: Mutex<Provide>,
+    pub(super) gossip: Arc<dyn Presence>,
+}
+
+/// Why a start of this node is over.
+enum Over {
+    /// The cluster thinks it dead.
+    Dead,
+    /// It is no member any more.
+    Removed,
+    /// Nobody is to say rows any more.
+    Stopped,
+}
+
+impl Saying {
+    pub(super) async fn run(self) {
+        let shared = self.shared.clone();
+        let out = tokio::select! {
+            biased;
+            out = self.take_part() => out,
+            // whatever waits for the tables would wait for ever
+            cause = shared.raft_ended() => Some(cause),
+            () = shared.await_removal() => Some(shared.removed()),
+        };
+        if let Some(cause) = out {
+            shared.tell(CoreEvent::Out(cause));
+        }
+    }
+
+    /// Until it is told to stop, or is none of the cluster; why.
+    async fn take_part(mut self) -> Option<String> {
+        if let Err(cause) = self.become_member().await {
+            return Some(cause);
+        }
+        loop {
+            match self.say().await {
+                Over::Stopped => return None,
+                Over::Removed => return Some(self.shared.removed()),
+                Over::Dead => {
+                    log::warn!("the cluster thought this node dead: it begins another start");
+                    self.shared.with_lease(Lease::handle_over);
+                    let birth = self.birth.clone();
+                    if let Err(error) = aside(move || lock(&birth).begin_again()).await {
+                        return Some(format!("the raft directory cannot be written: {error}"));
+                    }
+                    let boot = self.boot();
+                    let change = Box::new(move |card: &mut Card| card.boot = boot);
+                    self.gossip.change_card(change).await;
+                }
+            }
+        }
+    }
+
+    fn boot(&self) -> Boot {
+        lock(&self.birth).boot
+    }
+
+    /// All rows, and then what changes, until the start is over.
+    async fn say(&mut self) -> Over {
+        let boot = self.boot();
+        if let Err(over) = self.catch_up().await {
+            return over;
+        }
+        let me = self.shared.me;
+        let ended = self.shared.raft.look(|tables| tables.ended_of(me));
+        self.shared.tell(CoreEvent::Begun { boot, ended });
+        // what waits is in all the rows already, but for what answers the tables
+        let mut waiting = std::mem::take(&mut self.answers);
+        while let Ok(pushed) = self.deltas.try_recv() {
+            waiting.extend(self.take(pushed).into_iter().filter(is_answer));
+        }
+        let own = lock(&self.provide)();
+        let mut index = 0;
+        for rows in series(own) {
+            match self.propose(rows).await {
+                Ok(at) => index = at,
+                Err(over) => {
+                    self.answers = waiting;
+                    return over;
+                }
+            }
+        }
+        self.agreed(index, self.taken);
+        // who trusts its tables from here on has its own rows in them
+        let mut applied = self.shared.shards_applied.subscribe();
+        if applied.wait_for(|applied| *applied >= index).await.is_err() {
+            return Over::Stopped;
+        }
+        if *self.died.borrow() == boot {
+            self.answers = waiting;
+            return Over::Dead;
+        }
+        self.shared.tell(CoreEvent::Said(boot));
+        self.shared.with_lease(Lease::handle_said);
+        let mut first = 1;
+        let mut next_at = Instant::now();
+        loop {
+            if waiting.is_empty() {
+                match self.next_deltas().await {
+                    Ok(some) => waiting = some,
+                    Err(over) => return over,
+                }
+            }
+            // many clients that come and go are said together
+            let mut is_urgent = waiting.iter().any(is_awaited);
+            while !is_urgent
+                && waiting.len() < DELTAS_MAX
+                && let Ok(Some(pushed)) = timeout_at(next_at, self.deltas.recv()).await
+            {
+                let more = self.take(pushed);
+                is_urgent = more.iter().any(is_awaited);
+                waiting.extend(more);
+            }
+            next_at = Instant::now() + PACE;
+            while waiting.len() < DELTAS_MAX
+                && let Ok(pushed) = self.deltas.try_recv()
+            {
+                waiting.extend(self.take(pushed));
+            }
+            let count = fitting(&waiting);
+            let deltas: Vec<Delta> = waiting.drain(..count).collect();
+            let answers = || {
+                deltas
+                    .iter()
+                    .chain(&waiting)
+                    .filter(|delta| is_answer(delta))
+            };
+            let kept: Vec<Delta> = answers().cloned().collect();
+            let rows = Rows::Deltas { first, deltas };
+            match self.propose(rows).await {
+                Ok(index) => self.agreed(index, self.taken - waiting.len() as u64),
+                Err(over) => {
+                    // the next start repeats them; what is known already does nothing
+                    self.answers = kept;
+                    return over;
+                }
+            }
+            first += count as u64;
+        }
+    }
+
+    fn take(&mut self, (last, deltas): Pushed) -> Vec<Delta> {
+        self.taken = last;
+        let unsaid_bytes = &self.shared.unsaid_bytes;
+        unsaid_bytes.fetch_sub(held_bytes(&deltas), Ordering::Relaxed);
+        deltas
+    }
+
+    /// Before a node says what it has, it knows what became of that meanwhile.
+    async fn catch_up(&self) -> Result<(), Over> {
+        let index = loop {
+            match self.shared.raft.confirmed_index(TRY_MAX).await {
+                Ok(index) => break index,
+                Err(_) => sleep(RETRY).await,
+            }
+        };
+        let mut applied = self.shared.shards_applied.subscribe();
+        let reached = applied.wait_for(|applied| *applied >= index).await;
+        reached.map(drop).map_err(|_| Over::Stopped)
+    }
+
+    fn agreed(&self, index: u64, ticket: u64) {
+        self.settling.send_replace(Some(ToSettle {
+            index,
+            ticket,
+            agreed_at: Instant::now(),
+        }));
+    }
+
+    async fn next_deltas(&mut self) -> Result<Vec<Delta>, Over> {
+        let boot = self.boot();
+        loop {
+            if *self.died.borrow_and_update() == boot {
+                return Err(Over::Dead);
+            }
+            if !self.shared.is_member() {
+                return Err(Over::Removed);
+            }
+            let mut applied = self.shared.applied.clone();
+            applied.mark_unchanged();
+            let received = {
+                let next = pin!(self.deltas.recv());
+                tokio::select! {
+                    received = next => Some(received),
+                    // they are closed when raft has ended
+                    Ok(()) = self.died.changed() => None,
+                    Ok(()) = applied.changed() => None,
+                }
+            };
+            match received {
+                Some(Some(pushed)) => {
+                    let deltas = self.take(pushed);
+                    if !deltas.is_empty() {
+                        return Ok(deltas);
+                    }
+                }
+                Some(None) => return Err(Over::Stopped),
+                None => {}
+            }
+        }
+    }
+
+    /// The index from which on they are in the tables.
+    async fn propose(&self, rows: Rows) -> Result<u64, Over> {
+        let shared = &self.shared;
+        let entry = Entry::Rows {
+            node: shared.me,
+            boot: self.boot(),
+            rows,
+        };
+        loop {
+            // it stays queued however long it waits: a second copy would be no faster
+            let mut proposing = pin!(shared.raft.propose(&entry, Duration::MAX));
+            let proposed = loop {
+                match timeout(TRY_MAX, &mut proposing).await {
+                    Ok(proposed) => break proposed,
+                    Err(_) => {
+                        log::warn!(cause = "the cluster has no leader, or a slow one"; "this node's rows wait")
+                    }
+                }
+            };
+            match proposed {
+                Ok(Agreed { index, answer }) => match answer {
+                    Answer::Refused(Refusal::NoMember) => return Err(Over::Removed),
+                    Answer::Refused(refusal) => {
+                        log::warn!(refusal:? = refusal; "the cluster does not take this node's rows");
+                        return Err(Over::Dead);
+                    }
+                    Answer::Done | Answer::Claim(_) | Answer::Batch(_) => return Ok(index),
+                },
+                Err(error) => {
+                    log::warn!(cause:% = error; "this node's rows wait");
+                    sleep(RETRY).await;
+                }
+            }
+        }
+    }
+}
+
+/// A SUBACK may wait for it.
+const fn is_awaited(delta: &Delta) -> bool {
+    matches!(delta, Delta::Route { .. })
+}
+
+/// It answers something that the tables have told, and no row says it again.
+const fn is_answer(delta: &Delta) -> bool {
+    matches!(delta, Delta::Ended { .. } | Delta::WillSent { .. })
+}
+
+/// How many deltas fit into one entry; at least one.
+fn fitting(deltas: &[Delta]) -> usize {
+    let mut bytes = 0;
+    let fits = |delta: &&Delta| {
+        bytes += size(delta);
+        bytes <= PART_BYTES_MAX
+    };
+    deltas
+        .iter()
+        .take(DELTAS_MAX)
+        .take_while(fits)
+        .count()
+        .max(1)
+}
+
+/// About how many bytes a delta takes in an entry.
+fn size(delta: &Delta) -> usize {
+    const FIXED: usize = 24;
+    FIXED
+        + match delta {
+            Delta::Route { filter, .. } => filter.len(),
+            Delta::Connected {
+                client_id, user, ..
+            } => client_id.len() + user.as_ref().map_or(0, |user| user.len()),
+            Delta::Will { client_id, will } => {
+                client_id.len() + will.as_ref().map_or(0, |will| will.message.len())
+            }
+            Delta::Disconnected { client_id, .. }
+            | Delta::Ended { client_id, .. }
+            | Delta::WillSent { client_id, .. } => client_id.len(),
+        }
+}
+
+/// About how many bytes deltas take as long as they wait.
+pub(super) fn held_bytes(deltas: &[Delta]) -> usize {
+    size_of_val(deltas) + deltas.iter().map(size).sum::<usize>()
+}
+
+/// All rows in parts that an entry can hold; at least one part.
+fn series(own: OwnRows) -> Vec<Rows> {
+    let OwnRows { sessions, deltas } = own;
+    let mut parts: Vec<(Vec<_>, Vec<_>)> = vec![Default::default()];
+    let mut bytes = 0;
+    let mut room = |parts: &mut Vec<(Vec<_>, Vec<_>)>, more: usize| {
+        bytes += more;
+        if bytes > PART_BYTES_MAX {
+            bytes = more;
+            parts.push(Default::default());
+        }
+    };
+    for session in sessions {
+        let (client_id, user, _) = &session;
+        let size = client_id.len() + user.as_ref().map_or(0, |user| user.len()) + 8;
+        room(&mut parts, size);
+        parts.last_mut().expect("there is one").0.push(session);
+    }
+    for delta in deltas {
+        room(&mut parts, size(&delta));
+        parts.last_mut().expect("there is one").1.push(delta);
+    }
+    let last = parts.len() - 1;
+    parts
+        .into_iter()
+        .enumerate()
+        .map(|(part, (sessions, deltas))| Rows::Series {
+            part: part as u32,
+            is_last: part == last,
+            sessions,
+            deltas,
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn route(length: usize) -> Delta {
+        Delta::Route {
+            filter: "f".repeat(length).into(),
+            want: None,
+        }
+    }
+
+    #[test]
+    fn a_series_has_one_part_at_least_and_none_that_is_too_large() {
+        let empty = Rows::Series {
+            part: 0,
+            is_last: true,
+            sessions: Vec::new(),
+            deltas: Vec::new(),
+        };
+        assert_eq!(series(OwnRows::default()), [empty]);
+        let own = OwnRows {
+            sessions: vec![("c".into(), None, 1)],
+            deltas: (0..100).map(|_| route(6_000)).collect(),
+        };
+        let parts = series(own);
+        let mut counts = Vec::new();
+        for (at, rows) in parts.iter().enumerate() {
+            let Rows::Series {
+                part,
+                is_last,
+                sessions,
+                deltas,
+            } = rows
+            else {
+                panic!("{rows:?}")
+            };
+            assert_eq!((*part as usize, *is_last), (at, at + 1 == parts.len()));
+            assert_eq!(sessions.len(), usize::from(at == 0));
+            assert!(deltas.iter().map(size).sum::<usize>() <= PART_BYTES_MAX);
+            counts.push(deltas.len());
+        }
+        assert_eq!(counts, [10; 10]);
+    }
+
+    #[test]
+    fn an_entry_takes_as_many_deltas_as_fit_and_one_at_least() {
+        assert_eq!(fitting(&vec![route(10); 5000]), DELTAS_MAX);
+        assert_eq!(fitting(&vec![route(6_000); 100]), 10);
+        assert_eq!(fitting(&[route(2 << 20), route(1)]), 1);
+    }
+}

@@ -1,0 +1,222 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Finds the other nodes through gossip, seeds and the peer cache, and has each of them dialled.
+//!
+//! A member is dialled for as long as it is a member, however long it is silent.
+
+use std::collections::BTreeSet;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use compact_str::CompactString;
+use corqtt_quic::Endpoint;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, interval, sleep};
+
+use super::accept::Called;
+use super::birth::Birth;
+use super::dial::{Dialler, Dialling};
+use super::event::CoreEvent;
+use super::leader::LEAD_PERIOD;
+use super::not_ready::Unjoined;
+use super::peer_cache::Places;
+use super::shared::{Seen, Shared};
+use super::strangers::{Door, Strangers};
+use super::surroundings::Presence;
+use crate::entry::NodeId;
+use crate::gossip::{Card, Event};
+use crate::machine::Machine;
+use crate::threads::{aside, lock};
+
+/// Seeds, and members that nobody sees alive, are joined anew so often.
+const TEND_PERIOD: Duration = Duration::from_secs(2);
+/// For so long after its start the others may have a node at its former address, and do not look for it elsewhere.
+const BACK_WITHIN: Duration = Duration::from_secs(30);
+
+impl Shared {
+    /// What gossip brings: whoever is there has a link. So has who dials this node: gossip believes a new address only some
+    /// time after the death at the former one, and until then a leader could be one that nobody reaches. Who is silent is dialled
+    /// on as long as it is a member.
+    pub(super) async fn hear(
+        self: Arc<Self>,
+        mut events: mpsc::Receiver<Event>,
+        mut called: mpsc::Receiver<Called>,
+        endpoint: Arc<Endpoint>,
+    ) {
+        let mut dialling = Dialling::new(Dialler {
+            endpoint,
+            greeting: self.greeting.clone(),
+            peers: self.peers.clone(),
+            heard: self.heard.clone(),
+            tally: self.tally.clone(),
+            raft: self.raft.clone(),
+            carrier: self.carrier.clone(),
+        });
+        let began = Instant::now();
+        let mut looks = interval(TEND_PERIOD);
+        // who did not know the secret an hour ago may be of another cluster now: that is news
+        let refused = Strangers::default();
+        loop {
+            let event = tokio::select! {
+                event = events.recv() => event,
+                Some((node, links)) = called.recv() => {
+                    self.heard.set(node, Instant::now());
+                    dialling.called(node, links);
+                    continue;
+                }
+                _ = looks.tick() => {
+                    if let Some(members) = self.members() {
+                        let (now, dead_node) = (Instant::now(), self.settings.timeouts.dead_node);
+                        let is_there = |node: NodeId| {
+                            members.contains(&node) || self.silence(node, began, now) < dead_node
+                        };
+                        dialling.retain(is_there);
+                        self.carrier.retain(&is_there);
+                    }
+                    continue;
+                }
+            };
+            let Some(event) = event else { return };
+            match event {
+                Event::Seen {
+                    name,
+                    address,
+                    card,
+                } => {
+                    let (node, links) = (card.node, card.links);
+                    let seen = Seen {
+                        name: name.clone(),
+                        card,
+                        gossip: address,
+                        is_alive: true,
+                    };
+                    let former = self.replaced(&name, node);
+                    for node in former {
+                        dialling.forget(node);
+                    }
+                    let before = lock(&self.seen).insert(node, seen);
+                    if !before.is_some_and(|before| before.is_alive) {
+                        log::info!(node = name.as_str(), address:% = address; "notify join");
+                    }
+                    self.heard.set(node, Instant::now());
+                    dialling.dial(node, links);
+                }
+                // its link goes on by itself: it may be that only gossip does not reach it
+                Event::Gone { name, card } => {
+                    log::info!(node = name.as_str(), on_purpose = card.leaves; "notify leave");
+                    if let Some(seen) = lock(&self.seen).get_mut(&card.node) {
+                        seen.is_alive = false;
+                    }
+                    if card.leaves {
+                        dialling.forget(card.node);
+                    }
+                }
+                Event::Namesake { name, known, other } => {
+                    log::warn!(node = name.as_str(), address:% = known, other:% = other; "two nodes have one name");
+                    // a member that is back at another address is its own namesake for a while
+                    if name == self.settings.name && self.is_new() {
+                        self.tell(CoreEvent::Out(format!(
+                            "another node is named {name}, at {other}; give this one another --node-name"
+                        )));
+                    }
+                }
+                Event::Refused {
+                    name,
+                    address,
+                    cause,
+                } => {
+                    if refused.are_news(address, Door::Gossip, Instant::now()) {
+                        log::warn!(node = name.as_str(), address:% = address, cause = cause; "gossip refused a node");
+                    }
+                }
+            }
+        }
+    }
+
+    /// Nodes that had this name before `node` has it: a raft directory was lost.
+    fn replaced(&self, name: &CompactString, node: NodeId) -> Vec<NodeId> {
+        let mut seen = lock(&self.seen);
+        let former = seen.iter_mut();
+        former
+            .filter(|(id, seen)| **id != node && seen.name == *name && seen.is_alive)
+            .map(|(id, seen)| {
+                seen.is_alive = false;
+                *id
+            })
+            .collect()
+    }
+
+    pub(super) async fn tend(self: Arc<Self>, gossip: Arc<dyn Presence>) {
+        let began = Instant::now();
+        let mut unjoined = Unjoined::default();
+        let places = Places::read(&self.settings.directory);
+        loop {
+            let is_back = self.raft.leader().is_none() || began.elapsed() < BACK_WITHIN;
+            let seeds = self.settings.seeds.iter().cloned();
+            let known = self.known(&places, is_back);
+            let wanted = seeds.chain(known).collect();
+            let not_joined = gossip.join(wanted, is_back).await;
+            for (place, cause) in unjoined.news(not_joined) {
+                log::warn!(address = place.as_str(), cause = cause.as_str(); "a node cannot be joined, and is tried on");
+            }
+            sleep(TEND_PERIOD).await;
+        }
+    }
+
+    /// The next start finds the members where they were seen last.
+    pub(super) async fn remember(self: Arc<Self>) {
+        let mut places = Places::read(&self.settings.directory);
+        loop {
+            if self.raft.leader().is_some() && self.has_moved(&mut places) {
+                let places = places.clone();
+                if let Err(error) = aside(move || places.write()).await {
+                    log::warn!(error:% = error; "the raft directory cannot be written: the next start needs a seed");
+                }
+            }
+            sleep(LEAD_PERIOD).await;
+        }
+    }
+
+    /// Some member is seen elsewhere than before, or for the first time.
+    fn has_moved(&self, places: &mut Places) -> bool {
+        let others = |tables: &Machine| {
+            let others = tables.nodes().filter(|row| row.node != self.me);
+            others.map(|row| row.node).collect::<BTreeSet<_>>()
+        };
+        let members = self.raft.look(others);
+        let seen = lock(&self.seen);
+        let alive = seen.iter().filter(|(_, seen)| seen.is_alive);
+        places.handle_seen(alive.map(|(node, seen)| (*node, seen.gossip)), &members)
+    }
+
+    /// Where members were that nobody sees alive, and have not said goodbye; with `all` the others too.
+    fn known(&self, places: &Places, all: bool) -> Vec<String> {
+        let members = self.members();
+        let is_member = |node: &NodeId| members.as_ref().is_none_or(|of| of.contains(node));
+        let seen = lock(&self.seen);
+        let silent = seen.iter().filter(|(node, seen)| {
+            all && seen.is_alive || !seen.is_alive && !seen.card.leaves && is_member(node)
+        });
+        let unseen = places.iter();
+        let unseen = unseen.filter(|(node, _)| !seen.contains_key(node) && is_member(node));
+        let all = silent.map(|(_, seen)| seen.gossip);
+        let all = all.chain(unseen.map(|(_, address)| address));
+        all.map(|address| address.to_string()).collect()
+    }
+
+    /// Once the cluster's name is known here, the others may know it too.
+    pub(super) async fn tell_cluster(
+        self: Arc<Self>,
+        gossip: Arc<dyn Presence>,
+        birth: Arc<Mutex<Birth>>,
+    ) {
+        let Some(cluster) = self.await_tables(Machine::cluster).await else {
+            return;
+        };
+        self.greeting.set_cluster(cluster);
+        if let Err(error) = aside(move || lock(&birth).set_cluster(cluster)).await {
+            log::error!(error:% = error; "the raft directory cannot be written: the next start does not know its cluster");
+        }
+        let change = Box::new(move |card: &mut Card| card.cluster = Some(cluster));
+        gossip.change_card(change).await;
+    }
+}

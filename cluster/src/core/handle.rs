@@ -1,0 +1,209 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The handle through which the broker proposes entries and reads the cluster's state, from any thread.
+
+use std::fmt;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::sync::mpsc;
+use tokio::task::AbortHandle;
+
+use super::announce::{Pushed, held_bytes};
+use super::metrics::{CoreNumbers, StatisticsAsked};
+use super::requests;
+use super::shared::{Shared, TRY_MAX};
+use super::status::CoreStatus;
+use crate::batch::ClientEntry;
+use crate::entry::{Boot, Delta, Entry, NodeId};
+use crate::handover::HandOvers;
+use crate::level::ProtocolLevel;
+use crate::machine::{Answer, ClientRow, Machine};
+use crate::raft::{Agreed, AskError, BatchError, Peers, RaftFailure};
+use crate::threads::lock;
+
+/// What this node has to say may wait up to so many bytes; then it lets nobody in who would add to it.
+const UNSAID_BYTES_MAX: usize = 64 << 20;
+
+/// Puts the broker's questions to the cluster, from any thread.
+#[derive(Clone)]
+pub struct Proposer {
+    pub(super) pushed: mpsc::UnboundedSender<Pushed>,
+    /// Deltas so far.
+    pub(super) tickets: Arc<Mutex<u64>>,
+    pub(super) shared: Arc<Shared>,
+    pub(super) runtime: Handle,
+}
+
+impl fmt::Debug for Proposer {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Proposer").finish_non_exhaustive()
+    }
+}
+
+impl Proposer {
+    /// Rows of this node changed: they are said in this order. The ticket of the last of them, see
+    /// [`crate::CoreEvent::Settled`].
+    pub fn push(&self, deltas: Vec<Delta>) -> u64 {
+        // tickets are in the order of what is sent
+        let mut tickets = lock(&self.tickets);
+        *tickets += deltas.len() as u64;
+        let unsaid_bytes = &self.shared.unsaid_bytes;
+        unsaid_bytes.fetch_add(held_bytes(&deltas), Ordering::Relaxed);
+        // nobody listens once it stops
+        let _ = self.pushed.send((*tickets, deltas));
+        *tickets
+    }
+
+    /// So much waits to be said that nobody is to be let in who would add to it: the cluster has not taken anything for long.
+    #[must_use]
+    pub fn is_behind(&self) -> bool {
+        self.shared.unsaid_bytes.load(Ordering::Relaxed) > UNSAID_BYTES_MAX
+    }
+
+    /// All shards have applied the entries up to an index.
+    pub fn applied(&self, index: u64) {
+        self.shared.shards_applied.send_if_modified(|applied| {
+            let is_later = index > *applied;
+            *applied = index.max(*applied);
+            is_later
+        });
+    }
+
+    /// Proposes an entry, on the runtime that this is called on.
+    ///
+    /// # Errors
+    /// When it is not agreed on within `limit`: it still may be.
+    pub async fn propose(&self, entry: &Entry, limit: Duration) -> Result<Agreed, RaftFailure> {
+        self.shared.raft.propose(entry, limit).await
+    }
+
+    /// Proposes an entry in one of this node's next batches. It may wait `queued_max` for its turn, and `in_flight_max` from
+    /// then on for its answer.
+    ///
+    /// # Errors
+    /// When either time is over. The error says whether the entry may still be applied.
+    pub async fn propose_batched(
+        &self,
+        entry: ClientEntry,
+        queued_max: Duration,
+        in_flight_max: Duration,
+    ) -> Result<Agreed, BatchError> {
+        let batcher = &self.shared.batcher;
+        batcher.propose(entry, queued_max, in_flight_max).await
+    }
+
+    /// The protocol level that every member speaks, as far as this node has applied the log.
+    #[must_use]
+    pub fn protocol_level(&self) -> ProtocolLevel {
+        self.shared.raft.look(Machine::protocol_level)
+    }
+
+    /// This node.
+    #[must_use]
+    pub fn me(&self) -> NodeId {
+        self.shared.me
+    }
+
+    /// Whom a client id belongs to, and up to which entry that is known.
+    #[must_use]
+    pub fn client(&self, client_id: &str) -> (Option<ClientRow>, u64) {
+        let look = |tables: &Machine| (tables.client(client_id).cloned(), tables.applied());
+        self.shared.raft.look(look)
+    }
+
+    /// Something of the tables.
+    pub(crate) fn look<T>(&self, look: impl FnOnce(&Machine) -> T) -> T {
+        self.shared.raft.look(look)
+    }
+
+    /// Waits until something holds of the tables, or raft has ended.
+    pub(crate) async fn await_tables(&self, holds: impl Fn(&Machine) -> bool) {
+        self.shared
+            .await_tables(|tables| holds(tables).then_some(()))
+            .await;
+    }
+
+    pub(crate) fn peers(&self) -> &Peers {
+        &self.shared.peers
+    }
+
+    /// From now on peers are answered about hand-overs.
+    pub(crate) fn answer_with(&self, hand_overs: &Arc<HandOvers>) {
+        let _ = self.shared.hand_overs.set(Arc::downgrade(hand_overs));
+    }
+
+    /// Whether the tables say that a client id is banned.
+    #[must_use]
+    pub fn is_banned(&self, client_id: &str) -> bool {
+        self.shared.raft.look(|tables| tables.is_banned(client_id))
+    }
+
+    /// Waits until this node has applied an entry. False: it never will.
+    pub async fn applied_here(&self, index: u64) -> bool {
+        let mut applied = self.shared.applied.clone();
+        applied.wait_for(|applied| *applied >= index).await.is_ok()
+    }
+
+    /// Sessions that only this node's store has: they are lost with it.
+    #[must_use]
+    pub fn sessions_held_by(&self, node: NodeId) -> usize {
+        self.shared.sessions_held_by(node)
+    }
+
+    /// Makes a node no member any more: all its rows go. It is not asked. False: it has started again since `boot`.
+    ///
+    /// # Errors
+    /// When that is not agreed on in time: it still may be.
+    pub async fn remove_node(&self, node: NodeId, boot: Option<Boot>) -> Result<bool, RaftFailure> {
+        let removed = Entry::NodeRemoved { node, boot };
+        let agreed = self.shared.raft.propose(&removed, TRY_MAX).await?;
+        // who asks for the members next does not see it any more
+        self.applied_here(agreed.index).await;
+        Ok(agreed.answer == Answer::Done)
+    }
+
+    /// Clients that are connected to any node.
+    #[must_use]
+    pub fn clients_connected(&self) -> usize {
+        self.shared.raft.look(Machine::clients_connected)
+    }
+
+    /// Runs something on the cluster's thread, which ends with it. It must not wait for anything but futures.
+    pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
+        self.runtime.spawn(task).abort_handle()
+    }
+
+    /// The cluster, as this node sees it now.
+    #[must_use]
+    pub fn status(&self) -> CoreStatus {
+        self.shared.status()
+    }
+
+    /// What keeps this node from its cluster, and what helps; `None`: somebody leads it.
+    #[must_use]
+    pub fn obstacle(&self) -> Option<&'static str> {
+        self.shared.obstacle()
+    }
+
+    /// What is counted of it.
+    #[must_use]
+    pub fn numbers(&self) -> CoreNumbers {
+        self.shared.numbers()
+    }
+
+    /// Peers that ask for this node's statistics from now on. For one taker only: to others nobody comes.
+    #[must_use]
+    pub fn statistics_asked(&self) -> mpsc::Receiver<StatisticsAsked> {
+        self.shared.statistics.asked()
+    }
+
+    /// A peer's statistics, as its broker gives them.
+    ///
+    /// # Errors
+    /// When there is no link to it, or it does not answer within `limit`.
+    pub async fn statistics_of(&self, peer: NodeId, limit: Duration) -> Result<Vec<u8>, AskError> {
+        requests::ask_statistics(&self.shared.peers, peer, limit).await
+    }
+}

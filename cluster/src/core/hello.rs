@@ -1,0 +1,112 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What both ends of a link say of themselves, and which peers are refused for it.
+
+use std::net::SocketAddr;
+use std::num::NonZeroU64;
+use std::sync::{Arc, Mutex};
+
+use compact_str::CompactString;
+use serde::{Deserialize, Serialize};
+
+use crate::entry::NodeId;
+use crate::level::ProtocolLevel;
+use crate::raft::Peers;
+use crate::threads::lock;
+
+/// The version of a hello: nodes that could not read each other's entries or streams do not link.
+const VERSION: u8 = 2;
+/// Both ends log it.
+pub(super) const TOO_OLD: &str = "a node of an older release than the cluster's protocol level allows; upgrade that node to the release of the others";
+
+/// What both ends of a link say of themselves.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Hello {
+    pub(crate) node: NodeId,
+    pub(crate) name: CompactString,
+    pub(crate) cluster: Option<NonZeroU64>,
+    /// Where it is dialled.
+    pub(crate) links: SocketAddr,
+    /// The highest that it speaks. It follows the other fields, where nodes of the initial level ignore it and send nothing.
+    #[serde(skip)]
+    pub(crate) level: ProtocolLevel,
+}
+
+impl Hello {
+    pub(super) fn encode(&self) -> Vec<u8> {
+        postcard::to_extend(&(self, self.level), vec![VERSION]).expect("a hello is a plain value")
+    }
+
+    pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
+        let (hello, rest) = postcard::take_from_bytes(bytes.strip_prefix(&[VERSION])?).ok()?;
+        let level = rest.first().copied().map(ProtocolLevel).unwrap_or_default();
+        Some(Self { level, ..hello })
+    }
+
+    /// Why one that says this is no peer of one that says `self`, in a cluster of that protocol level.
+    pub(super) fn refusal(&self, other: &Self, level: ProtocolLevel) -> Option<&'static str> {
+        if self.node == other.node {
+            return Some("this node itself");
+        }
+        match (self.cluster, other.cluster) {
+            (Some(own), Some(its)) if own != its => Some("a node of another cluster"),
+            _ if other.level < level => Some(TOO_OLD),
+            _ => None,
+        }
+    }
+}
+
+/// What this node says of itself at the beginning of each link.
+#[derive(Clone, Debug)]
+pub(crate) struct Greeting(Arc<Mutex<Hello>>);
+
+impl Greeting {
+    pub(crate) fn new(hello: Hello) -> Self {
+        Self(Arc::new(Mutex::new(hello)))
+    }
+
+    pub(crate) fn hello(&self) -> Hello {
+        lock(&self.0).clone()
+    }
+
+    pub(crate) fn set_cluster(&self, cluster: NonZeroU64) {
+        lock(&self.0).cluster = Some(cluster);
+    }
+}
+
+/// The highest protocol level that a peer speaks; `None`: there is no link to it.
+pub(super) fn level_of(peers: &Peers, peer: NodeId) -> Option<ProtocolLevel> {
+    Some(Hello::decode(peers.link(peer)?.answer())?.level)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn hello(node: u64, cluster: u64) -> Hello {
+        Hello {
+            node: NodeId::new(node).expect("not 0"),
+            name: "node".into(),
+            cluster: NonZeroU64::new(cluster),
+            links: SocketAddr::from(([127, 0, 0, 1], 1)),
+            level: ProtocolLevel::SUPPORTED,
+        }
+    }
+
+    #[test]
+    fn a_hello_of_another_cluster_is_refused() {
+        let refusal = |cluster| hello(1, 7).refusal(&hello(2, cluster), ProtocolLevel::INITIAL);
+        let expected = [None, None, Some("a node of another cluster")];
+        assert_eq!([0, 7, 8].map(refusal), expected);
+    }
+
+    #[test]
+    fn a_hello_without_a_level_is_welcome_until_the_cluster_is_raised() {
+        let bytes = hello(2, 7).encode();
+        assert_eq!(Hello::decode(&bytes), Some(hello(2, 7)));
+        let old = Hello::decode(&bytes[..bytes.len() - 1]).expect("a hello");
+        assert_eq!(old.level, ProtocolLevel::INITIAL);
+        let refusal = |level| hello(1, 7).refusal(&old, level);
+        assert_eq!(refusal(ProtocolLevel::INITIAL), None);
+        assert_eq!(refusal(ProtocolLevel::BATCHES), Some(TOO_OLD));
+    }
+}

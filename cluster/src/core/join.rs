@@ -1,0 +1,166 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Makes this node a member: it founds a cluster, joins one, or finds that it is a member already.
+//!
+//! Of several nodes that would found a cluster, the one with the lowest id does.
+
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::announce::Saying;
+use super::birth;
+use super::requests;
+use super::settings::Bootstrap;
+use super::shared::{RETRY, Seen, TRY_MAX};
+use crate::entry::{Entry, NodeId};
+use crate::gossip::Card;
+use crate::machine::{Answer, MEMBERS_MAX, Refusal};
+use crate::raft::{Agreed, RaftFailure};
+use crate::threads::lock;
+
+/// A founder asks the seeds for so long whether there is a cluster already.
+const ASK_SEEDS: Duration = Duration::from_secs(5);
+
+impl Saying {
+    /// Founds, joins, or is a member already.
+    pub(super) async fn become_member(&self) -> Result<(), String> {
+        let shared = &self.shared;
+        let mut is_founder = false;
+        if shared.is_new() {
+            let founds = match shared.settings.bootstrap {
+                Bootstrap::Force => true,
+                Bootstrap::IfNone => self.is_to_found().await,
+                Bootstrap::No => false,
+            };
+            if founds && !shared.settings.timeouts.are_possible() {
+                return Err(
+                    "dead-node-timeout is shorter than three leases; raise it, or shorten the lease"
+                        .to_owned(),
+                );
+            }
+            if founds {
+                shared
+                    .raft
+                    .found()
+                    .await
+                    .map_err(|error| error.to_string())?;
+            }
+            is_founder = founds;
+        } else if shared.settings.bootstrap == Bootstrap::Force {
+            let directory = shared.settings.directory.display();
+            log::warn!(
+                "--raft-bootstrap=force does nothing: {directory} has a node already; remove it to found anew"
+            );
+        }
+        let (voters, learners) = shared.raft.members();
+        let is_alone = is_founder || (voters == [shared.me] && learners.is_empty());
+        // raft follows the rows, so one that raft knew had a row
+        let was_member = !is_alone && !shared.is_new();
+        if is_alone {
+            // again after a crash in between: then it is refused, or was not there
+            self.found().await?;
+        }
+        while !shared.is_member() {
+            if was_member {
+                // its tables are not there yet, or it was removed while it was away
+                if shared.was_removed().await {
+                    return Err(shared.removed());
+                }
+                sleep(RETRY).await;
+                continue;
+            }
+            match self.ask_to_join().await {
+                Ok(Agreed { index, answer }) => match answer {
+                    Answer::Refused(Refusal::NameTaken(_)) => {
+                        let name = &shared.settings.name;
+                        return Err(format!(
+                            "another member is named {name}; if that was this node before it lost its raft directory, wait until another node's /cluster/ms shows it dead, send that other one DELETE /api/v1/node/{name}?force=true, and start this one again; otherwise give it another --node-name"
+                        ));
+                    }
+                    Answer::Refused(Refusal::Full) => {
+                        return Err(format!(
+                            "the cluster has {MEMBERS_MAX} nodes, and takes no more; remove one that is dead first"
+                        ));
+                    }
+                    _ => {
+                        // the entry is there; it comes with raft
+                        let mut applied = shared.applied.clone();
+                        let reached = applied.wait_for(|applied| *applied >= index);
+                        let _ = timeout(TRY_MAX, reached).await;
+                    }
+                },
+                Err(_) => sleep(RETRY).await,
+            }
+        }
+        log::info!(node = shared.settings.name.as_str(); "this node is a member");
+        Ok(())
+    }
+
+    /// No cluster is found; of several nodes that look for one to found it else, the first does.
+    async fn is_to_found(&self) -> bool {
+        let me = self.shared.me;
+        let comes_first = |seen: &Seen| seen.is_alive && seen.card.founds && seen.card.node < me;
+        while timeout(ASK_SEEDS, self.find_cluster()).await.is_err() {
+            if !lock(&self.shared.seen).values().any(comes_first) {
+                return true;
+            }
+        }
+        // nobody is to wait for it
+        let change = Box::new(|card: &mut Card| card.founds = false);
+        self.gossip.change_card(change).await;
+        false
+    }
+
+    /// Waits until somebody of a cluster is seen.
+    async fn find_cluster(&self) {
+        while !self.shared.sees_cluster() {
+            sleep(RETRY).await;
+        }
+    }
+
+    /// As the only voter.
+    async fn found(&self) -> Result<(), String> {
+        let shared = &self.shared;
+        let cluster = birth::draw().map_err(|error| error.to_string())?;
+        let founded = Entry::Founded {
+            cluster,
+            timeouts: shared.settings.timeouts,
+        };
+        loop {
+            match shared.raft.propose(&founded, TRY_MAX).await {
+                Ok(agreed) => {
+                    if agreed.answer == Answer::Done {
+                        log::info!(cluster:% = format_args!("{cluster:016x}"); "cluster founded");
+                    }
+                    return Ok(());
+                }
+                Err(_) => sleep(RETRY).await,
+            }
+        }
+    }
+
+    async fn ask_to_join(&self) -> Result<Agreed, RaftFailure> {
+        let shared = &self.shared;
+        let name = &shared.settings.name;
+        if shared.raft.leader().is_some() {
+            let joined = Entry::Joined {
+                node: shared.me,
+                name: name.clone(),
+            };
+            return shared.raft.propose(&joined, TRY_MAX).await;
+        }
+        let of_cluster: Vec<NodeId> = lock(&shared.seen)
+            .iter()
+            .filter(|(_, seen)| seen.is_alive && seen.card.cluster.is_some())
+            .map(|(node, _)| *node)
+            .collect();
+        let mut answer = Err(RaftFailure::NoLeader);
+        for member in of_cluster {
+            answer = requests::ask_to_join(&shared.peers, member, name).await;
+            if answer.is_ok() {
+                break;
+            }
+        }
+        answer
+    }
+}

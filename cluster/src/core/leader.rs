@@ -1,0 +1,200 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Follows who leads, and does the leader's work beside Raft: voters, learners, and declaring nodes dead.
+//!
+//! The leader makes one change at a time, and only with tables that are up to date.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::deaths::{self, Deaths};
+use super::lease::LEASES_TO_SETTLE;
+use super::not_ready::Unled;
+use super::shared::{Shared, TRY_MAX};
+use super::voters::{self, Member};
+use crate::entry::{Entry, NodeId};
+use crate::machine::NodeRow;
+use crate::raft::RaftFailure;
+
+/// How often a leader looks at its members, and each node at where they are.
+pub(super) const LEAD_PERIOD: Duration = Duration::from_millis(250);
+const QUORUM_PERIOD: Duration = Duration::from_millis(50);
+/// A learner that lacks no more entries than this has caught up.
+const BEHIND_MAX: u64 = 1000;
+
+impl Shared {
+    pub(super) async fn watch_quorum(self: Arc<Self>) {
+        let mut led_by = None;
+        let mut unled = Unled::new(Instant::now());
+        loop {
+            self.raft.check_quorum(Instant::now()).await;
+            if let Some(obstacle) = unled.news(self.obstacle(), Instant::now()) {
+                log::warn!(cause = obstacle; "this node waits for its cluster");
+            }
+            let leader = self.raft.leader();
+            if leader != led_by
+                && let Some(leader) = leader
+            {
+                let name = self.name_of(leader);
+                log::info!(leader = name.as_str(); "found raft leader");
+            }
+            led_by = leader;
+            sleep(QUORUM_PERIOD).await;
+        }
+    }
+
+    /// What a leader does beside raft's own: one thing at a time.
+    pub(super) async fn lead(self: Arc<Self>) {
+        let began = Instant::now();
+        let mut leads_since: Option<Instant> = None;
+        let mut deaths = Deaths::default();
+        loop {
+            let now = Instant::now();
+            deaths.handle_dead(self.dead(began, now), now);
+            if self.raft.leader() == Some(self.me) {
+                let since = *leads_since.get_or_insert(now);
+                if let Err(cause) = self.lead_once(since, &deaths).await {
+                    log::debug!(cause:% = cause; "a change of the members is tried again");
+                }
+            } else {
+                leads_since = None;
+            }
+            sleep(LEAD_PERIOD).await;
+        }
+    }
+
+    /// Members whose last start is over, and those that were gone before they said anything.
+    fn dead(&self, began: Instant, now: Instant) -> Vec<deaths::Start> {
+        let rows: Vec<NodeRow> = self.raft.look(|tables| tables.nodes().collect());
+        let is_dead = |row: &NodeRow| match row.boot {
+            // one that is back has no new row before it has caught up
+            Some(_) => {
+                row.is_dead && row.node != self.me && !self.silence(row.node, began, now).is_zero()
+            }
+            None => {
+                row.node != self.me
+                    && self.silence(row.node, began, now) >= self.settings.timeouts.dead_node
+            }
+        };
+        let dead = rows.iter().filter(|row| is_dead(row));
+        dead.map(|row| (row.node, row.boot)).collect()
+    }
+
+    async fn lead_once(&self, since: Instant, deaths: &Deaths) -> Result<(), RaftFailure> {
+        // what a change stopped halfway, by whoever led then, would need two majorities for ever
+        if let Some(voters) = self.raft.half_changed() {
+            return self.raft.set_voters(&voters, true).await;
+        }
+        // tables that are not up to date show members as gone
+        let index = self.raft.confirmed_index(TRY_MAX).await?;
+        if *self.applied.borrow() < index {
+            return Ok(());
+        }
+        let (rows, timeouts) = self.raft.look(|tables| {
+            let rows: Vec<NodeRow> = tables.nodes().collect();
+            (rows, tables.timeouts())
+        });
+        let timeouts = timeouts.unwrap_or(self.settings.timeouts);
+        let (voters, learners) = self.raft.members();
+        let is_row = |node: &NodeId| rows.iter().any(|row| row.node == *node);
+        for row in &rows {
+            let is_known = voters.contains(&row.node) || learners.contains(&row.node);
+            if !is_known && self.can_follow(row.node) {
+                log::info!(node = row.name.as_str(); "raft joining");
+                return self.raft.add_learner(row.node).await;
+            }
+        }
+        let gone: Vec<NodeId> = learners
+            .iter()
+            .copied()
+            .filter(|node| !is_row(node))
+            .collect();
+        if !gone.is_empty() {
+            return self.raft.remove_learners(&gone).await;
+        }
+        // the founder votes before it has a row
+        let is_own = |node: &NodeId| *node == self.me && !self.leaves.load(Ordering::Relaxed);
+        let staying: Vec<NodeId> = voters
+            .iter()
+            .copied()
+            .filter(|node| is_row(node) || is_own(node))
+            .collect();
+        if staying.len() < voters.len() {
+            return self.raft.set_voters(&staying, false).await;
+        }
+        let now = Instant::now();
+        for row in &rows {
+            if let Some(boot) = row.boot
+                && !row.is_dead
+                && row.node != self.me
+                && self.silence(row.node, since, now) >= timeouts.dead_node
+            {
+                log::warn!(node = row.name.as_str(); "a node is dead: nothing was heard of it");
+                let dead = Entry::NodeDead {
+                    node: row.node,
+                    boot,
+                };
+                return self.raft.propose_as_leader(&dead, TRY_MAX).await.map(drop);
+            }
+        }
+        // by then its lease is over, and its sessions stand still
+        let holder_timeout = self
+            .settings
+            .holder_timeout
+            .max(timeouts.lease.mul_f64(LEASES_TO_SETTLE));
+        for row in &rows {
+            let (node, was_down) = (row.node, self.raft.look(|tables| tables.is_down(row.node)));
+            let is_down = node != self.me
+                && !self.is_heard(node)
+                && (was_down || self.silence(node, since, now) >= holder_timeout);
+            if let Some(boot) = row.boot
+                && is_down != was_down
+            {
+                if is_down {
+                    log::warn!(node = row.name.as_str(); "a node has been silent for holder-timeout: clients of its sessions begin new ones");
+                }
+                let down = Entry::HolderDown {
+                    node,
+                    boot,
+                    is_down,
+                };
+                return self.raft.propose_as_leader(&down, TRY_MAX).await.map(drop);
+            }
+        }
+        if let Some(limit) = self.settings.forget_node
+            && let Some((node, boot)) = deaths.longer_than(limit, now)
+            && is_row(&node)
+        {
+            let (name, sessions) = (self.name_of(node), self.sessions_held_by(node));
+            log::warn!(node = name.as_str(), sessions = sessions; "a node is removed from the cluster: it has been dead for node-forget-timeout");
+            let removed = Entry::NodeRemoved { node, boot };
+            let removed = self.raft.propose_as_leader(&removed, TRY_MAX);
+            return removed.await.map(drop);
+        }
+        let (matched, last) = self.raft.progress();
+        let members: Vec<Member> = rows
+            .iter()
+            .map(|row| Member {
+                node: row.node,
+                votes: voters.contains(&row.node),
+                // one that has said nothing yet is not dead
+                is_live: row.node == self.me
+                    || self.silence(row.node, since, now) < timeouts.dead_node,
+                has_caught_up: row.node == self.me
+                    || self.peers.link(row.node).is_some()
+                        && matched
+                            .get(&row.node)
+                            .is_some_and(|matched| matched + BEHIND_MAX >= last),
+            })
+            .collect();
+        if let Some(voters) = voters::next_voters(self.me, &members) {
+            let names: Vec<_> = voters.iter().map(|node| self.name_of(*node)).collect();
+            log::info!(voters = names.join(", ").as_str(); "raft joined");
+            let voters: Vec<NodeId> = voters.into_iter().collect();
+            return self.raft.set_voters(&voters, true).await;
+        }
+        self.raise_protocol_level(&rows).await
+    }
+}

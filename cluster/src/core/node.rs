@@ -1,0 +1,333 @@
+// SPDX-License-Identifier: Apache-2.0
+//! One node's life in its cluster: opens sockets and Raft, runs the cluster's tasks, and shuts them down.
+//!
+//! The simulation runs this without the thread around it.
+
+use std::fmt;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::Duration;
+
+use corqtt_quic::Endpoint;
+use tokio::runtime::Handle;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::accept::{self, Answering};
+use super::announce::{Pushed, Saying};
+use super::birth::Birth;
+use super::dial::Heard;
+use super::event::{CoreEvent, OnEvent, OwnRows, Provide};
+use super::handle::Proposer;
+use super::hello::{Greeting, Hello};
+use super::lease::ToSettle;
+use super::metrics::{Statistics, Tally};
+use super::recovery;
+use super::settings::{Bootstrap, CoreError, CoreSettings};
+use super::shared::Shared;
+use super::strangers::{Door, Strangers};
+use super::surroundings::{Presence, Surroundings};
+use crate::carrier::Carrier;
+use crate::entry::{Boot, Entry};
+use crate::gossip::{Card, Event, Settings as GossipSettings};
+use crate::lease::Lease;
+use crate::level::ProtocolLevel;
+use crate::machine::Output;
+use crate::raft::{Applied, Batcher, Peers};
+use crate::threads::lock;
+
+/// Peers that dialled this node and are not dialled back yet; the next one waits.
+const CALLED_MAX: usize = 64;
+/// How long a node that stops tries to tell the others.
+const GOODBYE_MAX: Duration = Duration::from_secs(2);
+/// What others on their way down said last comes within this.
+const LAST_WORDS: Duration = Duration::from_millis(20);
+
+/// What shows this node's credentials to others; gone with the thread.
+pub(super) struct Ends {
+    pub(super) endpoint: Weak<Endpoint>,
+    pub(super) gossip: Weak<dyn Presence>,
+}
+
+impl fmt::Debug for Ends {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Ends").finish_non_exhaustive()
+    }
+}
+
+/// What becomes of a node's membership when it stops.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Farewell {
+    /// It comes back.
+    Stays,
+    /// It goes for good, if the others agree within this time, and if no session is lost with it. Otherwise it stays, and the
+    /// log says why.
+    Leaves(Duration),
+}
+
+/// A node's part in its cluster: what a start has bound and opened.
+pub struct Opened {
+    shared: Arc<Shared>,
+    endpoint: Arc<Endpoint>,
+    gossip: Arc<dyn Presence>,
+    events: mpsc::Receiver<Event>,
+    birth: Birth,
+    died: watch::Receiver<Boot>,
+    strangers: Strangers,
+    provide: Provide,
+    pushed: mpsc::UnboundedSender<Pushed>,
+    deltas: mpsc::UnboundedReceiver<Pushed>,
+    tickets: Arc<Mutex<u64>>,
+}
+
+impl fmt::Debug for Opened {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Opened").finish_non_exhaustive()
+    }
+}
+
+/// Binds and opens what a node needs for its cluster, on the runtime that this is called on; [`crate::Core::start`] does it on a
+/// thread of its own, and says what the rest is.
+///
+/// # Errors
+/// When an address or the directory cannot be used.
+pub async fn begin(
+    settings: CoreSettings,
+    rows: impl FnMut() -> OwnRows + Send + 'static,
+    on_event: impl FnMut(CoreEvent) + Send + 'static,
+    carrier: Arc<dyn Carrier>,
+    surroundings: &dyn Surroundings,
+) -> Result<Opened, CoreError> {
+    let on_event: OnEvent = Box::new(on_event);
+    let failed = |error: &dyn fmt::Display| CoreError(error.to_string());
+    recovery::resume(&settings.directory).map_err(|error| failed(&error))?;
+    let birth = Birth::begin(&settings.directory).map_err(|error| failed(&error))?;
+    let me = birth.node;
+    let identity = settings.credentials.identity();
+    let identity = identity.map_err(|error| failed(&error))?;
+    let identity = identity.of_node(me.0.get());
+    let endpoint = surroundings.endpoint(&settings, &identity)?;
+    let peers = Arc::new(Peers::default());
+    let on_event = Arc::new(Mutex::new(on_event));
+    let (set_applied, applied) = watch::channel(0);
+    let (set_died, died) = watch::channel(Boot(0));
+    let lease = Arc::new(Mutex::new(Lease::new(settings.timeouts.lease)));
+    let (tell, own_lease) = (on_event.clone(), lease.clone());
+    let on_applied = move |applied: Applied| {
+        for output in &applied.outputs {
+            if let Output::Died { boot } = output {
+                lock(&own_lease).handle_over();
+                set_died.send_replace(*boot);
+            }
+        }
+        let index = applied.index;
+        lock(&tell)(CoreEvent::Applied(applied));
+        set_applied.send_replace(index);
+    };
+    log::info!(directory:% = settings.directory.display(); "setup raft");
+    let raft = surroundings
+        .raft(me, &settings.directory, peers.clone(), Box::new(on_applied))
+        .await?;
+    let cluster = raft.look(|tables| tables.cluster()).or(birth.cluster);
+    let bound = endpoint.address().map_err(|error| failed(&error))?;
+    let card = Card {
+        cluster,
+        node: me,
+        boot: birth.boot,
+        links: links_place(&settings, bound),
+        founds: cluster.is_none() && settings.bootstrap != Bootstrap::No,
+        leaves: false,
+        tags: settings.tags.clone(),
+    };
+    let links = card.links;
+    let strangers = Strangers::default();
+    let callers = strangers.clone();
+    let gossiping = surroundings.gossip(GossipSettings {
+        name: settings.name.clone(),
+        bind: settings.gossip,
+        advertise: settings.gossip_advertise,
+        card,
+        identity,
+        secrets: settings.credentials.secrets.clone(),
+        on_stranger: Arc::new(move |from, error| {
+            if callers.are_news(from, Door::Gossip, Instant::now()) {
+                log::warn!(address:% = from, error:% = error; "gossip refused a caller: it does not prove that it knows the cluster's secret");
+            }
+        }),
+        queue_depth: settings.queue_depth,
+    });
+    let (gossip, events) = gossiping.await?;
+    log::info!(node = settings.name.as_str(), gossip:% = gossip.address(), links:% = links; "local member");
+    let greeting = Greeting::new(Hello {
+        node: me,
+        name: settings.name.clone(),
+        cluster,
+        links,
+        level: ProtocolLevel::SUPPORTED,
+    });
+    let shared = Arc::new(Shared {
+        settings,
+        me,
+        batcher: Batcher::new(raft.clone()),
+        raft,
+        peers,
+        greeting,
+        heard: Heard::default(),
+        tally: Tally::default(),
+        statistics: Statistics::default(),
+        hand_overs: OnceLock::new(),
+        reception: watch::Sender::default(),
+        seen: Mutex::default(),
+        lease,
+        on_event,
+        carrier,
+        leaves: AtomicBool::new(false),
+        applied,
+        shards_applied: watch::Sender::new(0),
+        unsaid_bytes: AtomicUsize::new(0),
+    });
+    log::info!("cluster node created");
+    let (pushed, deltas) = mpsc::unbounded_channel();
+    Ok(Opened {
+        shared,
+        endpoint: Arc::new(endpoint),
+        gossip,
+        events,
+        birth,
+        died,
+        strangers,
+        provide: Box::new(rows),
+        pushed,
+        deltas,
+        tickets: Arc::default(),
+    })
+}
+
+/// Where others are told to dial: an address that names no interface is of no use to them.
+fn links_place(settings: &CoreSettings, bound: SocketAddr) -> SocketAddr {
+    match settings.links_advertise {
+        Some(address) => address,
+        None if bound.ip().is_unspecified() => {
+            let gossip = settings.gossip_advertise.unwrap_or(settings.gossip);
+            SocketAddr::new(gossip.ip(), bound.port())
+        }
+        None => bound,
+    }
+}
+
+impl Opened {
+    /// Puts questions to it.
+    #[must_use]
+    pub fn proposer(&self) -> Proposer {
+        Proposer {
+            pushed: self.pushed.clone(),
+            tickets: self.tickets.clone(),
+            shared: self.shared.clone(),
+            runtime: Handle::current(),
+        }
+    }
+
+    pub(super) fn ends(&self) -> Ends {
+        Ends {
+            endpoint: Arc::downgrade(&self.endpoint),
+            gossip: Arc::downgrade(&self.gossip),
+        }
+    }
+
+    /// Takes part until it is told to stop, and takes leave.
+    pub async fn run(self, stopped: oneshot::Receiver<Farewell>) {
+        let Self {
+            shared,
+            endpoint,
+            gossip,
+            events,
+            birth,
+            died,
+            strangers,
+            provide,
+            pushed,
+            deltas,
+            tickets,
+        } = self;
+        // who has more to say has a proposer
+        drop(pushed);
+        let birth = Arc::new(Mutex::new(birth));
+        let (settling, to_settle) = watch::channel::<Option<ToSettle>>(None);
+        let mut said = to_settle.clone();
+        let (calling, called) = mpsc::channel(CALLED_MAX);
+        let mut tasks = JoinSet::new();
+        tasks.spawn(accept::accept(
+            endpoint.clone(),
+            shared.greeting.clone(),
+            Answering {
+                raft: shared.raft.clone(),
+                applied: shared.shards_applied.subscribe(),
+                heard: shared.heard.clone(),
+                carrier: shared.carrier.clone(),
+                statistics: shared.statistics.clone(),
+                shared: shared.clone(),
+                strangers,
+            },
+            calling,
+        ));
+        tasks.spawn(shared.clone().hear(events, called, endpoint.clone()));
+        tasks.spawn(shared.clone().tend(gossip.clone()));
+        tasks.spawn(shared.clone().remember());
+        tasks.spawn(shared.clone().keep_directing());
+        tasks.spawn(shared.clone().tell_cluster(gossip.clone(), birth.clone()));
+        tasks.spawn(shared.clone().watch_quorum());
+        tasks.spawn(shared.clone().watch_link_health());
+        let batching = shared.clone();
+        tasks.spawn(async move { batching.batcher.run().await });
+        tasks.spawn(shared.clone().keep_lease());
+        tasks.spawn(shared.clone().follow_shards());
+        tasks.spawn(shared.clone().lead());
+        tasks.spawn(shared.clone().settle(to_settle));
+        let rows = Saying {
+            shared: shared.clone(),
+            birth: birth.clone(),
+            died,
+            deltas,
+            taken: 0,
+            answers: Vec::new(),
+            settling,
+            provide: Mutex::new(provide),
+            gossip: gossip.clone(),
+        };
+        let saying = tasks.spawn(rows.run());
+        // whoever dropped it has no more use for this either
+        let farewell = stopped.await.unwrap_or(Farewell::Stays);
+        let is_led = || shared.is_member() && shared.raft.leader().is_some();
+        if is_led() {
+            // wills that were sent would be due otherwise
+            sleep(LAST_WORDS).await;
+            let last = *lock(&tickets);
+            let is_said =
+                |said: &Option<ToSettle>| said.as_ref().map_or(0, |said| said.ticket) >= last;
+            let _ = timeout(GOODBYE_MAX, said.wait_for(is_said)).await;
+        }
+        // others need not find out by themselves; and nothing begins again because of it
+        saying.abort();
+        let boot = lock(&birth).boot;
+        if let Farewell::Leaves(within) = farewell {
+            match shared.leave(within).await {
+                Ok(()) => log::info!("this node has left the cluster for good"),
+                Err(cause) => log::error!("this node has not left the cluster for good: {cause}"),
+            }
+        }
+        let over = Entry::NodeDead {
+            node: shared.me,
+            boot,
+        };
+        if is_led() {
+            let _ = shared.raft.propose(&over, GOODBYE_MAX).await;
+        }
+        tasks.shutdown().await;
+        shared.raft.stop().await;
+        gossip.leave().await;
+        shared.peers.clear();
+        let _ = timeout(GOODBYE_MAX, endpoint.close()).await;
+    }
+}

@@ -1,0 +1,61 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The kinds of request that one node sends another over a link, beside Raft's own.
+//!
+//! The numbers are part of the wire format. `accept.rs` answers the requests.
+
+use std::time::Duration;
+
+use compact_str::CompactString;
+
+use crate::entry::NodeId;
+use crate::raft::{Agreed, AskError, Peers, RaftFailure};
+
+/// How long becoming a member may take, before it is tried again.
+pub(super) const JOIN_MAX: Duration = Duration::from_secs(5);
+
+/// Asks to become a member; in raft's form, beside its own questions.
+pub(super) const JOIN: u8 = 16;
+/// Asks to be answered once all shards have applied an index.
+pub(super) const APPLIED: u8 = 17;
+
+/// Asks for a step of a hand-over.
+pub(crate) const HAND_OVER: u8 = 21;
+/// Asks whether who asks is a member, or raft still counts it as one.
+pub(super) const MEMBER: u8 = 18;
+/// Asks where other messages are retained than those of the sums.
+pub(super) const COMPARE: u8 = 19;
+/// Asks for a node's statistics.
+pub(super) const STATISTICS: u8 = 20;
+/// Asks where clients reach a node, if it takes any.
+pub(super) const REFERENCE: u8 = 32;
+/// Orders a node to send its clients away, or to take some again.
+pub(super) const DRAIN: u8 = 33;
+
+/// Waits until a member's shards have applied an index; what it had sent to this node by then. `None`: it does not say so.
+pub(crate) async fn ask_applied(peers: &Peers, member: NodeId, index: u64) -> Option<Vec<u64>> {
+    peers.ask(member, APPLIED, &index, JOIN_MAX).await.ok()
+}
+
+/// A peer's statistics, as its broker gives them.
+pub(crate) async fn ask_statistics(
+    peers: &Peers,
+    peer: NodeId,
+    limit: Duration,
+) -> Result<Vec<u8>, AskError> {
+    peers.ask(peer, STATISTICS, &(), limit).await
+}
+
+/// Whether a node is a member, by what another one says; `None`: that does not know.
+pub(crate) async fn ask_membership(peers: &Peers, member: NodeId) -> Option<bool> {
+    peers.ask(member, MEMBER, &(), JOIN_MAX).await.ok()
+}
+
+/// Asks a member to let this node be one too.
+pub(crate) async fn ask_to_join(
+    peers: &Peers,
+    member: NodeId,
+    name: &CompactString,
+) -> Result<Agreed, RaftFailure> {
+    let asked = peers.ask(member, JOIN, name, JOIN_MAX).await;
+    asked.unwrap_or(Err(RaftFailure::NoLeader))
+}

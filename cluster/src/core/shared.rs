@@ -1,0 +1,149 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The state that all tasks of the cluster thread share, and look-ups in that state.
+//!
+//! The broker reads it from other threads through a [`crate::Proposer`]. No lock is held across an await.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+use std::time::Duration;
+
+use compact_str::CompactString;
+use corqtt_port::departure::Departure;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::dial::Heard;
+use super::event::{CoreEvent, OnEvent};
+use super::hello::Greeting;
+use super::metrics::{Statistics, Tally};
+use super::settings::CoreSettings;
+use crate::carrier::Carrier;
+use crate::entry::NodeId;
+use crate::gossip::Card;
+use crate::handover::HandOvers;
+use crate::lease::Lease;
+use crate::machine::Machine;
+use crate::raft::{Batcher, Peers, RaftNode};
+use crate::threads::lock;
+
+/// How long one try of the cluster's own entries may take.
+pub(super) const TRY_MAX: Duration = Duration::from_secs(5);
+pub(super) const RETRY: Duration = Duration::from_millis(100);
+
+/// A node that gossip has shown.
+#[derive(Clone, Debug)]
+pub(super) struct Seen {
+    pub(super) name: CompactString,
+    pub(super) card: Card,
+    pub(super) gossip: SocketAddr,
+    pub(super) is_alive: bool,
+}
+
+pub(super) struct Shared {
+    pub(super) settings: CoreSettings,
+    pub(super) me: NodeId,
+    pub(super) raft: RaftNode,
+    pub(super) batcher: Batcher,
+    pub(super) peers: Arc<Peers>,
+    pub(super) greeting: Greeting,
+    pub(super) heard: Heard,
+    pub(super) tally: Tally,
+    pub(super) statistics: Statistics,
+    /// Who answers what peers ask about hand-overs.
+    pub(super) hand_overs: OnceLock<Weak<HandOvers>>,
+    pub(super) reception: watch::Sender<Reception>,
+    pub(super) seen: Mutex<BTreeMap<NodeId, Seen>>,
+    pub(super) lease: Arc<Mutex<Lease>>,
+    pub(super) on_event: Arc<Mutex<OnEvent>>,
+    pub(super) carrier: Arc<dyn Carrier>,
+    /// It is to be none of the cluster any more: it does not keep its own vote.
+    pub(super) leaves: AtomicBool,
+    /// Raft has applied the entries up to this index,
+    pub(super) applied: watch::Receiver<u64>,
+    /// and all shards those up to this one.
+    pub(super) shards_applied: watch::Sender<u64>,
+    /// About what the deltas take that nobody has begun to say.
+    pub(super) unsaid_bytes: AtomicUsize,
+}
+
+/// Whether this node takes clients.
+#[derive(Debug, Default)]
+pub(super) struct Reception {
+    /// Its `server-reference`, once it listens.
+    pub(super) reference: Option<String>,
+    pub(super) departure: Option<Departure>,
+}
+
+impl Shared {
+    pub(super) fn tell(&self, event: CoreEvent) {
+        lock(&self.on_event)(event);
+    }
+
+    pub(super) fn sessions_held_by(&self, node: NodeId) -> usize {
+        self.raft.look(|tables| tables.sessions_held_by(node))
+    }
+
+    pub(super) fn is_member(&self) -> bool {
+        self.raft.look(|tables| tables.node(self.me).is_some())
+    }
+
+    /// Something that the tables do not have from the beginning; `None`: raft has ended.
+    pub(super) async fn await_tables<T>(&self, look: impl Fn(&Machine) -> Option<T>) -> Option<T> {
+        let mut applied = self.applied.clone();
+        loop {
+            if let Some(found) = self.raft.look(&look) {
+                return Some(found);
+            }
+            applied.changed().await.ok()?;
+        }
+    }
+
+    /// Who is looked for however long it is silent; `None`: the tables do not say, since they do not have this node either.
+    pub(super) fn members(&self) -> Option<BTreeSet<NodeId>> {
+        let rows = |tables: &Machine| tables.nodes().map(|row| row.node).collect();
+        let members: BTreeSet<NodeId> = self.raft.look(rows);
+        Some(members).filter(|members| members.contains(&self.me))
+    }
+
+    /// Its raft directory belongs to no cluster yet.
+    pub(super) fn is_new(&self) -> bool {
+        let (voters, learners) = self.raft.members();
+        voters.is_empty() && learners.is_empty()
+    }
+
+    /// Somebody of a cluster is there.
+    pub(super) fn sees_cluster(&self) -> bool {
+        let is_of_cluster = |seen: &Seen| seen.is_alive && seen.card.cluster.is_some();
+        lock(&self.seen).values().any(is_of_cluster)
+    }
+
+    pub(super) fn name_of(&self, node: NodeId) -> CompactString {
+        match self.raft.look(|tables| tables.node(node)) {
+            Some(row) => row.name,
+            None if node == self.me => self.settings.name.clone(),
+            None => lock(&self.seen)
+                .get(&node)
+                .map(|seen| seen.name.clone())
+                .unwrap_or_default(),
+        }
+    }
+
+    /// Gossip shows a node, or its link is up.
+    pub(super) fn is_heard(&self, node: NodeId) -> bool {
+        let is_alive = lock(&self.seen)
+            .get(&node)
+            .is_some_and(|seen| seen.is_alive);
+        is_alive || self.peers.link(node).is_some()
+    }
+
+    /// For how long nothing was heard of a node, neither on its link nor by gossip, since this one leads.
+    pub(super) fn silence(&self, node: NodeId, since: Instant, now: Instant) -> Duration {
+        if self.is_heard(node) {
+            return Duration::ZERO;
+        }
+        let last = self.heard.at(node).map_or(since, |at| at.max(since));
+        now.saturating_duration_since(last)
+    }
+}

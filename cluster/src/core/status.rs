@@ -1,0 +1,181 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The cluster as this node sees it: members, leader, lease and metrics.
+
+use std::net::SocketAddr;
+use std::num::NonZeroU64;
+use std::time::Duration;
+
+use corqtt_port::kernel::boottime_ns;
+
+use super::metrics::{CoreNumbers, PeerNumbers};
+use super::not_ready::{NO_CLUSTER, NO_MAJORITY};
+use super::shared::Shared;
+use crate::entry::NodeId;
+use crate::gossip::Tags;
+use crate::machine::NodeRow;
+use crate::threads::lock;
+
+/// A member, as this node sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemberStatus {
+    /// Its row.
+    pub row: NodeRow,
+    /// It has a vote in raft.
+    pub votes: bool,
+    /// Where it gossips, while it is seen.
+    pub gossip: Option<SocketAddr>,
+    /// Where its links are, while it is seen.
+    pub links: Option<SocketAddr>,
+    /// This node has a link to it.
+    pub is_linked: bool,
+    /// What its operator calls it beside its name, while it is seen.
+    pub tags: Tags,
+}
+
+/// The cluster, as this node sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CoreStatus {
+    /// This node.
+    pub node: NodeId,
+    /// Its cluster, once there is one.
+    pub cluster: Option<NonZeroU64>,
+    /// Who leads.
+    pub leader: Option<NodeId>,
+    /// All members.
+    pub members: Vec<MemberStatus>,
+    /// The last entry that was applied here.
+    pub applied: u64,
+    /// The lease (ns of `CLOCK_BOOTTIME`).
+    pub lease_until_ns: Option<u64>,
+}
+
+impl MemberStatus {
+    /// What has become of its last start, in a word.
+    #[must_use]
+    pub const fn state(&self) -> &'static str {
+        match (self.row.is_dead, self.row.is_live) {
+            (true, _) => "dead",
+            (false, true) => "alive",
+            // its rows are not there yet
+            (false, false) => "joining",
+        }
+    }
+}
+
+impl CoreStatus {
+    /// The name of who leads.
+    #[must_use]
+    pub fn leader_name(&self) -> Option<&str> {
+        let leader = self.leader?;
+        let mut members = self.members.iter();
+        let found = members.find(|member| member.row.node == leader)?;
+        Some(&found.row.name)
+    }
+
+    /// What a member is in raft, in a word.
+    #[must_use]
+    pub fn role_of(&self, member: &MemberStatus) -> &'static str {
+        if self.leader == Some(member.row.node) {
+            "leader"
+        } else if member.votes {
+            "follower"
+        } else {
+            "learner"
+        }
+    }
+
+    /// Voters that this node reaches, itself among them, and how many there are: more than half have to reach each other.
+    #[must_use]
+    pub fn voters_reached(&self) -> (usize, usize) {
+        let voters = self.members.iter().filter(|member| member.votes);
+        let is_reached = |member: &&MemberStatus| member.is_linked || member.row.node == self.node;
+        (voters.clone().filter(is_reached).count(), voters.count())
+    }
+
+    /// The tables may be trusted now; reads the clock.
+    #[must_use]
+    pub fn is_current(&self) -> bool {
+        let now_ns = boottime_ns();
+        self.lease_until_ns
+            .is_some_and(|until_ns| until_ns > now_ns)
+    }
+}
+
+impl Shared {
+    pub(super) fn status(&self) -> CoreStatus {
+        let (voters, _) = self.raft.members();
+        let (cluster, applied, rows) = self.raft.look(|tables| {
+            let rows: Vec<NodeRow> = tables.nodes().collect();
+            (tables.cluster(), tables.applied(), rows)
+        });
+        let seen = lock(&self.seen);
+        let members = rows.into_iter().map(|row| {
+            let alive = seen.get(&row.node).filter(|seen| seen.is_alive);
+            let settings = Some(&self.settings).filter(|_| row.node == self.me);
+            let own_gossip = settings.map(|of| of.gossip_advertise.unwrap_or(of.gossip));
+            let own_links = settings.map(|of| of.links_advertise.unwrap_or(of.links));
+            let own_tags = settings.map(|of| of.tags.clone());
+            let tags = own_tags.or_else(|| alive.map(|seen| seen.card.tags.clone()));
+            MemberStatus {
+                votes: voters.contains(&row.node),
+                gossip: own_gossip.or_else(|| alive.map(|seen| seen.gossip)),
+                links: own_links.or_else(|| alive.map(|seen| seen.card.links)),
+                is_linked: self.peers.link(row.node).is_some(),
+                tags: tags.unwrap_or_default(),
+                row,
+            }
+        });
+        CoreStatus {
+            node: self.me,
+            cluster,
+            leader: self.raft.leader(),
+            members: members.collect(),
+            applied,
+            lease_until_ns: lock(&self.lease).until_ns(),
+        }
+    }
+
+    pub(super) fn obstacle(&self) -> Option<&'static str> {
+        if self.raft.leader().is_some() {
+            return None;
+        }
+        let is_lost = self.is_new() && !self.sees_cluster();
+        Some(if is_lost { NO_CLUSTER } else { NO_MAJORITY })
+    }
+
+    pub(super) fn numbers(&self) -> CoreNumbers {
+        let (mut numbers, rows) = self.raft.look(|tables| {
+            let numbers = CoreNumbers {
+                routes: tables.route_numbers(),
+                clients: tables.client_numbers(),
+                wills: tables.will_numbers(),
+                ..CoreNumbers::default()
+            };
+            (numbers, tables.nodes().collect::<Vec<NodeRow>>())
+        });
+        numbers.raft = self.raft.numbers();
+        let until_ns = lock(&self.lease).until_ns().unwrap_or(0);
+        numbers.lease = Duration::from_nanos(until_ns.saturating_sub(boottime_ns()));
+        for row in rows {
+            let (is_alive, leaves) = match lock(&self.seen).get(&row.node) {
+                _ if row.node == self.me => (true, false),
+                Some(seen) => (seen.is_alive, seen.card.leaves),
+                None => (false, false),
+            };
+            let members = &mut numbers.gossip;
+            match (is_alive, leaves) {
+                (true, _) => members.alive += 1,
+                (false, true) => members.left += 1,
+                (false, false) => members.dead += 1,
+            }
+            if row.node != self.me {
+                numbers.peers.push(PeerNumbers {
+                    name: row.name,
+                    streams: self.carrier.numbers(row.node),
+                    ..self.tally.of(row.node)
+                });
+            }
+        }
+        numbers
+    }
+}

@@ -1,0 +1,82 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Repairs what a peer lacks of the retained messages, from the result of comparing digests.
+//!
+//! One repair runs for each peer at a time.
+
+use std::sync::{Arc, Weak};
+
+use corqtt_port::copies::Difference;
+use corqtt_topics::{Parts, ShardId};
+
+use super::state::Exchange;
+use crate::entry::NodeId;
+
+/// The shard that gives a stamp, or that of its topic, has counted the message by then (ns).
+const UNCOUNTED_MAX: u64 = 10 * 1_000_000_000;
+
+impl Exchange {
+    /// Where what a peer retains was not the same: it is sent what is here. `at`: the newest stamp before the comparison.
+    /// Whether it is the same by now.
+    pub(super) fn differs(&self, peer: NodeId, at: u64, parts: Parts, members: &[NodeId]) -> bool {
+        let mut state = self.state();
+        // it may have forgotten them with its last process, while a third one is away that needs them
+        let mut tells_removals = !state.told_removals.contains(&peer);
+        let (since, left) = (state.differing)
+            .entry(peer)
+            .or_insert_with(|| (at, parts.clone()));
+        left.intersect(&parts);
+        let (since, is_equal) = (*since, left.is_empty());
+        if is_equal {
+            state.differing.remove(&peer);
+            // a shard may have given a stamp that it had not counted yet
+            let equal_at = since.saturating_sub(UNCOUNTED_MAX);
+            state.equal_at.insert(peer, equal_at);
+            let equal_at = |node| state.equal_at.get(node).copied().unwrap_or(0);
+            let passed = members.iter().map(equal_at).min();
+            // the tables may not be there yet
+            self.copies.set_passed(passed.unwrap_or(0));
+            self.compared.notify_waiters();
+        }
+        if parts.is_empty() && !tells_removals {
+            return is_equal;
+        }
+        let is_sent = |parts: &Weak<Parts>| parts.strong_count() == 0;
+        if !state.lacking.get(&peer).is_none_or(is_sent) {
+            return is_equal;
+        }
+        let Some(place) = state.lanes.get(&peer).copied() else {
+            return is_equal;
+        };
+        tells_removals &= state.told_removals.insert(peer);
+        let parts = Arc::new(parts);
+        state.lacking.insert(peer, Arc::downgrade(&parts));
+        for shard in 0..self.shards {
+            let difference = Difference {
+                lane: self.lane(place),
+                parts: parts.clone(),
+                tells_removals,
+            };
+            self.to.difference(ShardId(shard), difference);
+        }
+        is_equal
+    }
+
+    /// Over when this node has what all peers retain whose links are up.
+    pub async fn has_retained(&self) {
+        loop {
+            let compared = self.compared.notified();
+            let linked = self.copies.linked();
+            let has_all = {
+                let state = self.state();
+                let mut peers = state.lanes.iter();
+                peers.all(|(peer, place)| {
+                    linked & self.lane(*place).bit() == 0 || state.equal_at.contains_key(peer)
+                })
+            };
+            if has_all {
+                return;
+            }
+            compared.await;
+        }
+    }
+}

@@ -1,0 +1,27 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Connects this node's shards with the cluster: subscriptions go to the tables, publishes to peers, and acks come back.
+//!
+//! ```text
+//!  shard ─ interest ─► OwnRoutes ─► deltas ─► tables            settled ─► mark
+//!  shard ─ publish ──► wire ─► Stream (per node and shard) ─►   Mark ────► mark
+//!  tables ─ Route ───► interest ─┐
+//!  node ── Stream ─► wire ───────┴► Merge (per node and shard) ─► batch    mark ─► applied index, or the stream's mark
+//! ```
+//!
+//! Lanes are numbered as shards number them: the shards of this node, the tables, the other nodes.
+
+mod anti_entropy;
+mod carried;
+mod intake;
+mod merge;
+mod routes;
+mod shards;
+mod source;
+mod state;
+mod streams;
+
+pub use carried::Carried;
+pub use intake::Intake;
+pub use merge::{Marked, Merge};
+pub use shards::Shards;
+pub use state::Exchange;

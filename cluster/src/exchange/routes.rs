@@ -1,0 +1,163 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Turns the shards' subscriptions into this node's routes, and other nodes' routes into interest for the shards.
+//!
+//! A shard's interest is acknowledged only when the change is settled in the cluster.
+
+use std::collections::BTreeMap;
+
+use corqtt_port::routes::{Batch, Item};
+use corqtt_topics::{Interest, ShardId, Want as ShardWant};
+
+use super::state::{Exchange, Origin, all_done, applied};
+use crate::entry::{Delta, Want};
+use crate::machine::Output;
+
+impl Exchange {
+    /// A shard tells the tables' lane what it wants: what the node says of it, with `push`, which gives the ticket of the
+    /// last one (see [`crate::Proposer::push`]). It is called under a lock, so that tickets are in order.
+    pub fn interest(&self, batch: &Batch, push: impl FnOnce(Vec<Delta>) -> u64) {
+        let mut state = self.state();
+        let shard = batch.from.0;
+        let deltas: Vec<Delta> = batch
+            .items
+            .iter()
+            .filter_map(|item| match item {
+                Item::Interest(interest) => {
+                    let want = node_want(interest.want);
+                    state.own.set(shard, &interest.filter, want)
+                }
+                Item::Publish(_) | Item::Retain(..) => None,
+            })
+            .collect();
+        if !deltas.is_empty() {
+            state.ticket = push(deltas);
+        }
+        let last = batch.first + batch.items.len() as u64 - 1;
+        let (ticket, settled) = (state.ticket, state.settled);
+        state.settling[usize::from(shard)].push_back((last, ticket));
+        drop(state);
+        // where nothing changed it may be settled already
+        if ticket <= settled {
+            self.settled(settled);
+        }
+    }
+
+    /// All of this node's routes.
+    #[must_use]
+    pub fn routes(&self) -> Vec<Delta> {
+        self.state().own.all().collect()
+    }
+
+    /// The tables' lane is done with what was pushed up to this ticket.
+    pub fn settled(&self, ticket: u64) {
+        let mut marks = Vec::new();
+        let mut state = self.state();
+        state.settled = state.settled.max(ticket);
+        for (shard, settling) in (0..).zip(&mut state.settling) {
+            let mut upto = None;
+            while let Some((item, _)) = settling.front().filter(|(_, of)| *of <= ticket) {
+                upto = Some(*item);
+                settling.pop_front();
+            }
+            marks.extend(upto.map(|upto| (ShardId(shard), upto)));
+        }
+        drop(state);
+        for (shard, upto) in marks {
+            self.to.mark(shard, all_done(ShardId(self.shards), upto));
+        }
+    }
+
+    /// An entry was applied: the shards are told what other nodes want. Up to which index all shards have applied all.
+    pub fn apply(&self, index: u64, outputs: &[Output]) -> u64 {
+        let mut state = self.state();
+        state.index = index;
+        let mut interests: BTreeMap<u8, Vec<Interest>> = BTreeMap::new();
+        for output in outputs {
+            if let Output::Route { node, filter, want } = output {
+                let Some(place) = self.place(&mut state, *node) else {
+                    log::error!(nodes = self.nodes; "there are more nodes than lanes for them: what another one wants is not known here");
+                    continue;
+                };
+                let filter = filter.clone();
+                let want = shard_want(&filter, *want);
+                interests
+                    .entry(place)
+                    .or_default()
+                    .push(Interest { filter, want });
+            }
+        }
+        for (place, interests) in interests {
+            for shard in 0..self.shards {
+                let lane = self.lane(place);
+                let Some(node) = &mut state.nodes[usize::from(place)] else {
+                    continue;
+                };
+                let inbound = &mut node.inbound[usize::from(shard)];
+                let count = interests.len() as u32;
+                let of_source = inbound.of_tables + 1;
+                let first = inbound.merge.push(Origin::Tables, of_source, count);
+                inbound.of_tables += u64::from(count);
+                inbound.applying.push_back((inbound.of_tables, index));
+                *state.applying.entry(index).or_default() += 1;
+                let batch = Batch {
+                    items: interests.iter().cloned().map(Item::Interest).collect(),
+                    is_awaited: true,
+                    ..Batch::new(lane, first)
+                };
+                self.to.batch(ShardId(shard), batch);
+            }
+        }
+        for output in outputs {
+            if let Output::Removed { node } = output {
+                self.remove(&mut state, *node);
+            }
+        }
+        applied(&state)
+    }
+}
+
+/// What the cluster is told of what a shard wants.
+fn node_want(want: ShardWant) -> Option<Want> {
+    match want {
+        ShardWant::Plain { any, persistent } => any.then_some(Want::Plain { persistent }),
+        ShardWant::Group {
+            online,
+            offline,
+            persistent,
+        } => (online > 0 || offline > 0).then_some(Want::Group {
+            clean: if persistent { 0 } else { online },
+            kept: if persistent { online } else { 0 },
+            offline,
+            persistent,
+        }),
+    }
+}
+
+/// What a shard is told of what another node wants.
+fn shard_want(filter: &str, want: Option<Want>) -> ShardWant {
+    match want {
+        Some(Want::Plain { persistent }) => ShardWant::Plain {
+            any: true,
+            persistent,
+        },
+        Some(Want::Group {
+            clean,
+            kept,
+            offline,
+            persistent,
+        }) => ShardWant::Group {
+            online: clean.saturating_add(kept),
+            offline,
+            persistent,
+        },
+        None if filter.starts_with(corqtt_codec::SHARE_PREFIX) => ShardWant::Group {
+            online: 0,
+            offline: 0,
+            persistent: false,
+        },
+        None => ShardWant::Plain {
+            any: false,
+            persistent: false,
+        },
+    }
+}

@@ -1,0 +1,114 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The receiving end of one stream of a peer's shard.
+//!
+//! A frame counts as received only after it was decoded, because the peer never sends a received frame again.
+
+use std::sync::{Mutex, MutexGuard};
+
+use corqtt_port::routes::Batch;
+use corqtt_quic::{Frame, Incoming, MarkSender, OutOfOrder};
+use corqtt_topics::ShardId;
+use corqtt_wire::{InvalidWire, decode_publishes};
+
+use super::intake::Intake;
+use crate::entry::NodeId;
+use crate::threads::lock;
+
+/// The verdict of an entry that was refused.
+const REFUSED: u8 = 1;
+
+/// A stream of a peer's shard; it outlives the links that carry it.
+#[derive(Debug)]
+pub(super) struct Source {
+    pub(super) peer: NodeId,
+    /// As its sender names it.
+    pub(super) stream: u64,
+    pub(super) of_shard: u8,
+    pub(super) state: Mutex<Arriving>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Arriving {
+    pub(super) incoming: Incoming,
+    /// Which link carries it: what still comes over an earlier one is not for it.
+    pub(super) link: u64,
+    pub(super) marks: Option<MarkSender>,
+    pub(super) done: u64,
+    pub(super) kept: u64,
+}
+
+/// Why a frame does not count as received.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum NotReceived {
+    Gap(OutOfOrder),
+    Unreadable(InvalidWire),
+    /// Not before this node knows what became of its sessions up to that index.
+    Early(u64),
+}
+
+impl Arriving {
+    /// The messages of a frame that did not come before, if there are any. They are read first: what counts as received is
+    /// acknowledged with what comes behind it, and never sent again.
+    pub(super) fn receive(
+        &mut self,
+        frame: &Frame,
+        ahead_ms: i64,
+        intake: &Intake,
+    ) -> Result<Option<Batch>, NotReceived> {
+        let known = self.incoming.known(frame).map_err(NotReceived::Gap)?;
+        let (count, first) = (frame.count, frame.first);
+        let read = || decode_publishes(&frame.body, count, first, known, ShardId(0), ahead_ms);
+        let batch = (known < count).then(read).transpose();
+        let mut batch = batch.map_err(NotReceived::Unreadable)?;
+        if let Some(batch) = &mut batch {
+            intake.confine_repeats(batch, frame.applied);
+        }
+        if let Some(index) = batch.as_ref().and_then(|batch| intake.holds(batch)) {
+            return Err(NotReceived::Early(index));
+        }
+        self.incoming
+            .handle_frame(frame)
+            .map_err(NotReceived::Gap)?;
+        Ok(batch)
+    }
+}
+
+impl Source {
+    pub(super) fn state(&self) -> MutexGuard<'_, Arriving> {
+        lock(&self.state)
+    }
+
+    pub(super) fn marked(&self, done: u64, kept: u64, refused: &[u64]) {
+        let mut state = self.state();
+        state.done = state.done.max(done);
+        state.kept = state.kept.max(kept);
+        let verdicts: Vec<(u64, u8)> = refused.iter().map(|entry| (*entry, REFUSED)).collect();
+        let (done, kept) = (state.done, state.kept);
+        state.incoming.finish(done, kept, &verdicts);
+        if let Some(marks) = &state.marks {
+            marks.mark(done, kept, &verdicts);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    #[test]
+    fn messages_that_cannot_be_read_are_not_received() {
+        let mut arriving = Arriving::default();
+        let frame = Frame {
+            first: 1,
+            count: 1,
+            applied: 0,
+            kept: 0,
+            body: Bytes::from_static(b"?"),
+        };
+        let received = arriving.receive(&frame, 0, &Intake::default()).map(|_| ());
+        assert_eq!(received, Err(NotReceived::Unreadable(InvalidWire::Count)));
+        assert_eq!(arriving.incoming.received(), 0);
+    }
+}

@@ -1,0 +1,12 @@
+// SPDX-License-Identifier: Apache-2.0
+//! This node's own record of the rows that it announces: its clients, routes and wills.
+//!
+//! Each record is a plain value. It returns the deltas to announce, and does no I/O.
+
+mod clients;
+mod routes;
+mod wills;
+
+pub use clients::{OwnClients, Way, Wish};
+pub use routes::OwnRoutes;
+pub use wills::OwnWills;
