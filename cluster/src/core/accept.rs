@@ -176,8 +176,7 @@ impl Answering {
             }
             HAND_OVER => {
                 let hand_overs = self.shared.hand_overs.get()?.upgrade()?;
-                let answer = hand_overs.answer(from, network::read(rest).ok()?).await;
-                Some(network::written(&answer))
+                hand_overs.respond(from, rest).await
             }
             REFERENCE => Some(network::written(&self.shared.reference())),
             DRAIN => {

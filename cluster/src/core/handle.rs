@@ -3,7 +3,7 @@
 
 use std::fmt;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -12,12 +12,11 @@ use tokio::task::AbortHandle;
 
 use super::announce::{Pushed, held_bytes};
 use super::metrics::{CoreNumbers, StatisticsAsked};
-use super::requests;
+use super::requests::{self, HandOverService};
 use super::shared::{Shared, TRY_MAX};
 use super::status::CoreStatus;
 use crate::batch::ClientEntry;
 use crate::entry::{Boot, Delta, Entry, NodeId};
-use crate::handover::HandOvers;
 use crate::level::ProtocolLevel;
 use crate::machine::{Answer, ClientRow, Machine};
 use crate::raft::{Agreed, AskError, BatchError, Peers, RaftFailure};
@@ -130,8 +129,8 @@ impl Proposer {
     }
 
     /// From now on peers are answered about hand-overs.
-    pub(crate) fn answer_with(&self, hand_overs: &Arc<HandOvers>) {
-        let _ = self.shared.hand_overs.set(Arc::downgrade(hand_overs));
+    pub(crate) fn answer_with(&self, hand_overs: Weak<dyn HandOverService>) {
+        let _ = self.shared.hand_overs.set(hand_overs);
     }
 
     /// Whether the tables say that a client id is banned.

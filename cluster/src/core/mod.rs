@@ -45,7 +45,7 @@ pub use handle::Proposer;
 pub use metrics::{CoreNumbers, GossipNumbers, PeerNumbers, StatisticsAsked};
 pub use node::{Farewell, Opened, begin};
 pub use recovery::Recovery;
-pub(crate) use requests::HAND_OVER;
+pub(crate) use requests::{HAND_OVER, HandOverService};
 pub use settings::{Bootstrap, CoreError, CoreSettings, Credentials};
 pub use status::{CoreStatus, MemberStatus};
 pub use surroundings::{Change, Gossiping, OnApplied, Presence, Surroundings};

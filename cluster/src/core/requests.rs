@@ -3,9 +3,11 @@
 //!
 //! The numbers are part of the wire format. `accept.rs` answers the requests.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use compact_str::CompactString;
+use futures_util::future::BoxFuture;
 
 use crate::entry::NodeId;
 use crate::raft::{Agreed, AskError, Peers, RaftFailure};
@@ -30,6 +32,12 @@ pub(super) const STATISTICS: u8 = 20;
 pub(super) const REFERENCE: u8 = 32;
 /// Orders a node to send its clients away, or to take some again.
 pub(super) const DRAIN: u8 = 33;
+
+/// Answers [`HAND_OVER`] requests, whose contents the core does not know.
+pub(crate) trait HandOverService: Send + Sync {
+    /// The encoded response to a peer's request. `None`: the request cannot be decoded.
+    fn respond(self: Arc<Self>, peer: NodeId, request: &[u8]) -> BoxFuture<'_, Option<Vec<u8>>>;
+}
 
 /// Waits until a member's shards have applied an index; what it had sent to this node by then. `None`: it does not say so.
 pub(crate) async fn ask_applied(peers: &Peers, member: NodeId, index: u64) -> Option<Vec<u64>> {

@@ -18,11 +18,11 @@ use super::dial::Heard;
 use super::event::{CoreEvent, OnEvent};
 use super::hello::Greeting;
 use super::metrics::{Statistics, Tally};
+use super::requests::HandOverService;
 use super::settings::CoreSettings;
 use crate::carrier::Carrier;
 use crate::entry::NodeId;
 use crate::gossip::Card;
-use crate::handover::HandOvers;
 use crate::lease::Lease;
 use crate::machine::Machine;
 use crate::raft::{Batcher, Peers, RaftNode};
@@ -52,7 +52,7 @@ pub(super) struct Shared {
     pub(super) tally: Tally,
     pub(super) statistics: Statistics,
     /// Who answers what peers ask about hand-overs.
-    pub(super) hand_overs: OnceLock<Weak<HandOvers>>,
+    pub(super) hand_overs: OnceLock<Weak<dyn HandOverService>>,
     pub(super) reception: watch::Sender<Reception>,
     pub(super) seen: Mutex<BTreeMap<NodeId, Seen>>,
     pub(super) lease: Arc<Mutex<Lease>>,

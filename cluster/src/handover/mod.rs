@@ -32,19 +32,19 @@ use corqtt_port::calendar::Calendar;
 use corqtt_port::claims::{Lease, Told};
 use corqtt_port::estate::Estates;
 use corqtt_port::handover::{Ask, Left, Reply, Step};
-use futures_util::future::join_all;
+use futures_util::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::batch::ClientEntry;
-use crate::core::{HAND_OVER, Proposer};
+use crate::core::{HAND_OVER, HandOverService, Proposer};
 use crate::entry::{NodeId, Stage};
 use crate::exchange::Exchange;
 use crate::level::ProtocolLevel;
 use crate::machine::{Answer, Machine, Move};
 use crate::own::{OwnClients, OwnWills};
-use crate::raft::Agreed;
+use crate::raft::{Agreed, network};
 use crate::threads::lock;
 
 /// Sessions that come to a node at a time, or that it gives away when it leaves.
@@ -196,6 +196,15 @@ impl fmt::Display for Hindrance {
 
 type Outcome<T> = Result<T, Hindrance>;
 
+impl HandOverService for HandOvers {
+    fn respond(self: Arc<Self>, peer: NodeId, request: &[u8]) -> BoxFuture<'_, Option<Vec<u8>>> {
+        Box::pin(async move {
+            let response = self.answer(peer, network::read(request).ok()?).await;
+            Some(network::written(&response))
+        })
+    }
+}
+
 impl HandOvers {
     /// Begins to answer peers, and to tidy up.
     #[must_use]
@@ -215,7 +224,7 @@ impl HandOvers {
             estates: Mutex::default(),
             estates_turn: tokio::sync::Mutex::default(),
         });
-        proposer.answer_with(&hand_overs);
+        proposer.answer_with(Arc::<Self>::downgrade(&hand_overs));
         proposer.spawn(hand_overs.clone().tend());
         proposer.spawn(hand_overs.clone().keep_tidy());
         if let Some(estates) = hand_overs.holder.estates.clone() {
@@ -258,11 +267,7 @@ impl HandOvers {
         }
     }
 
-    pub(crate) async fn answer(
-        self: &Arc<Self>,
-        peer: NodeId,
-        question: Question,
-    ) -> Outcome<Response> {
+    async fn answer(self: &Arc<Self>, peer: NodeId, question: Question) -> Outcome<Response> {
         let answering = async {
             match question {
                 Question::Filters { client_id, began } => self.give_filters(client_id, began).await,
