@@ -33,8 +33,8 @@ const PART_BYTES_MAX: usize = 64 << 10;
 /// Deltas, with the ticket of the last of them.
 pub(super) type Pushed = (u64, Vec<Delta>);
 
-/// Says this node's rows, as long as it is a member.
-pub(super) struct Saying {
+/// Announces this node's rows, as long as it is a member.
+pub(super) struct Announcer {
     pub(super) shared: Arc<Shared>,
     pub(super) birth: Arc<Mutex<Birth>>,
     pub(super) died: watch::Receiver<Boot>,
@@ -59,7 +59,7 @@ enum Over {
     Stopped,
 }
 
-impl Saying {
+impl Announcer {
     pub(super) async fn run(self) {
         let shared = self.shared.clone();
         let out = tokio::select! {
@@ -80,7 +80,7 @@ impl Saying {
             return Some(cause);
         }
         loop {
-            match self.say().await {
+            match self.announce().await {
                 Over::Stopped => return None,
                 Over::Removed => return Some(self.shared.removed()),
                 Over::Dead => {
@@ -103,7 +103,7 @@ impl Saying {
     }
 
     /// All rows, and then what changes, until the start is over.
-    async fn say(&mut self) -> Over {
+    async fn announce(&mut self) -> Over {
         let boot = self.boot();
         if let Err(over) = self.catch_up().await {
             return over;

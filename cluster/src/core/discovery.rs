@@ -18,7 +18,7 @@ use super::dial::{Dialler, Dialling};
 use super::event::CoreEvent;
 use super::leader::LEAD_PERIOD;
 use super::not_ready::Unjoined;
-use super::peer_cache::Places;
+use super::peer_cache::PeerCache;
 use super::shared::{Seen, Shared};
 use super::strangers::{Door, Strangers};
 use super::surroundings::Presence;
@@ -148,11 +148,11 @@ impl Shared {
     pub(super) async fn tend(self: Arc<Self>, gossip: Arc<dyn Presence>) {
         let began = Instant::now();
         let mut unjoined = Unjoined::default();
-        let places = Places::read(&self.settings.directory);
+        let cache = PeerCache::read(&self.settings.directory);
         loop {
             let is_back = self.raft.leader().is_none() || began.elapsed() < BACK_WITHIN;
             let seeds = self.settings.seeds.iter().cloned();
-            let known = self.known(&places, is_back);
+            let known = self.known(&cache, is_back);
             let wanted = seeds.chain(known).collect();
             let not_joined = gossip.join(wanted, is_back).await;
             for (place, cause) in unjoined.news(not_joined) {
@@ -164,11 +164,11 @@ impl Shared {
 
     /// The next start finds the members where they were seen last.
     pub(super) async fn remember(self: Arc<Self>) {
-        let mut places = Places::read(&self.settings.directory);
+        let mut cache = PeerCache::read(&self.settings.directory);
         loop {
-            if self.raft.leader().is_some() && self.has_moved(&mut places) {
-                let places = places.clone();
-                if let Err(error) = aside(move || places.write()).await {
+            if self.raft.leader().is_some() && self.has_moved(&mut cache) {
+                let cache = cache.clone();
+                if let Err(error) = aside(move || cache.write()).await {
                     log::warn!(error:% = error; "the raft directory cannot be written: the next start needs a seed");
                 }
             }
@@ -177,7 +177,7 @@ impl Shared {
     }
 
     /// Some member is seen elsewhere than before, or for the first time.
-    fn has_moved(&self, places: &mut Places) -> bool {
+    fn has_moved(&self, cache: &mut PeerCache) -> bool {
         let others = |tables: &Machine| {
             let others = tables.nodes().filter(|row| row.node != self.me);
             others.map(|row| row.node).collect::<BTreeSet<_>>()
@@ -185,18 +185,18 @@ impl Shared {
         let members = self.raft.look(others);
         let seen = lock(&self.seen);
         let alive = seen.iter().filter(|(_, seen)| seen.is_alive);
-        places.handle_seen(alive.map(|(node, seen)| (*node, seen.gossip)), &members)
+        cache.handle_seen(alive.map(|(node, seen)| (*node, seen.gossip)), &members)
     }
 
     /// Where members were that nobody sees alive, and have not said goodbye; with `all` the others too.
-    fn known(&self, places: &Places, all: bool) -> Vec<String> {
+    fn known(&self, cache: &PeerCache, all: bool) -> Vec<String> {
         let members = self.members();
         let is_member = |node: &NodeId| members.as_ref().is_none_or(|of| of.contains(node));
         let seen = lock(&self.seen);
         let silent = seen.iter().filter(|(node, seen)| {
             all && seen.is_alive || !seen.is_alive && !seen.card.leaves && is_member(node)
         });
-        let unseen = places.iter();
+        let unseen = cache.iter();
         let unseen = unseen.filter(|(node, _)| !seen.contains_key(node) && is_member(node));
         let all = silent.map(|(_, seen)| seen.gossip);
         let all = all.chain(unseen.map(|(_, address)| address));

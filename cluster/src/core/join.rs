@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::announce::Saying;
+use super::announce::Announcer;
 use super::birth;
 use super::requests;
 use super::settings::Bootstrap;
@@ -21,7 +21,7 @@ use crate::threads::lock;
 /// A founder asks the seeds for so long whether there is a cluster already.
 const ASK_SEEDS: Duration = Duration::from_secs(5);
 
-impl Saying {
+impl Announcer {
     /// Founds, joins, or is a member already.
     pub(super) async fn become_member(&self) -> Result<(), String> {
         let shared = &self.shared;

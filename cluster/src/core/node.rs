@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::accept::{self, Answering};
-use super::announce::{Pushed, Saying};
+use super::announce::{Announcer, Pushed};
 use super::birth::Birth;
 use super::dial::Heard;
 use super::event::{CoreEvent, OnEvent, OwnRows, Provide};
@@ -285,7 +285,7 @@ impl Opened {
         tasks.spawn(shared.clone().follow_shards());
         tasks.spawn(shared.clone().lead());
         tasks.spawn(shared.clone().settle(to_settle));
-        let rows = Saying {
+        let rows = Announcer {
             shared: shared.clone(),
             birth: birth.clone(),
             died,
@@ -296,7 +296,7 @@ impl Opened {
             provide: Mutex::new(provide),
             gossip: gossip.clone(),
         };
-        let saying = tasks.spawn(rows.run());
+        let announcing = tasks.spawn(rows.run());
         // whoever dropped it has no more use for this either
         let farewell = stopped.await.unwrap_or(Farewell::Stays);
         let is_led = || shared.is_member() && shared.raft.leader().is_some();
@@ -309,7 +309,7 @@ impl Opened {
             let _ = timeout(GOODBYE_MAX, said.wait_for(is_said)).await;
         }
         // others need not find out by themselves; and nothing begins again because of it
-        saying.abort();
+        announcing.abort();
         let boot = lock(&birth).boot;
         if let Farewell::Leaves(within) = farewell {
             match shared.leave(within).await {

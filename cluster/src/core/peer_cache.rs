@@ -12,12 +12,12 @@ use crate::entry::NodeId;
 
 /// By member.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Places {
+pub(super) struct PeerCache {
     path: PathBuf,
     known: BTreeMap<NodeId, SocketAddr>,
 }
 
-impl Places {
+impl PeerCache {
     /// Those of the last process; none where they cannot be read.
     pub(super) fn read(directory: &Path) -> Self {
         let path = directory.join("members");
@@ -70,18 +70,18 @@ mod tests {
         let node = |id| NodeId::new(id).expect("it is not 0");
         let at = |port| SocketAddr::from(([127, 0, 0, 1], port));
         let directory = crate::testing::Directory::new();
-        let mut places = Places::read(directory.path());
+        let mut places = PeerCache::read(directory.path());
         let members = BTreeSet::from([node(1), node(2)]);
         let seen = [(node(1), at(1)), (node(2), at(2)), (node(3), at(3))];
         assert!(places.handle_seen(seen, &members));
         assert!(!places.handle_seen([(node(1), at(1))], &members));
         assert!(places.handle_seen([(node(1), at(4))], &members));
         places.write().expect("it is written");
-        let mut again = Places::read(directory.path());
+        let mut again = PeerCache::read(directory.path());
         assert_eq!(again, places);
         assert!(again.iter().eq([(node(1), at(4)), (node(2), at(2))]));
         assert!(again.handle_seen([], &BTreeSet::from([node(1)])));
         fs::write(directory.path().join("members"), "x\n1 2\n0 127.0.0.1:1\n").expect("a file");
-        assert_eq!(Places::read(directory.path()).iter().count(), 0);
+        assert_eq!(PeerCache::read(directory.path()).iter().count(), 0);
     }
 }
