@@ -20,6 +20,7 @@ mod handover;
 mod lease;
 mod level;
 mod machine;
+mod member;
 mod own;
 mod raft;
 #[cfg(test)]
@@ -53,6 +54,7 @@ pub use machine::{
     Answer, Census, ClientRow, InvalidSnapshot, Kind, MEMBERS_MAX, Machine, NodeRow, Output,
     Refusal, TableNumbers, Verdict,
 };
+pub use member::{Mailboxes, Member, MemberSettings};
 pub use own::{OwnClients, OwnRoutes, OwnWills, Way, Wish};
 pub use raft::{
     Agreed, Applied, AskError, BatchError, Consensus, Deciding, InvalidQuestion, Peers,

@@ -16,7 +16,7 @@ use corqtt_port::doubles::Dice;
 use tokio::sync::oneshot;
 
 use super::BoxFuture;
-use crate::cluster::lock;
+use crate::simulation::lock;
 
 /// How long it takes to agree on something, and to say that a leader leads (ms).
 const AGREE_MS: u64 = 15;

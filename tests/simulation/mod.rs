@@ -34,8 +34,8 @@ use std::cell::Cell;
 use std::io::Write;
 use std::pin::Pin;
 use std::process::{Command, ExitCode, Output};
-use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use argh::FromArgs;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -281,4 +281,9 @@ impl log::Log for Log {
     }
 
     fn flush(&self) {}
+}
+
+pub(crate) fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
+    // a panic ends the run
+    of.lock().unwrap_or_else(PoisonError::into_inner)
 }

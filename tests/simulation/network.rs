@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use corqtt_port::doubles::Dice;
 
 use super::node::node_at;
-use crate::cluster::lock;
+use crate::simulation::lock;
 
 /// Somebody's words to somebody.
 #[derive(Debug)]

@@ -28,11 +28,11 @@ use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
-use super::BoxFuture;
 use super::consensus::{Log, Part, Reach};
 use super::network::Outbox;
 use super::presence::Board;
-use crate::cluster::{self, Lanes, Member, lock};
+use super::{BoxFuture, lock};
+use crate::cluster::{self, Lanes};
 use crate::settings::{ListenerSettings, ListenerSocket, Settings};
 use crate::store::simulated::{Disk, Disks, Writing};
 use crate::wiring;
@@ -515,11 +515,11 @@ async fn join(
         cpu: None,
         estates: node.disks.clone().map(|disks| disks as _),
     };
-    let member = Member::new(of_node, &lanes, of_cluster.link_stall, tell)?;
+    let member = cluster::member(of_node, &lanes, of_cluster, tell)?;
     let (rows, ear, carrier) = (member.rows(), member.ear(), member.carrier());
     let opened = corqtt_cluster::begin(core, rows, ear, carrier, around).await?;
     let proposer = opened.proposer();
-    member.attend(&proposer, lanes, of_cluster);
+    cluster::attend(&member, &proposer, lanes, config.shards.into());
     Ok((opened, proposer))
 }
 

@@ -12,7 +12,7 @@ use corqtt_port::doubles::Dice;
 use tokio::sync::mpsc;
 
 use super::BoxFuture;
-use crate::cluster::lock;
+use crate::simulation::lock;
 
 /// How long news take (ms), and how long it takes to miss somebody.
 const SEEN_MS: u64 = 300;

@@ -20,8 +20,8 @@ use super::engine::{Each, Engine, EngineError, Result, Row, Table};
 use super::estate::Inherited;
 use super::lock::Former;
 use super::writer::{Handle, Parts, Tell, ToWriter, Writer};
-use crate::cluster::lock;
 use crate::numbers::Lasting;
+use crate::simulation::lock;
 use crate::wiring;
 
 /// The commits of a process take up to one of these (ms), and now and then much longer.

@@ -7,16 +7,19 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use corqtt_cluster::{
-    Agreed, Answer, BatchError, Claim, ClientEntry, Delta, Proposer, ProtocolLevel, Verdict, Way,
-    Wish,
-};
 use corqtt_port::claims::{self, Told};
 use corqtt_port::kernel::wall_ms;
-use corqtt_shards::ToShard;
 use tokio::time::{Instant, sleep};
 
-use super::{Member, RETRY, lock};
+use super::{Member, RETRY};
+use crate::batch::ClientEntry;
+use crate::core::Proposer;
+use crate::entry::{Claim, Delta};
+use crate::level::ProtocolLevel;
+use crate::machine::{Answer, Verdict};
+use crate::own::{Way, Wish};
+use crate::raft::{Agreed, BatchError};
+use crate::threads::lock;
 
 impl Member {
     pub(super) fn claim(self: &Arc<Self>, proposer: &Proposer, asked: claims::Claim) {
@@ -171,6 +174,6 @@ impl Member {
             client_id: asked.client_id.clone(),
             verdict,
         };
-        self.inboxes[usize::from(asked.shard.0)].push(ToShard::Told(told));
+        self.mailboxes.tell(asked.shard, told);
     }
 }

@@ -4,12 +4,15 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use corqtt_cluster::{Proposer, Will, WillId, decode_will, is_deferred};
 use corqtt_port::claims::Told;
 use corqtt_port::routes::Serial;
+use corqtt_wire::{decode_will, is_deferred};
 use tokio::time::{Instant, sleep};
 
-use super::{Member, RETRY, lock};
+use super::{Member, RETRY};
+use crate::core::Proposer;
+use crate::entry::{Will, WillId};
+use crate::threads::lock;
 
 /// Between two looks for a client that was sent away.
 const LOOK_PERIOD: Duration = Duration::from_secs(1);

@@ -1,0 +1,26 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Proposes bans of client ids, and their end.
+//!
+//! A shard always hears an answer: the applied entry, or the state of the tables if the proposal failed.
+
+use corqtt_port::claims::Told;
+
+use super::Member;
+use crate::batch::ClientEntry;
+use crate::core::Proposer;
+
+impl Member {
+    /// Proposes a ban, or its end; all nodes hear of it when it is applied.
+    pub(super) async fn ban(&self, proposer: &Proposer, client_id: &str, banned: bool) {
+        let entry = ClientEntry::Ban {
+            client_id: client_id.into(),
+            is_banned: banned,
+        };
+        let proposing = proposer.propose_batched(entry, self.queued_max(), self.claim_max);
+        if let Err(error) = proposing.await {
+            log::warn!(client = client_id, banned = banned, error:% = error; "a ban was not agreed on in time");
+            let banned = proposer.is_banned(client_id);
+            self.tell(client_id, |client_id| Told::Ban { client_id, banned });
+        }
+    }
+}

@@ -1,0 +1,166 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Passes the cluster's events on to the shards.
+//!
+//! The shards get an entry's routes before its other effects, and hear of stranded sessions before the lease is extended.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use corqtt_port::claims::Told;
+use corqtt_port::handover::Fate;
+use corqtt_port::kernel::boottime_ns;
+use corqtt_topics::ShardId;
+
+use super::Member;
+use crate::core::CoreEvent;
+use crate::entry::Boot;
+use crate::machine::Output;
+use crate::threads::lock;
+
+impl Member {
+    pub(super) fn handle_event(self: &Arc<Self>, event: CoreEvent) {
+        match event {
+            CoreEvent::Begun { boot, ended } => {
+                // its death may have been in a snapshot, which has only what is alive
+                let before = lock(&self.clients).boot();
+                if let Some(before) = before.filter(|before| *before != boot) {
+                    self.is_dead(before);
+                }
+                lock(&self.clients).begin(boot);
+                self.exchange.intake().handle_begun(self.lease.applied());
+                self.exchange.intake().set_informed(true);
+                for (client_id, epoch, fate) in ended {
+                    self.end_session(&client_id, epoch, fate);
+                }
+                if let Some(hand_overs) = self.hand_overs.get() {
+                    // nobody needs to know what is left
+                    drop(hand_overs.tidy());
+                }
+            }
+            CoreEvent::Applied(applied) => {
+                let index = self.exchange.apply(applied.index, &applied.outputs);
+                // behind it, so that wills go to whoever wants them since
+                for output in &applied.outputs {
+                    self.handle_output(output);
+                }
+                self.has_applied(index);
+            }
+            // after a stop, the first one of a new start may be over already
+            CoreEvent::Lease(until_ns) if until_ns > boottime_ns() => {
+                self.hand_on_stranded();
+                self.lease.extend(until_ns);
+                self.may_open();
+            }
+            CoreEvent::Settled(ticket) => {
+                lock(&self.wills).handle_settled(ticket);
+                self.exchange.settled(ticket);
+            }
+            CoreEvent::Directions(directions) => {
+                for shard in 0..self.shards {
+                    self.mailboxes.direct(ShardId(shard), directions.clone());
+                }
+            }
+            CoreEvent::Out(why) => {
+                log::error!("the broker stops, because this node is not in the cluster: {why}");
+                lock(&self.waiting).tell = None;
+                self.is_out.store(true, Ordering::Release);
+                (self.stop_broker)();
+            }
+            _ => {}
+        }
+    }
+
+    fn handle_output(self: &Arc<Self>, output: &Output) {
+        match output {
+            Output::Taken {
+                client_id,
+                boot,
+                connection,
+            } => {
+                let number = *connection;
+                if lock(&self.clients).boot() == Some(*boot) {
+                    self.tell(client_id, |client_id| Told::Taken { client_id, number });
+                }
+            }
+            // what the log says of former starts is looked up when this one begins
+            Output::Ended {
+                client_id,
+                epoch,
+                fate,
+            } if lock(&self.clients).boot().is_some() => {
+                self.end_session(client_id, *epoch, *fate);
+            }
+            Output::Fresh { client_id, epoch } if lock(&self.clients).boot().is_some() => {
+                let epoch = *epoch;
+                self.tell(client_id, |client_id| Told::Fresh { client_id, epoch });
+            }
+            Output::WillDue {
+                boot,
+                id,
+                client_id,
+                will,
+            } if lock(&self.clients).boot() == Some(*boot) => {
+                self.will_is_due(*id, client_id, will);
+            }
+            Output::WillVoid { id } => lock(&self.wills).is_void(*id),
+            Output::Died { boot } => self.is_dead(*boot),
+            Output::Ban {
+                client_id,
+                is_banned,
+            } => {
+                let banned = *is_banned;
+                self.tell(client_id, |client_id| Told::Ban { client_id, banned });
+            }
+            _ => {}
+        }
+    }
+
+    fn end_session(&self, client_id: &str, epoch: u64, fate: Fate) {
+        if fate == Fate::Stranded && !self.lease.is_current() {
+            self.exchange.intake().set_informed(false);
+            return lock(&self.stranded).push((client_id.into(), epoch));
+        }
+        self.tell(client_id, |client_id| Told::Ended {
+            client_id,
+            epoch,
+            fate,
+        });
+    }
+
+    /// This node has caught up: the shards hear what waited for that, before they or its peers go on.
+    fn hand_on_stranded(&self) {
+        let fate = Fate::Stranded;
+        for (client_id, epoch) in std::mem::take(&mut *lock(&self.stranded)) {
+            self.tell(&client_id, |client_id| Told::Ended {
+                client_id,
+                epoch,
+                fate,
+            });
+        }
+        self.exchange.intake().set_informed(true);
+    }
+
+    /// The cluster took a start of this node for dead.
+    fn is_dead(&self, boot: Boot) {
+        let mut clients = lock(&self.clients);
+        if clients.boot() == Some(boot) {
+            if !self.is_stopping.load(Ordering::Relaxed) {
+                log::error!("the cluster took this node for dead: its clients have to come again");
+            }
+            // nobody waits any more until this node has applied something
+            self.lease.revoke();
+            // its next start looks up what became of its sessions
+            self.exchange.intake().set_informed(false);
+            lock(&self.stranded).clear();
+            let number = clients.end();
+            let mut wills = vec![Vec::new(); usize::from(self.shards)];
+            for client_id in lock(&self.wills).end() {
+                wills[(self.owner)(&client_id)].push(client_id.as_str().into());
+            }
+            for (shard, wills) in (0..self.shards).zip(wills) {
+                self.mailboxes
+                    .tell(ShardId(shard), Told::Over { number, wills });
+            }
+        }
+    }
+}

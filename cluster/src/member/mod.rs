@@ -1,0 +1,277 @@
+// SPDX-License-Identifier: Apache-2.0
+//! This node's part in the cluster on behalf of its shards: their claims, wills and bans.
+//!
+//! ```text
+//!  shards ─ Said ─► requests ─► claims, wills, bans ─► Proposer
+//!  shards ◄─ Told ─ events ◄─────────────────────────── CoreEvent
+//! ```
+//!
+//! All of it runs on the cluster thread, and nothing waits for a shard.
+
+mod bans;
+mod claims;
+mod events;
+mod opening;
+mod requests;
+#[cfg(test)]
+mod tests;
+mod wills;
+
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, mpsc};
+use std::time::Duration;
+
+use corqtt_port::calendar::Calendar;
+use corqtt_port::claims::{Lease, Said, Told};
+use corqtt_port::copies::Copies;
+use corqtt_port::departure::Directions;
+use corqtt_port::estate::Estates;
+use corqtt_topics::ShardId;
+
+use crate::carrier::Carrier;
+use crate::core::{CoreEvent, OwnRows, Proposer};
+use crate::exchange::{Carried, Exchange, Shards};
+use crate::handover::{HandOvers, Holder};
+use crate::own::{OwnClients, OwnWills};
+use crate::threads::lock;
+
+/// Between two tries of a claim, and two looks at the lease.
+const RETRY: Duration = Duration::from_millis(100);
+
+/// The shards' mailboxes, for what the cluster tells them beside streams. No method may wait.
+pub trait Mailboxes: Shards {
+    /// Tells one shard something about its clients.
+    fn tell(&self, shard: ShardId, told: Told);
+    /// Tells one shard whether to send clients away, and where to.
+    fn direct(&self, shard: ShardId, directions: Directions);
+}
+
+/// What a [`Member`] needs to know of its node.
+pub struct MemberSettings {
+    /// How many shards the node has.
+    pub shards: u8,
+    /// How many lanes to other nodes each shard has.
+    pub nodes: u8,
+    /// A random number that tells this process's streams from those of earlier ones.
+    pub process: u64,
+    /// Gives the shard that owns a client id.
+    pub owner: Arc<dyn Fn(&str) -> usize + Send + Sync>,
+    /// How long a client waits for its CONNACK.
+    pub connect_timeout: Duration,
+    /// How long a redirected client has to reconnect before its will is sent.
+    pub drain_timeout: Duration,
+    /// A peer that acknowledges nothing for so long is not waited for.
+    pub link_stall: Duration,
+    /// A member that is unreachable for so long holds up no hand-over.
+    pub holder_timeout: Duration,
+    /// Clients with clean sessions may connect although the node starts without a majority.
+    pub minority_start: bool,
+    /// How long the shards may trust the tables.
+    pub lease: Arc<Lease>,
+    /// The retained-message and link state that the shards share.
+    pub copies: Arc<Copies>,
+    /// The clock by which sessions and messages expire.
+    pub calendar: Calendar,
+    /// The other nodes' stores, if this node can open them.
+    pub estates: Option<Arc<dyn Estates>>,
+    /// Hears once when clients may connect. It is dropped if they never may.
+    pub ready: mpsc::Sender<()>,
+    /// Stops the broker. It is called when the node is out of its cluster, and must not wait.
+    pub stop_broker: fn(),
+}
+
+impl fmt::Debug for MemberSettings {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("MemberSettings").finish_non_exhaustive()
+    }
+}
+
+/// What runs on the cluster's thread for the shards.
+pub struct Member {
+    exchange: Arc<Exchange>,
+    clients: Arc<Mutex<OwnClients>>,
+    wills: Arc<Mutex<OwnWills>>,
+    /// See [`MemberSettings::drain_timeout`].
+    drain_timeout: Duration,
+    lease: Arc<Lease>,
+    mailboxes: Arc<dyn Mailboxes>,
+    shards: u8,
+    /// Which shard a client id belongs to.
+    owner: Arc<dyn Fn(&str) -> usize + Send + Sync>,
+    /// How long a claim may take.
+    claim_max: Duration,
+    /// Not there while the thread begins.
+    proposer: OnceLock<Proposer>,
+    hand_overs: OnceLock<Arc<HandOvers>>,
+    estates: Option<Arc<dyn Estates>>,
+    calendar: Calendar,
+    holder_timeout: Duration,
+    minority_start: bool,
+    stop_broker: fn(),
+    /// Sessions that began anew elsewhere, and by which claim. They wait for the lease: their messages go by today's routes.
+    stranded: Mutex<Vec<(Box<str>, u64)>>,
+    /// Who waits until clients may come; gone when they may.
+    waiting: Mutex<Waiting>,
+    /// It is none of the cluster any more, or never will be.
+    is_out: AtomicBool,
+    /// It tells the others itself that this start is over.
+    is_stopping: AtomicBool,
+}
+
+#[derive(Default)]
+struct Waiting {
+    /// It looks whether it has what the others retain.
+    is_comparing: bool,
+    tell: Option<mpsc::Sender<()>>,
+}
+
+impl fmt::Debug for Member {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Member").finish_non_exhaustive()
+    }
+}
+
+impl Member {
+    /// For a node whose cluster thread has not started yet. `restored` is what the shards have reported from the store.
+    pub fn new(
+        settings: MemberSettings,
+        mailboxes: impl Mailboxes + Clone,
+        restored: Vec<Said>,
+    ) -> Arc<Self> {
+        let exchange = Exchange::new(
+            settings.shards,
+            settings.nodes,
+            settings.process,
+            settings.copies,
+            settings.calendar,
+            settings.link_stall,
+            Box::new(mailboxes.clone()),
+        );
+        let mut clients = OwnClients::new();
+        for said in restored {
+            match said {
+                Said::Marked(serial) => _ = exchange.intake().note(serial),
+                said => hold(&mut clients, said),
+            }
+        }
+        exchange.intake().guard(settings.lease.clone());
+        let waiting = Waiting {
+            tell: Some(settings.ready),
+            ..Waiting::default()
+        };
+        Arc::new(Self {
+            exchange,
+            clients: Arc::new(Mutex::new(clients)),
+            wills: Arc::default(),
+            drain_timeout: settings.drain_timeout,
+            lease: settings.lease,
+            mailboxes: Arc::new(mailboxes),
+            shards: settings.shards,
+            owner: settings.owner,
+            // before the shard gives up on the client
+            claim_max: settings.connect_timeout / 2,
+            proposer: OnceLock::new(),
+            hand_overs: OnceLock::new(),
+            estates: settings.estates,
+            calendar: settings.calendar,
+            holder_timeout: settings.holder_timeout,
+            minority_start: settings.minority_start,
+            stop_broker: settings.stop_broker,
+            stranded: Mutex::default(),
+            waiting: Mutex::new(waiting),
+            is_out: AtomicBool::default(),
+            is_stopping: AtomicBool::default(),
+        })
+    }
+
+    /// What the cluster is told of this node at the beginning of each of its starts.
+    pub fn rows(self: &Arc<Self>) -> impl FnMut() -> OwnRows + Send + use<> {
+        let member = self.clone();
+        move || {
+            let mut deltas = member.exchange.routes();
+            deltas.extend(lock(&member.wills).rows());
+            let mut clients = lock(&member.clients);
+            deltas.extend(clients.take_early());
+            OwnRows {
+                sessions: clients.sessions().collect(),
+                deltas,
+            }
+        }
+    }
+
+    /// Hears what happens in the cluster.
+    pub fn ear(self: &Arc<Self>) -> impl FnMut(CoreEvent) + Send + use<> {
+        let member = self.clone();
+        move |event| member.handle_event(event)
+    }
+
+    /// What the links carry.
+    pub fn carrier(&self) -> Arc<dyn Carrier> {
+        Arc::new(Carried(self.exchange.clone()))
+    }
+
+    /// The cluster thread has started: from now on the shards' requests are handled.
+    pub fn attend(self: &Arc<Self>, proposer: &Proposer) -> Arc<HandOvers> {
+        let mailboxes = self.mailboxes.clone();
+        let holder = Holder {
+            shards: usize::from(self.shards),
+            owner: self.owner.clone(),
+            tell: Box::new(move |shard, told| mailboxes.tell(ShardId(shard as u8), told)),
+            clients: self.clients.clone(),
+            wills: self.wills.clone(),
+            lease: self.lease.clone(),
+            calendar: self.calendar,
+            exchange: self.exchange.clone(),
+            estates: self.estates.clone(),
+            holder_timeout: self.holder_timeout,
+        };
+        let hand_overs = self
+            .hand_overs
+            .get_or_init(|| HandOvers::start(proposer, holder));
+        let _ = self.proposer.set(proposer.clone());
+        // what was applied meanwhile
+        proposer.applied(self.lease.applied());
+        if self.minority_start {
+            proposer.spawn(self.clone().open_cut_off());
+        }
+        hand_overs.clone()
+    }
+
+    /// The node is about to tell the others that it stops, so being declared dead is no error.
+    pub fn expect_stop(&self) {
+        self.is_stopping.store(true, Ordering::Relaxed);
+    }
+
+    /// The node was removed from its cluster, or can never join it.
+    #[must_use]
+    pub fn is_out(&self) -> bool {
+        self.is_out.load(Ordering::Acquire)
+    }
+
+    /// Tells the shard that a client id belongs to.
+    fn tell(&self, client_id: &str, told: impl FnOnce(Arc<str>) -> Told) {
+        let told = told(client_id.into());
+        let shard = ShardId((self.owner)(client_id) as u8);
+        self.mailboxes.tell(shard, told);
+    }
+
+    fn has_applied(&self, index: u64) {
+        self.lease.set_applied(index);
+        if let Some(proposer) = self.proposer.get() {
+            proposer.applied(index);
+        }
+    }
+}
+
+fn hold(clients: &mut OwnClients, said: Said) {
+    if let Said::Held {
+        client_id,
+        username,
+        expiry_secs,
+    } = said
+    {
+        let user = username.as_deref().map(Into::into);
+        clients.hold((*client_id).into(), user, expiry_secs);
+    }
+}

@@ -1,0 +1,94 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Handles what the shards send to the cluster thread.
+//!
+//! Each shard's requests are handled in the order in which the shard sent them.
+
+use std::sync::Arc;
+
+use corqtt_port::claims::Said;
+use corqtt_port::routes::{Batch, Mark};
+use corqtt_topics::ShardId;
+use corqtt_wire::encode_will;
+
+use super::{Member, hold};
+use crate::entry::{Delta, Will};
+use crate::threads::lock;
+
+impl Member {
+    /// A shard has sent a batch on a lane: interest for the tables, or publishes for a peer.
+    pub fn handle_batch(&self, lane: ShardId, batch: &Batch) {
+        let exchange = &self.exchange;
+        if exchange.is_of_tables(lane) {
+            if let Some(proposer) = self.proposer.get() {
+                exchange.interest(batch, |deltas| proposer.push(deltas));
+            }
+        } else if !exchange.publish(lane, batch, self.lease.applied()) {
+            log::error!(lane = lane.0; "messages for a node that is not there");
+        }
+    }
+
+    /// A shard has acknowledged items of a peer's lane.
+    pub fn handle_mark(&self, lane: ShardId, mark: &Mark) {
+        self.has_applied(self.exchange.marked_by_shard(lane, mark));
+    }
+
+    /// A shard reports or asks something about a client.
+    pub fn handle_said(self: &Arc<Self>, said: Said) {
+        let Some(proposer) = self.proposer.get() else {
+            return;
+        };
+        match said {
+            Said::Claim(claim) => self.claim(proposer, claim),
+            Said::Disconnected { client_id, number } => {
+                lock(&self.clients).disconnected(&client_id, number);
+                proposer.push(vec![Delta::Disconnected {
+                    client_id: (*client_id).into(),
+                    connection: number,
+                }]);
+            }
+            held @ Said::Held { .. } => hold(&mut lock(&self.clients), held),
+            Said::Marked(serial) => _ = self.exchange.intake().note(serial),
+            Said::Reply(ticket, reply) => {
+                if let Some(hand_overs) = self.hand_overs.get() {
+                    hand_overs.handle_reply(ticket, reply);
+                }
+            }
+            Said::Ended { client_id, number } => {
+                let (row, _) = proposer.client(&client_id);
+                let me = proposer.me();
+                let ended = lock(&self.clients).ended(me, &client_id, number, row.as_ref());
+                if let Some(delta) = ended {
+                    proposer.push(vec![delta]);
+                }
+            }
+            Said::Will {
+                client_id,
+                username,
+                will,
+            } => {
+                let will = will.map(|will| Will {
+                    delay_secs: will.delay_secs,
+                    message: encode_will(&will, username.as_deref()),
+                });
+                let push = |said| proposer.push(vec![said]);
+                lock(&self.wills).say((*client_id).into(), will, push);
+            }
+            Said::WillDeferred { client_id, number } => {
+                self.defer_will(proposer, client_id, number)
+            }
+            Said::WillKept { index } => lock(&self.wills).handle_kept(index),
+            Said::WillSent { number } => self.will_is_over(proposer, number),
+            Said::Ban { client_id, banned } => {
+                let (member, asking) = (self.clone(), proposer.clone());
+                proposer.spawn(async move { member.ban(&asking, &client_id, banned).await });
+            }
+            Said::Dropped { client_id, epoch } => {
+                lock(&self.clients).dropped(&client_id, epoch);
+                proposer.push(vec![Delta::Ended {
+                    client_id: (*client_id).into(),
+                    epoch,
+                }]);
+            }
+        }
+    }
+}

@@ -1,0 +1,96 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A member without a cluster thread, whose events the tests make up.
+
+use corqtt_port::copies::Difference;
+use corqtt_port::lane::{self, Receiver, Sender};
+use corqtt_port::routes::{Batch, Mark};
+
+use super::*;
+use crate::entry::{Boot, Will};
+use crate::machine::Output;
+use crate::raft::Applied;
+
+/// The mailbox of the only shard; it keeps what the shard is told about clients.
+#[derive(Clone)]
+struct Mailbox(Sender<Told>);
+
+impl Shards for Mailbox {
+    fn batch(&self, _: ShardId, _: Batch) {}
+    fn mark(&self, _: ShardId, _: Mark) {}
+    fn difference(&self, _: ShardId, _: Difference) {}
+    fn unlinked(&self, _: ShardId, _: ShardId) {}
+}
+
+impl Mailboxes for Mailbox {
+    fn tell(&self, _: ShardId, told: Told) {
+        self.0.push(told);
+    }
+
+    fn direct(&self, _: ShardId, _: Directions) {}
+}
+
+/// A member in its node's first incarnation, and its shard's mailbox.
+fn begun() -> (Arc<Member>, Receiver<Told>) {
+    let (sender, inbox) = lane::blocking();
+    let settings = MemberSettings {
+        shards: 1,
+        nodes: 1,
+        process: 1,
+        owner: Arc::new(|_| 0),
+        connect_timeout: Duration::ZERO,
+        drain_timeout: Duration::ZERO,
+        link_stall: Duration::ZERO,
+        holder_timeout: Duration::ZERO,
+        minority_start: false,
+        lease: Arc::default(),
+        copies: Arc::new(Copies::shared(0, 1)),
+        calendar: Calendar::begin(),
+        estates: None,
+        ready: mpsc::channel().0,
+        stop_broker: || panic!("the node stays in its cluster"),
+    };
+    let member = Member::new(settings, Mailbox(sender), Vec::new());
+    member.handle_event(CoreEvent::Begun {
+        boot: Boot(1),
+        ended: Vec::new(),
+    });
+    (member, inbox)
+}
+
+/// The cluster takes it for dead.
+fn bury(member: &Arc<Member>) {
+    member.handle_event(CoreEvent::Applied(Applied {
+        is_anew: false,
+        index: 1,
+        outputs: vec![Output::Died { boot: Boot(1) }],
+    }));
+}
+
+#[test]
+fn a_node_that_was_taken_for_dead_has_no_lease_any_more() {
+    let (member, _inbox) = begun();
+    member.lease.extend(u64::MAX);
+    bury(&member);
+    assert!(!member.lease.is_current());
+}
+
+#[test]
+fn shards_are_told_which_wills_others_send() {
+    let (member, inbox) = begun();
+    for (client_id, ticket) in [("known", 1), ("new", 2)] {
+        let will = Will {
+            delay_secs: 0,
+            message: Vec::new(),
+        };
+        lock(&member.wills).say(client_id.into(), Some(will), |_| ticket);
+    }
+    member.handle_event(CoreEvent::Settled(1));
+    bury(&member);
+    let mut told = Vec::new();
+    inbox.drain(&mut told);
+    let [told] = &told[..] else {
+        panic!("one thing: {told:?}");
+    };
+    let (number, wills) = (0, vec!["known".into()]);
+    assert_eq!(*told, Told::Over { number, wills });
+}

@@ -1,0 +1,222 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Real cluster threads on loopback, with mailboxes in place of shards.
+
+use std::collections::BTreeSet;
+use std::net::{TcpListener, UdpSocket};
+use std::time::Instant;
+
+use corqtt_cluster::{Boot, CoreStatus, Delta, MemberStatus, NodeId, NodeRow, Tags, Will};
+use corqtt_port::{ConnectionKey, claims};
+
+use super::*;
+use crate::settings::Settings;
+
+/// What a node sees of a cluster of these, itself the first, where nobody leads.
+pub(crate) fn status_of(names: &[&str]) -> CoreStatus {
+    let id = |id| NodeId::new(id).expect("it is not 0");
+    let members = (1..).zip(names).map(|(number, name)| MemberStatus {
+        row: NodeRow {
+            node: id(number),
+            name: (*name).into(),
+            boot: Some(Boot(1)),
+            is_live: true,
+            is_dead: false,
+        },
+        votes: true,
+        gossip: None,
+        links: None,
+        is_linked: false,
+        tags: Tags::default(),
+    });
+    CoreStatus {
+        node: id(1),
+        cluster: None,
+        leader: None,
+        members: members.collect(),
+        applied: 0,
+        lease_until_ns: None,
+    }
+}
+
+/// A node without shards: what they would be told comes here.
+struct Alone {
+    cluster: Cluster,
+    claims: Sender<Said>,
+    inbox: Receiver<ToShard>,
+}
+
+impl Alone {
+    fn start(directory: &Path, name: &str, ports: &[u16], at: usize) -> Self {
+        let seeds = ports[..NODES].iter().filter(|port| **port != ports[at]);
+        let seeds: Vec<_> = seeds.map(|port| format!("127.0.0.1:{port}")).collect();
+        let flags = [
+            format!("--gossip-port={}", ports[at]),
+            format!("--peer-port={}", ports[NODES + at]),
+            format!("--members={}", seeds.join(",")),
+            format!("--raft-bootstrap={}", at == 0),
+        ];
+        let args = crate::args::parse(flags.iter().map(Into::into)).expect("flags");
+        let settings = Settings::load(&args, []).expect("settings");
+        let settings = settings.cluster.expect("it is of a cluster");
+        let (sender, inbox) = lane::blocking();
+        let node = Node {
+            name,
+            directory: &directory.join(name),
+            inboxes: vec![sender],
+            owner: Arc::new(|_| 0),
+            connect_timeout: Duration::from_secs(20),
+            drain_timeout: Duration::ZERO,
+            copies: Arc::new(Copies::shared(0, at as u64 + 1)),
+            calendar: Calendar::begin(),
+            cpu: None,
+            estates: None,
+        };
+        let lanes = Lanes::new().expect("lanes");
+        let claims = lanes.claims.clone();
+        let (tell, _) = mpsc::channel();
+        let cluster = Cluster::start(&settings, node, lanes, tell).expect("it starts");
+        Self {
+            cluster,
+            claims,
+            inbox,
+        }
+    }
+
+    /// One of two could not go.
+    fn has_voters(&self, count: usize) {
+        let deadline = Instant::now() + Duration::from_secs(40);
+        let votes = || {
+            let members = self.cluster.proposer().status().members;
+            members.iter().filter(|member| member.votes).count()
+        };
+        while votes() < count {
+            assert!(Instant::now() < deadline, "{count} nodes vote");
+            let moment = Duration::from_millis(20);
+            self.inbox.wait(&mut Vec::new(), Some(moment));
+        }
+    }
+
+    /// What becomes of a client whose session ends with it.
+    fn verdict(&self, client_id: &str) -> claims::Verdict {
+        self.claims.push(Said::Claim(claims::Claim {
+            shard: ShardId(0),
+            connection: ConnectionKey {
+                slot: 0,
+                generation: 0,
+            },
+            client_id: client_id.into(),
+            username: None,
+            clean_start: true,
+            expiry_secs: 0,
+        }));
+        let mut told = Vec::new();
+        loop {
+            self.inbox.wait(&mut told, Some(Duration::from_secs(40)));
+            assert!(!told.is_empty(), "it is answered");
+            let verdict = told.drain(..).find_map(|message| match message {
+                ToShard::Told(Told::Verdict { verdict, .. }) => Some(verdict),
+                _ => None,
+            });
+            if let Some(verdict) = verdict {
+                return verdict;
+            }
+        }
+    }
+
+    /// The last thing that its shard hears of a ban is this one.
+    fn hears(&self, client_id: &str, banned: bool) {
+        let deadline = Instant::now() + Duration::from_secs(40);
+        let (mut told, mut last) = (Vec::new(), None);
+        while last != Some(banned) {
+            let left = deadline.saturating_duration_since(Instant::now());
+            assert!(!left.is_zero(), "it hears that {client_id} is {banned}");
+            self.inbox.wait(&mut told, Some(left));
+            for message in told.drain(..) {
+                if let ToShard::Told(Told::Ban {
+                    client_id: of,
+                    banned,
+                }) = message
+                    && *of == *client_id
+                {
+                    last = Some(banned);
+                }
+            }
+        }
+    }
+}
+
+const NODES: usize = 3;
+
+/// One of gossip for each node, and then one of links.
+fn free_ports() -> Vec<u16> {
+    let mut found = BTreeSet::new();
+    while found.len() < 2 * NODES {
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let address = listener.local_addr().expect("it has one");
+        if UdpSocket::bind(address).is_ok() {
+            found.insert(address.port());
+        }
+    }
+    found.into_iter().collect()
+}
+
+#[test]
+fn a_ban_reaches_every_node_also_one_that_was_not_there() {
+    let directory = std::env::temp_dir().join(format!("corqtt-bans-{}", std::process::id()));
+    let ports = free_ports();
+    let start = |at: usize| {
+        let name = ["a", "b", "c"][at];
+        Alone::start(&directory, name, &ports, at)
+    };
+    let (first, second) = (start(0), start(1));
+    let ban = |node: &Alone, banned| {
+        let client_id = "bad".into();
+        node.claims.push(Said::Ban { client_id, banned });
+    };
+    ban(&first, true);
+    for node in [&first, &second] {
+        node.hears("bad", true);
+    }
+    let third = start(2);
+    third.hears("bad", true);
+    first.has_voters(NODES);
+    assert!(second.cluster.stop(Farewell::Stays));
+    ban(&third, false);
+    for node in [&first, &third] {
+        node.hears("bad", false);
+    }
+    let second = start(1);
+    second.hears("bad", false);
+    for node in [third, second, first] {
+        assert!(node.cluster.stop(Farewell::Stays));
+    }
+    std::fs::remove_dir_all(&directory).expect("it is there");
+}
+
+#[test]
+fn nobody_is_let_in_while_too_much_waits_for_the_cluster() {
+    let directory = std::env::temp_dir().join(format!("corqtt-behind-{}", std::process::id()));
+    let ports = free_ports();
+    let second = Alone::start(&directory, "b", &ports, 1);
+    let will = Will {
+        delay_secs: 0,
+        message: vec![0; 65 << 20],
+    };
+    // nobody leads yet
+    second.cluster.proposer().push(vec![Delta::Will {
+        client_id: "large".into(),
+        will: Some(will),
+    }]);
+    assert_eq!(second.verdict("c"), claims::Verdict::Behind);
+    let first = Alone::start(&directory, "a", &ports, 0);
+    let deadline = Instant::now() + Duration::from_secs(40);
+    while !matches!(second.verdict("c"), claims::Verdict::Granted { .. }) {
+        assert!(Instant::now() < deadline, "it is let in");
+        let moment = Duration::from_millis(20);
+        second.inbox.wait(&mut Vec::new(), Some(moment));
+    }
+    for node in [second, first] {
+        assert!(node.cluster.stop(Farewell::Stays));
+    }
+    std::fs::remove_dir_all(&directory).expect("it is there");
+}
