@@ -12,11 +12,14 @@ mod memory;
 pub mod notify;
 mod numbers;
 mod polled;
+mod ports;
 pub mod process;
 mod random;
 mod recover;
 pub mod reload;
+mod restart;
 pub mod settings;
+mod signals;
 #[cfg(feature = "doubles")]
 #[path = "../tests/simulation/mod.rs"]
 pub mod simulation;

@@ -2,18 +2,19 @@
 //! The broker's process: reads settings, starts logging, then everything else, and takes every signal.
 
 use std::io::Write;
-use std::os::unix::process::CommandExt;
 use std::process::ExitCode;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, mpsc};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
 
-use nix::sys::signal::{SigSet, Signal};
+use nix::sys::signal::Signal;
 
 use crate::args::Args;
 use crate::notify::{Notifier, SERVING};
 use crate::settings::Settings;
+pub use crate::signals::Signals;
 use crate::wiring::{Broker, Edges};
-use crate::{args, auth, check, logging, memory, recover, reload, settings, store};
+use crate::{
+    args, auth, check, logging, memory, recover, reload, restart, settings, signals, store,
+};
 
 /// Runs the broker until a signal ends it. The exit code is 0 after a drain, and where it had not started yet; 1 if it could
 /// not start or drain, 2 for a wrong command line.
@@ -69,7 +70,7 @@ pub fn main(edges: Edges) -> ExitCode {
     }
     memory::set_up_allocator();
     // before any other thread starts, so that all of them inherit it and signals come to the one that waits for them
-    let signals = signals();
+    let signals = signals::handled();
     if let Err(error) = signals.thread_block() {
         eprintln!("corqtt: signals cannot be blocked: {error}");
         return ExitCode::FAILURE;
@@ -82,7 +83,7 @@ pub fn main(edges: Edges) -> ExitCode {
         }
     };
     logging::log_panics(&log);
-    LOG.get_or_init(|| log.clone());
+    restart::set_log(&log);
     // half a broker is worse than none: whichever thread panics, the process ends
     let tell = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -123,26 +124,6 @@ pub fn main(edges: Edges) -> ExitCode {
     code
 }
 
-/// For whichever thread has the process begin anew.
-static LOG: OnceLock<logging::LogHandle> = OnceLock::new();
-
-/// Runs this program again in this process, as after a crash: for a node whose memory is of no use any more. Returns only if
-/// that fails.
-pub(crate) fn begin_anew() -> std::io::Error {
-    if let Some(log) = LOG.get() {
-        // a log that hangs holds nothing up
-        let _ = log.flush(Duration::from_secs(1));
-    }
-    // the file may have been replaced since
-    let program = std::env::current_exe().ok().filter(|path| path.exists());
-    let mut again = std::process::Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
-    let mut words = std::env::args_os();
-    again
-        .arg0(words.next().unwrap_or_default())
-        .args(words)
-        .exec()
-}
-
 /// `corqtt store`, on a store that no broker uses.
 fn with_store(command: &args::StoreCommand, settings: &Settings) -> ExitCode {
     // a store may say what it had to do when it was opened
@@ -167,74 +148,6 @@ fn with_store(command: &args::StoreCommand, settings: &Settings) -> ExitCode {
     }
 }
 
-/// So long after the first signal SIGINT ends the process at once, as a crash would: somebody presses Ctrl-C once more.
-const INSIST: Duration = Duration::from_secs(1);
-
-/// The signals of the process. While the broker reads its store, which may take long, SIGTERM and SIGINT end the process at
-/// once: the store is as it was, or as after a crash.
-#[derive(Debug)]
-pub struct Signals {
-    came: mpsc::Receiver<Signal>,
-    wait: Arc<Mutex<bool>>,
-}
-
-impl Signals {
-    /// From now on they wait for the broker, which drains. Does not return if one has ended the process already.
-    pub(crate) fn wait_for_broker(&self) {
-        *self.wait.lock().unwrap_or_else(PoisonError::into_inner) = true;
-    }
-
-    fn take(all: SigSet, log: &logging::LogHandle) -> std::io::Result<Self> {
-        let (to, came) = mpsc::channel();
-        let wait = Arc::new(Mutex::new(false));
-        let (waits, log) = (wait.clone(), log.clone());
-        let take = move || {
-            let mut draining: Option<Instant> = None;
-            loop {
-                let signal = match all.wait() {
-                    Ok(signal) => signal,
-                    Err(nix::errno::Errno::EINTR) => continue,
-                    Err(error) => {
-                        log::error!("waiting for signals failed: {error}");
-                        Signal::SIGTERM
-                    }
-                };
-                if let Some(since) = draining {
-                    // whoever sends two at once means one, and a service manager may send SIGTERM as often as it likes
-                    if signal == Signal::SIGINT && since.elapsed() >= INSIST {
-                        log::warn!(signal = signal.as_str(); "server stopped before it had drained");
-                        log.shutdown();
-                        std::process::exit(1);
-                    }
-                    continue;
-                }
-                // held to the end: no client gets in any more
-                let waits = waits.lock().unwrap_or_else(PoisonError::into_inner);
-                if signal != Signal::SIGHUP && !*waits {
-                    log::info!(signal = signal.as_str(); "server stopped before it had started");
-                    log.shutdown();
-                    std::process::exit(0);
-                }
-                drop(waits);
-                if to.send(signal).is_err() {
-                    return;
-                }
-                draining = (signal != Signal::SIGHUP).then(Instant::now);
-            }
-        };
-        std::thread::Builder::new()
-            .name("signals".to_owned())
-            .spawn(take)?;
-        Ok(Self { came, wait })
-    }
-}
-
-fn signals() -> SigSet {
-    [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP]
-        .into_iter()
-        .collect()
-}
-
 /// What a running broker is surrounded by.
 struct Around<'a> {
     args: &'a Args,
@@ -244,7 +157,7 @@ struct Around<'a> {
 }
 
 fn run(broker: Broker, signals: &Signals, around: &Around<'_>) -> ExitCode {
-    while let Ok(signal) = signals.came.recv() {
+    while let Some(signal) = signals.next() {
         if signal != Signal::SIGHUP {
             log::info!(signal = signal.as_str(); "server draining");
             break;

@@ -28,9 +28,9 @@ use crate::edge::sys_topics::System;
 use crate::logging::LogHandle;
 use crate::notify::Notifier;
 use crate::numbers::{Lasting, Node};
+use crate::ports::Edges;
 use crate::settings::HttpSettings;
 use crate::store::StoreNumbers;
-use crate::wiring::Edges;
 
 /// How long the end of the thread may take; what it still does then is dropped with the process.
 const END_MAX: Duration = Duration::from_secs(2);

@@ -22,7 +22,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::numbers::{Node, Snapshot};
 use crate::polled::Polled;
-use crate::wiring::Edges;
+use crate::ports::Edges;
 
 /// How old numbers may be that somebody is told.
 const FRESH: Duration = Duration::from_millis(100);

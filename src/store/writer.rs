@@ -310,7 +310,7 @@ impl Writer {
                 if stops {
                     return true;
                 }
-                let error = crate::process::begin_anew();
+                let error = crate::restart::begin_anew();
                 log::error!(error:% = error; "this process cannot begin anew: start it again");
             }
             log::error!(store = self.place, error:% = error; "the store failed, and nothing more would be kept: look at where it lies and the logs there, then run corqtt store check before the next start");

@@ -1,0 +1,70 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Chooses what answers the shards' requests: the real store and auth source, or test doubles.
+
+use corqtt_port::admin::Reply;
+use corqtt_port::auth::{Anonymous, Auth};
+use corqtt_port::lane::Sender;
+use corqtt_port::store::{Memory, Store};
+use corqtt_shards::ToShard;
+
+use crate::settings::Settings;
+use crate::store::{self, Opened};
+
+/// What the shards ask their questions of.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Edges {
+    /// What the settings say.
+    Real,
+    /// Doubles that answer late and in random order.
+    #[cfg(feature = "doubles")]
+    Doubles {
+        /// Repeats a run.
+        seed: u64,
+    },
+}
+
+type Answering = (Box<dyn Auth>, Box<dyn Store>, Vec<Sender<ToShard>>);
+
+impl Edges {
+    /// The store that the settings name; `None`: memory, or a double.
+    pub(crate) fn open(self, settings: &Settings) -> anyhow::Result<Option<Opened>> {
+        match self {
+            Self::Real => store::open(settings, settings.limits.store_bytes.unwrap_or(0)),
+            #[cfg(feature = "doubles")]
+            Self::Doubles { .. } => Ok(None),
+        }
+    }
+
+    /// The way of answers to operators.
+    pub(crate) fn replies(self, to: Sender<Reply>) -> Sender<Reply> {
+        match self {
+            Self::Real => to,
+            #[cfg(feature = "doubles")]
+            Self::Doubles { seed } => corqtt_port::doubles::delaying(to, seed, false),
+        }
+    }
+
+    /// A shard's authority, its store, and its ways to send marks.
+    #[cfg_attr(
+        not(feature = "doubles"),
+        expect(unused_variables, reason = "only doubles need to know the shard")
+    )]
+    pub(crate) fn ports(self, shard: u8, inboxes: &[Sender<ToShard>]) -> Answering {
+        match self {
+            Self::Real => (Box::new(Anonymous), Box::new(Memory), inboxes.to_vec()),
+            #[cfg(feature = "doubles")]
+            Self::Doubles { seed } => {
+                use corqtt_port::doubles::{LateAuth, LateStore, delaying};
+                let seed = seed.wrapping_mul(1000) + u64::from(shard) * 100;
+                let own = &inboxes[usize::from(shard)];
+                let auth = LateAuth::new(delaying(own.clone(), seed, false), ToShard::Auth);
+                let store = LateStore::new(delaying(own.clone(), seed + 1, false), ToShard::Store);
+                let marks = (2..)
+                    .zip(inboxes)
+                    .map(|(n, inbox)| delaying(inbox.clone(), seed + n, true))
+                    .collect();
+                (Box::new(auth), Box::new(store), marks)
+            }
+        }
+    }
+}

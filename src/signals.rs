@@ -1,0 +1,84 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Receives the process's signals on a thread of their own, and passes them to the main thread.
+
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::{SigSet, Signal};
+
+use crate::logging;
+
+/// So long after the first signal SIGINT ends the process at once, as a crash would: somebody presses Ctrl-C once more.
+const INSIST: Duration = Duration::from_secs(1);
+
+/// The signals of the process. While the broker reads its store, which may take long, SIGTERM and SIGINT end the process at
+/// once: the store is as it was, or as after a crash.
+#[derive(Debug)]
+pub struct Signals {
+    came: mpsc::Receiver<Signal>,
+    wait: Arc<Mutex<bool>>,
+}
+
+impl Signals {
+    /// From now on they wait for the broker, which drains. Does not return if one has ended the process already.
+    pub(crate) fn wait_for_broker(&self) {
+        *self.wait.lock().unwrap_or_else(PoisonError::into_inner) = true;
+    }
+
+    /// Waits for the next signal. `None`: the thread that receives them has ended.
+    pub(crate) fn next(&self) -> Option<Signal> {
+        self.came.recv().ok()
+    }
+
+    /// Starts the thread. Every thread must have blocked `all`.
+    pub(crate) fn take(all: SigSet, log: &logging::LogHandle) -> std::io::Result<Self> {
+        let (to, came) = mpsc::channel();
+        let wait = Arc::new(Mutex::new(false));
+        let (waits, log) = (wait.clone(), log.clone());
+        let take = move || {
+            let mut draining: Option<Instant> = None;
+            loop {
+                let signal = match all.wait() {
+                    Ok(signal) => signal,
+                    Err(nix::errno::Errno::EINTR) => continue,
+                    Err(error) => {
+                        log::error!("waiting for signals failed: {error}");
+                        Signal::SIGTERM
+                    }
+                };
+                if let Some(since) = draining {
+                    // whoever sends two at once means one, and a service manager may send SIGTERM as often as it likes
+                    if signal == Signal::SIGINT && since.elapsed() >= INSIST {
+                        log::warn!(signal = signal.as_str(); "server stopped before it had drained");
+                        log.shutdown();
+                        std::process::exit(1);
+                    }
+                    continue;
+                }
+                // held to the end: no client gets in any more
+                let waits = waits.lock().unwrap_or_else(PoisonError::into_inner);
+                if signal != Signal::SIGHUP && !*waits {
+                    log::info!(signal = signal.as_str(); "server stopped before it had started");
+                    log.shutdown();
+                    std::process::exit(0);
+                }
+                drop(waits);
+                if to.send(signal).is_err() {
+                    return;
+                }
+                draining = (signal != Signal::SIGHUP).then(Instant::now);
+            }
+        };
+        std::thread::Builder::new()
+            .name("signals".to_owned())
+            .spawn(take)?;
+        Ok(Self { came, wait })
+    }
+}
+
+/// The signals that the broker handles.
+pub(crate) fn handled() -> SigSet {
+    [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP]
+        .into_iter()
+        .collect()
+}

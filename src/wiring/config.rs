@@ -1,0 +1,194 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Translates the settings into the shards' [`Config`].
+
+use std::sync::mpsc;
+use std::time::Duration;
+
+use corqtt_codec::{QoS, Version};
+use corqtt_port::calendar::Calendar;
+use corqtt_shards::{Capabilities, Compatibilities, Config, Limits, NameHasher, Restored};
+use corqtt_topics::Strategy;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+
+use super::listeners::{Shown, listen};
+use super::placement::{placement, runtime};
+use crate::cluster;
+use crate::memory;
+use crate::random;
+use crate::settings::{
+    self, ClusterSettings, Limit, LimitSettings, MinorityPublish, OutboxFull, Settings,
+    StorageSync, StorageWay,
+};
+
+/// File descriptors that are not for connections.
+const RESERVED_DESCRIPTORS: u64 = 512;
+/// A limit of open files that leaves room for fewer connections was hardly meant.
+const CONNECTIONS_FEW: usize = 500;
+
+/// What holds without a store: each start has a seed of its own.
+pub(crate) fn config(settings: &Settings, certificates: &mut Vec<Shown>) -> anyhow::Result<Config> {
+    let descriptors = raise_descriptors();
+    let (shards, cpus) = placement(settings)?;
+    let mut listeners = Vec::new();
+    for listener in &settings.listeners {
+        listeners.extend(listen(listener, certificates)?);
+    }
+    Ok(Config {
+        shards,
+        nodes: match settings.cluster {
+            Some(_) => cluster::NODES_MAX,
+            None => 0,
+        },
+        runtime: runtime(settings, shards)?,
+        cpus,
+        listeners,
+        capabilities: capabilities(&settings.capabilities),
+        compatibilities: Compatibilities {
+            obscure_not_authorized: settings.compatibilities.obscure_not_authorized,
+        },
+        session: session_limits(settings),
+        limits: limits(&settings.limits, settings.cluster.as_ref(), descriptors),
+        strategy: strategy(settings.shared.strategy),
+        group_strategies: settings
+            .shared
+            .groups
+            .iter()
+            .map(|(group, of)| (group.clone(), strategy(*of)))
+            .collect(),
+        hash_seed: random::draw()?,
+        start: 0,
+        calendar: Calendar::begin(),
+        taken_bytes: (memory::taken() > 0).then_some(memory::taken),
+    })
+}
+
+const fn strategy(of: settings::GroupStrategy) -> Strategy {
+    match of {
+        settings::GroupStrategy::RoundRobin => Strategy::RoundRobin,
+        settings::GroupStrategy::Random => Strategy::Random,
+        settings::GroupStrategy::Sticky => Strategy::Sticky,
+        settings::GroupStrategy::HashClient => Strategy::HashClient,
+        settings::GroupStrategy::HashTopic => Strategy::HashTopic,
+        settings::GroupStrategy::LocalFirst => Strategy::LocalFirst,
+    }
+}
+
+/// Raises the soft limit of file descriptors to the hard one; returns what holds then.
+fn raise_descriptors() -> u64 {
+    let limit = getrlimit(Resource::Nofile);
+    let raised = Rlimit {
+        current: limit.maximum,
+        maximum: limit.maximum,
+    };
+    match setrlimit(Resource::Nofile, raised) {
+        Ok(()) => limit.maximum.unwrap_or(u64::MAX),
+        Err(errno) => {
+            log::warn!(error:% = errno; "the limit of file descriptors cannot be raised");
+            limit.current.unwrap_or(u64::MAX)
+        }
+    }
+}
+
+/// What comes back to a shard that has no store.
+pub(crate) fn nothing() -> Restored {
+    let (_, nothing) = mpsc::channel();
+    nothing
+}
+
+/// Which shard a client id or topic belongs to.
+pub(crate) fn owner(config: &Config) -> impl Fn(&str) -> usize + Send + Sync + 'static {
+    let hasher = NameHasher::new(config.hash_seed);
+    let shards = u64::from(config.shards);
+    move |name: &str| (hasher.hash(name) % shards) as usize
+}
+
+fn capabilities(from: &settings::Capabilities) -> Capabilities {
+    Capabilities {
+        message_expiry_max_secs: from.message_expiry_max_secs.unwrap_or(0),
+        session_expiry_max_secs: from.session_expiry_max_secs,
+        packet_bytes_max: from.packet_bytes_max,
+        maximum_qos: QoS::from_bits(from.maximum_qos).unwrap_or(QoS::ExactlyOnce),
+        retain: from.retain_available,
+        wildcards: from.wildcard_sub_available,
+        subscription_ids: from.sub_id_available,
+        shared: from.shared_sub_available,
+        minimum_version: match from.minimum_protocol_version {
+            5 => Version::V5,
+            4 => Version::V311,
+            _ => Version::V31,
+        },
+        keep_alive_max_secs: from.keepalive_max_secs.unwrap_or(0),
+    }
+}
+
+/// A limit that this machine cannot count to is none.
+fn size(limit: u64) -> usize {
+    usize::try_from(limit).unwrap_or(usize::MAX)
+}
+
+fn limits(from: &LimitSettings, cluster: Option<&ClusterSettings>, descriptors: u64) -> Limits {
+    let possible = size(descriptors.saturating_sub(RESERVED_DESCRIPTORS).max(1));
+    let connections_max = match from.connections {
+        Limit::Derived => possible,
+        Limit::None => 0,
+        Limit::Max(maximum) if size(maximum) > possible => {
+            log::warn!(connections = maximum, descriptors = descriptors, possible = possible; "fewer connections than named are possible; raise the limit of open files (ulimit -n, LimitNOFILE)");
+            possible
+        }
+        Limit::Max(maximum) => size(maximum),
+    };
+    if possible < CONNECTIONS_FEW {
+        log::warn!(descriptors = descriptors, connections = possible; "the limit of open files leaves room for few connections; raise it (ulimit -n, LimitNOFILE)");
+    }
+    let per_ip = from.connections_per_ip.unwrap_or(0);
+    Limits {
+        connections_max,
+        connections_per_ip_max: u32::try_from(per_ip).unwrap_or(u32::MAX),
+        connects_per_sec: from.connects_per_sec.unwrap_or(0),
+        connect_timeout: from.connect_timeout,
+        publishes_per_sec: from.publishes_per_sec.unwrap_or(0),
+        subscriptions_max: from.subscriptions.map_or(0, size),
+        retained_messages_max: from.retained_messages.unwrap_or(0),
+        retained_bytes_max: from.retained_bytes.unwrap_or(0),
+        memory_bytes_max: match from.memory_bytes {
+            Limit::Derived => memory::available() / 2,
+            Limit::None => 0,
+            Limit::Max(maximum) => maximum,
+        },
+        topic_levels_max: from.topic_levels.map_or(0, usize::from),
+        will_row_bytes_max: cluster.map_or(0, |cluster| size(cluster.will_row_bytes_max)),
+        fence_timeout: cluster.map_or(Duration::ZERO, |cluster| cluster.fence_timeout),
+        link_stall: cluster.map_or(Duration::ZERO, |cluster| cluster.link_stall),
+        outbox_bytes_max: cluster.map_or(0, |cluster| cluster.outbox_bytes),
+        outbox_drops_oldest: cluster
+            .is_some_and(|cluster| cluster.outbox_full == OutboxFull::DropOldest),
+        publishes_without_lease: cluster
+            .is_some_and(|cluster| cluster.minority_publish == MinorityPublish::Accept),
+    }
+}
+
+fn session_limits(settings: &Settings) -> corqtt_session::Limits {
+    let (limits, capabilities) = (&settings.limits, &settings.capabilities);
+    let size = |limit: Option<u64>| limit.map_or(usize::MAX, size);
+    corqtt_session::Limits {
+        inflight_max: capabilities.inflight_max,
+        queue_messages_max: limits
+            .queue_messages
+            .map_or(0, |_| size(limits.queue_messages)),
+        queue_bytes_max: limits.queue_bytes.map_or(0, |_| size(limits.queue_bytes)),
+        queue_full: match limits.queue_full {
+            settings::QueueFull::DropOldest => corqtt_session::QueueFull::DropOldest,
+            settings::QueueFull::DropNew => corqtt_session::QueueFull::DropNew,
+            settings::QueueFull::Reject => corqtt_session::QueueFull::Reject,
+            settings::QueueFull::Disconnect => corqtt_session::QueueFull::Disconnect,
+        },
+        out_buffer_bytes_max: size(limits.out_buffer_bytes),
+        writes_pending_max: size(capabilities.writes_pending_max.map(u64::from)),
+        receive_maximum: capabilities.receive_maximum,
+        topic_alias_maximum: capabilities.topic_alias_maximum,
+        alias_bytes_max: size(limits.alias_bytes),
+        memory_full: false,
+        store_lags: settings.storage.sync != StorageSync::Always
+            && matches!(settings.storage.way, StorageWay::Redb | StorageWay::Fjall),
+    }
+}

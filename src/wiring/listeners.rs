@@ -1,0 +1,99 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Binds the addresses of the MQTT listeners, and loads their certificates.
+
+use std::sync::Arc;
+
+use anyhow::Context;
+use corqtt_shards::{Bound, Certificates, Listener, Network, bind, bind_unix, open_each};
+use corqtt_transport::websocket::Origins;
+
+use crate::edge::Http;
+use crate::settings::{self, Address, ListenerSettings, ListenerSocket, TlsSettings};
+use crate::tls;
+
+/// The certificates that a listener shows, and where they come from.
+#[derive(Debug)]
+pub(crate) struct Shown {
+    /// Of the listener.
+    pub(super) id: String,
+    pub(super) files: TlsSettings,
+    pub(super) certificates: Arc<Certificates>,
+}
+
+/// The kernel lets one process bind an address twice, and would then deal out what connects to it. The settings were
+/// compared by their texts; here names are resolved.
+pub(super) fn distinct(listeners: &[Listener], http: Option<&Http>) -> anyhow::Result<()> {
+    let of_clients = listeners.iter();
+    let of_clients = of_clients.filter_map(|of| Some((of.id.as_str(), of.bound.ip()?.into())));
+    let of_http = http.into_iter().flat_map(Http::addresses);
+    let of_http = of_http.map(|address| ("http", address.into()));
+    let all: Vec<(&str, Address)> = of_clients.chain(of_http).collect();
+    match settings::shared_addresses(&all).into_iter().next() {
+        Some(text) => Err(anyhow::Error::msg(text)),
+        None => Ok(()),
+    }
+}
+
+/// Opens a listener's addresses; a name may stand for several.
+pub(super) fn listen(
+    listener: &ListenerSettings,
+    certificates: &mut Vec<Shown>,
+) -> anyhow::Result<Vec<Listener>> {
+    let id = &listener.id;
+    let bound: Vec<Bound> = match &listener.socket {
+        ListenerSocket::Tcp(address)
+        | ListenerSocket::Ws(address)
+        | ListenerSocket::Tls(address, _)
+        | ListenerSocket::Wss(address, _) => {
+            let resolved = address
+                .resolve()
+                .with_context(|| format!("listener {id}: {address} cannot be resolved"))?;
+            open_each(resolved, |address| bind(id, address))?
+        }
+        ListenerSocket::Unix(path) => vec![bind_unix(id, path)?],
+        // the settings have refused it
+        ListenerSocket::Quic(..) => Vec::new(),
+    };
+    let shown = match &listener.socket {
+        ListenerSocket::Tls(_, files) | ListenerSocket::Wss(_, files) => {
+            let terms = tls::terms(files, None).with_context(|| format!("listener {id}"))?;
+            let shown = Arc::new(Certificates::new(Arc::new(terms)));
+            certificates.push(Shown {
+                id: id.clone(),
+                files: files.clone(),
+                certificates: shown.clone(),
+            });
+            Some(shown)
+        }
+        _ => None,
+    };
+    let is_websocket = matches!(
+        listener.socket,
+        ListenerSocket::Ws(_) | ListenerSocket::Wss(..)
+    );
+    let proxies: Vec<_> = listener
+        .proxy_protocol_from
+        .iter()
+        .map(|range| Network {
+            address: range.network,
+            prefix_bits: range.prefix_bits,
+        })
+        .collect();
+    let listeners = bound.into_iter().map(|bound| {
+        let is_loopback = bound.ip().is_none_or(|address| address.ip().is_loopback());
+        let allowed = listener.allowed_origins.iter().map(String::as_str);
+        let origins = Origins::new(allowed, is_loopback)
+            .with_context(|| format!("listener {id}: allowed-origins"))?;
+        Ok(Listener {
+            id: id.clone(),
+            bound: Arc::new(bound),
+            proxies: proxies.clone(),
+            certificates: shown.clone(),
+            origins: is_websocket.then(|| Arc::new(origins)),
+            connections_max: listener
+                .connections_max
+                .map_or(0, |max| usize::try_from(max).unwrap_or(usize::MAX)),
+        })
+    });
+    listeners.collect()
+}

@@ -1,0 +1,17 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Builds the parts from the settings, connects them, and takes them down again.
+
+mod broker;
+mod config;
+mod inboxes;
+mod listeners;
+mod placement;
+mod shutdown;
+mod start;
+
+pub use broker::Broker;
+#[cfg(feature = "doubles")]
+pub(crate) use config::{config, nothing, owner};
+pub use placement::missing_here;
+
+pub use crate::ports::Edges;

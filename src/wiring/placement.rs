@@ -1,0 +1,124 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Decides how many shards run, on which CPUs, and with which driver.
+
+use anyhow::Context;
+use corqtt_shards::{Runtime, glommio_available, locked_memory_kib};
+use rustix::thread::CpuSet;
+
+use crate::cluster;
+use crate::settings::{self, Settings};
+
+/// Shards that sets of shards have room for.
+const SHARDS_MAX: usize = 64;
+
+/// How many shards, and a CPU for each (none: not pinned).
+pub(super) fn placement(settings: &Settings) -> anyhow::Result<(u8, Vec<usize>)> {
+    let available = std::thread::available_parallelism().map_or(1, usize::from);
+    let (most, other_threads) = match settings.cluster {
+        Some(_) => (SHARDS_MAX - 1 - usize::from(cluster::NODES_MAX), 1),
+        None => (SHARDS_MAX, 0),
+    };
+    let shards = match (&settings.shards, &settings.cpus) {
+        (Some(shards), _) => shards.get(),
+        (None, Some(cpus)) => cpus.len().min(most),
+        (None, None) => available.saturating_sub(other_threads).max(1).min(most),
+    };
+    anyhow::ensure!(
+        shards <= most,
+        "--shards: {shards} are more than the {most} that a node may have"
+    );
+    let shards = u8::try_from(shards).unwrap_or(u8::MAX);
+    let cpus = match &settings.cpus {
+        Some(cpus) => {
+            if let Some(cpu) = unusable(cpus) {
+                let allowed = allowed_cpus()?;
+                anyhow::bail!(
+                    "--cpus: this process may not run on CPU {cpu}; now it runs on {allowed:?}"
+                );
+            }
+            (0..usize::from(shards))
+                .map(|shard| cpus[shard % cpus.len()])
+                .collect()
+        }
+        None if available <= 2 => {
+            log::info!(cpus = available, shards = shards; "shards are not pinned on one or two CPUs; --cpus=LIST pins them");
+            Vec::new()
+        }
+        None => {
+            let allowed = allowed_cpus()?;
+            if allowed.len() < usize::from(shards) {
+                log::info!(cpus = allowed.len(), shards = shards; "more shards than CPUs: shards are not pinned");
+                Vec::new()
+            } else {
+                allowed.into_iter().take(usize::from(shards)).collect()
+            }
+        }
+    };
+    Ok((shards, cpus))
+}
+
+fn allowed_cpus() -> anyhow::Result<Vec<usize>> {
+    let set = rustix::thread::sched_getaffinity(None)
+        .context("the CPUs of this process are not known")?;
+    let all = 0..CpuSet::MAX_CPU;
+    Ok(all.filter(|cpu| set.is_set(*cpu)).collect())
+}
+
+/// A CPU that no shard has, where each has its own.
+pub(super) fn spare_cpu(pinned: &[usize]) -> Option<usize> {
+    let allowed = allowed_cpus().ok().filter(|_| !pinned.is_empty())?;
+    allowed.into_iter().find(|cpu| !pinned.contains(cpu))
+}
+
+/// The first of them that this process cannot run on. Tried on a thread of its own: the CPUs that the process was started
+/// on are not all that it may have.
+fn unusable(cpus: &[usize]) -> Option<usize> {
+    let may_run_on = |cpu: usize| {
+        let mut set = CpuSet::new();
+        cpu < CpuSet::MAX_CPU && {
+            set.set(cpu);
+            rustix::thread::sched_setaffinity(None, &set).is_ok()
+        }
+    };
+    let find = || cpus.iter().copied().find(|cpu| !may_run_on(*cpu));
+    std::thread::scope(|scope| scope.spawn(find).join()).unwrap_or_else(|_| cpus.first().copied())
+}
+
+/// What the settings ask of this machine that it does not have: CPUs, io_uring.
+#[must_use]
+pub fn missing_here(settings: &Settings) -> Vec<anyhow::Error> {
+    let placed = placement(settings);
+    let shards = placed.as_ref().map_or(1, |(shards, _)| *shards);
+    let secret_file = settings
+        .cluster
+        .as_ref()
+        .and_then(|of| of.secret_file.as_deref());
+    let secrets = secret_file.map(cluster::secrets::read);
+    let checks = [
+        placed.err(),
+        runtime(settings, shards).err(),
+        secrets.and_then(Result::err),
+    ];
+    checks.into_iter().flatten().collect()
+}
+
+pub(super) fn runtime(settings: &Settings, shards: u8) -> anyhow::Result<Runtime> {
+    match settings.runtime {
+        settings::Runtime::Epoll => Ok(Runtime::Epoll),
+        settings::Runtime::Glommio => {
+            let available = glommio_available(shards).map_err(anyhow::Error::msg);
+            available.with_context(|| {
+                let kib = locked_memory_kib(shards);
+                format!("--runtime=glommio cannot run here; allow io_uring and raise the memlock limit to {kib} KiB, or use --runtime=epoll")
+            })?;
+            Ok(Runtime::Glommio)
+        }
+        settings::Runtime::Auto => Ok(match glommio_available(shards) {
+            Ok(()) => Runtime::Glommio,
+            Err(cause) => {
+                log::warn!(cause = cause; "io_uring is not available: shards wait in epoll (--runtime=epoll)");
+                Runtime::Epoll
+            }
+        }),
+    }
+}

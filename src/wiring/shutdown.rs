@@ -1,0 +1,117 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Takes the broker down: clients first, then the cluster, the store and the bridge.
+//!
+//! The store stops after the shards, so that it commits everything that was acknowledged.
+
+use std::time::{Duration, Instant};
+
+use corqtt_cluster::Farewell;
+use corqtt_port::departure::Departure;
+use corqtt_shards::{DrainStep, ToShard};
+
+use super::broker::Broker;
+use super::inboxes::ask_all;
+use crate::settings::Leave;
+
+/// What the store has to write what was acknowledged when the drain timeout has passed.
+const STORE_ENDS_WITHIN: Duration = Duration::from_secs(5);
+/// Why the broker did not end well.
+const NOT_IN_CLUSTER: &str = "because it is not in its cluster";
+
+impl Broker {
+    /// Takes the broker down: wills first, then goodbyes. With `--leave=now` neither: other nodes send the wills.
+    ///
+    /// # Errors
+    /// In words, what was wrong with its end: `timeout` passed before every connection was closed, say.
+    pub fn drain(mut self, timeout: Duration) -> Result<(), &'static str> {
+        let deadline = Instant::now() + timeout;
+        let is_abrupt = self.leave == Leave::Now && self.cluster.is_some();
+        let bridge = self.bridge.take();
+        let drained = self.drain_clients(timeout, deadline);
+        // last, since every goodbye is a record
+        if let Some(bridge) = bridge {
+            bridge.stop(if is_abrupt { Instant::now() } else { deadline });
+        }
+        drained
+    }
+
+    fn drain_clients(self, timeout: Duration, deadline: Instant) -> Result<(), &'static str> {
+        self.edge.drain();
+        if self.leave == Leave::Now && self.cluster.is_some() {
+            return self.end_now();
+        }
+        let mut leaves = self.leave == Leave::Leave;
+        if let Some(cluster) = &self.cluster {
+            let departure = match self.leave {
+                Leave::Leave => Departure::Leaving,
+                Leave::Drain | Leave::Now => Departure::Stopping,
+            };
+            cluster.proposer().depart(departure, timeout / 2);
+        }
+        for step in [DrainStep::Wills, DrainStep::Close] {
+            if step == DrainStep::Close && leaves {
+                leaves = self.give_all(deadline);
+            }
+            if !self.step(step, deadline) {
+                // there is more to tell of than the cluster's
+                let _ = self.end_now();
+                return Err(
+                    "at drain-timeout with connections left, or a store that had not answered",
+                );
+            }
+        }
+        self.edge.stop();
+        let ended = self.shards.into_iter().all(|shard| shard.join().is_ok());
+        let farewell = if leaves {
+            Farewell::Leaves(deadline.saturating_duration_since(Instant::now()))
+        } else {
+            Farewell::Stays
+        };
+        let was_out = self.cluster.is_some_and(|cluster| !cluster.stop(farewell));
+        if let Some(keeper) = self.keeper {
+            keeper.stop();
+        }
+        if was_out {
+            Err(NOT_IN_CLUSTER)
+        } else if !ended {
+            Err("after a shard had failed")
+        } else if self.leave == Leave::Leave && !leaves {
+            Err("as a member still: its store is needed")
+        } else {
+            Ok(())
+        }
+    }
+
+    /// Whether other nodes have all that this one kept. A quarter of the time is left for what comes behind.
+    fn give_all(&self, deadline: Instant) -> bool {
+        let within = deadline.saturating_duration_since(Instant::now()) * 3 / 4;
+        let is_given = self
+            .cluster
+            .as_ref()
+            .is_none_or(|cluster| cluster.give_all(within));
+        if !is_given {
+            log::error!(
+                "this node has not left the cluster for good: it still has sessions, or messages for other nodes; start it again and let it leave when all others are up, or with a longer drain-timeout"
+            );
+        }
+        is_given
+    }
+
+    /// What was acknowledged is written, and other nodes need not find out; clients see their connections end with the
+    /// process.
+    fn end_now(self) -> Result<(), &'static str> {
+        if let Some(keeper) = self.keeper {
+            keeper.stop_within(STORE_ENDS_WITHIN);
+        }
+        match self.cluster.map(|cluster| cluster.stop(Farewell::Stays)) {
+            Some(false) => Err(NOT_IN_CLUSTER),
+            Some(true) | None => Ok(()),
+        }
+    }
+
+    fn step(&self, step: DrainStep, deadline: Instant) -> bool {
+        ask_all(&self.inboxes, Some(deadline), |reply| {
+            ToShard::Drain(step, reply)
+        })
+    }
+}
