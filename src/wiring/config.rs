@@ -12,13 +12,11 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::listeners::{Shown, listen};
 use super::placement::{placement, runtime};
-use crate::cluster;
-use crate::memory;
-use crate::random;
 use crate::settings::{
     self, ClusterSettings, Limit, LimitSettings, MinorityPublish, OutboxFull, Settings,
     StorageSync, StorageWay,
 };
+use crate::{cluster, memory, random};
 
 /// File descriptors that are not for connections.
 const RESERVED_DESCRIPTORS: u64 = 512;

@@ -1,28 +1,32 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Starts the broker's parts and connects them.
+//! Starts the broker in phases: bind, store, shards, cluster and edge.
+//!
+//! Every address is bound before anything is created on disk. Clients get in only after every shard has restored its
+//! sessions, and in a cluster after the node has joined.
 
 use std::sync::{Arc, mpsc};
 
 use anyhow::Context;
 use corqtt_cluster::is_member_directory;
 use corqtt_port::copies::Copies;
-use corqtt_port::lane;
-use corqtt_port::lane::Sender;
+use corqtt_port::lane::{self, Receiver, Sender};
 use corqtt_port::store::Answer;
-use corqtt_shards::{Admission, Clients, Config, Ports, Restored, Starting, ToShard, start};
+use corqtt_shards::{
+    Admission, Clients, Config, Driven, Ports, Restored, Starting, ToShard, start,
+};
 use corqtt_topics::ShardId;
 
 use super::broker::Broker;
 use super::config::{config, nothing, owner};
 use super::inboxes::open_to_clients;
-use super::listeners::distinct;
+use super::listeners::{Shown, distinct};
 use super::placement::spare_cpu;
 use crate::auth::{self, Authority};
 use crate::bridge::{self, Bridge};
 use crate::cluster::{self, Cluster, Lanes};
 use crate::edge::http::Maxima;
 use crate::edge::shard_queries::Phase;
-use crate::edge::{self, Edge, Http};
+use crate::edge::{self, Edge, Http, Meanwhile};
 use crate::logging::LogHandle;
 use crate::notify::{Notifier, SERVING};
 use crate::ports::Edges;
@@ -53,12 +57,9 @@ impl Broker {
             raft_dir.display()
         );
         let bridge = bridge::Config::of(settings)?;
-        let mut certificates = Vec::new();
         let auth = auth::Config::read(settings)?;
         // a second broker is told of the address that is taken before it makes or opens anything
-        let mut config = config(settings, &mut certificates)?;
-        let http = settings.http.as_ref().map(Http::bind).transpose()?;
-        distinct(&config.listeners, http.as_ref())?;
+        let (config, certificates, http) = bind(settings)?;
         // without a store it is there at once
         let has_store = settings.storage.way != StorageWay::Memory;
         let meanwhile = http.as_ref().filter(|_| has_store);
@@ -75,6 +76,70 @@ impl Broker {
             .map(|config| Bridge::start(config, &inboxes))
             .transpose()?;
         // late: it ends a broker that has the same redis
+        let (mut node, restored) = Node::with_store(settings, edges, config, inboxes)?;
+        node.bridge = bridge;
+        node.authority = auth
+            .map(|auth| Authority::start(auth, settings, &node.config.listeners, &node.inboxes))
+            .transpose()?;
+        let lanes = settings.cluster.is_some().then(Lanes::new).transpose()?;
+        if node.keeper.is_none() && settings.cluster.is_none() {
+            // clients get in as soon as a shard runs
+            signals.wait_for_broker();
+        }
+        let shards = node.start_shards(receivers, restored, lanes.as_ref())?;
+        signals.wait_for_broker();
+        let (joined, joining) = mpsc::channel();
+        node.cluster = node.start_cluster(lanes, joined)?;
+        if node.cluster.is_none() && node.keeper.is_some() {
+            open_to_clients(&node.inboxes);
+        }
+        let edge = node.start_edge(http, meanwhile, notifier, log)?;
+        node.announce_ready(&edge, notifier, joining, asking)?;
+        Ok(Self {
+            shards,
+            inboxes: node.inboxes,
+            certificates,
+            edge,
+            authority: node.authority,
+            keeper: node.keeper,
+            cluster: node.cluster,
+            bridge: node.bridge,
+            leave: settings.leave,
+        })
+    }
+}
+
+/// Binds every address, and returns the shards' configuration with the listeners in it.
+fn bind(settings: &Settings) -> anyhow::Result<(Config, Vec<Shown>, Option<Http>)> {
+    let mut certificates = Vec::new();
+    let config = config(settings, &mut certificates)?;
+    let http = settings.http.as_ref().map(Http::bind).transpose()?;
+    distinct(&config.listeners, http.as_ref())?;
+    Ok((config, certificates, http))
+}
+
+/// What the earlier phases of a start leave for the later ones.
+struct Node<'a> {
+    settings: &'a Settings,
+    edges: Edges,
+    config: Arc<Config>,
+    inboxes: Vec<Sender<ToShard>>,
+    copies: Arc<Copies>,
+    clients: Arc<Clients>,
+    cluster: Option<Cluster>,
+    authority: Option<Authority>,
+    keeper: Option<Keeper>,
+    bridge: Option<Bridge>,
+}
+
+impl<'a> Node<'a> {
+    /// Opens the store and starts its thread. Also returns what each shard restores its sessions from.
+    fn with_store(
+        settings: &'a Settings,
+        edges: Edges,
+        mut config: Config,
+        inboxes: Vec<Sender<ToShard>>,
+    ) -> anyhow::Result<(Self, Vec<Option<Restored>>)> {
         let mut opened = edges.open(settings)?;
         let mut newest = 0;
         if let Some(opened) = &mut opened {
@@ -86,8 +151,6 @@ impl Broker {
             None => Copies::new(newest),
         });
         let config = Arc::new(config);
-        let admission = Arc::new(Admission::new(&config));
-        let clients = Arc::new(Clients::default());
         let (keeper, mut restored) = match opened {
             Some(opened) => {
                 let (keeper, restored) = keep(opened, &config, &inboxes)?;
@@ -95,92 +158,115 @@ impl Broker {
             }
             None => (None, Vec::new()),
         };
-        let authority =
-            auth.map(|auth| Authority::start(auth, settings, &config.listeners, &inboxes));
-        let authority = authority.transpose()?;
         // in a cluster nobody listens before this node is in it
         restored.resize_with(inboxes.len(), || settings.cluster.is_some().then(nothing));
-        let lanes = settings.cluster.is_some().then(Lanes::new).transpose()?;
-        let to_others = lanes.iter().flat_map(|lanes| lanes.senders.clone());
-        let to_others: Vec<_> = to_others.collect();
-        let claims = lanes.as_ref().map(|lanes| lanes.claims.clone());
-        let lease = lanes.as_ref().map(|lanes| lanes.lease.clone());
-        if keeper.is_none() && settings.cluster.is_none() {
-            // clients get in as soon as a shard runs
-            signals.wait_for_broker();
-        }
+        let node = Self {
+            settings,
+            edges,
+            config,
+            inboxes,
+            copies,
+            clients: Arc::default(),
+            cluster: None,
+            authority: None,
+            keeper,
+            bridge: None,
+        };
+        Ok((node, restored))
+    }
+
+    /// Starts a thread for each shard, and waits until all of them run.
+    fn start_shards(
+        &self,
+        receivers: Vec<Receiver<ToShard>>,
+        restored: Vec<Option<Restored>>,
+        lanes: Option<&Lanes>,
+    ) -> anyhow::Result<Vec<Driven>> {
+        let Self {
+            config, inboxes, ..
+        } = self;
+        let admission = Arc::new(Admission::new(config));
+        let to_others = lanes.map_or(&[][..], |lanes| &lanes.senders);
         let mut starting = Vec::new();
         let parts = (0..config.shards).zip(receivers).zip(restored);
         for ((number, inbox), restored) in parts {
-            let (mut auth, mut store, mut marks) = edges.ports(number, &inboxes);
+            let (mut auth, mut store, mut marks) = self.edges.ports(number, inboxes);
             marks.extend(to_others.iter().cloned());
-            if let Some(keeper) = &keeper {
+            if let Some(keeper) = &self.keeper {
                 store = keeper.store(number);
             }
-            if let Some(authority) = &authority {
+            if let Some(authority) = &self.authority {
                 auth = authority.port(number);
             }
-            let lanes_of = inboxes.iter().chain(&to_others).cloned();
+            let lanes_of = inboxes.iter().chain(to_others).cloned();
             let ports = Ports {
                 auth,
                 store,
-                claims: claims.clone(),
-                lease: lease.clone(),
-                copies: copies.clone(),
+                claims: lanes.map(|lanes| lanes.claims.clone()),
+                lease: lanes.map(|lanes| lanes.lease.clone()),
+                copies: self.copies.clone(),
                 events: None,
                 inbox,
                 shards: lanes_of.collect(),
                 marks,
                 admission: admission.clone(),
-                clients: clients.clone(),
+                clients: self.clients.clone(),
                 restored,
             };
-            starting.push(start(ShardId(number), &config, ports)?);
+            starting.push(start(ShardId(number), config, ports)?);
         }
-        let shards = starting
-            .into_iter()
-            .map(Starting::wait)
-            .collect::<Result<Vec<_>, _>>()?;
-        signals.wait_for_broker();
-        let (joined, joining) = mpsc::channel();
-        let cluster = match (&settings.cluster, lanes) {
-            (Some(of), Some(lanes)) => {
-                let name = &settings.node_name;
-                let node = cluster::Node {
-                    name,
-                    directory: &settings.raft_dir,
-                    inboxes: inboxes.clone(),
-                    owner: Arc::new(owner(&config)),
-                    connect_timeout: settings.limits.connect_timeout,
-                    drain_timeout: settings.limits.drain_timeout,
-                    copies,
-                    calendar: config.calendar,
-                    cpu: spare_cpu(&config.cpus),
-                    estates: store::estates(settings),
-                };
-                Some(Cluster::start(of, node, lanes, joined)?)
-            }
-            _ => None,
+        let shards = starting.into_iter().map(Starting::wait);
+        Ok(shards.collect::<Result<_, _>>()?)
+    }
+
+    /// Starts the cluster thread, in cluster mode. `joined` hears when clients may connect.
+    fn start_cluster(
+        &self,
+        lanes: Option<Lanes>,
+        joined: mpsc::Sender<()>,
+    ) -> anyhow::Result<Option<Cluster>> {
+        let Self {
+            settings, config, ..
+        } = self;
+        let (Some(of), Some(lanes)) = (&settings.cluster, lanes) else {
+            return Ok(None);
         };
-        if cluster.is_none() && keeper.is_some() {
-            open_to_clients(&inboxes);
-        }
-        let attached = config.listeners.iter().map(|listener| {
-            let protocol = settings.protocol_of(&listener.id);
-            (listener.id.clone(), listener.bound.place.clone(), protocol)
-        });
-        let attached: Vec<_> = attached.collect();
-        let tell = move |notifier: &Notifier| {
-            for (id, place, protocol) in &attached {
-                log::info!(address:% = place, id = id, protocol = *protocol; "attached listener");
-            }
-            log::info!("server started");
-            notifier.ready(SERVING);
+        let node = cluster::Node {
+            name: &settings.node_name,
+            directory: &settings.raft_dir,
+            inboxes: self.inboxes.clone(),
+            owner: Arc::new(owner(config)),
+            connect_timeout: settings.limits.connect_timeout,
+            drain_timeout: settings.limits.drain_timeout,
+            copies: self.copies.clone(),
+            calendar: config.calendar,
+            cpu: spare_cpu(&config.cpus),
+            estates: store::estates(settings),
         };
-        let edge = Edge::start(edge::Parts {
-            edges,
-            inboxes: inboxes.clone(),
-            clients,
+        Cluster::start(of, node, lanes, joined).map(Some)
+    }
+
+    /// Starts the edge thread, which takes over HTTP from the startup server.
+    fn start_edge(
+        &self,
+        http: Option<Http>,
+        meanwhile: Option<Meanwhile>,
+        notifier: &Arc<Notifier>,
+        log: &LogHandle,
+    ) -> anyhow::Result<Edge> {
+        let Self {
+            settings,
+            config,
+            cluster,
+            authority,
+            keeper,
+            bridge,
+            ..
+        } = self;
+        Edge::start(edge::Parts {
+            edges: self.edges,
+            inboxes: self.inboxes.clone(),
+            clients: self.clients.clone(),
             sys_topic_interval: settings.sys_topic_interval,
             http,
             meanwhile,
@@ -188,7 +274,7 @@ impl Broker {
             notifier: notifier.clone(),
             log: log.clone(),
             cluster: cluster.as_ref().map(Cluster::proposer),
-            phase: match &cluster {
+            phase: match cluster {
                 Some(_) => Phase::Joining,
                 None => Phase::Serving,
             },
@@ -201,7 +287,36 @@ impl Broker {
                 connections: config.limits.connections_max as u64,
                 memory_bytes: config.limits.memory_bytes_max,
             },
-        })?;
+        })
+    }
+
+    /// Tells the log and the service manager that the broker serves: now, or when it has joined its cluster.
+    fn announce_ready(
+        &self,
+        edge: &Edge,
+        notifier: &Arc<Notifier>,
+        joining: mpsc::Receiver<()>,
+        asking: mpsc::Sender<()>,
+    ) -> anyhow::Result<()> {
+        let Self {
+            settings,
+            config,
+            inboxes,
+            cluster,
+            ..
+        } = self;
+        let attached = config.listeners.iter().map(|listener| {
+            let protocol = settings.protocol_of(&listener.id);
+            (listener.id.clone(), listener.bound.place.clone(), protocol)
+        });
+        let attached: Vec<_> = attached.collect();
+        let tell = move |notifier: &Notifier| {
+            for (id, place, protocol) in &attached {
+                log::info!(address:% = place, id = id, protocol = *protocol; "attached listener");
+            }
+            log::info!("server started");
+            notifier.ready(SERVING);
+        };
         if let Some(proposer) = cluster.as_ref().map(Cluster::proposer) {
             let of_cluster = settings.cluster.as_ref();
             let reference = of_cluster.and_then(|of| of.server_reference.clone());
@@ -228,17 +343,7 @@ impl Broker {
         } else {
             tell(notifier);
         }
-        Ok(Self {
-            shards,
-            inboxes,
-            certificates,
-            edge,
-            authority,
-            keeper,
-            cluster,
-            bridge,
-            leave: settings.leave,
-        })
+        Ok(())
     }
 }
 
