@@ -7,6 +7,7 @@ mod bridge;
 pub mod check;
 mod cluster;
 mod edge;
+mod health;
 pub mod logging;
 mod memory;
 pub mod notify;

@@ -20,8 +20,10 @@ use crate::{
 /// not start or drain, 2 for a wrong command line.
 pub fn main(edges: Edges) -> ExitCode {
     let mut words = std::env::args_os().skip(1);
-    if words.next().is_some_and(|word| word == "passwd") {
-        return auth::passwd::main(words);
+    match words.next() {
+        Some(word) if word == "passwd" => return auth::passwd::main(words),
+        Some(word) if word == "health" => return crate::health::main(words),
+        _ => {}
     }
     let args = match args::parse(std::env::args_os().skip(1)) {
         Ok(args) => args,
@@ -40,7 +42,7 @@ pub fn main(edges: Edges) -> ExitCode {
         return print(&settings::help(), 0);
     }
     if args.version {
-        return print(concat!("corqtt ", env!("CARGO_PKG_VERSION"), "\n"), 0);
+        return print(&version(), 0);
     }
     let read = Settings::load(&args, std::env::vars_os());
     if args.check {
@@ -194,6 +196,15 @@ fn reload(broker: &Broker, around: &Around<'_>) {
     }
     if is_serving {
         around.notifier.ready(SERVING);
+    }
+}
+
+/// What `--version` prints. scripts/package.sh or build.rs names the commit; a build in a working tree has none.
+fn version() -> String {
+    let release = env!("CARGO_PKG_VERSION");
+    match option_env!("CORQTT_BUILD_COMMIT") {
+        None | Some("") => format!("corqtt {release}\n"),
+        Some(commit) => format!("corqtt {release} ({commit})\n"),
     }
 }
 

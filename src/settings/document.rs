@@ -14,6 +14,7 @@ pub fn help() -> String {
         "corqtt, a clustered MQTT broker\n\n\
          usage: corqtt [--flag=value]...\n\
          \x20      corqtt passwd FILE USER [--flag=value]... (a users file; corqtt passwd --help has the flags)\n\
+         \x20      corqtt health [--ready] [--flag=value]... (exits with 0 if the running broker is well)\n\
          \x20      corqtt store check|dump|load FILE|compact [--flag=value]... (a store that no broker uses)\n\
          \x20      corqtt cluster recover [--confirm] [--flag=value]... (a stopped node whose majority is lost)\n\n\
          Each setting has an environment variable (--storage-way is CORQTT_STORAGE_WAY). Flags override the environment,\n\
