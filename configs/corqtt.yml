@@ -55,6 +55,10 @@ auth:
   # YAML file of that data source
   # takes a path; flag --auth-path; default: none
   #conf-path:
+  # with datasource file, a missing conf-path is a file without users, which refuses every client; for a first
+  # start
+  # takes true or false
+  #users-optional: false
   # YAML file with the black and white list
   # takes a path; default: none
   #blacklist-path:
@@ -302,6 +306,14 @@ mqtt:
   # first node of a new cluster; force founds one even where seeds answer
   # takes false/0/no/off, true/1/yes/on, force; flag --raft-bootstrap
   #raft-bootstrap: false
+  # raft-bootstrap founds a cluster only when more than half of the seeds answer that they have none; list
+  # every node in members, this one too
+  # takes true or false; flag --bootstrap-majority
+  #bootstrap-majority: false
+  # a node with an empty raft-dir removes a dead member of its own name and joins in its place; what only that
+  # member had is given up
+  # takes true or false; flag --replace-dead
+  #replace-dead: false
   # accepted and unused (what an operator should know of raft is in the broker's own lines): how much comqtt's
   # raft logs
   # takes -4 debug, 0 info, 4 warn, 8 error, or debug, info, warn, error, off

@@ -17,8 +17,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use corqtt_cluster::{
-    Bootstrap, Core, CoreSettings, Credentials, Farewell, HandOvers, MEMBERS_MAX, Mailboxes,
-    Member, MemberSettings, Proposer, RaftTiming, Shards, Timeouts,
+    Bootstrap, Core, CoreSettings, Credentials, Farewell, HandOvers, JoinPolicy, MEMBERS_MAX,
+    Mailboxes, Member, MemberSettings, Proposer, RaftTiming, Shards, Timeouts,
 };
 use corqtt_port::calendar::Calendar;
 use corqtt_port::claims::{Lease, Said, Told};
@@ -174,7 +174,12 @@ impl Cluster {
         let core = core_settings(settings, node.name, node.directory, credentials)?;
         let member = member(node, &lanes, settings, tell)?;
         let timing = RaftTiming::new(settings.raft_timeout);
-        let core = Core::start_with(core, timing, member.rows(), member.ear(), member.carrier())?;
+        let policy = JoinPolicy {
+            needs_majority: settings.bootstrap_majority,
+            replaces_dead: settings.replace_dead,
+        };
+        let (rows, ear, carrier) = (member.rows(), member.ear(), member.carrier());
+        let core = Core::start_with_policy(core, timing, policy, rows, ear, carrier)?;
         let proposer = core.proposer();
         if let Some(cpu) = cpu {
             proposer.spawn(async move { pin(cpu) });

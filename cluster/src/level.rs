@@ -20,6 +20,8 @@ impl ProtocolLevel {
     pub const BATCHES: Self = Self(2);
     /// A client id without a login key goes to the first client that has one.
     pub const LOGIN_KEYS: Self = Self(2);
+    /// An empty node may ask a member to remove its dead namesake.
+    pub const REPLACEMENT: Self = Self(2);
     /// The highest level that this release speaks.
     pub const SUPPORTED: Self = Self::BATCHES;
 }

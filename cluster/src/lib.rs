@@ -32,8 +32,8 @@ pub use batch::ClientEntry;
 pub use carrier::{Carrier, StreamNumbers};
 pub use core::{
     Bootstrap, Change, Core, CoreError, CoreEvent, CoreNumbers, CoreSettings, CoreStatus,
-    Credentials, Farewell, GossipNumbers, Gossiping, MemberStatus, OnApplied, Opened, OwnRows,
-    PeerNumbers, Presence, Proposer, Recovery, StatisticsAsked, Surroundings, begin,
+    Credentials, Farewell, GossipNumbers, Gossiping, JoinPolicy, MemberStatus, OnApplied, Opened,
+    OwnRows, PeerNumbers, Presence, Proposer, Recovery, StatisticsAsked, Surroundings, begin,
     is_member_directory,
 };
 pub use corqtt_quic::{Identity, InvalidIdentity, LinkNumbers};

@@ -92,7 +92,13 @@ impl SourceFile {
     pub(super) fn read(settings: &AuthSettings) -> Result<Self, SettingsError> {
         let path = settings.source_file.as_deref();
         let path = path.expect("the settings require a file when authentication is on");
-        let file = side_file::read(path, |root| Self::build(root, settings, path))?;
+        let build = |root: &mut Block<'_>| Self::build(root, settings, path);
+        let may_be_missing = settings.users_optional && settings.source == AuthSource::File;
+        let file = if may_be_missing && matches!(path.try_exists(), Ok(false)) {
+            side_file::parse(&path.display().to_string(), "", build)?
+        } else {
+            side_file::read(path, build)?
+        };
         Ok(file.expect("a source that cannot be built records a problem"))
     }
 

@@ -291,6 +291,8 @@ pub struct AuthSettings {
     pub source: AuthSource,
     /// Settings of the source.
     pub source_file: Option<PathBuf>,
+    /// A users file that is missing counts as empty.
+    pub users_optional: bool,
     pub blacklist_file: Option<PathBuf>,
     pub certificate_user: CertificateUser,
 }
@@ -325,6 +327,10 @@ pub struct ClusterSettings {
     pub peer_port: u16,
     pub members: Vec<Address>,
     pub raft_bootstrap: RaftBootstrap,
+    /// Founding needs an answer from more than half of `members`.
+    pub bootstrap_majority: bool,
+    /// An empty node takes the place of a dead member of its name.
+    pub replace_dead: bool,
     /// None: links on loopback only.
     pub secret_file: Option<PathBuf>,
     /// None: links show the secret.

@@ -204,6 +204,8 @@ pub(super) const ROWS: &[Row] = &[
     key("auth.datasource", Kind::Choice(AuthSource::CHOICES), Is("free"), "where credentials and access rules are")
         .also("auth-datasource").flag("auth-ds"),
     key("auth.conf-path", Kind::Path, Preset::None, "YAML file of that data source").also("auth-path").flag("auth-path"),
+    key("auth.users-optional", Kind::Bool, Is("false"),
+        "with datasource file, a missing conf-path is a file without users, which refuses every client; for a first start"),
     key("auth.blacklist-path", Kind::Path, Preset::None, "YAML file with the black and white list")
         .needs(&[Part::AccessControl]),
     key("auth.certificate-user", Kind::Choice(CertificateUser::CHOICES), Is("off"),
@@ -337,6 +339,12 @@ pub(super) const ROWS: &[Row] = &[
     key("cluster.raft-dir", Kind::Path, Derived("data/<node name>/raft"), "directory of raft's log and snapshots").flag("raft-dir"),
     key("cluster.raft-bootstrap", Kind::Choice(RaftBootstrap::CHOICES), Is("false"),
         "first node of a new cluster; force founds one even where seeds answer").flag("raft-bootstrap"),
+    key("cluster.bootstrap-majority", Kind::Bool, Is("false"),
+        "raft-bootstrap founds a cluster only when more than half of the seeds answer that they have none; list every node \
+         in members, this one too").flag("bootstrap-majority"),
+    key("cluster.replace-dead", Kind::Bool, Is("false"),
+        "a node with an empty raft-dir removes a dead member of its own name and joins in its place; what only that member \
+         had is given up").flag("replace-dead"),
     key("cluster.raft-log-level", Kind::Level, Is("warn"), "how much comqtt's raft logs")
         .unused("what an operator should know of raft is in the broker's own lines"),
     key("cluster.secret-file", Kind::Path, Preset::None,

@@ -14,7 +14,7 @@ use super::dial::Heard;
 use super::hello::{Greeting, Hello, TOO_OLD};
 use super::metrics::Statistics;
 use super::requests::{
-    APPLIED, COMPARE, DRAIN, HAND_OVER, JOIN, JOIN_MAX, MEMBER, REFERENCE, STATISTICS,
+    APPLIED, COMPARE, DRAIN, HAND_OVER, JOIN, JOIN_MAX, MEMBER, REFERENCE, REPLACE, STATISTICS,
 };
 use super::shared::Shared;
 use super::strangers::{Door, Strangers};
@@ -152,6 +152,12 @@ impl Answering {
                 let joined = Entry::Joined { node: from, name };
                 let answer = self.raft.propose(&joined, JOIN_MAX).await;
                 Some(network::written(&answer))
+            }
+            REPLACE => {
+                let name: CompactString = network::read(rest).ok()?;
+                Some(network::written(
+                    &self.shared.remove_namesake(from, &name).await?,
+                ))
             }
             APPLIED => {
                 let index: u64 = network::read(rest).ok()?;

@@ -113,7 +113,11 @@ impl Shared {
                 Event::Namesake { name, known, other } => {
                     log::warn!(node = name.as_str(), address:% = known, other:% = other; "two nodes have one name");
                     // a member that is back at another address is its own namesake for a while
-                    if name == self.settings.name && self.is_new() {
+                    // and a node that replaces a member waits for that one to die
+                    if name == self.settings.name
+                        && self.is_new()
+                        && !self.join_policy.replaces_dead
+                    {
                         self.tell(CoreEvent::Out(format!(
                             "another node is named {name}, at {other}; give this one another --node-name"
                         )));

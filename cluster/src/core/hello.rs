@@ -73,6 +73,11 @@ impl Greeting {
     }
 }
 
+/// The cluster that a peer named when its link began, if any; `None`: there is no link to it.
+pub(super) fn cluster_of(peers: &Peers, peer: NodeId) -> Option<Option<NonZeroU64>> {
+    Some(Hello::decode(peers.link(peer)?.answer())?.cluster)
+}
+
 /// The highest protocol level that a peer speaks; `None`: there is no link to it.
 pub(super) fn level_of(peers: &Peers, peer: NodeId) -> Option<ProtocolLevel> {
     Some(Hello::decode(peers.link(peer)?.answer())?.level)

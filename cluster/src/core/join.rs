@@ -11,12 +11,11 @@ use super::announce::Announcer;
 use super::birth;
 use super::requests;
 use super::settings::Bootstrap;
-use super::shared::{RETRY, Seen, TRY_MAX};
-use crate::entry::{Entry, NodeId};
+use super::shared::{RETRY, TRY_MAX};
+use crate::entry::Entry;
 use crate::gossip::Card;
 use crate::machine::{Answer, MEMBERS_MAX, Refusal};
 use crate::raft::{Agreed, RaftFailure};
-use crate::threads::lock;
 
 /// A founder asks the seeds for so long whether there is a cluster already.
 const ASK_SEEDS: Duration = Duration::from_secs(5);
@@ -71,6 +70,9 @@ impl Announcer {
             }
             match self.ask_to_join().await {
                 Ok(Agreed { index, answer }) => match answer {
+                    Answer::Refused(Refusal::NameTaken(_)) if shared.join_policy.replaces_dead => {
+                        shared.replace_namesake().await;
+                    }
                     Answer::Refused(Refusal::NameTaken(_)) => {
                         let name = &shared.settings.name;
                         return Err(format!(
@@ -78,6 +80,9 @@ impl Announcer {
                         ));
                     }
                     Answer::Refused(Refusal::Full) => {
+                        if shared.join_policy.replaces_dead && shared.replace_namesake().await {
+                            continue;
+                        }
                         return Err(format!(
                             "the cluster has {MEMBERS_MAX} nodes, and takes no more; remove one that is dead first"
                         ));
@@ -98,11 +103,16 @@ impl Announcer {
 
     /// No cluster is found; of several nodes that look for one to found it else, the first does.
     async fn is_to_found(&self) -> bool {
-        let me = self.shared.me;
-        let comes_first = |seen: &Seen| seen.is_alive && seen.card.founds && seen.card.node < me;
-        while timeout(ASK_SEEDS, self.find_cluster()).await.is_err() {
-            if !lock(&self.shared.seen).values().any(comes_first) {
+        let shared = &self.shared;
+        if shared.join_policy.needs_majority {
+            if shared.await_majority_without_cluster(ASK_SEEDS).await {
                 return true;
+            }
+        } else {
+            while timeout(ASK_SEEDS, self.find_cluster()).await.is_err() {
+                if !shared.sees_earlier_founder() {
+                    return true;
+                }
             }
         }
         // nobody is to wait for it
@@ -149,13 +159,8 @@ impl Announcer {
             };
             return shared.raft.propose(&joined, TRY_MAX).await;
         }
-        let of_cluster: Vec<NodeId> = lock(&shared.seen)
-            .iter()
-            .filter(|(_, seen)| seen.is_alive && seen.card.cluster.is_some())
-            .map(|(node, _)| *node)
-            .collect();
         let mut answer = Err(RaftFailure::NoLeader);
-        for member in of_cluster {
+        for member in shared.seen_in_cluster() {
             answer = requests::ask_to_join(&shared.peers, member, name).await;
             if answer.is_ok() {
                 break;

@@ -25,7 +25,7 @@ use super::hello::{Greeting, Hello};
 use super::lease::ToSettle;
 use super::metrics::{Statistics, Tally};
 use super::recovery;
-use super::settings::{Bootstrap, CoreError, CoreSettings};
+use super::settings::{Bootstrap, CoreError, CoreSettings, JoinPolicy};
 use super::shared::Shared;
 use super::strangers::{Door, Strangers};
 use super::surroundings::{Presence, Surroundings};
@@ -100,6 +100,18 @@ pub async fn begin(
     carrier: Arc<dyn Carrier>,
     surroundings: &dyn Surroundings,
 ) -> Result<Opened, CoreError> {
+    let join_policy = JoinPolicy::default();
+    begin_with(settings, join_policy, rows, on_event, carrier, surroundings).await
+}
+
+pub(super) async fn begin_with(
+    settings: CoreSettings,
+    join_policy: JoinPolicy,
+    rows: impl FnMut() -> OwnRows + Send + 'static,
+    on_event: impl FnMut(CoreEvent) + Send + 'static,
+    carrier: Arc<dyn Carrier>,
+    surroundings: &dyn Surroundings,
+) -> Result<Opened, CoreError> {
     let on_event: OnEvent = Box::new(on_event);
     let failed = |error: &dyn fmt::Display| CoreError(error.to_string());
     recovery::resume(&settings.directory).map_err(|error| failed(&error))?;
@@ -169,6 +181,7 @@ pub async fn begin(
     });
     let shared = Arc::new(Shared {
         settings,
+        join_policy,
         me,
         batcher: Batcher::new(raft.clone()),
         raft,

@@ -32,6 +32,8 @@ pub(super) const STATISTICS: u8 = 20;
 pub(super) const REFERENCE: u8 = 32;
 /// Orders a node to send its clients away, or to take some again.
 pub(super) const DRAIN: u8 = 33;
+/// Asks a member to remove the dead member of a name.
+pub(super) const REPLACE: u8 = 37;
 
 /// Answers [`HAND_OVER`] requests, whose contents the core does not know.
 pub(crate) trait HandOverService: Send + Sync {

@@ -23,6 +23,15 @@ pub enum Bootstrap {
     Force,
 }
 
+/// How a node with an empty Raft directory becomes a member where no operator watches, as under Kubernetes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct JoinPolicy {
+    /// With [`Bootstrap::IfNone`], more than half of the seeds must answer that they have no cluster.
+    pub needs_majority: bool,
+    /// The node takes the place of a dead member of its own name.
+    pub replaces_dead: bool,
+}
+
 /// What the cluster's thread needs to begin.
 #[derive(Clone)]
 pub struct CoreSettings {

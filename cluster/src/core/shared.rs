@@ -19,7 +19,7 @@ use super::event::{CoreEvent, OnEvent};
 use super::hello::Greeting;
 use super::metrics::{Statistics, Tally};
 use super::requests::HandOverService;
-use super::settings::CoreSettings;
+use super::settings::{CoreSettings, JoinPolicy};
 use crate::carrier::Carrier;
 use crate::entry::NodeId;
 use crate::gossip::Card;
@@ -43,6 +43,7 @@ pub(super) struct Seen {
 
 pub(super) struct Shared {
     pub(super) settings: CoreSettings,
+    pub(super) join_policy: JoinPolicy,
     pub(super) me: NodeId,
     pub(super) raft: RaftNode,
     pub(super) batcher: Batcher,
@@ -117,6 +118,15 @@ impl Shared {
     pub(super) fn sees_cluster(&self) -> bool {
         let is_of_cluster = |seen: &Seen| seen.is_alive && seen.card.cluster.is_some();
         lock(&self.seen).values().any(is_of_cluster)
+    }
+
+    /// The nodes of a cluster that gossip shows alive.
+    pub(super) fn seen_in_cluster(&self) -> Vec<NodeId> {
+        lock(&self.seen)
+            .iter()
+            .filter(|(_, seen)| seen.is_alive && seen.card.cluster.is_some())
+            .map(|(node, _)| *node)
+            .collect()
     }
 
     pub(super) fn name_of(&self, node: NodeId) -> CompactString {

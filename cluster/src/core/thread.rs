@@ -9,8 +9,8 @@ use tokio::sync::oneshot;
 
 use super::event::{CoreEvent, OwnRows};
 use super::handle::Proposer;
-use super::node::{Ends, Farewell, begin};
-use super::settings::{CoreError, CoreSettings, Credentials};
+use super::node::{Ends, Farewell, begin_with};
+use super::settings::{CoreError, CoreSettings, Credentials, JoinPolicy};
 use super::surroundings::Real;
 use crate::carrier::Carrier;
 use crate::raft::RaftTiming;
@@ -50,6 +50,28 @@ impl Core {
         on_event: impl FnMut(CoreEvent) + Send + 'static,
         carrier: Arc<dyn Carrier>,
     ) -> Result<Self, CoreError> {
+        Self::start_with_policy(
+            settings,
+            timing,
+            JoinPolicy::default(),
+            rows,
+            on_event,
+            carrier,
+        )
+    }
+
+    /// As [`Self::start_with`], with another policy for joining than the default.
+    ///
+    /// # Errors
+    /// When an address or the directory cannot be used.
+    pub fn start_with_policy(
+        settings: CoreSettings,
+        timing: RaftTiming,
+        policy: JoinPolicy,
+        rows: impl FnMut() -> OwnRows + Send + 'static,
+        on_event: impl FnMut(CoreEvent) + Send + 'static,
+        carrier: Arc<dyn Carrier>,
+    ) -> Result<Self, CoreError> {
         let (begun, beginning) = std_mpsc::channel();
         let (stop, stopped) = oneshot::channel();
         let run = move || {
@@ -60,7 +82,8 @@ impl Core {
             match runtime {
                 Ok(runtime) => {
                     runtime.block_on(async {
-                        match begin(settings, rows, on_event, carrier, &Real(timing)).await {
+                        let real = Real(timing);
+                        match begin_with(settings, policy, rows, on_event, carrier, &real).await {
                             Ok(node) => {
                                 let ends = node.ends();
                                 if begun.send(Ok((node.proposer(), ends))).is_ok() {

@@ -93,7 +93,10 @@ impl Users {
             ));
         }
         if contents.accounts.is_empty() {
-            warnings.push("there are no users; `corqtt passwd FILE USER` adds one".to_owned());
+            warnings.push(format!(
+                "there are no users; add one with `corqtt passwd {} USER --acl '#=3'` and send SIGHUP, or allow anonymous clients with CORQTT_AUTH_WAY=anonymous",
+                path.display()
+            ));
         }
         Self::compile(contents, scheme, matching, path)
     }

@@ -56,6 +56,7 @@ impl Builder<'_> {
             way,
             source,
             source_file,
+            users_optional: values.bool("auth.users-optional"),
             blacklist_file: values.path("auth.blacklist-path"),
             certificate_user: CertificateUser::nth(
                 values.choice("auth.certificate-user").unwrap_or_default(),

@@ -91,6 +91,14 @@ impl Builder<'_> {
                 "nodes link on loopback only without a shared secret; name one with --cluster-secret-file".to_owned(),
             );
         }
+        let bootstrap_majority = values.bool("cluster.bootstrap-majority");
+        if bootstrap_majority && raft_bootstrap == RaftBootstrap::Yes && members.is_empty() {
+            refuse(
+                "cluster.bootstrap-majority",
+                "there are no seeds to ask; list every node with --members, this one too"
+                    .to_owned(),
+            );
+        }
         let advertise_ip = values.ip("cluster.advertise-addr").unwrap_or(bind_ip);
         if advertise_ip.is_unspecified() {
             refuse(
@@ -136,6 +144,8 @@ impl Builder<'_> {
             peer_port,
             members,
             raft_bootstrap,
+            bootstrap_majority,
+            replace_dead: values.bool("cluster.replace-dead"),
             secret_file,
             tls,
             server_reference: values.address("cluster.server-reference"),

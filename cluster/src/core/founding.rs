@@ -1,0 +1,84 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Decides whether a node with `bootstrap-majority` founds a cluster.
+//!
+//! Silence proves nothing: the seeds of a node that lost its disk may be down or slow. A seed counts only while this node has
+//! a link on which that seed said that it has no cluster. The seeds that do not count are then too few to be the majority of
+//! another cluster of the same nodes. One sign of a cluster, from any node, outweighs all answers.
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::net::lookup_host;
+use tokio::time::{Instant, sleep};
+
+use super::hello::cluster_of;
+use super::shared::{Seen, Shared};
+use crate::entry::NodeId;
+use crate::threads::lock;
+
+const POLL_PERIOD: Duration = Duration::from_millis(500);
+
+impl Shared {
+    /// True once a majority of the seeds has had no cluster for `steady`, which lets slower seeds object. False: there is a
+    /// cluster to join.
+    pub(super) async fn await_majority_without_cluster(&self, steady: Duration) -> bool {
+        let seeds: BTreeSet<&str> = self.settings.seeds.iter().map(String::as_str).collect();
+        let needed = seeds.len() / 2 + 1;
+        let (mut majority_since, mut logged) = (None, None);
+        loop {
+            // names first: a look-up may take seconds, and the answers must not be that old
+            let addresses = join_all(seeds.iter().copied().map(resolve)).await;
+            if self.knows_of_cluster() {
+                return false;
+            }
+            let answered = addresses.iter().filter_map(|of| self.answered_none(of));
+            // two names of one node are one answer
+            let answered = answered.collect::<BTreeSet<_>>().len();
+            if logged.replace(answered) != Some(answered) && answered < needed {
+                log::info!(answered = answered, needed = needed; "waiting for a majority of the seeds before founding a cluster");
+            }
+            if answered < needed || self.sees_earlier_founder() {
+                majority_since = None;
+            } else if majority_since.get_or_insert_with(Instant::now).elapsed() >= steady {
+                return true;
+            }
+            sleep(POLL_PERIOD).await;
+        }
+    }
+
+    /// Of several nodes that would found a cluster, the one with the lowest id does.
+    pub(super) fn sees_earlier_founder(&self) -> bool {
+        let is_earlier =
+            |seen: &Seen| seen.is_alive && seen.card.founds && seen.card.node < self.me;
+        lock(&self.seen).values().any(is_earlier)
+    }
+
+    /// This node or any that it has seen, alive or not, names a cluster.
+    fn knows_of_cluster(&self) -> bool {
+        let seen = lock(&self.seen).clone();
+        let names_one = |(node, seen): (&NodeId, &Seen)| {
+            seen.card.cluster.is_some() || matches!(cluster_of(&self.peers, *node), Some(Some(_)))
+        };
+        self.greeting.hello().cluster.is_some() || seen.iter().any(names_one)
+    }
+
+    /// The node at one of a seed's addresses, if it has answered that it has no cluster.
+    fn answered_none(&self, addresses: &[SocketAddr]) -> Option<NodeId> {
+        let settings = &self.settings;
+        let own = settings.gossip_advertise.unwrap_or(settings.gossip);
+        if addresses.contains(&own) {
+            return Some(self.me);
+        }
+        let is_there = |seen: &&Seen| seen.is_alive && addresses.contains(&seen.gossip);
+        let node = lock(&self.seen).values().find(is_there)?.card.node;
+        (cluster_of(&self.peers, node) == Some(None)).then_some(node)
+    }
+}
+
+/// Gossip logs the names that do not resolve.
+async fn resolve(seed: &str) -> Vec<SocketAddr> {
+    let addresses = lookup_host(seed).await;
+    addresses.map(Iterator::collect).unwrap_or_default()
+}
