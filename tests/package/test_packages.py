@@ -1,0 +1,171 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What scripts/package.sh wrote to CORQTT_TEST_PACKAGES, and the ways to install through cargo."""
+
+import contextlib
+import http.client
+import os
+import re
+import shlex
+import subprocess
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from harness import DEADLINE, Deadline
+from harness.broker import ROOT, TARGET
+from harness.cluster import free_ports
+
+PACKAGES = Path(os.environ.get("CORQTT_TEST_PACKAGES") or TARGET / "packages")
+BINARY_BYTES_MAX = 30_000_000
+# A root gets the release of this machine, whose C library the binary was linked against.
+OS_RELEASE = Path("/etc/os-release")
+
+pytestmark = pytest.mark.timeout(3600)
+
+
+def output(*words, **settings):
+    return subprocess.run(words, check=True, stdout=subprocess.PIPE, text=True, **settings).stdout
+
+
+def commit():
+    return output("git", "rev-parse", "HEAD", cwd=ROOT)[:12]
+
+
+def package(suffix):
+    (name,) = (name for name in (PACKAGES / "SHA256SUMS").read_text().split() if name.endswith(suffix))
+    return PACKAGES / name
+
+
+class Running:
+    def __init__(self):
+        self.mqtt, self.http = free_ports(2)
+
+    def get(self, path):
+        with contextlib.closing(http.client.HTTPConnection("127.0.0.1", self.http, timeout=DEADLINE)) as link:
+            try:
+                link.request("GET", path)
+                answer = link.getresponse()
+            except ConnectionError:
+                return None, ""
+            return answer.status, answer.read().decode()
+
+    def publish(self):
+        output("mosquitto_pub", "-p", str(self.mqtt), "-q", "1", "-r", "-t", "kept", "-m", "hello", timeout=DEADLINE)
+
+    def retained(self):
+        return output("mosquitto_sub", "-p", str(self.mqtt), "-C", "1", "-t", "kept", timeout=DEADLINE).strip()
+
+
+@contextlib.contextmanager
+def running(*command, cwd):
+    broker = Running()
+    flags = [f"--tcp=127.0.0.1:{broker.mqtt}", "--ws=off", f"--http=127.0.0.1:{broker.http}"]
+    broker.process = subprocess.Popen([*command, *flags], cwd=cwd, env={"PATH": "/usr/sbin:/usr/bin"}, stdin=subprocess.DEVNULL)
+    try:
+        deadline = Deadline("the broker is ready")
+        while broker.get("/readyz")[0] != 200:
+            assert broker.process.poll() is None
+            deadline.pause()
+        yield broker
+        broker.process.terminate()
+        assert broker.process.wait(DEADLINE * 2) == 0
+    finally:
+        broker.process.kill()
+
+
+def assert_serves(program, folder):
+    with running(program, cwd=folder) as broker:
+        broker.publish()
+        assert broker.retained() == "hello"
+
+
+@pytest.fixture(scope="module")
+def unpacked(tmp_path_factory):
+    folder = tmp_path_factory.mktemp("tarball")
+    output("tar", "--extract", "--file", package(".tar.gz"), "--strip-components=1", cwd=folder)
+    return folder
+
+
+def test_the_checksums_hold():
+    assert output("sha256sum", "--check", "SHA256SUMS", cwd=PACKAGES).count(": OK") == 3
+
+
+def test_the_binary_is_small(unpacked):
+    assert (unpacked / "corqtt").stat().st_size <= BINARY_BYTES_MAX
+
+
+def test_the_binary_names_its_commit(unpacked):
+    assert re.fullmatch(rf"corqtt [\d.]+ \({commit()}(-dirty)?\)\n", output(unpacked / "corqtt", "--version"))
+
+
+def test_the_symbols_are_a_file_of_their_own(unpacked):
+    binary, symbols = (output("readelf", "--sections", "--notes", "-W", file) for file in (unpacked / "corqtt", package(".debug")))
+    assert ".symtab" not in binary and ".debug_line" not in binary and ".symtab" in symbols
+    assert re.search(r"Build ID: \w+", binary)[0] in symbols
+
+
+def test_the_tarball_serves_a_publish(unpacked, tmp_path):
+    assert_serves(unpacked / "corqtt", tmp_path)
+
+
+def test_the_notices_and_the_man_page_are_complete(unpacked):
+    notices = (unpacked / "THIRD-PARTY-NOTICES").read_text()
+    assert re.search(r"^memberlist \S+: MPL-2.0; https://", notices, re.MULTILINE)
+    assert "Mozilla Public License Version 2.0" in notices
+    flags = re.findall(r"^  (--\S+)", output(unpacked / "corqtt", "--help"), re.MULTILINE)
+    assert flags
+    page = output("zcat", unpacked / "corqtt.1.gz").replace("\\-", "-")
+    assert re.findall(r"^\.B (--\S+)", page, re.MULTILINE) == flags
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="debootstrap needs root")
+def test_the_deb_installs_serves_and_upgrades_in_a_clean_root(tmp_path):
+    root = tmp_path / "root"
+    output("debootstrap", "--variant=minbase", re.search(r"^VERSION_CODENAME=(\w+)", OS_RELEASE.read_text(), re.MULTILINE)[1], root)
+    (root / "corqtt.deb").write_bytes(package(".deb").read_bytes())
+    output("chroot", root, "dpkg", "-i", "/corqtt.deb")
+    assert (root / "usr/share/man/man1/corqtt.1.gz").exists()
+    assert (root / "usr/share/doc/corqtt/THIRD-PARTY-NOTICES").exists()
+    assert (root / "etc/systemd/system/multi-user.target.wants/corqtt.service").is_symlink()
+
+    # No systemd runs here, so the test does what the unit says.
+    unit = dict(re.findall(r"^(\w+)=(.*)", (root / "usr/lib/systemd/system/corqtt.service").read_text(), re.MULTILINE))
+    enter = ["unshare", "--mount", "sh", "-c", 'mount --rbind /proc "$0/proc" && exec "$@"', root]
+    as_user = ["chroot", f"--userspec={unit['User']}:{unit['User']}", root, "env", f"--chdir={unit['WorkingDirectory']}"]
+    service = [*enter, *as_user, *shlex.split(unit["ExecStart"])]
+    settings = root / "etc/corqtt/corqtt.yml"
+    edited = settings.read_text() + "shards: 1\n"
+    settings.write_text(edited)
+    with running(*service, cwd=tmp_path) as broker:
+        assert Path(f"/proc/{broker.process.pid}").stat().st_uid != 0
+        broker.publish()
+        output("chroot", root, "dpkg", "-i", "/corqtt.deb")
+    assert settings.read_text() == edited
+    with running(*service, cwd=tmp_path) as broker:
+        assert broker.retained() == "hello"
+        status, page = broker.get("/dashboard/login")
+
+    output("chroot", root, "dpkg", "--purge", "corqtt")
+    assert not settings.exists() and not (root / "usr/bin/corqtt").exists()
+    assert any((root / "var/lib/corqtt").rglob("*.redb"))
+    assert (status, "<form" in page) == (200, True)
+
+
+def test_cargo_packages_the_workspace(tmp_path):
+    output("cargo", "package", "--workspace", "--no-verify", "--allow-dirty", "--quiet", f"--target-dir={tmp_path}", cwd=ROOT)
+    (crate,) = (tmp_path / "package").glob("corqtt-[0-9]*.crate")
+    with tarfile.open(crate) as archive:
+        archive.extractall(tmp_path, filter="data")
+    # Building the crate needs a registry that has the others, so only its build script runs.
+    output("rustc", "--edition=2024", "build.rs", "-o", tmp_path / "script", cwd=tmp_path / crate.stem)
+    assert f"CORQTT_BUILD_COMMIT={commit()}\n" in output(tmp_path / "script", cwd=tmp_path / crate.stem)
+
+
+def test_cargo_install_from_git_serves_a_publish(tmp_path):
+    """Compiles the last commit and all dependencies."""
+    source = ["--git", ROOT.as_uri(), "--rev", commit()]
+    output("cargo", "install", "--debug", "--locked", *source, "--root", tmp_path, "corqtt", cwd=tmp_path)
+    assert [file.name for file in (tmp_path / "bin").iterdir()] == ["corqtt"]
+    assert output(tmp_path / "bin/corqtt", "--version").endswith(f" ({commit()})\n")
+    assert_serves(tmp_path / "bin/corqtt", tmp_path)
