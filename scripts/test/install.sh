@@ -74,6 +74,19 @@ install_kafka() {
   fi
 }
 
+# Argument: the folder that gets them.
+install_helm_and_compose() {
+  if [ ! -x "$1/bin/helm" ] || [ ! -x "$1/bin/docker-compose" ]; then
+    micromamba create --yes --quiet --prefix "$1" --channel conda-forge kubernetes-helm=4 docker-compose=5
+  fi
+}
+
+install_cargo_deb() {
+  if ! command -v cargo-deb >/dev/null; then
+    CARGO_TARGET_DIR=$TARGET/tools/build cargo install --debug --locked --root "$TARGET/tools" cargo-deb@3.8.0
+  fi
+}
+
 install_fuzzers() {
   cargo +nightly --version
   if ! command -v cargo-fuzz >/dev/null; then

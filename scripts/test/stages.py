@@ -14,14 +14,14 @@ from collections.abc import Callable, Iterator
 
 import tools
 from job import Job, Load
-from paths import MYSQL, ROOT, TEMPORARY
+from paths import DEPLOY_TOOLS, MYSQL, ROOT, TEMPORARY
 from suites import Variant, count_cargo, mqtt_js, paho_go, pytest, simulate
 from tools import CARGO_FLAGS
 
 Stage = Callable[[bool], Iterator[Job]]
 STAGES: dict[str, Stage] = {}
 # Stages that run only with --full, or by name.
-FULL_ONLY = ("release", "fuzz", "mutants")
+FULL_ONLY = ("release", "package", "fuzz", "mutants")
 
 DOUBLES = Variant(build="doubles")
 MATRIX = [*(Variant(shards, driver) for driver in ("epoll", "glommio") for shards in (1, 2, 4)), DOUBLES]
@@ -221,6 +221,25 @@ def mosquitto(full: bool) -> Iterator[Job]:
 def docs(_full: bool) -> Iterator[Job]:
     """the README's commands, and the links between the Markdown pages"""
     yield pytest("docs", Variant(), needs=[tools.CURL, tools.IPROUTE, tools.MOSQUITTO_CLIENTS], load=Load.EXCLUSIVE, workers=2)
+
+
+@stage
+def deploy(full: bool) -> Iterator[Job]:
+    """the Dockerfile, the compose file and the Helm chart, with their containers as processes"""
+    needs = [tools.HELM_AND_COMPOSE, tools.MOSQUITTO_CLIENTS, *NAMESPACES]
+    job = pytest("deploy", Variant(), needs=needs, without=full_only(full), workers=4)
+    yield dataclasses.replace(job, env={**job.env, "PATH": f"{DEPLOY_TOOLS}/bin:{os.environ['PATH']}:/usr/sbin:/sbin"})
+
+
+@stage
+def package(_full: bool) -> Iterator[Job]:
+    """the .deb in a clean root, the tarball, cargo package and cargo install; makes a dist build"""
+    for name, tests, needs in (
+        ("package", "not cargo_install", [tools.PACKAGES, tools.DEBOOTSTRAP]),
+        ("package-cargo-install", "cargo_install", []),
+    ):
+        job = pytest("package", Variant(), load=Load.EXCLUSIVE, arguments=["-k", tests], workers=0)
+        yield dataclasses.replace(job, name=name, needs=[tools.PYTHON, tools.MOSQUITTO_CLIENTS, *needs])
 
 
 @stage

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from job import Job, Load, Package
-from paths import CERTIFICATES, JS_LINTERS, MQTTJS, MYSQL, ROOT, VENV
+from paths import CERTIFICATES, DEPLOY_TOOLS, JS_LINTERS, MQTTJS, MYSQL, ROOT, VENV
 
 INSTALL = ROOT / "scripts/test/install.sh"
 # Every cargo command takes the same flags, so that all share one build of the dependencies.
@@ -33,6 +33,8 @@ def apt(packages: Sequence[Package]) -> Job:
 
 CHROMIUM = debian("chromium", "chromium", "chromium-browser", "google-chrome")
 CURL = debian("curl", "curl")
+DEBOOTSTRAP = debian("debootstrap", "debootstrap")
+DPKG_DEV = debian("dpkg-dev", "dpkg-shlibdeps")
 IPROUTE = debian("iproute2", "ip")
 JDK = debian("default-jdk-headless", "javac")
 KCAT = debian("kcat", "kcat")
@@ -61,6 +63,14 @@ PYTHON = Job("python-packages", [INSTALL, "python"], Load.SETUP, [PYTHON_VENV])
 NODE = Job("npm-packages", [INSTALL, "npm", "tests/mqttjs", MQTTJS], Load.SETUP)
 NODE_LINTERS = Job("npm-linters", [INSTALL, "npm", "scripts/lint", JS_LINTERS], Load.SETUP)
 MYSQL_8 = Job("mysql", [INSTALL, "mysql", MYSQL], Load.SETUP, optional="MySQL 8 comes from conda-forge and needs micromamba")
+HELM_AND_COMPOSE = Job(
+    "helm-and-compose",
+    [INSTALL, "helm_and_compose", DEPLOY_TOOLS],
+    Load.SETUP,
+    optional="Helm and Docker Compose come from conda-forge and need micromamba",
+)
+CARGO_DEB = Job("cargo-deb", [INSTALL, "cargo_deb"], Load.COMPILER)
+PACKAGES = Job("build-packages", ["scripts/package.sh"], Load.COMPILER, [CARGO_DEB, DPKG_DEV])
 # By version, the newest first.
 KAFKA_JARS = {
     version: Job(f"kafka-jars-{version}", [INSTALL, "kafka", version], Load.SETUP, [JDK, MAVEN])

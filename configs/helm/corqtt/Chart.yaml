@@ -1,0 +1,8 @@
+# SPDX-License-Identifier: Apache-2.0
+apiVersion: v2
+name: corqtt
+description: A clustered MQTT broker
+type: application
+version: 0.1.0
+appVersion: "0.1.0"
+keywords: [mqtt, broker, iot]

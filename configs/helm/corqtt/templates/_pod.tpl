@@ -1,0 +1,118 @@
+{{/* SPDX-License-Identifier: Apache-2.0 */}}
+
+{{/* The pod template of both modes. */}}
+{{- define "corqtt.pod" -}}
+{{- $name := include "corqtt.fullname" . }}
+{{- $isCluster := eq .Values.mode "cluster" }}
+{{- $ports := (include "corqtt.ports" . | fromYaml).ports }}
+{{- $names := list }}
+{{- range $ports }}{{ $names = append $names .name }}{{ end }}
+{{- /* Secrets by their folder in /etc/comqtt. */}}
+{{- $secrets := dict }}
+{{- if or .Values.secret.existingSecret .Values.secret.create }}
+  {{- $_ := set $secrets "secrets" (.Values.secret.existingSecret | default $name) }}
+{{- end }}
+{{- if $isCluster }}
+  {{- $_ := set $secrets "cluster" (.Values.cluster.existingSecret | default (printf "%s-cluster" $name)) }}
+{{- end }}
+{{- if .Values.tls.enabled }}
+  {{- if not (or .Values.tls.existingSecret .Values.tls.certManager.enabled) }}
+    {{- fail "tls.enabled needs tls.existingSecret or tls.certManager.enabled" }}
+  {{- end }}
+  {{- $_ := set $secrets "tls" (.Values.tls.existingSecret | default (printf "%s-tls" $name)) }}
+{{- end }}
+{{- if include "corqtt.hasMetricsToken" . }}
+  {{- $_ := set $secrets "metrics" (printf "%s-metrics" $name) }}
+{{- end -}}
+metadata:
+  labels: {{- merge (include "corqtt.labels" . | fromYaml) .Values.podLabels | toYaml | nindent 4 }}
+  annotations:
+    {{- /* The broker reads its settings at start only. */}}
+    checksum/settings: {{ print (include "corqtt.settings" .) (toYaml .Values.secret.data) | sha256sum | quote }}
+    {{- with .Values.podAnnotations }}{{ toYaml . | nindent 4 }}{{ end }}
+spec:
+  serviceAccountName: {{ include "corqtt.serviceAccount" . }}
+  automountServiceAccountToken: false
+  {{- /* A Service named corqtt would set CORQTT_* variables. */}}
+  enableServiceLinks: false
+  terminationGracePeriodSeconds: {{ int .Values.terminationGracePeriodSeconds }}
+  {{- $affinity := deepCopy (.Values.affinity | default dict) }}
+  {{- if $isCluster }}
+    {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (include "corqtt.selector" . | fromYaml)) }}
+    {{- $key := printf "%sDuringSchedulingIgnoredDuringExecution" (.Values.cluster.hardAntiAffinity | ternary "required" "preferred") }}
+    {{- $rule := .Values.cluster.hardAntiAffinity | ternary $term (dict "weight" 100 "podAffinityTerm" $term) }}
+    {{- $apart := $affinity.podAntiAffinity | default dict }}
+    {{- $_ := set $affinity "podAntiAffinity" (set $apart $key (append (get $apart $key | default list) $rule)) }}
+  {{- end }}
+  {{- range $key, $value := dict "affinity" $affinity "imagePullSecrets" .Values.image.pullSecrets "nodeSelector" .Values.nodeSelector "priorityClassName" .Values.priorityClassName "securityContext" .Values.podSecurityContext "tolerations" .Values.tolerations }}
+  {{- with $value }}{{ dict $key . | toYaml | nindent 2 }}{{ end }}
+  {{- end }}
+  containers:
+    - name: corqtt
+      image: {{ printf "%s:%v" .Values.image.repository (.Values.image.tag | default .Chart.AppVersion) | quote }}
+      imagePullPolicy: {{ .Values.image.pullPolicy }}
+      args:
+        {{- if $isCluster }}
+        - --conf=/etc/comqtt/$(POD_NAME).yml
+        - --bind-ip=$(POD_IP)
+        {{- else }}
+        - --conf=/etc/comqtt/config.yml
+        {{- /* The store is found by the node's name, and a Deployment's host name changes. */}}
+        - --node-name={{ $name }}
+        {{- end }}
+        {{- if has "mqtt-tls" $names }}
+        - --tls=:8883
+        {{- end }}
+      {{- if $isCluster }}
+      env:
+        - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+        - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+      {{- end }}
+      ports:
+        {{- range $ports }}
+        - {name: {{ .name }}, containerPort: {{ int .port }}, protocol: {{ .protocol }}}
+        {{- end }}
+        {{- if $isCluster }}
+        - {name: gossip, containerPort: {{ int .Values.cluster.gossipPort }}, protocol: TCP}
+        - {name: gossip-udp, containerPort: {{ int .Values.cluster.gossipPort }}, protocol: UDP}
+        - {name: links, containerPort: {{ int .Values.cluster.grpcPort }}, protocol: UDP}
+        {{- end }}
+      {{- range $kind, $path := dict "startupProbe" "/healthz" "livenessProbe" "/healthz" "readinessProbe" "/readyz" }}
+      {{- $probe := get $.Values $kind | default dict }}
+      {{- if $probe.enabled }}
+      {{- $probe = omit $probe "enabled" }}
+      {{- if not (or $probe.httpGet $probe.tcpSocket $probe.exec $probe.grpc) }}
+        {{- if not (has "dashboard" $names) }}{{ fail (printf "%s needs the listener config.mqtt.http, or a handler of its own" $kind) }}{{ end }}
+        {{- $_ := set $probe "httpGet" (dict "path" $path "port" "dashboard" "scheme" (include "corqtt.httpScheme" $ | upper)) }}
+      {{- end }}
+      {{ $kind }}: {{- toYaml $probe | nindent 8 }}
+      {{- end }}
+      {{- end }}
+      {{- range $key, $value := pick .Values "resources" "securityContext" }}
+      {{- with $value }}{{ dict $key . | toYaml | nindent 6 }}{{ end }}
+      {{- end }}
+      volumeMounts:
+        - {name: data, mountPath: /data}
+        - {name: config, mountPath: /etc/comqtt, readOnly: true}
+        {{- range $folder, $_ := $secrets }}
+        - {name: {{ $folder }}, mountPath: /etc/comqtt/{{ $folder }}, readOnly: true}
+        {{- end }}
+  volumes:
+    - {name: config, configMap: {name: {{ $name }}}}
+    {{- range $folder, $secret := $secrets }}
+    - {name: {{ $folder }}, secret: {secretName: {{ $secret | quote }}}}
+    {{- end }}
+    {{- if not .Values.persistence.enabled }}
+    - {name: data, emptyDir: {}}
+    {{- else if not $isCluster }}
+    - {name: data, persistentVolumeClaim: {claimName: {{ $name }}-data}}
+    {{- end }}
+{{- end }}
+
+{{- define "corqtt.claim" -}}
+accessModes: {{ toJson .accessModes }}
+resources: {requests: {storage: {{ .size | quote }}}}
+{{- with .storageClass }}
+storageClassName: {{ eq . "-" | ternary "" . | quote }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,98 @@
+{{/* SPDX-License-Identifier: Apache-2.0 */}}
+
+{{/* Not empty if `config` checks no login. */}}
+{{- define "corqtt.hasNoLogin" -}}
+{{- $way := dig "auth" "way" 0 .Values.config | default (get .Values.config "auth-way") | default 0 }}
+{{- if has (toString $way | trim | lower) (list "0" "anonymous") }}true{{ end }}
+{{- end }}
+
+{{/* Not empty if the chart generates the token that Prometheus scrapes with. */}}
+{{- define "corqtt.hasMetricsToken" -}}
+{{- if and .Values.serviceMonitor.enabled (not .Values.serviceMonitor.tokenSecret) (not (dig "dashboard" "public-metrics" false .Values.config)) }}
+  {{- if dig "dashboard" "tokens-file" "" .Values.config }}
+    {{- fail "config.dashboard.tokens-file is set: name the token for Prometheus with serviceMonitor.tokenSecret.{name,key}" }}
+  {{- end }}true
+{{- end }}
+{{- end }}
+
+{{/* The seconds of a duration such as 30, 45s or 1m30s. */}}
+{{- define "corqtt.seconds" -}}
+{{- $units := dict "" 1 "ms" 0.001 "s" 1 "m" 60 "min" 60 "h" 3600 "d" 86400 }}
+{{- $sum := 0.0 }}
+{{- range regexFindAll "[0-9.]+[a-z]*" (toString . | lower | nospace) -1 }}
+  {{- $sum = addf $sum (mulf (regexFind "[0-9.]+" .) (get $units (regexFind "[a-z]+" .) | default 1)) }}
+{{- end }}
+{{- ceil $sum | int }}
+{{- end }}
+
+{{/* The settings that all pods share. */}}
+{{- define "corqtt.settings" -}}
+{{- $config := tpl (toYaml .Values.config) . | fromYaml }}
+{{- with $config.Error }}{{ fail (printf "config is not YAML after templating: %s" .) }}{{ end }}
+{{- $added := dict }}
+
+{{- if not .Values.allowAnonymous }}
+  {{- range dig "mqtt" "listeners" list $config }}
+    {{- if has (toString .auth | lower) (list "0" "anonymous") }}
+      {{- fail "config.mqtt.listeners has an anonymous listener: set allowAnonymous to true" }}
+    {{- end }}
+  {{- end }}
+  {{- if include "corqtt.hasNoLogin" . }}
+    {{- $config = omit $config "auth-way" "auth-datasource" "auth-path" }}
+    {{- $_ := set $added "auth" (dict "way" "username" "datasource" "file" "conf-path" "/etc/comqtt/secrets/users.yml" "users-optional" true) }}
+  {{- end }}
+{{- end }}
+
+{{- $mqtt := dict }}
+{{- $grace := int .Values.terminationGracePeriodSeconds }}
+{{- with dig "mqtt" "limits" "drain-timeout" "" $config }}
+  {{- if le $grace (include "corqtt.seconds" . | int) }}
+    {{- fail (printf "terminationGracePeriodSeconds (%d) must be above config.mqtt.limits.drain-timeout (%v)" $grace .) }}
+  {{- end }}
+{{- else }}
+  {{- $_ := set $mqtt "limits" (dict "drain-timeout" (printf "%ds" (sub $grace 10 | max (div $grace 2) | min 30))) }}
+{{- end }}
+{{- if .Values.tls.enabled }}
+  {{- $_ := set $mqtt "tls" (dict "server-cert" "/etc/comqtt/tls/tls.crt" "server-key" "/etc/comqtt/tls/tls.key") }}
+{{- end }}
+{{- $_ := set $added "mqtt" $mqtt }}
+
+{{- if include "corqtt.hasMetricsToken" . }}
+  {{- $_ := set $added "dashboard" (dict "tokens-file" "/etc/comqtt/metrics/tokens") }}
+{{- end }}
+
+{{- if eq .Values.mode "cluster" }}
+  {{- $name := include "corqtt.fullname" . }}
+  {{- $seeds := list }}
+  {{- range until (int .Values.replicaCount) }}
+    {{- $seeds = append $seeds (printf "%s-%d.%s-headless.%s.svc.%s:%d" $name . $name $.Release.Namespace $.Values.cluster.domain (int $.Values.cluster.gossipPort)) }}
+  {{- end }}
+  {{- $_ := set $added "cluster" (dict
+    "members" $seeds
+    "bind-port" (int .Values.cluster.gossipPort)
+    "peer-port" (int .Values.cluster.grpcPort)
+    "queue-depth" (int .Values.cluster.queueDepth)
+    "raft-dir" "/data/raft"
+    "secret-file" "/etc/comqtt/cluster/secret"
+    "bootstrap-majority" true
+    "replace-dead" true) }}
+{{- end }}
+{{- mergeOverwrite $config $added | toYaml }}
+{{- end }}
+
+{{/* The broker's listeners, as `ports`: name, protocol, container port, and the key under `service`. */}}
+{{- define "corqtt.ports" -}}
+{{- $mqtt := (include "corqtt.settings" . | fromYaml).mqtt }}
+{{- $tls := and (dig "tls" "server-cert" "" $mqtt) (not $mqtt.listeners) | empty | ternary "" ":8883" }}
+ports:
+{{- range list (list "mqtt" "mqtt" $mqtt.tcp) (list "mqtt-ws" "ws" $mqtt.ws) (list "dashboard" "dashboard" $mqtt.http) (list "mqtt-tls" "tls" $tls) (list "mqtt-quic" "quic" $mqtt.quic) }}
+  {{- $port := last . | toString | regexFind ":[0-9]+$" | trimPrefix ":" }}
+  {{- if $port }}
+  - {name: {{ first . }}, service: {{ index . 1 }}, port: {{ $port }}, protocol: {{ eq (first .) "mqtt-quic" | ternary "UDP" "TCP" }}}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "corqtt.httpScheme" -}}
+{{ dig "dashboard" "tls" "server-cert" "" .Values.config | empty | ternary "http" "https" }}
+{{- end }}

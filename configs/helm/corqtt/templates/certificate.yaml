@@ -1,0 +1,13 @@
+{{- /* SPDX-License-Identifier: Apache-2.0 */}}
+{{- if and .Values.tls.enabled .Values.tls.certManager.enabled (not .Values.tls.existingSecret) }}
+{{- $name := include "corqtt.fullname" . }}
+{{- $host := printf "%s.%s.svc" $name .Release.Namespace }}
+apiVersion: cert-manager.io/v1
+kind: Certificate
+{{ include "corqtt.metadata" (list . "" dict) }}
+spec:
+  secretName: {{ $name }}-tls
+  dnsNames: {{ concat (list $name $host (printf "%s.%s" $host .Values.cluster.domain)) .Values.tls.certManager.dnsNames | toJson }}
+  {{- $_ := required "tls.certManager.issuerRef.name must name an issuer" .Values.tls.certManager.issuerRef.name }}
+  issuerRef: {{ toJson .Values.tls.certManager.issuerRef }}
+{{- end }}

@@ -1,0 +1,52 @@
+{{- /* SPDX-License-Identifier: Apache-2.0 */}}
+{{- if eq .Values.mode "cluster" }}
+{{- if not (has (int .Values.replicaCount) (list 1 3 5 7 9 11)) }}
+  {{- fail "replicaCount must be an odd number from 1 to 11 in a cluster" }}
+{{- end }}
+{{- if not .Values.persistence.enabled }}
+  {{- fail "a cluster needs persistence.enabled for its Raft logs" }}
+{{- end }}
+apiVersion: apps/v1
+kind: StatefulSet
+{{ include "corqtt.metadata" (list . "" dict) }}
+spec:
+  replicas: {{ int .Values.replicaCount }}
+  serviceName: {{ include "corqtt.fullname" . }}-headless
+  {{- /* No pod is ready before a majority runs. */}}
+  podManagementPolicy: Parallel
+  {{- /* Time for a restarted node to link to all others before the next one stops. */}}
+  minReadySeconds: 10
+  selector:
+    matchLabels: {{- include "corqtt.selector" . | nindent 6 }}
+  template: {{- include "corqtt.pod" . | nindent 4 }}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+        {{- with .Values.persistence.annotations }}
+        annotations: {{- toYaml . | nindent 10 }}
+        {{- end }}
+      spec: {{- include "corqtt.claim" .Values.persistence | nindent 8 }}
+---
+apiVersion: v1
+kind: Service
+{{ include "corqtt.metadata" (list . "-headless" dict) }}
+spec:
+  clusterIP: None
+  {{- /* Pods must find each other in order to become ready. */}}
+  publishNotReadyAddresses: true
+  selector: {{- include "corqtt.selector" . | nindent 4 }}
+  ports:
+    - {name: gossip, port: {{ int .Values.cluster.gossipPort }}, protocol: TCP}
+    - {name: gossip-udp, port: {{ int .Values.cluster.gossipPort }}, protocol: UDP}
+    - {name: links, port: {{ int .Values.cluster.grpcPort }}, protocol: UDP}
+{{- if .Values.cluster.podDisruptionBudget.enabled }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+{{ include "corqtt.metadata" (list . "" dict) }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- include "corqtt.selector" . | nindent 6 }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,180 @@
+# SPDX-License-Identifier: Apache-2.0
+# The chart takes the values of comqtt's chart. docs/install.md lists what differs.
+
+# single: one broker in a Deployment. cluster: a StatefulSet.
+mode: single
+# The nodes of a cluster: an odd number up to 11.
+replicaCount: 3
+# Lets every client in while config.auth.way is 0. Without it, only the users in the secret's file users.yml get in.
+allowAnonymous: false
+
+image:
+  # Build configs/docker/Dockerfile, and push it to a registry of yours.
+  repository: corqtt
+  # Default: the chart's appVersion.
+  tag: ""
+  pullPolicy: IfNotPresent
+  pullSecrets: []
+
+nameOverride: ""
+fullnameOverride: ""
+serviceAccount:
+  create: true
+  annotations: {}
+  name: ""
+podAnnotations: {}
+podLabels: {}
+podSecurityContext:
+  runAsNonRoot: true
+  runAsUser: 1000
+  runAsGroup: 1000
+  fsGroup: 1000
+  fsGroupChangePolicy: OnRootMismatch
+  seccompProfile:
+    type: RuntimeDefault
+securityContext:
+  runAsNonRoot: true
+  runAsUser: 1000
+  readOnlyRootFilesystem: true
+  allowPrivilegeEscalation: false
+  capabilities:
+    drop: [ALL]
+# Without limits, the broker sizes itself by the machine: a shard per CPU, and up to half of the memory.
+resources:
+  requests:
+    cpu: 100m
+    memory: 128Mi
+nodeSelector: {}
+tolerations: []
+affinity: {}
+priorityClassName: ""
+# Must be above config.mqtt.limits.drain-timeout. Below 40, the default of that key shrinks to fit.
+terminationGracePeriodSeconds: 45
+
+# A probe without a handler of its own asks /healthz, or /readyz for readiness.
+startupProbe:
+  enabled: true
+  periodSeconds: 2
+  timeoutSeconds: 3
+  failureThreshold: 75
+livenessProbe:
+  enabled: true
+  periodSeconds: 20
+  timeoutSeconds: 5
+  failureThreshold: 5
+readinessProbe:
+  enabled: true
+  periodSeconds: 5
+  timeoutSeconds: 3
+  failureThreshold: 3
+
+# One Service has all ports. Its type is that of service.mqtt, and it gets all annotations.
+service:
+  mqtt: {type: ClusterIP, port: 1883, nodePort: "", annotations: {}}
+  ws: {type: ClusterIP, port: 1882, nodePort: "", annotations: {}}
+  dashboard: {type: ClusterIP, port: 8080, nodePort: "", annotations: {}}
+  # With a certificate.
+  tls: {port: 8883, nodePort: ""}
+  # With config.mqtt.quic.
+  quic: {port: 14567, nodePort: ""}
+
+# To the dashboard's port.
+ingress:
+  enabled: false
+  className: ""
+  annotations: {}
+  hosts:
+    - host: corqtt.local
+      paths:
+        - {path: /, pathType: Prefix}
+  tls: []
+
+gateway:
+  enabled: false
+  # For a route that names none.
+  parentRefs: []
+  # An HTTPRoute to the dashboard's port.
+  api:
+    enabled: true
+    parentRefs: []
+    hostnames: []
+    matches:
+      - path: {type: PathPrefix, value: /}
+    annotations: {}
+  # A TCPRoute to the MQTT port.
+  mqtt:
+    enabled: false
+    parentRefs: []
+    annotations: {}
+
+# Adds MQTT over TLS, with the certificate of a Secret or of cert-manager.
+tls:
+  enabled: false
+  existingSecret: ""
+  certManager:
+    enabled: false
+    issuerRef: {name: "", kind: ClusterIssuer}
+    # Beside the names of the Service.
+    dnsNames: []
+
+# The settings file, with any key of configs/SETTINGS.md. It is rendered as a template.
+config:
+  storage-way: 1
+  storage-path: /data/comqtt.db
+  auth:
+    way: 0
+  mqtt:
+    tcp: ":1883"
+    ws: ":1882"
+    http: ":8080"
+  log:
+    format: json
+
+cluster:
+  # TCP and UDP.
+  gossipPort: 7946
+  # UDP: the links between nodes.
+  grpcPort: 17946
+  queueDepth: 10240
+  # A Secret with the key `secret`. Default: one is generated at installation. Name one if you use `helm template` or Argo CD.
+  existingSecret: ""
+  domain: cluster.local
+  # Never two nodes on one machine, instead of preferably not.
+  hardAntiAffinity: false
+  podDisruptionBudget:
+    enabled: true
+  # Accepted without effect, as are discoveryWay, grpcEnable, raftImpl and the pool settings.
+  raftPort: 8946
+
+# The volume at /data. A cluster needs it.
+persistence:
+  enabled: true
+  storageClass: ""
+  accessModes: [ReadWriteOnce]
+  size: 5Gi
+  annotations: {}
+
+# Files in /etc/comqtt/secrets, by name.
+secret:
+  create: false
+  existingSecret: ""
+  data: {}
+
+# Scrapes with a generated token, unless config.dashboard.public-metrics is set.
+serviceMonitor:
+  enabled: false
+  namespace: ""
+  interval: 30s
+  scrapeTimeout: 10s
+  labels: {}
+  # {name, key} of a token of your own, if you set config.dashboard.tokens-file.
+  tokenSecret: {}
+  # How Prometheus verifies the certificate, if you set config.dashboard.tls.
+  tlsConfig: {}
+
+# The pod of `helm test`.
+tests:
+  enabled: true
+  image:
+    repository: eclipse-mosquitto
+    tag: "2"

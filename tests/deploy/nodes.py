@@ -1,0 +1,42 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What containers say about their cluster."""
+
+import types
+
+from harness.cluster import get
+
+
+def ask(container, path):
+    """From the container's own loopback, which needs no login."""
+    with container.network.inside(container.place):
+        try:
+            return get(types.SimpleNamespace(http=("127.0.0.1", 8080)), path)
+        except ConnectionError:
+            return None, None
+
+
+def voters(container):
+    """The Raft ids of the live voters by name, or nothing while the node is not ready."""
+    if ask(container, "/readyz")[0] != 200:
+        return {}
+    members = ask(container, "/cluster/ms")[1]
+    return {each["name"]: each["id"] for each in members if each["state"] == "alive" and each["raft"] != "learner"}
+
+
+def await_one_cluster(containers):
+    """Returns the Raft ids by name, on which all agree."""
+    views = []
+
+    def agree():
+        assert all(each.process.poll() is None for each in containers), "a node has ended"
+        views[:] = map(voters, containers)
+        return all(len(view) == len(containers) and view == views[0] for view in views)
+
+    for container in containers:
+        container.await_log("server started")
+    containers[0].until(agree, "all nodes vote in one cluster")
+    return views[0]
+
+
+def foundings(site):
+    return sum(container.log.count("cluster founded") for container in site.containers)

@@ -1,0 +1,111 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The pods of the rendered chart, as processes."""
+
+import itertools
+import signal
+import subprocess
+
+import pytest
+
+from deploy.chart import Release
+from deploy.nodes import ask, await_one_cluster, foundings
+from harness.broker import binary
+
+CLUSTER = {"mode": "cluster", "allowAnonymous": True, "config": {"shards": 1}}
+WAITS = "waiting for a majority of the seeds"
+# The broker logs this after 10 s without a leader, twice as long as a founder without the majority rule waits.
+WAITED_LONG = "waits for its cluster"
+ORDERS = [pytest.param(order, marks=[] if order == (2, 1, 0) else pytest.mark.full) for order in itertools.permutations(range(3))]
+
+
+def start_all(site, release):
+    pods = [release.start(site, ordinal) for ordinal in range(3)]
+    return pods, await_one_cluster(pods)
+
+
+def assert_replaced(site, pods, before):
+    after = await_one_cluster(pods)
+    assert [name for name in before if after[name] != before[name]] == ["mq-corqtt-0"]
+    assert foundings(site) == 1
+    assert site.receives(pods[0], "before")
+
+
+@pytest.mark.parametrize("order", ORDERS, ids=str)
+def test_pods_form_one_cluster_and_again_after_pod_0_is_wiped(site, order):
+    release, started = Release(CLUSTER), {}
+    for ordinal in order:
+        started[ordinal] = release.start(site, ordinal)
+        started[ordinal].await_log("local member")
+    pods = [started[ordinal] for ordinal in range(3)]
+    before = await_one_cluster(pods)
+    assert site.publish(pods[1], "before")
+    assert site.receives(pods[2], "before")
+    # At once and at a new address, so that the others still take the old pod for alive.
+    pods[0].stop(signal.SIGKILL)
+    pods[0] = release.start(site, 0, place=3, claim="empty")
+    assert_replaced(site, pods, before)
+
+
+def test_a_single_broker_is_closed_until_its_secret_has_a_user(site, tmp_path):
+    pod = Release({}).start(site)
+    pod.await_log("server started")
+    assert not site.publish(pod, "closed")
+    assert pod.stop() == 0
+
+    users = tmp_path / "users.yml"
+    subprocess.run([binary(), "passwd", users, "ann", "--hash=scram", "--acl", "#=3"], input=b"secret\n", check=True)
+    files = {"users.yml": users.read_text()}
+    pod = Release({"secret": {"create": True, "data": files}}).start(site)
+    pod.await_log("server started")
+    assert site.publish(pod, "open", "-u", "ann", "-P", "secret")
+    assert not site.publish(pod, "closed")
+
+
+def test_a_wiped_pod_0_waits_while_the_others_are_down(site):
+    release = Release(CLUSTER)
+    pods, before = start_all(site, release)
+    assert site.publish(pods[1], "before")
+    for pod in pods:
+        pod.stop(signal.SIGKILL)
+    pods[0] = release.start(site, 0, claim="empty")
+    pods[0].await_log(WAITED_LONG)
+    assert WAITS in pods[0].log
+    assert (ask(pods[0], "/healthz")[0], ask(pods[0], "/readyz")[0], foundings(site)) == (200, 503, 1)
+    pods[1:] = [release.start(site, ordinal) for ordinal in (1, 2)]
+    assert_replaced(site, pods, before)
+
+
+@pytest.mark.full
+def test_a_wiped_pod_0_waits_while_the_others_stand_still(site):
+    release = Release(CLUSTER)
+    pods, before = start_all(site, release)
+    assert site.publish(pods[1], "before")
+    assert pods[0].stop() == 0
+    for pod in pods[1:]:
+        pod.process.send_signal(signal.SIGSTOP)
+    pods[0] = release.start(site, 0, claim="empty")
+    pods[0].await_log(WAITED_LONG)
+    for pod in pods[1:]:
+        pod.process.send_signal(signal.SIGCONT)
+    assert_replaced(site, pods, before)
+
+
+@pytest.mark.full
+def test_one_pod_with_a_cluster_outweighs_two_wiped_ones(site):
+    release = Release(CLUSTER)
+    pods, _ = start_all(site, release)
+    for pod in pods[:2]:
+        pod.stop(signal.SIGKILL)
+    wiped = [release.start(site, ordinal, claim=f"empty-{ordinal}") for ordinal in (0, 1)]
+    wiped[0].await_log(WAITED_LONG)
+    assert foundings(site) == 1
+
+
+@pytest.mark.full
+def test_a_live_member_is_not_replaced(site):
+    release = Release(CLUSTER)
+    pods, before = start_all(site, release)
+    twin = release.start(site, 0, place=3, claim="empty")
+    twin.await_log(WAITED_LONG)
+    assert await_one_cluster(pods) == before
+    assert ask(twin, "/readyz")[0] == 503
