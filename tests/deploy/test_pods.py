@@ -47,7 +47,9 @@ def test_pods_form_one_cluster_and_again_after_pod_0_is_wiped(site, order):
 
 
 def test_a_single_broker_is_closed_until_its_secret_has_a_user(site, tmp_path):
-    pod = Release({}).start(site)
+    # As comqtt's values have them.
+    unset = {"auth": {"way": 0, "datasource": 0, "conf-path": ""}, "redis": {"options": {"addr": ""}}}
+    pod = Release({"config": unset}).start(site)
     pod.await_log("server started")
     assert not site.publish(pod, "closed")
     assert pod.stop() == 0
