@@ -15,6 +15,7 @@ use crate::connect::{Pending, connect_work};
 use crate::copies::Surveying;
 use crate::extended::connect_of;
 use crate::lanes::{ToShard, Waiter};
+use crate::observe::operators::Caller;
 use crate::router::{Former, Routed, Source, fan_out_step};
 use crate::shard::{Shard, WORK_MAX};
 use crate::wires::{NONE, Stage};
@@ -195,6 +196,7 @@ impl Shard {
             for hit in &hits[job.position..end] {
                 if !self.sessions.is_since(hit.client.0, job.begun)
                     && !self.tenures.is_stand_in(hit.client.0)
+                    && self.sessions.operators.tap(hit.client.0).is_none()
                 {
                     continue;
                 }
@@ -294,6 +296,15 @@ impl Shard {
             }
             Ask::Ban(client_id) => return self.ban(&client_id, true, query.id, query.reply),
             Ask::Unban(client_id) => return self.ban(&client_id, false, query.id, query.reply),
+            Ask::Inspect(request) => {
+                return self.inspect(
+                    request,
+                    Caller {
+                        id: query.id,
+                        reply: query.reply,
+                    },
+                );
+            }
             Ask::Bans => Answer::Bans(self.bans.list()),
             Ask::Publish(message) => {
                 self.publish_own(&message, None);

@@ -904,6 +904,7 @@ impl Shard {
         let state = &self.sessions.slots[session as usize].session;
         let peer = self.wires.slots[slot as usize].peer;
         log::debug!(client = state.client_id(), remote:% = peer, protocol = version as u8, clean = terms.clean_start; "client connected");
+        self.record_connect(slot, terms.clean_start);
         self.report_connected(slot, terms.clean_start);
         // [MQTT-4.6.0-4] [MQTT5-4.6.0-4] what was begun is sent again at once, before an answer of the store adds to it
         self.send_queued(session);

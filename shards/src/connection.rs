@@ -319,6 +319,7 @@ impl Shard {
                     // a short read means that the socket is empty, unless the peer has closed: then the end comes next
                     connection.readable = count == into.len() || connection.hangup;
                     self.counters.bytes_received += count as u64;
+                    self.wires.traffic[slot as usize].received += count as u64;
                     return Some(count);
                 }
                 Err(Errno::INTR) => {}
@@ -691,6 +692,7 @@ impl Shard {
         let held_bytes = self.held_bytes();
         drop(self.wires.take_carry(slot));
         self.meter.connection_ended(close, was_live);
+        self.record_disconnect(slot, &close.why);
         if was_live {
             self.report_disconnected(session, close);
         }
@@ -767,7 +769,7 @@ impl Shard {
     }
 
     /// Whose connection it is, as soon as CONNECT was read.
-    fn client_of(&self, slot: u32) -> Option<&str> {
+    pub(crate) fn client_of(&self, slot: u32) -> Option<&str> {
         let connection = &self.wires.slots[slot as usize];
         match self.sessions.slots.get(connection.session as usize) {
             Some(of_session) => Some(of_session.session.client_id()),
@@ -1148,6 +1150,7 @@ impl Shard {
             return;
         };
         self.wires.count_layers(slot);
+        self.wires.traffic[slot as usize].received = hand_off.bytes.len() as u64;
         self.wires.put_carry(slot, Carry::Small(hand_off.bytes));
         let connection = &mut self.wires.slots[slot as usize];
         connection.heard = hand_off.heard;

@@ -10,11 +10,13 @@ use std::sync::Arc;
 use corqtt_codec::{Message, MessageRef, PacketId, Publish, QoS, ReasonCode};
 use corqtt_port::bridge::{self, Action, FromBridge};
 use corqtt_port::events::Event;
+use corqtt_port::inspect::Refusal;
 use corqtt_port::lane::Sender;
 use corqtt_port::store;
 use corqtt_topics::{ClientKey, Publisher};
 
 use crate::background::Next;
+use crate::lanes::Waiter;
 use crate::router::{Routed, Source};
 use crate::shard::Shard;
 use crate::subscribe::part;
@@ -165,17 +167,33 @@ impl Shard {
 
     /// An operator's message was published.
     pub(crate) fn report_inline(&mut self, message: &Message) {
-        let now_ms = self.now.wall_ms;
         if let Some(feed) = feed(&mut self.events)
             && feed.takes_topic(&message.topic)
             && feed.admit(INLINE, message.size(), false) == Room::Available
         {
+            self.bridge_inline(message, None);
+        }
+    }
+
+    /// Whether the bridge takes an operator's message, which it may refuse as it may a client's of QoS 1.
+    pub(crate) fn admit_inline(&mut self, message: &Message) -> Result<bool, Refusal> {
+        let feed = feed(&mut self.events).filter(|feed| feed.takes_topic(&message.topic));
+        match feed.map(|feed| feed.admit(INLINE, message.size(), true)) {
+            Some(Room::Refused) => Err(Refusal::BridgeFull),
+            room => Ok(room == Some(Room::Available)),
+        }
+    }
+
+    /// Gives the bridge an operator's message that it has admitted.
+    pub(crate) fn bridge_inline(&mut self, message: &Message, waiter: Option<Waiter>) {
+        let now_ms = self.now.wall_ms;
+        if let Some(feed) = feed(&mut self.events) {
             let secs_until = |at_ms: u64| at_ms.saturating_sub(now_ms).div_ceil(1000);
             let expiry_secs = message.expires_at_ms.map(secs_until);
             let expiry_secs = expiry_secs.map(|secs| secs.try_into().unwrap_or(u32::MAX));
             let packet_id = message.qos.bits().into();
             let action = publish_action(&message.as_ref(), packet_id, expiry_secs);
-            feed.push(INLINE, action, None);
+            feed.push(INLINE, action, waiter);
         }
     }
 

@@ -147,6 +147,8 @@ pub(crate) enum Waiter {
     Will,
     /// The cluster, for the reply with this ticket.
     Reply(u64),
+    /// The operator's request with this ticket.
+    Operator(u64),
 }
 
 /// An item that somebody waits for until it is kept.

@@ -38,6 +38,7 @@ mod limits;
 mod listener;
 mod memory;
 mod numbers;
+mod observe;
 mod outbox;
 mod packets;
 mod rate;

@@ -79,8 +79,12 @@ pub(crate) enum Source {
     Client(ConnectionKey),
     /// Another shard's batch.
     Shard(ShardId),
-    /// The broker itself: wills, operators.
+    /// The broker itself: wills and `$SYS`.
     Broker,
+    /// An operator, who can be refused as a client can.
+    Operator,
+    /// An operator who removes a retained message. No subscriber gets the empty message.
+    Removal,
 }
 
 impl Source {
@@ -90,7 +94,7 @@ impl Source {
             Self::Client(key) => (key.slot, key.generation),
             // no connection has this slot
             Self::Shard(shard) => (NONE, u32::from(shard.0)),
-            Self::Broker => (NONE, NONE),
+            Self::Broker | Self::Operator | Self::Removal => (NONE, NONE),
         };
         Asker {
             id: u64::from(generation) << 32 | u64::from(slot),
@@ -282,8 +286,12 @@ impl Shard {
         publisher.rng = self.random();
         let mut matches = self.matches.take().unwrap_or_default();
         matches.groups_max = fan_out_step(message.size());
-        // [MQTT-4.5.0-1] [MQTT5-4.5.0-1]
-        self.topics.matches(message.topic, publisher, &mut matches);
+        if source == Source::Removal {
+            *matches = Matches::default();
+        } else {
+            // [MQTT-4.5.0-1] [MQTT5-4.5.0-1]
+            self.topics.matches(message.topic, publisher, &mut matches);
+        }
         if will.is_some_and(|will| will.is_known) {
             matches.hits.clear();
             matches.shards &= !self.config.here();
@@ -766,6 +774,13 @@ impl Shard {
     ) {
         self.work -= 1 + (outgoing.message().size() / BYTES_PER_WORK) as i64;
         let session = client.0;
+        if let Some(tap) = self.sessions.operators.tap(session) {
+            // A relayed message is a second copy for one client.
+            if routed.only().is_none() {
+                tap.push(|| outgoing.keep(), self.now.wall_ms);
+            }
+            return;
+        }
         if (self.tenures.until > 0 || routed.only().is_some())
             && grant.group.is_none()
             && !self.takes(session, outgoing, routed)
@@ -802,6 +817,7 @@ impl Shard {
         };
         let slot = &mut self.sessions.slots[session as usize];
         let before = slot.session.inflight_len();
+        let dropped = self.drops.total();
         let delivered = slot.session.deliver(
             outgoing,
             grant,
@@ -810,6 +826,9 @@ impl Shard {
             &mut self.drops,
             self.now,
         );
+        if delivered != Delivered::Sent {
+            slot.activity.dropped += self.drops.total() - dropped;
+        }
         // what is queued may have its packet id already, and wait for the store
         self.meter
             .inflight_changed(before, slot.session.inflight_len());
@@ -936,6 +955,17 @@ impl Shard {
     pub(crate) fn await_more(&mut self, next: Next, routed: &mut Routed) {
         let owed = std::mem::take(&mut routed.owed);
         let posted = std::mem::take(&mut routed.posted);
+        if let Next::Release(Waiter::Operator(ticket)) = next {
+            self.sessions.operators.expect(ticket, 1);
+            return self.await_order(
+                ticket,
+                &Routed {
+                    owed,
+                    posted,
+                    ..Routed::default()
+                },
+            );
+        }
         if let Next::Release(waiter) = next
             && let Waiter::Ack {
                 session,
@@ -1033,6 +1063,7 @@ impl Shard {
                         self.settled(id);
                     }
                 }
+                Waiter::Operator(ticket) => self.confirm_order(ticket, refused),
                 Waiter::Ban => self.ban_is_kept(),
                 Waiter::Dropped => self.drop_is_kept(),
                 Waiter::Will => self.will_is_kept(),

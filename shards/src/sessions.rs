@@ -8,6 +8,8 @@ use corqtt_session::{AckKey, Session};
 use corqtt_topics::{Index, Publisher};
 
 use crate::lanes::Waiter;
+use crate::observe::activity::{Activity, Disconnects};
+use crate::observe::operators::Operators;
 use crate::wheel::Earliest;
 use crate::wires::NONE;
 
@@ -38,6 +40,7 @@ pub(crate) struct Slot {
     /// Its client id for the store, once there was something to tell it.
     name: Option<Arc<str>>,
     pub(crate) used: bool,
+    pub(crate) activity: Activity,
 }
 
 impl Slot {
@@ -80,6 +83,9 @@ pub(crate) struct Sessions {
     pub(crate) begun: u64,
     by_client: Index,
     hasher: NameHasher,
+    pub(crate) disconnects: Disconnects,
+    /// Operators publish and subscribe without a session.
+    pub(crate) operators: Operators,
 }
 
 impl Sessions {
@@ -91,6 +97,8 @@ impl Sessions {
             begun: 0,
             by_client: Index::default(),
             hasher: NameHasher::new(hash_seed),
+            disconnects: Disconnects::default(),
+            operators: Operators::default(),
         }
     }
 
@@ -130,6 +138,7 @@ impl Sessions {
                 old.effects = 0;
                 old.name = None;
                 old.used = true;
+                old.activity = Activity::default();
             }
             None => {
                 self.slots.push(Slot {
@@ -146,6 +155,7 @@ impl Sessions {
                     effects: 0,
                     name: None,
                     used: true,
+                    activity: Activity::default(),
                 });
             }
         }

@@ -19,6 +19,7 @@ use crate::connect::Pending;
 use crate::layers::Layered;
 use crate::limits::Limited;
 use crate::listener::Peer;
+use crate::observe::activity::Traffic;
 use crate::wheel::Earliest;
 
 const _: () = assert!(size_of::<Connection>() <= 144);
@@ -163,6 +164,8 @@ pub(crate) enum Flushed {
 #[derive(Debug, Default)]
 pub(crate) struct Wires {
     pub(crate) slots: Vec<Connection>,
+    /// By slot.
+    pub(crate) traffic: Vec<Traffic>,
     free: Vec<u32>,
     #[expect(clippy::vec_box, reason = "the boxes themselves are used again")]
     pool: Vec<Box<Output>>,
@@ -234,6 +237,8 @@ impl Wires {
             Some(old) => *old = connection,
             None => self.slots.push(connection),
         }
+        self.traffic.resize(self.slots.len(), Traffic::default());
+        self.traffic[slot as usize] = Traffic::default();
         slot
     }
 
@@ -473,6 +478,7 @@ impl Wires {
             match written {
                 Ok(written) => {
                     self.bytes_sent += written as u64;
+                    self.traffic[slot as usize].sent += written as u64;
                     out.advance(written);
                     if written < offered {
                         connection.write_blocked = true;
@@ -510,6 +516,7 @@ impl Wires {
                 match rustix::io::write(fd, layers.unsent()) {
                     Ok(written) => {
                         self.bytes_sent += written as u64;
+                        self.traffic[slot as usize].sent += written as u64;
                         let offered = layers.unsent().len();
                         layers.advance(written);
                         if written < offered {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use corqtt_codec::Message;
 
 use crate::histogram::Histogram;
+use crate::inspect::{Request, Response};
 use crate::lane::Sender;
 
 /// Operator to shard. Bounded by the asker, which waits for each answer. If it is dropped the asker times out.
@@ -41,6 +42,8 @@ pub enum Ask {
     /// Publish what the broker says of itself below `$SYS/`, in this order; goes on over several turns where many
     /// subscribe to it.
     System(VecDeque<Arc<Message>>),
+    /// A request of the admin API.
+    Inspect(Request),
 }
 
 /// Shard to operator.
@@ -67,6 +70,8 @@ pub enum Answer {
     NotHere,
     /// There are too many of them already.
     NoRoom,
+    /// To [`Ask::Inspect`].
+    Inspected(Response),
 }
 
 /// Counts by reason; a reason is the value of a label in metrics.

@@ -29,6 +29,7 @@ pub mod estate;
 pub mod events;
 pub mod handover;
 pub mod histogram;
+pub mod inspect;
 pub mod kernel;
 pub mod lane;
 pub mod outbox;

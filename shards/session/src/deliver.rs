@@ -68,7 +68,10 @@ pub enum DropReason {
 
 /// Dropped messages by reason, counted since start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Drops([u64; Self::REASONS.len()]);
+pub struct Drops {
+    by_reason: [u64; Self::REASONS.len()],
+    total: u64,
+}
 
 impl Drops {
     /// All reasons with their names in metrics.
@@ -101,19 +104,20 @@ impl Drops {
     /// Counts some.
     #[inline]
     pub fn add(&mut self, reason: DropReason, messages: u64) {
-        self.0[reason as usize] += messages;
+        self.by_reason[reason as usize] += messages;
+        self.total += messages;
     }
 
     /// How many for one reason.
     #[must_use]
     pub const fn of(&self, reason: DropReason) -> u64 {
-        self.0[reason as usize]
+        self.by_reason[reason as usize]
     }
 
     /// Over all reasons.
     #[must_use]
-    pub fn total(&self) -> u64 {
-        self.0.iter().sum()
+    pub const fn total(&self) -> u64 {
+        self.total
     }
 }
 

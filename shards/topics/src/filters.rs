@@ -96,6 +96,10 @@ impl Filters {
             .find(hash, |at| self.entries[at].filter == filter)
     }
 
+    pub(crate) fn slots_from(&self, from: u32) -> impl Iterator<Item = (u32, &Entry)> {
+        self.entries.slots_from(from)
+    }
+
     /// The entry of a filter, and whether it is new.
     pub(crate) fn find_or_insert(&mut self, filter: &str) -> (u32, bool) {
         let hash = self.hash.of(filter);

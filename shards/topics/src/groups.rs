@@ -145,6 +145,10 @@ impl Groups {
         self.groups.len()
     }
 
+    pub(crate) fn slots_from(&self, from: u32) -> impl Iterator<Item = (u32, &Group)> {
+        self.groups.slots_from(from)
+    }
+
     pub(crate) fn set_strategy(&mut self, group: &str, strategy: Strategy) {
         self.strategies.insert(CompactString::new(group), strategy);
         for known in self
@@ -312,6 +316,18 @@ impl Group {
     #[inline]
     pub(crate) fn is_online(&self) -> bool {
         self.online > 0 || self.remotes.iter().any(|remote| remote.online > 0)
+    }
+
+    /// Members on this shard.
+    pub(crate) fn member_count(&self) -> u32 {
+        self.members.len()
+    }
+
+    /// Other shards and nodes with members, a bit each.
+    pub(crate) fn remote_lanes(&self) -> u64 {
+        self.remotes
+            .iter()
+            .fold(0, |lanes, remote| lanes | remote.shard.bit())
     }
 
     pub(crate) fn online_lanes(&self, me: ShardId) -> u64 {

@@ -36,7 +36,7 @@ pub use index::Index;
 pub use interest::{Interest, ShardId, Want};
 pub use matches::{Choice, GroupHit, Hit, Matches, Publisher};
 pub use nodes::Nodes;
-pub use partition::{Asker, GROUPS_AT_ONCE, GroupsLeft, Partition, Reach, Step};
+pub use partition::{Asker, GROUPS_AT_ONCE, GroupsLeft, Listed, Partition, Reach, Step};
 pub use retained::{
     Cursor, Digests, LARGE_PAYLOAD_BYTES_MIN, Parts, Retained, Stamp, Stamped, Survey, is_system,
 };

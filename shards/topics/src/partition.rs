@@ -19,10 +19,12 @@ use crate::subscribers::Subscriber;
 use crate::subscription::{ClientKey, Subscription};
 use crate::trie::Trie;
 
+mod listing;
 mod look_up;
 mod many_groups;
 mod reach;
 
+pub use listing::Listed;
 use look_up::LookUp;
 pub use look_up::{Asker, Step};
 pub(crate) use many_groups::GROUP_BYTES_AT_ONCE;

@@ -286,6 +286,24 @@ impl Retained {
         Some((&kept.message, kept.stamp))
     }
 
+    /// All topics from this one on, in order. The message of a topic is `None` if it has expired.
+    pub fn list(
+        &self,
+        from: &str,
+        now_wall_ms: u64,
+    ) -> impl Iterator<Item = (&str, Option<(&Arc<Message>, Stamp)>)> + use<'_> {
+        let bounds = (Bound::Included(from), Bound::Unbounded);
+        self.messages
+            .range::<str, _>(bounds)
+            .map(move |(topic, kept)| {
+                let is_live = !kept.expired(now_wall_ms);
+                (
+                    topic.as_str(),
+                    is_live.then_some((&kept.message, kept.stamp)),
+                )
+            })
+    }
+
     /// Appends messages whose topic matches, without expired ones, from the cursor on. Looks at no more than
     /// `work_max` topics; whether that was the last of them.
     ///

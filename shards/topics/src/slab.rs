@@ -115,6 +115,17 @@ impl<T: Default> Slab<T> {
         self.len
     }
 
+    /// The places from `from` on with their numbers, the free ones (default values) too.
+    pub(crate) fn slots_from(&self, from: u32) -> impl Iterator<Item = (u32, &T)> {
+        let (first, offset) = split(from);
+        let chunks = self.chunks.iter().enumerate().skip(first);
+        chunks.flat_map(move |(chunk, items)| {
+            let items = items.iter().enumerate();
+            let items = items.skip(if chunk == first { offset } else { 0 });
+            items.map(move |(place, item)| ((chunk * CHUNK + place) as u32, item))
+        })
+    }
+
     /// All places, the free ones (default values) too.
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
         self.chunks.iter_mut().flatten()

@@ -1,0 +1,274 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The admin API's requests to a shard, and the shard's responses.
+//!
+//! Each request is a bounded amount of work. A listing is a series of requests: the caller holds the cursor, so a
+//! shard keeps no state for it, and a caller that goes away leaves nothing behind.
+
+use std::sync::Arc;
+
+use corqtt_codec::{Message, QoS};
+
+/// A request. The variants that name a client id or a topic go to all shards, and only the owner acts.
+#[derive(Clone, Debug)]
+pub enum Request {
+    /// Scans this shard's sessions by client id and user name. Response: [`Response::Clients`].
+    Clients(Scan),
+    /// Describes one client. Response: [`Response::Clients`] or [`Response::NotHere`].
+    Client(Arc<str>),
+    /// Ends a session, and responds when that is durable.
+    EndSession(Arc<str>),
+    /// Scans the filters of the whole node, which every shard knows. Response: [`Response::Names`].
+    Filters(Scan),
+    /// Counts this shard's subscribers of each filter. Response: [`Response::Counts`].
+    Subscribers(Arc<[Box<str>]>),
+    /// Scans this shard's retained messages in topic order. Response: [`Response::Retained`].
+    Retained {
+        /// The first topic to look at.
+        from: Box<str>,
+        /// What a topic must contain.
+        search: Search,
+    },
+    /// Scans this shard's part of the topic tree. Response: [`Response::Tree`].
+    Tree(Arc<TreeWindow>, TreeCursor),
+    /// Lists this shard's recent disconnects and refusals. Response: [`Response::Disconnects`].
+    Disconnects(Search),
+    /// Publishes a message, and responds when it is durable wherever a persistent session needs it.
+    Publish(Arc<Message>),
+    /// As [`Request::Publish`] of an empty retained message, which no subscriber gets.
+    RemoveRetained(Arc<Message>),
+    /// Subscribes to a filter without a client, and responds when all shards and nodes know the subscription.
+    OpenTap {
+        /// Chosen by the caller.
+        tap: u64,
+        /// A valid filter that is not shared.
+        filter: Box<str>,
+    },
+    /// Takes the messages that a tap has collected. Response: [`Response::Tapped`].
+    ReadTap(u64),
+    /// Ends a tap.
+    CloseTap(u64),
+}
+
+/// A response.
+#[derive(Debug)]
+pub enum Response {
+    /// The request was carried out.
+    Done,
+    /// Another shard owns the client id or topic, or there is no such client or tap.
+    NotHere,
+    /// The request was not carried out, or not completely.
+    Refused(Refusal),
+    /// Clients.
+    Clients(Scanned<ClientDetails>),
+    /// Whole filters, with their `$share/GROUP/`.
+    Names(Scanned<Box<str>>),
+    /// One count for each filter of the request.
+    Counts(Vec<u64>),
+    /// Retained messages, without expired ones and `$SYS`.
+    Retained {
+        /// In topic order.
+        messages: Vec<RetainedMessage>,
+        /// Where the scan goes on; `None` at the end.
+        next: Option<Box<str>>,
+        /// How many retained messages this shard has in all.
+        total: u64,
+    },
+    /// A slice of the topic tree.
+    Tree(TreeSlice),
+    /// Newest first.
+    Disconnects(Vec<Arc<Disconnect>>),
+    /// A tap's messages, each with the Unix time of its arrival in milliseconds, and how many it dropped.
+    Tapped(Vec<(Arc<Message>, u64)>, u64),
+}
+
+/// Why a shard did not publish.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// A full queue, outbox or store, or a limit on retained messages.
+    Quota,
+    /// The Kafka bridge's buffer is full.
+    BridgeFull,
+    /// The node has no lease, so it may not know all subscribers.
+    NoLease,
+    /// Too many requests wait already.
+    Busy,
+    /// The settings rule out the message's QoS or its retain flag.
+    NotSupported,
+}
+
+/// A substring to look for, in any case. The empty one is found everywhere.
+#[derive(Clone, Debug, Default)]
+pub struct Search(Arc<str>);
+
+impl Search {
+    /// A search for `text`.
+    #[must_use]
+    pub fn new(text: &str) -> Self {
+        Self(
+            text.chars()
+                .flat_map(char::to_lowercase)
+                .collect::<String>()
+                .into(),
+        )
+    }
+
+    /// Whether it is the empty search.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Whether `text` contains the substring. `scratch` saves an allocation for each call.
+    pub fn finds(&self, text: &str, scratch: &mut String) -> bool {
+        if self.is_empty() {
+            return true;
+        }
+        scratch.clear();
+        if text.is_ascii() {
+            scratch.push_str(text);
+            scratch.make_ascii_lowercase();
+        } else {
+            scratch.extend(text.chars().flat_map(char::to_lowercase));
+        }
+        scratch.contains(&*self.0)
+    }
+}
+
+/// One step through a table of slots. A row keeps its slot, so the order is stable.
+#[derive(Clone, Debug)]
+pub struct Scan {
+    /// The first slot to look at.
+    pub from: u64,
+    /// What a row must contain to match.
+    pub search: Search,
+    /// Matches to count before the first one that is returned.
+    pub skip: u64,
+    /// Matches to return at most. Later ones are only counted.
+    pub take: u64,
+}
+
+/// The result of one [`Scan`].
+#[derive(Debug)]
+pub struct Scanned<T> {
+    /// The matches that were asked for.
+    pub rows: Vec<T>,
+    /// All matches of this step.
+    pub matched: u64,
+    /// Where the scan goes on; `None` at the end.
+    pub next: Option<u64>,
+}
+
+/// A session, and its current or last connection.
+#[derive(Clone, Debug)]
+pub struct ClientDetails {
+    /// The client id.
+    pub id: Box<str>,
+    /// Empty if there is none.
+    pub username: Box<str>,
+    /// The shard that owns the session.
+    pub shard: u8,
+    /// Whether it is connected.
+    pub online: bool,
+    /// `ip:port`; empty if it has not connected since the broker started.
+    pub remote: String,
+    /// Its subscriptions. A very long list is cut.
+    pub subscriptions: Vec<(Box<str>, QoS)>,
+    /// The length of the whole list.
+    pub subscription_count: usize,
+    /// 3, 4 or 5.
+    pub protocol_version: u8,
+    /// Clean Session, or Clean Start.
+    pub is_clean: bool,
+    /// Its will.
+    pub will: Option<Message>,
+    /// Messages in flight to it.
+    pub inflight: usize,
+    /// Messages in its queue.
+    pub queued: usize,
+    /// Messages that were dropped when they reached the session.
+    pub dropped: u64,
+    /// Unix time in milliseconds; 0 if it has not connected since the broker started.
+    pub connected_at_ms: u64,
+    /// Bytes read from the connection.
+    pub bytes_received: u64,
+    /// Bytes written to the connection.
+    pub bytes_sent: u64,
+    /// 0: none.
+    pub keep_alive_secs: u16,
+    /// Its last disconnect, if that is among the shard's recent ones.
+    pub last_disconnect: Option<Arc<Disconnect>>,
+}
+
+/// A connection that ended or was refused.
+#[derive(Debug)]
+pub struct Disconnect {
+    /// The client id.
+    pub id: Box<str>,
+    /// Empty if there is none, or if the client was refused before it had a session.
+    pub username: Box<str>,
+    /// `ip:port`.
+    pub remote: String,
+    /// Who ended the connection, and why.
+    pub reason: String,
+    /// Unix time in milliseconds.
+    pub at_ms: u64,
+}
+
+/// A retained message, with the Unix time in seconds at which it was published.
+pub type RetainedMessage = (Arc<Message>, u64);
+
+/// Stands for `/` in a key of the topic tree. No topic contains it, and with it keys sort level by level.
+pub const LEVEL_SEPARATOR: char = '\0';
+
+/// The part of the topic tree that a scan is to return.
+#[derive(Clone, Debug, Default)]
+pub struct TreeWindow {
+    /// The path of the subtree; `None` for the whole tree.
+    pub root: Option<Box<str>>,
+    /// Levels below the root. A deeper path is counted at its ancestor.
+    pub depth: usize,
+    /// Only keys above this one.
+    pub after: Option<Box<str>>,
+    /// Only keys up to this one.
+    pub until: Option<Box<str>>,
+}
+
+/// Where a scan of the topic tree goes on.
+#[derive(Clone, Debug)]
+pub enum TreeCursor {
+    /// At this slot of the filters.
+    Filters(u64),
+    /// At this retained topic.
+    Retained(Box<str>),
+}
+
+/// What is known of one path of the topic tree.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TreeEntry {
+    /// Subscriptions to the path, and to those paths below it that the depth cuts off.
+    pub subscribers: u64,
+    /// The path has a retained message.
+    pub has_retained: bool,
+    /// The depth cuts off paths below it.
+    pub is_cut: bool,
+}
+
+impl TreeEntry {
+    /// Adds what another shard or row knows of the same path.
+    pub const fn merge(&mut self, other: Self) {
+        self.subscribers += other.subscribers;
+        self.has_retained |= other.has_retained;
+        self.is_cut |= other.is_cut;
+    }
+}
+
+/// The result of one step through the topic tree.
+#[derive(Debug, Default)]
+pub struct TreeSlice {
+    /// A key is the path below the root with [`LEVEL_SEPARATOR`] before each level, so the root's own key is empty.
+    pub entries: Vec<(Box<str>, TreeEntry)>,
+    /// Subscriptions under the root that this step saw, also outside of the window.
+    pub subscribers: u64,
+    /// `None` at the end.
+    pub next: Option<TreeCursor>,
+}

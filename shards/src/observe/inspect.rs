@@ -1,0 +1,339 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Carries out the admin API's requests.
+
+use std::sync::Arc;
+
+use corqtt_codec::{Message, MessageRef, Payload, QoS, ReasonCode, TopicFilter};
+use corqtt_port::inspect::{ClientDetails, Refusal, Request, Response, Scan, Scanned, TreeCursor};
+use corqtt_topics::{ClientKey, Publisher, Subscription};
+
+use crate::background::Next;
+use crate::lanes::Waiter;
+use crate::observe::activity::{Activity, shortened};
+use crate::observe::listing::{self, COPY_COST, Cost, TreeStep, is_wanted};
+use crate::observe::operators::{Caller, Waiting};
+use crate::router::{Routed, Source};
+use crate::shard::Shard;
+use crate::wires::{Close, NONE, Stage, Why};
+
+/// Subscriptions, and bytes of their filters, that the description of one client has.
+const SUBSCRIPTIONS_MAX: usize = 1000;
+const FILTER_BYTES_MAX: usize = 256 << 10;
+/// Disconnects in one response.
+const DISCONNECTS_MAX: usize = 200;
+/// Describing a client without subscriptions, in the unit of [`Cost`].
+const CLIENT_COST: usize = 64;
+
+impl Shard {
+    pub(crate) fn inspect(&mut self, request: Request, caller: Caller) {
+        let (mut cost, now_ms) = (Cost::default(), self.now.wall_ms);
+        let response = match request {
+            Request::Clients(scan) => Response::Clients(self.scan_clients(&scan, &mut cost)),
+            Request::Client(id) => self
+                .sessions
+                .find(&id)
+                .map_or(Response::NotHere, |session| {
+                    let rows = vec![self.describe_client(session, &mut cost)];
+                    Response::Clients(Scanned {
+                        rows,
+                        matched: 1,
+                        next: None,
+                    })
+                }),
+            Request::Filters(scan) => {
+                listing::filters(&self.topics, self.config.here(), &scan, &mut cost)
+            }
+            Request::Subscribers(filters) => {
+                cost.add(filters.len() * COPY_COST, 0);
+                Response::Counts(
+                    filters
+                        .iter()
+                        .map(|filter| self.topics.subscriber_count(filter))
+                        .collect(),
+                )
+            }
+            Request::Retained { from, search } => {
+                listing::retained(&self.retained, &from, &search, now_ms, &mut cost)
+            }
+            Request::Tree(window, cursor) => {
+                let step = TreeStep::new(&window, &mut cost);
+                Response::Tree(match cursor {
+                    TreeCursor::Filters(from) => step.filters(&self.topics, from),
+                    TreeCursor::Retained(from) => step.retained(&self.retained, &from, now_ms),
+                })
+            }
+            Request::Disconnects(search) => {
+                cost.add(DISCONNECTS_MAX * 4 * COPY_COST, 0);
+                Response::Disconnects(self.sessions.disconnects.find(&search, DISCONNECTS_MAX))
+            }
+            Request::ReadTap(tap) => self.sessions.operators.read_tap(tap),
+            Request::CloseTap(tap) => {
+                if let Some(slot) = self.sessions.operators.close_tap(tap) {
+                    self.end_subscriptions(slot);
+                }
+                Response::Done
+            }
+            Request::OpenTap { tap, filter } => return self.open_tap(tap, &filter, caller),
+            Request::EndSession(id) => return self.end_session_by_order(&id, caller),
+            Request::Publish(message) => {
+                return self.publish_by_order(message, Source::Operator, caller);
+            }
+            Request::RemoveRetained(message) => {
+                return self.publish_by_order(message, Source::Removal, caller);
+            }
+        };
+        self.work -= cost.work();
+        caller.respond(response);
+    }
+
+    fn scan_clients(&self, scan: &Scan, cost: &mut Cost) -> Scanned<ClientDetails> {
+        let mut scanned = Scanned {
+            rows: Vec::new(),
+            matched: 0,
+            next: None,
+        };
+        let mut scratch = String::new();
+        for (at, slot) in self
+            .sessions
+            .slots
+            .iter()
+            .enumerate()
+            .skip(scan.from as usize)
+        {
+            if cost.is_spent() {
+                scanned.next = Some(at as u64);
+                break;
+            }
+            let names = [
+                slot.session.client_id(),
+                slot.session.username().unwrap_or_default(),
+            ];
+            cost.add(2, names[0].len() + names[1].len());
+            if slot.used
+                && names
+                    .iter()
+                    .any(|name| scan.search.finds(name, &mut scratch))
+                && is_wanted(&mut scanned, scan)
+            {
+                scanned.rows.push(self.describe_client(at as u32, cost));
+            }
+        }
+        scanned
+    }
+
+    fn describe_client(&self, session: u32, cost: &mut Cost) -> ClientDetails {
+        let slot = &self.sessions.slots[session as usize];
+        let (state, activity) = (&slot.session, &slot.activity);
+        let traffic = self
+            .wires
+            .traffic
+            .get(slot.connection as usize)
+            .unwrap_or(&activity.traffic);
+        let mut bytes = 0;
+        let subscriptions = self
+            .topics
+            .subscriptions(ClientKey(session))
+            .take(SUBSCRIPTIONS_MAX);
+        let subscriptions = subscriptions.take_while(|(filter, _)| {
+            bytes += filter.len();
+            bytes <= FILTER_BYTES_MAX
+        });
+        let subscriptions: Vec<_> = subscriptions
+            .map(|(filter, options)| (filter.into(), options.qos))
+            .collect();
+        cost.add(CLIENT_COST + subscriptions.len() * COPY_COST, bytes);
+        ClientDetails {
+            id: state.client_id().into(),
+            username: state.username().unwrap_or_default().into(),
+            shard: self.me.0,
+            online: state.is_connected(),
+            remote: activity
+                .peer
+                .map(|peer| peer.to_string())
+                .unwrap_or_default(),
+            subscriptions,
+            subscription_count: self.topics.subscription_count(ClientKey(session)),
+            protocol_version: state.version() as u8,
+            is_clean: activity.is_clean,
+            will: state.will().map(|will| will.message.clone()),
+            inflight: state.inflight_len(),
+            queued: state.queue_len(),
+            dropped: activity.dropped,
+            connected_at_ms: activity.connected_at_ms,
+            bytes_received: traffic.received,
+            bytes_sent: traffic.sent,
+            keep_alive_secs: activity.keep_alive_secs,
+            last_disconnect: self.sessions.disconnects.last_of(state.client_id()),
+        }
+    }
+
+    /// The connection in `slot` has got its CONNACK.
+    pub(crate) fn record_connect(&mut self, slot: u32, is_clean: bool) {
+        let connection = &self.wires.slots[slot as usize];
+        let activity = &mut self.sessions.slots[connection.session as usize].activity;
+        *activity = Activity {
+            peer: Some(connection.peer),
+            connected_at_ms: self.now.wall_ms,
+            keep_alive_secs: connection.keep_alive_secs,
+            is_clean,
+            ..*activity
+        };
+    }
+
+    /// The connection in `slot` ends. One that has not named its client, such as a port check, is not recorded.
+    pub(crate) fn record_disconnect(&mut self, slot: u32, why: &Why) {
+        let Some(id) = self.client_of(slot).map(shortened) else {
+            return;
+        };
+        let connection = &self.wires.slots[slot as usize];
+        let mut username = Box::default();
+        if let Some(owner) = self.sessions.slots.get_mut(connection.session as usize) {
+            username = shortened(owner.session.username().unwrap_or_default());
+            owner.activity.traffic = self.wires.traffic[slot as usize];
+        }
+        self.sessions
+            .disconnects
+            .record((id, username), connection.peer, why, self.now.wall_ms);
+    }
+
+    fn open_tap(&mut self, tap: u64, filter: &str, caller: Caller) {
+        if let Some(refusal) = self.refusal_to_wait() {
+            return caller.respond(Response::Refused(refusal));
+        }
+        let slot = self.sessions.add_retired();
+        self.sessions.operators.open_tap(tap, slot);
+        self.declare(slot, false, true);
+        let options = Subscription::new(QoS::AtMostOnce);
+        self.topics.subscribe(
+            ClientKey(slot),
+            TopicFilter::trusted(filter),
+            options,
+            &mut self.changes,
+        );
+        self.spread_interest();
+        let routed = Routed {
+            owed: self.unconfirmed_interest(),
+            ..Routed::default()
+        };
+        let ticket = self.begin_order(caller, None);
+        self.await_order(ticket, &routed);
+    }
+
+    fn end_session_by_order(&mut self, client_id: &str, caller: Caller) {
+        let Some(session) = self.sessions.find(client_id) else {
+            return caller.respond(Response::NotHere);
+        };
+        let connection = self.sessions.slots[session as usize].connection;
+        let is_connecting =
+            connection != NONE && self.wires.slots[connection as usize].stage != Stage::Live;
+        if is_connecting || self.hand_overs.is_moving(session) || self.refusal_to_wait().is_some() {
+            return caller.respond(Response::Refused(Refusal::Busy));
+        }
+        if connection != NONE {
+            let why = Why::Broker("an operator ended its session");
+            self.close(
+                connection,
+                &Close {
+                    reason: Some(ReasonCode::ADMINISTRATIVE_ACTION),
+                    why,
+                    keep_will: true,
+                },
+            );
+        }
+        // A clean session has ended with its connection.
+        if let Some(session) = self.sessions.find(client_id) {
+            self.end_session(session);
+        }
+        let stored = self.keeping.records && self.keeping.lags();
+        let ticket = self.begin_order(caller, None);
+        self.await_order(
+            ticket,
+            &Routed {
+                stored,
+                strict: true,
+                ..Routed::default()
+            },
+        );
+    }
+
+    /// Publishes as a client would, on the shard that retains the topic, so that one topic's messages keep their order.
+    fn publish_by_order(&mut self, message: Arc<Message>, source: Source, caller: Caller) {
+        if self.retained_shard(&message.topic) != usize::from(self.me.0) {
+            return caller.respond(Response::NotHere);
+        }
+        let is_bridged = match self.admit_order(&message, source) {
+            Ok(is_bridged) => is_bridged,
+            Err(refusal) => return caller.respond(Response::Refused(refusal)),
+        };
+        let ticket = self.begin_order(caller, is_bridged.then(|| message.clone()));
+        // A borrowed payload is copied into memory that counts against `memory-max`.
+        let borrowed = MessageRef {
+            payload: Payload::borrowed(&message.payload),
+            ..Message::as_ref(&message)
+        };
+        let next = || Next::Release(Waiter::Operator(ticket));
+        let mut routed = self.route(borrowed, Publisher::default(), source, None, next);
+        debug_assert!(
+            routed.held.is_none(),
+            "only a persistent publisher has intent records"
+        );
+        routed.strict = true;
+        self.await_order(ticket, &routed);
+    }
+
+    /// Whether the Kafka bridge takes the message.
+    fn admit_order(&mut self, message: &Message, source: Source) -> Result<bool, Refusal> {
+        if let Some(refusal) = self.refusal_to_wait() {
+            return Err(refusal);
+        }
+        if source == Source::Removal {
+            return Ok(false);
+        }
+        let capabilities = &self.config.capabilities;
+        if message.qos > capabilities.maximum_qos || message.retain && !capabilities.retain {
+            return Err(Refusal::NotSupported);
+        }
+        self.admit_inline(message)
+    }
+
+    fn refusal_to_wait(&self) -> Option<Refusal> {
+        if self.is_current() {
+            self.sessions.operators.is_busy().then_some(Refusal::Busy)
+        } else {
+            Some(Refusal::NoLease)
+        }
+    }
+
+    fn begin_order(&mut self, caller: Caller, for_bridge: Option<Arc<Message>>) -> u64 {
+        self.sessions.operators.wait(Waiting {
+            caller,
+            is_refused: false,
+            for_bridge,
+        })
+    }
+
+    /// Makes a request wait for everything that a PUBACK would wait for.
+    pub(crate) fn await_order(&mut self, ticket: u64, routed: &Routed) {
+        let count = routed.owed.len()
+            + routed.posted.count_ones() as usize
+            + usize::from(routed.stored)
+            + usize::from(routed.continues);
+        let waiter = self.sessions.operators.expect(ticket, count);
+        self.await_answers(routed, waiter);
+        self.confirm_order(ticket, routed.refused);
+    }
+
+    pub(crate) fn confirm_order(&mut self, ticket: u64, is_refused: bool) {
+        let Some(waiting) = self.sessions.operators.confirm(ticket, is_refused) else {
+            return;
+        };
+        match waiting.for_bridge {
+            _ if waiting.is_refused => waiting.caller.respond(Response::Refused(Refusal::Quota)),
+            Some(message) => {
+                let ticket = self.begin_order(waiting.caller, None);
+                self.bridge_inline(&message, Some(Waiter::Operator(ticket)));
+            }
+            None => waiting.caller.respond(Response::Done),
+        }
+    }
+}

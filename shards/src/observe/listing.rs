@@ -1,0 +1,204 @@
+// SPDX-License-Identifier: Apache-2.0
+//! One bounded step of each listing of filters and retained messages.
+
+use corqtt_port::inspect::{
+    LEVEL_SEPARATOR, Response, Scan, Scanned, Search, TreeCursor, TreeEntry, TreeSlice, TreeWindow,
+};
+use corqtt_topics::{Partition, Retained, is_system};
+
+/// What one step may cost. Looking at a short row costs 1, which is some 20 to 100 nanoseconds.
+const STEP_COST_MAX: usize = 4096;
+/// Copying a short row, or counting its subscribers.
+pub(crate) const COPY_COST: usize = 4;
+const BYTES_PER_COST: usize = 64;
+
+/// What a step has cost so far.
+#[derive(Debug, Default)]
+pub(crate) struct Cost(usize);
+
+impl Cost {
+    pub(crate) const fn add(&mut self, rows: usize, bytes: usize) {
+        self.0 += rows + bytes / BYTES_PER_COST;
+    }
+
+    pub(crate) const fn is_spent(&self) -> bool {
+        self.0 >= STEP_COST_MAX
+    }
+
+    /// In the unit of a turn's budget.
+    pub(crate) const fn work(&self) -> i64 {
+        self.0 as i64 / 2
+    }
+}
+
+/// Counts a match, and says whether the scan asks for its row.
+pub(crate) const fn is_wanted<T>(scanned: &mut Scanned<T>, scan: &Scan) -> bool {
+    scanned.matched += 1;
+    scanned.matched > scan.skip && (scanned.rows.len() as u64) < scan.take
+}
+
+/// `here` has a bit for each shard of this node.
+pub(crate) fn filters(topics: &Partition, here: u64, scan: &Scan, cost: &mut Cost) -> Response {
+    let mut scanned = Scanned {
+        rows: Vec::new(),
+        matched: 0,
+        next: None,
+    };
+    let mut scratch = String::new();
+    for row in topics.list(scan.from) {
+        if cost.is_spent() {
+            scanned.next = Some(row.cursor);
+            break;
+        }
+        cost.add(1, row.filter.len());
+        let is_subscribed = row.subscribers > 0 || row.elsewhere & here != 0;
+        if is_subscribed
+            && scan.search.finds(row.filter, &mut scratch)
+            && is_wanted(&mut scanned, scan)
+        {
+            cost.add(COPY_COST, 0);
+            scanned.rows.push(row.filter.into());
+        }
+    }
+    Response::Names(scanned)
+}
+
+pub(crate) fn retained(
+    retained: &Retained,
+    from: &str,
+    search: &Search,
+    now_ms: u64,
+    cost: &mut Cost,
+) -> Response {
+    let (mut messages, mut next, mut scratch) = (Vec::new(), None, String::new());
+    for (topic, live) in retained.list(from, now_ms) {
+        if cost.is_spent() {
+            next = Some(topic.into());
+            break;
+        }
+        cost.add(2, topic.len());
+        if let Some((message, stamp)) = live
+            && !is_system(topic)
+            && search.finds(topic, &mut scratch)
+        {
+            cost.add(COPY_COST, 0);
+            messages.push((message.clone(), stamp.time / 1_000_000_000));
+        }
+    }
+    Response::Retained {
+        messages,
+        next,
+        total: retained.of_clients() as u64,
+    }
+}
+
+/// One step through the topic tree.
+#[derive(Debug)]
+pub(crate) struct TreeStep<'a> {
+    window: &'a TreeWindow,
+    cost: &'a mut Cost,
+    slice: TreeSlice,
+    key: String,
+}
+
+impl<'a> TreeStep<'a> {
+    pub(crate) fn new(window: &'a TreeWindow, cost: &'a mut Cost) -> Self {
+        Self {
+            window,
+            cost,
+            slice: TreeSlice::default(),
+            key: String::new(),
+        }
+    }
+
+    pub(crate) fn filters(mut self, topics: &Partition, from: u64) -> TreeSlice {
+        self.slice.next = Some(TreeCursor::Retained(
+            self.window.root.clone().unwrap_or_default(),
+        ));
+        for row in topics.list(from) {
+            if self.cost.is_spent() {
+                self.slice.next = Some(TreeCursor::Filters(row.cursor));
+                break;
+            }
+            self.cost.add(1, row.filter.len());
+            if row.subscribers > 0 {
+                let shared = row
+                    .filter
+                    .strip_prefix("$share/")
+                    .and_then(|rest| rest.split_once('/'));
+                self.add(
+                    shared.map_or(row.filter, |(_, filter)| filter),
+                    row.subscribers,
+                    false,
+                );
+            }
+        }
+        self.slice
+    }
+
+    pub(crate) fn retained(mut self, retained: &Retained, from: &str, now_ms: u64) -> TreeSlice {
+        let root = self.window.root.as_deref().unwrap_or_default();
+        let mut rows = retained.list(from, now_ms);
+        while let Some((topic, live)) = rows.next().filter(|(topic, _)| topic.starts_with(root)) {
+            if self.cost.is_spent() {
+                self.slice.next = Some(TreeCursor::Retained(topic.into()));
+                break;
+            }
+            self.cost.add(2, topic.len());
+            if live.is_some()
+                && !is_system(topic)
+                && let Some(ancestor) = self.add(topic, 0, true)
+            {
+                // All other topics below that ancestor would give the same entry. `0` is the character after `/`.
+                self.cost.add(4 * COPY_COST, 0);
+                rows = retained.list(&format!("{ancestor}0"), now_ms);
+            }
+        }
+        self.slice
+    }
+
+    /// Adds a path if it is in the window. If the depth cuts the path, returns the ancestor that stands for it.
+    fn add<'p>(&mut self, path: &'p str, subscribers: u64, is_retained: bool) -> Option<&'p str> {
+        let below = match self.window.root.as_deref() {
+            None => Some(path),
+            Some(root) if root == path => None,
+            Some(root) => Some(path.strip_prefix(root)?.strip_prefix('/')?),
+        };
+        self.slice.subscribers += subscribers;
+        let mut levels = below.into_iter().flat_map(|below| below.split('/'));
+        self.key.clear();
+        for level in levels.by_ref().take(self.window.depth) {
+            self.key.push(LEVEL_SEPARATOR);
+            self.key.push_str(level);
+        }
+        let is_cut = levels.next().is_some();
+        let entry = TreeEntry {
+            subscribers,
+            has_retained: is_retained && !is_cut,
+            is_cut,
+        };
+        let key = self.key.as_str();
+        let TreeWindow {
+            after, until, root, ..
+        } = self.window;
+        if after.as_deref().is_none_or(|after| key > after)
+            && until.as_deref().is_none_or(|until| key <= until)
+        {
+            match self.slice.entries.last_mut() {
+                Some((last, known)) if **last == *key => known.merge(entry),
+                _ => {
+                    self.cost.add(COPY_COST, 0);
+                    self.slice.entries.push((key.into(), entry));
+                }
+            }
+        }
+        // Without a root, the key's first separator stands for no character of the path.
+        let ancestor_bytes = root.as_ref().map_or_else(
+            || key.len().checked_sub(1),
+            |root| Some(root.len() + key.len()),
+        );
+        ancestor_bytes
+            .filter(|_| is_cut)
+            .map(|bytes| &path[..bytes])
+    }
+}

@@ -1,0 +1,138 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What operators have open on a shard: requests that wait for the store, other shards or other nodes, and taps.
+
+use std::sync::Arc;
+
+use corqtt_codec::Message;
+use corqtt_port::admin::{Answer, Reply};
+use corqtt_port::inspect::Response;
+use corqtt_port::lane::Sender;
+use foldhash::HashMap;
+
+use crate::lanes::Waiter;
+
+/// Requests that may wait at a time.
+const WAITING_MAX: usize = 1024;
+/// Messages and bytes that a tap holds between two reads. It takes one message of any size.
+const TAP_MESSAGES_MAX: usize = 256;
+const TAP_BYTES_MAX: usize = 1 << 20;
+
+/// Where the response to a request goes.
+#[derive(Debug)]
+pub(crate) struct Caller {
+    pub(crate) id: u64,
+    pub(crate) reply: Sender<Reply>,
+}
+
+impl Caller {
+    pub(crate) fn respond(self, response: Response) {
+        self.reply.push(Reply {
+            id: self.id,
+            answer: Answer::Inspected(response),
+        });
+    }
+}
+
+/// A request that is carried out, and not yet confirmed by everybody whom it concerns.
+#[derive(Debug)]
+pub(crate) struct Waiting {
+    pub(crate) caller: Caller,
+    pub(crate) is_refused: bool,
+    /// The Kafka bridge gets this message when nobody has refused it.
+    pub(crate) for_bridge: Option<Arc<Message>>,
+}
+
+/// A subscription without a client. It has a retired session slot, which stands for it in the partition.
+#[derive(Debug)]
+pub(crate) struct Tap {
+    id: u64,
+    slot: u32,
+    messages: Vec<(Arc<Message>, u64)>,
+    bytes: usize,
+    dropped: u64,
+}
+
+impl Tap {
+    pub(crate) fn push(&mut self, message: impl FnOnce() -> Arc<Message>, at_ms: u64) {
+        if self.messages.len() == TAP_MESSAGES_MAX || self.bytes >= TAP_BYTES_MAX {
+            self.dropped += 1;
+            return;
+        }
+        let message = message();
+        self.bytes += message.size();
+        self.messages.push((message, at_ms));
+    }
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Operators {
+    /// By ticket, each with the number of confirmations that are still due.
+    waiting: HashMap<u64, (Waiting, usize)>,
+    tickets: u64,
+    taps: Vec<Tap>,
+}
+
+impl Operators {
+    pub(crate) fn is_busy(&self) -> bool {
+        self.waiting.len() >= WAITING_MAX
+    }
+
+    /// Starts with one confirmation due: the caller's own, when it has registered all others.
+    pub(crate) fn wait(&mut self, waiting: Waiting) -> u64 {
+        self.tickets += 1;
+        self.waiting.insert(self.tickets, (waiting, 1));
+        self.tickets
+    }
+
+    /// The waiter, which is to be resolved `count` more times.
+    pub(crate) fn expect(&mut self, ticket: u64, count: usize) -> Waiter {
+        if let Some((_, due)) = self.waiting.get_mut(&ticket) {
+            *due += count;
+        }
+        Waiter::Operator(ticket)
+    }
+
+    /// Counts a confirmation, and returns the request after its last one.
+    pub(crate) fn confirm(&mut self, ticket: u64, is_refused: bool) -> Option<Waiting> {
+        let (waiting, due) = self.waiting.get_mut(&ticket)?;
+        waiting.is_refused |= is_refused;
+        *due -= 1;
+        if *due > 0 {
+            return None;
+        }
+        self.waiting.remove(&ticket).map(|(waiting, _)| waiting)
+    }
+
+    pub(crate) fn open_tap(&mut self, id: u64, slot: u32) {
+        self.taps.push(Tap {
+            id,
+            slot,
+            messages: Vec::new(),
+            bytes: 0,
+            dropped: 0,
+        });
+    }
+
+    /// The tap that a session slot stands for.
+    #[inline]
+    pub(crate) fn tap(&mut self, slot: u32) -> Option<&mut Tap> {
+        self.taps.iter_mut().find(|tap| tap.slot == slot)
+    }
+
+    pub(crate) fn read_tap(&mut self, id: u64) -> Response {
+        let Some(tap) = self.taps.iter_mut().find(|tap| tap.id == id) else {
+            return Response::NotHere;
+        };
+        tap.bytes = 0;
+        Response::Tapped(
+            std::mem::take(&mut tap.messages),
+            std::mem::take(&mut tap.dropped),
+        )
+    }
+
+    /// Returns the tap's session slot.
+    pub(crate) fn close_tap(&mut self, id: u64) -> Option<u32> {
+        let at = self.taps.iter().position(|tap| tap.id == id)?;
+        Some(self.taps.swap_remove(at).slot)
+    }
+}
