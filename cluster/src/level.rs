@@ -22,6 +22,8 @@ impl ProtocolLevel {
     pub const LOGIN_KEYS: Self = Self(2);
     /// An empty node may ask a member to remove its dead namesake.
     pub const REPLACEMENT: Self = Self(2);
+    /// Nodes answer each other's requests for the admin API.
+    pub const ADMIN_API: Self = Self(2);
     /// The highest level that this release speaks.
     pub const SUPPORTED: Self = Self::BATCHES;
 }

@@ -31,10 +31,10 @@ mod threads;
 pub use batch::ClientEntry;
 pub use carrier::{Carrier, StreamNumbers};
 pub use core::{
-    Bootstrap, Change, Core, CoreError, CoreEvent, CoreNumbers, CoreSettings, CoreStatus,
-    Credentials, Farewell, GossipNumbers, Gossiping, JoinPolicy, MemberStatus, OnApplied, Opened,
-    OwnRows, PeerNumbers, Presence, Proposer, Recovery, StatisticsAsked, Surroundings, begin,
-    is_member_directory,
+    ADMIN_REQUEST_MAX, AdminRequest, Bootstrap, Change, Core, CoreError, CoreEvent, CoreNumbers,
+    CoreSettings, CoreStatus, Credentials, Farewell, GossipNumbers, Gossiping, JoinPolicy,
+    MemberStatus, OnApplied, Opened, OwnRows, PeerNumbers, Presence, Proposer, Recovery,
+    StatisticsAsked, Surroundings, begin, is_member_directory,
 };
 pub use corqtt_quic::{Identity, InvalidIdentity, LinkNumbers};
 pub use corqtt_wire::{InvalidWire, decode_will, encode_will, is_deferred};

@@ -25,6 +25,13 @@ impl Broker {
     /// In words, what was wrong with its end: `timeout` passed before every connection was closed, say.
     pub fn drain(mut self, timeout: Duration) -> Result<(), &'static str> {
         let deadline = Instant::now() + timeout;
+        if self
+            .cluster
+            .as_ref()
+            .is_some_and(|cluster| cluster.proposer().is_to_leave())
+        {
+            self.leave = Leave::Leave;
+        }
         let is_abrupt = self.leave == Leave::Now && self.cluster.is_some();
         let bridge = self.bridge.take();
         let drained = self.drain_clients(timeout, deadline);

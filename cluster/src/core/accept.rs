@@ -14,7 +14,8 @@ use super::dial::Heard;
 use super::hello::{Greeting, Hello, TOO_OLD};
 use super::metrics::Statistics;
 use super::requests::{
-    APPLIED, COMPARE, DRAIN, HAND_OVER, JOIN, JOIN_MAX, MEMBER, REFERENCE, REPLACE, STATISTICS,
+    ADMIN, APPLIED, COMPARE, DRAIN, HAND_OVER, JOIN, JOIN_MAX, MEMBER, REFERENCE, REPLACE,
+    STATISTICS,
 };
 use super::shared::Shared;
 use super::strangers::{Door, Strangers};
@@ -192,6 +193,10 @@ impl Answering {
             COMPARE => {
                 let sums: Vec<u8> = network::read(rest).ok()?;
                 Some(network::written(&self.carrier.compare(&sums)?))
+            }
+            ADMIN => {
+                let response = self.shared.admin.respond(network::read(rest).ok()?).await?;
+                Some(network::written(&response))
             }
             STATISTICS => Some(network::written(&self.statistics.ask().await?)),
             _ => self.raft.answer(question).await.ok().flatten(),

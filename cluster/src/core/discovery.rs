@@ -10,7 +10,7 @@ use std::time::Duration;
 use compact_str::CompactString;
 use corqtt_quic::Endpoint;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, interval, sleep};
+use tokio::time::{Instant, interval, sleep, timeout};
 
 use super::accept::Called;
 use super::birth::Birth;
@@ -153,6 +153,7 @@ impl Shared {
         let began = Instant::now();
         let mut unjoined = Unjoined::default();
         let cache = PeerCache::read(&self.settings.directory);
+        let mut orders = self.admin.joins();
         loop {
             let is_back = self.raft.leader().is_none() || began.elapsed() < BACK_WITHIN;
             let seeds = self.settings.seeds.iter().cloned();
@@ -162,7 +163,10 @@ impl Shared {
             for (place, cause) in unjoined.news(not_joined) {
                 log::warn!(address = place.as_str(), cause = cause.as_str(); "a node cannot be joined, and is tried on");
             }
-            sleep(TEND_PERIOD).await;
+            if let Ok(Some((address, done))) = timeout(TEND_PERIOD, orders.recv()).await {
+                // The operator may have stopped waiting.
+                let _ = done.send(gossip.join(vec![address], true).await);
+            }
         }
     }
 

@@ -10,7 +10,9 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 
+use super::admin::AdminRequest;
 use super::announce::{Pushed, held_bytes};
+use super::hello::level_of;
 use super::metrics::{CoreNumbers, StatisticsAsked};
 use super::requests::{self, HandOverService};
 use super::shared::{Shared, TRY_MAX};
@@ -196,6 +198,51 @@ impl Proposer {
     #[must_use]
     pub fn statistics_asked(&self) -> mpsc::Receiver<StatisticsAsked> {
         self.shared.statistics.asked()
+    }
+
+    /// The admin API's requests from peers. Only the first caller gets any.
+    #[must_use]
+    pub fn admin_requests(&self) -> mpsc::Receiver<AdminRequest> {
+        self.shared.admin.requests()
+    }
+
+    /// Sends a request to a peer's admin API. `None`: the peer runs a release without one.
+    ///
+    /// # Errors
+    /// When there is no link to the peer, or it does not respond within `limit`.
+    pub async fn ask_admin(
+        &self,
+        peer: NodeId,
+        request: &[u8],
+        limit: Duration,
+    ) -> Result<Option<Vec<u8>>, AskError> {
+        let peers = &self.shared.peers;
+        if level_of(peers, peer).ok_or(AskError::NoLink)? < ProtocolLevel::ADMIN_API {
+            return Ok(None);
+        }
+        peers
+            .ask(peer, requests::ADMIN, &request, limit)
+            .await
+            .map(Some)
+    }
+
+    /// Joins the node at a gossip address, `HOST:PORT`. The result is the cause of a failure, or `None`.
+    pub async fn join_gossip(&self, address: String) -> Option<String> {
+        match self.shared.admin.join(address).await {
+            Some(mut failures) => failures.pop().map(|(_, cause)| cause),
+            None => Some("gossip is busy".to_owned()),
+        }
+    }
+
+    /// Records that an operator wants this node to leave its cluster for good when it stops.
+    pub fn order_leave(&self) {
+        self.shared.admin.order_leave();
+    }
+
+    /// Whether [`Self::order_leave`] was called.
+    #[must_use]
+    pub fn is_to_leave(&self) -> bool {
+        self.shared.admin.is_to_leave()
     }
 
     /// A peer's statistics, as its broker gives them.

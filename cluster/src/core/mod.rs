@@ -10,6 +10,7 @@
 //! Everything runs on one thread, and nothing on it waits for a disk or a name.
 
 mod accept;
+mod admin;
 mod announce;
 mod birth;
 mod deaths;
@@ -41,6 +42,7 @@ mod thread;
 mod upgrade;
 mod voters;
 
+pub use admin::{ADMIN_REQUEST_MAX, AdminRequest};
 pub use birth::is_member_directory;
 pub use event::{CoreEvent, OwnRows};
 pub use handle::Proposer;

@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::accept::{self, Answering};
+use super::admin::Admin;
 use super::announce::{Announcer, Pushed};
 use super::birth::Birth;
 use super::dial::Heard;
@@ -190,6 +191,7 @@ pub(super) async fn begin_with(
         heard: Heard::default(),
         tally: Tally::default(),
         statistics: Statistics::default(),
+        admin: Admin::default(),
         hand_overs: OnceLock::new(),
         reception: watch::Sender::default(),
         seen: Mutex::default(),

@@ -34,6 +34,8 @@ pub(super) const REFERENCE: u8 = 32;
 pub(super) const DRAIN: u8 = 33;
 /// Asks a member to remove the dead member of a name.
 pub(super) const REPLACE: u8 = 37;
+/// Carries a request of the admin API. It needs [`crate::ProtocolLevel::ADMIN_API`].
+pub(super) const ADMIN: u8 = 48;
 
 /// Answers [`HAND_OVER`] requests, whose contents the core does not know.
 pub(crate) trait HandOverService: Send + Sync {

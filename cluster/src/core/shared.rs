@@ -14,6 +14,7 @@ use corqtt_port::departure::Departure;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
+use super::admin::Admin;
 use super::dial::Heard;
 use super::event::{CoreEvent, OnEvent};
 use super::hello::Greeting;
@@ -52,6 +53,7 @@ pub(super) struct Shared {
     pub(super) heard: Heard,
     pub(super) tally: Tally,
     pub(super) statistics: Statistics,
+    pub(super) admin: Admin,
     /// Who answers what peers ask about hand-overs.
     pub(super) hand_overs: OnceLock<Weak<dyn HandOverService>>,
     pub(super) reception: watch::Sender<Reception>,

@@ -1,0 +1,76 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Carries the admin API's requests between nodes, and its orders to this node. The core does not read the requests.
+
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use tokio::sync::{mpsc, oneshot};
+
+use crate::gossip::NotJoined;
+
+/// Requests that wait for this node's admin API. Further ones get no response.
+const WAITING_MAX: usize = 256;
+
+/// A peer's request, and where the response goes.
+pub type AdminRequest = (Vec<u8>, oneshot::Sender<Vec<u8>>);
+
+/// A gossip address to join, and where the failures go.
+pub(super) type JoinOrder = (String, oneshot::Sender<Vec<NotJoined>>);
+
+/// The longest time that a request may occupy this node.
+pub const ADMIN_REQUEST_MAX: Duration = Duration::from_secs(20);
+
+#[derive(Debug, Default)]
+pub(super) struct Admin {
+    requests: OnceLock<mpsc::Sender<AdminRequest>>,
+    joins: OnceLock<mpsc::Sender<JoinOrder>>,
+    is_to_leave: AtomicBool,
+}
+
+impl Admin {
+    /// The requests of peers. Only the first caller gets any.
+    pub(super) fn requests(&self) -> mpsc::Receiver<AdminRequest> {
+        open(&self.requests)
+    }
+
+    /// The orders to join. Only the first caller gets any.
+    pub(super) fn joins(&self) -> mpsc::Receiver<JoinOrder> {
+        open(&self.joins)
+    }
+
+    pub(super) async fn respond(&self, request: Vec<u8>) -> Option<Vec<u8>> {
+        call(&self.requests, request).await
+    }
+
+    pub(super) async fn join(&self, address: String) -> Option<Vec<NotJoined>> {
+        call(&self.joins, address).await
+    }
+
+    pub(super) fn order_leave(&self) {
+        self.is_to_leave.store(true, Ordering::SeqCst);
+    }
+
+    pub(super) fn is_to_leave(&self) -> bool {
+        self.is_to_leave.load(Ordering::SeqCst)
+    }
+}
+
+fn open<T>(slot: &OnceLock<mpsc::Sender<T>>) -> mpsc::Receiver<T> {
+    let (sender, receiver) = mpsc::channel(WAITING_MAX);
+    // A second receiver has no sender, so it ends at once.
+    let _ = slot.set(sender);
+    receiver
+}
+
+async fn call<Q, A>(
+    slot: &OnceLock<mpsc::Sender<(Q, oneshot::Sender<A>)>>,
+    request: Q,
+) -> Option<A> {
+    let (respond, response) = oneshot::channel();
+    slot.get()?.try_send((request, respond)).ok()?;
+    tokio::time::timeout(ADMIN_REQUEST_MAX, response)
+        .await
+        .ok()?
+        .ok()
+}
