@@ -4,6 +4,10 @@
 # Durations: 500ms, 10s, 5m, 2h, 1d. Sizes: 512KiB, 64MiB, 1GiB (1024), kB, MB, GB (1000).
 # The cluster block, even an empty one, switches cluster mode on.
 
+# answer /api/v1/node/config, /api/v1/cluster/stat/* and DELETE /api/v1/node/NAME as comqtt does
+# takes true or false; flag --comqtt-api
+#comqtt-api: false
+
 # how many shards (cores that own clients) run
 # takes a whole number from 1 to 64; flag --shards; default: one per CPU that the process may use, at most 64,
 # less one in cluster mode

@@ -111,7 +111,7 @@ macro_rules! flags {
 }
 
 flags! {
-    conf shards cpus runtime leave storage_way storage_path storage_sync auth_way auth_ds auth_path
+    conf comqtt_api shards cpus runtime leave storage_way storage_path storage_sync auth_way auth_ds auth_path
     tcp ws http quic tls wss unix
     node_name bind_ip gossip_port advertise_ip raft_port peer_port members raft_dir raft_bootstrap
     bootstrap_majority replace_dead

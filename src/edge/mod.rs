@@ -6,6 +6,7 @@
 
 pub(crate) mod http;
 pub(crate) mod shard_queries;
+mod shard_requests;
 mod sys_topics;
 
 use std::io;
@@ -22,6 +23,8 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::bridge;
+use crate::edge::http::api::peers;
+use crate::edge::http::api::state::ApiState;
 use crate::edge::http::{Access, Maxima, Sources};
 use crate::edge::shard_queries::{ANSWER_MAX, Phase, ShardQueries};
 use crate::edge::sys_topics::System;
@@ -305,18 +308,23 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
     if let Some(cluster) = &parts.cluster {
         tokio::spawn(queries.clone().tell_nodes(cluster.statistics_asked()));
     }
+    let sources = Arc::new(Sources {
+        queries: queries.clone(),
+        log_lines_dropped: Box::new(move || parts.log.lines_dropped()),
+        store: parts.store,
+        bridge: parts.bridge,
+        evicted: Arc::default(),
+        cluster: parts.cluster,
+        auth: parts.auth,
+        api: ApiState::new(parts.settings["comqtt-api"] == true),
+        settings: parts.settings,
+        maxima: parts.maxima,
+    });
+    // Peers ask a node that has no HTTP listener, too.
+    if let Some(cluster) = &sources.cluster {
+        tokio::spawn(peers::serve(sources.clone(), cluster.admin_requests()));
+    }
     if let Some(Http { listeners, access }) = parts.http {
-        let sources = Arc::new(Sources {
-            queries: queries.clone(),
-            log_lines_dropped: Box::new(move || parts.log.lines_dropped()),
-            store: parts.store,
-            bridge: parts.bridge,
-            evicted: Arc::default(),
-            cluster: parts.cluster,
-            auth: parts.auth,
-            settings: parts.settings,
-            maxima: parts.maxima,
-        });
         let listeners = listeners.into_iter().map(|(listener, _)| polled(listener));
         let listeners = listeners.collect::<io::Result<_>>()?;
         let evicted = sources.evicted.clone();

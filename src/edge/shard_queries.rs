@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::{Instant, timeout};
 
+use super::shard_requests::ShardRequests;
 use crate::numbers::{Node, Snapshot};
 use crate::polled::Polled;
 use crate::ports::Edges;
@@ -64,6 +65,7 @@ impl fmt::Display for Silent {
 pub(crate) struct ShardQueries {
     node: Node,
     asking: Mutex<Asking>,
+    requests: ShardRequests,
     phase: watch::Receiver<Phase>,
 }
 
@@ -81,6 +83,7 @@ impl ShardQueries {
         node: Node,
         phase: watch::Receiver<Phase>,
     ) -> io::Result<Self> {
+        let requests = ShardRequests::start(inboxes.clone())?;
         let asking = Asking {
             shards: Shards::new(inboxes, edges)?,
             last: None,
@@ -88,8 +91,13 @@ impl ShardQueries {
         Ok(Self {
             node,
             asking: Mutex::new(asking),
+            requests,
             phase,
         })
+    }
+
+    pub(crate) const fn requests(&self) -> &ShardRequests {
+        &self.requests
     }
 
     pub(crate) fn phase(&self) -> Phase {

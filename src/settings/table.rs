@@ -177,6 +177,8 @@ pub(super) const ACTIONS: &[(&str, &str)] = &[
 pub(super) const ROWS: &[Row] = &[
     flag("conf", Kind::Path, Preset::None, "YAML file with settings; flags and environment variables override it"),
 
+    key("comqtt-api", Kind::Bool, Is("false"),
+        "answer /api/v1/node/config, /api/v1/cluster/stat/* and DELETE /api/v1/node/NAME as comqtt does").flag("comqtt-api"),
     key("shards", number(1, 64), Derived("one per CPU that the process may use, at most 64, less one in cluster mode"),
         "how many shards (cores that own clients) run").flag("shards"),
     key("cpus", Kind::Cpus, Derived("the CPUs that the process may use; with one or two of them nothing is pinned"),

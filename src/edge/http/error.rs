@@ -8,6 +8,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::edge::shard_queries::Silent;
+use crate::edge::shard_requests::{NoReply, REPLY_MAX};
 
 /// An error.
 #[derive(Clone, Debug, Serialize, ToSchema)]
@@ -59,5 +60,15 @@ impl From<Silent> for Failure {
             "the broker does not answer",
             format!("{silent}; if that lasts, restart it and report what its threads were doing"),
         )
+    }
+}
+
+impl From<NoReply> for Failure {
+    fn from(NoReply(shard): NoReply) -> Self {
+        let secs = REPLY_MAX.as_secs();
+        let detail = format!(
+            "no answer from shard {shard} within {secs} s; a change may still take effect; check the store and the cluster"
+        );
+        Self::unavailable("the broker does not answer", detail)
     }
 }

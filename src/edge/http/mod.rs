@@ -6,7 +6,7 @@
 //! ```
 
 mod access;
-mod api;
+pub(crate) mod api;
 mod error;
 mod extract;
 mod health;

@@ -8,6 +8,7 @@ use std::sync::atomic::AtomicU64;
 use corqtt_cluster::Proposer;
 use serde_json::Value;
 
+use super::api::state::ApiState;
 use super::error::Failure;
 use super::metrics::Maxima;
 use crate::edge::shard_queries::ShardQueries;
@@ -31,6 +32,7 @@ pub(crate) struct Sources {
     /// The settings in force, with secrets masked.
     pub(crate) settings: Value,
     pub(crate) maxima: Maxima,
+    pub(crate) api: ApiState,
 }
 
 impl Sources {

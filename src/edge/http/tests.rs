@@ -28,6 +28,7 @@ pub(super) fn sources(rig: &Rig) -> Arc<Sources> {
         auth: None,
         settings: json!({"node": "a"}),
         maxima: Maxima::default(),
+        api: api::state::ApiState::new(false),
     })
 }
 

@@ -8,13 +8,17 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use corqtt_cluster::{CoreStatus, MemberStatus};
-use serde::Deserialize;
+use corqtt_cluster::{CoreStatus, MemberStatus, Proposer};
+use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 use tokio::task::JoinSet;
+use utoipa::{IntoParams, ToSchema};
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
+use super::local::NodeRequest;
+use super::local::membership::Link;
+use super::peers::{self, NodeAnswer, ask_all, envelopes};
 use crate::edge::http::error::Failure;
 use crate::edge::http::extract::{Params, PathParts};
 use crate::edge::http::health::place;
@@ -32,15 +36,51 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
         .routes(routes!(held))
         .routes(routes!(online))
         .routes(routes!(overall))
+        .routes(routes!(links))
         .routes(routes!(remove))
+        .routes(routes!(remove_peer))
 }
 
-/// The members of the cluster.
-#[utoipa::path(get, path = "/api/v1/cluster/nodes", tag = "nodes", responses((status = OK, body = Vec<Object>)))]
-async fn nodes(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failure> {
+/// The members of the cluster, dead ones too.
+#[utoipa::path(get, path = "/api/v1/cluster/nodes", tag = "nodes", responses((status = OK, body = Vec<Member>)))]
+async fn nodes(State(sources): State<Arc<Sources>>) -> Result<Json<Vec<Member>>, Failure> {
+    let mut draining = ask_all(&sources, &NodeRequest::Draining).await?;
+    draining.retain(|answer| matches!(answer.result, Ok(Value::Bool(true))));
     let status = sources.proposer()?.status();
-    let members = status.members.iter().map(|member| node(&status, member));
+    let members = status.members.iter().map(|member| {
+        let is_draining = draining.iter().any(|answer| member.row.name == answer.node);
+        Member::new(&status, member, is_draining)
+    });
     Ok(Json(members.collect()))
+}
+
+/// The links of one node.
+#[derive(Debug, Serialize, ToSchema)]
+struct NodeLinks {
+    node: String,
+    #[schema(value_type = Vec<Link>)]
+    links: Value,
+    /// Why `links` is empty; empty otherwise.
+    err: String,
+}
+
+/// The links and outboxes of each node.
+#[utoipa::path(get, path = "/api/v1/cluster/links", tag = "nodes", responses((status = OK, body = Vec<NodeLinks>)))]
+async fn links(State(sources): State<Arc<Sources>>) -> Result<Json<Vec<NodeLinks>>, Failure> {
+    let answers = ask_all(&sources, &NodeRequest::Links).await?.into_iter();
+    let all = answers.map(|NodeAnswer { node, result }| match result {
+        Ok(links) => NodeLinks {
+            node,
+            links,
+            err: String::new(),
+        },
+        Err(missing) => NodeLinks {
+            node,
+            links: json!([]),
+            err: missing.why,
+        },
+    });
+    Ok(Json(all.collect()))
 }
 
 /// What this node stores for peers that are down or stall.
@@ -61,15 +101,23 @@ async fn held(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failur
     Ok(Json(held.collect()))
 }
 
-/// The number of clients that are connected to all nodes.
-#[utoipa::path(get, path = "/api/v1/cluster/stat/online", tag = "statistics", responses((status = OK, body = u64)))]
-async fn online(State(sources): State<Arc<Sources>>) -> Result<Json<usize>, Failure> {
-    Ok(Json(sources.proposer()?.clients_connected()))
+/// The number of clients that are connected to all nodes. With `comqtt-api`, an envelope with each node's number.
+#[utoipa::path(get, path = "/api/v1/cluster/stat/online", tag = "statistics", responses((status = OK, body = Value)))]
+async fn online(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failure> {
+    if sources.api.is_comqtt {
+        let answers = ask_all(&sources, &NodeRequest::Online).await?;
+        return Ok(Json(json!(envelopes(answers, "/stat/online"))));
+    }
+    Ok(Json(sources.proposer()?.clients_connected().into()))
 }
 
-/// The statistics of each node.
+/// The statistics of each node. With `comqtt-api`, an envelope.
 #[utoipa::path(get, path = "/api/v1/cluster/stat/overall", tag = "statistics", responses((status = OK, body = Vec<Object>)))]
 async fn overall(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failure> {
+    if sources.api.is_comqtt {
+        let answers = ask_all(&sources, &NodeRequest::Overall).await?;
+        return Ok(Json(json!(envelopes(answers, "/stat/overall"))));
+    }
     let proposer = sources.proposer()?;
     let mut asking = JoinSet::new();
     for MemberStatus { row, .. } in proposer.status().members {
@@ -105,25 +153,68 @@ fn of_node(name: &str, told: Result<Value, String>) -> Value {
 }
 
 /// What may be asked of a removal.
-#[derive(Debug, Deserialize)]
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
 struct Removal {
-    /// What only that node's store has is given up.
+    /// Gives up what only a dead node's store has.
     #[serde(default)]
+    #[param(required = false)]
     force: bool,
+    /// Makes a live node hand its sessions over, leave the cluster and stop.
+    #[serde(default)]
+    #[param(required = false)]
+    leave: bool,
 }
 
-/// Removes a node from the cluster.
-#[utoipa::path(delete, path = "/api/v1/node/{name}", tag = "nodes", params(("name" = String, Path)), responses((status = OK, body = Object)))]
+/// Removes a node. The answer is the name of a live node, and `{removed, sessions_lost}` for a dead one.
+#[utoipa::path(delete, path = "/api/v1/node/{name}", tag = "nodes", params(("name" = String, Path), Removal), responses((status = OK, body = Value)))]
 async fn remove(
     State(sources): State<Arc<Sources>>,
     PathParts(name): PathParts<String>,
     Params(removal): Params<Removal>,
 ) -> Result<Json<Value>, Failure> {
-    let proposer = sources.proposer()?;
+    if (removal.leave || sources.api.is_comqtt) && order_leave(&sources, &name).await? {
+        return Ok(Json(name.into()));
+    }
+    remove_dead(sources.proposer()?, &name, removal.force)
+        .await
+        .map(Json)
+}
+
+/// Takes a node out of Raft, which is to take it out of the cluster. A dead node that has sessions needs `force`.
+#[utoipa::path(delete, path = "/api/v1/cluster/peers/{name}", tag = "nodes", params(("name" = String, Path), Removal), responses((status = OK, body = String, content_type = "application/json")))]
+async fn remove_peer(
+    State(sources): State<Arc<Sources>>,
+    PathParts(name): PathParts<String>,
+    Params(removal): Params<Removal>,
+) -> Result<Json<String>, Failure> {
+    if !order_leave(&sources, &name).await? {
+        let proposer = sources.proposer()?;
+        let sessions = proposer.sessions_held_by(dead(&proposer.status(), &name)?.row.node);
+        remove_dead(proposer, &name, removal.force || sessions == 0).await?;
+    }
+    Ok(Json(name))
+}
+
+/// Tells a live member to leave. False: there is no live member of that name.
+async fn order_leave(sources: &Arc<Sources>, name: &str) -> Result<bool, Failure> {
+    let status = sources.proposer()?.status();
+    let found = status.members.iter().find(|member| member.row.name == name);
+    let Some(member) = found.filter(|member| !member.row.is_dead && member.row.boot.is_some())
+    else {
+        return Ok(false);
+    };
+    // Without a majority the node would stop and stay a member.
+    place(&status)?;
+    let left = peers::ask(sources, &member.row, &NodeRequest::Leave).await;
+    left.map_err(|missing| missing.failure(name))
+}
+
+async fn remove_dead(proposer: &Proposer, name: &str, force: bool) -> Result<Value, Failure> {
     let status = proposer.status();
-    let row = &dead(&status, &name)?.row;
+    let row = &dead(&status, name)?.row;
     let sessions = proposer.sessions_held_by(row.node);
-    if !removal.force {
+    if !force {
         return Err(Failure::conflict(format!(
             "with {name} go {sessions} sessions that only its store has, what is queued for them, and what its outboxes \
              still hold for other nodes; \
@@ -143,8 +234,8 @@ async fn remove(
             "{name} has come back meanwhile; stop it first, and wait until /cluster/ms says so"
         )));
     }
-    log::warn!(node = name.as_str(), sessions = sessions; "a dead node was removed from the cluster");
-    Ok(Json(json!({"removed": name, "sessions_lost": sessions})))
+    log::warn!(node = name, sessions = sessions; "a dead node was removed from the cluster");
+    Ok(json!({"removed": name, "sessions_lost": sessions}))
 }
 
 /// The member of this name, if it can be removed.
@@ -167,7 +258,7 @@ fn dead<'a>(status: &'a CoreStatus, name: &str) -> Result<&'a MemberStatus, Fail
     if !row.is_dead && !never_began {
         agreed()?;
         return Err(Failure::conflict(format!(
-            "{name} is not dead; stop it first, and wait until /cluster/ms says so"
+            "{name} is not dead; stop it first, and wait until /cluster/ms says so, or let it leave with ?leave=true"
         )));
     }
     Ok(member)
@@ -184,20 +275,51 @@ pub(super) fn no_member(status: &CoreStatus, name: &str) -> Failure {
     Failure::new(StatusCode::NOT_FOUND, "not found", detail)
 }
 
-fn node(status: &CoreStatus, member: &MemberStatus) -> Value {
-    let row = &member.row;
-    json!({
-        "name": row.name.as_str(),
-        "addr": member.gossip.map(|address| address.ip().to_string()),
-        "port": member.gossip.map(|address| address.port()),
-        "state": member.state(),
-        "raft": status.role_of(member),
-        "id": format!("{:016x}", row.node.0),
-        "links": member.links.map(|address| address.to_string()),
-        "linked": member.is_linked,
-        "self": row.node == status.node,
-        "tags": member.tags,
-    })
+/// A member of the cluster, as this node sees it.
+#[derive(Debug, Serialize, ToSchema)]
+struct Member {
+    name: String,
+    /// Its gossip address, while gossip sees it.
+    addr: Option<String>,
+    port: Option<u16>,
+    /// `joining`, `alive`, `suspect` (gossip does not see it) or `dead`.
+    state: &'static str,
+    /// `leader`, `follower` or `learner`.
+    raft: &'static str,
+    id: String,
+    /// The address of its links.
+    links: Option<String>,
+    /// This node has a link to it.
+    linked: bool,
+    #[serde(rename = "self")]
+    is_self: bool,
+    #[schema(value_type = Object)]
+    tags: Value,
+    /// It sends its clients to other nodes.
+    draining: bool,
+}
+
+impl Member {
+    fn new(status: &CoreStatus, member: &MemberStatus, draining: bool) -> Self {
+        let row = &member.row;
+        Self {
+            name: row.name.to_string(),
+            addr: member.gossip.map(|address| address.ip().to_string()),
+            port: member.gossip.map(|address| address.port()),
+            state: match member.state() {
+                // The cluster declares a node dead only after `dead-node-timeout`.
+                "alive" if member.gossip.is_none() => "suspect",
+                state => state,
+            },
+            raft: status.role_of(member),
+            id: format!("{:016x}", row.node.0),
+            links: member.links.map(|address| address.to_string()),
+            linked: member.is_linked,
+            is_self: row.node == status.node,
+            tags: json!(member.tags),
+            draining,
+        }
+    }
 }
 
 #[cfg(test)]

@@ -26,7 +26,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
         .routes(routes!(online))
         .routes(routes!(settings))
         .routes(alias("/cluster/conf", routes!(settings)))
-        .routes(alias("/api/v1/node/config", routes!(settings)))
+        .routes(routes!(node_settings))
         .routes(routes!(prometheus))
 }
 
@@ -37,7 +37,7 @@ async fn overall(State(sources): State<Arc<Sources>>) -> Result<Json<Overall>, F
 }
 
 /// The number of clients that are connected to this node.
-#[utoipa::path(get, path = "/api/v1/mqtt/stat/online", tag = "statistics", responses((status = OK, body = u64)))]
+#[utoipa::path(get, path = "/api/v1/mqtt/stat/online", tag = "statistics", responses((status = OK, body = u64, content_type = "application/json")))]
 async fn online(State(sources): State<Arc<Sources>>) -> Result<Json<u64>, Failure> {
     Ok(Json(
         sources.queries.snapshot().await?.overall.clients_connected,
@@ -48,6 +48,20 @@ async fn online(State(sources): State<Arc<Sources>>) -> Result<Json<u64>, Failur
 #[utoipa::path(get, path = "/api/v1/mqtt/config", tag = "settings", responses((status = OK, body = Object)))]
 async fn settings(State(sources): State<Arc<Sources>>) -> Json<Value> {
     Json(sources.settings.clone())
+}
+
+/// The settings in force. With `comqtt-api`, only the block `cluster`.
+#[utoipa::path(get, path = "/api/v1/node/config", tag = "settings", responses((status = OK, body = Object)))]
+async fn node_settings(State(sources): State<Arc<Sources>>) -> Json<Value> {
+    let all = &sources.settings;
+    Json(
+        if sources.api.is_comqtt {
+            &all["cluster"]
+        } else {
+            all
+        }
+        .clone(),
+    )
 }
 
 /// The metrics of this node, for Prometheus.

@@ -1,0 +1,91 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Banned client ids, which comqtt calls the blacklist.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::State;
+use serde_json::Value;
+use utoipa_axum::router::OpenApiRouter;
+use utoipa_axum::routes;
+
+use super::local::{self, NodeRequest, answer};
+use super::peers::{Envelope, ask_all, envelopes};
+use crate::edge::http::error::Failure;
+use crate::edge::http::extract::PathParts;
+use crate::edge::http::sources::Sources;
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
+    OpenApiRouter::new()
+        .routes(routes!(list))
+        .routes(routes!(ban, unban))
+        .routes(routes!(cluster_ban, cluster_unban))
+}
+
+/// The banned client ids.
+#[utoipa::path(get, path = "/api/v1/mqtt/blacklist", tag = "bans", responses((status = OK, body = Vec<String>)))]
+async fn list(State(sources): State<Arc<Sources>>) -> Result<Json<Vec<Box<str>>>, Failure> {
+    local::bans(&sources).await.map(Json)
+}
+
+/// Bans a client id on all nodes, and disconnects its client with 0x98.
+#[utoipa::path(post, path = "/api/v1/mqtt/blacklist/{id}", tag = "bans", params(("id" = String, Path)), responses((status = OK, body = String, content_type = "application/json")))]
+async fn ban(
+    State(sources): State<Arc<Sources>>,
+    PathParts(id): PathParts<String>,
+) -> Result<Json<Value>, Failure> {
+    answer(
+        &sources,
+        &NodeRequest::Ban {
+            id,
+            is_banned: true,
+        },
+    )
+    .await
+    .map(Json)
+}
+
+/// Lifts a ban on all nodes.
+#[utoipa::path(delete, path = "/api/v1/mqtt/blacklist/{id}", tag = "bans", params(("id" = String, Path)), responses((status = OK, body = String, content_type = "application/json")))]
+async fn unban(
+    State(sources): State<Arc<Sources>>,
+    PathParts(id): PathParts<String>,
+) -> Result<Json<Value>, Failure> {
+    answer(
+        &sources,
+        &NodeRequest::Ban {
+            id,
+            is_banned: false,
+        },
+    )
+    .await
+    .map(Json)
+}
+
+/// Bans a client id, and waits for each node to confirm it.
+#[utoipa::path(post, path = "/api/v1/cluster/blacklist/{id}", tag = "bans", params(("id" = String, Path)), responses((status = OK, body = Vec<Envelope>)))]
+async fn cluster_ban(
+    State(sources): State<Arc<Sources>>,
+    PathParts(id): PathParts<String>,
+) -> Result<Json<Vec<Envelope>>, Failure> {
+    confirm(&sources, id, true).await
+}
+
+/// Lifts a ban, and waits for each node to confirm it.
+#[utoipa::path(delete, path = "/api/v1/cluster/blacklist/{id}", tag = "bans", params(("id" = String, Path)), responses((status = OK, body = Vec<Envelope>)))]
+async fn cluster_unban(
+    State(sources): State<Arc<Sources>>,
+    PathParts(id): PathParts<String>,
+) -> Result<Json<Vec<Envelope>>, Failure> {
+    confirm(&sources, id, false).await
+}
+
+async fn confirm(
+    sources: &Arc<Sources>,
+    id: String,
+    is_banned: bool,
+) -> Result<Json<Vec<Envelope>>, Failure> {
+    let path = format!("/blacklist/{id}");
+    let answers = ask_all(sources, &NodeRequest::Ban { id, is_banned }).await?;
+    Ok(Json(envelopes(answers, &path)))
+}

@@ -1,0 +1,128 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What a node answers about itself, to its own HTTP callers and to its peers alike.
+
+mod bans;
+pub(super) mod clients;
+pub(super) mod filters;
+pub(super) mod membership;
+pub(super) mod retained;
+pub(super) mod tree;
+
+use std::sync::Arc;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::paging::Window;
+use super::scan_cache::LARGE_ROWS;
+use crate::edge::http::error::Failure;
+use crate::edge::http::sources::Sources;
+pub(super) use bans::list as bans;
+
+/// A request to one node. The names of variants and fields are part of the protocol between nodes.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum NodeRequest {
+    Overall,
+    Online,
+    Draining,
+    Links,
+    Leave,
+    Clients(Window),
+    /// The next clients of a whole list.
+    ClientsFrom {
+        search: String,
+        cursor: (usize, u64),
+    },
+    Client(String),
+    Disconnect(String),
+    EndSession(String),
+    Disconnects {
+        search: String,
+    },
+    Ban {
+        id: String,
+        is_banned: bool,
+    },
+    Filters(Window),
+    /// The next filters of a whole list.
+    FiltersFrom(u64),
+    Retained(Window),
+    Topics(tree::Cut),
+}
+
+impl NodeRequest {
+    /// Whether the answer needs neither a scan nor a commit.
+    pub(super) const fn is_quick(&self) -> bool {
+        matches!(
+            self,
+            Self::Overall | Self::Online | Self::Draining | Self::Links
+        )
+    }
+
+    const fn is_scan(&self) -> bool {
+        matches!(
+            self,
+            Self::Clients(_) | Self::Filters(_) | Self::Retained(_) | Self::Topics(_)
+        )
+    }
+}
+
+pub(super) async fn answer(
+    sources: &Arc<Sources>,
+    request: &NodeRequest,
+) -> Result<Value, Failure> {
+    if request.is_scan() {
+        let overall = &sources.queries.snapshot().await?.overall;
+        if overall.clients_total + overall.subscriptions + overall.retained >= LARGE_ROWS {
+            let key = json!(request).to_string();
+            return sources
+                .api
+                .scans
+                .share(key, compute(sources, request))
+                .await;
+        }
+    }
+    compute(sources, request).await
+}
+
+/// As [`answer`], in the type that the answer was made from.
+pub(super) async fn answer_as<T: DeserializeOwned>(
+    sources: &Arc<Sources>,
+    request: &NodeRequest,
+) -> Result<T, Failure> {
+    let answer = answer(sources, request).await?;
+    Ok(serde_json::from_value(answer).expect("each request has one type of answer"))
+}
+
+async fn compute(sources: &Arc<Sources>, request: &NodeRequest) -> Result<Value, Failure> {
+    Ok(match request {
+        NodeRequest::Overall => json!(sources.queries.snapshot().await?.overall),
+        NodeRequest::Online => json!(sources.queries.snapshot().await?.overall.clients_connected),
+        NodeRequest::Draining => json!(membership::is_draining(sources)),
+        NodeRequest::Links => json!(membership::links(sources)?),
+        NodeRequest::Leave => json!(membership::leave(sources)?),
+        NodeRequest::Clients(window) => json!(clients::find(sources, window.clone()).await?),
+        NodeRequest::ClientsFrom { search, cursor } => {
+            json!(clients::next(sources, search, *cursor).await?)
+        }
+        NodeRequest::Client(id) => json!(clients::one(sources, id).await?),
+        NodeRequest::Disconnect(id) => json!(clients::disconnect(sources, id).await?),
+        NodeRequest::EndSession(id) => json!(clients::end_session(sources, id).await?),
+        NodeRequest::Disconnects { search } => json!(clients::disconnects(sources, search).await?),
+        NodeRequest::Ban { id, is_banned } => {
+            json!(bans::set(sources, id, *is_banned).await.map(|()| id)?)
+        }
+        NodeRequest::Filters(window) => json!(filters::find(sources, window.clone()).await?),
+        NodeRequest::FiltersFrom(cursor) => json!(filters::next(sources, *cursor).await?),
+        NodeRequest::Retained(window) => json!(retained::find(sources, window).await?),
+        NodeRequest::Topics(cut) => tree::whole(sources, cut).await?,
+    })
+}
+
+/// The next items of a whole list, and the cursor behind them; `None` at the end.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Slice<T, C> {
+    pub(super) items: Vec<T>,
+    pub(super) next: Option<C>,
+}

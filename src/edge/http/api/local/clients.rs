@@ -1,0 +1,290 @@
+// SPDX-License-Identifier: Apache-2.0
+//! This node's sessions, shard by shard and slot by slot, and its recent disconnects.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use corqtt_port::admin::{Answer, Ask};
+use corqtt_port::inspect::{self, ClientDetails, Request, Response, Scan, Scanned, Search};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::Slice;
+use super::membership::own_name;
+use crate::edge::http::api::paging::{Found, Window};
+use crate::edge::http::error::Failure;
+use crate::edge::http::sources::Sources;
+
+/// Disconnects that one node lists.
+const DISCONNECTS_MAX: usize = 200;
+
+/// A session, and its current or last connection.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Client {
+    id: String,
+    /// With the port.
+    ip: String,
+    online: bool,
+    username: String,
+    topic_filters: Vec<String>,
+    protocol_version: u8,
+    session_clean: bool,
+    will_topic_name: String,
+    will_payload: String,
+    will_retain: bool,
+    inflight_count: usize,
+    /// RFC 3339. The year 1970 if the client has not connected since the broker started.
+    connected_at: String,
+    bytes_received: u64,
+    bytes_sent: u64,
+    keepalive: u16,
+    shard: u8,
+    /// Empty on a single node.
+    node: String,
+    /// Messages that wait.
+    queue: usize,
+    /// Messages that were dropped when they reached the session.
+    dropped: u64,
+    /// All subscriptions, also those that a very long `topic_filters` leaves out.
+    subscription_count: usize,
+    /// Not in listings.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    subscriptions: Option<Vec<Subscription>>,
+    last_disconnect: Option<LastDisconnect>,
+}
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+struct Subscription {
+    filter: String,
+    qos: u8,
+}
+
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+struct LastDisconnect {
+    reason: String,
+    /// RFC 3339.
+    at: String,
+}
+
+/// A connection that ended or was refused.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Disconnect {
+    id: String,
+    username: String,
+    ip: String,
+    reason: String,
+    /// RFC 3339.
+    pub(crate) at: String,
+    node: String,
+}
+
+/// The client that was acted on.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct ClientId {
+    pub(crate) id: String,
+}
+
+pub(crate) fn rfc3339(unix_ms: u64) -> String {
+    humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(unix_ms)).to_string()
+}
+
+impl Client {
+    fn new(details: ClientDetails, node: &str) -> Self {
+        let will = details.will.as_ref();
+        Self {
+            id: details.id.into(),
+            ip: details.remote,
+            online: details.online,
+            username: details.username.into(),
+            topic_filters: details
+                .subscriptions
+                .into_iter()
+                .map(|(filter, _)| filter.into())
+                .collect(),
+            protocol_version: details.protocol_version,
+            session_clean: details.is_clean,
+            will_topic_name: will.map(|will| will.topic.to_string()).unwrap_or_default(),
+            will_payload: will
+                .map(|will| String::from_utf8_lossy(&will.payload).into_owned())
+                .unwrap_or_default(),
+            will_retain: will.is_some_and(|will| will.retain),
+            inflight_count: details.inflight,
+            connected_at: rfc3339(details.connected_at_ms),
+            bytes_received: details.bytes_received,
+            bytes_sent: details.bytes_sent,
+            keepalive: details.keep_alive_secs,
+            shard: details.shard,
+            node: node.to_owned(),
+            queue: details.queued,
+            dropped: details.dropped,
+            subscription_count: details.subscription_count,
+            subscriptions: None,
+            last_disconnect: details.last_disconnect.map(|last| LastDisconnect {
+                reason: last.reason.clone(),
+                at: rfc3339(last.at_ms),
+            }),
+        }
+    }
+}
+
+pub(super) async fn find(sources: &Sources, mut window: Window) -> Result<Found<Client>, Failure> {
+    let node = own_name(sources);
+    let mut found = Found {
+        items: Vec::new(),
+        total: 0,
+    };
+    for shard in 0..sources.queries.requests().shards() {
+        let mut cursor = Some(0);
+        while let Some(from) = cursor {
+            let step = scan(sources, shard, from, &window).await?;
+            window.advance(step.matched);
+            found.total += step.matched;
+            found
+                .items
+                .extend(step.rows.into_iter().map(|row| Client::new(row, &node)));
+            cursor = step.next;
+        }
+    }
+    Ok(found)
+}
+
+pub(super) async fn next(
+    sources: &Sources,
+    search: &str,
+    (shard, from): (usize, u64),
+) -> Result<Slice<Client, (usize, u64)>, Failure> {
+    let shards = sources.queries.requests().shards();
+    if shard >= shards {
+        return Err(Failure::conflict(
+            "the node has restarted with fewer shards",
+        ));
+    }
+    let window = Window {
+        search: search.to_owned(),
+        skip: 0,
+        take: u64::MAX,
+    };
+    let step = scan(sources, shard, from, &window).await?;
+    let node = own_name(sources);
+    let next_shard = (shard + 1 < shards).then_some((shard + 1, 0));
+    Ok(Slice {
+        items: step
+            .rows
+            .into_iter()
+            .map(|row| Client::new(row, &node))
+            .collect(),
+        next: step.next.map(|from| (shard, from)).or(next_shard),
+    })
+}
+
+async fn scan(
+    sources: &Sources,
+    shard: usize,
+    from: u64,
+    window: &Window,
+) -> Result<Scanned<ClientDetails>, Failure> {
+    let scan = Scan {
+        from,
+        search: Search::new(&window.search),
+        skip: window.skip,
+        take: window.take,
+    };
+    match sources
+        .queries
+        .requests()
+        .inspect(shard, Request::Clients(scan))
+        .await?
+    {
+        Response::Clients(scanned) => Ok(scanned),
+        other => unreachable!("a shard answered a scan of clients with {other:?}"),
+    }
+}
+
+pub(super) async fn one(sources: &Sources, id: &str) -> Result<Client, Failure> {
+    let responses = sources
+        .queries
+        .requests()
+        .inspect_each(&Request::Client(id.into()))
+        .await?;
+    let found = responses.into_iter().find_map(|response| match response {
+        Response::Clients(mut scanned) => scanned.rows.pop(),
+        _ => None,
+    });
+    let details = found.ok_or_else(|| no_session(id))?;
+    let subscriptions = details
+        .subscriptions
+        .iter()
+        .map(|(filter, qos)| Subscription {
+            filter: filter.to_string(),
+            qos: qos.bits(),
+        });
+    let subscriptions = Some(subscriptions.collect());
+    Ok(Client {
+        subscriptions,
+        ..Client::new(details, &own_name(sources))
+    })
+}
+
+pub(super) async fn disconnect(sources: &Sources, id: &str) -> Result<ClientId, Failure> {
+    let answers = sources
+        .queries
+        .requests()
+        .ask_each(|| Ask::Disconnect(id.into()))
+        .await?;
+    sources.api.scans.clear();
+    let is_found = answers.iter().any(|answer| matches!(answer, Answer::Done));
+    is_found
+        .then(|| ClientId { id: id.to_owned() })
+        .ok_or_else(|| no_session(id))
+}
+
+pub(super) async fn end_session(sources: &Sources, id: &str) -> Result<ClientId, Failure> {
+    let responses = sources
+        .queries
+        .requests()
+        .inspect_each(&Request::EndSession(id.into()))
+        .await?;
+    sources.api.scans.clear();
+    match responses
+        .iter()
+        .find(|response| !matches!(response, Response::NotHere))
+    {
+        Some(Response::Done) => Ok(ClientId { id: id.to_owned() }),
+        Some(_) => Err(Failure::conflict(
+            "the session is connecting or moving to another node, or its node is cut off; try again",
+        )),
+        None => Err(no_session(id)),
+    }
+}
+
+pub(crate) fn no_session(id: &str) -> Failure {
+    Failure::not_found(format!("there is no session for the client id {id}"))
+}
+
+/// Newest first.
+pub(super) async fn disconnects(
+    sources: &Sources,
+    search: &str,
+) -> Result<Vec<Disconnect>, Failure> {
+    let request = Request::Disconnects(Search::new(search));
+    let mut all = Vec::new();
+    for response in sources.queries.requests().inspect_each(&request).await? {
+        if let Response::Disconnects(recent) = response {
+            all.extend(recent);
+        }
+    }
+    all.sort_by_key(|disconnect| std::cmp::Reverse(disconnect.at_ms));
+    let node = own_name(sources);
+    let describe = |of: &inspect::Disconnect| Disconnect {
+        id: of.id.to_string(),
+        username: of.username.to_string(),
+        ip: of.remote.clone(),
+        reason: of.reason.clone(),
+        at: rfc3339(of.at_ms),
+        node: node.clone(),
+    };
+    Ok(all
+        .iter()
+        .take(DISCONNECTS_MAX)
+        .map(|of| describe(of))
+        .collect())
+}

@@ -1,0 +1,111 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Paging parameters and pages.
+
+use axum::extract::FromRequestParts;
+use axum::http::request::Parts;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use crate::edge::http::error::Failure;
+use crate::edge::http::extract::Params;
+
+const PAGE_SIZE: u64 = 20;
+const PAGE_SIZE_MAX: u64 = 100;
+
+/// The query of a listing. As in comqtt, a bad value gives the default.
+#[derive(Clone, Debug, Default, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct Paging {
+    /// From 1.
+    page: Option<u64>,
+    /// 20 by default, 100 at most.
+    page_size: Option<u64>,
+    /// A substring, in any case.
+    search: Option<String>,
+}
+
+/// The matches of a search that a listing is to return.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Window {
+    pub(super) search: String,
+    pub(super) skip: u64,
+    pub(super) take: u64,
+}
+
+impl Window {
+    /// What is left of the window behind `matched` matches.
+    pub(super) fn advance(&mut self, matched: u64) {
+        self.take = self.take.saturating_sub(matched.saturating_sub(self.skip));
+        self.skip = self.skip.saturating_sub(matched);
+    }
+}
+
+/// The items of a [`Window`], and the number of all matches.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Found<T> {
+    pub(super) items: Vec<T>,
+    pub(super) total: u64,
+}
+
+/// One page of a listing.
+#[derive(Debug, Serialize, ToSchema)]
+pub(super) struct Page<T> {
+    items: Vec<T>,
+    total: u64,
+    page: u64,
+    page_size: u64,
+}
+
+impl Paging {
+    /// Whether the caller asked for a page, and not for the whole list.
+    pub(super) const fn is_paged(&self) -> bool {
+        self.page.is_some() || self.page_size.is_some()
+    }
+
+    pub(super) fn window(&self) -> Window {
+        Window {
+            search: self.search.clone().unwrap_or_default(),
+            skip: (self.number() - 1).saturating_mul(self.size()),
+            take: self.size(),
+        }
+    }
+
+    pub(super) fn page<T>(&self, Found { items, total }: Found<T>) -> Page<T> {
+        Page {
+            items,
+            total,
+            page: self.number(),
+            page_size: self.size(),
+        }
+    }
+
+    fn number(&self) -> u64 {
+        self.page.filter(|page| *page > 0).unwrap_or(1)
+    }
+
+    fn size(&self) -> u64 {
+        let size = self.page_size.filter(|size| *size > 0);
+        size.unwrap_or(PAGE_SIZE).min(PAGE_SIZE_MAX)
+    }
+}
+
+impl<S: Send + Sync> FromRequestParts<S> for Paging {
+    type Rejection = Failure;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Failure> {
+        let Params(pairs) =
+            Params::<Vec<(String, String)>>::from_request_parts(parts, state).await?;
+        let text = |name: &str| {
+            pairs
+                .iter()
+                .find(|(key, _)| key == name)
+                .map(|(_, value)| value)
+        };
+        let number = |name: &str| text(name).map(|value| value.parse().unwrap_or(0));
+        Ok(Self {
+            page: number("page"),
+            page_size: number("page_size"),
+            search: text("search").cloned(),
+        })
+    }
+}

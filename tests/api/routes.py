@@ -1,0 +1,43 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the tests of the HTTP API share."""
+
+import contextlib
+import json
+
+from harness import Deadline
+from harness.http import part
+
+MQTT = "/api/v1/mqtt"
+CLUSTER = "/api/v1/cluster"
+
+
+def eventually(read, holds, what):
+    """The first value of `read()` of which `holds` is true."""
+    deadline = Deadline(what)
+    while not holds(value := read()):
+        deadline.pause()
+    return value
+
+
+def publish(api, topic, payload, **fields):
+    return api.post(f"{MQTT}/message", {"topic_name": topic, "payload": payload, **fields})
+
+
+@contextlib.contextmanager
+def events(api, topic_filter):
+    """A live subscription, as an iterator of (event, data)."""
+
+    def read(response):
+        name = None
+        for line in response:
+            field, _, value = line.decode().rstrip("\n").partition(": ")
+            if field == "event":
+                name = value
+            elif field == "data":
+                yield name, json.loads(value)
+
+    with contextlib.closing(api.connect()) as connection:
+        connection.request("GET", f"{MQTT}/subscribe?filter={part(topic_filter)}", headers=api.headers)
+        with connection.getresponse() as response:
+            assert (response.status, response.headers["Content-Type"]) == (200, "text/event-stream")
+            yield read(response)
