@@ -174,6 +174,28 @@ impl Outgoing {
         Ok(first)
     }
 
+    /// The oldest frame that is not wholly kept and has entries above `after`.
+    #[must_use]
+    pub fn frame_after(&self, after: u64) -> Option<Frame> {
+        let at = self.frames.partition_point(|sent| sent.last() <= after);
+        self.frames.get(at).map(|sent| Frame {
+            first: sent.first,
+            count: sent.count,
+            applied: sent.applied,
+            kept: self.kept,
+            body: sent.body.clone(),
+        })
+    }
+
+    /// Gives the frame that begins at entry `first` another body with as many entries. A later link sends that body.
+    pub fn replace(&mut self, first: u64, body: Bytes) {
+        if let Ok(at) = self.frames.binary_search_by_key(&first, |sent| sent.first) {
+            let sent = &mut self.frames[at];
+            self.bytes = self.bytes - sent.body.len() + body.len();
+            sent.body = body;
+        }
+    }
+
     /// The peer is to hear of this applied index, with the next entries or without.
     pub fn tell_applied(&mut self, applied: u64) {
         self.applied = self.applied.max(applied);

@@ -79,6 +79,8 @@ pub(super) struct History {
     pub(super) kills: Vec<(usize, u64, u64)>,
     /// Nodes that did not trust their tables, from when on, and until when.
     cut_offs: Vec<(usize, u64, u64)>,
+    /// The times at which some node had no link to a peer.
+    pub(super) unlinked: Vec<Range<u64>>,
     /// From when on nothing is wrong any more.
     pub(super) healed_ms: u64,
 }
@@ -104,6 +106,14 @@ impl History {
         match known.find(|(of, ..)| *of == node) {
             Some((_, _, last_ms)) if *last_ms >= since_ms => *last_ms = until_ms,
             _ => self.cut_offs.push((node, since_ms, until_ms)),
+        }
+    }
+
+    /// Some node had no link to a peer during this moment.
+    pub(super) fn note_unlinked(&mut self, moment: Range<u64>) {
+        match self.unlinked.last_mut() {
+            Some(last) if last.end == moment.start => last.end = moment.end,
+            _ => self.unlinked.push(moment),
         }
     }
 

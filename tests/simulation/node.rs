@@ -69,6 +69,8 @@ pub(super) struct Shared {
     pub(super) log: Log,
     pub(super) identity: Identity,
     pub(super) settings: Settings,
+    /// How many others each node has.
+    pub(super) peers: usize,
 }
 
 /// A node, whether it runs or not.
@@ -230,6 +232,12 @@ impl Node {
     /// Asks its part in the cluster.
     pub(super) fn proposer(&self) -> Option<&Proposer> {
         Some(&self.process.as_ref()?.proposer)
+    }
+
+    /// Its process has no link to some peer.
+    pub(super) fn lacks_link(&self) -> bool {
+        let linked = self.process.as_ref().map(|of| of.copies.linked());
+        linked.is_some_and(|linked| (linked.count_ones() as usize) < self.shared.peers)
     }
 
     /// What it retains, as a sum.

@@ -158,6 +158,7 @@ impl World {
             log: log.clone(),
             identity: Identity::simulated([7; 32])?,
             settings: settings(&mut roll())?,
+            peers: NODES - 1,
         };
         let nodes = (0..NODES).map(|number| Node::new(number, &directory, shared.clone(), roll()));
         let nodes = nodes.collect::<anyhow::Result<Vec<_>>>()?;
@@ -254,6 +255,10 @@ impl World {
                 };
                 self.history.note_cut_off(number, since_ms, self.now_ms);
             }
+        }
+        if self.nodes.iter().any(Node::lacks_link) {
+            self.history
+                .note_unlinked(self.now_ms - self.moment_ms..self.now_ms);
         }
         super::log_as(super::WORLD, self.now_ms);
         let open: Vec<usize> = self.open.keys().copied().collect();

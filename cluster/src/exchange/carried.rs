@@ -10,6 +10,7 @@ use corqtt_topics::{Parts, ShardId};
 use corqtt_wire::{StreamHeader, decode_words, encode_words};
 use tokio::time::Instant;
 
+use super::groups::LinkState;
 use super::state::Exchange;
 use crate::carrier::{Carrier, StreamNumbers};
 use crate::entry::NodeId;
@@ -25,6 +26,7 @@ impl Carrier for Carried {
         let Some(place) = exchange.place(&mut state, peer) else {
             return Vec::new();
         };
+        state.set_link(peer, LinkState::Up);
         exchange.copies.nodes().set_own(me.0.get());
         // from now on; what was retained before is found by comparing
         exchange.set_linked(exchange.lane(place), true);
@@ -70,6 +72,7 @@ impl Carrier for Carried {
     fn lost(&self, peer: NodeId) {
         let exchange = &self.0;
         let mut state = exchange.state();
+        state.set_link(peer, LinkState::Lost);
         state.told_removals.remove(&peer);
         state.differing.remove(&peer);
         state.progress.remove(&peer);

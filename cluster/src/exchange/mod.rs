@@ -12,8 +12,10 @@
 
 mod anti_entropy;
 mod carried;
+mod groups;
 mod intake;
 mod merge;
+mod reroute;
 mod routes;
 mod shards;
 mod source;

@@ -74,6 +74,7 @@ impl Exchange {
         let mut interests: BTreeMap<u8, Vec<Interest>> = BTreeMap::new();
         for output in outputs {
             if let Output::Route { node, filter, want } = output {
+                state.groups.set(*node, filter, *want);
                 let Some(place) = self.place(&mut state, *node) else {
                     log::error!(nodes = self.nodes; "there are more nodes than lanes for them: what another one wants is not known here");
                     continue;

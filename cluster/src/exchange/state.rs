@@ -17,6 +17,7 @@ use corqtt_topics::{Parts, ShardId};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
+use super::groups::{GroupRoutes, LinkState};
 use super::intake::Intake;
 use super::merge::Merge;
 use super::shards::Shards;
@@ -36,6 +37,8 @@ pub(super) enum Origin {
     Stream(usize),
     /// The node is dead, and its heir brings what it had.
     Heir,
+    /// Group messages that were sent to the node, and that it did not acknowledge.
+    Rerouted,
 }
 
 /// The order of what one node has for one of the shards.
@@ -61,6 +64,7 @@ pub(super) struct Node {
     pub(super) number: u64,
     /// It is no member any more: what is for it is done, so that nobody waits for ever.
     pub(super) is_removed: bool,
+    pub(super) link: LinkState,
 }
 
 impl Node {
@@ -79,6 +83,7 @@ pub(super) struct State {
     pub(super) nodes: Vec<Option<Node>>,
     pub(super) sources: Vec<Arc<Source>>,
     pub(super) own: OwnRoutes,
+    pub(super) groups: GroupRoutes,
     /// Per shard: (last item, ticket) that are not settled, ascending.
     pub(super) settling: Vec<VecDeque<(u64, u64)>>,
     pub(super) ticket: u64,
@@ -99,6 +104,15 @@ pub(super) struct State {
     pub(super) told_removals: BTreeSet<NodeId>,
     /// How far each peer is with what it was sent, and since when.
     pub(super) progress: BTreeMap<NodeId, (u64, Instant)>,
+}
+
+impl State {
+    pub(super) fn set_link(&mut self, peer: NodeId, link: LinkState) {
+        let place = self.lanes.get(&peer).copied().map(usize::from);
+        if let Some(node) = place.and_then(|place| self.nodes[place].as_mut()) {
+            node.link = link;
+        }
+    }
 }
 
 /// Between the shards and the cluster.
@@ -218,6 +232,7 @@ impl Exchange {
             number: self.store.wrapping_add(state.placed),
             last,
             is_removed: false,
+            link: LinkState::Lost,
         });
         state.lanes.insert(node, free as u8);
         Some(free as u8)

@@ -16,7 +16,7 @@ use super::state::{Exchange, Node, Origin, State, all_done, applied};
 use crate::entry::NodeId;
 
 /// Items of one node that a shard has not kept; its streams are not read beyond.
-const OUTSTANDING_MAX: u64 = 64 * 1024;
+pub(super) const OUTSTANDING_MAX: u64 = 64 * 1024;
 /// How often a stream that waits for this node to catch up looks whether it has.
 const INTAKE_PERIOD: Duration = Duration::from_millis(10);
 // who keeps a payload in place keeps no frame but its own
@@ -79,7 +79,7 @@ impl Exchange {
                             }
                         }
                     }
-                    Origin::Heir => {}
+                    Origin::Heir | Origin::Rerouted => {}
                     Origin::Stream(at) => {
                         sources[at].marked(marked.done, marked.kept, &marked.refused);
                     }
@@ -231,7 +231,7 @@ impl Exchange {
     }
 
     /// Messages of a node go to their shard: the place of its lane, and the number of the last one there.
-    fn arrived(
+    pub(super) fn arrived(
         &self,
         peer: NodeId,
         origin: Origin,

@@ -232,6 +232,7 @@ impl Member {
         let _ = self.proposer.set(proposer.clone());
         // what was applied meanwhile
         proposer.applied(self.lease.applied());
+        proposer.spawn(self.exchange.clone().keep_rerouting());
         if self.minority_start {
             proposer.spawn(self.clone().open_cut_off());
         }

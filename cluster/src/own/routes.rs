@@ -20,9 +20,14 @@ impl OwnRoutes {
         Self::default()
     }
 
+    /// What all shards together want of a filter.
+    pub(crate) fn want(&self, filter: &str) -> Option<Want> {
+        self.filters.get(filter).and_then(|wants| sum(wants))
+    }
+
     /// A shard wants this of a filter from now on, or nothing. The change of the node's row, if it changes.
     pub fn set(&mut self, shard: u8, filter: &str, want: Option<Want>) -> Option<Delta> {
-        let before = self.filters.get(filter).and_then(|wants| sum(wants));
+        let before = self.want(filter);
         let after = match want {
             Some(want) => {
                 let wants = self.filters.entry(filter.into()).or_default();

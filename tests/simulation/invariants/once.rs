@@ -1,16 +1,24 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Nobody gets a message twice, and of a shared group only one gets it who is still there: no client here publishes again
-//! what was not acknowledged, and no subscriptions of a client overlap.
+//! what was not acknowledged, and no subscriptions of a client overlap. The exception is QoS 1 for a group around a link that
+//! stays down: its sender cannot know whether the peer delivered it, and gives it to another member.
 
 use std::collections::BTreeMap;
 
 use super::super::history::{History, What};
 
+/// No message is rerouted before its link has been down for so long (ms).
+const REROUTED_AFTER_MS: u64 = 450;
+/// A link that carries nothing is given up within so long (ms).
+const SILENCE_MS: u64 = 4_000;
+
 pub(super) fn check(history: &History) -> Vec<String> {
     let mut counts: BTreeMap<(usize, usize), usize> = BTreeMap::new();
     let mut twice = Vec::new();
     for each in history.received.iter().filter(|each| !each.retain) {
-        if let What::Publish(number) = each.what {
+        if let What::Publish(number) = each.what
+            && !may_be_rerouted(history, number)
+        {
             let count = counts.entry((number, each.connection)).or_default();
             *count += 1;
             if *count == 2 {
@@ -36,4 +44,20 @@ pub(super) fn check(history: &History) -> Vec<String> {
         )
     }));
     twice
+}
+
+fn may_be_rerouted(history: &History, number: usize) -> bool {
+    let publish = &history.publishes[number];
+    // a node without a lease matches a message only when it answers
+    let matched_ms = publish
+        .answered
+        .map_or(history.healed_ms, |(at_ms, _)| at_ms);
+    let mut unlinked = history.unlinked.iter();
+    publish.qos == 1
+        && publish.topic.starts_with("s/")
+        && unlinked.any(|down| {
+            down.end - down.start >= REROUTED_AFTER_MS
+                && down.end > publish.sent_ms
+                && down.start < matched_ms + SILENCE_MS
+        })
 }
