@@ -21,6 +21,7 @@ use super::rows::{
     self, FlightRow, MessageRow, OwedRow, QueueRow, ReceivedRow, RetainedRow, SessionRow,
     SubscriptionRow, WillRow, body_of, client_key, decode, encode,
 };
+use super::tombstones::{self, Tombstones};
 
 /// Rows of one client, beside that of its session and its will.
 const OF_CLIENT: [Table; 4] = [
@@ -137,6 +138,8 @@ pub(crate) struct Book {
     hasher: RandomState,
     retaining: Retaining,
     removals: Removals,
+    /// `None`: a node by itself, whose removals nobody can undo.
+    tombstones: Option<Tombstones>,
 }
 
 /// The record of a message that a shard is still to retain: hash of the topic, stamp, name.
@@ -238,10 +241,29 @@ impl Book {
 
     /// Reads it anew, where rows may be others than before. What was removed lately stays known.
     pub(crate) fn reopen(&mut self, engine: &dyn Engine) -> Result<()> {
-        let book = Self::read(engine, self.hasher.clone())?;
+        let mut book = Self::read(engine, self.hasher.clone())?;
+        if self.tombstones.is_some() {
+            book.keep_tombstones(engine)?;
+        }
         let removals = std::mem::take(&mut self.removals);
         *self = Self { removals, ..book };
         Ok(())
+    }
+
+    /// Reads the tombstones, and writes one for each removal from now on.
+    pub(crate) fn keep_tombstones(&mut self, engine: &dyn Engine) -> Result<()> {
+        let mut tombstones = Tombstones::default();
+        read_all(engine, Table::Meta, tombstones::PREFIX, |key, time| {
+            tombstones.set(key, Some(rows::number(time)?));
+            Result::Ok(())
+        })?;
+        self.tombstones = Some(tombstones);
+        Ok(())
+    }
+
+    /// The removals that have a tombstone, oldest first.
+    pub(crate) fn tombstones(&self) -> impl Iterator<Item = Op> {
+        self.tombstones.iter().flat_map(Tombstones::removals)
     }
 
     fn read(engine: &dyn Engine, hasher: RandomState) -> Result<Self> {
@@ -308,6 +330,13 @@ impl Book {
         }
         for (topic, stamp) in &group.removals {
             self.removals.note(*topic, *stamp);
+        }
+        if let Some(tombstones) = &mut self.tombstones {
+            let meta = group.tables[Table::Meta as usize].iter();
+            for (key, row) in meta.filter(|(key, _)| key.starts_with(tombstones::PREFIX)) {
+                let time = row.value.as_deref().map(rows::number);
+                tombstones.set(key, time.and_then(|time| time.ok()));
+            }
         }
         for (id, references) in group.references {
             match references {
@@ -486,6 +515,7 @@ impl Edit<'_> {
                     let key = message.topic.as_bytes().into();
                     let row = encode(&RetainedRow::new(message, *stamp));
                     self.group.set(Table::Retained, key, row);
+                    self.remove_tombstone(&message.topic);
                 }
                 if stamp.time > self.book.stamp.max(self.group.stamp) {
                     self.group.stamp = stamp.time;
@@ -535,6 +565,7 @@ impl Edit<'_> {
     /// A topic retains nothing any more. Nor is an older message to be retained that is recorded.
     fn clear(&mut self, topic: &str, stamp: Stamp) -> Result<()> {
         self.group.remove(Table::Retained, topic.as_bytes());
+        self.add_tombstone(topic, stamp);
         let topic = self.book.hasher.hash_one(topic);
         // what is as old as the last removal was dealt with then, or when it was recorded
         let last = self.removed(topic);
@@ -554,6 +585,43 @@ impl Edit<'_> {
             }
         }
         Ok(())
+    }
+
+    /// Removes a retained message that expired while the node was down. A peer may still have the one before it.
+    pub(crate) fn expire(&mut self, topic: &[u8]) -> Result<()> {
+        if self.book.tombstones.is_some()
+            && let Some(row) = self.engine.get(Table::Retained, topic)?
+        {
+            let stamp = decode::<RetainedRow<'_>>(&row)?.stamp();
+            return self.clear(rows::text(topic)?, stamp);
+        }
+        self.group.remove(Table::Retained, topic);
+        Ok(())
+    }
+
+    fn add_tombstone(&mut self, topic: &str, stamp: Stamp) {
+        let Some(tombstones) = &self.book.tombstones else {
+            return;
+        };
+        // the first removal of each commit makes room
+        if self.group.removals.is_empty() {
+            for key in tombstones.excess() {
+                self.group.remove(Table::Meta, key);
+            }
+        }
+        if let Some(key) = tombstones::key(topic) {
+            let time = stamp.time.to_be_bytes();
+            self.group.set(Table::Meta, key, time.into());
+        }
+    }
+
+    fn remove_tombstone(&mut self, topic: &str) {
+        if let Some(tombstones) = &self.book.tombstones
+            && let Some(key) = tombstones::key(topic)
+            && (tombstones.contains(&key) || self.group.get(Table::Meta, &key).is_some())
+        {
+            self.group.remove(Table::Meta, &key);
+        }
     }
 
     /// The stamp of the last removal from a topic with that hash, if it is remembered.

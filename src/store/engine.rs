@@ -12,7 +12,7 @@ use rustix::fs::{Advice, fadvise};
 /// One kind of row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Table {
-    /// By name: format version, starts, hash seed, newest stamp, last sign of life.
+    /// By name: format version, starts, hash seed, newest stamp, last sign of life, tombstones.
     Meta,
     /// By client id: terms, and since when the client is away.
     Sessions,

@@ -29,6 +29,7 @@ mod rows;
 pub(crate) mod simulated;
 #[cfg(test)]
 mod tests;
+mod tombstones;
 mod writer;
 
 use std::fs::{File, Permissions};
@@ -485,6 +486,9 @@ impl Opened {
     ) -> anyhow::Result<()> {
         let begun = Instant::now();
         let mut cleared = Cleared::default();
+        if self.is_of_cluster {
+            self.book.keep_tombstones(&*self.engine)?;
+        }
         let mut quiet = Quiet {
             engine: &mut *self.engine,
             book: &mut self.book,
@@ -503,7 +507,9 @@ impl Opened {
             each(op)
         };
         let mut retain = |op| {
-            retained += 1;
+            let is_value =
+                matches!(&op, Op::Retained { message, .. } if !message.payload.is_empty());
+            retained += u64::from(is_value);
             retain(op)
         };
         quiet.give_back(

@@ -337,14 +337,14 @@ impl Quiet<'_> {
         };
         self.forget_retained(&expired)?;
         cleared.retained += expired.len() as u64;
-        Ok(())
+        self.book.tombstones().try_for_each(retain)
     }
 
     fn forget_retained(&mut self, topics: &[Vec<u8>]) -> Result<()> {
         for topics in topics.chunks(STEP_ROWS) {
             let mut group = Group::default();
             for topic in topics {
-                group.remove(Table::Retained, topic);
+                self.book.edit(self.engine, &mut group).expire(topic)?;
             }
             self.commit(group)?;
         }

@@ -223,14 +223,20 @@ impl Retained {
     }
 
     /// Keeps what a store gives back before anything else is kept: a message of each topic, best in the order of topics.
-    pub fn restore(&mut self, messages: Vec<(Arc<Message>, Stamp)>) {
+    /// An empty payload is a removal; those come oldest first.
+    pub fn restore(&mut self, mut messages: Vec<(Arc<Message>, Stamp)>) {
         debug_assert!(self.messages.is_empty(), "a start comes first");
+        let removals = messages.extract_if(.., |(message, _)| message.payload.is_empty());
+        let removals: Vec<_> = removals.collect();
         let kept = messages.into_iter().map(|(message, stamp)| {
             self.count(&message, stamp);
             (message.topic.clone(), Kept { message, stamp })
         });
         // a tree that is made at once has full nodes, and takes no search for each
         self.messages = kept.collect();
+        for (removal, stamp) in removals {
+            self.set(removal, stamp);
+        }
     }
 
     /// What [`Retained::set`] would add to [`Retained::len`] and [`Retained::bytes`]; replacing by what is no larger,

@@ -1,0 +1,107 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The removals of retained messages that a cluster node stores, so that a peer that was away cannot undo them.
+//!
+//! A tombstone is a row of [`Table::Meta`]: the key is [`PREFIX`] and the topic, the value the time of the removal's
+//! stamp. Like every row of that table it is a name with a number, so releases without tombstones read the store too.
+//!
+//! * A tombstone is committed together with its removal, and goes when its topic gets a new message.
+//! * The oldest tombstones go when there are too many. The limits can be exceeded by one commit's removals.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+
+use corqtt_codec::{Message, QoS};
+use corqtt_port::store::Op;
+use corqtt_topics::Stamp;
+
+use super::engine::KEY_BYTES_MAX;
+#[cfg(doc)]
+use super::engine::Table;
+
+/// What the key of each tombstone begins with.
+pub(super) const PREFIX: &[u8] = b"removed/";
+const TOMBSTONES_MAX: usize = 1 << 17;
+/// Bytes of all their keys.
+const BYTES_MAX: usize = 16 << 20;
+
+/// The key of a topic's tombstone. `None`: the topic is too long to have one.
+pub(super) fn key(topic: &str) -> Option<Vec<u8>> {
+    (PREFIX.len() + topic.len() <= KEY_BYTES_MAX).then(|| [PREFIX, topic.as_bytes()].concat())
+}
+
+/// The committed tombstones.
+#[derive(Debug, Default)]
+pub(super) struct Tombstones {
+    times: HashMap<Arc<[u8]>, u64>,
+    by_age: BTreeSet<(u64, Arc<[u8]>)>,
+    bytes: usize,
+}
+
+impl Tombstones {
+    /// A row was committed with that time, or removed.
+    pub(super) fn set(&mut self, key: &[u8], time: Option<u64>) {
+        if let Some((key, before)) = self.times.remove_entry(key) {
+            self.bytes -= key.len();
+            self.by_age.remove(&(before, key));
+        }
+        if let Some(time) = time {
+            let key: Arc<[u8]> = key.into();
+            self.bytes += key.len();
+            self.times.insert(key.clone(), time);
+            self.by_age.insert((time, key));
+        }
+    }
+
+    pub(super) fn contains(&self, key: &[u8]) -> bool {
+        self.times.contains_key(key)
+    }
+
+    /// The keys of the oldest tombstones, without which the others are within the limits.
+    pub(super) fn excess(&self) -> impl Iterator<Item = &[u8]> {
+        let (mut count, mut bytes) = (self.times.len(), self.bytes);
+        self.by_age.iter().map_while(move |(_, key)| {
+            let is_excess = count > TOMBSTONES_MAX || bytes > BYTES_MAX;
+            (count, bytes) = (count - 1, bytes - key.len());
+            is_excess.then_some(&**key)
+        })
+    }
+
+    /// The removals, oldest first, as the shards get them at a start.
+    pub(super) fn removals(&self) -> impl Iterator<Item = Op> {
+        self.by_age.iter().filter_map(|(time, key)| {
+            let message = Arc::new(Message {
+                topic: std::str::from_utf8(&key[PREFIX.len()..]).ok()?.into(),
+                qos: QoS::AtLeastOnce,
+                retain: true,
+                ..Message::placeholder()
+            });
+            // the origin only breaks ties, and a removal wins them
+            let (time, origin) = (*time, u64::MAX);
+            let stamp = Stamp { time, origin };
+            Some(Op::Retained { message, stamp })
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_oldest_tombstones_are_the_excess_by_number_and_by_bytes() {
+        for (count, width) in [(TOMBSTONES_MAX, 8), (BYTES_MAX / 1024, 1024 - PREFIX.len())] {
+            let key = |number: usize| key(&format!("{number:0width$}")).expect("it fits");
+            let mut tombstones = Tombstones::default();
+            for number in 0..count {
+                tombstones.set(&key(number), Some(number as u64));
+            }
+            // removed again, which takes no more room
+            tombstones.set(&key(0), Some(u64::MAX));
+            assert_eq!(tombstones.excess().count(), 0);
+            tombstones.set(&key(count), Some(u64::MAX));
+            assert_eq!(tombstones.excess().collect::<Vec<_>>(), [key(1)]);
+            tombstones.set(&key(1), None);
+            assert_eq!(tombstones.excess().count(), 0);
+        }
+    }
+}
