@@ -63,7 +63,25 @@ KEEPING = {
         "Self::Plain { persistent: true } => None,",
     ),
 }
-MUTANTS |= KEEPING
+# these need a node that stays away: corqtt-simulation --absence
+ABSENCE = {
+    "group-not-rerouted": (
+        "cluster/src/member/mod.rs",
+        "        proposer.spawn(self.exchange.clone().keep_rerouting());\n",
+        "",
+    ),
+    "rerouted-sent-again": (
+        "cluster/src/exchange/reroute.rs",
+        "stream.replace(frame.first, body.bytes.clone());",
+        "let _ = body;",
+    ),
+    "tombstone-not-stored": (
+        "src/store/book.rs",
+        "        self.add_tombstone(topic, stamp);\n",
+        "",
+    ),
+}
+MUTANTS |= KEEPING | ABSENCE
 
 
 def main():
@@ -72,7 +90,7 @@ def main():
             program = build("corqtt-simulation") / "corqtt-simulation"
         # most are found soon
         for seeds in (50, asked.seeds):
-            mode = ["--keeping"] * (name in KEEPING)
+            mode = ["--keeping"] * (name in KEEPING) + ["--absence"] * (name in ABSENCE)
             ended = subprocess.run([program, *mode, "--seeds", str(seeds)], capture_output=True, text=True)
             if ended.returncode:
                 break

@@ -189,6 +189,7 @@ def simulation(full: bool) -> Iterator[Job]:
     seeds = int(os.environ.get("SIMULATION_SEEDS") or (500 if full else 100))
     yield simulate("simulation", seeds)
     yield simulate("simulation-keeping", seeds, "--keeping")
+    yield simulate("simulation-absence", 200 if full else 12, "--absence")
     yield simulate("simulation-placement", 20 if full else 4, "--placement")
 
 

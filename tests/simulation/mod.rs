@@ -15,6 +15,7 @@
 //!
 //! With `--keeping` nodes have stores that outlive them, and clients have sessions: see `keeping/`.
 
+mod absence;
 mod client;
 mod consensus;
 mod coverage;
@@ -40,6 +41,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use argh::FromArgs;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+use absence::Absence;
 use coverage::Coverage;
 use keeping::Keeping;
 use trouble::Trouble;
@@ -65,6 +67,9 @@ struct Asked {
     /// nothing goes wrong, and every placement of publishers and subscribers is tried
     #[argh(switch)]
     placement: bool,
+    /// one node is killed and stays away, while a shared group works on and retained messages are removed
+    #[argh(switch)]
+    absence: bool,
     /// stores outlive their nodes, sessions their connections, and nothing acknowledged may be lost; the seed draws what the next six leave open
     #[argh(switch)]
     keeping: bool,
@@ -110,6 +115,7 @@ impl Asked {
     fn arguments(&self, seed: u64) -> Vec<String> {
         let mut words = Vec::new();
         words.extend(self.placement.then(|| "--placement".to_owned()));
+        words.extend(self.absence.then(|| "--absence".to_owned()));
         words.extend(self.keeping.then(|| "--keeping".to_owned()));
         for (flag, forced) in [
             ("--hops", self.hops),
@@ -156,6 +162,7 @@ fn one(seed: u64, asked: &Asked) -> ExitCode {
     }
     let ended = World::new(seed).and_then(|world| match asked.placement {
         true => world.place(),
+        false if asked.absence => Absence::new(world).run(),
         false if asked.keeping => Keeping::new(world, asked).run(),
         false => Trouble::new(world).run(),
     });

@@ -1,0 +1,114 @@
+# SPDX-License-Identifier: Apache-2.0
+"""While a node is away, its share of a group's work goes to live members, and what is removed stays removed."""
+
+import contextlib
+
+import pytest
+
+from cluster.figures import await_equal_tables
+from cluster.sessions import admitted
+from harness import V5, Deadline, unique
+from harness.redis import Redis
+from harness.wire import opened, persistent
+
+JOBS = [b"%d" % number for number in range(90)]
+# longer than a link takes to be missed, and a node to be declared dead
+WAIT_SECONDS = 60
+
+
+def full(*values):
+    return pytest.param(*values, marks=pytest.mark.full)
+
+
+def member(node, group, **settings):
+    client, _ = admitted(node, V5, unique("m"), **settings)
+    client.subscribe(group, 1)
+    return client
+
+
+def received(members, count):
+    """The payloads that the members get together, until there are so many different ones."""
+    payloads, deadline = [], Deadline(f"{count} messages at the live members", WAIT_SECONDS)
+    while len(set(payloads)) < count:
+        for client in members:
+            if client.buffered() or client.drip([b""], 0.05):
+                payloads.append(client.expect_message().payload)
+        deadline.left()
+    return payloads
+
+
+def publish_jobs(publisher, topic):
+    for job in JOBS:
+        assert publisher.publish(topic, job, qos=1).reason == 0
+
+
+@pytest.mark.parametrize(
+    "places, is_kept",
+    [((0, 1), False), full((0, 1), False), full((1,), False), full((0, 1), True)],
+)
+def test_a_killed_nodes_share_of_a_group_goes_to_live_members_once(own_cluster, places, is_kept):
+    cluster, topic = own_cluster(), unique("jobs/")
+    group, settings = f"$share/workers/{topic}", persistent(V5) if is_kept else {}
+    live = [member(cluster.nodes[place], group, **settings) for place in places]
+    doomed = member(cluster.nodes[2], group, **settings)
+    publisher, _ = opened(cluster.nodes[0])
+    cluster.nodes[2].kill()
+    doomed.close()
+    publish_jobs(publisher, topic)
+    assert sorted(received(live, len(JOBS))) == sorted(JOBS)
+
+    # the stream to the node is sent when it returns, and a message of the same publisher comes behind it
+    cluster.bring_back(2)
+    cluster.await_ready(2, seconds=WAIT_SECONDS)
+    late, behind = member(cluster.nodes[2], group), unique("behind/")
+    late.subscribe(behind, 1)
+    assert publisher.publish(behind, b"behind", qos=1).reason == 0
+    assert late.expect_message().payload == b"behind"
+    for client in live:
+        client.expect_alive()
+
+
+@pytest.mark.full
+def test_a_killed_nodes_share_is_counted_when_the_group_has_no_member_left(own_cluster):
+    cluster, topic = own_cluster(), unique("jobs/")
+    doomed = member(cluster.nodes[2], f"$share/workers/{topic}")
+    publisher, _ = opened(cluster.nodes[0])
+    cluster.nodes[2].kill()
+    doomed.close()
+    publish_jobs(publisher, topic)
+    deadline = Deadline("every message is counted", WAIT_SECONDS)
+    while cluster.nodes[0].metric("corqtt_messages_dropped_total") != len(JOBS):
+        deadline.pause()
+
+
+@pytest.mark.parametrize("store", ["redb", full("redb"), full("fjall"), full("redis")])
+def test_a_removal_outlives_the_restart_of_all_nodes_that_knew_it(own_cluster, store):
+    with contextlib.closing(Redis()) if store == "redis" else contextlib.nullcontext() as redis:
+        cluster, prefix = own_cluster(store=store, redis=redis), unique("state/")
+        removed, renewed = f"{prefix}/removed", f"{prefix}/renewed"
+        publisher, _ = opened(cluster.nodes[0])
+
+        def retain(topic, payload):
+            assert publisher.publish(topic, payload, qos=1, retain=True).reason in (0, 0x10)
+
+        retain(removed, b"old")
+        retain(renewed, b"old")
+        await_equal_tables(cluster)
+        cluster.nodes[2].stop()
+        retain(removed, b"")
+        retain(renewed, b"")
+        retain(renewed, b"new")
+        for node in cluster.nodes[:2]:
+            node.kill()
+        cluster.bring_back(0, 1)
+        cluster.await_ready(0, 1, seconds=WAIT_SECONDS)
+        cluster.bring_back(2)
+        cluster.await_ready(seconds=WAIT_SECONDS)
+        await_equal_tables(cluster)
+        for node in cluster.nodes:
+            subscriber, _ = admitted(node, V5, unique("c"))
+            subscriber.subscribe(removed)
+            subscriber.subscribe(renewed)
+            message = subscriber.expect_message()
+            assert (message.topic, message.payload) == (renewed, b"new")
+        cluster.kill()

@@ -1,0 +1,178 @@
+// SPDX-License-Identifier: Apache-2.0
+//! One node is killed and stays away while the others work on. Nothing may wait for it, and it may undo nothing.
+//!
+//! ```text
+//!  retain, subscribe ─► kill ─► publish to a group, remove ─► the others may restart ─► it returns
+//!                                       └─► rerouted                                     └─► not-again, removed
+//! ```
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+
+use super::coverage::Coverage;
+use super::history::{What, trace};
+use super::world::{FOUNDED_MS, LAST_MS, NODES, Visit, World};
+use crate::store::simulated::{Disk, Disks};
+
+const GROUP: &str = "$share/g/jobs";
+const REMOVED: [&str; 3] = ["r/0", "r/1", "r/2"];
+const KEPT: &str = "r/kept";
+const JOBS: usize = 30;
+/// A lost link is noticed, and its messages are rerouted, within so long (ms).
+const REROUTED_MS: u64 = 8_000;
+
+/// A world in which one node is absent.
+pub(super) struct Absence {
+    world: World,
+    absent: usize,
+    broken: Vec<String>,
+}
+
+impl Absence {
+    pub(super) fn new(mut world: World) -> Self {
+        let disks = Arc::new(Disks((0..NODES).map(|_| Disk::default()).collect()));
+        for node in &mut world.nodes {
+            node.keep(&disks, false, Duration::from_secs(600));
+        }
+        Self {
+            absent: world.dice.roll() as usize % NODES,
+            world,
+            broken: Vec::new(),
+        }
+    }
+
+    /// Lives through it: what there was to see, and what was wrong.
+    pub(super) fn run(mut self) -> anyhow::Result<(String, Vec<String>)> {
+        self.world.found()?;
+        self.world.turn_until(LAST_MS, |_| false);
+        let others = [1, 2].map(|step| (self.absent + step) % NODES);
+        let publisher = self.connect("publisher", others[0], false)?;
+        // the publisher's node may have no member of its own
+        let first = usize::from(self.world.chance(2));
+        for node in others[first..].iter().copied().chain([self.absent]) {
+            let is_kept = self.world.chance(3);
+            let member = self.connect(&format!("member{node}"), node, is_kept)?;
+            self.world.subscribe(member, GROUP, 1);
+        }
+        for topic in REMOVED.into_iter().chain([KEPT]) {
+            self.world.publish(publisher, topic, 1, true);
+        }
+        self.await_answers()?;
+        self.world.nodes[self.absent].kill(self.world.now_ms);
+        let jobs = self.publish_jobs(publisher)?;
+        for topic in REMOVED {
+            self.world.clear(publisher, topic, 1);
+        }
+        self.await_answers()?;
+        let restarts = self.world.chance(2);
+        if restarts {
+            for node in others {
+                self.world.nodes[node].kill(self.world.now_ms);
+            }
+            self.start(&others)?;
+        }
+        self.start(&[self.absent])?;
+        self.world.turn_until(LAST_MS, |_| false);
+        // an outbox that is read from the store may repeat QoS 1
+        if !restarts {
+            self.expect_once(&jobs, "not-again");
+        }
+        self.expect_removed()?;
+        let coverage = Coverage {
+            faults: 1 + usize::from(restarts),
+            acknowledged: self.world.history.publishes.len(),
+        };
+        let summary = format!("{coverage}, trace {:016x}", trace(&self.world.history));
+        Ok((summary, self.broken))
+    }
+
+    fn connect(&mut self, client_id: &str, node: usize, is_kept: bool) -> anyhow::Result<usize> {
+        let connection = self.world.connect(Visit {
+            client_id: client_id.to_owned(),
+            node,
+            is_kept,
+            ..Visit::default()
+        });
+        let connection = connection.context("an open node takes connections")?;
+        let is_live = |world: &World| world.history.is_live(connection);
+        ensure!(
+            self.world.turn_until(LAST_MS, is_live),
+            "{client_id} is not let in"
+        );
+        Ok(connection)
+    }
+
+    fn await_answers(&mut self) -> anyhow::Result<()> {
+        self.world
+            .turn_until(FOUNDED_MS, |world| world.unanswered().is_none());
+        let unanswered = self.world.unanswered();
+        unanswered.map_or(Ok(()), |why| Err(anyhow::Error::msg(why)))
+    }
+
+    fn start(&mut self, nodes: &[usize]) -> anyhow::Result<()> {
+        for node in nodes {
+            self.world.start(*node)?;
+        }
+        let are_open = |world: &World| nodes.iter().all(|node| world.nodes[*node].is_open());
+        ensure!(
+            self.world.turn_until(FOUNDED_MS, are_open),
+            "nodes {nodes:?} let nobody in"
+        );
+        Ok(())
+    }
+
+    /// Publishes to the group while the others still count on the absent node's member. Returns the messages.
+    fn publish_jobs(&mut self, publisher: usize) -> anyhow::Result<Vec<What>> {
+        let mut jobs = Vec::new();
+        for _ in 0..JOBS {
+            jobs.push(What::Publish(
+                self.world.publish(publisher, "jobs", 1, false),
+            ));
+            let pause_ms = self.world.between((0, 150));
+            self.world.turn_until(pause_ms, |_| false);
+        }
+        self.await_answers()?;
+        self.world.turn_until(REROUTED_MS, |world| {
+            jobs.iter().all(|job| arrivals(world, job) > 0)
+        });
+        self.expect_once(&jobs, "rerouted");
+        Ok(jobs)
+    }
+
+    /// The absent node's member got none of the jobs, so none has a reason to come twice.
+    fn expect_once(&mut self, jobs: &[What], invariant: &str) {
+        for job in jobs {
+            let times = arrivals(&self.world, job);
+            if times != 1 {
+                self.broken.push(format!(
+                    "{invariant}: {job:?} came {times} times to the group"
+                ));
+            }
+        }
+    }
+
+    /// Every node retains the message that was not removed, and no other.
+    fn expect_removed(&mut self) -> anyhow::Result<()> {
+        for node in 0..NODES {
+            let probe = self.connect(&format!("probe{node}"), node, false)?;
+            self.world.subscribe(probe, "r/+", 1);
+            self.await_answers()?;
+            self.world.turn_until(LAST_MS / 10, |_| false);
+            let received = self.world.history.received.iter();
+            let received = received.filter(|each| each.connection == probe);
+            let topics: Vec<_> = received.map(|each| each.topic.as_str()).collect();
+            if topics != [KEPT] {
+                self.broken
+                    .push(format!("removed: n{node} retains {topics:?}"));
+            }
+        }
+        Ok(())
+    }
+}
+
+fn arrivals(world: &World, what: &What) -> usize {
+    let received = world.history.received.iter();
+    received.filter(|each| each.what == *what).count()
+}
