@@ -6,6 +6,7 @@ mod auth;
 mod bridge;
 pub mod check;
 mod cluster;
+mod command_line;
 mod edge;
 mod health;
 pub mod logging;

@@ -1,6 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What holds for all sources, read as text.
 
+#[path = "tidy/imports.rs"]
+mod imports;
+
 use std::fs;
 use std::path::{Path, PathBuf};
 

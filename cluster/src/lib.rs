@@ -10,7 +10,6 @@
 //! The [`Machine`] is a plain value: each node applies the same entries in the same order and has the same tables.
 #![forbid(unsafe_code)]
 
-mod batch;
 mod carrier;
 mod core;
 mod entry;
@@ -28,7 +27,6 @@ mod raft;
 mod testing;
 mod threads;
 
-pub use batch::ClientEntry;
 pub use carrier::{Carrier, StreamNumbers};
 pub use core::{
     ADMIN_REQUEST_MAX, AdminRequest, Bootstrap, Change, Core, CoreError, CoreEvent, CoreNumbers,
@@ -39,8 +37,8 @@ pub use core::{
 pub use corqtt_quic::{Identity, InvalidIdentity, LinkNumbers};
 pub use corqtt_wire::{InvalidWire, decode_will, encode_will, is_deferred};
 pub use entry::{
-    Boot, Claim, Delta, Entry, InvalidEntry, NodeId, Rows, Stage, Timeouts, Want, Will, WillId,
-    decode_entry, encode_entry,
+    Boot, Claim, ClientEntry, Delta, Entry, InvalidEntry, NodeId, Rows, Stage, Timeouts, Want,
+    Will, WillId, decode_entry, encode_entry,
 };
 pub use exchange::{Carried, Exchange, Intake, Marked, Merge, Shards};
 pub use gossip::{

@@ -15,7 +15,7 @@ use quinn::{
 use quinn_proto::HashedConnectionIdGenerator;
 use ring::hmac;
 
-use crate::error::LinkError;
+use crate::error::{LinkError, REFUSED};
 use crate::identity::Identity;
 use crate::link::{Arrivals, Link, read_short, write_short};
 use crate::places::{PLACES_MAX, Place, Places};
@@ -46,8 +46,6 @@ const EARLY_BYTES_MAX: u64 = 16 << 10;
 /// A hello or its answer (bytes).
 const HELLO_BYTES_MAX: usize = 4 << 10;
 
-/// The close code of a refusal; its reason is a text.
-pub(crate) const REFUSED: VarInt = VarInt::from_u32(1);
 /// The close code of an end that goes on purpose.
 const LEAVING: VarInt = VarInt::from_u32(0);
 

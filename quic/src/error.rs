@@ -4,9 +4,14 @@
 use std::fmt;
 use std::io;
 
+use quinn::VarInt;
+
 use crate::frame::InvalidFrame;
 use crate::incoming::OutOfOrder;
 use crate::outgoing::InvalidMark;
+
+/// The close code of a refusal; its reason is a text.
+pub(crate) const REFUSED: VarInt = VarInt::from_u32(1);
 
 /// Why a link could not be had, or ended.
 #[derive(Debug)]
@@ -70,9 +75,7 @@ impl From<io::Error> for LinkError {
 impl From<quinn::ConnectionError> for LinkError {
     fn from(error: quinn::ConnectionError) -> Self {
         match &error {
-            quinn::ConnectionError::ApplicationClosed(close)
-                if close.error_code == crate::endpoint::REFUSED =>
-            {
+            quinn::ConnectionError::ApplicationClosed(close) if close.error_code == REFUSED => {
                 Self::Refused(String::from_utf8_lossy(&close.reason).into_owned())
             }
             _ => Self::Connection(error),

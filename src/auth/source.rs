@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Where users and rules come from. A source only fetches: caching, timeouts and hashing are the caller's.
 
+mod contents;
 mod http;
 mod jwt;
 mod mosquitto;

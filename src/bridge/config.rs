@@ -11,7 +11,6 @@ use corqtt_port::bridge::Rules;
 use rskafka::client::partition::Compression;
 use rskafka::client::{Credentials, SaslConfig};
 
-use super::partitioner::Balancer;
 use super::routes::{KeyTemplate, Route, Routes, Value};
 use crate::settings::side_file::{self, Block, Field};
 use crate::settings::{Address, Host, Secret, Settings, SettingsError};
@@ -40,6 +39,15 @@ pub(crate) struct Config {
     pub(super) filters: Rules,
     pub(super) routes: Routes,
     pub(super) buffer: BufferOptions,
+}
+
+/// The values of `kafka-options.balancer`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Balancer {
+    LeastBytes,
+    RoundRobin,
+    Fnv,
+    Crc32,
 }
 
 /// How to reach Kafka.

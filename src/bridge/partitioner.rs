@@ -3,18 +3,9 @@
 
 use corqtt_port::bridge::Entry;
 
-use super::config::Config;
+use super::config::{Balancer, Config};
 use super::record;
 use super::routes::Route;
-
-/// The values of `kafka-options.balancer`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Balancer {
-    LeastBytes,
-    RoundRobin,
-    Fnv,
-    Crc32,
-}
 
 /// The state of the balancers for one Kafka topic.
 #[derive(Debug, Default)]

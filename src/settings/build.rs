@@ -20,12 +20,34 @@ use self::storage::redis;
 use super::choices::{BridgeWay, Leave, Runtime};
 use super::error::Problem;
 use super::in_force;
-use super::layers::{Named, Origin, Values};
+use super::layers::{Named, Origin, Sources, Values};
 use super::parts::{Part, Parts};
 use super::value::Value;
 use super::{
     BridgeSettings, DashboardSettings, Missing, Notice, Settings, SettingsError, shared_addresses,
 };
+
+impl Sources<'_> {
+    /// Builds the settings for a build with these parts.
+    pub(super) fn settings(
+        &self,
+        parts: Parts,
+        host_name: &str,
+        problems: Vec<Problem>,
+    ) -> Result<Settings, SettingsError> {
+        let layered = self.layered(problems);
+        Builder {
+            values: &layered.values,
+            listeners: layered.listeners,
+            cluster_block: layered.cluster_block,
+            parts,
+            host_name,
+            problems: layered.problems,
+            notices: layered.notices,
+        }
+        .settings()
+    }
+}
 
 pub(super) struct Builder<'a> {
     pub(super) values: &'a Values,

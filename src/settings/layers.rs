@@ -9,15 +9,13 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::build;
 use super::error::Problem;
 use super::nearest::nearest;
-use super::parts::Parts;
 use super::table::{self, Preset, ROWS, Row};
 use super::value::{Address, Cidr, Dialect, Kind, Level, Raw, Value};
 use super::yaml;
-use super::{NamedSetting, Notice, Settings, SettingsError};
-use crate::args::Args;
+use super::{NamedSetting, Notice};
+use crate::command_line::Args;
 
 /// A settings file is small; something larger is another file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -101,14 +99,19 @@ pub(super) struct Sources<'a> {
     pub(super) file: Option<&'a FileText>,
 }
 
+/// The sources laid over each other, and what was found on the way.
+pub(super) struct Layered {
+    pub(super) values: Values,
+    /// The blocks of `mqtt.listeners`.
+    pub(super) listeners: Vec<(Origin, Values)>,
+    pub(super) cluster_block: Option<Origin>,
+    pub(super) problems: Vec<Problem>,
+    pub(super) notices: Vec<Notice>,
+}
+
 impl Sources<'_> {
-    /// Lays the sources over each other and builds the settings for a build with these parts.
-    pub(super) fn settings(
-        &self,
-        parts: Parts,
-        host_name: &str,
-        mut problems: Vec<Problem>,
-    ) -> Result<Settings, SettingsError> {
+    /// Lays the sources over each other.
+    pub(super) fn layered(&self, mut problems: Vec<Problem>) -> Layered {
         let mut notices = Vec::new();
         let mut values = Values::default();
         let mut file_settings = yaml::FileSettings::default();
@@ -156,16 +159,13 @@ impl Sources<'_> {
                 line,
                 key: "cluster",
             });
-        build::Builder {
-            values: &values,
+        Layered {
+            values,
             listeners,
             cluster_block,
-            parts,
-            host_name,
             problems,
             notices,
         }
-        .settings()
     }
 
     fn take_environment(

@@ -34,7 +34,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::args::Args;
+use crate::command_line::Args;
 
 pub use choices::{
     AuthSource, AuthWay, BridgeWay, CertificateUser, GroupStrategy, Leave, LogFormat,

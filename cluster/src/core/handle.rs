@@ -17,7 +17,7 @@ use super::metrics::{CoreNumbers, StatisticsAsked};
 use super::requests::{self, HandOverService};
 use super::shared::{Shared, TRY_MAX};
 use super::status::CoreStatus;
-use crate::batch::ClientEntry;
+use crate::entry::ClientEntry;
 use crate::entry::{Boot, Delta, Entry, NodeId};
 use crate::level::ProtocolLevel;
 use crate::machine::{Answer, ClientRow, Machine};

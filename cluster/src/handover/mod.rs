@@ -37,9 +37,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::batch::ClientEntry;
 use crate::core::{HAND_OVER, HandOverService, Proposer};
-use crate::entry::{NodeId, Stage};
+use crate::entry::{ClientEntry, NodeId, Stage};
 use crate::exchange::Exchange;
 use crate::level::ProtocolLevel;
 use crate::machine::{Answer, Machine, Move};

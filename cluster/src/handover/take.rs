@@ -10,7 +10,7 @@ use corqtt_wire::{decode_filters, decode_session};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{AT_ONCE, HandOvers, Hindrance, Outcome, Question, Response};
-use crate::batch::ClientEntry;
+use crate::entry::ClientEntry;
 use crate::entry::{NodeId, Stage};
 use crate::machine::Move;
 use crate::threads::lock;

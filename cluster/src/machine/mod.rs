@@ -21,7 +21,7 @@ use corqtt_port::handover;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::batch::ClientEntry;
+use crate::entry::ClientEntry;
 use crate::entry::{Boot, Claim, Delta, Entry, NodeId, Rows, Timeouts, Want, Will, WillId};
 use crate::level::ProtocolLevel;
 pub use census::Census;

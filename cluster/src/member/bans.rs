@@ -6,8 +6,8 @@
 use corqtt_port::claims::Told;
 
 use super::Member;
-use crate::batch::ClientEntry;
 use crate::core::Proposer;
+use crate::entry::ClientEntry;
 
 impl Member {
     /// Proposes a ban, or its end; all nodes hear of it when it is applied.

@@ -12,9 +12,8 @@ use corqtt_port::kernel::wall_ms;
 use tokio::time::{Instant, sleep};
 
 use super::{Member, RETRY};
-use crate::batch::ClientEntry;
 use crate::core::Proposer;
-use crate::entry::{Claim, Delta};
+use crate::entry::{Claim, ClientEntry, Delta};
 use crate::level::ProtocolLevel;
 use crate::machine::{Answer, Verdict};
 use crate::own::{Way, Wish};

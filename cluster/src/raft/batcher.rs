@@ -14,8 +14,9 @@ use futures_util::future::join_all;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{sleep, timeout};
 
-use super::node::{Agreed, RETRY, RaftFailure, RaftNode};
-use crate::batch::ClientEntry;
+use super::node::{RETRY, RaftNode};
+use super::outcome::{Agreed, RaftFailure};
+use crate::entry::ClientEntry;
 use crate::entry::Entry;
 use crate::level::ProtocolLevel;
 use crate::machine::{Answer, Machine};

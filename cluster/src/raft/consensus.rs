@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 
 use super::compaction::{Compaction, SNAPSHOT_ENTRIES};
 use super::network::{self, InvalidQuestion, Network, Peers};
-use super::node::{Agreed, RaftFailure, StartError};
+use super::outcome::{Agreed, RaftFailure, StartError};
 use super::state::{Applied, Tables};
 use super::timing::RaftTiming;
 use super::{LogStore, Proposal, StateMachine, Types};

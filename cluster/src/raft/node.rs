@@ -8,17 +8,18 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use super::Proposal;
 use super::consensus::{Consensus, Openraft};
 use super::network::{self, CONFIRM, InvalidQuestion, PROPOSE, Peers};
+use super::outcome::{Agreed, RaftFailure, StartError};
 use super::state::Applied;
 use super::timing::RaftTiming;
 use crate::entry::{Entry, NodeId, decode_entry, encode_entry};
-use crate::machine::{Answer, Machine};
+use crate::machine::Machine;
 use crate::threads::lock;
 
 /// A proposal is sent again when the leader changes or the link to it ends. While neither happens it is still queued there, and
@@ -45,18 +46,6 @@ impl fmt::Debug for RaftNode {
     }
 }
 
-/// Raft cannot start.
-#[derive(Debug)]
-pub struct StartError(pub(super) String);
-
-impl fmt::Display for StartError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for StartError {}
-
 /// Where raft stands on a node. An index is 0 where there is no entry yet.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RaftNumbers {
@@ -72,55 +61,6 @@ pub struct RaftNumbers {
     pub leads: bool,
     /// It knows who leads.
     pub knows_leader: bool,
-}
-
-/// What the cluster agreed on.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Agreed {
-    /// The entry's index.
-    pub index: u64,
-    /// The machine's answer.
-    pub answer: Answer,
-}
-
-/// What could not be agreed on.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub enum RaftFailure {
-    /// No leader is known, or it cannot be reached.
-    NoLeader,
-    /// This node does not lead; who may.
-    NotLeader(Option<NodeId>),
-    /// Another change of the members is under way, or makes no sense.
-    Members(String),
-    /// The cluster has been founded already.
-    Founded,
-    /// The leader cannot read the entry, so nobody is to have it in the log; why.
-    Entry(String),
-    /// Raft has ended, for this reason.
-    Ended(String),
-}
-
-impl fmt::Display for RaftFailure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::NoLeader => f.write_str("the cluster has no leader that can be reached"),
-            Self::NotLeader(_) => f.write_str("this node does not lead the cluster"),
-            Self::Members(cause) => write!(f, "the members cannot be changed: {cause}"),
-            Self::Founded => f.write_str("the cluster has been founded already"),
-            Self::Entry(cause) => write!(f, "the leader does not take {cause}"),
-            Self::Ended(cause) => write!(f, "raft has ended: {cause}"),
-        }
-    }
-}
-
-impl std::error::Error for RaftFailure {}
-
-impl RaftFailure {
-    /// The same proposal may succeed at the next leader.
-    pub(super) const fn is_transient(&self) -> bool {
-        matches!(self, Self::NoLeader | Self::NotLeader(_))
-    }
 }
 
 impl RaftNode {

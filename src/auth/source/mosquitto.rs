@@ -3,7 +3,7 @@
 
 use corqtt_topics::acl::{Permission, Rule};
 
-use super::users::Contents;
+use super::contents::Contents;
 use crate::auth::password::Scheme;
 use crate::settings::side_file::{self, Field};
 
