@@ -44,6 +44,7 @@ pub(crate) struct Parts {
     pub(crate) inboxes: Vec<Sender<ToShard>>,
     pub(crate) clients: Arc<Clients>,
     pub(crate) sys_topic_interval: Duration,
+    pub(crate) comqtt_api: bool,
     pub(crate) http: Option<Http>,
     /// Answers HTTP until this thread does.
     pub(crate) meanwhile: Option<Meanwhile>,
@@ -316,7 +317,7 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
         evicted: Arc::default(),
         cluster: parts.cluster,
         auth: parts.auth,
-        api: ApiState::new(parts.settings["comqtt-api"] == true),
+        api: ApiState::new(parts.comqtt_api),
         settings: parts.settings,
         maxima: parts.maxima,
     });

@@ -98,6 +98,7 @@ impl Builder<'_> {
                 .number("shards")
                 .and_then(|shards| NonZeroUsize::new(to(shards))),
             cpus: values.cpus("cpus"),
+            comqtt_api: values.bool("comqtt-api"),
             runtime: Runtime::nth(values.choice("runtime").unwrap_or_default()),
             leave: Leave::nth(values.choice("leave").unwrap_or_default()),
             listeners,

@@ -57,6 +57,8 @@ pub struct Settings {
     pub shards: Option<NonZeroUsize>,
     /// CPUs to pin shards to, in this order and without repeats; None: as the affinity allows.
     pub cpus: Option<Vec<usize>>,
+    /// The routes of the HTTP API that differ from comqtt's answer as comqtt does.
+    pub comqtt_api: bool,
     pub runtime: Runtime,
     pub leave: Leave,
     pub listeners: Vec<ListenerSettings>,

@@ -268,6 +268,7 @@ impl<'a> Node<'a> {
             inboxes: self.inboxes.clone(),
             clients: self.clients.clone(),
             sys_topic_interval: settings.sys_topic_interval,
+            comqtt_api: settings.comqtt_api,
             http,
             meanwhile,
             auth: authority.as_ref().map(Authority::metrics),
