@@ -6,6 +6,7 @@ Each client has 100 subscriptions and 100 retained messages.
 """
 
 import multiprocessing
+import re
 import resource
 import sys
 import time
@@ -49,6 +50,16 @@ def timed(api: Api, path: str, seconds_max: float) -> bool:
     return answer.status == 200 and seconds <= seconds_max
 
 
+def turns_above_2_ms(api: Api) -> int:
+    """Turns of all shards so far, by their time on the CPU."""
+    above = 0
+    text = api.request("GET", "/metrics").body.decode()
+    for shard in "01":
+        buckets = re.findall(rf'^corqtt_turn_cpu_seconds_bucket{{shard="{shard}",le="(.*)"}} (\d+)$', text, re.MULTILINE)
+        above += int(buckets[-1][1]) - max(int(turns) for bound, turns in buckets if float(bound) <= 0.00205)
+    return above
+
+
 def poll(api: Api, until: float) -> None:
     while time.monotonic() < until:
         for path in FIRST_PAGES:
@@ -76,10 +87,12 @@ def main(count: int) -> int:
         api, clients = Api(broker), fill(broker, count)
         overall = api.get(f"{MQTT}/stat/overall")
         print({key: overall[key] for key in ("clients_connected", "subscriptions", "retained")})
+        long_turns = turns_above_2_ms(api)
         results = [timed(api, path, 1) for path in FIRST_PAGES]
         for listing, rows in (("clients", count), ("subscriptions/page", count * PER_CLIENT), ("retained", count * PER_CLIENT)):
             results += [timed(api, f"{listing}?{query}", 10) for query in ("search=999", f"page_size=100&page={rows // 100}")]
         results += [timed(api, path, 60) for path in ("subscriptions", "topics")]
+        print(f"turns above 2 ms during these listings: {turns_above_2_ms(api) - long_turns}")
         until = time.monotonic() + POLL_SECONDS
         dashboards = [multiprocessing.get_context("fork").Process(target=poll, args=(api, until)) for _ in range(5)]
         for dashboard in dashboards:

@@ -153,9 +153,19 @@ def test_a_message_arrives_with_its_properties(api, mqtt5):
     assert (message.property("content_type"), message.property("correlation_data")) == ("a/b", b"\x00\x01")
 
 
+def test_a_message_that_takes_several_turns_reaches_everybody(api, mqtt5):
+    clients, topic, payload = [mqtt5.connect() for _ in range(12)], mqtt5.topic(), "x" * 800_000
+    for client in clients:
+        client.subscribe(topic, qos=1)
+    with events(api, topic) as stream:
+        publish(api, topic, payload, qos=1)
+        assert next(stream)[1]["payload"] == payload
+    assert all(len(client.receive().payload) == len(payload) for client in clients)
+
+
 @pytest.mark.parametrize(
     "body",
-    [b"", b"[]", {}, {"topic_name": "a/#"}, {"topic_name": "$SYS/x"}, {"topic_name": "a\0"}]
+    [b"", b"[]", {}, {"topic_name": "a/#"}, {"topic_name": "a/" * 200}, {"topic_name": "$SYS/x"}, {"topic_name": "a\0"}]
     + [{"topic_name": "a", **bad} for bad in ({"qos": 3}, {"qos": -1}, {"payload": "!", "payload_encoding": "base64"})],
 )
 def test_a_bad_message_is_a_bad_request(api, body):

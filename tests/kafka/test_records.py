@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from harness import V5, V31, V311, unique
+from harness.http import Api
 from harness.wire import (
     CONNACK,
     PUBACK,
@@ -251,3 +252,12 @@ def test_a_buffer_of_format_1_is_sent_whole(kafka, spawn, tmp_path):
     topics = {"default": bridge.topic, "routed": routed}
     found = [f"{name} {each.key.decode()} {each.value.decode()}" for name, topic in topics.items() for each in kafka.read(topic)]
     assert found == (FIXTURE / "records.txt").read_text().splitlines()
+
+
+def test_a_message_of_the_http_api_is_a_record_of_the_client_inline(kafka, bridged):
+    broker, bridge = bridged(kafka.address())
+    api = Api(broker)
+    api.delete("/api/v1/mqtt/retained/lamp")
+    api.post("/api/v1/mqtt/message", {"topic_name": "lamp", "payload": "on", "qos": 1})
+    await_sent(broker, 1)
+    assert story(kafka.read(bridge.topic), "clientid", "topics") == [("publish", "inline", ["lamp"])]

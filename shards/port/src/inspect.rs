@@ -92,7 +92,7 @@ pub enum Refusal {
     NoLease,
     /// Too many requests wait already.
     Busy,
-    /// The settings rule out the message's QoS or its retain flag.
+    /// The settings rule out the message's QoS, its retain flag or its number of topic levels.
     NotSupported,
 }
 

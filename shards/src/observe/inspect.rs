@@ -266,9 +266,16 @@ impl Shard {
             Err(refusal) => return caller.respond(Response::Refused(refusal)),
         };
         let ticket = self.begin_order(caller, is_bridged.then(|| message.clone()));
+        let now_ms = self.now.wall_ms;
+        let latest_ms = self
+            .config
+            .capabilities
+            .expiry_secs(None)
+            .map(|secs| now_ms + u64::from(secs) * 1000);
         // A borrowed payload is copied into memory that counts against `memory-max`.
         let borrowed = MessageRef {
             payload: Payload::borrowed(&message.payload),
+            expires_at_ms: message.expires_at_ms.into_iter().chain(latest_ms).min(),
             ..Message::as_ref(&message)
         };
         let next = || Next::Release(Waiter::Operator(ticket));
@@ -290,7 +297,12 @@ impl Shard {
             return Ok(false);
         }
         let capabilities = &self.config.capabilities;
-        if message.qos > capabilities.maximum_qos || message.retain && !capabilities.retain {
+        let levels_max = self.config.limits.topic_levels_max;
+        let is_too_deep = levels_max > 0 && message.topic.split('/').count() > levels_max;
+        if is_too_deep
+            || message.qos > capabilities.maximum_qos
+            || message.retain && !capabilities.retain
+        {
             return Err(Refusal::NotSupported);
         }
         self.admit_inline(message)

@@ -31,6 +31,8 @@ use crate::edge::http::extract::Params;
 use crate::edge::http::sources::Sources;
 
 const READ_PERIOD: Duration = Duration::from_millis(100);
+/// A connection lasts about a minute. By default a browser would miss seconds of messages before it opens the next one.
+const RECONNECT_AFTER: Duration = Duration::from_millis(100);
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
     OpenApiRouter::new().routes(routes!(subscribe))
@@ -63,7 +65,7 @@ async fn subscribe(
     let reads = stream::unfold(tap, |tap| async move {
         Some((stream::iter(tap.read().await?), tap))
     });
-    let events = stream::iter([Event::default().comment("subscribed")]).chain(reads.flatten());
+    let events = stream::iter([Event::default().retry(RECONNECT_AFTER)]).chain(reads.flatten());
     Ok(Sse::new(events.map(Ok::<_, Infallible>))
         .keep_alive(KeepAlive::new())
         .into_response())

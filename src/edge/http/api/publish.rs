@@ -168,7 +168,7 @@ pub(super) fn check_refusal(response: &Response) -> Result<(), Failure> {
     let detail = match refusal {
         Refusal::NotSupported => {
             return Err(Failure::bad_request(
-                "the settings maximum-qos or retain-available rule this out",
+                "the settings maximum-qos, retain-available or topic-levels rule this message out",
             ));
         }
         Refusal::Quota => {
