@@ -435,6 +435,32 @@ redis:
   # replicas that have a message before it is acknowledged (WAIT)
   # takes a whole number from 0 to 255
   #replicas: 0
+  sentinel:
+    # name of the master that Sentinel monitors
+    # takes a text; default: none
+    #master-name:
+    # Sentinels; named without storage-way they select the redis store
+    # takes a list of HOST:PORT; default: none
+    #addrs:
+    # user name for the Sentinels
+    # takes a text; default: none
+    #username:
+    # password for the Sentinels
+    # takes a text; default: none
+    #password:
+  tls:
+    # TLS to redis and its Sentinels; rediss:// and any file below imply it
+    # takes true or false
+    #enable: false
+    # authorities of redis's certificate, in place of the system's
+    # takes a path; default: none
+    #ca-cert:
+    # certificate that the broker shows to redis
+    # takes a path; default: none
+    #client-cert:
+    # private key of that certificate
+    # takes a path; default: none
+    #client-key:
 
 log:
   # whether anything is logged

@@ -3,6 +3,7 @@
 
 use std::fmt::Write as _;
 
+use crate::redis_client::Connector;
 use crate::settings::{Level, Limit, Settings, SettingsError, StorageSync, StorageWay};
 use crate::{auth, bridge, wiring};
 
@@ -13,6 +14,11 @@ pub fn report(read: &Result<Settings, SettingsError>) -> (String, u8) {
     let problems: Vec<String> = match read {
         Ok(settings) => {
             let mut missing = wiring::missing_here(settings);
+            if settings.storage.way == StorageWay::Redis
+                && let Err(error) = Connector::new(&settings.redis)
+            {
+                missing.push(anyhow::anyhow!("redis: {error}"));
+            }
             let auth = auth::Config::read(settings).map_err(|error| missing.push(error));
             let bridge = bridge::Config::of(settings).map_err(|error| {
                 missing.extend(error.problems().iter().cloned().map(anyhow::Error::msg));

@@ -18,6 +18,7 @@ mod ports;
 pub mod process;
 mod random;
 mod recover;
+mod redis_client;
 pub mod reload;
 mod restart;
 pub mod settings;

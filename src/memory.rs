@@ -6,6 +6,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
+use crate::settings::Limit;
+
 /// Blocks from this size on are the kernel's again as soon as they are freed (bytes).
 const RETURNED_BYTES_MIN: libc::c_int = 256 * 1024;
 
@@ -49,6 +51,15 @@ pub(crate) fn taken() -> u64 {
     let read = read.and_then(Result::ok).unwrap_or(0);
     let status = String::from_utf8_lossy(&status[..read]);
     kibibytes(&status, "RssAnon:").unwrap_or(0)
+}
+
+/// `memory-max` in bytes; 0 for no limit.
+pub(crate) fn limit(setting: Limit) -> u64 {
+    match setting {
+        Limit::Derived => available() / 2,
+        Limit::None => 0,
+        Limit::Max(maximum) => maximum,
+    }
 }
 
 /// Bytes; 0 where nothing says how many.

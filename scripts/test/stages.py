@@ -149,7 +149,7 @@ def hostile(full: bool) -> Iterator[Job]:
 def stores(full: bool) -> Iterator[Job]:
     """what each store restores after a restart, a full store, a Redis outage"""
     for variant in (Variant(2, "glommio"), *extra(full, Variant(2, "epoll"))):
-        yield pytest("stores", variant, needs=[tools.REDIS])
+        yield pytest("stores", variant, needs=[tools.REDIS], without=full_only(full))
 
 
 @stage

@@ -310,6 +310,35 @@ pub struct RedisSettings {
     pub prefix: String,
     /// So many replicas have something before it counts as kept.
     pub replicas: u8,
+    /// With Sentinel, host and port of `address` are not used.
+    pub sentinel: Option<SentinelSettings>,
+    /// None: TLS only with a `rediss://` address.
+    pub tls: Option<RedisTlsSettings>,
+}
+
+/// The Sentinels that name the Redis master.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SentinelSettings {
+    pub master_name: String,
+    pub addresses: Vec<Address>,
+    pub username: Option<String>,
+    pub password: Option<Secret>,
+}
+
+/// TLS to Redis and its Sentinels.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct RedisTlsSettings {
+    /// None: the system's authorities.
+    pub ca_cert: Option<PathBuf>,
+    pub client_cert: Option<PathBuf>,
+    pub client_key: Option<PathBuf>,
+}
+
+impl RedisTlsSettings {
+    /// Naming a file turns TLS on, as `enable` does.
+    pub(crate) fn if_used(self, is_enabled: bool) -> Option<Self> {
+        (is_enabled || self != Self::default()).then_some(self)
+    }
 }
 
 /// The bridge for events.

@@ -409,6 +409,14 @@ pub(super) const ROWS: &[Row] = &[
     key("redis.options.db", number(0, 65_535), Is("0"), "number of the database in redis").flag("redis-db"),
     key("redis.prefix", Kind::Text, Is("comqtt"), "start of every key in redis"),
     key("redis.replicas", number(0, 255), Is("0"), "replicas that have a message before it is acknowledged (WAIT)"),
+    key("redis.sentinel.master-name", Kind::Text, Preset::None, "name of the master that Sentinel monitors"),
+    key("redis.sentinel.addrs", Kind::HostPorts, Preset::None, "Sentinels; named without storage-way they select the redis store"),
+    key("redis.sentinel.username", Kind::Text, Preset::None, "user name for the Sentinels"),
+    key("redis.sentinel.password", Kind::Secret, Preset::None, "password for the Sentinels"),
+    key("redis.tls.enable", Kind::Bool, Is("false"), "TLS to redis and its Sentinels; rediss:// and any file below imply it"),
+    key("redis.tls.ca-cert", Kind::Path, Preset::None, "authorities of redis's certificate, in place of the system's"),
+    key("redis.tls.client-cert", Kind::Path, Preset::None, "certificate that the broker shows to redis"),
+    key("redis.tls.client-key", Kind::Path, Preset::None, "private key of that certificate"),
 
     key("log.enable", Kind::Bool, Is("true"), "whether anything is logged").flag("log-enable"),
     key("log.level", Kind::Level, Is("info"), "how much is logged; the flag takes comqtt's numbers 0 to 7, and so does this key \

@@ -177,6 +177,8 @@ fn full() -> Tree {
         ("mqtt.tls.ca-cert", "ca.pem"),
         ("mqtt.tls.server-cert", "cert.pem"),
         ("mqtt.tls.server-key", "key.pem"),
+        ("redis.sentinel.addrs", "[s.example:26379]"),
+        ("redis.sentinel.master-name", "main"),
         ("storage-way", "redis"),
     ]
     .iter()

@@ -387,6 +387,10 @@ type Keys = SmallVec<[(Table, Vec<u8>); 2]>;
 /// The rows that are looked at where an operation is applied, if they are known before.
 pub(crate) fn read_for(op: &Op) -> Option<Keys> {
     let client = |client_id: &str| client_id.as_bytes().to_vec();
+    if let Some(client_id) = ended_by(op) {
+        let tables = [Table::Sessions, Table::Wills];
+        return Some(tables.map(|table| (table, client(client_id))).into());
+    }
     Some(match op {
         Op::Left { client_id, .. } => smallvec![(Table::Sessions, client(client_id))],
         Op::Settled { id, .. } => smallvec![(Table::Owed, id.to_bytes().into())],
@@ -408,6 +412,25 @@ pub(crate) fn read_for(op: &Op) -> Option<Keys> {
         },
         _ => return None,
     })
+}
+
+/// The prefixes that are scanned where an operation is applied.
+pub(crate) fn scanned_for(op: &Op) -> Option<[(Table, Vec<u8>); OF_CLIENT.len()]> {
+    let prefix = client_key(ended_by(op)?, &[]);
+    Some(OF_CLIENT.map(|table| (table, prefix.clone())))
+}
+
+/// The client whose rows an operation removes.
+fn ended_by(op: &Op) -> Option<&str> {
+    match op {
+        Op::Session {
+            client_id,
+            fresh: true,
+            ..
+        }
+        | Op::SessionEnded { client_id } => Some(client_id),
+        _ => None,
+    }
 }
 
 /// A group, and what it is made from.

@@ -145,6 +145,20 @@ pub(crate) type Each<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 /// Reads the rows of one table, in the order of their keys, until what it is given breaks.
 pub(crate) type Walk = Box<dyn FnOnce(Each<'_>) -> Result<()> + Send>;
 
+/// Passes rows to `each` until a key does not begin with `prefix`.
+pub(crate) fn within<'a>(
+    prefix: &'a [u8],
+    each: Each<'a>,
+) -> impl FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'a {
+    move |key, value| {
+        if key.starts_with(prefix) {
+            each(key, value)
+        } else {
+            ControlFlow::Break(())
+        }
+    }
+}
+
 /// A key-value engine, used by one thread.
 ///
 /// After an error nothing works before [`Engine::ready`]; what is read then is what the disk has. Only a commit that ended
@@ -165,6 +179,11 @@ pub(crate) trait Engine: Send {
     /// Whether the disk takes something, as far as that can be known without [`Engine::ready`].
     fn room(&self) -> Result<()>;
 
+    /// Whether the engine is full, and commits succeed only by exceeding its limit.
+    fn is_overdrawn(&self) -> bool {
+        false
+    }
+
     /// All of the rows or none. If `durable` they are on the disk when it returns, else the kernel has them.
     fn commit(&mut self, rows: &mut dyn Iterator<Item = Row<'_>>, durable: bool) -> Result<()>;
 
@@ -179,6 +198,11 @@ pub(crate) trait Engine: Send {
         Ok(())
     }
 
+    /// The same for calls of [`Engine::scan_prefix`].
+    fn fetch_prefixes(&self, _prefixes: Vec<(Table, Vec<u8>)>) -> Result<()> {
+        Ok(())
+    }
+
     /// A row's value.
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>>;
 
@@ -187,13 +211,7 @@ pub(crate) trait Engine: Send {
 
     /// All rows whose key begins so, in the order of their keys, until `each` breaks.
     fn scan_prefix(&self, table: Table, prefix: &[u8], each: Each<'_>) -> Result<()> {
-        self.scan(table, prefix, &mut |key, value| {
-            if key.starts_with(prefix) {
-                each(key, value)
-            } else {
-                ControlFlow::Break(())
-            }
-        })
+        self.scan(table, prefix, &mut within(prefix, each))
     }
 
     /// For another thread, to read a table while this one goes on; `None` where there is one way in.

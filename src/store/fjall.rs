@@ -7,8 +7,9 @@ use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
+use fjall::{AbstractTree, Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 
+use super::budget::Budget;
 use super::engine::{
     Each, Engine, EngineError, KEY_BYTES_MAX, Result, Row, Table, Walk, forget_unwritten, probe,
 };
@@ -17,8 +18,8 @@ use super::reserve::{RESERVE_BYTES, Reserve};
 
 pub(crate) const DIRECTORY: &str = "fjall";
 
-/// Blocks that are kept in memory (bytes). Values are read once, at a start.
-const CACHE_BYTES: u64 = 64 << 20;
+/// How long a commit waits for memtables to be written. A full disk may keep that from ever happening.
+const FLUSH_PATIENCE: Duration = Duration::from_secs(1);
 /// Journals beyond this are written into tables (bytes): a start reads them all.
 const JOURNALS_BYTES_MAX: u64 = 128 << 20;
 /// So often its threads may fail while there is room, without a commit in between.
@@ -37,6 +38,35 @@ struct Open {
     database: Database,
 }
 
+impl Open {
+    /// Keeps all memtables together near `bytes_max`. fjall limits each keyspace alone, to a size that is fixed at its creation.
+    fn limit_memtables(&self, bytes_max: u64) -> fjall::Result<()> {
+        if self.database.write_buffer_size() <= bytes_max {
+            return Ok(());
+        }
+        let is_flushing = |keyspace: &Keyspace| keyspace.sealed_memtable_count() > 0;
+        let deadline = Instant::now() + FLUSH_PATIENCE;
+        while self.database.write_buffer_size() > 2 * bytes_max
+            && self.keyspaces.iter().any(is_flushing)
+            && Instant::now() < deadline
+        {
+            std::thread::sleep(Duration::from_millis(1));
+        }
+        let active = |keyspace: &&Keyspace| keyspace.tree.active_memtable().size();
+        let total: u64 = self
+            .keyspaces
+            .iter()
+            .map(|keyspace| active(&keyspace))
+            .sum();
+        if total > bytes_max
+            && let Some(largest) = self.keyspaces.iter().max_by_key(active)
+        {
+            largest.rotate_memtable()?;
+        }
+        Ok(())
+    }
+}
+
 pub(crate) struct Fjall {
     directory: PathBuf,
     /// `None` after an error: it takes nothing more, and is opened again.
@@ -44,6 +74,7 @@ pub(crate) struct Fjall {
     /// Failures of its threads since the last commit that was one.
     poisonings: u32,
     tidying: Tidying,
+    budget: Budget,
 }
 
 /// How far it is with giving back what deleted rows took.
@@ -81,10 +112,11 @@ impl From<fjall::Error> for EngineError {
 
 impl Fjall {
     /// `synced`: each commit in it was on the disk before the next one was written.
-    pub(crate) fn open(directory: &Path, synced: bool) -> Result<Self> {
+    pub(crate) fn open(directory: &Path, synced: bool, budget: Budget) -> Result<Self> {
         Ok(Self {
             directory: directory.to_owned(),
-            open: Some(open(directory, synced)?),
+            open: Some(open(directory, synced, budget)?),
+            budget,
             poisonings: 0,
             tidying: Tidying {
                 is_behind: true,
@@ -142,11 +174,11 @@ impl Fjall {
     }
 }
 
-fn open(directory: &Path, synced: bool) -> Result<Open> {
+fn open(directory: &Path, synced: bool, budget: Budget) -> Result<Open> {
     let directory = directory.join(DIRECTORY);
     cut_torn_end(&directory, synced).map_err(|error| EngineError::of_io(&error))?;
     let database = Database::builder(directory)
-        .cache_size(CACHE_BYTES)
+        .cache_size(budget.cache_bytes() as u64)
         .max_journaling_size(JOURNALS_BYTES_MAX)
         .worker_threads(WORKERS)
         .max_cached_files(Some(FILES_MAX))
@@ -187,7 +219,7 @@ impl Engine for Fjall {
             let directory = self.directory.join(DIRECTORY);
             forget_unwritten(&directory).map_err(|error| EngineError::of_io(&error))?;
             // what was not acknowledged yet may lie in any order
-            self.open = Some(open(&self.directory, false)?);
+            self.open = Some(open(&self.directory, false, self.budget)?);
             self.tidying.is_behind = true;
         }
         Ok(was_closed)
@@ -198,6 +230,8 @@ impl Engine for Fjall {
     }
 
     fn commit(&mut self, rows: &mut dyn Iterator<Item = Row<'_>>, durable: bool) -> Result<()> {
+        let limited = self.opened()?.limit_memtables(self.budget.memtable_bytes());
+        limited.map_err(|error| self.failed(error))?;
         let Open {
             keyspaces,
             database,

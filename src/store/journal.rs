@@ -15,6 +15,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use xxhash_rust::xxh3::xxh3_64;
@@ -23,6 +24,8 @@ const START: u8 = 1;
 const ITEM: u8 = 2;
 const END: u8 = 3;
 const CLEAR: u8 = 4;
+/// A journal has 64 MiB or more, which is too much to hold at once under a small `memory-max` (bytes).
+const READ_BYTES: usize = 1 << 20;
 const MAGIC: &[u8] = b"FJL\x03";
 
 /// Cuts what is torn off the end of the newest journal; a copy of it stays beside the journal. `synced`: each commit was on the
@@ -34,14 +37,11 @@ pub(crate) fn cut_torn_end(directory: &Path, synced: bool) -> io::Result<()> {
     let Some(path) = newest(directory)? else {
         return Ok(());
     };
-    let bytes = std::fs::read(&path)?;
-    let whole = whole_bytes(&bytes);
-    let torn = &bytes[whole..];
-    // behind the last batch there are zeros for the next ones
-    let Some(last) = torn.iter().rposition(|byte| *byte != 0) else {
+    let (whole, torn) = torn_end(&File::open(&path)?)?;
+    let torn = torn.as_slice();
+    if torn.is_empty() {
         return Ok(());
-    };
-    let torn = &torn[..=last];
+    }
     if synced && has_whole(torn) {
         let path = path.display();
         return Err(io::Error::other(format!(
@@ -56,7 +56,7 @@ pub(crate) fn cut_torn_end(directory: &Path, synced: bool) -> io::Result<()> {
         drop(std::fs::remove_file(&copy));
     }
     let file = OpenOptions::new().write(true).open(&path)?;
-    file.set_len(whole as u64)?;
+    file.set_len(whole)?;
     file.sync_all()?;
     File::open(directory)?.sync_all()
 }
@@ -76,6 +76,41 @@ fn newest(directory: &Path) -> io::Result<Option<PathBuf>> {
         newest = newest.max(number.map(|number| (number, path)));
     }
     Ok(newest.map(|(_, path)| path))
+}
+
+/// Where the whole batches end, and what is written behind them.
+fn torn_end(journal: &File) -> io::Result<(u64, Vec<u8>)> {
+    let end = written_bytes(journal)?;
+    let (mut whole, mut rest) = (0, Vec::new());
+    loop {
+        let (known, offset) = (rest.len(), whole + rest.len() as u64);
+        // doubling keeps a large batch from being parsed over and over
+        let more = (end - offset).min(READ_BYTES.max(known) as u64) as usize;
+        if more == 0 {
+            return Ok((whole, rest));
+        }
+        rest.resize(known + more, 0);
+        journal.read_exact_at(&mut rest[known..], offset)?;
+        let batches = whole_bytes(&rest);
+        rest.drain(..batches);
+        whole += batches as u64;
+    }
+}
+
+/// The journal's length without the zeros that wait for the next batches.
+fn written_bytes(journal: &File) -> io::Result<u64> {
+    let mut end = journal.metadata()?.len();
+    let mut buffer = vec![0; READ_BYTES];
+    while end > 0 {
+        let start = end.saturating_sub(READ_BYTES as u64);
+        let part = &mut buffer[..(end - start) as usize];
+        journal.read_exact_at(part, start)?;
+        if let Some(last) = part.iter().rposition(|byte| *byte != 0) {
+            return Ok(start + last as u64 + 1);
+        }
+        end = start;
+    }
+    Ok(0)
 }
 
 /// Up to the end of the last batch before the first that is not whole.

@@ -11,6 +11,7 @@
 //! * What a start was given is what was committed: all of a commit or nothing.
 
 mod book;
+mod budget;
 mod calendar;
 mod engine;
 mod estate;
@@ -21,6 +22,7 @@ pub(crate) mod offline;
 mod peers;
 mod redb;
 mod redis;
+mod renamed;
 mod reserve;
 mod restore;
 mod rows;
@@ -50,6 +52,7 @@ use corqtt_session::Change;
 use corqtt_shards::Restored;
 
 use book::{Book, Group};
+use budget::Budget;
 use calendar::{ALIVE, BOOT, ORIGIN};
 pub(crate) use engine::forget_unwritten;
 use engine::{Engine, EngineError, Table};
@@ -60,9 +63,9 @@ use writer::{Handle, Parts, ToWriter, Writer};
 pub(crate) use writer::{StoreNumbers, Tell};
 
 use crate::numbers::{LASTING, Lasting};
+use crate::redis_client::Cause;
 use crate::settings::{RedisSettings, Settings, StorageSettings, StorageSync, StorageWay};
 pub(crate) use estate::estates;
-pub(crate) use redis::client as redis_client;
 
 /// Where an embedded store is while it is made.
 const NEW: &str = "NEW";
@@ -86,6 +89,8 @@ pub(crate) struct Location<'a> {
     storage: &'a StorageSettings,
     /// How redis is reached, and the name of this node.
     redis: Option<(&'a RedisSettings, &'a str)>,
+    /// All settings of the node; tests have none.
+    node: Option<&'a Settings>,
 }
 
 impl<'a> From<&'a Settings> for Location<'a> {
@@ -93,6 +98,7 @@ impl<'a> From<&'a Settings> for Location<'a> {
         Self {
             storage: &settings.storage,
             redis: Some((&settings.redis, &settings.node_name)),
+            node: Some(settings),
         }
     }
 }
@@ -103,6 +109,7 @@ impl<'a> From<&'a StorageSettings> for Location<'a> {
         Self {
             storage,
             redis: None,
+            node: None,
         }
     }
 }
@@ -121,17 +128,29 @@ impl Location<'_> {
         (self.storage.way != StorageWay::Redis).then_some(&*self.storage.path)
     }
 
+    fn budget(&self) -> Budget {
+        let memory_max = |node: &Settings| crate::memory::limit(node.limits.memory_bytes);
+        Budget::of(self.node.map_or(0, memory_max))
+    }
+
     /// Connects or opens; `writes`: makes an embedded one where there is none.
     fn engine(&self, writes: bool, care: Care) -> anyhow::Result<Box<dyn Engine>> {
         match (self.storage.way, self.redis) {
             (StorageWay::Redis, Some((settings, node))) => {
-                let opened = redis::Redis::open(settings, node);
-                let opened = opened.with_context(|| {
-                    format!(
-                        "{} cannot be used as a store; start it, see --redis, --redis-user and --redis-pass, or name another --storage-way",
-                        self.place()
-                    )
+                let opened = redis::Redis::open_own(settings, node, writes, care.budget);
+                let opened = opened.map_err(|error| {
+                    let advice = match error.cause {
+                        Cause::Network | Cause::Login => "; start it, see --redis, --redis-user, --redis-pass and redis.tls, or name another --storage-way",
+                        _ => "",
+                    };
+                    anyhow::anyhow!("{} cannot be used as a store: {error}{advice}", self.place())
                 })?;
+                if care.serves {
+                    opened.allow_overdraft();
+                    if let Some(node) = self.node {
+                        renamed::warn_of_redis_stores(node, &self.place(), &opened.others_if_new());
+                    }
+                }
                 Ok(Box::new(opened))
             }
             (way, _) => {
@@ -150,20 +169,25 @@ impl Location<'_> {
     }
 }
 
-/// What is known of an embedded store, and wanted, before it is opened.
+/// What is known of a store, and wanted, before it is opened.
 #[derive(Clone, Copy, Debug, Default)]
 struct Care {
     /// Each commit was on the disk before the next one was written.
     synced: bool,
     /// All of it is looked at for damage.
     checks: bool,
+    /// A broker opens it, not an offline tool.
+    serves: bool,
+    budget: Budget,
 }
 
 fn open_engine(way: StorageWay, path: &Path, care: Care) -> anyhow::Result<Box<dyn Engine>> {
     let opened: Result<Box<dyn Engine>, EngineError> = match way {
-        StorageWay::Redb => redb::Redb::open(path, care.checks).map(|engine| Box::new(engine) as _),
+        StorageWay::Redb => {
+            redb::Redb::open(path, care.checks, care.budget).map(|engine| Box::new(engine) as _)
+        }
         StorageWay::Fjall => {
-            fjall::Fjall::open(path, care.synced).map(|engine| Box::new(engine) as _)
+            fjall::Fjall::open(path, care.synced, care.budget).map(|engine| Box::new(engine) as _)
         }
         StorageWay::Memory | StorageWay::Redis => {
             bail!("storage-way {way} has no embedded store: name redb or fjall")
@@ -191,15 +215,9 @@ fn exists(way: StorageWay, path: &Path) -> bool {
     name(way).is_some_and(|name| path.join(name).exists())
 }
 
-/// A store that is not there because its name comes from the machine's, and that has changed: another one beside it.
-fn of_another_name(way: StorageWay, path: &Path) -> Option<PathBuf> {
-    let parent = path
-        .parent()
-        .filter(|parent| *parent == Path::new("data"))?;
-    let beside = std::fs::read_dir(parent).ok()?.flatten();
-    beside
-        .map(|entry| entry.path())
-        .find(|other| other != path && exists(way, other))
+/// Whether there is an embedded store of any kind.
+fn is_store(path: &Path) -> bool {
+    exists(StorageWay::Redb, path) || exists(StorageWay::Fjall, path)
 }
 
 /// Makes an empty store. It gets its name when it is whole: one that a crash left half made could not be opened.
@@ -312,11 +330,6 @@ fn lock(way: StorageWay, path: &Path) -> anyhow::Result<Lock> {
             log::warn!(path:% = path.display(), way:% = way, other:% = other; "a new store begins beside one of another storage-way, which is not read; corqtt store dump and load move one to the other");
         }
     }
-    if !exists(way, path)
-        && let Some(other) = of_another_name(way, path)
-    {
-        log::warn!(path:% = path.display(), other:% = other.display(); "a new store begins, and there is one of another node name, which is not read; --node-name names the one to go on with");
-    }
     Ok(lock)
 }
 
@@ -366,6 +379,9 @@ pub(crate) fn open<'a>(
 ) -> anyhow::Result<Option<Opened>> {
     let location = location.into();
     let settings = location.storage;
+    if let Some(node) = location.node {
+        renamed::warn_of_directories(node, name(settings.way).map(|_| is_store as _));
+    }
     if settings.way == StorageWay::Memory {
         return Ok(None);
     }
@@ -383,6 +399,8 @@ pub(crate) fn open<'a>(
     let care = Care {
         synced: former.synced,
         checks: false,
+        serves: true,
+        budget: location.budget(),
     };
     let mut engine = location.engine(true, care)?;
     check_format(&*engine, &location)?;

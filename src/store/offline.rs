@@ -93,6 +93,8 @@ pub(crate) fn run(
     let care = Care {
         synced: lock.as_ref().is_some_and(|lock| lock.former.synced),
         checks: matches!(command, StoreCommand::Check | StoreCommand::Dump),
+        serves: false,
+        budget: location.budget(),
     };
     let mut engine = location.engine(loads, care)?;
     check_format(&*engine, &location)?;

@@ -18,10 +18,9 @@ use redb::{
 
 use rustix::fs::{Advice, fadvise};
 
+use super::budget::Budget;
 use super::engine::{Each, Engine, EngineError, Result, Row, Table, Walk, forget_unwritten, probe};
 
-/// Pages that are kept in memory (bytes). Values are read once, at a start.
-const CACHE_BYTES: usize = 64 << 20;
 /// What the kernel is asked to read at once (bytes): of more than a disk's `read_ahead_kb` it may leave out the rest.
 const READ_AHEAD_BYTES: NonZeroU64 = NonZeroU64::new(128 << 10).expect("not zero");
 
@@ -46,6 +45,7 @@ pub(crate) struct Redb {
     serves: bool,
     /// All pages are looked at when it is opened.
     checks: bool,
+    budget: Budget,
 }
 
 const fn definition(table: Table) -> TableDefinition<'static, &'static [u8], &'static [u8]> {
@@ -116,7 +116,7 @@ fn scan(table: &ReadTable, from: &[u8], each: Each<'_>) -> Result<()> {
 }
 
 impl Redb {
-    pub(crate) fn open(directory: &Path, checks: bool) -> Result<Self> {
+    pub(crate) fn open(directory: &Path, checks: bool, budget: Budget) -> Result<Self> {
         let mut redb = Self {
             directory: directory.to_owned(),
             reader: OnceCell::new(),
@@ -124,6 +124,7 @@ impl Redb {
             used_bytes: 0,
             serves: false,
             checks,
+            budget,
         };
         redb.open_database()?;
         Ok(redb)
@@ -142,7 +143,7 @@ impl Redb {
         }
         read_ahead(&path);
         let database = Builder::new()
-            .set_cache_size(CACHE_BYTES)
+            .set_cache_size(self.budget.cache_bytes())
             .set_check_integrity_on_open(self.checks)
             .create(path)?;
         let _pinned = (!self.serves).then(|| database.begin_read()).transpose()?;

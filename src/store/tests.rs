@@ -112,6 +112,8 @@ impl Server {
             database: 3,
             prefix: "test".to_owned(),
             replicas: 0,
+            sentinel: None,
+            tls: None,
         }
     }
 
@@ -358,6 +360,7 @@ fn a_broker_that_cannot_use_a_redis_does_not_end_the_one_that_does() {
     let location = Location {
         storage: &storage,
         redis: Some((&settings, "node")),
+        node: None,
     };
     let opened = open(location, 0).expect("it opens");
     let mut first = opened.expect("a store");

@@ -24,7 +24,7 @@ use corqtt_port::lane::{Receiver, Sender};
 use corqtt_port::store::{Answer, Batch, Store, Token};
 use corqtt_topics::ShardId;
 
-use super::book::{Book, Group, only_takes_away, read_for};
+use super::book::{Book, Group, only_takes_away, read_for, scanned_for};
 use super::calendar::{ALIVE, ALIVE_WALL};
 use super::engine::{Engine, EngineError, Result, Table};
 use super::lock::{Lock, PULSE};
@@ -56,7 +56,7 @@ const HELD_OPS_MAX: usize = 100_000;
 
 /// An engine that can't be reached is tried again after this, then twice as long, and so on.
 const AWAY_RETRY: Duration = Duration::from_millis(100);
-const AWAY_RETRY_MAX: Duration = Duration::from_secs(5);
+const AWAY_RETRY_MAX: Duration = Duration::from_secs(1);
 /// How long clients wait for it before what would have to be kept is refused.
 const AWAY_PATIENCE: Duration = Duration::from_secs(10);
 
@@ -116,6 +116,8 @@ pub(crate) struct StoreNumbers {
     pub(crate) used_bytes: AtomicU64,
     /// 1 while there is no room.
     pub(crate) full: AtomicU64,
+    /// 1 while the engine cannot be reached.
+    pub(crate) unreachable: AtomicU64,
     /// What had expired when the process began.
     pub(crate) expired_sessions: AtomicU64,
     pub(crate) expired_messages: AtomicU64,
@@ -133,6 +135,17 @@ fn operations(batches: &[Waiting]) -> usize {
 }
 
 impl StoreNumbers {
+    /// The store's state, as `/readyz` names it.
+    pub(crate) fn state(&self) -> &'static str {
+        if self.unreachable.load(Ordering::Relaxed) > 0 {
+            "unreachable"
+        } else if self.full.load(Ordering::Relaxed) > 0 {
+            "full"
+        } else {
+            "ok"
+        }
+    }
+
     fn committed(&self, batches: &[Waiting], group: &Group, took: Duration) {
         let ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         let bounds = Histogram::BOUNDS_NS.iter();
@@ -280,6 +293,9 @@ impl Writer {
     /// would be kept.
     pub(crate) fn run(mut self) {
         self.engine.serve();
+        if self.engine.is_overdrawn() {
+            self.disk_is_full("Redis is at its maxmemory");
+        }
         let mut messages = Vec::new();
         loop {
             self.pulse();
@@ -469,6 +485,8 @@ impl Writer {
         let ops = || batches.iter().flat_map(|waiting| waiting.batch.ops.iter());
         self.engine
             .fetch(ops().filter_map(read_for).flatten().collect())?;
+        self.engine
+            .fetch_prefixes(ops().filter_map(scanned_for).flatten().collect())?;
         let mut group = Group::default();
         let mut edit = self.book.edit(&*self.engine, &mut group);
         for op in ops() {
@@ -733,7 +751,7 @@ impl Writer {
     /// more.
     fn has_reserve(&self) -> bool {
         let Some(reserve) = &self.reserve else {
-            return true;
+            return !self.engine.is_overdrawn();
         };
         if reserve.take(self.beside_bytes) {
             return true;
@@ -858,6 +876,10 @@ impl Writer {
     }
 
     fn tell_full(&mut self) {
+        let is_away = self.away.is_some();
+        self.numbers
+            .unreachable
+            .store(is_away.into(), Ordering::Relaxed);
         let is_gone = |away: &Away| away.since.elapsed() >= AWAY_PATIENCE;
         let is_full = self.full.as_ref().is_some_and(|full| !full.has_own_room)
             || self.looks_above.is_some()

@@ -148,11 +148,7 @@ fn limits(from: &LimitSettings, cluster: Option<&ClusterSettings>, descriptors: 
         subscriptions_max: from.subscriptions.map_or(0, size),
         retained_messages_max: from.retained_messages.unwrap_or(0),
         retained_bytes_max: from.retained_bytes.unwrap_or(0),
-        memory_bytes_max: match from.memory_bytes {
-            Limit::Derived => memory::available() / 2,
-            Limit::None => 0,
-            Limit::Max(maximum) => maximum,
-        },
+        memory_bytes_max: memory::limit(from.memory_bytes),
         topic_levels_max: from.topic_levels.map_or(0, usize::from),
         will_row_bytes_max: cluster.map_or(0, |cluster| size(cluster.will_row_bytes_max)),
         fence_timeout: cluster.map_or(Duration::ZERO, |cluster| cluster.fence_timeout),

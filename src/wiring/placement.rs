@@ -40,21 +40,26 @@ pub(super) fn placement(settings: &Settings) -> anyhow::Result<(u8, Vec<usize>)>
                 .map(|shard| cpus[shard % cpus.len()])
                 .collect()
         }
-        None if available <= 2 => {
-            log::info!(cpus = available, shards = shards; "shards are not pinned on one or two CPUs; --cpus=LIST pins them");
-            Vec::new()
-        }
-        None => {
-            let allowed = allowed_cpus()?;
-            if allowed.len() < usize::from(shards) {
-                log::info!(cpus = allowed.len(), shards = shards; "more shards than CPUs: shards are not pinned");
-                Vec::new()
-            } else {
-                allowed.into_iter().take(usize::from(shards)).collect()
-            }
-        }
+        None => default_cpus(shards, available, allowed_cpus()?),
     };
     Ok((shards, cpus))
+}
+
+/// The CPUs to pin shards to when `--cpus` is not named. `allowed` is the affinity mask; a quota can make `available` less.
+fn default_cpus(shards: u8, available: usize, mut allowed: Vec<usize>) -> Vec<usize> {
+    let reason = if available <= 2 {
+        "shards are not pinned on one or two CPUs; --cpus=LIST pins them"
+    } else if available < allowed.len() {
+        // other containers share the mask, and all would take its first CPUs
+        "shards are not pinned under a CPU quota; --cpus=LIST pins them"
+    } else if allowed.len() < usize::from(shards) {
+        "more shards than CPUs: shards are not pinned"
+    } else {
+        allowed.truncate(usize::from(shards));
+        return allowed;
+    };
+    log::info!(cpus = available, shards = shards; "{reason}");
+    Vec::new()
 }
 
 fn allowed_cpus() -> anyhow::Result<Vec<usize>> {
@@ -120,5 +125,17 @@ pub(super) fn runtime(settings: &Settings, shards: u8) -> anyhow::Result<Runtime
                 Runtime::Epoll
             }
         }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shards_are_pinned_only_when_the_affinity_mask_is_the_limit() {
+        assert!(default_cpus(4, 4, (0..64).collect()).is_empty());
+        assert_eq!(default_cpus(3, 4, vec![8, 9, 12, 13]), [8, 9, 12]);
+        assert!(default_cpus(5, 4, vec![8, 9, 12, 13]).is_empty());
     }
 }

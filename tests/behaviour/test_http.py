@@ -220,7 +220,7 @@ def test_health_checks_answer_and_the_drain_is_told(spawn):
     """During the drain HTTP goes on: it is what tells a load balancer to send clients elsewhere."""
     own = spawn(shards=2)
     assert ask(own, "/healthz").json == {"status": "ok"}
-    assert ask(own, "/readyz").json == {"status": "ready"}
+    assert ask(own, "/readyz").json in ({"status": "ready"}, {"status": "ready", "store": "ok"})
     # a client that neither reads nor closes holds the drain up
     stubborn = Wire(own, V5)
     stubborn.connect()

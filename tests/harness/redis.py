@@ -22,9 +22,10 @@ def store_flags(way, path, redis=None, name="c01"):
 
 class Redis:
     """Up when the constructor returns. Its data outlives `kill`, and `start` reads them again. It asks for no password:
-    another `host` than loopback is for `harness.namespaces`."""
+    another `host` than loopback is for `harness.namespaces`. `options` are more words for redis-server."""
 
-    def __init__(self, host=LOOPBACK):
+    def __init__(self, host=LOOPBACK, options=()):
+        self.options = options
         if shutil.which("redis-server") is None:
             raise RuntimeError("redis-server is not installed; the Debian package is redis-server")
         self._directory = tempfile.TemporaryDirectory(prefix="corqtt-redis-")
@@ -43,13 +44,17 @@ class Redis:
     def address(self):
         return f"{self.host}:{self.port}"
 
+    def arguments(self):
+        return [
+            "redis-server",
+            *("--bind", self.host, "--protected-mode", "no", "--port", str(self.port), "--dir", self._directory.name),
+            *("--appendonly", "yes", "--appendfsync", "always", "--save", "", "--daemonize", "no"),
+            *self.options,
+        ]
+
     def start(self):
         self.process = subprocess.Popen(
-            [
-                "redis-server",
-                *("--bind", self.host, "--protected-mode", "no", "--port", str(self.port), "--dir", self._directory.name),
-                *("--appendonly", "yes", "--appendfsync", "always", "--save", "", "--daemonize", "no"),
-            ],
+            self.arguments(),
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=subprocess.DEVNULL,

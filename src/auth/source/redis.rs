@@ -1,29 +1,22 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Users and rules in Redis, in comqtt's layout. All lookups share one pipelined connection.
 
-use std::cell::RefCell;
 use std::sync::Arc;
 
 use corqtt_topics::acl::{Matching, Rules};
-use redis::aio::MultiplexedConnection;
-use redis::{AsyncConnectionConfig, Client, Cmd, FromRedisValue, cmd};
+use redis::{Cmd, FromRedisValue, cmd};
 use serde_json::Value;
-use tokio::sync::OnceCell;
 
 use super::{
     Account, Accounts, Failure, Forbidden, Logins, Lookup, Source, read_matching, rule_of_bytes,
 };
 use crate::auth::password::Scheme;
+use crate::redis_client::{Connector, Multiplexed};
 use crate::settings::side_file::Block;
-use crate::settings::{RedisSettings, Secret};
-use crate::store;
-
-/// One attempt to connect, whose outcome all lookups share.
-type Link = Arc<OnceCell<Result<MultiplexedConnection, Failure>>>;
+use crate::settings::{Address, RedisSettings, RedisTlsSettings, Secret, SentinelSettings};
 
 pub(in crate::auth) struct Redis {
-    client: Client,
-    link: RefCell<Link>,
+    connection: Multiplexed,
     auth_prefix: String,
     acl_prefix: String,
     scheme: Scheme,
@@ -43,10 +36,13 @@ impl Redis {
             database: options.take("db").number(0..=u16::MAX).unwrap_or(0),
             prefix: String::new(),
             replicas: 0,
+            sentinel: read_sentinel(&mut options.take("sentinel").block()),
+            tls: read_tls(&mut options.take("tls").block()),
         };
-        let client = store::redis_client(&settings);
-        let client = client
-            .inspect_err(|_| address.refuse("expected HOST:PORT, redis://... or rediss://..."));
+        let connector = Connector::new(&settings).inspect_err(|error| match settings.tls {
+            Some(_) => options.refuse(error),
+            None => address.refuse(error),
+        });
         let mut prefix =
             |key, default: &str| root.take(key).text().unwrap_or_else(|| default.to_owned());
         Some(Self {
@@ -54,65 +50,48 @@ impl Redis {
             acl_prefix: prefix("acl-prefix", "comqtt:acl"),
             scheme: Scheme::read(root, Scheme::Plain),
             matching: read_matching(root),
-            link: RefCell::default(),
-            client: client.ok()?,
+            connection: Multiplexed::new(connector.ok()?),
         })
     }
 
     async fn query<T: FromRedisValue>(&self, command: &Cmd) -> Result<T, Failure> {
-        // Redis may have closed the connection while it was idle
-        let mut may_retry = self.link.borrow().initialized();
-        loop {
-            let mut attempt = Attempt {
-                current: &self.link,
-                link: self.link.borrow().clone(),
-                is_answered: false,
-            };
-            // the handshake is large and rare, so it is not part of every lookup's future
-            let connection = attempt.link.get_or_init(|| Box::pin(self.connect())).await;
-            match command.query_async(&mut connection.clone()?).await {
-                Ok(value) => {
-                    attempt.is_answered = true;
-                    return Ok(value);
-                }
-                Err(error) if may_retry && error.is_unrecoverable_error() => may_retry = false,
-                Err(error) => return Err(Failure::of(&error)),
-            }
-        }
-    }
-
-    async fn connect(&self) -> Result<MultiplexedConnection, Failure> {
-        // the caller has the timeout
-        let config = AsyncConnectionConfig::new()
-            .set_connection_timeout(None)
-            .set_response_timeout(None)
-            .set_pipeline_buffer_size(1024);
-        let connection = self
-            .client
-            .get_multiplexed_async_connection_with_config(&config)
-            .await;
-        connection.map_err(|error| Failure::of(&error))
+        let answer = self.connection.query(command).await;
+        answer.map_err(|error| Failure::of(&error))
     }
 }
 
-/// A command on a connection. If it fails or is dropped at its timeout, the next lookup connects anew.
-struct Attempt<'a> {
-    current: &'a RefCell<Link>,
-    link: Link,
-    is_answered: bool,
+fn read_sentinel(block: &mut Block<'_>) -> Option<SentinelSettings> {
+    let master_name = block.take("master-name").text();
+    let items = block.take("addrs").items();
+    let addresses = items
+        .iter()
+        .filter_map(|item| item.parse("HOST:PORT", Address::read));
+    let addresses = addresses.collect();
+    let username = block.take("username").text();
+    let password = block.take("password").secret();
+    if master_name.is_some() == items.is_empty() {
+        block.refuse("master-name and addrs must be named together");
+    }
+    Some(SentinelSettings {
+        master_name: master_name?,
+        addresses,
+        username,
+        password,
+    })
 }
 
-impl Drop for Attempt<'_> {
-    fn drop(&mut self) {
-        if !self.is_answered && Arc::ptr_eq(&self.current.borrow(), &self.link) {
-            self.current.take();
-        }
-    }
+fn read_tls(block: &mut Block<'_>) -> Option<RedisTlsSettings> {
+    let files = RedisTlsSettings {
+        ca_cert: block.take("ca-cert").path(),
+        client_cert: block.take("client-cert").path(),
+        client_key: block.take("client-key").path(),
+    };
+    files.if_used(block.take("enable").bool().unwrap_or(false))
 }
 
 impl Source for Redis {
     fn place(&self) -> String {
-        format!("Redis at {}", self.client.get_connection_info().addr())
+        format!("Redis at {}", self.connection.place())
     }
 
     fn is_remote(&self) -> bool {

@@ -55,7 +55,11 @@ async fn ready(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failu
     sources.queries.snapshot().await?;
     let status = sources.cluster.as_ref().map(Proposer::status);
     let place = status.as_ref().map(place).transpose()?;
-    Ok(Json(place.unwrap_or_else(|| json!({"status": "ready"}))))
+    let mut body = place.unwrap_or_else(|| json!({"status": "ready"}));
+    if let Some(store) = &sources.store {
+        body["store"] = store.state().into();
+    }
+    Ok(Json(body))
 }
 
 /// Why clients have to wait for this node's cluster.

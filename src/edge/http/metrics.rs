@@ -263,6 +263,7 @@ fn of_store(page: &mut Page, store: &StoreNumbers, gathered: u64) {
         ("corqtt_store_expired_messages_total", Counter, "messages in queues that had expired then", &store.expired_messages),
         ("corqtt_store_expired_retained_total", Counter, "retained messages that had expired then", &store.expired_retained),
         ("corqtt_store_full", Gauge, "1 while there is no room for more", &store.full),
+        ("corqtt_store_unreachable", Gauge, "1 while the store cannot be reached", &store.unreachable),
     ];
     for (name, kind, help, value) in rows {
         page.family(name, kind, help);

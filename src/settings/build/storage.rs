@@ -8,7 +8,10 @@ use crate::settings::choices::StorageWay;
 use crate::settings::layers::Values;
 use crate::settings::parts::Part;
 use crate::settings::value::Secret;
-use crate::settings::{Missing, Notice, RedisSettings, StorageSettings, StorageSync};
+use crate::settings::{
+    Missing, Notice, Problem, RedisSettings, RedisTlsSettings, SentinelSettings, StorageSettings,
+    StorageSync,
+};
 
 impl Builder<'_> {
     pub(super) fn storage(
@@ -23,10 +26,20 @@ impl Builder<'_> {
             StorageWay::Fjall => Some(Part::Fjall),
             StorageWay::Redis => Some(Part::Redis),
         };
+        let has_sentinels = !values.addresses("redis.sentinel.addrs").is_empty();
+        let sentinels = || {
+            values
+                .named("redis.sentinel.addrs")
+                .filter(|_| has_sentinels)
+        };
+        if has_sentinels != values.text("redis.sentinel.master-name").is_some() {
+            let text = "redis.sentinel.master-name and redis.sentinel.addrs must be named together";
+            self.problems.push(Problem::new(text.to_owned(), false));
+        }
         let mut way = StorageWay::nth(values.choice("storage-way").unwrap_or_default());
         if values.named("storage-way").is_some() {
             // if it is missing, that was told with the other parts
-        } else if let Some(named) = values.named("redis.options.addr") {
+        } else if let Some(named) = values.named("redis.options.addr").or_else(sentinels) {
             way = StorageWay::Redis;
             if self.parts.has(Part::Redis) {
                 let origin = &named.origin;
@@ -100,7 +113,20 @@ impl Builder<'_> {
 }
 
 pub(super) fn redis(values: &Values) -> RedisSettings {
+    let master_name = values.text("redis.sentinel.master-name");
+    let tls = RedisTlsSettings {
+        ca_cert: values.path("redis.tls.ca-cert"),
+        client_cert: values.path("redis.tls.client-cert"),
+        client_key: values.path("redis.tls.client-key"),
+    };
     RedisSettings {
+        sentinel: master_name.map(|master_name| SentinelSettings {
+            master_name,
+            addresses: values.addresses("redis.sentinel.addrs"),
+            username: values.text("redis.sentinel.username"),
+            password: values.text("redis.sentinel.password").map(Secret::new),
+        }),
+        tls: tls.if_used(values.bool("redis.tls.enable")),
         address: Secret::new(values.text("redis.options.addr").unwrap_or_default()),
         username: values.text("redis.options.username"),
         password: values.text("redis.options.password").map(Secret::new),

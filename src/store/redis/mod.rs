@@ -1,0 +1,703 @@
+// SPDX-License-Identifier: Apache-2.0
+//! redis: a hash per table, and beside it a sorted set of its keys, since a hash has no order.
+//!
+//! ```text
+//!   <prefix>:<node>:writer        start, commit, bytes, heir   who writes, and how far that one came
+//!   <prefix>:<node>:<table>       key -> value
+//!   <prefix>:<node>:<table>:keys  every key, with score 0
+//! ```
+//!
+//! * A commit is one script: all of it or nothing. It is refused for a writer of a lower epoch (`start`), so that a
+//!   process which was taken for dead changes nothing any more. A number that is not above the last one is a repeat: a
+//!   commit whose answer was lost is sent again, and what an old connection brings late changes nothing.
+//! * Where redis has a lower number than it had answered it has lost commits: it came back with an older file, or a
+//!   replica that lagged took over. The last ones are still here, and are sent again.
+//! * What "kept" means beyond that is up to redis: `appendonly` and `appendfsync`.
+
+mod link;
+mod pages;
+mod scripts;
+mod survey;
+
+use std::cell::{Cell, RefCell};
+use std::collections::{HashMap, VecDeque};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use redis::cmd;
+
+use link::Link;
+use pages::{Entry, Page, PageCache};
+use scripts::{BEGIN_EPOCH, COMMIT, PAGE, RANGES, ROOM, TOUCH};
+use survey::Durability;
+pub(super) use survey::OtherStore;
+
+use super::budget::Budget;
+use super::engine::{Each, Engine, EngineError, Result, Row, Table, within};
+use super::reserve::RESERVE_BYTES;
+use crate::redis_client::{Cause, Connector, Error};
+use crate::settings::RedisSettings;
+
+/// How long a start waits for a failover to end, and how often it looks.
+const START_PATIENCE: Duration = Duration::from_secs(15);
+const START_RETRY: Duration = Duration::from_millis(250);
+/// How long replicas may take to confirm a commit (ms).
+const REPLICAS_TIMEOUT_MS: u64 = 5_000;
+/// Rows of one page of a scan at most.
+const PAGE_ROWS: usize = 4096;
+/// The same for the first page while clients are served: most scans want the few rows of one client.
+const FIRST_PAGE_ROWS: usize = 16;
+/// Prefixes of one round trip, and rows that it brings of each at most.
+const PREFIXES_MAX: usize = 4096;
+const PREFIX_ROWS: usize = 64;
+/// A page ends with the row that brings it to so many bytes.
+const PAGE_BYTES: usize = 1 << 20;
+/// An argument of a commit ends with the row that brings it to so many bytes: redis takes 512 MiB for one.
+const PART_BYTES: usize = 64 << 20;
+
+/// What was read for the next commit, by table and key or prefix.
+type Fetched<T> = RefCell<HashMap<(Table, Vec<u8>), T>>;
+
+/// Commits that were answered.
+#[derive(Default)]
+struct Recent {
+    /// The number of each, and its rows as they were sent; ascending.
+    commits: VecDeque<(u64, Vec<Vec<u8>>)>,
+    bytes: usize,
+    /// The last one that is not among them any more.
+    forgotten: u64,
+}
+
+impl Recent {
+    fn push(&mut self, number: u64, parts: Vec<Vec<u8>>, bytes_max: usize) {
+        let bytes = |parts: &[Vec<u8>]| -> usize {
+            let parts = parts.iter().map(|part| size_of_val(part) + part.capacity());
+            size_of::<(u64, Vec<Vec<u8>>)>() + parts.sum::<usize>()
+        };
+        self.bytes += bytes(&parts);
+        self.commits.push_back((number, parts));
+        while self.bytes > bytes_max
+            && let Some((number, parts)) = self.commits.pop_front()
+        {
+            self.bytes -= bytes(&parts);
+            self.forgotten = number;
+        }
+    }
+}
+
+pub(crate) struct Redis {
+    link: Link,
+    /// Where it is, without what is secret.
+    place: String,
+    prefix: String,
+    /// All of this node's keys begin so.
+    base: String,
+    /// The writer's key, then hash and keys of each table.
+    keys: Vec<String>,
+    /// What the log was told last.
+    durability: Option<Durability>,
+    budget: Budget,
+    /// The epoch of this writer; 0: it only reads.
+    start: u64,
+    /// Commits that were answered, or refused.
+    commits: u64,
+    /// The number of the last one that was answered.
+    answered: u64,
+    recent: Recent,
+    /// What was read for the last one may have been without what redis had lost.
+    is_misled: Cell<bool>,
+    /// Set while Redis is full: the size of all rows up to which commits exceed `maxmemory` (bytes). Like the reserve of an
+    /// embedded store, this lets clients connect and empty their queues.
+    overdraft: Cell<Option<u64>>,
+    used_bytes: Cell<u64>,
+    fetched: Fetched<Option<Vec<u8>>>,
+    fetched_prefixes: Fetched<Arc<[Entry]>>,
+    /// Only until clients are served.
+    pages: RefCell<Option<PageCache>>,
+    /// So many replicas have a commit before clients are told.
+    replicas: u8,
+    /// They are: what a start does it does again.
+    serves: bool,
+    /// It is another node's.
+    is_heir: bool,
+}
+
+impl From<Error> for EngineError {
+    fn from(error: Error) -> Self {
+        match error.cause {
+            Cause::Full => Self::Full(error.to_string()),
+            Cause::Data => Self::Broken(error.to_string()),
+            _ => Self::Away(error.to_string()),
+        }
+    }
+}
+
+/// Where a redis of these settings is, for people.
+pub(crate) fn place(settings: &RedisSettings) -> String {
+    Connector::new(settings).map_or_else(
+        |_| "redis".to_owned(),
+        |to| format!("redis at {}, database {}", to.place(), to.database()),
+    )
+}
+
+impl Redis {
+    /// Connects to the store of that node, to read.
+    pub(crate) fn open(settings: &RedisSettings, node: &str) -> Result<Self> {
+        let mut redis = Self::new(settings, node)?;
+        redis.link.connect()?;
+        redis.read_used_bytes()?;
+        Ok(redis)
+    }
+
+    /// Connects to this node's own store, to read all of it. Waits for a Redis that is loading or failing over.
+    pub(crate) fn open_own(
+        settings: &RedisSettings,
+        node: &str,
+        writes: bool,
+        budget: Budget,
+    ) -> std::result::Result<Self, Error> {
+        let mut redis = Self::new(settings, node)?;
+        redis.budget = budget;
+        redis.pages = RefCell::new(Some(PageCache::new(budget.cache_bytes())));
+        if writes {
+            redis.link.require_master();
+        }
+        log::info!(place = redis.place; "connecting to redis service");
+        let mut deadline = Instant::now() + START_PATIENCE;
+        let mut told = None;
+        while let Err(error) = redis.link.connect() {
+            match error.cause {
+                Cause::Loading => deadline = Instant::now() + START_PATIENCE,
+                Cause::Replica | Cause::Busy | Cause::Ask(_) if Instant::now() < deadline => {}
+                _ => return Err(error),
+            }
+            if told.as_ref() != Some(&error.cause) {
+                log::warn!(place = redis.place, error:% = error; "waiting for redis");
+                told = Some(error.cause);
+            }
+            std::thread::sleep(START_RETRY);
+        }
+        log::info!(place = redis.place; "connected to redis service");
+        if writes && redis.replicas > 0 {
+            // a denied WAIT would stall every acknowledgement
+            let mut wait = cmd("WAIT");
+            redis.link.ask(|link| wait.arg(0).arg(1).exec(link))?;
+        }
+        redis.read_used_bytes()?;
+        redis.warn_of_settings();
+        Ok(redis)
+    }
+
+    fn new(settings: &RedisSettings, node: &str) -> std::result::Result<Self, Error> {
+        let base = format!("{}:{node}", settings.prefix);
+        let mut keys = vec![format!("{base}:writer")];
+        for table in Table::ALL.map(Table::name) {
+            keys.extend([format!("{base}:{table}"), format!("{base}:{table}:keys")]);
+        }
+        Ok(Self {
+            link: Link::new(settings, [keys[0].clone(), keys[1].clone()])?,
+            place: place(settings),
+            prefix: settings.prefix.clone(),
+            base,
+            keys,
+            durability: None,
+            budget: Budget::default(),
+            start: 0,
+            commits: 0,
+            answered: 0,
+            recent: Recent::default(),
+            is_misled: Cell::new(false),
+            overdraft: Cell::new(None),
+            used_bytes: Cell::new(0),
+            fetched: RefCell::default(),
+            fetched_prefixes: RefCell::default(),
+            pages: RefCell::new(None),
+            replicas: settings.replicas,
+            serves: false,
+            is_heir: false,
+        })
+    }
+
+    fn read_used_bytes(&self) -> std::result::Result<(), Error> {
+        let mut get = cmd("HGET");
+        get.arg(self.writer()).arg("bytes");
+        let bytes: Option<u64> = self.link.ask(|link| get.query(link))?;
+        self.used_bytes.set(bytes.unwrap_or(0));
+        Ok(())
+    }
+
+    /// Lets a broker's start write although Redis is full, or fills up meanwhile.
+    pub(crate) fn allow_overdraft(&self) {
+        if self.overdraft.get().is_none() {
+            let ceiling = self.used_bytes.get() + RESERVE_BYTES;
+            self.overdraft.set(Some(ceiling));
+        }
+    }
+
+    /// The stores of other node names, if this node has none yet.
+    pub(super) fn others_if_new(&self) -> Vec<OtherStore> {
+        if self.used_bytes.get() > 0 {
+            return Vec::new();
+        }
+        let mut others = survey::other_stores(&self.link, &self.prefix, &self.place);
+        others.retain(|other| format!("{}:{}", self.prefix, other.node) != self.base);
+        others
+    }
+
+    /// Takes it over from a node that is taken for dead.
+    pub(crate) fn inherit(&mut self) -> Result<()> {
+        self.is_heir = true;
+        self.begin_epoch()
+    }
+
+    fn begin_epoch(&mut self) -> Result<()> {
+        self.link.require_master();
+        // the previous writer may have changed anything until now
+        self.forget_reads(Table::ALL);
+        self.start = self.link.run(&BEGIN_EPOCH, &self.keys[..1], self.is_heir)?;
+        Ok(())
+    }
+
+    /// Drops what was read for a commit, and the cached pages of tables that change.
+    fn forget_reads(&mut self, tables: impl IntoIterator<Item = Table>) {
+        self.fetched.get_mut().clear();
+        self.fetched_prefixes.get_mut().clear();
+        if let Some(pages) = self.pages.get_mut() {
+            tables.into_iter().for_each(|table| pages.forget(table));
+        }
+    }
+
+    /// Why this writer's epoch is over.
+    fn fenced(&self) -> Result<EngineError> {
+        let writer = self.writer();
+        let heir: Option<bool> =
+            self.ask(|link| cmd("HGET").arg(writer).arg("heir").query(link))?;
+        if heir == Some(true) {
+            return Ok(EngineError::Inherited);
+        }
+        Ok(EngineError::Broken(format!(
+            "another process has taken over {}* in {}; give each node its own --node-name or redis.prefix",
+            self.base, self.place
+        )))
+    }
+
+    /// Logs dangerous settings of Redis when they are new: another master may have others.
+    fn warn_of_settings(&mut self) {
+        let durability = Durability::of(&self.link);
+        if self.link.is_connected() && self.durability.as_ref() != Some(&durability) {
+            durability.warn(&self.place);
+            self.durability = Some(durability);
+        }
+    }
+
+    /// Looks whether it still has what it had answered: with `appendfsync everysec` it may come back without, and so may a
+    /// replica take over. What it lacks it gets again.
+    fn look_for_loss(&self) -> Result<()> {
+        let (start, held) = self.position()?;
+        // the numbers of another writer say nothing, and the next commit is refused
+        if start > self.start || start == self.start && held >= self.answered {
+            return Ok(());
+        }
+        if start < self.start || held < self.recent.forgotten {
+            return Err(EngineError::Broken(format!(
+                "{} came back without what it had as {}*, or with an older copy than this process can complete; give it its file back, or start the broker again with what is there",
+                self.place, self.base
+            )));
+        }
+        let commits = &self.recent.commits;
+        let from = commits.partition_point(|(number, _)| *number <= held);
+        // what was read for the next one may have been without them
+        self.is_misled.set(true);
+        let mut last = held;
+        for (number, parts) in commits.range(from..) {
+            self.send(*number, last, true, parts)?;
+            last = *number;
+        }
+        log::warn!(place = self.place, commits = commits.len() - from; "redis had lost what it had taken last, and was given it again; set appendfsync always there, or redis.replicas, or it is gone when the broker ends with it");
+        Ok(())
+    }
+
+    /// Sends a commit behind the one with the number `after`. Answers what all rows take (bytes); `None`: another process writes
+    /// now.
+    fn send(
+        &self,
+        number: u64,
+        after: u64,
+        overdraws: bool,
+        parts: &[Vec<u8>],
+    ) -> Result<Option<u64>> {
+        let arguments = (self.start, number, after, overdraws, parts);
+        let bytes: Option<i64> = self.link.run(&COMMIT, &self.keys, arguments)?;
+        if bytes.is_some_and(|bytes| bytes < 0) {
+            // it is completed when it is reached again
+            self.link.disconnect();
+            return Err(EngineError::Away(format!(
+                "{} has lost what it had taken last",
+                self.place
+            )));
+        }
+        Ok(bytes.map(i64::unsigned_abs))
+    }
+
+    /// A replica that takes over has what was acknowledged only if it had it by then.
+    fn await_replicas(&self) -> Result<()> {
+        if self.replicas == 0 || !self.serves {
+            return Ok(());
+        }
+        let writer = self.writer();
+        let mut wait = ::redis::pipe();
+        wait.cmd("EVAL").arg(TOUCH).arg(1).arg(writer).ignore();
+        wait.cmd("WAIT").arg(self.replicas).arg(REPLICAS_TIMEOUT_MS);
+        match self.ask(|link| wait.query::<(u64,)>(link)) {
+            Ok((have,)) if have >= u64::from(self.replicas) => Ok(()),
+            Ok((have,)) => {
+                // the replicas may follow another master by now
+                self.link.disconnect();
+                Err(EngineError::Away(format!(
+                    "{have} replicas of {} have what was written, and redis.replicas is {}",
+                    self.place, self.replicas
+                )))
+            }
+            // the commit is there, whatever this says
+            Err(EngineError::Full(why)) => Err(EngineError::Away(why)),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// The epoch and the last commit that Redis has.
+    fn position(&self) -> Result<(u64, u64)> {
+        let mut look = cmd("HMGET");
+        look.arg(self.writer()).arg("start").arg("commit");
+        let (start, commit): (Option<u64>, Option<u64>) = self.ask(|link| look.query(link))?;
+        Ok((start.unwrap_or(0), commit.unwrap_or(0)))
+    }
+
+    /// Fails while Redis is full.
+    fn probe_room(&self) -> Result<()> {
+        let keys = self.keys_of(Table::Meta);
+        self.link.run::<i64>(&ROOM, keys, 0)?;
+        self.overdraft.set(None);
+        Ok(())
+    }
+
+    fn has_overdraft_left(&self) -> bool {
+        let ceiling = self.overdraft.get();
+        ceiling.is_some_and(|ceiling| self.used_bytes.get() < ceiling)
+    }
+
+    fn cached_page(&self, table: Table, key: &[u8]) -> Option<Arc<Page>> {
+        self.pages.borrow().as_ref()?.find(table, key)
+    }
+
+    /// A page with the rows from `from` on. It may begin earlier.
+    fn page(&self, table: Table, from: &[u8], rows_max: usize) -> Result<Arc<Page>> {
+        if let Some(page) = self.cached_page(table, from) {
+            return Ok(page);
+        }
+        let mut pages = self.pages.borrow_mut();
+        let rows_max = if pages.is_some() { PAGE_ROWS } else { rows_max };
+        let arguments = ([b"[", from].concat(), rows_max, PAGE_BYTES);
+        let rows = entries(self.link.run(&PAGE, self.keys_of(table), arguments)?);
+        let bytes: usize = rows
+            .iter()
+            .map(|(key, value)| key.len() + value.len())
+            .sum();
+        let page = Arc::new(Page {
+            from: from.to_vec(),
+            is_last: rows.len() < rows_max && bytes < PAGE_BYTES,
+            rows,
+        });
+        if let Some(pages) = pages.as_mut() {
+            pages.insert(table, page.clone());
+        }
+        Ok(page)
+    }
+
+    fn writer(&self) -> &str {
+        &self.keys[0]
+    }
+
+    fn hash(&self, table: Table) -> &str {
+        &self.keys_of(table)[0]
+    }
+
+    /// The table's hash, and the sorted set of its keys.
+    fn keys_of(&self, table: Table) -> &[String] {
+        &self.keys[2 * table as usize + 1..][..2]
+    }
+
+    fn ask<T>(
+        &self,
+        question: impl FnOnce(&mut redis::Connection) -> redis::RedisResult<T>,
+    ) -> Result<T> {
+        Ok(self.link.ask(question)?)
+    }
+}
+
+/// Pairs the keys and values that a script answers in turn.
+fn entries(flat: Vec<Vec<u8>>) -> Vec<Entry> {
+    let mut flat = flat.into_iter();
+    std::iter::from_fn(|| flat.next().zip(flat.next())).collect()
+}
+
+/// The upper bound of all keys with that prefix, in the form of ZRANGEBYLEX.
+fn bound_above(prefix: &[u8]) -> Vec<u8> {
+    match prefix.iter().rposition(|byte| *byte < u8::MAX) {
+        Some(at) => [b"(", &prefix[..at], &[prefix[at] + 1]].concat(),
+        None => b"+".to_vec(),
+    }
+}
+
+#[cfg(test)]
+impl Redis {
+    /// As if the connection had broken between the last commits and their answers.
+    pub(crate) fn lose_answers(&mut self, count: u64) {
+        self.commits -= count;
+        self.answered -= count;
+        let answered = self.answered;
+        let commits = &mut self.recent.commits;
+        commits.retain(|(number, _)| *number <= answered);
+        self.link.disconnect();
+    }
+}
+
+impl Engine for Redis {
+    fn ready(&mut self) -> Result<bool> {
+        if !self.link.is_connected() {
+            self.forget_reads(Table::ALL);
+            self.link.connect()?;
+            if let Err(error) = self.look_for_loss() {
+                // the next attempt looks again
+                self.link.disconnect();
+                return Err(error);
+            }
+            log::debug!(place = self.place; "connected to redis service");
+            self.warn_of_settings();
+        }
+        // mostly nothing has to be read again: it has what it had, and what was sent is sent once more
+        Ok(self.is_misled.get())
+    }
+
+    fn take_over(&mut self) -> Result<()> {
+        self.begin_epoch()
+    }
+
+    fn serve(&mut self) {
+        self.serves = true;
+        self.pages.take();
+        self.link.watch_master();
+    }
+
+    fn room(&self) -> Result<()> {
+        // without a connection, the next commit finds out
+        if self.has_overdraft_left() || !self.link.is_connected() {
+            return Ok(());
+        }
+        self.probe_room()
+    }
+
+    fn is_overdrawn(&self) -> bool {
+        self.overdraft.get().is_some() && self.probe_room().is_err()
+    }
+
+    fn commit(&mut self, rows: &mut dyn Iterator<Item = Row<'_>>, _durable: bool) -> Result<()> {
+        let (mut packed, mut tables, mut removes) = (Packed::default(), Vec::new(), false);
+        for row in rows {
+            if tables.last() != Some(&row.0) {
+                tables.push(row.0);
+            }
+            removes |= row.2.is_none();
+            packed.push(row);
+        }
+        self.forget_reads(tables);
+        let parts = packed.finish();
+        if parts.is_empty() {
+            return Ok(());
+        }
+        self.link.follow_master()?;
+        self.is_misled.set(false);
+        let number = self.commits + 1;
+        let overdraws = self.has_overdraft_left() || removes && self.overdraft.get().is_some();
+        let answer = self.send(number, self.answered, overdraws, &parts);
+        if matches!(answer, Err(EngineError::Full(_))) {
+            self.allow_overdraft();
+            // what is sent instead may be something else, and an old connection may still bring this
+            self.commits = number;
+        }
+        let Some(bytes) = answer? else {
+            // or it is another redis than before, or has become a replica
+            self.link.check()?;
+            self.look_for_loss()?;
+            return Err(self.fenced()?);
+        };
+        self.await_replicas()?;
+        self.commits = number;
+        self.answered = number;
+        self.recent.push(number, parts, self.budget.replay_bytes());
+        self.used_bytes.set(bytes);
+        Ok(())
+    }
+
+    fn sync(&mut self) -> Result<()> {
+        Ok(())
+    }
+
+    fn version(&self) -> Result<Option<(u64, u64)>> {
+        self.position().map(Some)
+    }
+
+    fn always_syncs(&self) -> bool {
+        false
+    }
+
+    fn fetch(&self, keys: Vec<(Table, Vec<u8>)>) -> Result<()> {
+        let mut fetched = self.fetched.borrow_mut();
+        fetched.clear();
+        if keys.is_empty() {
+            return Ok(());
+        }
+        let mut pipe = ::redis::pipe();
+        for (table, key) in &keys {
+            pipe.cmd("HGET").arg(self.hash(*table)).arg(key);
+        }
+        let values: Vec<Option<Vec<u8>>> = self.ask(|link| pipe.query(link))?;
+        fetched.extend(keys.into_iter().zip(values));
+        Ok(())
+    }
+
+    fn fetch_prefixes(&self, prefixes: Vec<(Table, Vec<u8>)>) -> Result<()> {
+        let mut fetched = self.fetched_prefixes.borrow_mut();
+        fetched.clear();
+        let mut left = prefixes.as_slice();
+        while !left.is_empty() {
+            let ranges = left.iter().take(PREFIXES_MAX).map(|(table, prefix)| {
+                let from = [b"[", prefix.as_slice()].concat();
+                (*table as usize, from, bound_above(prefix))
+            });
+            let arguments = (PREFIX_ROWS, PAGE_BYTES, ranges.collect::<Vec<_>>());
+            let found: Vec<Vec<Vec<u8>>> = self.link.run(&RANGES, &self.keys, arguments)?;
+            let (answered, rest) = left.split_at(found.len().clamp(1, left.len()));
+            for (prefix, rows) in answered.iter().zip(found.into_iter().map(entries)) {
+                // a longer range is scanned when it is needed
+                if rows.len() < PREFIX_ROWS {
+                    fetched.insert(prefix.clone(), rows.into());
+                }
+            }
+            left = rest;
+        }
+        Ok(())
+    }
+
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>> {
+        let fetched = self.fetched.borrow();
+        if !fetched.is_empty()
+            && let Some(value) = fetched.get(&(table, key.to_vec()))
+        {
+            return Ok(value.clone());
+        }
+        if let Some(page) = self.cached_page(table, key) {
+            return Ok(page.value(key));
+        }
+        // messages are large, and are asked for in no order
+        if self.pages.borrow().is_some() && !matches!(table, Table::Bodies | Table::Retained) {
+            return Ok(self.page(table, key, PAGE_ROWS)?.value(key));
+        }
+        self.ask(|link| cmd("HGET").arg(self.hash(table)).arg(key).query(link))
+    }
+
+    fn scan(&self, table: Table, from: &[u8], each: Each<'_>) -> Result<()> {
+        let (mut from, mut rows_max) = (from.to_vec(), FIRST_PAGE_ROWS);
+        loop {
+            let page = self.page(table, &from, rows_max)?;
+            let mut rows = page.rows_from(&from).iter();
+            if rows.any(|(key, value)| each(key, value).is_break()) {
+                return Ok(());
+            }
+            let Some((last, _)) = page.rows.last().filter(|_| !page.is_last) else {
+                return Ok(());
+            };
+            // the next key that there can be
+            from = [last.as_slice(), &[0]].concat();
+            rows_max = PAGE_ROWS.min(rows_max * 4);
+        }
+    }
+
+    fn scan_prefix(&self, table: Table, prefix: &[u8], each: Each<'_>) -> Result<()> {
+        let fetched = self
+            .fetched_prefixes
+            .borrow()
+            .get(&(table, prefix.to_vec()))
+            .cloned();
+        let Some(rows) = fetched else {
+            return self.scan(table, prefix, &mut within(prefix, each));
+        };
+        let _ = rows.iter().try_for_each(|(key, value)| each(key, value));
+        Ok(())
+    }
+
+    fn bytes(&self) -> u64 {
+        self.used_bytes.get()
+    }
+
+    fn used_bytes(&self) -> u64 {
+        self.used_bytes.get()
+    }
+
+    fn tidy(&mut self) -> Result<()> {
+        Ok(())
+    }
+
+    fn compact(&mut self) -> Result<()> {
+        Ok(())
+    }
+}
+
+/// Rows as MessagePack arrays: `array 32`, then numbers, `str 32` and `false`.
+#[derive(Default)]
+struct Packed {
+    parts: Vec<Vec<u8>>,
+    /// Of the last part, whose length is written at the end.
+    rows: u32,
+}
+
+impl Packed {
+    fn push(&mut self, (table, key, value): Row<'_>) {
+        if self
+            .parts
+            .last()
+            .is_none_or(|part| part.len() >= PART_BYTES)
+        {
+            self.end_part();
+            self.parts.push(vec![0xDD, 0, 0, 0, 0]);
+        }
+        let Some(part) = self.parts.last_mut() else {
+            return;
+        };
+        // below 128: a number is itself
+        part.push(table as u8);
+        push_text(part, key);
+        match value {
+            Some(value) => push_text(part, value),
+            None => part.push(0xC2),
+        }
+        self.rows += 1;
+    }
+
+    fn end_part(&mut self) {
+        if let Some(part) = self.parts.last_mut() {
+            part[1..5].copy_from_slice(&(self.rows * 3).to_be_bytes());
+        }
+        self.rows = 0;
+    }
+
+    fn finish(mut self) -> Vec<Vec<u8>> {
+        self.end_part();
+        self.parts
+    }
+}
+
+fn push_text(part: &mut Vec<u8>, text: &[u8]) {
+    part.push(0xDB);
+    part.extend_from_slice(&(text.len() as u32).to_be_bytes());
+    part.extend_from_slice(text);
+}

@@ -1,0 +1,115 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The Lua scripts of the Redis store.
+
+use std::sync::LazyLock;
+
+use super::link::Lua;
+
+/// `KEYS`: the writer's, then hash and keys of each table. `ARGV`: epoch, number of the commit, that of the last one that was
+/// answered, 1 to exceed `maxmemory`, rows in one or more MessagePack arrays of table, key and value or false. Answers what all rows take (bytes), -1 if
+/// a commit before it is lost, or false if the epoch is over.
+///
+/// Redis checks `maxmemory` only at a script's first write, and not for a deletion. Redis cannot roll back, so each command is
+/// first tried without effect: one that is denied must not fail in the middle.
+pub(super) static COMMIT: LazyLock<Lua> = LazyLock::new(|| {
+    Lua::new(
+        r"
+local held = redis.call('HMGET', KEYS[1], 'start', 'commit', 'bytes')
+if held[1] ~= ARGV[1] then return false end
+local last = tonumber(held[2] or '0')
+if last >= tonumber(ARGV[2]) then return held[3] end
+if last < tonumber(ARGV[3]) then return -1 end
+local bytes = tonumber(held[3] or '0')
+if ARGV[4] == '1' then redis.call('HDEL', KEYS[1], 'none') end
+redis.call('ZADD', KEYS[3], 'XX', 0, '')
+redis.call('ZREM', KEYS[3], '')
+redis.call('HDEL', KEYS[1], 'none')
+redis.call('HSET', KEYS[1], 'bytes', held[3] or '0')
+for part = 5, #ARGV do
+  local rows = cmsgpack.unpack(ARGV[part])
+  for at = 1, #rows, 3 do
+    local hash, keys = KEYS[2 * rows[at] + 2], KEYS[2 * rows[at] + 3]
+    local key, value = rows[at + 1], rows[at + 2]
+    local old = redis.call('HSTRLEN', hash, key)
+    if old > 0 then bytes = bytes - #key - old end
+    if value then
+      redis.call('HSET', hash, key, value)
+      bytes = bytes + #key + #value
+      if old == 0 then redis.call('ZADD', keys, 0, key) end
+    else
+      redis.call('HDEL', hash, key)
+      redis.call('ZREM', keys, key)
+    end
+  end
+end
+bytes = string.format('%.0f', bytes)
+redis.call('HSET', KEYS[1], 'commit', ARGV[2], 'bytes', bytes)
+return bytes
+",
+    )
+});
+
+/// `KEYS`: the writer's. `ARGV`: whether the writer adopts the store. Answers the new epoch, in which commits count from zero.
+/// Begins with a deletion, so that it works at `maxmemory`.
+pub(super) static BEGIN_EPOCH: LazyLock<Lua> = LazyLock::new(|| {
+    Lua::new(
+        r"
+redis.call('HDEL', KEYS[1], 'none')
+local epoch = redis.call('HINCRBY', KEYS[1], 'start', 1)
+redis.call('HDEL', KEYS[1], 'commit')
+redis.call('HSET', KEYS[1], 'heir', ARGV[1])
+return epoch
+",
+    )
+});
+
+/// `KEYS`: hash and keys of a table. Changes nothing, and fails while Redis is full.
+pub(super) static ROOM: LazyLock<Lua> =
+    LazyLock::new(|| Lua::new("return redis.call('ZADD', KEYS[2], 'XX', 0, '')"));
+
+/// `KEYS`: the writer's. Writes something, since replicas are awaited only for what a connection wrote, and a repeated commit
+/// writes nothing. A script that began with a deletion goes on however full the memory is.
+pub(super) const TOUCH: &str = r"
+redis.call('HDEL', KEYS[1], 'awaited')
+return redis.call('HSET', KEYS[1], 'awaited', 1)
+";
+
+/// `KEYS`: hash and keys of a table. `ARGV`: the first key in the form of ZRANGEBYLEX, rows and bytes of a page at most.
+/// Answers keys and values in turn.
+pub(super) static PAGE: LazyLock<Lua> = LazyLock::new(|| {
+    Lua::new(
+        r"
+local found, bytes = {}, 0
+for _, key in ipairs(redis.call('ZRANGEBYLEX', KEYS[2], ARGV[1], '+', 'LIMIT', 0, ARGV[2])) do
+  local value = redis.call('HGET', KEYS[1], key) or ''
+  found[#found + 1] = key
+  found[#found + 1] = value
+  bytes = bytes + #key + #value
+  if bytes >= tonumber(ARGV[3]) then break end
+end
+return found
+",
+    )
+});
+
+/// `KEYS`: as for [`COMMIT`]. `ARGV`: rows of a range and bytes of the answer at most, then the table and both bounds of each
+/// range. Answers the keys and values of each range that it came to.
+pub(super) static RANGES: LazyLock<Lua> = LazyLock::new(|| {
+    Lua::new(
+        r"
+local ranges, bytes = {}, 0
+for at = 3, #ARGV, 3 do
+  local hash, keys, found = KEYS[2 * ARGV[at] + 2], KEYS[2 * ARGV[at] + 3], {}
+  for _, key in ipairs(redis.call('ZRANGEBYLEX', keys, ARGV[at + 1], ARGV[at + 2], 'LIMIT', 0, ARGV[1])) do
+    local value = redis.call('HGET', hash, key) or ''
+    found[#found + 1] = key
+    found[#found + 1] = value
+    bytes = bytes + #key + #value
+  end
+  ranges[#ranges + 1] = found
+  if bytes >= tonumber(ARGV[2]) then break end
+end
+return ranges
+",
+    )
+});

@@ -1,0 +1,247 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Redis as it is hosted: full, failing over, restricted, with TLS, in cluster mode, behind Sentinel, far away."""
+
+import contextlib
+import json
+import os
+import urllib.request
+
+import pytest
+import yaml
+
+from harness import DEADLINE, V5, unique
+from harness.broker import ExitedAtStart
+from harness.certificates import authority
+from harness.redis import Redis, store_flags
+from harness.redis_hosted import ClusterNode, Front, Sentinel, follow, free_port, until
+from harness.wire import PUBACK, Wire, ack, opened, persistent, publish
+
+ASK_MASTER = ("SENTINEL", "get-master-addr-by-name", "main")
+pytestmark = pytest.mark.skipif(bool(os.environ.get("CORQTT_TEST_DOUBLES")), reason="the doubles keep nothing")
+
+
+@pytest.fixture
+def own():
+    """Closes what it is given when the test is over."""
+    with contextlib.ExitStack() as stack:
+        yield lambda server: stack.enter_context(contextlib.closing(server))
+
+
+@pytest.fixture
+def start(own, spawn):
+    """Starts a broker with these keys below `redis`."""
+
+    def started(server=None, name="c01", **keys):
+        flags = store_flags("redis", None, server, name) if server else ("--storage-way=redis", f"--node-name={name}")
+        return spawn(shards=2, level="info", arguments=flags, conf=yaml.safe_dump({"redis": keys}))
+
+    return started
+
+
+def sleeper(broker, topic):
+    """The name of an offline client with a subscription."""
+    name = unique("w")
+    client, _ = opened(broker, V5, name, **persistent(V5))
+    client.subscribe(topic, 1)
+    client.close()
+    return name
+
+
+def drain(broker, name, count):
+    client, connack = opened(broker, V5, name, **persistent(V5))
+    assert connack.resumed
+    payloads = []
+    for _ in range(count):
+        found = client.expect_message(acknowledge=False)
+        client.send(ack(PUBACK, found.pid))
+        payloads.append(found.payload)
+    return payloads
+
+
+def survives_a_restart(start):
+    broker = start()
+    name = sleeper(broker, "t")
+    assert opened(broker)[0].publish("t", b"kept", qos=1).reason == 0
+    broker.kill()
+    assert drain(start(), name, 1) == [b"kept"]
+
+
+def store_state(broker):
+    with urllib.request.urlopen("http://{}:{}/readyz".format(*broker.http), timeout=DEADLINE) as answer:
+        return json.load(answer)["store"]
+
+
+def test_a_full_redis_lets_the_broker_start_and_subscribers_make_room(own, start):
+    redis = own(Redis())
+    broker = start(redis)
+    name, payload = sleeper(broker, "t"), b"x" * 50_000
+    publisher, _ = opened(broker)
+    for _ in range(100):
+        assert publisher.publish("t", payload, qos=1).reason == 0
+    broker.kill()
+    redis.command("CONFIG", "SET", "maxmemory", "4mb")
+    broker = start(redis)
+    until("the store is full", lambda: store_state(broker) == "full")
+    publisher, _ = opened(broker)
+    until("publishes are refused", lambda: publisher.publish("t", b"more", qos=1).reason == 0x97)
+    assert drain(broker, name, 100) == [payload] * 100
+    until("the store has room", lambda: store_state(broker) == "ok")
+    until("publishes are accepted", lambda: publisher.publish("t", b"more", qos=1).reason == 0)
+
+
+@pytest.mark.parametrize("denied", [(), ("-@dangerous", "-script")])
+def test_an_empty_replica_counts_as_unavailable(own, start, denied):
+    master, replica = own(Redis()), own(Redis(options=("--replicaof", "127.0.0.1", "0")))
+    for server in (master, replica):
+        assert server.command("ACL", "SETUSER", "u", "on", ">p", "~*", "+@all", *denied) == b"+OK\r\n"
+    front = own(Front(master))
+    broker = start(front, options={"username": "u", "password": "p"})
+    name = sleeper(broker, "t")
+    publisher, _ = opened(broker)
+    front.move(replica)
+    publisher.send(publish(V5, "t", b"waits", qos=1, pid=1))
+    broker.await_line("read-only replica")
+    assert store_state(broker) == "unreachable"
+    assert broker.metric("corqtt_store_unreachable") == 1
+    front.move(master)
+    assert publisher.expect(PUBACK).reason == 0
+    assert store_state(broker) == "ok"
+    assert drain(broker, name, 1) == [b"waits"]
+
+
+@pytest.mark.parametrize(("renamed", "line"), [(["CONFIG"], "allkeys-lru"), (["CONFIG", "INFO"], "cannot learn")])
+def test_eviction_is_reported_without_config(own, start, renamed, line):
+    options = [word for name in renamed for word in ("--rename-command", name, "hidden" + name)]
+    start(own(Redis(options=("--maxmemory-policy", "allkeys-lru", *options)))).await_line(line, "noeviction")
+
+
+def test_a_command_that_is_denied_for_a_while_loses_nothing(own, start):
+    redis = own(Redis())
+    broker = start(redis)
+    name = sleeper(broker, "t")
+    redis.command("ACL", "SETUSER", "default", "-zadd")
+    publisher, _ = opened(broker)
+    publisher.send(publish(V5, "t", b"waits", qos=1, pid=1))
+    broker.await_line("the store needs the commands", "ZADD")
+    redis.command("ACL", "SETUSER", "default", "+zadd")
+    assert publisher.expect(PUBACK).reason == 0
+    broker.kill()
+    assert drain(start(redis), name, 1) == [b"waits"]
+
+
+@pytest.mark.parametrize("sessions", [1000, pytest.param(20_000, marks=pytest.mark.full)])
+def test_a_restore_takes_round_trips_by_the_page(own, start, sessions):
+    redis = own(Redis(options=("--appendonly", "no")))
+    broker = start(redis)
+    for number in range(sessions):
+        client = Wire(broker, V5)
+        client.connect(f"device-{number}", **persistent(V5))
+        client.subscribe("t", 1)
+        client.close()
+    assert opened(broker)[0].publish("t", b"all", qos=1).reason == 0
+    broker.kill()
+    front = own(Front(redis, delay=0.002))
+    broker = start(front)
+    print(broker.await_line("store is restored", f"sessions={sessions} "), f"round trips: {front.round_trips}")
+    assert front.round_trips < 100
+    assert drain(broker, "device-7", 1) == [b"all"]
+
+
+def test_redis_cluster_needs_a_hash_tag_and_then_is_followed(own, start):
+    owner, other = own(ClusterNode()), own(ClusterNode())
+    owner.command("CLUSTER", "ADDSLOTSRANGE", "0", "16383")
+    owner.meet(other)
+    with pytest.raises(ExitedAtStart, match=r'cluster mode.*redis\.prefix.*"\{comqtt\}"'):
+        start(other)
+    broker = start(other, prefix="{comqtt}")
+    name = sleeper(broker, "t")
+    slot = owner.command("CLUSTER", "KEYSLOT", "{comqtt}")[1:].strip().decode()
+    other.command("CLUSTER", "SETSLOT", slot, "IMPORTING", owner.name)
+    owner.command("CLUSTER", "SETSLOT", slot, "MIGRATING", other.name)
+    publisher, _ = opened(broker)
+    publisher.send(publish(V5, "t", b"moves", qos=1, pid=1))
+    keys = owner.command("CLUSTER", "GETKEYSINSLOT", slot, "100").decode().split()[2::2]
+    assert owner.command("MIGRATE", other.host, str(other.port), "", "0", "20000", "KEYS", *keys) == b"+OK\r\n"
+    for node in (other, owner):
+        assert node.command("CLUSTER", "SETSLOT", slot, "NODE", other.name) == b"+OK\r\n"
+    assert publisher.expect(PUBACK).reason == 0
+    broker.kill()
+    assert drain(start(owner, prefix="{comqtt}"), name, 1) == [b"moves"]
+
+
+def test_tls_with_a_private_authority_and_a_client_certificate(own, start):
+    port, file = free_port(), lambda name: str(authority().file(name))
+    files = ("--tls-cert-file", file("server.pem"), "--tls-key-file", file("server.key"))
+    own(Redis(options=("--tls-port", str(port), "--tls-ca-cert-file", file("ca.pem"), *files)))
+    options = {"addr": f"rediss://localhost:{port}"}
+    with pytest.raises(ExitedAtStart, match=r"redis\.tls"):
+        start(options=options, tls={"ca-cert": file("ca.pem")})
+    tls = {"ca-cert": file("ca.pem"), "client-cert": file("client.pem"), "client-key": file("client.key")}
+    survives_a_restart(lambda: start(options=options, tls=tls))
+
+
+def test_the_data_of_another_node_name_is_reported(own, start):
+    redis = own(Redis())
+    start(redis, "old-host").stop()
+    start(redis, "new-host").await_line("WARN", "another node name", "old-host")
+
+
+def test_store_and_auth_source_find_the_master_through_sentinel(own, start, spawn, tmp_path):
+    master = own(Redis())
+    sentinel = own(Sentinel(master))
+    keys = {"master-name": "main", "addrs": ["127.0.0.1:1", sentinel.address]}
+    survives_a_restart(lambda: start(sentinel=keys))
+    with pytest.raises(ExitedAtStart, match="no master named other"):
+        start(sentinel={**keys, "master-name": "other"})
+    with pytest.raises(ExitedAtStart, match="is a Sentinel"):
+        start(sentinel, "c02")
+    master.command("HSET", "comqtt:auth", "ann", '{"password": "secret", "allow": true}')
+    (tmp_path / "auth.yml").write_text(yaml.safe_dump({"redis-options": {"sentinel": keys}, "auth-mode": 1}))
+    broker = spawn(arguments=("--auth-way=1", "--auth-ds=1", f"--auth-path={tmp_path / 'auth.yml'}"))
+    assert opened(broker, V5, "ann", username="ann", password=b"secret")[1].reason == 0
+
+
+@pytest.mark.parametrize(
+    "way", ["address", *(pytest.param(way, marks=pytest.mark.full) for way in ("sentinel", "sentinel-planned"))]
+)
+def test_a_failover_under_load_loses_nothing_acknowledged(own, start, way):
+    master, replica, spare = own(Redis()), own(Redis()), own(Redis())
+    follow(replica, master)
+    if way == "address":
+        front = own(Front(master))
+        keys = {"options": {"addr": front.address}}
+    else:
+        follow(spare, master)
+        sentinel = own(Sentinel(master))
+        sentinel.await_replica()
+        keys = {"sentinel": {"master-name": "main", "addrs": [sentinel.address]}}
+    broker = start(replicas=1, **keys)
+    name = sleeper(broker, "t")
+    publisher, _ = opened(broker)
+    acknowledged, window = [], 20
+
+    def burst(first, meanwhile=lambda: None):
+        for number in range(first, first + window):
+            publisher.send(publish(V5, "t", b"%d" % number, qos=1, pid=number))
+        meanwhile()
+        answers = [publisher.expect(PUBACK) for _ in range(window)]
+        acknowledged.extend(b"%d" % answer.pid for answer in answers if answer.reason == 0)
+
+    def fail_over():
+        if way == "sentinel-planned":
+            until("a failover begins", lambda: sentinel.command("SENTINEL", "FAILOVER", "main") == b"+OK\r\n")
+            until("Sentinel has switched", lambda: b"\n%d\r" % master.port not in sentinel.command(*ASK_MASTER))
+            return
+        master.kill()
+        if way == "address":
+            front.move(replica)
+            replica.command("REPLICAOF", "NO", "ONE")
+            follow(spare, replica)
+
+    for first in range(1, 601, window):
+        burst(first, fail_over if first == 301 else lambda: None)
+    until("the store is back", lambda: publisher.publish("t", b"last", qos=1).reason == 0)
+    broker.kill()
+    print(f"{len(acknowledged)} acknowledged")
+    assert len(acknowledged) >= 300
+    assert drain(start(replicas=1, **keys), name, len(acknowledged) + 1) == [*acknowledged, b"last"]
