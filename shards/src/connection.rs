@@ -227,6 +227,17 @@ impl Shard {
     }
 
     fn read_large(&mut self, slot: u32, mut bytes: Vec<u8>, packet_bytes: usize) {
+        if self.wires.slots[slot as usize].stage == Stage::Opening
+            && let Err(limit) = self.memory_for_connect(packet_bytes)
+        {
+            self.limited_client(limit, slot);
+            let close = Close {
+                reason: Some(ReasonCode::QUOTA_EXCEEDED),
+                why: Why::Limit(limit),
+                keep_will: true,
+            };
+            return self.close_soon(slot, close);
+        }
         let mut alive = true;
         let begun = bytes.len();
         let ends_ns = boottime_ns() + BULK_NS;
@@ -1129,7 +1140,7 @@ impl Shard {
             address_counted,
             peer,
             listener,
-            bytes: bytes.to_vec(),
+            bytes: self.memory.large(bytes.to_vec()),
             heard,
             deadline_ms,
         };
@@ -1151,7 +1162,8 @@ impl Shard {
         };
         self.wires.count_layers(slot);
         self.wires.traffic[slot as usize].received = hand_off.bytes.len() as u64;
-        self.wires.put_carry(slot, Carry::Small(hand_off.bytes));
+        self.wires
+            .put_carry(slot, Carry::Small(hand_off.bytes.to_vec()));
         let connection = &mut self.wires.slots[slot as usize];
         connection.heard = hand_off.heard;
         if let Some(layers) = &connection.layers {

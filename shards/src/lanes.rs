@@ -105,8 +105,8 @@ pub struct HandOff {
     pub(crate) address_counted: bool,
     pub(crate) peer: Peer,
     pub(crate) listener: u16,
-    /// CONNECT and whatever came behind it.
-    pub(crate) bytes: Vec<u8>,
+    /// CONNECT and whatever came behind it; counts against memory-max while it waits in a mailbox.
+    pub(crate) bytes: bytes::Bytes,
     /// The place of that CONNECT among all.
     pub(crate) heard: u32,
     /// Monotonic ms by which CONNECT is to be answered.

@@ -29,6 +29,15 @@ const MARGIN_PART: u64 = 16;
 /// What the process takes without clients (bytes), and the part of memory-max that is kept for it at most.
 const PROCESS_BYTES: u64 = 16 << 20;
 const PROCESS_PART: u64 = 6;
+/// The program's own pages are resident too (bytes). They get a sixth of what memory-max has above `SMALL_BYTES`: a smaller
+/// limit cannot cover the process anyway.
+const CODE_BYTES: u64 = 16 << 20;
+const SMALL_BYTES: u64 = 32 << 20;
+const CODE_PART: u64 = 6;
+/// A CONNECT of this size (bytes) is read only below this part of memory-max, in per cent: clients that have not logged in must
+/// not fill memory for all others.
+const LARGE_CONNECT_BYTES: usize = 128 * 1024;
+const LARGE_CONNECT_PERCENT: u64 = 75;
 /// How often the kernel is asked what the process takes (milliseconds); and where it seems to be too much.
 const LOOK_MS: u64 = 100;
 const LOOK_FULL_MS: u64 = 10;
@@ -95,7 +104,9 @@ impl Memory {
             0 => u64::MAX,
             // what a turn takes in before it is judged, what the allocator needs, and the process itself have room below it
             bytes_max => {
-                bytes_max - bytes_max / MARGIN_PART - PROCESS_BYTES.min(bytes_max / PROCESS_PART)
+                let process = PROCESS_BYTES.min(bytes_max / PROCESS_PART);
+                let code = CODE_BYTES.min(bytes_max.saturating_sub(SMALL_BYTES) / CODE_PART);
+                bytes_max - bytes_max / MARGIN_PART - process - code
             }
         };
         let part = usize::try_from(maximum).unwrap_or(usize::MAX) / GRAIN_PART;
@@ -291,6 +302,15 @@ impl Shard {
             return Ok(());
         }
         self.memory_below(ACCEPT_PERCENT)
+    }
+
+    /// A connection is in the middle of a CONNECT of so many bytes: is there memory to read on?
+    pub(crate) fn memory_for_connect(&self, packet_bytes: usize) -> Result<(), Limited> {
+        if packet_bytes < LARGE_CONNECT_BYTES {
+            return Ok(());
+        }
+        let verdict = self.memory_below(LARGE_CONNECT_PERCENT);
+        verdict.map_err(|_| Limited::MemoryReads)
     }
 
     /// What is retained takes `held` bytes, and is to have a message with `more` of them: is there memory for that?
