@@ -16,6 +16,7 @@ mod numbers;
 mod polled;
 mod ports;
 pub mod process;
+mod quic_listener;
 mod random;
 mod recover;
 mod redis_client;

@@ -2,6 +2,7 @@
 //! A shard's inbox, and its streams to the other shards.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
@@ -22,6 +23,7 @@ use corqtt_topics::{Interest, ShardId, Stamp};
 
 use crate::layers::Layered;
 use crate::listener::Peer;
+use crate::relayed::Relayed;
 
 /// Items to one shard that it has not marked yet, or to a node that has not kept them; above this QoS 0 is shed and connections
 /// wait for the next turn.
@@ -85,6 +87,8 @@ pub enum ToShard {
     Directions(Directions),
     /// From main, at SIGTERM: once per step; main waits for the answer, up to the drain timeout.
     Drain(DrainStep, Sender<ShardId>),
+    /// From a QUIC listener: a client's address, and what became of it; see [`Relayed`].
+    Relayed(Box<(SocketAddr, Relayed)>),
 }
 
 /// The two steps of going down; every shard has finished one before any begins the next.

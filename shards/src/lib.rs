@@ -42,6 +42,7 @@ mod observe;
 mod outbox;
 mod packets;
 mod rate;
+mod relayed;
 mod restore;
 mod retain;
 mod router;
@@ -62,8 +63,9 @@ pub use config::{
 pub use driver::{Driven, StartError, Starting, glommio_available, locked_memory_kib, start};
 pub use lanes::{DrainStep, HandOff, ToShard};
 pub use limits::Limited;
-pub use listener::{BindError, Bound, Place, bind, bind_unix, listen_alone, open_each};
+pub use listener::{BindError, Bound, Place, bind, bind_udp, bind_unix, listen_alone, open_each};
 pub use numbers::Clients;
+pub use relayed::Relayed;
 pub use restore::Restored;
 pub use sessions::NameHasher;
 pub use shard::{Ports, Shard};

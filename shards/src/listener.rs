@@ -3,7 +3,7 @@
 //! one queue only: the first shard accepts for all.
 
 use std::fmt;
-use std::net::{IpAddr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use rustix::io::Errno;
 use rustix::net::sockopt::{
-    set_ipv6_v6only, set_socket_keepalive, set_socket_reuseaddr, set_socket_reuseport,
-    set_tcp_keepcnt, set_tcp_keepidle, set_tcp_keepintvl, set_tcp_nodelay,
+    set_ipv6_v6only, set_socket_keepalive, set_socket_recv_buffer_size, set_socket_reuseaddr,
+    set_socket_reuseport, set_tcp_keepcnt, set_tcp_keepidle, set_tcp_keepintvl, set_tcp_nodelay,
 };
 use rustix::net::{
     AddressFamily, SocketAddrUnix, SocketFlags, SocketType, bind as bind_socket, connect,
@@ -21,6 +21,8 @@ use rustix::net::{
 
 /// Connections that wait to be accepted, per shard and listener.
 const BACKLOG: i32 = 4096;
+/// All clients of a UDP listener share one receive buffer. The kernel cuts this to `net.core.rmem_max`.
+const UDP_BUFFER_BYTES: usize = 4 << 20;
 /// A client with a keep-alive of 0 may say nothing for ever; its machine is asked whether it is still there when nothing
 /// came for this long,
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
@@ -123,15 +125,23 @@ impl fmt::Display for BindError {
 
 impl std::error::Error for BindError {}
 
-/// `reuses`: what is left of former connections does not hinder it, nor does a socket that does not listen yet.
-fn socket(address: SocketAddr, reuses: bool, share: bool) -> rustix::io::Result<OwnedFd> {
-    let family = if address.is_ipv6() {
+const fn family_of(address: SocketAddr) -> AddressFamily {
+    if address.is_ipv6() {
         AddressFamily::INET6
     } else {
         AddressFamily::INET
-    };
+    }
+}
+
+/// `reuses`: what is left of former connections does not hinder it, nor does a socket that does not listen yet.
+fn socket(address: SocketAddr, reuses: bool, share: bool) -> rustix::io::Result<OwnedFd> {
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
-    let fd = socket_with(family, SocketType::STREAM, flags, Some(ipproto::TCP))?;
+    let fd = socket_with(
+        family_of(address),
+        SocketType::STREAM,
+        flags,
+        Some(ipproto::TCP),
+    )?;
     set_socket_reuseaddr(&fd, reuses)?;
     if share {
         set_socket_reuseport(&fd, true)?;
@@ -161,6 +171,8 @@ pub struct Bound {
     _guard: Option<OwnedFd>,
     /// The file of a unix socket: another broker may have put its own there since.
     file: Option<FileId>,
+    /// A thread of its own reads `holder`, and no shard listens.
+    is_udp: bool,
 }
 
 /// Device and inode.
@@ -176,14 +188,26 @@ impl Bound {
     #[must_use]
     pub const fn ip(&self) -> Option<SocketAddr> {
         match self.place {
-            Place::Ip(address) => Some(address),
-            Place::Unix(_) => None,
+            Place::Ip(address) if !self.is_udp => Some(address),
+            Place::Ip(_) | Place::Unix(_) => None,
         }
+    }
+
+    /// The socket of [`bind_udp`], for the thread that serves it.
+    ///
+    /// # Errors
+    /// When this is no UDP socket, or the process has no file descriptor left.
+    pub fn udp_socket(&self) -> std::io::Result<UdpSocket> {
+        if !self.is_udp {
+            return Err(Errno::PROTOTYPE.into());
+        }
+        self.holder.try_clone().map(UdpSocket::from)
     }
 
     /// A shard's own socket; `None`: this shard need not listen there.
     pub(crate) fn open(&self, shard: u8) -> rustix::io::Result<Option<OwnedFd>> {
         match self.place {
+            Place::Ip(_) if self.is_udp => Ok(None),
             Place::Ip(address) => {
                 let fd = socket(address, true, true)?;
                 listen(&fd, BACKLOG)?;
@@ -232,6 +256,35 @@ pub fn bind(id: &str, address: SocketAddr) -> Result<Bound, BindError> {
         // connections that another user's process left hinder it
         _guard: socket(address, false, true).ok(),
         file: None,
+        is_udp: false,
+    })
+}
+
+/// Takes a UDP address for this process.
+///
+/// # Errors
+/// When the address cannot be bound.
+pub fn bind_udp(id: &str, address: SocketAddr) -> Result<Bound, BindError> {
+    let open = || {
+        let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
+        let holder = socket_with(family_of(address), SocketType::DGRAM, flags, None)?;
+        if address.is_ipv6() {
+            set_ipv6_v6only(&holder, !address.ip().is_unspecified())?;
+        }
+        set_socket_recv_buffer_size(&holder, UDP_BUFFER_BYTES)?;
+        bind_socket(&holder, &address)?;
+        Ok(Bound {
+            place: Place::Ip(SocketAddr::try_from(getsockname(&holder)?)?),
+            holder,
+            _guard: None,
+            file: None,
+            is_udp: true,
+        })
+    };
+    open().map_err(|errno| BindError {
+        id: id.to_owned(),
+        place: Place::Ip(address),
+        errno,
     })
 }
 
@@ -271,6 +324,7 @@ pub fn bind_unix(id: &str, path: &Path) -> Result<Bound, BindError> {
         holder,
         _guard: None,
         file: file_id(path),
+        is_udp: false,
     })
 }
 

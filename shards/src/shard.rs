@@ -493,6 +493,11 @@ impl Shard {
         Ok(())
     }
 
+    /// Whether new clients may come.
+    pub(crate) const fn is_listening(&self) -> bool {
+        self.opened && self.draining.is_none()
+    }
+
     /// The one descriptor to wait for: readable when [`Shard::poll_kernel`] would find something.
     #[must_use]
     pub fn epoll_fd(&self) -> BorrowedFd<'_> {
@@ -907,6 +912,7 @@ impl Shard {
                 ToShard::Admin(query) => self.handle_admin(query),
                 ToShard::Directions(directions) => self.handle_directions(directions),
                 ToShard::Drain(step, reply) => self.drain(step, reply),
+                ToShard::Relayed(relayed) => self.handle_relayed(relayed.0, relayed.1),
             }
         }
     }

@@ -78,6 +78,7 @@ const BUILT: &[Part] = &[
     Part::WebSocket,
     Part::Http,
     Part::Unix,
+    Part::Quic,
     Part::ProxyProtocol,
     Part::Redb,
     Part::Fjall,

@@ -11,6 +11,7 @@ use crate::auth::Authority;
 use crate::bridge::Bridge;
 use crate::cluster::Cluster;
 use crate::edge::Edge;
+use crate::quic_listener::QuicListeners;
 use crate::reload::Outcome;
 use crate::settings::Leave;
 use crate::store::Keeper;
@@ -23,6 +24,8 @@ pub struct Broker {
     pub(super) inboxes: Vec<Sender<ToShard>>,
     pub(super) certificates: Vec<Shown>,
     pub(super) edge: Edge,
+    /// Dropped after the shards have ended, so that their last packets reach the clients.
+    pub(super) _quic: Option<QuicListeners>,
     /// `None`: everybody may do everything.
     pub(super) authority: Option<Authority>,
     /// `None`: sessions end with the process.

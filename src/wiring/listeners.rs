@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use anyhow::Context;
-use corqtt_shards::{Bound, Certificates, Listener, Network, bind, bind_unix, open_each};
+use corqtt_shards::{Bound, Certificates, Listener, Network, bind, bind_udp, bind_unix, open_each};
 use corqtt_transport::websocket::Origins;
 
 use crate::edge::Http;
@@ -40,22 +40,26 @@ pub(super) fn listen(
     certificates: &mut Vec<Shown>,
 ) -> anyhow::Result<Vec<Listener>> {
     let id = &listener.id;
+    let resolve = |address: &Address| {
+        let resolved = address.resolve();
+        resolved.with_context(|| format!("listener {id}: {address} cannot be resolved"))
+    };
     let bound: Vec<Bound> = match &listener.socket {
         ListenerSocket::Tcp(address)
         | ListenerSocket::Ws(address)
         | ListenerSocket::Tls(address, _)
         | ListenerSocket::Wss(address, _) => {
-            let resolved = address
-                .resolve()
-                .with_context(|| format!("listener {id}: {address} cannot be resolved"))?;
-            open_each(resolved, |address| bind(id, address))?
+            open_each(resolve(address)?, |address| bind(id, address))?
         }
         ListenerSocket::Unix(path) => vec![bind_unix(id, path)?],
-        // the settings have refused it
-        ListenerSocket::Quic(..) => Vec::new(),
+        ListenerSocket::Quic(address, _) => {
+            open_each(resolve(address)?, |address| bind_udp(id, address))?
+        }
     };
     let shown = match &listener.socket {
-        ListenerSocket::Tls(_, files) | ListenerSocket::Wss(_, files) => {
+        ListenerSocket::Tls(_, files)
+        | ListenerSocket::Wss(_, files)
+        | ListenerSocket::Quic(_, files) => {
             let terms = tls::terms(files, None).with_context(|| format!("listener {id}"))?;
             let shown = Arc::new(Certificates::new(Arc::new(terms)));
             certificates.push(Shown {

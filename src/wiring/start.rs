@@ -30,6 +30,7 @@ use crate::edge::{self, Edge, Http, Meanwhile};
 use crate::logging::LogHandle;
 use crate::notify::{Notifier, SERVING};
 use crate::ports::Edges;
+use crate::quic_listener::QuicListeners;
 use crate::random;
 use crate::settings::{Settings, StorageWay};
 use crate::signals::Signals;
@@ -88,6 +89,7 @@ impl Broker {
         }
         let shards = node.start_shards(receivers, restored, lanes.as_ref())?;
         signals.wait_for_broker();
+        let quic = QuicListeners::start(settings, &node.config.listeners, &node.inboxes)?;
         let (joined, joining) = mpsc::channel();
         node.cluster = node.start_cluster(lanes, joined)?;
         if node.cluster.is_none() && node.keeper.is_some() {
@@ -100,6 +102,7 @@ impl Broker {
             inboxes: node.inboxes,
             certificates,
             edge,
+            _quic: quic,
             authority: node.authority,
             keeper: node.keeper,
             cluster: node.cluster,

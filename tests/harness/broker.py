@@ -153,6 +153,13 @@ class SpawnedBroker(Broker):
         """One for each listener, in the order of the settings."""
         return [endpoint_of(*each) for each in zip(self._wanted, self._attached, strict=True)]
 
+    @property
+    def udp_address(self):
+        """Of its first QUIC listener."""
+        address = next(address for address, _, protocol in self._attached if protocol == "quic")
+        host, _, port = address.rpartition(":")
+        return host, int(port)
+
     def _read(self):
         for line in self.process.stdout:
             with self._changed:
@@ -290,6 +297,11 @@ def endpoint_of(transport, attached):
     if transport == "unix":
         return Endpoint(transport, path=address)
     host, _, port = address.rpartition(":")
+    if transport == "quic":
+        # aioquic is slow to import, and few runs need it
+        from .quic import tcp_port_for
+
+        return Endpoint(transport, host, tcp_port_for(host, int(port)))
     return Endpoint(transport, host, int(port))
 
 

@@ -23,6 +23,7 @@ PROTOCOLS = {
     "unix": "unix",
     "proxy1": "tcp",
     "proxy2": "tcp",
+    "quic": "quic",
 }
 ENCRYPTED = ("tls", "mtls", "wss")
 CHOSEN = os.environ.get("CORQTT_TEST_TRANSPORT") or "tcp"
@@ -38,7 +39,7 @@ def listener(transport, authority=None):
     if transport == "unix":
         return {"kind": "unix", "address": str(socket_path())}
     block = {"kind": PROTOCOLS[transport], "address": f"{LOOPBACK}:0"}
-    if transport in ENCRYPTED:
+    if transport in (*ENCRYPTED, "quic"):
         block["tls"] = {
             "server-cert": str(authority.file("server.pem")),
             "server-key": str(authority.file("server.key")),

@@ -101,6 +101,8 @@ pub struct Transport {
     // boxed: rustls' state is a kilobyte, and a WebSocket alone has none
     tls: Option<Box<Tls>>,
     websocket: Option<WebSocket>,
+    /// The client's, where TLS was terminated elsewhere.
+    certificate: Option<Box<[u8]>>,
 }
 
 impl Transport {
@@ -122,7 +124,20 @@ impl Transport {
             source: None,
             tls: tls.transpose()?.map(Box::new),
             websocket: layers.websocket.clone().map(WebSocket::new),
+            certificate: None,
         }))
+    }
+
+    /// Plain bytes of a client whose TLS was terminated elsewhere, with the certificate (DER) that was verified there.
+    #[must_use]
+    pub const fn terminated_elsewhere(certificate: Box<[u8]>) -> Self {
+        Self {
+            front: Front::Done,
+            source: None,
+            tls: None,
+            websocket: None,
+            certificate: Some(certificate),
+        }
     }
 
     /// Takes bytes of the socket (they are scratch afterwards). Appends MQTT bytes to `mqtt`, and what layers have to
@@ -250,7 +265,10 @@ impl Transport {
     /// The certificate that the client showed and that was verified (DER).
     #[must_use]
     pub fn peer_certificate(&self) -> Option<&[u8]> {
-        self.tls.as_ref()?.peer_certificate()
+        match &self.tls {
+            Some(tls) => tls.peer_certificate(),
+            None => self.certificate.as_deref(),
+        }
     }
 
     /// TLS is still at its handshake, whose steps take long.
@@ -272,7 +290,10 @@ impl Transport {
     /// Every layer is done: the socket carries plain MQTT from here on, and this may be thrown away.
     #[must_use]
     pub const fn is_transparent(&self) -> bool {
-        matches!(self.front, Front::Done) && self.tls.is_none() && self.websocket.is_none()
+        matches!(self.front, Front::Done)
+            && self.tls.is_none()
+            && self.websocket.is_none()
+            && self.certificate.is_none()
     }
 
     /// The peer said that nothing more will come.

@@ -198,6 +198,11 @@ impl Builder<'_> {
                     && !values.cidrs(&name("proxy-protocol-from")).is_empty(),
                 "proxy-protocol-from is not for kind: unix, whose clients have no address",
             ),
+            (
+                kind == ListenerKind::Quic
+                    && !values.cidrs(&name("proxy-protocol-from")).is_empty(),
+                "proxy-protocol-from is not for kind: quic, which has no PROXY header",
+            ),
         ] {
             if is_wrong {
                 self.problems.push(origin.problem(what));

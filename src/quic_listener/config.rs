@@ -1,0 +1,64 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The TLS and transport parameters that a QUIC listener offers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use corqtt_transport::tls::Terms;
+use quinn::crypto::rustls::QuicServerConfig;
+use quinn::{ServerConfig, TransportConfig, VarInt};
+use rustls::server::ServerSessionMemoryCache;
+use rustls::version::TLS13;
+
+const ALPN: &[u8] = b"mqtt";
+/// MQTT connections on one QUIC connection.
+const STREAMS_MAX: u32 = 100;
+/// Unread bytes per stream, and bytes in either direction per connection.
+const STREAM_WINDOW_BYTES: u32 = 256 << 10;
+const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
+/// An MQTT keep-alive may be hours long, so the listener pings by itself. That also keeps NAT bindings open.
+const PING_INTERVAL: Duration = Duration::from_secs(15);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// TLS sessions that can be resumed. rustls takes early data only for sessions that the server stores.
+const SESSIONS_MAX: usize = 16 * 1024;
+/// Handshakes that wait to be looked at, and the bytes of all their packets.
+const INCOMING_MAX: usize = 4096;
+const INCOMING_BYTES_MAX: u64 = 8 << 20;
+
+/// The parameters for new connections, with the certificates of `terms`.
+pub(super) fn server(terms: &Terms, zero_rtt: bool) -> anyhow::Result<ServerConfig> {
+    let tls = QuicServerConfig::try_from(tls(terms, zero_rtt)?)?;
+    let mut transport = TransportConfig::default();
+    transport
+        .max_concurrent_bidi_streams(VarInt::from_u32(STREAMS_MAX))
+        .max_concurrent_uni_streams(VarInt::from_u32(0))
+        .datagram_receive_buffer_size(None)
+        .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
+        .receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES))
+        .send_window(CONNECTION_WINDOW_BYTES.into())
+        .keep_alive_interval(Some(PING_INTERVAL))
+        .max_idle_timeout(Some(IDLE_TIMEOUT.try_into()?));
+    let mut server = ServerConfig::with_crypto(Arc::new(tls));
+    server
+        .transport_config(Arc::new(transport))
+        .max_incoming(INCOMING_MAX)
+        .incoming_buffer_size_total(INCOMING_BYTES_MAX);
+    Ok(server)
+}
+
+fn tls(terms: &Terms, zero_rtt: bool) -> Result<rustls::ServerConfig, rustls::Error> {
+    let provider = terms.config.crypto_provider().clone();
+    let builder =
+        rustls::ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13])?;
+    let builder = match &terms.clients {
+        Some(clients) => builder.with_client_cert_verifier(clients.clone()),
+        None => builder.with_no_client_auth(),
+    };
+    let mut config = builder.with_cert_resolver(terms.config.cert_resolver.clone());
+    config.alpn_protocols = vec![ALPN.to_vec()];
+    config.session_storage = ServerSessionMemoryCache::new(SESSIONS_MAX);
+    // A resumed session would not notice that its client's certificate has expired.
+    config.send_tls13_tickets = usize::from(terms.clients.is_none());
+    config.max_early_data_size = if zero_rtt { u32::MAX } else { 0 };
+    Ok(config)
+}
