@@ -522,12 +522,32 @@ log:
 #dashboard-enable: true
 
 dashboard:
-  # file with the key that signs logins (not in this build)
+  # file with the key that signs logins; without it the key is random and kept
   # takes a path; default: none
   #secret-file:
-  # file with the dashboard's users (not in this build)
+  # JSON file with the users; if not named, config/dashboard-users.json if it exists, else one below
+  # storage-path
   # takes a path; default: none
   #users-file:
+  # file with lasting tokens, as lines NAME:ROLE:SHA-256-HEX
+  # takes a path; default: none
+  #tokens-file:
+  # whether callers on loopback need a login too
+  # takes true or false
+  #require-login: false
+  # whether /metrics needs no login
+  # takes true or false
+  #public-metrics: false
+  # Origins of web pages that may call the HTTP API (CORS)
+  # takes a list of texts; default: none
+  #allowed-origins:
+  tls:
+    # PEM file with the certificate chain; makes the interface HTTPS
+    # takes a path; default: none
+    #server-cert:
+    # PEM file with the private key for HTTPS
+    # takes a path; default: none
+    #server-key:
 
 # accepted and unused (there is no Go runtime to profile; use perf): Go's profiler
 # takes true or false

@@ -3,6 +3,7 @@
 
 use std::fmt::Write as _;
 
+use crate::edge::Http;
 use crate::redis_client::Connector;
 use crate::settings::{Level, Limit, Settings, SettingsError, StorageSync, StorageWay};
 use crate::{auth, bridge, wiring};
@@ -19,6 +20,12 @@ pub fn report(read: &Result<Settings, SettingsError>) -> (String, u8) {
             {
                 missing.push(anyhow::anyhow!("redis: {error}"));
             }
+            missing.extend(
+                settings
+                    .http
+                    .iter()
+                    .filter_map(|http| Http::check(http, settings).err()),
+            );
             let auth = auth::Config::read(settings).map_err(|error| missing.push(error));
             let bridge = bridge::Config::of(settings).map_err(|error| {
                 missing.extend(error.problems().iter().cloned().map(anyhow::Error::msg));

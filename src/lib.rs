@@ -3,6 +3,7 @@
 
 pub mod args;
 mod auth;
+mod blocking;
 mod bridge;
 pub mod check;
 mod cluster;

@@ -23,6 +23,7 @@ pub fn main(edges: Edges) -> ExitCode {
     match words.next() {
         Some(word) if word == "passwd" => return auth::passwd::main(words),
         Some(word) if word == "health" => return crate::health::main(words),
+        Some(word) if word == "dashboard" => return crate::edge::http::dashboard_command(words),
         _ => {}
     }
     let args = match args::parse(std::env::args_os().skip(1)) {

@@ -290,6 +290,15 @@ pub enum Entry {
     ProtocolLevel(ProtocolLevel),
     /// Entries of different clients, applied in order with one index. Needs [`ProtocolLevel::BATCHES`].
     Batch(Vec<ClientEntry>),
+    /// Compares and sets a [`crate::Record`]. Needs [`ProtocolLevel::RECORDS`].
+    SetRecord {
+        /// The record's key.
+        key: CompactString,
+        /// Its new value.
+        value: Vec<u8>,
+        /// The version that it must have; 0 if it must be new.
+        replaces: u64,
+    },
 }
 
 /// A part of an [`Entry::Batch`]. Each variant has the effect of the [`Entry`] of the same name.
@@ -398,7 +407,7 @@ impl Entry {
     /// The oldest format that has this kind of entry. It is written in that one, so that older releases can read it.
     const fn version(&self) -> u8 {
         match self {
-            Self::ProtocolLevel(_) | Self::Batch(_) => 2,
+            Self::ProtocolLevel(_) | Self::Batch(_) | Self::SetRecord { .. } => 2,
             _ => 1,
         }
     }

@@ -24,6 +24,8 @@ impl ProtocolLevel {
     pub const REPLACEMENT: Self = Self(2);
     /// Nodes answer each other's requests for the admin API.
     pub const ADMIN_API: Self = Self(2);
+    /// Adds [`crate::Entry::SetRecord`].
+    pub const RECORDS: Self = Self(2);
     /// The highest level that this release speaks.
     pub const SUPPORTED: Self = Self::BATCHES;
 }

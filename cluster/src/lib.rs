@@ -31,8 +31,8 @@ pub use carrier::{Carrier, StreamNumbers};
 pub use core::{
     ADMIN_REQUEST_MAX, AdminRequest, Bootstrap, Change, Core, CoreError, CoreEvent, CoreNumbers,
     CoreSettings, CoreStatus, Credentials, Farewell, GossipNumbers, Gossiping, JoinPolicy,
-    MemberStatus, OnApplied, Opened, OwnRows, PeerNumbers, Presence, Proposer, Recovery,
-    StatisticsAsked, Surroundings, begin, is_member_directory,
+    MemberStatus, OnApplied, Opened, OwnRows, PeerNumbers, Presence, Proposer, RecordError,
+    Recovery, StatisticsAsked, Surroundings, begin, is_member_directory,
 };
 pub use corqtt_quic::{Identity, InvalidIdentity, LinkNumbers};
 pub use corqtt_wire::{InvalidWire, decode_will, encode_will, is_deferred};
@@ -50,7 +50,7 @@ pub use lease::Lease;
 pub use level::ProtocolLevel;
 pub use machine::{
     Answer, Census, ClientRow, InvalidSnapshot, Kind, MEMBERS_MAX, Machine, NodeRow, Output,
-    Refusal, TableNumbers, Verdict,
+    Record, Refusal, TableNumbers, Verdict,
 };
 pub use member::{Mailboxes, Member, MemberSettings};
 pub use own::{OwnClients, OwnRoutes, OwnWills, Way, Wish};

@@ -1,4 +1,5 @@
--- The tables that mysql.yml names, for MySQL and MariaDB. The broker needs only SELECT on them.
+-- The tables that mysql.yml names, for MySQL and MariaDB. The broker needs SELECT on them.
+-- To change users through the HTTP API, it also needs INSERT, UPDATE and DELETE.
 -- User names are binary: a text column would let "ANN" and "ann " log in as "ann".
 
 CREATE TABLE auth (

@@ -135,7 +135,8 @@ def auth(full: bool) -> Iterator[Job]:
 @stage
 def api(full: bool) -> Iterator[Job]:
     """the HTTP API, on one node and on three"""
-    yield pytest("api", Variant(2, "epoll"), needs=[tools.REDIS], load=Load.EXCLUSIVE, without=full_only(full), workers=2)
+    needs = [tools.REDIS, tools.PROMETHEUS]
+    yield pytest("api", Variant(2, "epoll"), needs=needs, load=Load.EXCLUSIVE, without=full_only(full), workers=2)
 
 
 @stage

@@ -147,6 +147,12 @@ impl Cache {
         }
     }
 
+    pub(super) fn remove(&mut self, key: Fingerprint) {
+        if let Some(entries) = &mut self.entries {
+            entries.pop(&key);
+        }
+    }
+
     /// Frees the values that have reached `age_max`.
     pub(super) fn sweep(&mut self, age_max: Duration, now: Instant) {
         let now = self.stamp(now);

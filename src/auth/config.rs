@@ -102,6 +102,23 @@ impl SourceFile {
         Ok(file.expect("a source that cannot be built records a problem"))
     }
 
+    /// Reads the file of a running broker. `checks_logins`: it had a non-zero `auth-mode` at start.
+    pub(super) fn read_again(settings: &AuthSettings, checks_logins: bool) -> Result<Self, String> {
+        // a file that was truncated is valid, but would delete every user or let everybody in
+        if let Some(path) = &settings.source_file
+            && path.metadata().is_ok_and(|file| file.len() == 0)
+        {
+            return Err(format!("{} is empty", path.display()));
+        }
+        let source = Self::read(settings).map_err(|error| one_line(&error))?;
+        if checks_logins && source.auth_mode == AuthWay::Anonymous {
+            return Err(
+                "auth-mode would become 0, which admits everybody; that needs a restart".into(),
+            );
+        }
+        Ok(source)
+    }
+
     fn build(root: &mut Block<'_>, settings: &AuthSettings, path: &Path) -> Option<Self> {
         let kind = settings.source;
         let (auth_mode, acl_mode) = (kind.mode(root, "auth-mode"), kind.mode(root, "acl-mode"));

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The source as the policy sees it: behind the cache, with a timeout, and with one lookup in flight per key.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -43,6 +43,8 @@ pub(super) struct Directory {
     rules_flights: Flights<Arc<Rules>>,
     metrics: Arc<Metrics>,
     health: RefCell<Health>,
+    /// How many keys the API has changed.
+    changes: Cell<u64>,
 }
 
 impl Directory {
@@ -53,6 +55,7 @@ impl Directory {
             account_flights: Flights::default(),
             rules_flights: Flights::default(),
             health: RefCell::default(),
+            changes: Cell::new(0),
             file,
             metrics,
         }
@@ -101,6 +104,19 @@ impl Directory {
         Ok(())
     }
 
+    /// The next lookup of `key` asks the source.
+    pub(super) fn forget(&self, key: &str) {
+        let key = Fingerprint::of(&[key.as_bytes()]);
+        self.cache.borrow_mut().remove(key);
+        self.account_flights.borrow_mut().remove(&key);
+        self.rules_flights.borrow_mut().remove(&key);
+        self.changes.set(self.changes.get() + 1);
+    }
+
+    pub(super) fn changes(&self) -> u64 {
+        self.changes.get()
+    }
+
     pub(super) fn sweep(&self) {
         let mut cache = self.cache.borrow_mut();
         cache.sweep(self.file.cache.ttl * 2, Instant::now());
@@ -133,11 +149,14 @@ impl Directory {
         }
         let flight = flights.borrow_mut().entry(key).or_default().clone();
         let fly = || async {
-            let asked = Instant::now();
+            let (asked, changes) = (Instant::now(), self.changes());
             let fetched = self.watch(fetch()).await;
             flights.borrow_mut().remove(&key);
             let value = fetched?;
-            self.keep(key, value.clone(), asked);
+            // the answer may be older than a change through the API
+            if changes == self.changes() {
+                self.keep(key, value.clone(), asked);
+            }
             Ok((value, asked))
         };
         match flight.get_or_init(fly).await.clone() {

@@ -10,10 +10,12 @@
 //! * Every question is answered exactly once.
 //! * No password, hash or token is part of an error, a log line or the cause of a refusal.
 
+mod admin;
 mod cache;
 mod certificate;
 mod config;
 mod directory;
+mod edit;
 mod fingerprint;
 mod health;
 mod interner;
@@ -39,8 +41,11 @@ use corqtt_shards::{Listener, ToShard};
 use crate::reload::Outcome;
 use crate::settings::{AuthSettings, AuthWay, Settings, SettingsError};
 
+pub(crate) use admin::Admin;
 pub(crate) use config::Config;
+pub(crate) use edit::{Edit, EditError};
 pub(crate) use metrics::Metrics;
+pub(crate) use policy::Explanation;
 
 use config::SourceFile;
 use list::List;
@@ -95,6 +100,15 @@ impl Authority {
         })
     }
 
+    /// Through this, the HTTP API reads and changes users and rules.
+    pub(crate) fn admin(&self) -> Arc<Admin> {
+        Arc::new(Admin::new(
+            self.settings.clone(),
+            self.checks_logins,
+            self.commands.clone(),
+        ))
+    }
+
     pub(crate) fn metrics(&self) -> Arc<Metrics> {
         self.metrics.clone()
     }
@@ -102,8 +116,7 @@ impl Authority {
     /// Reads the files again, empties the cache, and has the shards renew all clients. A bad file leaves the old one in force.
     pub(crate) fn reload(&self) -> Vec<Outcome> {
         let mut outcomes = Vec::new();
-        let source = self
-            .read_source()
+        let source = SourceFile::read_again(&self.settings, self.checks_logins)
             .map_err(|why| Outcome::kept(SOURCE, "auth", why));
         let source = note(source, SOURCE, &mut outcomes);
         let list = self.settings.blacklist_file.as_deref().and_then(|path| {
@@ -120,22 +133,6 @@ impl Authority {
         // an error means that the thread has ended, and the process with it
         let _ = in_force.recv();
         outcomes
-    }
-
-    fn read_source(&self) -> Result<SourceFile, String> {
-        // a file that was truncated is valid, but would delete every user or let everybody in
-        if let Some(path) = &self.settings.source_file
-            && path.metadata().is_ok_and(|file| file.len() == 0)
-        {
-            return Err(format!("{} is empty", path.display()));
-        }
-        let source = SourceFile::read(&self.settings).map_err(|error| one_line(&error))?;
-        if self.checks_logins && source.auth_mode == AuthWay::Anonymous {
-            return Err(
-                "auth-mode would become 0, which admits everybody; that needs a restart".into(),
-            );
-        }
-        Ok(source)
     }
 }
 

@@ -2,6 +2,7 @@
 //! `corqtt passwd`: adds, changes and removes the users of a users file.
 
 mod document;
+pub(super) mod edit;
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -105,15 +106,23 @@ pub(crate) fn main(words: impl Iterator<Item = OsString>) -> ExitCode {
     ExitCode::from(code)
 }
 
-fn parse(words: impl Iterator<Item = OsString>) -> Result<Command, argh::EarlyExit> {
+/// Splits each `--flag=value`, as the broker's other flags are written, into the two words that argh takes.
+pub(crate) fn split_flags(
+    words: impl Iterator<Item = OsString>,
+) -> Result<Vec<String>, argh::EarlyExit> {
     let words: Result<Vec<String>, _> = words.map(OsString::into_string).collect();
     let words = words.map_err(|word| format!("{} is not UTF-8", word.display()))?;
-    // `--flag=value`, as the broker's other flags take it
     let words = words.iter().flat_map(|word| match word.split_once('=') {
         Some((flag, value)) if flag.starts_with("--") => vec![flag, value],
         _ => vec![word.as_str()],
     });
-    let command = Command::from_args(&["corqtt", "passwd"], &words.collect::<Vec<_>>())?;
+    Ok(words.map(str::to_owned).collect())
+}
+
+fn parse(words: impl Iterator<Item = OsString>) -> Result<Command, argh::EarlyExit> {
+    let words = split_flags(words)?;
+    let words: Vec<_> = words.iter().map(String::as_str).collect();
+    let command = Command::from_args(&["corqtt", "passwd"], &words)?;
     if command.delete
         && (command.keep_password || command.hash.is_some() || !command.acl.is_empty())
     {
@@ -201,7 +210,8 @@ impl Command {
     }
 }
 
-fn read_password() -> anyhow::Result<String> {
+/// Asks at a terminal, or reads the first line of standard input.
+pub(crate) fn read_password() -> anyhow::Result<String> {
     if io::stdin().is_terminal() {
         let password = rpassword::prompt_password("Password: ")?;
         ensure!(

@@ -17,6 +17,7 @@ use crate::settings::side_file::Block;
 pub(super) use salted::{NewHash, Salted};
 
 /// How a source stores passwords.
+#[derive(Clone)]
 pub(super) enum Scheme {
     Plain,
     Md5,
@@ -79,6 +80,17 @@ impl Scheme {
             | (Self::Argon2id, Some(Salted::Argon2id(_)))
             | (Self::Auto, Some(_)) => Stored::Salted(text.into()),
             (Self::Bcrypt | Self::Argon2id | Self::Auto, _) => Stored::Unusable,
+        }
+    }
+
+    /// Whether `value` has the form in which this scheme stores passwords.
+    pub(super) fn has_form(&self, value: &str) -> bool {
+        let is_hex = value
+            .bytes()
+            .all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
+        match self.hex_digest(b"") {
+            Some(digest) => is_hex && value.len() == digest.len(),
+            None => self.stored(value.as_bytes()) != Stored::Unusable,
         }
     }
 

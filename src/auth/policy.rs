@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The decisions: who may log in, with which rules, and who may stay.
 
+mod admin;
 mod enhanced;
 mod lease;
 mod listeners;
@@ -24,6 +25,8 @@ use super::refusal::Refusal;
 use super::source::Logins;
 use crate::settings::{AuthWay, CertificateUser};
 
+pub(crate) use admin::Explanation;
+pub(super) use admin::{Reply, Request};
 pub(super) use listeners::Listeners;
 
 use enhanced::Exchanges;

@@ -17,6 +17,10 @@ impl Refusal {
         Self { reason, cause }
     }
 
+    pub(super) const fn cause(&self) -> &str {
+        &self.cause
+    }
+
     /// 0x86: the login is wrong.
     pub(super) fn login(cause: impl Into<Box<str>>) -> Self {
         Self::new(ReasonCode::BAD_USER_NAME_OR_PASSWORD, cause)

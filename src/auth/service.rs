@@ -11,13 +11,13 @@ use std::time::Duration;
 use corqtt_port::auth::{Answer, Question, Verdict, Wish};
 use corqtt_port::lane::Sender;
 use corqtt_shards::ToShard;
-use tokio::sync::{Notify, Semaphore};
+use tokio::sync::{Notify, Semaphore, oneshot};
 use tokio::task::{LocalSet, spawn_local};
 
 use super::config::{Config, SourceFile};
 use super::list::List;
 use super::metrics::Metrics;
-use super::policy::{Listeners, Policy};
+use super::policy::{Listeners, Policy, Request};
 use super::pool::Pool;
 use crate::polled::Polled;
 
@@ -40,6 +40,13 @@ pub(super) enum Command {
         source: Option<Box<SourceFile>>,
         list: Option<List>,
         done: mpsc::Sender<()>,
+    },
+    /// From the HTTP API.
+    Admin(Box<Request>),
+    /// These keys have changed in the source.
+    Forget {
+        keys: Vec<String>,
+        done: oneshot::Sender<()>,
     },
     Stop,
 }
@@ -127,6 +134,15 @@ impl Service {
                         self.reload(source.map(|source| *source), list);
                         let _ = done.send(());
                     }
+                    Command::Admin(request) => {
+                        let policy = self.policy();
+                        spawn_local(async move { policy.serve(*request).await });
+                    }
+                    Command::Forget { keys, done } => {
+                        keys.iter().for_each(|key| self.policy().forget(key));
+                        self.recheck();
+                        let _ = done.send(());
+                    }
                     Command::Stop => return,
                 }
             }
@@ -149,7 +165,12 @@ impl Service {
         self.policy
             .replace(Rc::new(self.policy().reloaded(source, list)));
         self.probe();
-        // the shards get what the old files decided before they are told to recheck
+        self.recheck();
+    }
+
+    /// Has the shards renew all clients.
+    fn recheck(&self) {
+        // the shards get the earlier verdicts before they are told to recheck
         self.flush();
         for inbox in &self.inboxes {
             inbox.push(ToShard::Recheck);
@@ -162,9 +183,10 @@ impl Service {
             _ => None,
         };
         let policy = self.policy();
+        let changes = policy.changes();
         // boxed, so that a will that waits for its turn is small
         let mut verdict = Box::pin(policy.decide(shard, &question)).await;
-        if !Rc::ptr_eq(&policy, &self.policy()) {
+        if !Rc::ptr_eq(&policy, &self.policy()) || changes != policy.changes() {
             renew_at_once(&mut verdict);
         }
         if weight > 0 {
@@ -192,7 +214,7 @@ impl Service {
     }
 }
 
-/// A verdict by files that were replaced meanwhile has missed the shard's recheck.
+/// A verdict by files or users that were changed meanwhile has missed the shard's recheck.
 fn renew_at_once(verdict: &mut Verdict) {
     match verdict {
         Verdict::Grant(grant) => grant.lease.renew_in = Some(Duration::ZERO),

@@ -18,6 +18,7 @@ use std::sync::{Arc, LazyLock};
 use corqtt_topics::acl::{Matching, Permission, Rule, Rules};
 use futures_util::future::LocalBoxFuture;
 
+use super::edit::Edit;
 use super::password::{Scheme, Stored};
 use crate::settings::side_file::{Block, Field};
 
@@ -40,6 +41,20 @@ pub(super) trait Source: Send {
     fn logins(&self) -> Logins<'_>;
     /// All rules of `key`.
     fn rules<'a>(&'a self, key: &'a str) -> Lookup<'a, Arc<Rules>>;
+    /// `Some` for a server that the HTTP API can change.
+    fn editable(&self) -> Option<&dyn Editable> {
+        None
+    }
+}
+
+/// A server whose users and rules can be listed and changed.
+pub(super) trait Editable {
+    /// Each user's name, and whether the user is allowed.
+    fn users(&self) -> Lookup<'_, Vec<(String, bool)>>;
+    /// The filter and access of each rule, as they are stored.
+    fn own_rules<'a>(&'a self, key: &'a str) -> Lookup<'a, Vec<(String, i64)>>;
+    /// Gives false if the edit is an update of something that does not exist.
+    fn edit<'a>(&'a self, key: &'a str, edit: &'a Edit) -> Lookup<'a, bool>;
 }
 
 /// Who checks a password.
@@ -169,6 +184,12 @@ fn rule_of_bytes(filter: &[u8], access: &[u8]) -> Option<Rule> {
         str::from_utf8(filter).ok()?,
         Permission::from_number(access),
     ))
+}
+
+/// As [`rule_of_bytes`], with the values as they are stored.
+fn listed_rule(filter: &[u8], access: &[u8]) -> Option<(String, i64)> {
+    let access = str::from_utf8(access).ok()?.trim().parse().ok()?;
+    Some((str::from_utf8(filter).ok()?.to_owned(), access))
 }
 
 /// Rules from a JSON object from filter to integer. Any other shape gives no rules, which denies.

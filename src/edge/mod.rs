@@ -4,6 +4,7 @@
 //!
 //! It shares nothing with the shards but lanes, so however slow its callers are, no client feels it.
 
+mod guard;
 pub(crate) mod http;
 pub(crate) mod shard_queries;
 mod shard_requests;
@@ -18,21 +19,23 @@ use std::time::Duration;
 use anyhow::{Context, anyhow};
 use corqtt_cluster::Proposer;
 use corqtt_port::lane::Sender;
-use corqtt_shards::{Clients, ToShard, listen_alone, open_each};
+use corqtt_shards::{Clients, Listener, Place, ToShard, listen_alone, open_each};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::bridge;
+use crate::edge::guard::Guard;
 use crate::edge::http::api::peers;
 use crate::edge::http::api::state::ApiState;
-use crate::edge::http::{Access, Maxima, Sources};
+use crate::edge::http::{Access, Login, LoginTask, Maxima, Sources};
 use crate::edge::shard_queries::{ANSWER_MAX, Phase, ShardQueries};
 use crate::edge::sys_topics::System;
 use crate::logging::LogHandle;
 use crate::notify::Notifier;
 use crate::numbers::{Lasting, Node};
 use crate::ports::Edges;
-use crate::settings::HttpSettings;
+use crate::reload::Outcome;
+use crate::settings::{AuthWay, HttpSettings, Settings};
 use crate::store::StoreNumbers;
 
 /// How long the end of the thread may take; what it still does then is dropped with the process.
@@ -50,6 +53,8 @@ pub(crate) struct Parts {
     pub(crate) meanwhile: Option<Meanwhile>,
     /// `None`: authentication is off.
     pub(crate) auth: Option<Arc<crate::auth::Metrics>>,
+    /// `None`: authentication is off.
+    pub(crate) auth_admin: Option<Arc<crate::auth::Admin>>,
     pub(crate) notifier: Arc<Notifier>,
     pub(crate) log: LogHandle,
     /// Where the process stands when the thread begins.
@@ -70,19 +75,41 @@ pub(crate) struct Parts {
 }
 
 /// The HTTP interface with its addresses taken.
-#[derive(Debug)]
 pub(crate) struct Http {
     listeners: Vec<(TcpListener, SocketAddr)>,
     access: Access,
+    guard: Guard,
+    login_task: LoginTask,
 }
 
 impl Http {
-    /// Takes the addresses.
+    /// Reads the files of the `dashboard` block, for `--check`.
     ///
     /// # Errors
-    /// When one of them cannot be had.
-    pub(crate) fn bind(settings: &HttpSettings) -> anyhow::Result<Self> {
-        let address = &settings.address;
+    /// When one of them cannot be used.
+    pub(crate) fn check(http: &HttpSettings, settings: &Settings) -> anyhow::Result<()> {
+        Access::new(http, &settings.login, false)?;
+        Guard::open(&settings.login).map(drop)
+    }
+
+    /// Takes the addresses, and reads the files of the `dashboard` block. `mqtt` are the listeners for MQTT clients.
+    ///
+    /// # Errors
+    /// When an address cannot be had, or a file cannot be used.
+    pub(crate) fn bind(
+        http: &HttpSettings,
+        settings: &Settings,
+        mqtt: &[Listener],
+    ) -> anyhow::Result<Self> {
+        let is_anonymous = settings
+            .listeners
+            .iter()
+            .all(|listener| listener.auth.unwrap_or(settings.auth.way) == AuthWay::Anonymous);
+        let is_local = mqtt.iter().all(|listener| match &listener.bound.place {
+            Place::Ip(address) => address.ip().is_loopback(),
+            Place::Unix(_) => true,
+        });
+        let address = &http.address;
         let resolved = address
             .resolve()
             .with_context(|| format!("listener http: {address} cannot be resolved"))?;
@@ -94,9 +121,12 @@ impl Http {
             .into_iter()
             .map(|(fd, bound)| (TcpListener::from(fd), bound))
             .collect();
+        let (guard, login_task) = Guard::open(&settings.login)?;
         Ok(Self {
             listeners,
-            access: Access::new(settings),
+            access: Access::new(http, &settings.login, is_anonymous && is_local)?,
+            guard,
+            login_task,
         })
     }
 
@@ -110,7 +140,7 @@ impl Http {
             .iter()
             .map(|(listener, _)| listener.try_clone());
         let listeners = listeners.collect::<io::Result<Vec<_>>>()?;
-        let app = http::starting(self.access.clone());
+        let (app, tls) = (http::starting(), self.guard.certificates());
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
@@ -119,7 +149,7 @@ impl Http {
             runtime.block_on(async {
                 match listeners.into_iter().map(polled).collect() {
                     Ok(listeners) => {
-                        tokio::spawn(http::serve(listeners, app, Arc::default()));
+                        tokio::spawn(http::serve(listeners, tls, app, Arc::default()));
                         // the sender is dropped
                         let _ = over.await;
                     }
@@ -178,6 +208,8 @@ pub(crate) struct Edge {
     counted: mpsc::Receiver<()>,
     ended: mpsc::Receiver<()>,
     phase: watch::Sender<Phase>,
+    /// `None`: HTTP is off.
+    guard: Option<Guard>,
 }
 
 impl Edge {
@@ -196,6 +228,8 @@ impl Edge {
             .flat_map(|http| http.listeners.iter().map(|(_, address)| *address))
             .collect();
         let is_open = parts.http.as_ref().is_some_and(|http| !http.is_loopback());
+        let guard = parts.http.as_ref().map(|http| http.guard.clone());
+        let is_https = guard.as_ref().and_then(Guard::certificates).is_some();
         let thread = std::thread::Builder::new()
             .name("edge".to_owned())
             .spawn(move || {
@@ -211,9 +245,9 @@ impl Edge {
         for address in attached {
             log::info!(address:% = address, id = "http", protocol = "http"; "attached listener");
         }
-        if is_open {
+        if is_open && !is_https {
             log::info!(
-                "HTTP answers callers from other machines only at /healthz and /readyz, until there is a login"
+                "HTTP logins from other machines are not encrypted; dashboard.tls turns on HTTPS"
             );
         }
         Ok(Self {
@@ -221,7 +255,13 @@ impl Edge {
             counted,
             ended,
             phase,
+            guard,
         })
+    }
+
+    /// Reads the certificate, users and tokens of the HTTP interface again.
+    pub(crate) fn reload(&self) -> Vec<Outcome> {
+        self.guard.iter().flat_map(Guard::reload).collect()
     }
 
     /// Tells the thread that clients may come, on a thread of its own. False: the broker is on its way down already.
@@ -309,6 +349,10 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
     if let Some(cluster) = &parts.cluster {
         tokio::spawn(queries.clone().tell_nodes(cluster.statistics_asked()));
     }
+    if let Some((admin, cluster)) = parts.auth_admin.clone().zip(parts.cluster.clone()) {
+        tokio::spawn(admin.follow(cluster));
+    }
+    let login = parts.http.as_ref().map(|http| http.guard.login());
     let sources = Arc::new(Sources {
         queries: queries.clone(),
         log_lines_dropped: Box::new(move || parts.log.lines_dropped()),
@@ -318,6 +362,8 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
         cluster: parts.cluster,
         auth: parts.auth,
         api: ApiState::new(parts.comqtt_api),
+        auth_admin: parts.auth_admin,
+        login: login.unwrap_or_else(|| Arc::new(Login::closed())),
         settings: parts.settings,
         maxima: parts.maxima,
     });
@@ -325,13 +371,20 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
     if let Some(cluster) = &sources.cluster {
         tokio::spawn(peers::serve(sources.clone(), cluster.admin_requests()));
     }
-    if let Some(Http { listeners, access }) = parts.http {
+    if let Some(Http {
+        listeners,
+        access,
+        guard,
+        login_task,
+    }) = parts.http
+    {
+        tokio::spawn(login_task.run(sources.cluster.clone()));
         let listeners = listeners.into_iter().map(|(listener, _)| polled(listener));
         let listeners = listeners.collect::<io::Result<_>>()?;
         let evicted = sources.evicted.clone();
         let app = http::router(sources, access);
         drop(parts.meanwhile);
-        tokio::spawn(http::serve(listeners, app, evicted));
+        tokio::spawn(http::serve(listeners, guard.certificates(), app, evicted));
     }
     Ok(queries)
 }

@@ -8,6 +8,7 @@ mod auth;
 mod cluster;
 mod listeners;
 mod logging;
+mod login;
 mod mqtt;
 mod storage;
 
@@ -74,6 +75,7 @@ impl Builder<'_> {
         let cluster = self.cluster();
         let shared = self.shared();
         let limits = self.limits();
+        let login = self.login(&storage.path);
         let log = self.log();
         let values = self.values;
         let dashboard =
@@ -116,6 +118,7 @@ impl Builder<'_> {
             bridge,
             cluster,
             dashboard,
+            login,
             log,
             notices: self.notices,
             missing,

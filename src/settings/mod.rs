@@ -83,6 +83,7 @@ pub struct Settings {
     pub raft_dir: PathBuf,
     /// None: off.
     pub dashboard: Option<DashboardSettings>,
+    pub login: LoginSettings,
     pub log: LogSettings,
     /// What an operator should read once logging is up.
     pub notices: Vec<Notice>,
@@ -400,6 +401,25 @@ pub struct LinkTlsSettings {
 pub struct DashboardSettings {
     pub secret_file: Option<PathBuf>,
     pub users_file: Option<PathBuf>,
+}
+
+/// Who may use the HTTP interface. It applies with and without the dashboard's pages.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LoginSettings {
+    /// Where the broker keeps its own files about logins.
+    pub directory: PathBuf,
+    pub users_file: Option<PathBuf>,
+    pub secret_file: Option<PathBuf>,
+    pub tokens_file: Option<PathBuf>,
+    /// Without users, an admin with a random password is created.
+    pub creates_first_admin: bool,
+    /// Callers on loopback need a login too.
+    pub requires_login: bool,
+    pub has_public_metrics: bool,
+    pub allowed_origins: Vec<String>,
+    /// None: plain HTTP.
+    pub tls: Option<TlsSettings>,
 }
 
 /// What is logged, in which form, and where to.

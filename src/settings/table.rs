@@ -440,8 +440,15 @@ pub(super) const ROWS: &[Row] = &[
     key("log.sampler.period", COUNT, Is("0"), "comqtt's sampling of lines").unused("lines are not sampled"),
 
     key("dashboard-enable", Kind::Bool, Is("true"), "whether the HTTP interface has a dashboard").needs(&[Part::Dashboard]),
-    key("dashboard.secret-file", Kind::Path, Preset::None, "file with the key that signs logins").needs(&[Part::Dashboard]),
-    key("dashboard.users-file", Kind::Path, Preset::None, "file with the dashboard's users").needs(&[Part::Dashboard]),
+    key("dashboard.secret-file", Kind::Path, Preset::None, "file with the key that signs logins; without it the key is random and kept"),
+    key("dashboard.users-file", Kind::Path, Preset::None, 
+        "JSON file with the users; if not named, config/dashboard-users.json if it exists, else one below storage-path"),
+    key("dashboard.tokens-file", Kind::Path, Preset::None, "file with lasting tokens, as lines NAME:ROLE:SHA-256-HEX"),
+    key("dashboard.require-login", Kind::Bool, Is("false"), "whether callers on loopback need a login too"),
+    key("dashboard.public-metrics", Kind::Bool, Is("false"), "whether /metrics needs no login"),
+    key("dashboard.allowed-origins", Kind::Texts, Preset::None, "Origins of web pages that may call the HTTP API (CORS)"),
+    key("dashboard.tls.server-cert", Kind::Path, Preset::None, "PEM file with the certificate chain; makes the interface HTTPS"),
+    key("dashboard.tls.server-key", Kind::Path, Preset::None, "PEM file with the private key for HTTPS"),
     key("pprof-enable", Kind::Bool, Is("false"), "Go's profiler").unused("there is no Go runtime to profile; use perf"),
 ];
 

@@ -170,6 +170,8 @@ fn full() -> Tree {
         ("cluster.tls.ca-cert", "ca.pem"),
         ("cluster.tls.node-cert", "cert.pem"),
         ("cluster.tls.node-key", "key.pem"),
+        ("dashboard.tls.server-cert", "cert.pem"),
+        ("dashboard.tls.server-key", "key.pem"),
         ("log.filename", "a.log"),
         ("log.output", "both"),
         ("mqtt.listeners[].address", "\":8084\""),

@@ -61,6 +61,10 @@ impl Broker {
         });
         let of_cluster = self.cluster.as_ref().and_then(Cluster::reload);
         let of_auth = self.authority.iter().flat_map(Authority::reload);
-        certificates.chain(of_cluster).chain(of_auth).collect()
+        certificates
+            .chain(of_cluster)
+            .chain(of_auth)
+            .chain(self.edge.reload())
+            .collect()
     }
 }

@@ -116,7 +116,11 @@ impl Broker {
 fn bind(settings: &Settings) -> anyhow::Result<(Config, Vec<Shown>, Option<Http>)> {
     let mut certificates = Vec::new();
     let config = config(settings, &mut certificates)?;
-    let http = settings.http.as_ref().map(Http::bind).transpose()?;
+    let http = settings
+        .http
+        .as_ref()
+        .map(|http| Http::bind(http, settings, &config.listeners))
+        .transpose()?;
     distinct(&config.listeners, http.as_ref())?;
     Ok((config, certificates, http))
 }
@@ -275,6 +279,7 @@ impl<'a> Node<'a> {
             http,
             meanwhile,
             auth: authority.as_ref().map(Authority::metrics),
+            auth_admin: authority.as_ref().map(Authority::admin),
             notifier: notifier.clone(),
             log: log.clone(),
             cluster: cluster.as_ref().map(Cluster::proposer),

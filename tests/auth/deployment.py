@@ -46,7 +46,7 @@ def killed(server):
 class Site:
     """`source` has `kind` and `settings`; `more` overrides keys of its file, and `auth` keys of the broker's block."""
 
-    def __init__(self, directory, source, more=None, *, blacklist=None, auth=None, **options):
+    def __init__(self, directory, source, more=None, *, blacklist=None, auth=None, dashboard=None, **options):
         # on a loaded machine, a hash at a low priority takes longer than the default timeouts
         self.source, self._more = source, {"timeout": "1m", **(more or {})}
         patient = {"limits": {"connect-timeout": "1m"}}
@@ -56,7 +56,7 @@ class Site:
         if blacklist is not None:
             self.list.write_text(yaml.safe_dump(blacklist))
             auth["blacklist-path"] = str(self.list)
-        self.broker = SpawnedBroker(conf=yaml.safe_dump({"auth": auth, "mqtt": patient}), **options)
+        self.broker = SpawnedBroker(conf=yaml.safe_dump({"auth": auth, "mqtt": patient, "dashboard": dashboard or {}}), **options)
         self.world = World(self.broker, V5)
 
     def _write(self):

@@ -273,7 +273,7 @@ def test_other_machines_get_only_the_health_checks(spawn):
     if outer.startswith("127."):
         pytest.skip("this machine has no address beside loopback")
     own = spawn(http=":0")
-    own.await_line("HTTP answers callers from other machines only at /healthz and /readyz")
+    own.await_line("HTTP logins from other machines are not encrypted")
     port = own.http[1]
     own.http = ("127.0.0.1", port)
     assert ask(own, "/metrics").status == 200
@@ -281,8 +281,8 @@ def test_other_machines_get_only_the_health_checks(spawn):
     assert ask(own, "/healthz").status == 200
     assert ask(own, "/readyz").status == 200
     answer = ask(own, "/metrics")
-    assert answer.status == 403
-    assert "until there is a login" in answer.json["detail"]
+    assert answer.status == 401
+    assert "needs a login" in answer.json["detail"]
 
 
 def test_an_address_in_use_is_a_start_error(broker, spawn):

@@ -7,6 +7,7 @@
 
 mod census;
 mod moves;
+mod records;
 mod table;
 
 #[cfg(test)]
@@ -27,6 +28,8 @@ use crate::level::ProtocolLevel;
 pub use census::Census;
 use moves::Fate;
 pub(crate) use moves::Move;
+pub use records::Record;
+use records::Records;
 use table::Table;
 
 /// The cluster's tables, as of one index of the log.
@@ -58,6 +61,9 @@ struct State {
     /// A snapshot has it in its header, because version 3 has no place for it.
     #[serde(skip)]
     protocol_level: ProtocolLevel,
+    /// A snapshot has them behind the other tables, for the same reason.
+    #[serde(skip)]
+    records: Records,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -217,6 +223,8 @@ pub enum Refusal {
     Answered,
     /// The hand-over has ended, or cannot begin.
     NoHandOver,
+    /// The record has changed since its proposer read it.
+    OtherVersion,
 }
 
 /// What this node has to do because of an entry.
@@ -322,7 +330,7 @@ impl fmt::Display for InvalidSnapshot {
 
 impl std::error::Error for InvalidSnapshot {}
 
-/// The protocol level, then the tables.
+/// The protocol level, the tables, then the records.
 const SNAPSHOT_VERSION: u8 = 4;
 /// The tables alone. It is written at [`ProtocolLevel::INITIAL`], where a member may know no other version.
 const INITIAL_SNAPSHOT_VERSION: u8 = 3;
@@ -404,9 +412,16 @@ impl Machine {
             [] | [SNAPSHOT_VERSION] => return Err(InvalidSnapshot::Malformed),
             [version, ..] => return Err(InvalidSnapshot::Version(*version)),
         };
-        let Ok((mut state, [])) = postcard::take_from_bytes::<State>(rest) else {
+        let Ok((mut state, mut rest)) = postcard::take_from_bytes::<State>(rest) else {
             return Err(InvalidSnapshot::Malformed);
         };
+        if protocol_level >= ProtocolLevel::RECORDS {
+            (state.records, rest) =
+                postcard::take_from_bytes(rest).map_err(|_| InvalidSnapshot::Malformed)?;
+        }
+        if !rest.is_empty() {
+            return Err(InvalidSnapshot::Malformed);
+        }
         state.protocol_level = protocol_level;
         let mut machine = Self {
             me,
@@ -428,7 +443,12 @@ impl Machine {
             ProtocolLevel(level) => vec![SNAPSHOT_VERSION, level],
         };
         // fails for sequences of unknown length only
-        postcard::to_extend(&self.state, header).expect("tables are plain values")
+        let bytes = if self.state.protocol_level >= ProtocolLevel::RECORDS {
+            postcard::to_extend(&(&self.state, &self.state.records), header)
+        } else {
+            postcard::to_extend(&self.state, header)
+        };
+        bytes.expect("tables are plain values")
     }
 
     /// The protocol level that every member speaks.
@@ -557,6 +577,11 @@ impl Machine {
                 self.state.protocol_level = level.max(self.state.protocol_level);
                 Ok(())
             }
+            Entry::SetRecord {
+                key,
+                value,
+                replaces,
+            } => self.state.records.set(index, key, value, replaces),
             Entry::Founded { cluster, timeouts } => self.found(cluster, timeouts),
             Entry::Joined { node, name } => self.join(node, name),
             Entry::Rows { node, boot, rows } => self.rows(index, node, boot, rows),

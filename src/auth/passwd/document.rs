@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use anyhow::ensure;
 use corqtt_topics::acl::Permission;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::auth::password::Scheme;
@@ -13,11 +14,11 @@ use crate::settings::side_file::{self, Block, Field};
 use crate::settings::{AuthSource, AuthWay};
 
 /// A user's entry, with its values as they are written.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct User {
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(in crate::auth) struct User {
     pub(super) password: Option<String>,
-    allow: Option<bool>,
-    acl: Vec<(String, i64)>,
+    pub(super) allow: Option<bool>,
+    pub(super) acl: Vec<(String, i64)>,
 }
 
 impl User {
@@ -31,6 +32,11 @@ impl User {
             allow: entry.take("allow").bool(),
             acl: entry.take("acl").entries().into_iter().map(rule).collect(),
         }
+    }
+
+    /// False for a key that only has rules, such as a client id.
+    pub(super) const fn is_account(&self) -> bool {
+        self.password.is_some() || self.allow.is_some()
     }
 
     pub(super) fn set_rule(&mut self, filter: &str, permission: Permission) {
@@ -110,6 +116,13 @@ impl Document {
 
     pub(super) const fn scheme(&self) -> &Scheme {
         &self.contents.scheme
+    }
+
+    pub(super) fn users(&self) -> impl Iterator<Item = (&str, &User)> {
+        self.contents
+            .users
+            .iter()
+            .map(|(name, (user, _))| (name.as_str(), user))
     }
 
     pub(super) fn user(&self, name: &str) -> Option<&User> {

@@ -64,6 +64,32 @@ fn ssl_mode(name: &str) -> Option<MySqlSslMode> {
 }
 
 impl Dialect for MySqlConnection {
+    const BEGIN: &str = "SET autocommit = 0";
+
+    fn parameter(_number: usize) -> String {
+        "?".to_owned()
+    }
+
+    fn number(value: i64) -> String {
+        value.to_string()
+    }
+
+    fn text(column: &str) -> String {
+        format!("CAST({column} AS CHAR)")
+    }
+
+    fn comparable(column: &str) -> String {
+        column.to_owned()
+    }
+
+    async fn run(&mut self, statement: SqlStr, parameters: &[&str]) -> sqlx::Result<Vec<Row>> {
+        let columns = |row: MySqlRow| Ok((row.try_get_unchecked(0)?, row.try_get_unchecked(1)?));
+        let query = parameters
+            .iter()
+            .fold(sqlx::query(statement), |query, text| query.bind(*text));
+        query.try_map(columns).fetch_all(self).await
+    }
+
     fn select([first, second]: [&str; 2], table: &str, key: &str) -> String {
         format!("SELECT CAST({first} AS CHAR), CAST({second} AS CHAR) FROM {table} WHERE {key} = ?")
     }
@@ -73,13 +99,7 @@ impl Dialect for MySqlConnection {
     }
 
     async fn fetch(&mut self, statement: SqlStr, key: &str) -> sqlx::Result<Vec<Row>> {
-        let columns = |row: MySqlRow| Ok((row.try_get_unchecked(0)?, row.try_get_unchecked(1)?));
-        match sqlx::query(statement)
-            .bind(key)
-            .try_map(columns)
-            .fetch_all(self)
-            .await
-        {
+        match self.run(statement, &[key]).await {
             Err(error) if is_uncomparable_name(&error) && !key.is_ascii() => Ok(Vec::new()),
             rows => rows,
         }

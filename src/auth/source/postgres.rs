@@ -38,6 +38,32 @@ pub(in crate::auth) fn read(root: &mut Block<'_>) -> Sql<PgConnection> {
 }
 
 impl Dialect for PgConnection {
+    const BEGIN: &str = "BEGIN";
+
+    fn parameter(number: usize) -> String {
+        format!("${number}")
+    }
+
+    fn number(value: i64) -> String {
+        format!("'{value}'")
+    }
+
+    fn text(column: &str) -> String {
+        format!("CAST({column} AS text)")
+    }
+
+    fn comparable(column: &str) -> String {
+        Self::text(column)
+    }
+
+    async fn run(&mut self, statement: SqlStr, parameters: &[&str]) -> sqlx::Result<Vec<Row>> {
+        let columns = |row: PgRow| Ok((row.try_get_unchecked(0)?, row.try_get_unchecked(1)?));
+        let query = parameters
+            .iter()
+            .fold(sqlx::query(statement), |query, text| query.bind(*text));
+        query.try_map(columns).fetch_all(self).await
+    }
+
     fn select([first, second]: [&str; 2], table: &str, key: &str) -> String {
         // the cast of the key lets it be an integer or a UUID; an index on `text` or `varchar` is still used
         format!(
@@ -54,13 +80,7 @@ impl Dialect for PgConnection {
     }
 
     async fn fetch(&mut self, statement: SqlStr, key: &str) -> sqlx::Result<Vec<Row>> {
-        let columns = |row: PgRow| Ok((row.try_get_unchecked(0)?, row.try_get_unchecked(1)?));
-        match sqlx::query(statement)
-            .bind(key)
-            .try_map(columns)
-            .fetch_all(self)
-            .await
-        {
+        match self.run(statement, &[key]).await {
             Err(sqlx::Error::Database(error))
                 if error.code().as_deref() == Some(UNTRANSLATABLE_CHARACTER) =>
             {

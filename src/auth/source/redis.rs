@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Users and rules in Redis, in comqtt's layout. All lookups share one pipelined connection.
 
+mod edit;
+
 use std::sync::Arc;
 
 use corqtt_topics::acl::{Matching, Rules};
@@ -96,6 +98,10 @@ impl Source for Redis {
 
     fn is_remote(&self) -> bool {
         true
+    }
+
+    fn editable(&self) -> Option<&dyn super::Editable> {
+        Some(self)
     }
 
     fn logins(&self) -> Logins<'_> {

@@ -3,6 +3,8 @@
 //!
 //! The names of tables and columns come from the operator and enter the SQL as they are. A client's name is always bound.
 
+mod edit;
+
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 
@@ -22,6 +24,19 @@ pub(super) type Row = (Option<Vec<u8>>, Option<Vec<u8>>);
 
 /// What differs between the databases.
 pub(in crate::auth) trait Dialect: Connection {
+    /// Begins a transaction, as a prepared statement.
+    const BEGIN: &str;
+
+    /// The placeholder of a parameter, counted from 1.
+    fn parameter(number: usize) -> String;
+    /// A literal that fits integer and boolean columns.
+    fn number(value: i64) -> String;
+    /// A column as text.
+    fn text(column: &str) -> String;
+    /// A column as it is compared with a text parameter.
+    fn comparable(column: &str) -> String;
+    /// Runs a statement that gives two columns, or no rows.
+    async fn run(&mut self, statement: SqlStr, parameters: &[&str]) -> sqlx::Result<Vec<Row>>;
     /// Selects two columns as text, from the rows whose column `key` equals the one parameter.
     fn select(columns: [&str; 2], table: &str, key: &str) -> String;
     fn place(options: &Self::Options) -> String;
@@ -32,6 +47,8 @@ pub(in crate::auth) struct Sql<C: Dialect> {
     pool: Pool<C>,
     account_statement: SqlStr,
     rules_statement: SqlStr,
+    users: Table,
+    rules: Table,
     scheme: Scheme,
     matching: Matching,
 }
@@ -45,27 +62,48 @@ impl<C: Dialect> Sql<C> {
         }
         let account_columns = [("password-column", "password"), ("allow-column", "allow")];
         let rules_columns = [("topic-column", "topic"), ("access-column", "access")];
+        let users = Table::read(&mut auth, "auth", account_columns);
+        let rules = Table::read(&mut acl, "acl", rules_columns);
         Self {
             pool: Pool::read(dsn, options),
-            account_statement: statement::<C>(&mut auth, "auth", account_columns),
-            rules_statement: statement::<C>(&mut acl, "acl", rules_columns),
+            account_statement: users.select::<C>(),
+            rules_statement: rules.select::<C>(),
+            users,
+            rules,
             scheme: Scheme::read(&mut auth, Scheme::Plain),
             matching: read_matching(root),
         }
     }
 }
 
-/// `columns`: the key that names each, and its default.
-fn statement<C: Dialect>(
-    block: &mut Block<'_>,
-    table: &str,
-    columns: [(&'static str, &str); 2],
-) -> SqlStr {
-    let mut name =
-        |key, default: &str| block.take(key).text().unwrap_or_else(|| default.to_owned());
-    let (table, key) = (name("table", table), name("user-column", "username"));
-    let [first, second] = columns.map(|(key, default)| name(key, default));
-    AssertSqlSafe(Arc::<str>::from(C::select([&first, &second], &table, &key))).into_sql_str()
+/// The names of a table, its key column and its two other columns.
+struct Table {
+    name: String,
+    key: String,
+    columns: [String; 2],
+}
+
+impl Table {
+    /// `columns`: the key that names each, and its default.
+    fn read(block: &mut Block<'_>, table: &str, columns: [(&'static str, &str); 2]) -> Self {
+        let mut name =
+            |key, default: &str| block.take(key).text().unwrap_or_else(|| default.to_owned());
+        Self {
+            name: name("table", table),
+            key: name("user-column", "username"),
+            columns: columns.map(|(key, default)| name(key, default)),
+        }
+    }
+
+    fn select<C: Dialect>(&self) -> SqlStr {
+        let [first, second] = &self.columns;
+        AssertSqlSafe(Arc::<str>::from(C::select(
+            [first, second],
+            &self.name,
+            &self.key,
+        )))
+        .into_sql_str()
+    }
 }
 
 impl<C: Dialect> Source for Sql<C> {
@@ -75,6 +113,10 @@ impl<C: Dialect> Source for Sql<C> {
 
     fn is_remote(&self) -> bool {
         true
+    }
+
+    fn editable(&self) -> Option<&dyn super::Editable> {
+        Some(self)
     }
 
     fn logins(&self) -> Logins<'_> {

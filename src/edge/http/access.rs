@@ -1,107 +1,85 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Who may ask for what while there is no login: callers on loopback for everything, others whether the broker is well.
+//! The middleware that judges every request by the table in `permissions`, and logs every change.
 //!
-//! A page in a browser on this machine is on loopback too. It cannot read our answers, since none of them allows that
-//! to other origins, unless its own name was made to point here (DNS rebinding). So the name that a request was sent to
-//! must be one that nobody else can have. It can also send a POST without reading the answer; browsers name its origin
-//! then, and since no page is ours, nothing with an origin may change anything.
+//! A caller on loopback needs no login for some routes. A page in a browser on this machine is on loopback too. Such a
+//! page could read answers if its own name pointed here (DNS rebinding), so the Host must be a name that nobody else can
+//! have. It could also send a POST without reading the answer, so a change without a login must have no Origin.
 
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::IpAddr;
 use std::sync::Arc;
 
-use axum::extract::{Request, State};
-use axum::http::StatusCode;
-use axum::http::header::{HOST, ORIGIN};
+use anyhow::Context;
+use axum::extract::{DefaultBodyLimit, MatchedPath, Request, State};
+use axum::http::header::{CONTENT_LENGTH, LOCATION, ORIGIN, WWW_AUTHENTICATE};
+use axum::http::request::Parts;
+use axum::http::{HeaderValue, Method, StatusCode};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 
-use crate::settings::{Host, HttpSettings};
-
+use super::caller::{self, Credential, Remote};
+use super::cors::Cors;
 use super::error::Failure;
-use super::health::{HEALTH, READY};
+use super::login::Identity;
+use super::permissions::{self, Kind, Need};
+use super::sources::Sources;
+use crate::settings::{Host, HttpSettings, LoginSettings};
 
-/// What proxies add to requests of others. Some add nothing.
-const PROXIED: [&str; 4] = ["forwarded", "x-forwarded-for", "x-real-ip", "via"];
+const BODY_BYTES_MAX: usize = 4 << 20;
+/// For the routes that take passwords.
+const ACCOUNT_BODY_BYTES_MAX: usize = 8 << 10;
 
-/// The rules.
+/// The settings that decide who needs a login.
 #[derive(Clone, Debug)]
 pub(crate) struct Access {
     /// The name that the operator gave the listener.
     name: Option<String>,
+    requires_login: bool,
+    /// Every MQTT listener is anonymous and on loopback, so the API gives a local caller nothing new.
+    is_mqtt_open: bool,
+    has_public_metrics: bool,
+    cors: Cors,
 }
 
-/// Where a connection comes from.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Caller(pub(super) SocketAddr);
-
 impl Access {
-    pub(crate) fn new(settings: &HttpSettings) -> Self {
-        let name = match &settings.address.host {
+    /// # Errors
+    /// An entry of `dashboard.allowed-origins` is no origin.
+    pub(crate) fn new(
+        http: &HttpSettings,
+        login: &LoginSettings,
+        is_mqtt_open: bool,
+    ) -> anyhow::Result<Self> {
+        let name = match &http.address.host {
             Host::Name(name) => Some(name.clone()),
             Host::All | Host::Ip(_) => None,
         };
-        Self { name }
+        Ok(Self {
+            name,
+            requires_login: login.requires_login,
+            is_mqtt_open,
+            has_public_metrics: login.has_public_metrics,
+            cors: Cors::new(&login.allowed_origins).context("dashboard.allowed-origins")?,
+        })
     }
 
-    fn judge(&self, caller: IpAddr, request: &Request) -> Result<(), Failure> {
-        let path = request.uri().path();
-        if path == HEALTH || path == READY {
+    /// Judges a request without a token.
+    fn admit_anonymous(&self, request: &Parts, remote: Remote, kind: Kind) -> Result<(), Failure> {
+        let is_exempt = kind == Kind::Released || (kind == Kind::Api && self.is_mqtt_open);
+        if !is_exempt || !remote.is_local || self.requires_login {
+            return Err(unauthorized(
+                "this needs a login: POST /dashboard/login, or send `Authorization: Bearer TOKEN`",
+            ));
+        }
+        if !request.method.is_safe() && request.headers.contains_key(ORIGIN) {
+            return Err(forbidden(
+                "this has an Origin header, so a web page may have sent it; send it without one, or log in",
+            ));
+        }
+        if self.is_ours(host_of(caller::authority(request)?)) {
             return Ok(());
         }
-        if !caller.to_canonical().is_loopback() {
-            return Err(Failure::new(
-                StatusCode::FORBIDDEN,
-                "forbidden",
-                format!(
-                    "callers get only {HEALTH} and {READY} until there is a login, unless they ask a loopback address; \
-                     listen with --http=:PORT and ask 127.0.0.1 on the broker's machine"
-                ),
-            ));
-        }
-        if PROXIED
-            .iter()
-            .any(|name| request.headers().contains_key(*name))
-        {
-            return Err(Failure::new(
-                StatusCode::FORBIDDEN,
-                "forbidden",
-                format!(
-                    "this came through a proxy, which may speak for other machines: they get only {HEALTH} and {READY} \
-                     until there is a login"
-                ),
-            ));
-        }
-        if !request.method().is_safe() && request.headers().contains_key(ORIGIN) {
-            return Err(Failure::new(
-                StatusCode::FORBIDDEN,
-                "forbidden",
-                "this has an Origin header, so a web page may have sent it; send it without one",
-            ));
-        }
-        // a request to a proxy names its target in the request line, which counts then (RFC 9112, section 3.2.2)
-        let target = request
-            .uri()
-            .authority()
-            .map(|authority| authority.as_str());
-        let mut headers = request.headers().get_all(HOST).iter();
-        let header = headers
-            .next()
-            .map(|header| header.to_str().unwrap_or_default());
-        let (Some(named), None) = (target.or(header), headers.next()) else {
-            return Err(Failure::new(
-                StatusCode::BAD_REQUEST,
-                "bad request",
-                "a request has one Host header",
-            ));
-        };
-        if self.is_ours(host_of(named)) {
-            return Ok(());
-        }
-        Err(Failure::new(
-            StatusCode::FORBIDDEN,
-            "forbidden",
+        Err(forbidden(
             "the Host header is neither an IP address nor localhost, so a web page may have sent this; \
-             use the address, or name the listener: --http=NAME:PORT",
+             use the address, log in, or name the listener: --http=NAME:PORT",
         ))
     }
 
@@ -118,6 +96,42 @@ impl Access {
                 .as_deref()
                 .is_some_and(|name| name.eq_ignore_ascii_case(host))
     }
+
+    /// Returns who asks; `None` if the request passes without a login.
+    async fn judge(
+        &self,
+        sources: &Sources,
+        request: &Parts,
+        remote: Remote,
+        (need, kind): (Need, Kind),
+    ) -> Result<Option<Identity>, Failure> {
+        let credential = Credential::of(&request.headers);
+        if !request.method.is_safe() && caller::is_cross_origin(request) {
+            let is_refused = match credential {
+                Some(Credential::Bearer(_)) => false,
+                Some(Credential::Cookie(_)) => true,
+                None => need == Need::Nothing && !self.cors.allows(&request.headers),
+            };
+            if is_refused {
+                return Err(forbidden(
+                    "a page of another origin may change something only with a bearer token",
+                ));
+            }
+        }
+        if need == Need::Nothing || (self.has_public_metrics && request.uri.path() == "/metrics") {
+            return Ok(None);
+        }
+        let Some(credential) = credential else {
+            return self.admit_anonymous(request, remote, kind).map(|()| None);
+        };
+        let identity = sources
+            .login
+            .identify(credential.token(), sources.cluster.as_ref())
+            .await;
+        identity
+            .map(Some)
+            .ok_or_else(|| unauthorized("the token is wrong, expired or revoked; log in again"))
+    }
 }
 
 /// Without the port.
@@ -128,20 +142,121 @@ fn host_of(host_and_port: &str) -> &str {
     }
 }
 
-/// Passes on what may pass.
+fn unauthorized(detail: &str) -> Failure {
+    Failure::new(StatusCode::UNAUTHORIZED, "unauthorized", detail)
+}
+
+fn forbidden(detail: &str) -> Failure {
+    Failure::new(StatusCode::FORBIDDEN, "forbidden", detail)
+}
+
+fn redirect(path: &'static str) -> Response {
+    (StatusCode::FOUND, [(LOCATION, path)]).into_response()
+}
+
 pub(super) async fn check(
-    State(access): State<Arc<Access>>,
+    State((access, sources)): State<(Arc<Access>, Arc<Sources>)>,
     request: Request,
     next: Next,
 ) -> Response {
-    let caller = request
-        .extensions()
-        .get::<Caller>()
-        .map(|caller| caller.0.ip());
-    // who is not known is a stranger
-    let caller = caller.unwrap_or(IpAddr::V4(Ipv4Addr::UNSPECIFIED));
-    match access.judge(caller, &request) {
-        Ok(()) => next.run(request).await,
-        Err(failure) => failure.into_response(),
+    let origin = access.cors.allowed_origin(request.headers());
+    let mut response = match origin {
+        Some(_) if request.method() == Method::OPTIONS => Cors::preflight(),
+        _ => pass(&access, &sources, request, next).await,
+    };
+    access.cors.add_headers(origin, response.headers_mut());
+    if response.status() == StatusCode::UNAUTHORIZED {
+        response
+            .headers_mut()
+            .insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+    }
+    response
+}
+
+async fn pass(access: &Access, sources: &Sources, request: Request, next: Next) -> Response {
+    let (mut parts, body) = request.into_parts();
+    let remote = Remote::of(&parts);
+    let pattern = parts.extensions.get::<MatchedPath>().cloned();
+    let row = pattern
+        .as_ref()
+        .and_then(|pattern| permissions::of(parts.method.as_str(), pattern.as_str()));
+    // what does not exist is told to every caller who may ask for anything
+    let (need, kind) = row.unwrap_or((Need::Statistics, Kind::Released));
+    let identity = match access.judge(sources, &parts, remote, (need, kind)).await {
+        Ok(identity) => identity,
+        Err(_) if kind == Kind::Page => return redirect("/dashboard/login"),
+        Err(failure) => return failure.into_response(),
+    };
+    if let Some(identity) = &identity
+        && let Err(why) = need.check(identity)
+    {
+        return match kind {
+            Kind::Page if identity.must_change => redirect("/dashboard/profile"),
+            _ => forbidden(why).into_response(),
+        };
+    }
+    if pattern.is_some() && row.is_none() {
+        let detail = "no role is permitted to use this method here";
+        return Failure::new(StatusCode::METHOD_NOT_ALLOWED, "method not allowed", detail)
+            .into_response();
+    }
+    let bytes_max = if kind == Kind::Account {
+        ACCOUNT_BODY_BYTES_MAX
+    } else {
+        BODY_BYTES_MAX
+    };
+    let declared = parts
+        .headers
+        .get(CONTENT_LENGTH)
+        .and_then(|length| length.to_str().ok()?.parse::<usize>().ok());
+    if declared > Some(bytes_max) {
+        let detail = format!("the body may have {bytes_max} bytes at most");
+        return Failure::new(StatusCode::PAYLOAD_TOO_LARGE, "body too large", detail)
+            .into_response();
+    }
+    // login and logout write their own lines
+    let is_change = !parts.method.is_safe() && row.is_some() && need != Need::Nothing;
+    let (method, uri) = (parts.method.clone(), parts.uri.clone());
+    let user = identity.as_ref().map(|identity| identity.name.clone());
+    parts.extensions.insert(remote);
+    if let Some(identity) = identity {
+        parts.extensions.insert(identity);
+    }
+    let mut request = Request::from_parts(parts, body);
+    DefaultBodyLimit::max(bytes_max).apply(&mut request);
+    if !is_change {
+        return next.run(request).await;
+    }
+    let mut line = ChangeLine {
+        user,
+        remote,
+        method,
+        uri,
+        status: None,
+    };
+    let response = next.run(request).await;
+    line.status = Some(response.status());
+    response
+}
+
+/// The log line of a change. It is written on drop, because a caller who hangs up may still have changed something.
+struct ChangeLine {
+    user: Option<String>,
+    remote: Remote,
+    method: Method,
+    uri: axum::http::Uri,
+    status: Option<StatusCode>,
+}
+
+impl Drop for ChangeLine {
+    fn drop(&mut self) {
+        log::info!(
+            user = self.user.as_deref().unwrap_or("(loopback)"),
+            remote:% = self.remote.address,
+            method = self.method.as_str(),
+            path:% = self.uri,
+            status = self.status.as_ref().map_or("unanswered", StatusCode::as_str);
+            "change through the API"
+        );
     }
 }

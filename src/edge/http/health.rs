@@ -15,7 +15,6 @@ use super::sources::Sources;
 use crate::edge::shard_queries::Phase;
 
 pub(super) const HEALTH: &str = "/healthz";
-pub(super) const READY: &str = "/readyz";
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
     OpenApiRouter::new()

@@ -7,11 +7,16 @@
 
 mod access;
 pub(crate) mod api;
+mod auth_users;
+mod caller;
+mod cors;
 mod error;
 mod extract;
 mod health;
+mod login;
 mod metrics;
 mod openapi;
+mod permissions;
 mod serve;
 mod sources;
 
@@ -32,6 +37,8 @@ use utoipa_axum::router::OpenApiRouter;
 
 pub(crate) use access::Access;
 use error::Failure;
+pub(crate) use login::command::main as dashboard_command;
+pub(crate) use login::{Login, LoginTask};
 pub(crate) use metrics::Maxima;
 pub(crate) use serve::serve;
 pub(crate) use sources::Sources;
@@ -39,6 +46,8 @@ pub(crate) use sources::Sources;
 fn routes() -> OpenApiRouter<Arc<Sources>> {
     OpenApiRouter::new()
         .merge(health::routes())
+        .merge(auth_users::routes())
+        .merge(login::routes::routes())
         .merge(api::routes())
 }
 
@@ -46,8 +55,11 @@ fn routes() -> OpenApiRouter<Arc<Sources>> {
 pub(crate) fn router(sources: Arc<Sources>, access: Access) -> Router {
     let checked = openapi::documented(routes())
         .fallback(not_found)
-        .with_state(sources)
-        .layer(from_fn_with_state(Arc::new(access), access::check));
+        .with_state(sources.clone())
+        .layer(from_fn_with_state(
+            (Arc::new(access), sources),
+            access::check,
+        ));
     // axum sets `Allow` outside of a router's own layers, so only an outer router sees that header.
     Router::new()
         .fallback_service(checked)
@@ -56,7 +68,7 @@ pub(crate) fn router(sources: Arc<Sources>, access: Access) -> Router {
 }
 
 /// The routes while the broker starts: `/healthz` answers 200, and everything else 503.
-pub(crate) fn starting(access: Access) -> Router {
+pub(crate) fn starting() -> Router {
     let not_yet = async || {
         let why = "the broker is starting, and reads its store first; send clients elsewhere";
         Failure::unavailable("not ready", why)
@@ -64,7 +76,6 @@ pub(crate) fn starting(access: Access) -> Router {
     Router::new()
         .route(health::HEALTH, get(async || Json(json!({"status": "ok"}))))
         .fallback(not_yet)
-        .layer(from_fn_with_state(Arc::new(access), access::check))
         .layer(from_fn(finish))
 }
 

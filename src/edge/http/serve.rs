@@ -13,6 +13,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use axum::{Extension, Router};
+use corqtt_shards::Certificates;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
@@ -20,8 +21,9 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::AbortHandle;
 use tokio::time::{sleep, timeout};
+use tokio_rustls::TlsAcceptor;
 
-use super::access::Caller;
+use super::caller::Caller;
 
 /// Connections at once, over all listeners.
 const CONNECTIONS_MAX: usize = 256;
@@ -37,7 +39,12 @@ const LAST_ANSWER: Duration = Duration::from_secs(5);
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Accepts and serves until the task is dropped; counts connections that were closed to make room for newer ones.
-pub(crate) async fn serve(listeners: Vec<TcpListener>, app: Router, evicted: Arc<AtomicU64>) {
+pub(crate) async fn serve(
+    listeners: Vec<TcpListener>,
+    tls: Option<Arc<Certificates>>,
+    app: Router,
+    evicted: Arc<AtomicU64>,
+) {
     let mut open: VecDeque<AbortHandle> = VecDeque::new();
     let mut failing = false;
     loop {
@@ -55,7 +62,13 @@ pub(crate) async fn serve(listeners: Vec<TcpListener>, app: Router, evicted: Arc
                 }
                 // only a hint: an answer is one write
                 let _ = stream.set_nodelay(true);
-                let connection = tokio::spawn(connection(stream, caller, app.clone()));
+                let connection = match &tls {
+                    Some(tls) => {
+                        let acceptor = TlsAcceptor::from(tls.current().config.clone());
+                        tokio::spawn(encrypted(acceptor, stream, caller, app.clone()))
+                    }
+                    None => tokio::spawn(connection(stream, caller, app.clone())),
+                };
                 open.push_back(connection.abort_handle());
             }
             Err(error) => {
@@ -85,6 +98,14 @@ async fn accept(listeners: &[TcpListener]) -> io::Result<(TcpStream, SocketAddr)
             .unwrap_or(std::task::Poll::Pending)
     })
     .await
+}
+
+async fn encrypted(acceptor: TlsAcceptor, stream: TcpStream, caller: SocketAddr, app: Router) {
+    match timeout(HEADERS_TIME_MAX, acceptor.accept(stream)).await {
+        Ok(Ok(stream)) => connection(stream, caller, app).await,
+        Ok(Err(error)) => log::debug!(remote:% = caller, error:% = error; "HTTPS handshake failed"),
+        Err(_) => log::debug!(remote:% = caller; "HTTPS handshake timed out"),
+    }
 }
 
 async fn connection<S>(stream: S, caller: SocketAddr, app: Router)
@@ -260,7 +281,7 @@ mod tests {
             let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await;
             let listener = listener.expect("a free port");
             let address = listener.local_addr().expect("bound");
-            tokio::spawn(serve(vec![listener], app(), sources.evicted.clone()));
+            tokio::spawn(serve(vec![listener], None, app(), sources.evicted.clone()));
             let mut idle = Vec::new();
             for _ in 0..CONNECTIONS_MAX {
                 idle.push(TcpStream::connect(address).await.expect("it listens"));

@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::api::state::ApiState;
 use super::error::Failure;
+use super::login::Login;
 use super::metrics::Maxima;
 use crate::edge::shard_queries::ShardQueries;
 use crate::store::StoreNumbers;
@@ -29,10 +30,13 @@ pub(crate) struct Sources {
     pub(crate) cluster: Option<Proposer>,
     /// `None` if authentication is off.
     pub(crate) auth: Option<Arc<crate::auth::Metrics>>,
+    /// `None` if authentication is off.
+    pub(crate) auth_admin: Option<Arc<crate::auth::Admin>>,
     /// The settings in force, with secrets masked.
     pub(crate) settings: Value,
     pub(crate) maxima: Maxima,
     pub(crate) api: ApiState,
+    pub(crate) login: Arc<Login>,
 }
 
 impl Sources {

@@ -10,12 +10,12 @@ use hyper::service::Service as _;
 use hyper_util::service::TowerToHyperService;
 use serde_json::Value;
 
-use super::access::Caller;
+use super::caller::Caller;
 use super::health::joining;
 use super::*;
 use crate::edge::shard_queries::Phase;
 use crate::edge::shard_queries::tests::{Rig, run};
-use crate::settings::{Address, Host, HttpSettings};
+use crate::settings::{Address, Host, HttpSettings, LoginSettings};
 
 pub(super) fn sources(rig: &Rig) -> Arc<Sources> {
     Arc::new(Sources {
@@ -26,17 +26,20 @@ pub(super) fn sources(rig: &Rig) -> Arc<Sources> {
         evicted: Arc::default(),
         cluster: None,
         auth: None,
+        auth_admin: None,
         settings: json!({"node": "a"}),
         maxima: Maxima::default(),
         api: api::state::ApiState::new(false),
+        login: Arc::new(Login::closed()),
     })
 }
 
 fn access(host: Host) -> Access {
-    Access::new(&HttpSettings {
+    let http = HttpSettings {
         address: Address { host, port: 8080 },
         is_named: true,
-    })
+    };
+    Access::new(&http, &LoginSettings::default(), true).expect("no origins")
 }
 
 /// An interface and the shards behind it.
@@ -147,10 +150,8 @@ fn callers_from_elsewhere_get_only_the_health_checks() {
                 "/nowhere",
             ] {
                 let answer = interface.get(caller, "127.0.0.1", path).await;
-                assert_eq!(answer.status, 403, "{caller} {path}");
-                assert!(answer.detail().contains("until there is a login"));
-                // a caller on this machine may have asked its own address
-                assert!(answer.detail().contains("ask 127.0.0.1"));
+                assert_eq!(answer.status, 401, "{caller} {path}");
+                assert!(answer.detail().contains("needs a login"));
             }
         }
         // an IPv4 caller of a listener for both families
@@ -178,7 +179,7 @@ fn a_node_that_waits_for_its_cluster_says_what_for() {
 fn a_proxy_on_this_machine_does_not_open_it_to_others() {
     run(async {
         let interface = Interface::new(Host::All);
-        for (path, status) in [("/healthz", 200), ("/metrics", 403)] {
+        for (path, status) in [("/healthz", 200), ("/metrics", 401)] {
             let mut proxied = request("GET", "127.0.0.1", path);
             let whom = "192.0.2.7".parse().expect("a value");
             proxied.headers_mut().insert("x-forwarded-for", whom);
@@ -347,7 +348,7 @@ fn settings_are_told_to_this_machine() {
                 "{path}"
             );
             let answer = interface.get("10.1.2.3:999", "127.0.0.1:8080", path).await;
-            assert_eq!(answer.status, 403, "{path}");
+            assert_eq!(answer.status, 401, "{path}");
         }
     });
 }
@@ -367,4 +368,19 @@ fn a_node_by_itself_has_no_cluster_to_tell_of() {
             assert!(answer.detail().contains("a node by itself"), "{path}");
         }
     });
+}
+
+#[test]
+fn every_documented_route_has_a_row_of_permissions() {
+    for (path, item) in routes().split_for_parts().1.paths.paths {
+        for (method, operation) in [
+            ("GET", item.get),
+            ("POST", item.post),
+            ("PUT", item.put),
+            ("DELETE", item.delete),
+        ] {
+            let has_row = permissions::of(method, &path).is_some();
+            assert!(has_row || operation.is_none(), "{method} {path}");
+        }
+    }
 }

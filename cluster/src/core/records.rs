@@ -1,0 +1,132 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Reads and writes the replicated [`Record`]s.
+
+use std::fmt;
+use std::time::Duration;
+
+use compact_str::CompactString;
+use tokio::sync::watch;
+
+use super::Proposer;
+use crate::entry::Entry;
+use crate::level::ProtocolLevel;
+use crate::machine::{Answer, Machine, Record};
+
+const AGREE_MAX: Duration = Duration::from_secs(5);
+
+/// Why the records cannot be used now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum RecordError {
+    /// A member runs a release without records.
+    OldMember,
+    /// No majority has answered. A write may still take effect.
+    NoMajority,
+}
+
+impl fmt::Display for RecordError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::OldMember => "the cluster is below protocol level 2; upgrade all nodes first",
+            Self::NoMajority => {
+                "this node reaches no majority of the cluster; try again when /readyz answers 200"
+            }
+        })
+    }
+}
+
+impl std::error::Error for RecordError {}
+
+impl Proposer {
+    /// A record, as far as this node has applied the log.
+    #[must_use]
+    pub fn record(&self, key: &str) -> Option<Record> {
+        self.look(|tables| tables.record(key).cloned())
+    }
+
+    /// The records whose key begins with `prefix` and whose version is above `version`.
+    #[must_use]
+    pub fn records_after(&self, prefix: &str, version: u64) -> Vec<(CompactString, Record)> {
+        self.look(|tables| {
+            let newer = tables
+                .records()
+                .filter(|(key, record)| record.version > version && key.starts_with(prefix));
+            newer
+                .map(|(key, record)| (key.clone(), record.clone()))
+                .collect()
+        })
+    }
+
+    /// The highest version of any record on this node.
+    #[must_use]
+    pub fn watch_records(&self) -> watch::Receiver<u64> {
+        let (sender, receiver) = watch::channel(0);
+        let shared = self.shared.clone();
+        self.spawn(async move {
+            loop {
+                let known = *sender.borrow();
+                let newer = |tables: &Machine| {
+                    Some(tables.latest_record_version()).filter(|latest| *latest > known)
+                };
+                match shared.await_tables(newer).await {
+                    Some(latest) if sender.send(latest).is_ok() => {}
+                    _ => return,
+                }
+            }
+        });
+        receiver
+    }
+
+    /// Sets a record if its version is still `replaces`, which is 0 for a new one. Returns the new version, or `None` if
+    /// another node was first. Either way this node has applied the outcome.
+    ///
+    /// # Errors
+    /// The cluster cannot take the change now.
+    pub async fn set_record(
+        &self,
+        key: &str,
+        value: Vec<u8>,
+        replaces: u64,
+    ) -> Result<Option<u64>, RecordError> {
+        self.check_records()?;
+        let entry = Entry::SetRecord {
+            key: key.into(),
+            value,
+            replaces,
+        };
+        let agreed = self
+            .propose(&entry, AGREE_MAX)
+            .await
+            .map_err(|_| RecordError::NoMajority)?;
+        self.await_index(agreed.index).await?;
+        Ok((agreed.answer == Answer::Done).then_some(agreed.index))
+    }
+
+    /// Waits until this node has every record that was set before this call.
+    ///
+    /// # Errors
+    /// The cluster cannot confirm that now.
+    pub async fn catch_up(&self) -> Result<(), RecordError> {
+        self.check_records()?;
+        let confirmed = self.shared.raft.confirmed_index(AGREE_MAX).await;
+        self.await_index(confirmed.map_err(|_| RecordError::NoMajority)?)
+            .await
+    }
+
+    async fn await_index(&self, index: u64) -> Result<(), RecordError> {
+        match tokio::time::timeout(AGREE_MAX, self.applied_here(index)).await {
+            Ok(true) => Ok(()),
+            _ => Err(RecordError::NoMajority),
+        }
+    }
+
+    fn check_records(&self) -> Result<(), RecordError> {
+        if !self.status().is_current() {
+            return Err(RecordError::NoMajority);
+        }
+        if self.protocol_level() < ProtocolLevel::RECORDS {
+            return Err(RecordError::OldMember);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,64 @@
+# Alert rules for corqtt. List this file under rule_files in prometheus.yml, and name the scrape job corqtt.
+groups:
+  - name: corqtt
+    rules:
+      - alert: CorqttNodeDown
+        expr: up{job="corqtt"} == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} does not answer scrapes"
+      - alert: CorqttMessagesDropped
+        expr: sum by (instance, reason) (rate(corqtt_messages_dropped_total{reason!~"offline|expired|session-ended|not-authorized"}[5m])) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} drops messages ({{ $labels.reason }})"
+      - alert: CorqttLimitReached
+        expr: sum by (instance, reason) (rate(corqtt_limits_reached_total[5m])) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} keeps reaching the limit {{ $labels.reason }}"
+      - alert: CorqttMemoryNearLimit
+        expr: sum by (instance) (corqtt_held_bytes) / max by (instance) (corqtt_memory_max_bytes > 0) > 0.85
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is near memory-max"
+      - alert: CorqttConnectionsNearLimit
+        expr: sum by (instance) (corqtt_connections) / max by (instance) (corqtt_connections_max > 0) > 0.9
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is near its limit of connections"
+      - alert: CorqttStoreFull
+        expr: corqtt_store_full == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses publishes that need the store"
+      - alert: CorqttAuthSourceDown
+        expr: corqtt_auth_source_up == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} admits only cached users"
+      - alert: CorqttNoLeader
+        expr: corqtt_raft_has_leader == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} reaches no majority of its cluster"
+      - alert: CorqttLinkDown
+        expr: corqtt_link_up == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot reach {{ $labels.peer }}"
+      - alert: CorqttOutboxOld
+        expr: corqtt_outbox_age_seconds > 300
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has held messages for {{ $labels.peer }} for over five minutes"

@@ -1,0 +1,215 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Users and rules as the HTTP API reads and changes them. This code runs on the edge thread.
+
+mod replica;
+
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, mpsc};
+
+use corqtt_cluster::Proposer;
+use corqtt_port::auth::Identity;
+use corqtt_port::lane::Sender;
+use corqtt_topics::acl::Action;
+use tokio::sync::{Mutex, oneshot};
+
+use super::config::SourceFile;
+use super::edit::{Edit, EditError};
+use super::passwd::edit::{self as file, Entry};
+use super::password::NewHash;
+use super::policy::{Explanation, Reply, Request};
+use super::service::Command;
+use crate::blocking::blocking;
+use crate::settings::{AuthSettings, AuthSource};
+
+/// A handle to the source of users and rules.
+pub(crate) struct Admin {
+    settings: AuthSettings,
+    checks_logins: bool,
+    commands: Sender<Command>,
+    /// One change, hash or reading of the users file at a time.
+    turn: Mutex<()>,
+}
+
+impl Admin {
+    pub(super) fn new(
+        settings: AuthSettings,
+        checks_logins: bool,
+        commands: Sender<Command>,
+    ) -> Self {
+        Self {
+            settings,
+            checks_logins,
+            commands,
+            turn: Mutex::new(()),
+        }
+    }
+
+    pub(crate) const fn source(&self) -> AuthSource {
+        self.settings.source
+    }
+
+    pub(crate) async fn is_writable(&self) -> bool {
+        match self.users_file() {
+            Some(path) => self.read(path, file::check_writable).await.is_ok(),
+            None => self.ask(Request::Scheme).await.is_ok(),
+        }
+    }
+
+    /// Each user's name, and whether the user is allowed.
+    pub(crate) async fn users(&self) -> Result<Vec<(String, bool)>, EditError> {
+        match self.users_file() {
+            Some(path) => self.read(path, file::users).await,
+            None => self.ask(Request::Users).await,
+        }
+    }
+
+    /// Each rule's filter and access.
+    pub(crate) async fn rules(&self, key: String) -> Result<Vec<(String, i64)>, EditError> {
+        match self.users_file() {
+            Some(path) => {
+                self.read(path, move |path| file::own_rules(path, &key))
+                    .await
+            }
+            None => self.ask(|reply| Request::Rules(key, reply)).await,
+        }
+    }
+
+    pub(crate) async fn explain(
+        &self,
+        client: Identity,
+        action: Action,
+        topic: String,
+    ) -> Result<Explanation, EditError> {
+        self.ask(|reply| Request::Explain(client, action, topic, reply))
+            .await
+    }
+
+    /// The value to store. With `may_be_hashed`, a password in the form of the source's hashes stays as it is.
+    pub(crate) async fn stored_form(
+        &self,
+        password: String,
+        may_be_hashed: bool,
+    ) -> Result<String, EditError> {
+        let scheme = self.ask(Request::Scheme).await?;
+        if may_be_hashed && scheme.has_form(&password) {
+            return Ok(password);
+        }
+        let _turn = self.turn.lock().await;
+        let hashed = blocking(move || scheme.hash(&password, NewHash::Argon2id)).await;
+        hashed.map_err(|error| EditError::Failed(format!("{error:#}")))
+    }
+
+    /// Changes the source, and returns when the change is in force on every node that is up.
+    pub(crate) async fn edit(
+        self: Arc<Self>,
+        key: String,
+        edit: Edit,
+        cluster: Option<Proposer>,
+    ) -> Result<(), EditError> {
+        // a task of its own, so that a caller who hangs up leaves no half of a change
+        let task = tokio::spawn(async move {
+            let turn = self.turn.lock().await;
+            let version = match (self.users_file(), &cluster) {
+                (Some(path), Some(cluster)) => {
+                    Some(replica::edit_file(cluster, path, key, edit).await?)
+                }
+                (Some(path), None) => {
+                    let of = key.clone();
+                    let entry = blocking(move || file::edited(&path, &of, edit)).await?;
+                    self.write_file(vec![(key, entry)]).await?;
+                    None
+                }
+                (None, _) => self.edit_server(key, edit, cluster.as_ref()).await?,
+            };
+            drop(turn);
+            match cluster.zip(version) {
+                Some((cluster, version)) => replica::await_members(&cluster, version).await,
+                None => Ok(()),
+            }
+        });
+        task.await.unwrap_or_else(|_| Err(stopping()))
+    }
+
+    /// Returns the version of the record that tells the other nodes.
+    async fn edit_server(
+        &self,
+        key: String,
+        edit: Edit,
+        cluster: Option<&Proposer>,
+    ) -> Result<Option<u64>, EditError> {
+        let edited = self
+            .ask(|reply| Request::Edit(key.clone(), edit, reply))
+            .await;
+        // a write that timed out may have happened
+        if matches!(edited, Ok(()) | Err(EditError::Failed(_))) {
+            self.forget(vec![key.clone()]).await;
+        }
+        edited?;
+        Ok(match cluster {
+            Some(cluster) => replica::announce(cluster, key).await,
+            None => None,
+        })
+    }
+
+    /// Drops these keys from the cache, and has the shards renew their clients.
+    async fn forget(&self, keys: Vec<String>) {
+        let (done, forgotten) = oneshot::channel();
+        self.commands.push(Command::Forget { keys, done });
+        // an error means that the auth thread has ended, and its cache with it
+        let _ = forgotten.await;
+    }
+
+    /// Writes entries to the users file, and puts the file in force.
+    async fn write_file(&self, entries: Vec<(String, Entry)>) -> Result<(), EditError> {
+        let Some(path) = self.users_file() else {
+            return Ok(());
+        };
+        let (settings, checks_logins) = (self.settings.clone(), self.checks_logins);
+        let commands = self.commands.clone();
+        blocking(move || {
+            file::write(&path, &entries)?;
+            let source =
+                SourceFile::read_again(&settings, checks_logins).map_err(EditError::Failed)?;
+            let (done, in_force) = mpsc::channel();
+            commands.push(Command::Reload {
+                source: Some(Box::new(source)),
+                list: None,
+                done,
+            });
+            in_force.recv().map_err(|_| stopping())
+        })
+        .await
+    }
+
+    fn users_file(&self) -> Option<PathBuf> {
+        self.settings
+            .source_file
+            .clone()
+            .filter(|_| self.source() == AuthSource::File)
+    }
+
+    async fn read<T: Send + 'static>(
+        &self,
+        path: PathBuf,
+        read: impl FnOnce(&Path) -> T + Send + 'static,
+    ) -> T {
+        let _turn = self.turn.lock().await;
+        blocking(move || read(&path)).await
+    }
+
+    async fn ask<T>(&self, request: impl FnOnce(Reply<T>) -> Request) -> Result<T, EditError> {
+        let (reply, answer) = oneshot::channel();
+        self.commands.push(Command::Admin(Box::new(request(reply))));
+        answer.await.unwrap_or_else(|_| Err(stopping()))
+    }
+}
+
+impl std::fmt::Debug for Admin {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Admin").finish_non_exhaustive()
+    }
+}
+
+fn stopping() -> EditError {
+    EditError::Failed("the broker is shutting down".to_owned())
+}

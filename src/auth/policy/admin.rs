@@ -1,0 +1,182 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Answers the HTTP API's requests on the auth thread, which owns the source.
+
+use corqtt_port::auth::{Identity, LoginKey, Proof};
+use corqtt_topics::acl::{Action, Names};
+use tokio::sync::oneshot;
+
+use super::{Policy, name};
+use crate::auth::directory::Purpose;
+use crate::auth::edit::{Edit, EditError};
+use crate::auth::password::Scheme;
+use crate::auth::refusal::Refusal;
+use crate::auth::source::{Account, Editable, Logins, Lookup};
+use crate::settings::CertificateUser;
+
+pub(in crate::auth) type Reply<T> = oneshot::Sender<Result<T, EditError>>;
+
+pub(in crate::auth) enum Request {
+    /// Fails if the source cannot be changed.
+    Scheme(Reply<Scheme>),
+    Users(Reply<Vec<(String, bool)>>),
+    Rules(String, Reply<Vec<(String, i64)>>),
+    Edit(String, Edit, Reply<()>),
+    Explain(Identity, Action, String, Reply<Explanation>),
+}
+
+/// What the rules say about a client and a topic.
+pub(crate) struct Explanation {
+    pub(crate) allowed: bool,
+    /// The deciding rule's filter and access.
+    pub(crate) rule: Option<(String, i64)>,
+    pub(crate) by_list: bool,
+    pub(crate) reason: String,
+}
+
+impl Explanation {
+    pub(crate) fn without_rule(allowed: bool, reason: impl Into<String>) -> Self {
+        Self {
+            allowed,
+            rule: None,
+            by_list: false,
+            reason: reason.into(),
+        }
+    }
+}
+
+impl Policy {
+    pub(in crate::auth) async fn serve(&self, request: Request) {
+        // a caller that has gone needs no answer
+        match request {
+            Request::Scheme(reply) => drop(reply.send(self.scheme())),
+            Request::Users(reply) => drop(reply.send(self.with_server(Editable::users).await)),
+            Request::Rules(key, reply) => {
+                drop(reply.send(self.with_server(|server| server.own_rules(&key)).await))
+            }
+            Request::Edit(key, edit, reply) => drop(reply.send(self.edit(&key, &edit).await)),
+            Request::Explain(client, action, topic, reply) => {
+                drop(reply.send(self.explain(&client, action, &topic).await))
+            }
+        }
+    }
+
+    /// Drops what is cached about a key.
+    pub(in crate::auth) fn forget(&self, key: &str) {
+        self.directory.forget(key);
+    }
+
+    /// How often [`Self::forget`] was called.
+    pub(in crate::auth) fn changes(&self) -> u64 {
+        self.directory.changes()
+    }
+
+    fn scheme(&self) -> Result<Scheme, EditError> {
+        match self.file.source.logins() {
+            Logins::Stored(accounts) => Ok(accounts.scheme().clone()),
+            Logins::Service(_) | Logins::Token(_) => Err(unsupported()),
+        }
+    }
+
+    async fn with_server<'a, T>(
+        &'a self,
+        ask: impl FnOnce(&'a dyn Editable) -> Lookup<'a, T>,
+    ) -> Result<T, EditError> {
+        let (source, timeout) = (&self.file.source, self.file.timeout);
+        let answer =
+            tokio::time::timeout(timeout, ask(source.editable().ok_or_else(unsupported)?)).await;
+        let failed = |why| EditError::Failed(format!("{}: {why}", source.place()));
+        let answer = answer.map_err(|_| failed(format!("no answer within {timeout:?}")))?;
+        answer.map_err(|failure| failed(failure.to_string()))
+    }
+
+    async fn edit(&self, key: &str, edit: &Edit) -> Result<(), EditError> {
+        let exists = self.with_server(|server| server.edit(key, edit)).await?;
+        exists.then_some(()).ok_or(EditError::Unknown)
+    }
+
+    async fn explain(
+        &self,
+        client: &Identity,
+        action: Action,
+        topic: &str,
+    ) -> Result<Explanation, EditError> {
+        let failed = |refusal: Refusal| EditError::Failed(refusal.cause().to_owned());
+        let key = self.login_key(client);
+        match self.file.source.logins() {
+            Logins::Token(_) => {
+                return Err(EditError::Unsupported(
+                    "a client's rules are in its token".to_owned(),
+                ));
+            }
+            Logins::Stored(accounts)
+                if key != LoginKey::None && self.list.login(client).is_none() =>
+            {
+                let account = self
+                    .directory
+                    .account(accounts, name(key, client), Purpose::Login)
+                    .await;
+                // the holder of a certificate needs no account
+                if account.map_err(failed)?.value == Account::Unknown
+                    && self.common.certificate_user == CertificateUser::Off
+                {
+                    return Ok(Explanation::without_rule(
+                        false,
+                        "the user is unknown, and cannot connect",
+                    ));
+                }
+            }
+            _ => {}
+        }
+        if let Err(refusal) = self
+            .standing(
+                client,
+                key,
+                Proof::Certificate,
+                Purpose::Login,
+                Refusal::login,
+            )
+            .await
+        {
+            return Ok(Explanation::without_rule(false, refusal.cause()));
+        }
+        let Some(acl) = self
+            .lease(client, None, Purpose::Login)
+            .await
+            .map_err(failed)?
+            .acl
+        else {
+            return Ok(Explanation::without_rule(
+                true,
+                "no rules apply to this client",
+            ));
+        };
+        let names = Names {
+            client_id: &client.client_id,
+            username: client.username.as_deref().unwrap_or(""),
+        };
+        let decision = match action {
+            Action::Write => acl.judge(action, topic, names),
+            Action::Read => acl.judge_subscription(topic, names),
+        };
+        let Some(rule) = decision.rule else {
+            return Ok(Explanation::without_rule(false, "no rule matches"));
+        };
+        let verb = if decision.allowed {
+            "allows"
+        } else {
+            "forbids"
+        };
+        Ok(Explanation {
+            allowed: decision.allowed,
+            rule: Some((rule.filter().to_owned(), rule.permission() as i64)),
+            by_list: decision.by_list,
+            reason: format!("the rule for {} {verb} it", rule.filter()),
+        })
+    }
+}
+
+fn unsupported() -> EditError {
+    EditError::Unsupported(
+        "the broker can list and change users only in Redis, SQL or a users file".to_owned(),
+    )
+}

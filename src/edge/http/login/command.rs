@@ -1,0 +1,181 @@
+// SPDX-License-Identifier: Apache-2.0
+//! `corqtt dashboard`: edits the users file and the tokens file of the HTTP interface.
+
+use std::ffi::OsString;
+use std::io::{self, Write};
+use std::path::PathBuf;
+use std::process::ExitCode;
+
+use anyhow::{Context, ensure};
+use argh::FromArgs;
+
+use super::tokens::{Lasting, random, sha256};
+use super::users::{self, Durability, Role, User};
+use crate::auth::passwd::{read_password, split_flags};
+use crate::settings::side_file::read_text;
+
+const HELP: &str = "\
+corqtt dashboard, for the users and tokens of the HTTP API and the dashboard
+
+usage: corqtt dashboard passwd FILE USER [--role=ROLE] [--must-change] [--keep-password] [--delete]
+       corqtt dashboard token FILE NAME [--role=ROLE] [--delete]
+
+passwd adds USER to a users file, or resets the user's password. The password is asked for at a terminal; otherwise it
+is the first line of standard input. FILE is dashboard.users-file, by default data/<node name>/dashboard/users.json.
+
+token prints a new lasting token, and stores its SHA-256 in FILE, which is dashboard.tokens-file. It replaces an earlier
+token of the same NAME.
+
+FILE is created if it is missing. A running broker reads it again at SIGHUP.
+
+  --role admin|viewer|metrics
+        default: admin for a new user, metrics for a token
+  --must-change
+        the user must change the password at the next login
+  --keep-password
+        change only the role
+  --delete
+        remove the user or the token
+
+example: corqtt dashboard token tokens.txt prometheus > prometheus.token
+";
+
+/// The command line, as [`HELP`] describes it.
+#[derive(FromArgs)]
+#[argh(help_triggers("-h", "-help", "--help"))]
+struct Command {
+    #[argh(positional, from_str_fn(subject))]
+    subject: Subject,
+    #[argh(positional)]
+    file: PathBuf,
+    #[argh(positional)]
+    name: String,
+    #[argh(option, from_str_fn(Role::parse))]
+    role: Option<Role>,
+    #[argh(switch)]
+    must_change: bool,
+    #[argh(switch)]
+    keep_password: bool,
+    #[argh(switch)]
+    delete: bool,
+}
+
+enum Subject {
+    User,
+    Token,
+}
+
+fn subject(word: &str) -> Result<Subject, String> {
+    match word {
+        "passwd" => Ok(Subject::User),
+        "token" => Ok(Subject::Token),
+        _ => Err("expected passwd or token".to_owned()),
+    }
+}
+
+/// Runs the command with the words behind `dashboard`. The exit code is 1 if it fails, and 2 for a wrong command line.
+pub(crate) fn main(words: impl Iterator<Item = OsString>) -> ExitCode {
+    let parsed = split_flags(words).and_then(|words| {
+        let words: Vec<_> = words.iter().map(String::as_str).collect();
+        Command::from_args(&["corqtt", "dashboard"], &words)
+    });
+    let (text, code) = match parsed.map(|command| command.run()) {
+        Ok(Ok(done)) => (done, 0),
+        Ok(Err(error)) => (format!("{error:#}"), 1),
+        Err(exit) if exit.status.is_ok() => (HELP.to_owned(), 0),
+        Err(exit) => (
+            format!(
+                "{}\n`corqtt dashboard --help` shows the usage",
+                exit.output.trim_end()
+            ),
+            2,
+        ),
+    };
+    // that nobody reads the output is no error
+    let _ = match code {
+        0 => writeln!(io::stdout(), "{}", text.trim_end()),
+        _ => writeln!(io::stderr(), "corqtt: {text}"),
+    };
+    ExitCode::from(code)
+}
+
+impl Command {
+    /// Returns what to print.
+    fn run(&self) -> anyhow::Result<String> {
+        let name = &self.name;
+        ensure!(
+            !name.is_empty() && !name.contains(char::is_control),
+            "a name must not be empty or hold control characters"
+        );
+        match self.subject {
+            Subject::User => self.edit_user(),
+            Subject::Token => self.edit_token(),
+        }
+    }
+
+    fn edit_user(&self) -> anyhow::Result<String> {
+        let (name, file) = (&self.name, self.file.display());
+        let hash = if self.delete || self.keep_password {
+            None
+        } else {
+            let password = read_password()?;
+            users::check_new_password(&password).map_err(anyhow::Error::msg)?;
+            Some(users::hash(&password)?)
+        };
+        let mut all = users::read(&self.file)?.unwrap_or_default();
+        let place = all.iter().position(|user| user.username == *name);
+        ensure!(
+            place.is_some() || hash.is_some(),
+            "{file} has no user {name:?}"
+        );
+        let mut user =
+            place.map_or_else(|| User::new(name, Role::Admin), |place| all.remove(place));
+        if let Some(hash) = hash {
+            user.set_password(hash, false);
+        }
+        if let Some(role) = self.role {
+            role.name().clone_into(&mut user.role);
+        }
+        user.must_change |= self.must_change;
+        if !self.delete {
+            all.insert(place.unwrap_or(all.len()), user);
+        }
+        users::write(&self.file, &all, Durability::Synced)
+            .with_context(|| format!("cannot write {file}"))?;
+        Ok(format!("wrote {file}; send SIGHUP to a running broker"))
+    }
+
+    fn edit_token(&self) -> anyhow::Result<String> {
+        let (name, file) = (self.name.trim(), self.file.display());
+        ensure!(
+            !name.is_empty() && !name.contains(':') && !name.starts_with('#'),
+            "a token's name must not be blank, hold a colon or begin with #"
+        );
+        let mut old = String::new();
+        if self.file.exists() {
+            // refuses a file of another kind
+            Lasting::read(&self.file)?;
+            old = read_text(&self.file)?;
+        }
+        let is_other = |line: &&str| line.split(':').next().map(str::trim) != Some(name);
+        let mut lines: Vec<_> = old
+            .lines()
+            .filter(is_other)
+            .map(|line| format!("{line}\n"))
+            .collect();
+        let output = if self.delete {
+            ensure!(
+                lines.len() < old.lines().count(),
+                "{file} has no token {name:?}"
+            );
+            format!("wrote {file}; send SIGHUP to a running broker")
+        } else {
+            let (token, role) = (random::<32>(), self.role.unwrap_or(Role::Metrics));
+            lines.push(format!("{name}:{}:{}\n", role.name(), sha256(&token)));
+            token
+        };
+        users::write_private(&self.file, lines.concat().as_bytes(), Durability::Synced)
+            .with_context(|| format!("cannot write {file}"))?;
+        Ok(output)
+    }
+}

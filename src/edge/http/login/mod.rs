@@ -1,0 +1,245 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Who a caller of the HTTP interface is: users, passwords and tokens.
+//!
+//! No password, hash or token is part of an error or a log line. Nothing here blocks the edge thread.
+
+mod accounts;
+pub(crate) mod command;
+mod keeper;
+pub(super) mod routes;
+mod throttle;
+mod tokens;
+mod users;
+mod verifier;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+use corqtt_cluster::Proposer;
+use serde::Serialize;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::time::timeout;
+use utoipa::ToSchema;
+
+use self::accounts::{Account, Change};
+use self::keeper::{Command, Keeper, View};
+use self::tokens::{Claims, Lasting};
+pub(crate) use self::users::Role;
+use self::verifier::Verifier;
+use super::error::Failure;
+use crate::reload::Outcome;
+use crate::settings::LoginSettings;
+use crate::settings::side_file::read_bytes;
+
+/// Where comqtt keeps its users.
+const COMQTT_USERS_FILE: &str = "config/dashboard-users.json";
+/// HS256 needs a key as long as its hash (RFC 7518, section 3.2).
+const KEY_BYTES_MIN: usize = 32;
+/// Changes that may wait for the keeper.
+const CHANGES_MAX: usize = 64;
+/// How long a request waits for the cluster's latest accounts. Then this node's copy decides.
+const CATCH_UP_MAX: Duration = Duration::from_secs(1);
+
+/// A caller with a valid token.
+#[derive(Clone, Debug, Serialize, ToSchema)]
+pub(crate) struct Identity {
+    #[serde(rename = "username")]
+    pub(crate) name: String,
+    pub(crate) role: Role,
+    /// The user may do nothing but change the password.
+    pub(crate) must_change: bool,
+}
+
+/// The contents of `dashboard.secret-file` and `dashboard.tokens-file`.
+#[derive(Default)]
+struct Secrets {
+    key: Option<Vec<u8>>,
+    lasting: Lasting,
+}
+
+impl Secrets {
+    fn read(settings: &LoginSettings) -> anyhow::Result<Self> {
+        let key = settings.secret_file.as_deref().map(read_key).transpose();
+        let lasting = settings
+            .tokens_file
+            .as_deref()
+            .map(Lasting::read)
+            .transpose();
+        Ok(Self {
+            key: key.context("dashboard.secret-file")?,
+            lasting: lasting
+                .context("dashboard.tokens-file")?
+                .unwrap_or_default(),
+        })
+    }
+}
+
+fn read_key(path: &Path) -> anyhow::Result<Vec<u8>> {
+    let (shown, advice) = (path.display(), "fill it with `openssl rand -hex 32`");
+    let key = read_bytes(path).with_context(|| format!("cannot read {shown}"))?;
+    ensure!(!key.is_empty(), "{shown} is empty; {advice}");
+    if key.len() < KEY_BYTES_MIN {
+        log::warn!(
+            "dashboard.secret-file {shown} has fewer than {KEY_BYTES_MIN} bytes, so logins can be forged; {advice}"
+        );
+    }
+    Ok(key)
+}
+
+/// Checks passwords and tokens.
+pub(crate) struct Login {
+    settings: LoginSettings,
+    secrets: watch::Sender<Secrets>,
+    view: watch::Receiver<Arc<View>>,
+    commands: mpsc::Sender<Command>,
+    verifier: Verifier,
+}
+
+/// The task without which a [`Login`] can change nothing.
+pub(crate) struct LoginTask(Keeper, mpsc::Receiver<Command>);
+
+impl LoginTask {
+    pub(crate) async fn run(self, cluster: Option<Proposer>) {
+        self.0.run(cluster, self.1).await;
+    }
+}
+
+impl Login {
+    /// Reads the files, and writes nothing.
+    ///
+    /// # Errors
+    /// A file that the settings name cannot be used.
+    pub(crate) fn open(settings: &LoginSettings) -> anyhow::Result<(Self, LoginTask)> {
+        let of_comqtt = Some(Path::new(COMQTT_USERS_FILE)).filter(|path| path.exists());
+        let users_file = settings.users_file.as_deref().or(of_comqtt);
+        let keeper = Keeper::open(
+            &settings.directory,
+            users_file,
+            settings.creates_first_admin,
+        );
+        let keeper = keeper.context("dashboard.users-file")?;
+        let (commands, received) = mpsc::channel(CHANGES_MAX);
+        let login = Self {
+            settings: settings.clone(),
+            secrets: watch::Sender::new(Secrets::read(settings)?),
+            view: keeper.view(),
+            commands,
+            verifier: Verifier::new(),
+        };
+        Ok((login, LoginTask(keeper, received)))
+    }
+
+    /// Admits nobody, and has no files. It is for a node without an HTTP listener.
+    pub(crate) fn closed() -> Self {
+        Self {
+            settings: LoginSettings::default(),
+            secrets: watch::Sender::default(),
+            view: watch::Sender::default().subscribe(),
+            commands: mpsc::channel(1).0,
+            verifier: Verifier::new(),
+        }
+    }
+
+    /// Reads the files again. A bad file leaves the old one in force. It blocks, so the edge thread must not call it.
+    pub(crate) fn reload(&self) -> Vec<Outcome> {
+        let outcome = |what, read: anyhow::Result<()>| match read {
+            Ok(()) => Outcome::taken_over(what, "dashboard"),
+            Err(error) => Outcome::kept(what, "dashboard", format!("{error:#}")),
+        };
+        let mut outcomes = Vec::new();
+        if self.settings.secret_file.is_some() || self.settings.tokens_file.is_some() {
+            let read =
+                Secrets::read(&self.settings).map(|new| drop(self.secrets.send_replace(new)));
+            outcomes.push(outcome("key and tokens", read));
+        }
+        let (reply, read) = std::sync::mpsc::channel();
+        if self.commands.blocking_send(Command::Reload(reply)).is_ok() {
+            outcomes.extend(read.recv().map(|read| outcome("users", read)));
+        }
+        outcomes
+    }
+
+    /// Who holds this token; `None` if it is wrong, expired or revoked.
+    pub(super) async fn identify(
+        &self,
+        token: &str,
+        cluster: Option<&Proposer>,
+    ) -> Option<Identity> {
+        if let Some((name, role)) = self.secrets.borrow().lasting.find(token) {
+            return Some(Identity {
+                name: name.clone(),
+                role: *role,
+                must_change: false,
+            });
+        }
+        // the signature comes first, so that a stranger cannot cause traffic between the nodes
+        let claims = self.claims(token)?;
+        let view = self.latest(cluster).await;
+        let user = &view.accounts.of_login(&claims)?.user;
+        Some(Identity {
+            role: Role::parse(&user.role).ok()?,
+            must_change: user.must_change || claims.must_change,
+            name: claims.username,
+        })
+    }
+
+    fn with_key<T>(&self, work: impl FnOnce(&[u8]) -> T) -> T {
+        match &self.secrets.borrow().key {
+            Some(key) => work(key),
+            None => work(self.view.borrow().accounts.key()),
+        }
+    }
+
+    fn claims(&self, token: &str) -> Option<Claims> {
+        self.with_key(|key| Claims::verify(token, key))
+    }
+
+    fn issue(&self, account: &Account, must_change: bool) -> String {
+        let now = users::now();
+        let claims = Claims {
+            username: account.user.username.clone(),
+            role: account.user.role.clone(),
+            iat: now,
+            exp: now + tokens::LOGIN_SECS,
+            jti: Some(tokens::random::<8>()),
+            stamp: Some(account.stamp.clone()),
+            must_change,
+        };
+        self.with_key(|key| claims.sign(key))
+    }
+
+    /// The accounts, with every change that any node has confirmed to a caller.
+    async fn latest(&self, cluster: Option<&Proposer>) -> Arc<View> {
+        if let Some(cluster) = cluster {
+            let catch_up = async {
+                cluster.catch_up().await.ok()?;
+                let version = cluster.record(keeper::RECORD)?.version;
+                self.view
+                    .clone()
+                    .wait_for(|view| view.version >= version)
+                    .await
+                    .ok()
+                    .map(drop)
+            };
+            // an operator needs the login most when the cluster is unwell
+            let _ = timeout(CATCH_UP_MAX, catch_up).await;
+        }
+        self.view.borrow().clone()
+    }
+
+    /// Returns false if the change is outdated.
+    async fn change(&self, change: Change) -> Result<bool, Failure> {
+        let (reply, changed) = oneshot::channel();
+        // a refused command drops its reply
+        let _ = self.commands.try_send(Command::Change(change, reply));
+        let changed = changed
+            .await
+            .context("too many changes are waiting; try again")
+            .flatten();
+        changed.map_err(|error| {
+            Failure::unavailable("the change was not stored", format!("{error:#}"))
+        })
+    }
+}

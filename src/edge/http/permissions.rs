@@ -1,0 +1,149 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Who may call which route. A route without a row here is refused.
+
+use super::login::{Identity, Role};
+
+/// What a caller needs for a route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Need {
+    Nothing,
+    /// Any role.
+    Statistics,
+    /// The role `viewer` or `admin`.
+    Read,
+    Admin,
+    /// As `Read`. It is also all that a login with `must_change` may use.
+    OwnAccount,
+}
+
+impl Need {
+    /// # Errors
+    /// Why this caller is refused.
+    pub(super) fn check(self, caller: &Identity) -> Result<(), &'static str> {
+        match (self, caller.role) {
+            (Self::Nothing, _) => Ok(()),
+            (Self::OwnAccount, _) if caller.must_change => Ok(()),
+            _ if caller.must_change => {
+                Err("change your password first: POST /dashboard/profile/password")
+            }
+            (Self::Statistics, _) | (_, Role::Admin) => Ok(()),
+            (Self::Read | Self::OwnAccount, Role::Viewer) => Ok(()),
+            (_, Role::Viewer) => Err("the role viewer may only read; this needs the role admin"),
+            (_, Role::Metrics) => Err("the role metrics may only read /metrics and the statistics"),
+        }
+    }
+}
+
+/// When a caller on loopback needs no login for a route.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// Always: the route was released before there was a login.
+    Released,
+    /// While every MQTT listener is anonymous and on loopback.
+    Api,
+    /// Never.
+    Account,
+    /// Never, and a caller without a login is redirected.
+    Page,
+}
+
+/// Methods, path with `{}` for each variable part, need, and kind.
+type Row = (&'static str, &'static str, Need, Kind);
+
+#[rustfmt::skip]
+const ROWS: &[Row] = {
+    use Kind::{Account, Api, Page, Released};
+    use Need::{Admin, Nothing, OwnAccount, Read, Statistics};
+    &[
+        ("GET",         "/healthz",                            Nothing,    Released),
+        ("GET",         "/readyz",                             Nothing,    Released),
+        ("GET",         "/metrics",                            Statistics, Released),
+        ("GET",         "/mqtt/stats",                         Statistics, Released),
+        ("GET",         "/cluster/conf",                       Read,       Released),
+        ("GET",         "/cluster/ms",                         Read,       Released),
+        ("GET",         "/openapi.json",                       Read,       Api),
+
+        ("GET",         "/api/v1/mqtt/config",                 Read,       Released),
+        ("GET",         "/api/v1/mqtt/stat/overall",           Statistics, Released),
+        ("GET",         "/api/v1/mqtt/stat/online",            Statistics, Released),
+        ("GET",         "/api/v1/mqtt/stat/history",           Statistics, Api),
+        ("GET",         "/api/v1/mqtt/clients",                Read,       Api),
+        ("GET",         "/api/v1/mqtt/clients/{}",             Read,       Api),
+        ("POST",        "/api/v1/mqtt/clients/{}/disconnect",  Admin,      Api),
+        ("GET",         "/api/v1/mqtt/disconnects",            Read,       Api),
+        ("GET",         "/api/v1/mqtt/subscriptions",          Read,       Api),
+        ("GET",         "/api/v1/mqtt/subscriptions/page",     Read,       Api),
+        ("GET",         "/api/v1/mqtt/topics",                 Read,       Api),
+        ("GET",         "/api/v1/mqtt/retained",               Read,       Api),
+        ("DELETE",      "/api/v1/mqtt/retained/{}",            Admin,      Api),
+        ("GET",         "/api/v1/mqtt/blacklist",              Read,       Api),
+        ("POST DELETE", "/api/v1/mqtt/blacklist/{}",           Admin,      Api),
+        ("POST",        "/api/v1/mqtt/message",                Admin,      Api),
+        ("GET",         "/api/v1/mqtt/subscribe",              Read,       Api),
+
+        ("GET",         "/api/v1/auth/source",                 Read,       Api),
+        ("GET",         "/api/v1/auth/check",                  Read,       Api),
+        ("POST",        "/api/v1/auth/check",                  Admin,      Api),
+        ("GET",         "/api/v1/auth/users",                  Read,       Api),
+        ("POST",        "/api/v1/auth/users",                  Admin,      Api),
+        ("PUT DELETE",  "/api/v1/auth/users/{}",               Admin,      Api),
+        ("GET",         "/api/v1/auth/users/{}/acl",           Read,       Api),
+        ("POST PUT",    "/api/v1/auth/users/{}/acl",           Admin,      Api),
+        ("DELETE",      "/api/v1/auth/users/{}/acl/{}",        Admin,      Api),
+
+        ("GET",         "/api/v1/node/config",                 Read,       Released),
+        ("DELETE",      "/api/v1/node/{}",                     Admin,      Released),
+        ("POST",        "/api/v1/node/{}/drain",               Admin,      Released),
+        ("POST",        "/api/v1/node/{}/undrain",             Admin,      Released),
+        ("GET",         "/api/v1/cluster/nodes",               Read,       Released),
+        ("POST",        "/api/v1/cluster/nodes",               Admin,      Api),
+        ("POST",        "/api/v1/cluster/peers",               Admin,      Api),
+        ("DELETE",      "/api/v1/cluster/peers/{}",            Admin,      Api),
+        ("GET",         "/api/v1/cluster/held",                Read,       Released),
+        ("GET",         "/api/v1/cluster/links",               Read,       Api),
+        ("GET",         "/api/v1/cluster/stat/overall",        Statistics, Released),
+        ("GET",         "/api/v1/cluster/stat/online",         Statistics, Released),
+        ("GET",         "/api/v1/cluster/stat/history",        Statistics, Api),
+        ("GET",         "/api/v1/cluster/clients",             Read,       Api),
+        ("GET",         "/api/v1/cluster/clients/{}",          Read,       Api),
+        ("DELETE",      "/api/v1/cluster/clients/{}/session",  Admin,      Api),
+        ("GET",         "/api/v1/cluster/disconnects",         Read,       Api),
+        ("POST DELETE", "/api/v1/cluster/blacklist/{}",        Admin,      Api),
+        ("GET",         "/api/v1/cluster/subscriptions",       Read,       Api),
+        ("GET",         "/api/v1/cluster/topics",              Read,       Api),
+        ("GET",         "/api/v1/cluster/retained",            Read,       Api),
+
+        ("POST",        "/dashboard/login",                    Nothing,    Account),
+        ("POST",        "/dashboard/logout",                   Nothing,    Account),
+        ("GET",         "/dashboard/session",                  OwnAccount, Account),
+        ("POST",        "/dashboard/profile/password",         OwnAccount, Account),
+
+        ("GET",         "/dashboard/login",                    Nothing,    Page),
+        ("GET",         "/dashboard/assets/{}",                Nothing,    Page),
+        ("GET",         "/dashboard/profile",                  OwnAccount, Page),
+        ("GET",         "/",                                   Read,       Page),
+        ("GET",         "/dashboard",                          Read,       Page),
+        ("GET",         "/dashboard/",                         Read,       Page),
+        ("GET",         "/dashboard/overview",                 Read,       Page),
+        ("GET",         "/dashboard/nodes",                    Read,       Page),
+        ("GET",         "/dashboard/clients",                  Read,       Page),
+        ("GET",         "/dashboard/subscriptions",            Read,       Page),
+        ("GET",         "/dashboard/retained",                 Read,       Page),
+        ("GET",         "/dashboard/publish",                  Read,       Page),
+        ("GET",         "/dashboard/auth",                     Read,       Page),
+        ("GET",         "/dashboard/acl",                      Read,       Page),
+    ]
+};
+
+/// The row of a method and a route's pattern, such as `/api/v1/node/{name}`.
+pub(super) fn of(method: &str, pattern: &str) -> Option<(Need, Kind)> {
+    let method = if method == "HEAD" { "GET" } else { method };
+    let parts = pattern.split('/');
+    let parts = parts.map(|part| if part.starts_with('{') { "{}" } else { part });
+    let is_it = |(methods, path, ..): &&Row| {
+        methods.split(' ').any(|listed| listed == method) && path.split('/').eq(parts.clone())
+    };
+    ROWS.iter()
+        .find(is_it)
+        .map(|&(_, _, need, kind)| (need, kind))
+}

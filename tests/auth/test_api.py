@@ -1,0 +1,113 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Users and rules that are changed through the HTTP API, in real sources."""
+
+import contextlib
+
+import pytest
+import yaml
+
+from auth.databases import LOGIN
+from auth.deployment import ACCEPTED, BAD_LOGIN, User, eventually, may_publish
+from auth.sources import BOTH, READ, SOURCES, each, peppered
+from harness import V5, unique
+from harness.client import World
+from harness.cluster import Cluster
+from harness.http import part
+from harness.login import bearer, dashboard_command
+
+USERS = "/api/v1/auth/users"
+GRANTS = {"postgresql": f"GRANT pg_write_all_data TO {LOGIN}", "mariadb": f"GRANT INSERT, UPDATE, DELETE ON *.* TO {LOGIN}"}
+# so long that only the API can have made a change known
+NO_EXPIRY = {"cache": {"ttl": "1h", "negative-ttl": "1h"}}
+
+
+@pytest.fixture
+def open_api(open_site, tmp_path):
+    def start(source):
+        tokens = tmp_path / "tokens"
+        token = dashboard_command("token", tokens, "test", "--role=admin")
+        site = open_site(source, NO_EXPIRY, dashboard={"tokens-file": str(tokens)})
+        return site, bearer(site.broker, token)
+
+    return start
+
+
+@pytest.mark.parametrize("name", each("redis", "postgresql", "mariadb", "users"))
+def test_a_change_takes_effect_at_once(sources, open_api, name):
+    source = sources(name)
+    if name in GRANTS:
+        source.server.sql(GRANTS[name])
+    site, api = open_api(source)
+    ann = User(unique("ann'/\"é "), "secret")
+    own, rule = f"{USERS}/{part(ann.name)}", {"topic": "a/#", "access": BOTH}
+    assert api.get("/api/v1/auth/source") == {"enabled": True, "kind": source.kind, "writable": True}
+    assert site.login(ann) == BAD_LOGIN
+    api.request("PUT", own, {"allow": True}).expect(404)
+    api.request("POST", USERS, {"password": "x"}).expect(400)
+    assert api.post(USERS, {"username": ann.name, "password": ann.password}) == {"username": ann.name}
+    assert {"username": ann.name, "allow": False} in api.get(USERS)
+    api.put(own, {"allow": True, "password": ""})
+    client = site.connect(ann)
+    assert not may_publish(client, "a/b")
+
+    api.request("PUT", f"{own}/acl", rule).expect(404)
+    assert api.post(f"{own}/acl", rule) == rule
+    eventually(lambda: may_publish(client, "a/b"), "the new rule applies")
+    api.put(f"{own}/acl", {**rule, "access": READ})
+    assert api.get(f"{own}/acl") == [{**rule, "access": READ}]
+    for action, allowed in (("publish", False), ("subscribe", True)):
+        decision = api.get("/api/v1/auth/check", username=ann.name, topic="a/b", action=action)
+        assert (decision["allowed"], decision["rule"]) == (allowed, {**rule, "access": READ})
+    assert api.delete(f"{own}/acl/a/%23") == {"topic": "a/#"}
+    assert api.get(f"{own}/acl") == []
+
+    digest = peppered("other")
+    for change, password in (({"password": digest}, "other"), ({"password": digest, "hashed": False}, digest)):
+        api.put(own, change)
+        assert site.login(User(ann.name, password)) == ACCEPTED
+    api.post(f"{own}/acl", rule)
+    api.delete(own)
+    client.await_closed()
+    assert api.get(f"{own}/acl") == []
+    assert ann.name not in [user["username"] for user in api.get(USERS)]
+
+
+@pytest.mark.parametrize("name", each("http", "mosquitto"))
+def test_other_sources_cannot_be_changed(sources, open_api, name):
+    _, api = open_api(sources(name))
+    assert not api.get("/api/v1/auth/source")["writable"]
+    api.request("POST", USERS, {"username": "ann", "password": "x"}).expect(409)
+
+
+@pytest.mark.parametrize("name", ["redis", "users"])
+def test_a_change_reaches_every_node(tmp_path, name):
+    token = dashboard_command("token", tmp_path / "tokens", "test", "--role=admin")
+    with contextlib.ExitStack() as stack:
+        source = stack.enter_context(contextlib.closing(SOURCES[name](tmp_path)))
+        cluster = Cluster(0, places=3, directory=tmp_path, at_once=True)
+        stack.callback(cluster.kill)
+
+        def spawn(place):
+            auth = {"way": 1, "datasource": source.kind, "conf-path": str(tmp_path / f"source{place}.yml")}
+            return cluster.spawn(place, more={"auth": auth, "dashboard": {"tokens-file": str(tmp_path / "tokens")}})
+
+        def client(place):
+            made = stack.enter_context(contextlib.closing(World(cluster.nodes[place], V5))).client()
+            made.paho.username_pw_set("ann", "secret")
+            return made.connect()
+
+        for place in range(3):
+            (tmp_path / f"source{place}.yml").write_text(yaml.safe_dump({**source.settings, **NO_EXPIRY}))
+        cluster.nodes += [spawn(0)]
+        cluster.nodes += [spawn(1)]
+        cluster.await_ready()
+        api = bearer(cluster.nodes[0], token)
+        api.post(USERS, {"username": "ann", "password": "secret", "allow": True})
+        early = client(1)
+        cluster.nodes += [spawn(2)]
+        cluster.await_ready()
+        late = bearer(cluster.nodes[2], token)
+        late.post(f"{USERS}/ann/acl", {"topic": "#", "access": BOTH})
+        assert may_publish(client(2), "a")
+        late.put(f"{USERS}/ann", {"allow": False})
+        early.await_closed()
