@@ -9,8 +9,9 @@ from cluster.figures import await_equal_tables
 from cluster.sessions import admitted
 from harness import V5, Deadline, unique
 from harness.redis import Redis
-from harness.wire import opened, persistent
+from harness.wire import opened
 
+CLEAN = {"clean": True, "block": None}
 JOBS = [b"%d" % number for number in range(90)]
 # longer than a link takes to be missed, and a node to be declared dead
 WAIT_SECONDS = 60
@@ -20,8 +21,8 @@ def full(*values):
     return pytest.param(*values, marks=pytest.mark.full)
 
 
-def member(node, group, **settings):
-    client, _ = admitted(node, V5, unique("m"), **settings)
+def member(node, group, *, is_kept=False):
+    client, _ = admitted(node, V5, unique("m"), **({} if is_kept else CLEAN))
     client.subscribe(group, 1)
     return client
 
@@ -48,9 +49,9 @@ def publish_jobs(publisher, topic):
 )
 def test_a_killed_nodes_share_of_a_group_goes_to_live_members_once(own_cluster, places, is_kept):
     cluster, topic = own_cluster(), unique("jobs/")
-    group, settings = f"$share/workers/{topic}", persistent(V5) if is_kept else {}
-    live = [member(cluster.nodes[place], group, **settings) for place in places]
-    doomed = member(cluster.nodes[2], group, **settings)
+    group = f"$share/workers/{topic}"
+    live = [member(cluster.nodes[place], group, is_kept=is_kept) for place in places]
+    doomed = member(cluster.nodes[2], group, is_kept=is_kept)
     publisher, _ = opened(cluster.nodes[0])
     cluster.nodes[2].kill()
     doomed.close()
