@@ -4,12 +4,14 @@
 import itertools
 import signal
 import subprocess
+import urllib.request
 
 import pytest
 
 from deploy.chart import Release
 from deploy.nodes import ask, await_one_cluster, foundings
 from harness.broker import binary
+from harness.certificates import Authority
 
 CLUSTER = {"mode": "cluster", "allowAnonymous": True, "config": {"shards": 1}}
 WAITS = "waiting for a majority of the seeds"
@@ -111,3 +113,28 @@ def test_a_live_member_is_not_replaced(site):
     twin.await_log(WAITED_LONG)
     assert await_one_cluster(pods) == before
     assert ask(twin, "/readyz")[0] == 503
+
+
+def test_a_pod_with_a_certificate_serves_tls_https_and_its_metrics_token(site, tmp_path):
+    authority = Authority(tmp_path)
+    authority.issue_server()
+    files = {"tls.crt": (tmp_path / "server.pem").read_text(), "tls.key": (tmp_path / "server.key").read_text()}
+    https = {"server-cert": "/etc/comqtt/tls/tls.crt", "server-key": "/etc/comqtt/tls/tls.key"}
+    release = Release(
+        {
+            "allowAnonymous": True,
+            "secret": {"create": True, "data": files},
+            "tls": {"enabled": True, "existingSecret": "mq-corqtt"},
+            "serviceMonitor": {"enabled": True},
+            "config": {"dashboard": {"tls": https, "require-login": True}},
+        }
+    )
+    pod = release.start(site)
+    pod.await_log("server started")
+    assert site.publish(pod, "encrypted", "-p", "8883", "--cafile", tmp_path / "ca.pem", "--insecure")
+    health = pod.run(*pod.image.health_check, *release.container["args"])
+    assert health.returncode == 0, health.stderr
+    token = release.files({"secret": {"secretName": "mq-corqtt-metrics"}})["token"]
+    scrape = urllib.request.Request("https://127.0.0.1:8080/metrics", headers={"Authorization": f"Bearer {token}"})
+    with site.network.inside(pod.place), urllib.request.urlopen(scrape, context=authority.context()) as answer:
+        assert b"corqtt_" in answer.read()
