@@ -245,3 +245,51 @@ def test_a_failover_under_load_loses_nothing_acknowledged(own, start, way):
     print(f"{len(acknowledged)} acknowledged")
     assert len(acknowledged) >= 300
     assert drain(start(replicas=1, **keys), name, len(acknowledged) + 1) == [*acknowledged, b"last"]
+
+
+def test_the_auth_source_reads_from_every_node_of_a_redis_cluster(own, spawn, tmp_path):
+    users, rules = own(ClusterNode()), own(ClusterNode())
+    users.command("CLUSTER", "ADDSLOTSRANGE", "0", "16383")
+    users.meet(rules)
+    slot = users.command("CLUSTER", "KEYSLOT", "comqtt:acl:ann")[1:].strip().decode()
+    rules.command("CLUSTER", "SETSLOT", slot, "IMPORTING", users.name)
+    for node in (rules, users):
+        assert node.command("CLUSTER", "SETSLOT", slot, "NODE", rules.name) == b"+OK\r\n"
+    assert users.command("HSET", "comqtt:auth", "ann", '{"password": "secret", "allow": true}') == b":1\r\n"
+    assert rules.command("HSET", "comqtt:acl:ann", "plant/#", "3") == b":1\r\n"
+    source = {"redis-options": {"addr": rules.address}, "auth-mode": 1, "acl-mode": 1}
+    (tmp_path / "auth.yml").write_text(yaml.safe_dump(source))
+    broker = spawn(arguments=("--auth-way=1", "--auth-ds=1", f"--auth-path={tmp_path / 'auth.yml'}"))
+    client, _ = opened(broker, V5, "ann", username="ann", password=b"secret")
+    assert client.publish("plant/a", b"x", qos=1).reason < 0x80
+    assert client.publish("other", b"x", qos=1).reason == 0x87
+
+
+@pytest.mark.full
+def test_the_store_follows_a_failover_in_a_redis_cluster(own, start):
+    """The address names the master that dies."""
+    master, replica = own(ClusterNode()), own(ClusterNode())
+    master.command("CLUSTER", "ADDSLOTSRANGE", "0", "16383")
+    master.meet(replica)
+    master.command("CONFIG", "SET", "repl-diskless-sync", "no")
+    assert replica.command("CLUSTER", "REPLICATE", master.name) == b"+OK\r\n"
+    master.command("CONFIG", "SET", "cluster-node-timeout", "2000")
+    broker = start(master, prefix="{comqtt}")
+    name = sleeper(broker, "t")
+    # Redis lists a replica only once it has data, so the broker learns of this one later
+    until("the replica is listed", lambda: b":%d\r" % replica.port in master.command("CLUSTER", "SLOTS"))
+    master.command("CONFIG", "RESETSTAT")
+    publisher, _ = opened(broker)
+
+    def has_asked():
+        publisher.publish("other", b"x", qos=1, retain=True)
+        return b"cluster|slots" in master.command("INFO", "commandstats")
+
+    until("the broker reads the cluster's nodes again", has_asked)
+    until("the replica has the session", lambda: b":sessions" in replica.command("KEYS", "*"))
+    master.kill()
+    publisher.send(publish(V5, "t", b"waits", qos=1, pid=1))
+    assert replica.command("CLUSTER", "FAILOVER", "TAKEOVER") == b"+OK\r\n"
+    assert publisher.expect(PUBACK).reason == 0
+    broker.kill()
+    assert drain(start(replica, prefix="{comqtt}"), name, 1) == [b"waits"]

@@ -3,7 +3,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::sync::LazyLock;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use redis::{Connection, FromRedisValue, RedisResult, Script, ToRedisArgs, Value, cmd};
 
@@ -15,6 +15,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 /// Nodes of a Redis Cluster that are remembered for the case that the configured one is down.
 const KNOWN_MAX: usize = 16;
+/// How often that list is read again: nodes come and go while a connection lasts.
+const LEARN_INTERVAL: Duration = Duration::from_secs(10);
 const COMMANDS: &str =
     "EVAL, EVALSHA, HDEL, HGET, HINCRBY, HMGET, HSET, HSTRLEN, ZADD, ZRANGEBYLEX and ZREM";
 
@@ -49,6 +51,7 @@ pub(super) struct Link {
     server: Option<Server>,
     /// Other nodes of a Redis Cluster.
     known: Vec<Server>,
+    learned_at: Instant,
     watch: Option<MasterWatch>,
     /// Sentinel's new master, to be tried first.
     announced: Option<Server>,
@@ -66,6 +69,7 @@ impl Link {
             connection: RefCell::new(None),
             server: None,
             known: Vec::new(),
+            learned_at: Instant::now(),
             watch: None,
             announced: None,
             sends_source: Cell::new(false),
@@ -175,6 +179,7 @@ impl Link {
 
     /// Remembers the nodes of a Redis Cluster. Other servers refuse the command.
     fn learn_cluster(&mut self) {
+        self.learned_at = Instant::now();
         let slots = self.ask(|link| cmd("CLUSTER").arg("SLOTS").query::<Vec<Value>>(link));
         let slots = slots.unwrap_or_default();
         let ranges = slots.iter().filter_map(Value::as_sequence);
@@ -212,8 +217,11 @@ impl Link {
         }
     }
 
-    /// Gives up the connection if Sentinel has named another master.
+    /// Keeps the list of a cluster's nodes current, and gives up the connection if Sentinel has named another master.
     pub(super) fn follow_master(&mut self) -> Result<(), Error> {
+        if !self.known.is_empty() && self.learned_at.elapsed() >= LEARN_INTERVAL {
+            self.learn_cluster();
+        }
         let named = self.watch.as_ref().and_then(MasterWatch::poll);
         let Some(master) = named.filter(|named| Some(named) != self.server.as_ref()) else {
             return Ok(());
