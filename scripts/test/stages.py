@@ -207,6 +207,12 @@ def browser(_full: bool) -> Iterator[Job]:
 
 
 @stage
+def dashboard(_full: bool) -> Iterator[Job]:
+    """the dashboard in headless Chromium"""
+    yield pytest("dashboard", Variant(), needs=[tools.CHROMIUM], load=Load.EXCLUSIVE, workers=2)
+
+
+@stage
 def go(full: bool) -> Iterator[Job]:
     """paho.mqtt.golang, with the workload of mqtt-stresser"""
     yield from map(paho_go, (Variant(4, "epoll"), *extra(full, *MATRIX)))

@@ -62,6 +62,11 @@ impl Metrics {
         ]
     }
 
+    /// Whether the latest lookup in the source failed.
+    pub(crate) fn is_source_down(&self) -> bool {
+        self.source_is_down.load(Relaxed)
+    }
+
     /// The durations of all lookups, failed ones included.
     pub(crate) fn source_latency(&self) -> MutexGuard<'_, Histogram> {
         self.source_latency

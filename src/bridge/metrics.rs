@@ -86,4 +86,9 @@ impl Metrics {
             ("corqtt_bridge_buffer_age_seconds", "age of the oldest record that waits for Kafka", age_ms / 1000),
         ]
     }
+
+    /// Whether the bridge reaches all of its Kafka topics.
+    pub(crate) fn is_up(&self) -> bool {
+        self.is_up.load(Relaxed)
+    }
 }

@@ -355,6 +355,7 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
     let login = parts.http.as_ref().map(|http| http.guard.login());
     let sources = Arc::new(Sources {
         queries: queries.clone(),
+        history: http::History::start(queries.clone(), parts.store.clone()),
         log_lines_dropped: Box::new(move || parts.log.lines_dropped()),
         store: parts.store,
         bridge: parts.bridge,

@@ -10,9 +10,11 @@ pub(crate) mod api;
 mod auth_users;
 mod caller;
 mod cors;
+mod dashboard;
 mod error;
 mod extract;
 mod health;
+mod history;
 mod login;
 mod metrics;
 mod openapi;
@@ -37,6 +39,7 @@ use utoipa_axum::router::OpenApiRouter;
 
 pub(crate) use access::Access;
 use error::Failure;
+pub(crate) use history::History;
 pub(crate) use login::command::main as dashboard_command;
 pub(crate) use login::{Login, LoginTask};
 pub(crate) use metrics::Maxima;
@@ -49,6 +52,7 @@ fn routes() -> OpenApiRouter<Arc<Sources>> {
         .merge(auth_users::routes())
         .merge(login::routes::routes())
         .merge(api::routes())
+        .merge(dashboard::routes())
 }
 
 /// All routes, behind the access check.

@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::api::state::ApiState;
 use super::error::Failure;
+use super::history::History;
 use super::login::Login;
 use super::metrics::Maxima;
 use crate::edge::shard_queries::ShardQueries;
@@ -18,6 +19,7 @@ use crate::store::StoreNumbers;
 /// Where handlers get their data.
 pub(crate) struct Sources {
     pub(crate) queries: Arc<ShardQueries>,
+    pub(crate) history: Arc<History>,
     /// Log lines that were dropped since start.
     pub(crate) log_lines_dropped: Box<dyn Fn() -> u64 + Send + Sync>,
     /// The store's metrics, if it has any.

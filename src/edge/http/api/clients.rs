@@ -44,13 +44,24 @@ async fn list(
     Ok(Json(paging.page(found)))
 }
 
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+struct Lookup {
+    /// Answers `null` in place of 404, which a browser would log as an error.
+    optional: Option<bool>,
+}
+
 /// One session of this node.
-#[utoipa::path(get, path = "/api/v1/mqtt/clients/{id}", tag = "clients", params(("id" = String, Path)), responses((status = OK, body = Client)))]
+#[utoipa::path(get, path = "/api/v1/mqtt/clients/{id}", tag = "clients", params(("id" = String, Path), Lookup), responses((status = OK, body = Option<Client>)))]
 async fn one(
     State(sources): State<Arc<Sources>>,
     PathParts(id): PathParts<String>,
+    Params(Lookup { optional }): Params<Lookup>,
 ) -> Result<Json<Value>, Failure> {
-    answer(&sources, &NodeRequest::Client(id)).await.map(Json)
+    match answer(&sources, &NodeRequest::Client(id)).await {
+        Err(failure) if failure.status == 404 && optional == Some(true) => Ok(Json(Value::Null)),
+        found => found.map(Json),
+    }
 }
 
 /// Disconnects a client with 0x98, on whichever node it is. Its session stays.

@@ -4,6 +4,7 @@
 mod bans;
 pub(super) mod clients;
 pub(super) mod filters;
+pub(super) mod history;
 pub(super) mod membership;
 pub(super) mod retained;
 pub(super) mod tree;
@@ -49,6 +50,7 @@ pub(crate) enum NodeRequest {
     FiltersFrom(u64),
     Retained(Window),
     Topics(tree::Cut),
+    History(history::HistoryQuery),
 }
 
 impl NodeRequest {
@@ -56,7 +58,7 @@ impl NodeRequest {
     pub(super) const fn is_quick(&self) -> bool {
         matches!(
             self,
-            Self::Overall | Self::Online | Self::Draining | Self::Links
+            Self::Overall | Self::Online | Self::Draining | Self::Links | Self::History(_)
         )
     }
 
@@ -116,6 +118,7 @@ async fn compute(sources: &Arc<Sources>, request: &NodeRequest) -> Result<Value,
         NodeRequest::Filters(window) => json!(filters::find(sources, window.clone()).await?),
         NodeRequest::FiltersFrom(cursor) => json!(filters::next(sources, *cursor).await?),
         NodeRequest::Retained(window) => json!(retained::find(sources, window).await?),
+        NodeRequest::History(query) => json!(history::report(sources, *query).await?),
         NodeRequest::Topics(cut) => tree::whole(sources, cut).await?,
     })
 }

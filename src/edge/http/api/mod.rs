@@ -10,6 +10,7 @@
 mod bans;
 mod clients;
 mod drain;
+mod history;
 mod joining;
 mod live;
 pub(crate) mod local;
@@ -33,6 +34,7 @@ use super::sources::Sources;
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
     OpenApiRouter::new()
         .merge(statistics::routes())
+        .merge(history::routes())
         .merge(clients::routes())
         .merge(bans::routes())
         .merge(subscriptions::routes())

@@ -1,0 +1,112 @@
+// SPDX-License-Identifier: Apache-2.0
+// What the list of clients and the page of one client share.
+
+import { path, send } from './api.js';
+import { h } from './dom.js';
+import { notify, openDialog } from './forms.js';
+import { refreshAll } from './poll.js';
+import { button, link, literal, muted, time } from './widgets.js';
+
+/**
+ * @typedef {object} Client
+ * @property {string} id
+ * @property {string} ip
+ * @property {boolean} online
+ * @property {string} username
+ * @property {string} node
+ * @property {number} shard
+ * @property {number} protocol_version
+ * @property {boolean} session_clean
+ * @property {number} keepalive
+ * @property {string} connected_at
+ * @property {string} will_topic_name
+ * @property {string} will_payload
+ * @property {number} bytes_received
+ * @property {number} bytes_sent
+ * @property {number} queue
+ * @property {number} inflight_count
+ * @property {number} dropped
+ * @property {number} subscription_count
+ * @property {{filter: string, qos: number}[]} [subscriptions]
+ * @property {{reason: string, at: string} | null} last_disconnect
+ */
+/** @typedef {{id: string, username: string, ip: string, reason: string, at: string, node: string}} Disconnect */
+
+/** @param {string} id */
+export const clientLink = (id) => (id ? link('clients', { id }, literal(id)) : muted('none'));
+
+/** @param {Client} client */
+export const place = ({ node, shard }) => (node ? `${node}, shard ${shard}` : `shard ${shard}`);
+
+/** @param {Disconnect} disconnect */
+export function disconnectRow({ id, username, ip, reason, at, node }) {
+  const cells = {
+    at: time(at),
+    id: clientLink(id),
+    username: literal(username),
+    ip: node ? `${ip} → ${node}` : ip,
+    reason,
+  };
+  return { key: `${at} ${id}`, cells };
+}
+
+/**
+ * @param {string} id
+ * @param {string} outcome
+ */
+function report(id, outcome) {
+  notify(literal(id), ` ${outcome}.`);
+  refreshAll();
+}
+
+/** @param {Client} client */
+export function disconnectButton({ id, session_clean }) {
+  const loss = session_clean
+    ? 'It asked for a clean session, so its subscriptions and queued messages may be lost.'
+    : 'Its session is kept until it expires.';
+  return button('Disconnect', () =>
+    openDialog({
+      title: 'Disconnect this client?',
+      body: [literal(id), h('p', {}, `${loss} Its will is published, if it has one. The client may reconnect at once.`)],
+      verb: 'Disconnect',
+      async action() {
+        await send('POST', path`/api/v1/mqtt/clients/${id}/disconnect`);
+        report(id, 'was disconnected');
+      },
+    }),
+  );
+}
+
+/** @param {string} id */
+export function confirmBan(id) {
+  const effect =
+    'The client is disconnected, and every node refuses its id until you lift the ban. ' +
+    'A clean session loses its subscriptions and queued messages.';
+  openDialog({
+    title: 'Ban this client id?',
+    body: [literal(id), h('p', {}, effect)],
+    verb: 'Ban',
+    async action() {
+      await send('POST', path`/api/v1/mqtt/blacklist/${id}`);
+      report(id, 'is banned');
+    },
+  });
+}
+
+/** @param {string} id */
+export const banButton = (id) => button('Ban', () => confirmBan(id), { class: 'danger' });
+
+/** @param {string} id */
+export const unbanButton = (id) =>
+  button('Lift ban', () =>
+    openDialog({
+      title: 'Lift this ban?',
+      body: [literal(id), h('p', {}, 'The client can connect again.')],
+      verb: 'Lift ban',
+      isHarmless: true,
+      async action() {
+        await send('DELETE', path`/api/v1/mqtt/blacklist/${id}`);
+        report(id, 'may connect again');
+      },
+    }),
+  );

@@ -1,0 +1,96 @@
+// SPDX-License-Identifier: Apache-2.0
+// Forms, confirmations and their results.
+
+import { explain, url } from './api.js';
+import { find, h, render } from './dom.js';
+
+const NOTICE_MS = 8000;
+let noticeTimer = 0;
+
+/** @param {string} name a query parameter of the page's address */
+export const parameter = (name) => new URLSearchParams(location.search).get(name) ?? '';
+
+/**
+ * Records the view in the page's address, so that it can be reloaded and shared.
+ * @param {import('./api.js').Query} changes
+ */
+export function setParameters(changes) {
+  const present = Object.fromEntries(new URLSearchParams(location.search));
+  history.replaceState(null, '', url(location.pathname, { ...present, ...changes }));
+}
+
+/**
+ * @param {HTMLElement} form
+ * @param {string} name of an input, select or textarea, which share the properties that the pages use
+ */
+export const field = (form, name) => /** @type {HTMLInputElement} */ (find(`[name="${name}"]`, form));
+
+/** @param {string} selector of a form that a viewer's page may lack */
+export const optionalForm = (selector) => /** @type {HTMLFormElement | null} */ (document.querySelector(selector));
+
+/**
+ * Handles a form: one submission at a time, and a failure is shown in the form's `.error` element.
+ * @param {HTMLElement} form
+ * @param {(values: Record<string, string>) => Promise<void>} submit
+ */
+export function onSubmit(form, submit) {
+  form.onsubmit = async (event) => {
+    event.preventDefault();
+    if (form.hasAttribute('aria-busy')) return;
+    form.setAttribute('aria-busy', 'true');
+    render(find('.error', form));
+    const values = Object.fromEntries(new FormData(/** @type {HTMLFormElement} */ (form)));
+    try {
+      await submit(/** @type {Record<string, string>} */ (values));
+    } catch (error) {
+      render(find('.error', form), explain(error));
+    }
+    form.removeAttribute('aria-busy');
+  };
+}
+
+/**
+ * Shows the result of an action for a few seconds.
+ * @param {...import('./dom.js').Child} text
+ */
+export function notify(...text) {
+  clearTimeout(noticeTimer);
+  render(find('#notice'), h('p', {}, ...text));
+  noticeTimer = setTimeout(() => render(find('#notice')), NOTICE_MS);
+}
+
+/**
+ * Opens a modal dialog. With an `action`, the dialog stays open until the action has succeeded or the user cancels.
+ * @param {object} options
+ * @param {string} options.title
+ * @param {import('./dom.js').Child[]} options.body
+ * @param {string} [options.verb] the label of the button that runs the action
+ * @param {boolean} [options.isHarmless] the action loses nothing
+ * @param {(values: Record<string, string>) => Promise<void>} [options.action]
+ */
+export function openDialog({ title, body, verb, isHarmless, action }) {
+  // Cancel comes first and gets the focus, so that a second Enter does not confirm.
+  const cancel = h('button', { type: 'button' }, action ? 'Cancel' : 'Close');
+  const form = h(
+    'form',
+    { method: 'post' },
+    h('h2', { id: 'dialog-title' }, title),
+    ...body,
+    h('p', { class: 'error', role: 'alert' }),
+    h('div', { class: 'actions' }, cancel, action && h('button', { class: isHarmless ? 'primary' : 'destructive' }, verb)),
+  );
+  const dialog = h('dialog', { 'aria-labelledby': 'dialog-title' }, form);
+  cancel.onclick = () => dialog.close();
+  dialog.onclose = () => dialog.remove();
+  onSubmit(form, async (values) => {
+    try {
+      await action?.(values);
+    } catch (error) {
+      if (dialog.open) throw error;
+      notify(`${title} ${explain(error)}`);
+    }
+    dialog.close();
+  });
+  document.body.append(dialog);
+  dialog.showModal();
+}

@@ -1,0 +1,158 @@
+// SPDX-License-Identifier: Apache-2.0
+// What is the cluster doing? Members, links and outboxes; drain, remove and join.
+
+import { context, get, path, send } from '../lib/api.js';
+import { find, h, render } from '../lib/dom.js';
+import { bytes, count, duration, plural } from '../lib/format.js';
+import { notify, onSubmit, openDialog, optionalForm } from '../lib/forms.js';
+import { Poller, refreshAll } from '../lib/poll.js';
+import { fillTable, showMissing } from '../lib/table.js';
+import { actions, button, finding, findingList, link, muted, status, tag } from '../lib/widgets.js';
+
+/**
+ * @typedef {object} Member
+ * @property {string} name
+ * @property {string} state
+ * @property {string} raft
+ * @property {string | null} addr
+ * @property {number | null} port
+ * @property {boolean} self
+ * @property {boolean} [draining]
+ */
+/** @typedef {{clients_connected: number, version: string, uptime: number}} Statistics */
+/** @typedef {{peer: string, state: string, outbox_messages: number, outbox_bytes: number}} Link */
+
+/**
+ * A button that calls a route after a confirmation.
+ * @param {{verb: string, name: string, effect: string, done: string, isHarmless?: boolean}} words
+ * @param {'POST' | 'DELETE'} method
+ * @param {string} address
+ */
+function confirmed({ verb, name, effect, done, isHarmless }, method, address) {
+  async function action() {
+    const { sessions_lost: lost } = await send(method, address);
+    notify(`${name} ${done}.`, lost > 0 && ` Lost: ${plural(lost, 'session')}.`);
+    refreshAll();
+  }
+  const ask = () => openDialog({ title: `${verb} ${name}?`, body: [h('p', {}, effect)], verb, isHarmless, action });
+  return button(verb, ask, { class: method === 'DELETE' && 'danger' });
+}
+
+/**
+ * @param {Member} member
+ * @param {Statistics | undefined} statistics
+ */
+function drainButton({ name, draining }, statistics) {
+  if (draining) {
+    const words = { verb: 'Undrain', name, effect: 'The node takes clients again.', done: 'takes clients again', isHarmless: true };
+    return confirmed(words, 'POST', path`/api/v1/node/${name}/undrain`);
+  }
+  const clients = statistics ? plural(statistics.clients_connected, 'client') : 'clients';
+  const effect =
+    `The node refuses new clients and disconnects its ${clients}. Clean sessions lose their subscriptions and queued ` +
+    'messages. Persistent sessions are kept, and follow their clients to other nodes. The node stays a member.';
+  return confirmed({ verb: 'Drain', name, effect, done: 'is draining' }, 'POST', path`/api/v1/node/${name}/drain`);
+}
+
+/** @param {Member} member */
+function removeButton({ name, state, self }) {
+  const address = path`/api/v1/node/${name}`;
+  if (state !== 'alive') {
+    const effect =
+      "The sessions that only this node's store has are lost for good, with their queued messages. So are the messages in " +
+      'its outboxes, and those that other nodes hold for it. To keep them, start the node again instead.';
+    return confirmed({ verb: 'Remove', name, effect, done: 'was removed' }, 'DELETE', `${address}?force=true`);
+  }
+  const effect =
+    'The node disconnects its clients, hands its persistent sessions and outboxes to the other nodes, leaves the cluster ' +
+    `and stops. Clean sessions lose their queued messages.${self ? ' This page is served by that node and will go stale.' : ''}`;
+  return confirmed({ verb: 'Remove', name, effect, done: 'is leaving' }, 'DELETE', `${address}?leave=true`);
+}
+
+/** @param {Statistics | undefined} statistics */
+const statisticsCells = (statistics) =>
+  statistics && { clients: count(statistics.clients_connected), version: statistics.version, uptime: duration(statistics.uptime) };
+
+/**
+ * @param {Member} member
+ * @param {Statistics | undefined} statistics
+ */
+function memberRow(member, statistics) {
+  const { name, state, raft, addr, port, self, draining } = member;
+  const isAlive = state === 'alive';
+  const cells = {
+    name: h('span', {}, link('overview', { node: name }, name), ' ', self && tag('this node')),
+    state: isAlive && draining ? status('warn', 'draining') : status(isAlive ? 'good' : state === 'dead' ? 'bad' : 'warn', state),
+    raft: raft === 'leader' ? h('b', {}, raft) : raft,
+    address: addr ? `${addr}:${port}` : muted('unknown'),
+    ...statisticsCells(statistics),
+    actions: context.isAdmin && actions(isAlive && drainButton(member, statistics), removeButton(member)),
+  };
+  return { key: name, cells };
+}
+
+/** @param {Member[]} members */
+function summary(members) {
+  const leader = members.find(({ raft }) => raft === 'leader');
+  if (!leader) return finding('bad', 'No leader is known. Most voters must be up and reach each other.');
+  const voters = members.filter(({ raft }) => raft !== 'learner');
+  const alive = voters.filter(({ state }) => state === 'alive').length;
+  const spare = alive - (Math.floor(voters.length / 2) + 1);
+  const margin = spare > 0 ? `The cluster survives the loss of ${plural(spare, 'node')}.` : 'No voter can be spared.';
+  const tone = spare < 0 ? 'bad' : alive < voters.length ? 'warn' : 'good';
+  return finding(tone, h('b', {}, `${leader.name} leads.`), ` ${alive} of ${voters.length} voters are alive. ${margin}`);
+}
+
+/** @param {AbortSignal} signal */
+async function showMembers(signal) {
+  /** @type {[Member[], (Statistics & {node: string})[]]} */
+  const [members, statistics] = await Promise.all([
+    get('/api/v1/cluster/nodes', {}, signal),
+    get('/api/v1/cluster/stat/overall', {}, signal),
+  ]);
+  members.sort((a, b) => a.name.localeCompare(b.name, 'en', { numeric: true }));
+  render(find('#summary'), findingList([summary(members)]));
+  const rows = members.map((member) => memberRow(member, statistics.find(({ node, version }) => version && node === member.name)));
+  fillTable(find('#members'), rows, 'This node has not joined its cluster yet.');
+}
+
+/** @param {AbortSignal} signal */
+async function showLinks(signal) {
+  /** @type {{node: string, links: Link[], err?: string}[]} */
+  const nodes = await get('/api/v1/cluster/links', {}, signal);
+  const rows = nodes.flatMap(({ node, links }) =>
+    links.map(({ peer, state, outbox_messages: messages, outbox_bytes }) => ({
+      key: `${node} ${peer}`,
+      cells: {
+        from: node,
+        to: peer,
+        state: status(state === 'up' ? 'good' : 'bad', state),
+        messages: messages > 0 ? status('warn', plural(messages, 'message')) : muted('empty'),
+        bytes: bytes(outbox_bytes),
+      },
+    })),
+  );
+  fillTable(find('#links'), rows, 'There are no other nodes.');
+  showMissing(find('#links'), nodes.filter(({ err }) => err).map(({ node }) => node));
+}
+
+/** @param {AbortSignal} signal */
+async function showSingleNode(signal) {
+  const statistics = await get('/api/v1/mqtt/stat/overall', {}, signal);
+  render(find('#summary'), findingList([finding('idle', 'This broker is a single node. --members and --raft-bootstrap make a cluster.')]));
+  const cells = { name: 'this node', state: status('good', 'alive'), ...statisticsCells(statistics) };
+  fillTable(find('#members'), [{ key: '', cells }], '');
+}
+
+new Poller(find('#members'), 2000, context.isCluster ? showMembers : showSingleNode);
+if (context.isCluster) new Poller(find('#links'), 2000, showLinks);
+
+const join = optionalForm('#join');
+if (join) {
+  onSubmit(join, async (node) => {
+    await send('POST', '/api/v1/cluster/nodes', node);
+    join.reset();
+    notify(`${node.name} is joining.`);
+    refreshAll();
+  });
+}

@@ -1,0 +1,260 @@
+// SPDX-License-Identifier: Apache-2.0
+// Is the broker healthy? Shows the cluster by node, a node by shard, or one shard.
+
+import { context, get } from '../lib/api.js';
+import { Chart } from '../lib/chart.js';
+import { find, h, render } from '../lib/dom.js';
+import { bytes, count, duration, latency, plural, rate, short, sum } from '../lib/format.js';
+import { field, parameter, setParameters } from '../lib/forms.js';
+import { Histories, SPAN_SECONDS } from '../lib/history.js';
+import { Poller } from '../lib/poll.js';
+import { dropMeaning } from '../lib/reasons.js';
+import { fillTable } from '../lib/table.js';
+import { finding, findingList, link, muted, status } from '../lib/widgets.js';
+
+/** @typedef {import('../lib/history.js').Load} Load */
+/** @typedef {import('../lib/history.js').Sample} Sample */
+/** @typedef {import('../lib/history.js').NodeHistory} NodeHistory */
+/** @typedef {import('../lib/chart.js').Series} Series */
+/** @typedef {{name: string, node: NodeHistory, shard?: number}} Part A node, or one of its shards. */
+
+const RECENT_SECONDS = 60;
+/** The share of a limit from which the page warns. */
+const NEAR_LIMIT = 0.85;
+
+const chosenNode = context.isCluster ? parameter('node') : '';
+const showsShards = !context.isCluster || chosenNode !== '';
+const chosenShard = showsShards && /^\d+$/.test(parameter('shard')) ? Number(parameter('shard')) : undefined;
+const histories = new Histories(chosenNode, showsShards);
+const range = field(find('#overview'), 'range');
+
+/** @returns {Part[]} */
+function parts() {
+  if (!showsShards) return histories.nodes.map((node) => ({ name: node.name, node }));
+  return histories.nodes.flatMap((node) => {
+    const sample = node.latest?.current ?? [...node.samples.values()].at(-1);
+    const shards = (sample?.shards ?? []).map((_, shard) => ({ name: `shard ${shard}`, node, shard }));
+    return shards.filter(({ shard }) => chosenShard === undefined || shard === chosenShard);
+  });
+}
+
+/**
+ * @param {Part} part
+ * @param {Sample | undefined} sample
+ */
+const loadOf = ({ shard }, sample) => (shard === undefined ? sample?.total : sample?.shards?.[shard]);
+
+/**
+ * @param {number[]} times
+ * @param {(load: Load, seconds: number) => number | undefined} value
+ * @returns {Series[]}
+ */
+function byPart(times, value) {
+  return parts().map((part) => ({
+    name: part.name,
+    values: times.map((time) => {
+      const sample = part.node.samples.get(time);
+      const load = loadOf(part, sample);
+      return sample && load && value(load, sample.seconds);
+    }),
+  }));
+}
+
+/**
+ * @param {number[]} times
+ * @param {(sample: Sample) => number | undefined} value
+ * @returns {Series[]}
+ */
+function byNode(times, value) {
+  return histories.nodes.map(({ name, samples }) => ({
+    name: name || 'node',
+    values: times.map((time) => {
+      const sample = samples.get(time);
+      return sample && value(sample);
+    }),
+  }));
+}
+
+/**
+ * @param {number[]} times
+ * @param {'dropped' | 'refused'} counter
+ * @param {Part[]} among
+ * @returns {{name: string, values: number[]}[]}
+ */
+function byReason(times, counter, among = parts()) {
+  const counts = times.map((time) => among.map((part) => loadOf(part, part.node.samples.get(time))?.[counter] ?? {}));
+  const reasons = [...new Set(counts.flat().flatMap(Object.keys))].sort();
+  return reasons.map((name) => ({ name, values: counts.map((ofParts) => sum(ofParts.map((of) => of[name] ?? 0))) }));
+}
+
+/** @type {[string, import('../lib/chart.js').Style, (times: number[]) => Series[]][]} */
+const CHARTS = [
+  ['clients', { format: short }, (times) => byPart(times, (load) => load.clients)],
+  ['received', { format: rate }, (times) => byPart(times, (load, seconds) => load.received / seconds)],
+  ['sent', { format: rate }, (times) => byPart(times, (load, seconds) => load.sent / seconds)],
+  ['dropped', { format: short, isStacked: true, emptyText: 'Nothing dropped' }, (times) => byReason(times, 'dropped')],
+  ['refused', { format: short, isStacked: true, emptyText: 'Nobody refused' }, (times) => byReason(times, 'refused')],
+  ['inflight', { format: short }, (times) => byPart(times, (load) => load.inflight)],
+  ['turn', { format: latency }, (times) => byPart(times, (load) => load.turn_p99_us)],
+  ['wait', { format: latency, emptyText: 'No acknowledgement waited' }, (times) => byPart(times, ackWait)],
+  ['memory', { format: bytes, isBinary: true }, memorySeries],
+  ['commit', { format: latency, emptyText: 'No commits' }, (times) => byNode(times, ({ store }) => store?.commit_p99_us)],
+  ['backlog', { format: short }, (times) => byNode(times, ({ store }) => store?.backlog)],
+  ['size', { format: bytes, isBinary: true }, (times) => byNode(times, ({ store }) => store?.bytes)],
+];
+const charts = CHARTS.map(([name, style, series]) => ({ chart: new Chart(find(`#chart-${name}`), style), series }));
+
+/** @param {Load} load */
+function ackWait({ shard_wait_p99_us: shard, store_wait_p99_us: store }) {
+  return shard === undefined ? store : Math.max(shard, store ?? 0);
+}
+
+/** @param {number[]} times */
+function memorySeries(times) {
+  const resident = byNode(times, (sample) => sample.memory_bytes);
+  if (!showsShards) return resident;
+  const held = byPart(times, (load) => load.held_bytes);
+  return chosenShard === undefined ? [...held, ...resident.map(({ values }) => ({ name: 'process', values }))] : held;
+}
+
+/**
+ * The part's gauges now, and its rates in the newest sample.
+ * @param {Part} part
+ */
+function reading(part) {
+  const current = part.node.latest?.current;
+  const now = loadOf(part, current);
+  if (!current || !now) return undefined;
+  const sample = [...part.node.samples.values()].at(-1) ?? current;
+  const { received, sent, turn_p99_us } = loadOf(part, sample) ?? now;
+  const seconds = Math.max(1, sample.seconds);
+  const memory = part.shard === undefined ? current.memory_bytes : now.held_bytes;
+  return { ...now, received: received / seconds, sent: sent / seconds, turn_p99_us, memory };
+}
+
+/** @param {NodeHistory} node */
+function nodeFindings({ name, error, latest }) {
+  const label = () => (name ? link('nodes', {}, name) : 'The broker');
+  if (!latest) return [finding('bad', label(), ` does not answer: ${error}.`)];
+  const findings = latest.problems.map((problem) => finding('bad', label(), `: ${problem}.`));
+  const { held_bytes: held, clients } = latest.current.total;
+  if (latest.memory_max_bytes > 0 && held > NEAR_LIMIT * latest.memory_max_bytes) {
+    findings.push(finding('warn', label(), ` holds ${bytes(held)} of its memory-max of ${bytes(latest.memory_max_bytes)}.`));
+  }
+  if (latest.connections_max > 0 && clients > NEAR_LIMIT * latest.connections_max) {
+    findings.push(finding('warn', label(), ` has ${count(clients)} of at most ${count(latest.connections_max)} connections.`));
+  }
+  return findings;
+}
+
+function lossFindings() {
+  const recent = histories.times(RECENT_SECONDS).slice(1);
+  const drops = byReason(recent, 'dropped').map(({ name, values }) => {
+    const meaning = dropMeaning(name);
+    // MQTT allows dropping QoS 0 messages for a client that is offline, so that is no fault of the broker.
+    const text = `${plural(sum(values), 'message')} dropped in the last minute (${name})${meaning ? `: ${meaning}` : ''}.`;
+    return finding(name === 'offline' ? 'idle' : 'warn', text);
+  });
+  const refused = sum(byReason(recent, 'refused').flatMap(({ values }) => values));
+  const refusals = link('clients', {}, `${plural(refused, 'connection')} refused`);
+  return refused > 0 ? [...drops, finding('idle', refusals, ' in the last minute.')] : drops;
+}
+
+/** @param {{name: string, draining?: boolean}[]} members */
+function showHealth(members) {
+  const { nodes } = histories;
+  const drained = members.filter(({ name, draining }) => draining && nodes.some((node) => node.name === name));
+  const findings = [
+    ...nodes.flatMap(nodeFindings),
+    ...drained.map(({ name }) => finding('warn', link('nodes', {}, name), ' is drained and takes no clients.')),
+    ...lossFindings(),
+  ];
+  if (findings.every(({ tone }) => tone === 'idle')) {
+    const only = nodes.length === 1 ? nodes[0].latest : undefined;
+    const detail = only ? `Version ${only.version}, up for ${duration(only.uptime)}.` : `All ${nodes.length} nodes answer.`;
+    findings.push(finding('good', h('b', {}, 'Healthy.'), ` ${detail}`));
+  }
+  render(find('#health'), findingList(findings));
+}
+
+/** @param {number[]} times */
+function showTiles(times) {
+  const readings = parts().flatMap((part) => reading(part) ?? []);
+  /** @param {'clients' | 'sessions' | 'subscriptions' | 'retained' | 'received' | 'sent' | 'inflight'} name */
+  const total = (name) => sum(readings.map((of) => of[name]));
+  // Every node has a copy of every retained message, but the shards of a node divide them.
+  const retained = showsShards ? total('retained') : Math.max(0, ...readings.map((of) => of.retained));
+  const dropped = sum(byReason(times, 'dropped').flatMap(({ values }) => values));
+  const tiles = {
+    clients: [count(total('clients')), `${count(Math.max(0, total('sessions') - total('clients')))} offline with a session`],
+    subscriptions: [count(total('subscriptions')), `${count(retained)} retained messages`],
+    received: [rate(total('received')), 'messages from clients'],
+    sent: [rate(total('sent')), `${count(total('inflight'))} in flight`],
+    dropped: [count(dropped), `in the last ${duration(Number(range.value))}`],
+  };
+  for (const [name, [value, note]] of Object.entries(tiles)) {
+    render(find(`#tile-${name} .value`), readings.length > 0 ? value : '–');
+    render(find(`#tile-${name} .note`), readings.length > 0 && note);
+  }
+}
+
+/** @param {Part} part */
+const partLink = ({ node, shard, name }) => link('overview', { node: node.name, shard, range: parameter('range') }, name);
+
+/**
+ * @param {Part} part
+ * @param {number[]} times
+ */
+function partRow(part, times) {
+  const name = partLink(part);
+  const now = reading(part);
+  if (!now) return { key: part.name, cells: { name, clients: status('bad', 'No answer') } };
+  const cells = {
+    name,
+    clients: count(now.clients),
+    subscriptions: count(now.subscriptions),
+    received: rate(now.received),
+    sent: rate(now.sent),
+    dropped: count(sum(byReason(times, 'dropped', [part]).flatMap(({ values }) => values))),
+    turn: now.turn_p99_us === undefined ? muted('–') : latency(now.turn_p99_us),
+    memory: bytes(now.memory),
+  };
+  return { key: part.name, cells };
+}
+
+function showScope() {
+  const steps = [
+    context.isCluster && { label: 'All nodes', query: {} },
+    showsShards && { label: chosenNode || 'All shards', query: { node: chosenNode } },
+    chosenShard !== undefined && { label: `shard ${chosenShard}`, query: {} },
+  ].flatMap((step) => step || []);
+  const items = steps.map(({ label, query }, at) =>
+    at === steps.length - 1 ? h('li', { 'aria-current': 'page' }, label) : h('li', {}, link('overview', query, label)),
+  );
+  render(find('#scope'), ...items);
+  render(find('#parts h2'), showsShards ? 'Shards' : 'Nodes');
+}
+
+function draw() {
+  const times = histories.times(Number(range.value));
+  find('#store-charts').hidden = !histories.nodes.some(({ latest }) => latest?.current.store);
+  showTiles(times);
+  for (const { chart, series } of charts) chart.show(times, series(times));
+  const narrower = chosenShard === undefined ? parts() : [];
+  render(find('#narrower'), ...narrower.map((part) => h('li', {}, partLink(part))));
+  const rows = parts().map((part) => partRow(part, times));
+  fillTable(find('#parts'), rows, 'There is no such shard, or its node does not answer.');
+}
+
+range.value = parameter('range');
+range.value ||= String(SPAN_SECONDS);
+range.onchange = () => {
+  setParameters({ range: range.value });
+  draw();
+};
+showScope();
+new Poller(find('#overview'), 2000, async (signal) => {
+  const [members] = await Promise.all([context.isCluster ? get('/api/v1/cluster/nodes', {}, signal) : [], histories.update(signal)]);
+  showHealth(members);
+  draw();
+});

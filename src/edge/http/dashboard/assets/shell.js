@@ -1,0 +1,48 @@
+// SPDX-License-Identifier: Apache-2.0
+// The theme switch and the search shortcut. This classic script runs before the first paint, so the theme never flashes.
+
+(() => {
+  const KEY = 'corqtt-theme';
+  const root = document.documentElement;
+  const system = matchMedia('(prefers-color-scheme: dark)');
+  const systemTheme = () => (system.matches ? 'dark' : 'light');
+
+  /** @param {(storage: Storage) => void} use */
+  function withStorage(use) {
+    try {
+      use(localStorage);
+    } catch {
+      // The browser blocks storage, so a choice lasts for this page only.
+    }
+  }
+
+  function switchTheme() {
+    const theme = (root.dataset.theme ?? systemTheme()) === 'dark' ? 'light' : 'dark';
+    // Switching back to the system's theme follows the system again.
+    if (theme === systemTheme()) {
+      delete root.dataset.theme;
+      withStorage((storage) => storage.removeItem(KEY));
+    } else {
+      root.dataset.theme = theme;
+      withStorage((storage) => storage.setItem(KEY, theme));
+    }
+  }
+
+  withStorage((storage) => {
+    const chosen = storage.getItem(KEY);
+    if (chosen) root.dataset.theme = chosen;
+  });
+
+  document.addEventListener('click', ({ target }) => {
+    if (target instanceof Element && target.closest('#theme')) switchTheme();
+  });
+
+  document.addEventListener('keydown', (event) => {
+    const search = document.querySelector('input[type=search]');
+    const isTyping = event.target instanceof Element && event.target.closest('input, textarea, select, dialog');
+    if (event.key === '/' && !isTyping && search instanceof HTMLInputElement) {
+      event.preventDefault();
+      search.focus();
+    }
+  });
+})();

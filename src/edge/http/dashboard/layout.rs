@@ -1,0 +1,183 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The frame around every page, and the parts that pages are made of.
+
+use maud::{DOCTYPE, Markup, html};
+
+/// What a page's structure depends on.
+pub(super) struct Context {
+    pub(super) user: String,
+    pub(super) is_admin: bool,
+    pub(super) must_change: bool,
+    /// This node's name, in a cluster.
+    pub(super) node: Option<String>,
+    /// The address has the parameter `id`, which selects one client.
+    pub(super) has_id: bool,
+}
+
+pub(super) struct Page {
+    /// The last part of the page's path.
+    pub(super) name: &'static str,
+    /// The file in `assets/pages/`, without `.js`.
+    pub(super) script: &'static str,
+    pub(super) title: &'static str,
+    pub(super) content: Markup,
+}
+
+impl Page {
+    pub(super) const fn new(name: &'static str, title: &'static str, content: Markup) -> Self {
+        Self {
+            name,
+            script: name,
+            title,
+            content,
+        }
+    }
+}
+
+const NAVIGATION: [(&str, &str); 8] = [
+    ("overview", "Overview"),
+    ("nodes", "Nodes"),
+    ("clients", "Clients"),
+    ("subscriptions", "Subscriptions"),
+    ("retained", "Retained"),
+    ("publish", "Publish"),
+    ("auth", "Users"),
+    ("acl", "Access rules"),
+];
+
+pub(super) fn frame(context: &Context, page: &Page) -> Markup {
+    let role = if context.is_admin { "admin" } else { "viewer" };
+    let body = html! {
+        body data-role=(role) data-node=[context.node.as_deref()] {
+            a class="skip" href="#main" { "Skip to content" }
+            header class="sidebar" {
+                div class="brand" { (brand()) @if let Some(node) = &context.node { span class="tag" { (node) } } }
+                @if !context.must_change {
+                    nav aria-label="Main" {
+                        @for (name, label) in NAVIGATION {
+                            a href={ "/dashboard/" (name) } aria-current=[(name == page.name).then_some("page")] { (label) }
+                        }
+                    }
+                }
+                div class="account" {
+                    a href="/dashboard/profile" title="Profile and password" { bdi { (context.user) } " " span class="tag" { (role) } }
+                    button id="theme" type="button" title="Switch between light and dark" { "Theme" }
+                    form method="post" action="/dashboard/logout" { button { "Log out" } }
+                }
+            }
+            main id="main" {
+                div class="heading" {
+                    h1 { (page.title) }
+                    div id="live" hidden { span id="live-state" {} button id="pause" type="button" { "Pause" } }
+                }
+                p id="connection" role="alert" {}
+                (page.content)
+            }
+            div id="notice" role="status" {}
+        }
+    };
+    document(page.title, page.script, &body)
+}
+
+pub(super) fn login() -> Markup {
+    let body = html! {
+        body class="login" {
+            main {
+                div class="brand" { (brand()) }
+                form id="login" class="panel stack" method="post" {
+                    h1 { "Log in" }
+                    label { "Username" input name="username" autocomplete="username" autocapitalize="none" required autofocus; }
+                    (password("Password", "password", "current-password"))
+                    (submit("Log in"))
+                }
+                p class="hint" { "First start? The broker's log names the file with the initial password." }
+            }
+        }
+    };
+    document("Log in", "login", &body)
+}
+
+fn document(title: &str, script: &str, body: &Markup) -> Markup {
+    html! {
+        (DOCTYPE)
+        html lang="en" {
+            head {
+                meta charset="utf-8";
+                meta name="viewport" content="width=device-width, initial-scale=1";
+                title { (title) " · corqtt" }
+                link rel="icon" href="/dashboard/assets/icon.svg";
+                link rel="stylesheet" href="/dashboard/assets/dashboard.css";
+                script src="/dashboard/assets/shell.js" {}
+                script type="module" src={ "/dashboard/assets/pages/" (script) ".js" } {}
+            }
+            (body)
+        }
+    }
+}
+
+fn brand() -> Markup {
+    html! { img src="/dashboard/assets/icon.svg" alt="" width="22" height="22"; "corqtt" }
+}
+
+/// A column: the name by which the script fills it, its header, and the classes of its cells.
+/// Narrow screens leave out the class `wide`.
+pub(super) type Column = (&'static str, &'static str, &'static str);
+
+/// A panel with a table, for `lib/table.js`.
+pub(super) fn table(id: &str, title: &str, columns: &[Column]) -> Markup {
+    html! {
+        section id=(id) class="panel" aria-label=(title) {
+            header { h2 { (title) } span class="total" {} }
+            (error())
+            p class="partial" role="status" {}
+            div class="scroll" {
+                table {
+                    thead { tr {
+                        @for &(name, header, class) in columns { th scope="col" data-column=(name) class=(class) { (header) } }
+                    } }
+                    tbody {}
+                }
+            }
+            p class="empty" { "Loading…" }
+            div class="pager" {}
+        }
+    }
+}
+
+pub(super) fn search(label: &str) -> Markup {
+    html! {
+        form role="search" {
+            input type="search" name="search" aria-label=(label) placeholder=(label) autocapitalize="none" spellcheck="false";
+        }
+    }
+}
+
+/// A required field for a name or topic, which a phone must not correct.
+pub(super) fn text(label: &str, name: &str, example: &str) -> Markup {
+    html! {
+        label { (label) input name=(name) placeholder=(example) autocomplete="off" autocapitalize="none" spellcheck="false" required; }
+    }
+}
+
+pub(super) fn password(label: &str, name: &str, autocomplete: &str) -> Markup {
+    html! { label { (label) input type="password" name=(name) autocomplete=(autocomplete) required; } }
+}
+
+/// `options`: value and text; the first is the default.
+pub(super) fn select(label: &str, name: &str, options: &[(&str, &str)]) -> Markup {
+    html! {
+        div class="field" {
+            label for=(name) { (label) }
+            select id=(name) name=(name) { @for &(value, text) in options { option value=(value) { (text) } } }
+        }
+    }
+}
+
+/// The end of a form.
+pub(super) fn submit(label: &str) -> Markup {
+    html! { button class="primary" type="submit" { (label) } (error()) }
+}
+
+pub(super) fn error() -> Markup {
+    html! { p class="error" role="alert" {} }
+}

@@ -1,0 +1,76 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The dashboard. The server renders each page's fixed structure, and a script fills it from the JSON API.
+
+mod assets;
+mod layout;
+mod pages;
+
+use std::sync::Arc;
+
+use axum::Extension;
+use axum::extract::State;
+use axum::http::header::{CONTENT_SECURITY_POLICY, LOCATION, REFERRER_POLICY, X_FRAME_OPTIONS};
+use axum::http::{StatusCode, Uri};
+use axum::response::{Html, IntoResponse, Response};
+use axum::routing::{MethodRouter, get};
+use maud::Markup;
+use utoipa_axum::router::OpenApiRouter;
+
+use super::login::{Identity, Role};
+use super::sources::Sources;
+use layout::{Context, Page};
+
+/// No inline script or style, no other origin, and no string that a script could turn into markup.
+const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \
+    form-action 'self'; base-uri 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
+
+pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
+    let home = || get(async || (StatusCode::FOUND, [(LOCATION, "/dashboard/overview")]));
+    OpenApiRouter::new()
+        .route("/", home())
+        .route("/dashboard", home())
+        .route("/dashboard/", page(pages::overview))
+        .route("/dashboard/overview", page(pages::overview))
+        .route("/dashboard/nodes", page(pages::nodes))
+        .route("/dashboard/clients", page(pages::clients))
+        .route("/dashboard/subscriptions", page(pages::subscriptions))
+        .route("/dashboard/retained", page(pages::retained))
+        .route("/dashboard/publish", page(pages::publish))
+        .route("/dashboard/auth", page(pages::auth))
+        .route("/dashboard/acl", page(pages::acl))
+        .route("/dashboard/profile", page(pages::profile))
+        .route("/dashboard/login", get(async || respond(layout::login())))
+        .route("/dashboard/assets/{*name}", get(assets::serve))
+}
+
+fn page(build: fn(&Context) -> Page) -> MethodRouter<Arc<Sources>> {
+    get(
+        move |State(sources): State<Arc<Sources>>,
+              Extension(caller): Extension<Identity>,
+              uri: Uri| async move {
+            let mut parameters = uri.query().unwrap_or_default().split('&');
+            let context = Context {
+                user: caller.name,
+                is_admin: caller.role == Role::Admin,
+                must_change: caller.must_change,
+                node: sources.cluster.as_ref().map(|cluster| {
+                    let members = cluster.status().members;
+                    let own = members.iter().find(|of| of.row.node == cluster.me());
+                    own.map(|of| of.row.name.to_string()).unwrap_or_default()
+                }),
+                has_id: parameters.any(|pair| pair.starts_with("id=") && pair != "id="),
+            };
+            respond(layout::frame(&context, &build(&context)))
+        },
+    )
+}
+
+fn respond(document: Markup) -> Response {
+    let headers = [
+        (CONTENT_SECURITY_POLICY, POLICY),
+        (X_FRAME_OPTIONS, "DENY"),
+        // With `no-referrer` the logout form would send `Origin: null`, which is refused.
+        (REFERRER_POLICY, "same-origin"),
+    ];
+    (headers, Html(document.into_string())).into_response()
+}
