@@ -151,6 +151,7 @@ def publish_and_watch(page, home, client):
     expect_no_markup(page)
 
     visit(page, home, "subscriptions")
+    expect(row(page, "Filters", "plant/#").get_by_role("cell", name="1", exact=True)).to_be_visible()
     press(page, "Levels below plant")
     expect(page.get_by_role("region", name="Topic tree")).to_contain_text(MARKUP)
     visit(page, home, "retained")

@@ -110,6 +110,7 @@ const ROWS: &[Row] = {
         ("GET",         "/api/v1/cluster/disconnects",         Read,       Api),
         ("POST DELETE", "/api/v1/cluster/blacklist/{}",        Admin,      Api),
         ("GET",         "/api/v1/cluster/subscriptions",       Read,       Api),
+        ("GET",         "/api/v1/cluster/subscriptions/page",  Read,       Api),
         ("GET",         "/api/v1/cluster/topics",              Read,       Api),
         ("GET",         "/api/v1/cluster/retained",            Read,       Api),
 

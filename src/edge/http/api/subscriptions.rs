@@ -14,7 +14,7 @@ use utoipa_axum::routes;
 use super::local::filters::{self, Filter};
 use super::local::tree::{self, Cut};
 use super::local::{NodeRequest, Slice, answer, answer_as};
-use super::paging::{Page, Paging};
+use super::paging::{Found, Page, Paging};
 use super::peers::{self, Envelope, ask_all, envelopes};
 use super::stream::{self, JsonWriter};
 use crate::edge::http::error::Failure;
@@ -27,6 +27,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
         .routes(routes!(page))
         .routes(routes!(topics))
         .routes(routes!(cluster_list))
+        .routes(routes!(cluster_page))
         .routes(routes!(cluster_topics))
 }
 
@@ -147,4 +148,37 @@ async fn cluster_list(State(sources): State<Arc<Sources>>) -> Result<Response, F
         Ok(out)
     };
     stream::respond(stream::chunks(write)).await
+}
+
+/// A filter, and the node whose clients subscribe to it.
+#[derive(Debug, Serialize, ToSchema)]
+struct FilterOfNode {
+    node: String,
+    #[serde(flatten)]
+    filter: Filter,
+}
+
+/// One page of the filters of all nodes, node by node.
+#[utoipa::path(get, path = "/api/v1/cluster/subscriptions/page", tag = "subscriptions", params(Paging), responses((status = OK, body = Vec<FilterOfNode>)))]
+async fn cluster_page(
+    State(sources): State<Arc<Sources>>,
+    paging: Paging,
+) -> Result<Response, Failure> {
+    let mut window = paging.window();
+    let (mut total, mut missing, mut items) = (0, Vec::new(), Vec::new());
+    for member in peers::members(sources.proposer()?) {
+        let node = member.name.to_string();
+        let request = NodeRequest::Filters(window.clone());
+        let Ok(found) = peers::ask::<Found<Filter>>(&sources, &member, &request).await else {
+            missing.push(node);
+            continue;
+        };
+        window.advance(found.total);
+        total += found.total;
+        items.extend(found.items.into_iter().map(|filter| FilterOfNode {
+            node: node.clone(),
+            filter,
+        }));
+    }
+    Ok((peers::list_headers(total, &missing), Json(items)).into_response())
 }

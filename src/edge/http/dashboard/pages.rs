@@ -163,17 +163,20 @@ fn client() -> Page {
     }
 }
 
-pub(super) fn subscriptions(_: &Context) -> Page {
-    let columns = [
+pub(super) fn subscriptions(context: &Context) -> Page {
+    let mut columns = vec![
         ("filter", "Filter", ""),
         ("count", "Subscribers", "end"),
         ACTIONS,
     ];
+    if context.node.is_some() {
+        columns.insert(1, ("node", "Node", ""));
+    }
     let content = html! {
         div class="columns" {
             div class="rows" {
                 (search("Search filters"))
-                (table("filters", "Filters on this node", &columns))
+                (table("filters", "Filters", &columns))
             }
             section id="topics" class="panel" aria-label="Topic tree" {
                 header { h2 { "Topic tree" } span class="muted" { "filters and retained topics" } }

@@ -132,6 +132,7 @@ async function showLinks(signal) {
       },
     })),
   );
+  rows.sort((a, b) => a.key.localeCompare(b.key, 'en', { numeric: true }));
   fillTable(find('#links'), rows, 'There are no other nodes.');
   showMissing(find('#links'), nodes.filter(({ err }) => err).map(({ node }) => node));
 }

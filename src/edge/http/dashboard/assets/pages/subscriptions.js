@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 // The subscribed filters, and a topic tree that loads one level at a time.
 
-import { getFromNodes, list } from '../lib/api.js';
+import { SCOPE, getFromNodes, list } from '../lib/api.js';
 import { find, h, render } from '../lib/dom.js';
 import { count, plural } from '../lib/format.js';
 import { Poller } from '../lib/poll.js';
@@ -98,11 +98,11 @@ const poller = new Poller(panel, 10_000, async (signal) => {
 searchIn(
   pagedTable({
     panel: find('#filters'),
-    load: (query, signal) => list('/api/v1/mqtt/subscriptions/page', query, signal),
-    row: (/** @type {{filter: string, count: number}} */ { filter, count: subscribers }) => ({
-      key: filter,
-      cells: { filter: literal(filter), count: count(subscribers), actions: link('publish', { filter }, 'Watch') },
+    load: (query, signal) => list(`${SCOPE}/subscriptions/page`, query, signal),
+    row: (/** @type {{filter: string, count: number, node?: string}} */ { filter, count: subscribers, node }) => ({
+      key: `${node} ${filter}`,
+      cells: { filter: literal(filter), node, count: count(subscribers), actions: link('publish', { filter }, 'Watch') },
     }),
-    emptyText: 'No client of this node has a subscription.',
+    emptyText: 'No client has a subscription.',
   }),
 );
