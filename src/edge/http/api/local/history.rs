@@ -71,6 +71,10 @@ fn problems(sources: &Sources) -> Vec<String> {
             "it has no lease from a leader, so it acknowledges no QoS 1 or 2 message",
         ),
         (
+            store.is_some_and(|store| store.unreachable.load(Ordering::Relaxed) > 0),
+            "its store cannot be reached, so nothing is committed",
+        ),
+        (
             store.is_some_and(|store| store.full.load(Ordering::Relaxed) > 0),
             "its store is full, so publishes that need the store are refused",
         ),
