@@ -68,8 +68,8 @@ MUTANTS = {
     ),
     "connack-before-the-session": (
         "shards/src/connect.rs",
-        "            self.keeping.wait(Waiter::Connect(self.wires.key(slot)));\n",
-        "            self.finish_connect(slot, terms);\n            return true;\n",
+        "            self.keeping.wait(waiter);\n        }\n        if keeps || will_waits || self",
+        "        }\n        if self",
         "--crash-at=commit:5",
         "sessions",
     ),

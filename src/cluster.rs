@@ -214,9 +214,20 @@ impl Cluster {
 
     /// Has other nodes take this one's sessions and what its outboxes hold. False: not all of that happened `within` that time.
     pub(crate) fn give_all(&self, within: Duration) -> bool {
-        let (hand_overs, (done, is_done)) = (self.hand_overs.clone(), mpsc::channel());
+        let hand_overs = self.hand_overs.clone();
+        self.give(within, async move { hand_overs.give_all().await })
+    }
+
+    /// Has other nodes take the sessions of the connected clients, if they can. False: time ran out.
+    pub(crate) fn give_connected(&self, within: Duration) -> bool {
+        let hand_overs = self.hand_overs.clone();
+        self.give(within, async move { hand_overs.give_connected().await })
+    }
+
+    fn give(&self, within: Duration, giving: impl Future<Output = ()> + Send + 'static) -> bool {
+        let (done, is_done) = mpsc::channel();
         let giving = self.proposer().spawn(async move {
-            hand_overs.give_all().await;
+            giving.await;
             // nobody listens any more if it took too long
             let _ = done.send(());
         });

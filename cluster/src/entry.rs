@@ -101,7 +101,7 @@ pub enum Delta {
         /// What.
         will: Option<Will>,
     },
-    /// The node has published a dead node's will.
+    /// The node has published a dead node's will, or has dropped a will because its client is connected there now.
     WillSent {
         /// Which.
         id: WillId,
@@ -299,6 +299,13 @@ pub enum Entry {
         /// The version that it must have; 0 if it must be new.
         replaces: u64,
     },
+    /// Hand-overs went on without a silent member. Needs [`ProtocolLevel::BYPASS`].
+    Bypassed {
+        /// The silent member.
+        node: NodeId,
+        /// The old holder, which forwards the member's late messages.
+        holder: NodeId,
+    },
 }
 
 /// A part of an [`Entry::Batch`]. Each variant has the effect of the [`Entry`] of the same name.
@@ -407,7 +414,10 @@ impl Entry {
     /// The oldest format that has this kind of entry. It is written in that one, so that older releases can read it.
     const fn version(&self) -> u8 {
         match self {
-            Self::ProtocolLevel(_) | Self::Batch(_) | Self::SetRecord { .. } => 2,
+            Self::ProtocolLevel(_)
+            | Self::Batch(_)
+            | Self::SetRecord { .. }
+            | Self::Bypassed { .. } => 2,
             _ => 1,
         }
     }

@@ -150,7 +150,8 @@ impl Shard {
             }
             let slot = &mut self.sessions.slots[session as usize];
             let stays = if slot.session.is_persistent() && slot.session.will_waits() {
-                slot.session.is_kept() || has_cluster && leaves
+                let follows = slot.connection != NONE && slot.will_is_said;
+                slot.session.is_kept() || has_cluster && (leaves || follows)
             } else {
                 has_cluster && slot.will_is_said
             };

@@ -47,7 +47,12 @@ impl Shard {
         admitted: Admitted,
     ) {
         let client_id = admitted.client_id(connect);
-        self.say(Said::Claim(Claim {
+        let said = if connect.will.is_some() {
+            Said::ClaimWithWill
+        } else {
+            Said::Claim
+        };
+        self.say(said(Claim {
             shard: self.me,
             connection: self.wires.key(slot),
             client_id: client_id.into(),
@@ -94,6 +99,15 @@ impl Shard {
                     self.close_taken(session);
                 }
             }
+            Told::EarlierWills { connection, names } => {
+                if let Some(slot) = self.wires.find(connection)
+                    && let Some(Pending::Claim(claiming)) =
+                        self.wires.slots[slot as usize].pending.as_deref_mut()
+                {
+                    claiming.admitted.earlier_wills = names;
+                }
+            }
+            Told::WillTooLate { client_id, number } => self.drop_late_will(&client_id, number),
             Told::Ask(ticket, ask) => self.handle_ask(ticket, ask),
             Told::Fresh { client_id, epoch } => self.end_tenure(client_id, epoch, None),
             Told::Ended {

@@ -93,6 +93,8 @@ pub(crate) struct Terms {
     /// The client asked for more or less than it gets.
     tell_keep_alive: bool,
     tell_expiry: bool,
+    /// See [`Admitted::earlier_wills`].
+    earlier_wills: Vec<u64>,
     authentication: Option<(Box<str>, Box<[u8]>)>,
 }
 
@@ -105,6 +107,8 @@ pub(crate) struct Admitted {
     pub(crate) granted: Option<Box<Granted>>,
     /// Of its connection, among all of this node; 0: there is no cluster.
     pub(crate) number: u64,
+    /// Ids of the client's earlier wills, which must not follow its CONNACK.
+    pub(crate) earlier_wills: Vec<u64>,
 }
 
 impl Admitted {
@@ -690,12 +694,13 @@ impl Shard {
         if let Some(granted) = admitted.granted {
             self.log_in(session, *granted);
         }
-        let terms = self.terms(
+        let mut terms = self.terms(
             connect,
             session_present,
             admitted.assigned,
             admitted.authentication,
         );
+        terms.earlier_wills = admitted.earlier_wills;
         let persistent = terms.opening.session_expiry_secs > 0;
         let of_session = &mut self.sessions.slots[session as usize];
         // one that goes on was held before, if only for as long as this connection
@@ -710,8 +715,11 @@ impl Shard {
             }
             self.keep_session(session, &terms.opening, !session_present);
         }
+        let waiter = Waiter::Connect(self.wires.key(slot));
         if keeps || will_waits {
-            self.keeping.wait(Waiter::Connect(self.wires.key(slot)));
+            self.keeping.wait(waiter);
+        }
+        if keeps || will_waits || self.await_wills(connect.client_id, waiter) {
             let connection = &mut self.wires.slots[slot as usize];
             connection.asking = true;
             connection.pending = Some(Box::new(Pending::Open(Box::new(terms))));
@@ -828,6 +836,7 @@ impl Shard {
             keep_alive_secs,
             tell_keep_alive,
             tell_expiry: session_expiry_secs != wanted_expiry,
+            earlier_wills: Vec::new(),
             authentication,
         }
     }
@@ -844,6 +853,13 @@ impl Shard {
                 self.refuse_why(slot, None, ReasonCode::SERVER_UNAVAILABLE, why);
             }
             Some(Pending::Open(terms)) if !connection.closing => {
+                let client_id = self.sessions.slots[connection.session as usize].client_id();
+                let waits = self.await_wills(&client_id, Waiter::Connect(key));
+                let connection = &mut self.wires.slots[slot as usize];
+                if waits {
+                    connection.pending = Some(Box::new(Pending::Open(terms)));
+                    return;
+                }
                 connection.asking = false;
                 crate::crash_point("connack");
                 self.finish_connect(slot, *terms);
@@ -890,6 +906,10 @@ impl Shard {
             && self.is_wills_row(will)
         {
             will.name = self.random();
+            will.retained_after_ns = self.copies.stamp().time;
+        }
+        if !terms.earlier_wills.is_empty() {
+            self.supersede_wills(session, std::mem::take(&mut terms.earlier_wills));
         }
         let expiry_secs = terms.opening.session_expiry_secs;
         let state = &mut self.sessions.slots[session as usize].session;

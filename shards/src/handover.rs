@@ -76,6 +76,13 @@ impl Shard {
     pub(crate) fn handle_ask(&mut self, ticket: u64, ask: Ask) {
         let reply = match ask {
             Ask::Floor { peer } => Reply::Floor(self.floor(peer)),
+            Ask::Wills { client_id } => {
+                if self.await_wills(&client_id, Waiter::Reply(ticket)) {
+                    self.hand_overs.replies.insert(ticket, (1, Reply::Done));
+                    return;
+                }
+                Reply::Done
+            }
             Ask::Parcels { peer, kept, below } => self
                 .collect_parcels(peer, kept, below)
                 .map_or(Reply::NotYet, Reply::Parcels),
@@ -136,6 +143,10 @@ impl Shard {
             self.keeping.wait(waiter);
             answers += 1;
         }
+        // the will that the freeze has published arrives before the client has its CONNACK
+        if matches!(reply, Reply::Copy(_)) && self.await_wills(&client_id, waiter) {
+            answers += 1;
+        }
         self.hand_overs.replies.insert(ticket, (answers, reply));
         self.reply_may_go(ticket);
     }
@@ -185,7 +196,7 @@ impl Shard {
             };
             self.hand_overs.moving.insert(session, moving);
             match self.sessions.slots[session as usize].connection {
-                // this node leaves, and has asked for it
+                // this node stops, and has asked for it
                 slot if slot != NONE && self.draining.is_some() => {
                     let close = self.farewell(slot);
                     self.close_now(slot, close);

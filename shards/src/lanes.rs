@@ -184,6 +184,8 @@ pub(crate) struct Lane {
     kept: u64,
     /// The last item that told an interest.
     pub(crate) last_interest: u64,
+    /// The last item that is a will.
+    last_will: u64,
     /// Something in the batch is to be retained.
     pub(crate) retains: bool,
     batch: Option<Batch>,
@@ -219,6 +221,7 @@ impl Lane {
             marked: 0,
             kept: 0,
             last_interest: 0,
+            last_will: 0,
             retains: false,
             batch: None,
             awaiting_done: VecDeque::new(),
@@ -238,6 +241,15 @@ impl Lane {
         } else {
             self.marked
         }
+    }
+
+    /// The receiver is done with that item; a node has also passed it on to its other shards.
+    pub(crate) const fn has_released(&self, item: u64) -> bool {
+        item <= self.released()
+    }
+
+    pub(crate) const fn last_will(&self) -> u64 {
+        self.last_will
     }
 
     /// So much is held that what can wait does not add to it.
@@ -355,6 +367,10 @@ impl Lane {
         if self.is_due() {
             self.flush();
         }
+        if parcel.publisher == 0 {
+            // for a shared group alone, a will of QoS 2 has an ordinary serial
+            self.last_will = self.next;
+        }
         self.retains |= parcel.retained.is_some();
         let item = parcel.put(self.batch(me), is_accepted);
         self.push(me, item)
@@ -382,6 +398,11 @@ impl Lane {
             self.batch_floor = self.batch_floor.min(index);
         } else if label.is_none() {
             return;
+        }
+        if label.as_ref().is_some_and(|label| label.will().is_some())
+            && let Some(batch) = &mut self.batch
+        {
+            (self.last_will, batch.is_awaited) = (self.next - 1, true);
         }
         if let Some(publish) = self.last() {
             (publish.index, publish.label) = (index, label);

@@ -54,6 +54,7 @@ mod subscribe;
 mod tenures;
 mod wheel;
 mod wills;
+mod wills_in_transit;
 mod wires;
 
 pub use admission::Admission;

@@ -341,7 +341,9 @@ impl Shard {
         let mut entry = Entry::new(Parcel {
             peer,
             id,
-            serial: routed.will_serial(away.plain).or(serial),
+            serial: routed
+                .will_serial(away.plain || serial.is_none())
+                .or(serial),
             message: Arc::new(message.to_message()),
             publisher: publisher.client_id_hash,
             plain: away.plain,

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use corqtt_codec::{Message, MessageId, MessageRef, Payload, QoS, ReasonCode, TopicName};
 use corqtt_port::ConnectionKey;
 use corqtt_port::claims::Said;
-use corqtt_port::routes::{Batch, Item, Label, PASSED_ON_MAX, Publish, Serial};
+use corqtt_port::routes::{
+    Batch, Item, Label, PASSED_ON_MAX, Publish, SUPERSEDED_WILL_TOPIC, Serial,
+};
 use corqtt_port::store::{Op, Owed};
 use corqtt_session::{
     Delivered, DropReason, Frame, Grant, Leftover, Outgoing, QueueFull, Receipt,
@@ -109,6 +111,8 @@ pub(crate) struct NamedWill {
     name: u64,
     /// The plain subscribers of this node have had it.
     is_known: bool,
+    /// What it is retained as, if not as of now.
+    stamp: Option<Stamp>,
 }
 
 /// What became of a message so far.
@@ -168,9 +172,9 @@ pub(crate) struct Routed {
 }
 
 impl Routed {
-    /// What a node knows a second copy of it by, in the one entry that is for its plain subscribers.
-    pub(crate) fn will_serial(&self, plain: bool) -> Option<Serial> {
-        (plain && self.will != 0).then(|| Serial::of_will(self.will))
+    /// The serial of a will, for an entry that is to carry it.
+    pub(crate) fn will_serial(&self, is_carried: bool) -> Option<Serial> {
+        (is_carried && self.will != 0).then(|| Serial::of_will(self.will))
     }
 
     /// The one client that it is for, if it is relayed.
@@ -338,7 +342,14 @@ impl Shard {
         outgoing.set_id(id);
         // [MQTT-3.3.1-5] [MQTT5-3.3.1-5] [MQTT-3.3.1-12] [MQTT5-3.3.1-8]
         let retained = (message.retain && self.config.capabilities.retain)
-            .then(|| self.retain(&mut outgoing, publisher, &mut routed))
+            .then(|| {
+                self.retain(
+                    &mut outgoing,
+                    publisher,
+                    will.and_then(|will| will.stamp),
+                    &mut routed,
+                )
+            })
             .flatten();
         routed.retained = retained;
         if self.lanes.len() > 1 || !matches.groups.is_empty() {
@@ -650,7 +661,7 @@ impl Shard {
         let waits = waits && !is_passed_on;
         let name = id.map(|id| (id, false));
         let item = lane.push_publish(self.me, message, publisher, plain, groups, waits, name);
-        let label = match routed.will_serial(plain && is_node) {
+        let label = match routed.will_serial(true) {
             // a serial is between its sender and this node
             None => routed
                 .label
@@ -1320,7 +1331,19 @@ impl Shard {
         let mut matches = self.matches.take().unwrap_or_default();
         matches.clear();
         let is_node = self.config.is_node(from);
-        if publish.plain {
+        let mut groups = groups;
+        if let Some(name) = publish
+            .will()
+            .filter(|_| message.topic.as_str() == SUPERSEDED_WILL_TOPIC)
+        {
+            self.copies.superseded_wills().insert(name);
+        } else if publish
+            .will()
+            .is_some_and(|name| (publish.plain || !groups.is_empty()) && self.is_superseded(name))
+        {
+            // its timestamp decides whether it is retained
+            groups = "";
+        } else if publish.plain {
             let among = if is_node { self.config.here() } else { 0 };
             self.topics
                 .matches_plain(message.topic, publisher, among, &mut matches);
@@ -1365,7 +1388,7 @@ impl Shard {
         if is_node
             && self.keeping.records
             && message.qos > QoS::AtMostOnce
-            && let Some(serial) = publish.serial()
+            && let Some(serial) = publish.dedup_serial()
         {
             self.keeping.mark(serial, self.now.wall_ms);
             (routed.is_marked, routed.stored) = (true, true);
@@ -1514,6 +1537,7 @@ impl Shard {
                 hold_back(outgoing, publisher, shard, true, &[], routed, of);
                 continue;
             }
+            let before = self.lanes[usize::from(shard)].last_will();
             self.send_away(
                 shard,
                 &message,
@@ -1525,6 +1549,11 @@ impl Shard {
                 routed.retained,
                 routed,
             );
+            // the next connection of a will's client waits until every subscriber's shard has the will
+            let will = self.lanes[usize::from(shard)].last_will();
+            if will > before && routed.owed.last() != Some(&(shard, will)) {
+                routed.owed.push((shard, will));
+            }
         }
     }
 
@@ -1748,7 +1777,7 @@ impl Shard {
                 is_taken = give(&mut routed);
             }
             if let Some(owed) = routed.held.take() {
-                self.move_away(*owed, None);
+                self.move_away(*owed, None, None);
             }
             if has_place && (!is_taken || routed.refused) {
                 self.keeping.close_receipt(lent);
@@ -1808,11 +1837,15 @@ impl Shard {
 
     /// Publishes a will; whether the store is to have something of it.
     pub(crate) fn publish_will(&mut self, will: Will) -> bool {
-        let (name, is_known) = (will.name, will.is_known);
+        let (name, is_known, stamp) = (will.name, will.is_known, self.will_stamp(&will));
         let message = will.into_message(self.now);
         self.publish_own(
             &message,
-            (name != 0).then_some(NamedWill { name, is_known }),
+            (name != 0).then_some(NamedWill {
+                name,
+                is_known,
+                stamp,
+            }),
         )
     }
 
@@ -1836,7 +1869,11 @@ impl Shard {
             self.keeping.close_receipt(receipt);
         }
         if let Some(owed) = routed.held.take() {
-            self.move_away(*owed, routed.retained);
+            let label = routed.will_serial(true).map(|serial| Label {
+                serial: Some(serial),
+                ..Label::default()
+            });
+            self.move_away(*owed, routed.retained, label.map(Arc::new));
         }
         is_stored
     }
@@ -1847,13 +1884,13 @@ impl Shard {
         if let Some(mut owed) = routed.held.take() {
             owed.id = self.keeping.name(self.me).unwrap_or(owed.id);
             owed.publisher = 0;
-            self.move_away(*owed, routed.retained);
+            self.move_away(*owed, routed.retained, None);
             (routed.stored, routed.strict) = (true, true);
         }
     }
 
     /// Something of the broker's own goes to other shards behind its record, and behind those of clients.
-    fn move_away(&mut self, owed: Owed, retained: Option<Stamp>) {
+    fn move_away(&mut self, owed: Owed, retained: Option<Stamp>, label: Option<Arc<Label>>) {
         let recorded = !self.keeping.is_full;
         if recorded {
             let (publisher, owed) = (None, Box::new(owed.clone()));
@@ -1864,7 +1901,7 @@ impl Shard {
             waiter: None,
             recorded,
             retained,
-            label: None,
+            label,
         });
     }
 
@@ -1907,10 +1944,16 @@ impl Shard {
         &mut self,
         outgoing: &mut Outgoing<'_>,
         publisher: Publisher,
+        stamp: Option<Stamp>,
         routed: &mut Routed,
     ) -> Option<Stamp> {
-        let stamp = self.copies.stamp();
+        let stamp = stamp.unwrap_or_else(|| self.copies.stamp());
         let message = outgoing.keep();
+        if let Some(client) = publisher.client {
+            self.sessions.slots[client.0 as usize]
+                .session
+                .note_retained(message.topic.as_str(), stamp.time);
+        }
         let shard = self.retained_shard(&message.topic);
         let is_system = corqtt_topics::is_system(&message.topic);
         // who subscribes to what the broker says of itself does not wait for it

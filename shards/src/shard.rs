@@ -637,6 +637,7 @@ impl Shard {
         self.commit();
         let busy = woken || self.work < WORK_MAX;
         self.tend_outboxes();
+        self.tend_wills_in_transit();
         self.flush_lanes();
         self.flush_dirty();
         self.close_connections();

@@ -12,17 +12,22 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::fmt::Display;
 use std::sync::Arc;
 
+use corqtt_codec::{Message, QoS};
 use corqtt_port::auth::{Answer, Identity, Owner, Question, Verdict, Wish};
 use corqtt_port::claims::Said;
+use corqtt_port::kernel::{boottime_ns, wall_ns};
+use corqtt_port::routes::{Label, SUPERSEDED_WILL_TOPIC, Serial};
 use corqtt_port::{ConnectionKey, store};
-use corqtt_session::Will;
+use corqtt_session::{DropReason, Will};
 use corqtt_topics::acl::{Action, Names};
+use corqtt_topics::{ShardId, Stamp};
 
 use crate::access::{Judged, Rules, Ruling};
 use crate::connect::kept_will;
 use crate::lanes::Waiter;
 use crate::listener::Peer;
 use crate::shard::Shard;
+use crate::wills_in_transit::WillsInTransit;
 use crate::wires::NONE;
 
 /// A shard's wills between their sessions and their subscribers.
@@ -37,6 +42,7 @@ pub(crate) struct Wills {
     withheld: BTreeMap<Arc<str>, Withheld>,
     /// By client: the index of one that is committed, and whose row waits for a later one.
     kept: BTreeMap<Arc<str>, u64>,
+    in_transit: WillsInTransit,
 }
 
 /// As whom a will is sent.
@@ -180,7 +186,7 @@ impl Shard {
     /// Publishes a will that is allowed.
     fn release_will(&mut self, client_id: Arc<str>, will: Will) {
         let (is_row, index) = (will.name != 0, self.applied());
-        let is_stored = self.publish_will(will);
+        let is_stored = !(is_row && self.is_superseded(will.name)) && self.publish_will(will);
         if is_row && is_stored && !self.keeping.is_full {
             self.wills.unkept.push_back((client_id, index));
             self.keeping.wait(Waiter::Will);
@@ -198,6 +204,9 @@ impl Shard {
     }
 
     fn will_is_out(&mut self, client_id: &str) {
+        self.wills
+            .in_transit
+            .push(client_id.into(), self.now.mono_ms);
         match self.wills.withheld.get_mut(client_id) {
             Some(withheld) if withheld.on_their_way > 1 => withheld.on_their_way -= 1,
             _ => {
@@ -209,6 +218,111 @@ impl Shard {
                 }
             }
         }
+    }
+
+    /// Whether a will of that client has yet to reach a shard or peer. If so, `waiter` is told when it has.
+    pub(crate) fn await_wills(&mut self, client_id: &str, waiter: Waiter) -> bool {
+        let waits =
+            self.wills.withheld.contains_key(client_id) || self.wills.in_transit.has(client_id);
+        if waits {
+            self.wills.in_transit.wait(client_id, waiter);
+        }
+        waits
+    }
+
+    /// Once a turn, when what waited for a commit is on its lanes.
+    pub(crate) fn tend_wills_in_transit(&mut self) {
+        if self.wills.in_transit.is_empty() {
+            return;
+        }
+        let (lanes, there) = (&self.lanes, self.config.here() | self.copies.linked());
+        let Wills {
+            in_transit,
+            withheld,
+            ..
+        } = &mut self.wills;
+        if self.fan_outs.is_empty() {
+            let unconfirmed = (0..)
+                .zip(lanes)
+                .filter(|(_, lane)| !lane.has_released(lane.last_will()));
+            in_transit.handle_sent(
+                &unconfirmed
+                    .map(|(at, lane)| (at, lane.last_will()))
+                    .collect(),
+            );
+        }
+        let has_arrived = |lane: u8, item| {
+            there & ShardId(lane).bit() == 0 || lanes[usize::from(lane)].has_released(item)
+        };
+        let mut resolved = in_transit.poll_arrived(self.now.mono_ms, has_arrived, |client_id| {
+            withheld.contains_key(client_id)
+        });
+        self.resolve(&mut resolved);
+    }
+
+    /// A client gets its CONNACK: no shard or peer delivers these wills any more. The notice to a peer travels ahead of the
+    /// client's messages, on the same stream.
+    pub(crate) fn supersede_wills(&mut self, session: u32, names: Vec<u64>) {
+        let notice = Message {
+            topic: SUPERSEDED_WILL_TOPIC.into(),
+            qos: QoS::AtMostOnce,
+            ..Message::placeholder()
+        };
+        for &name in &names {
+            self.copies.superseded_wills().insert(name);
+            let label = Arc::new(Label {
+                serial: Some(Serial::of_will(name)),
+                ..Label::default()
+            });
+            for (at, lane) in (0..).map(ShardId).zip(&mut self.lanes) {
+                let has_room = self.copies.linked() & at.bit() != 0 || !lane.is_half_full();
+                if self.config.is_node(at) && self.copies.nodes().behind(at).is_some() && has_room {
+                    lane.push_publish(self.me, &notice.as_ref(), 0, false, &[], false, None);
+                    lane.label_last(0, Some(label.clone()));
+                }
+            }
+        }
+        let client_id = self.sessions.slots[session as usize].client_id();
+        self.say(Said::WillsSuperseded { client_id, names });
+    }
+
+    /// Whether a will comes too late, which is counted.
+    pub(crate) fn is_superseded(&mut self, name: u64) -> bool {
+        let is_superseded = self.copies.superseded_wills().contains(name);
+        if is_superseded {
+            self.drops.count(DropReason::WillSuperseded);
+        }
+        is_superseded
+    }
+
+    /// The client is connected elsewhere and may have published there: the will of its connection up to `number` is dropped.
+    pub(crate) fn drop_late_will(&mut self, client_id: &str, number: u64) {
+        if let Some(session) = self.sessions.find(client_id)
+            && self.sessions.slots[session as usize].number <= number
+            && self.sessions.slots[session as usize]
+                .session
+                .take_will()
+                .is_some()
+        {
+            self.drops.count(DropReason::WillSuperseded);
+            self.keep_no_will(session);
+            self.say_will(session);
+        }
+    }
+
+    /// Without a lease, a will's client may be connected elsewhere since the lease ended. The will is then retained as of that
+    /// time, so that it loses to what the new connection has retained. `None`: it is retained as of now.
+    pub(crate) fn will_stamp(&self, will: &Will) -> Option<Stamp> {
+        let lease = self.lease.as_ref().filter(|_| will.retained_after_ns > 0)?;
+        let lapsed_ns = boottime_ns().checked_sub(lease.until_ns())?;
+        let ended_ns = match lease.until_ns() {
+            0 => 0,
+            _ => wall_ns().saturating_sub(lapsed_ns),
+        };
+        Some(
+            self.copies
+                .stamp_at(ended_ns.max(will.retained_after_ns + 1)),
+        )
     }
 
     /// Says something that would take the place of a row of that client, once no will needs the row.

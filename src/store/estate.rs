@@ -309,7 +309,7 @@ impl Estate for Inherited {
             .items
             .iter()
             .filter_map(|item| match item {
-                Item::Publish(publish) => Some(publish.serial()?.stream),
+                Item::Publish(publish) => Some(publish.dedup_serial()?.stream),
                 _ => None,
             })
             .collect();
@@ -323,7 +323,7 @@ impl Estate for Inherited {
             let Item::Publish(mut publish) = item else {
                 continue;
             };
-            if let Some(serial) = publish.serial() {
+            if let Some(serial) = publish.dedup_serial() {
                 let mark = self
                     .store
                     .engine

@@ -58,6 +58,8 @@ impl Broker {
         for step in [DrainStep::Wills, DrainStep::Close] {
             if step == DrainStep::Close && leaves {
                 leaves = self.give_all(deadline);
+            } else if step == DrainStep::Close {
+                self.give_connected(deadline);
             }
             if !self.step(step, deadline) {
                 // there is more to tell of than the cluster's
@@ -102,6 +104,20 @@ impl Broker {
             );
         }
         is_given
+    }
+
+    /// Lets the connected clients resume their sessions elsewhere. Half of the time is left for the goodbyes.
+    fn give_connected(&self, deadline: Instant) {
+        let within = deadline.saturating_duration_since(Instant::now()) / 2;
+        if self
+            .cluster
+            .as_ref()
+            .is_some_and(|cluster| !cluster.give_connected(within))
+        {
+            log::warn!(
+                "not all sessions of connected clients were handed over in time: the rest stay with this node; raise drain-timeout"
+            );
+        }
     }
 
     /// What was acknowledged is written, and other nodes need not find out; clients see their connections end with the

@@ -3,16 +3,20 @@
 //!
 //! A change is settled when every live member has applied it, or can no longer hold a lease from before it.
 
+use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use corqtt_port::claims;
 use corqtt_port::kernel::boottime_ns;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::event::CoreEvent;
+use super::handle::Proposer;
 use super::requests;
 use super::shared::{RETRY, Shared, TRY_MAX};
 use crate::entry::NodeId;
@@ -91,50 +95,105 @@ impl Shared {
         }
     }
 
+    /// How long after a commit no member can hold a lease from before it.
+    fn settle_time(&self) -> Duration {
+        let timeouts = self.raft.look(Machine::timeouts);
+        timeouts
+            .unwrap_or(self.settings.timeouts)
+            .lease
+            .mul_f64(LEASES_TO_SETTLE)
+    }
+
     /// Tells the broker what every member knows that may trust its tables: it says so itself, or could not ask for a
-    /// lease since.
+    /// lease since. One round of questions runs at a time, but each change has a deadline of its own.
     pub(super) async fn settle(self: Arc<Self>, mut to_settle: watch::Receiver<Option<ToSettle>>) {
-        while to_settle.changed().await.is_ok() {
-            // whoever has this has what was before it
-            let latest = *to_settle.borrow_and_update();
-            let Some(ToSettle {
-                index,
-                ticket,
-                agreed_at,
-            }) = latest
-            else {
+        let mut waiting: VecDeque<ToSettle> = VecDeque::new();
+        loop {
+            // whoever has the last change has those before it
+            let Some(asked) = waiting.back().copied() else {
+                if to_settle.changed().await.is_err() {
+                    return;
+                }
+                waiting.extend(*to_settle.borrow_and_update());
                 continue;
             };
-            // whoever became a member before it is to be asked too
-            let mut applied = self.applied.clone();
-            if applied.wait_for(|applied| *applied >= index).await.is_err() {
-                return;
-            }
-            let (lease, members) = self.raft.look(|tables| {
-                let members = tables.nodes().filter(|row| row.is_live);
-                let members: Vec<NodeId> = members.map(|row| row.node).collect();
-                (tables.timeouts().map(|timeouts| timeouts.lease), members)
-            });
-            let lease = lease.unwrap_or(self.settings.timeouts.lease);
-            let others = members.into_iter().filter(|node| *node != self.me);
-            let (peers, carrier) = (&self.peers, &self.carrier);
-            let asking = others.map(|node| async move {
-                loop {
-                    if let Some(sent) = requests::ask_applied(peers, node, index).await {
-                        // whoever then asks what is retained misses nothing
-                        return carrier.received(node, sent).await;
+            let mut round = pin!(self.ask_members(asked.index));
+            while let Some(first) = waiting
+                .front()
+                .copied()
+                .filter(|first| first.index <= asked.index)
+            {
+                let settled = tokio::select! {
+                    biased;
+                    () = &mut round => asked,
+                    () = sleep_until(first.agreed_at + self.settle_time()) => first,
+                    Ok(()) = to_settle.changed() => {
+                        waiting.extend(*to_settle.borrow_and_update());
+                        continue;
                     }
-                    sleep(RETRY).await;
+                };
+                waiting.retain(|change| change.index > settled.index);
+                let mut own = self.shards_applied.subscribe();
+                if own
+                    .wait_for(|applied| *applied >= settled.index)
+                    .await
+                    .is_err()
+                {
+                    return;
                 }
-            });
-            let until = agreed_at + lease.mul_f64(LEASES_TO_SETTLE);
-            // by then whoever did not answer does not trust its tables any more
-            let _ = timeout_at(until, join_all(asking)).await;
-            let mut own = self.shards_applied.subscribe();
-            if own.wait_for(|applied| *applied >= index).await.is_err() {
-                return;
+                self.tell(CoreEvent::Settled(settled.ticket));
             }
-            self.tell(CoreEvent::Settled(ticket));
         }
+    }
+
+    /// Waits until each live member has applied an index, or has died.
+    async fn ask_members(&self, index: u64) {
+        // whoever became a member before it is to be asked too
+        let _ = self
+            .applied
+            .clone()
+            .wait_for(|applied| *applied >= index)
+            .await;
+        let others: Vec<NodeId> = self.raft.look(|tables| {
+            let others = tables
+                .nodes()
+                .filter(|row| row.is_live && row.node != self.me);
+            others.map(|row| row.node).collect()
+        });
+        let confirms = |node| async move {
+            loop {
+                if let Some(sent) = requests::ask_applied(&self.peers, node, index).await {
+                    // whoever then asks what is retained misses nothing
+                    return self.carrier.received(node, sent).await;
+                }
+                sleep(RETRY).await;
+            }
+        };
+        let asking = others.into_iter().map(|node| async move {
+            tokio::select! {
+                biased;
+                () = confirms(node) => {}
+                // a node that stops declares itself dead, and answers nothing from then on
+                Some(_) = self.await_tables(|tables| tables.died_at(node)) => {}
+            }
+        });
+        join_all(asking).await;
+    }
+}
+
+impl Proposer {
+    /// How long after a commit no member can hold a lease from before it.
+    pub(crate) fn settle_time(&self) -> Duration {
+        self.shared.settle_time()
+    }
+
+    /// The lease has lapsed, but so recently that an election may be the reason.
+    pub(crate) fn expects_lease(&self, lease: &claims::Lease) -> bool {
+        let lapsed_ns = boottime_ns().checked_sub(lease.until_ns());
+        lapsed_ns.is_some_and(|lapsed_ns| Duration::from_nanos(lapsed_ns) < self.settle_time())
+    }
+
+    pub(crate) fn leader(&self) -> Option<NodeId> {
+        self.shared.raft.leader()
     }
 }

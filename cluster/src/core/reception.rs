@@ -46,6 +46,12 @@ impl Proposer {
         let _ = waiting.recv_timeout(limit);
     }
 
+    /// This node is shutting down.
+    pub(crate) fn is_stopping(&self) -> bool {
+        let departure = self.shared.reception.borrow().departure;
+        matches!(departure, Some(Departure::Stopping | Departure::Leaving))
+    }
+
     /// An operator has drained this node.
     #[must_use]
     pub fn is_drained(&self) -> bool {

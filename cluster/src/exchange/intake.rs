@@ -112,7 +112,9 @@ impl Intake {
         let mut marks = lock(&self.marks);
         for item in &mut batch.items {
             if let Item::Publish(publish) = item
-                && publish.serial().is_some_and(|serial| !marks.note(serial))
+                && publish
+                    .dedup_serial()
+                    .is_some_and(|serial| !marks.note(serial))
             {
                 publish.blank();
             }

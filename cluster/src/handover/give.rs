@@ -76,14 +76,15 @@ impl HandOvers {
         client_id: CompactString,
         began: u64,
     ) -> Outcome<Response> {
+        while self.proposer.expects_lease(&self.holder.lease) {
+            sleep(ROOM_PERIOD).await;
+        }
         if !self.holder.lease.is_current() || !self.proposer.applied_here(began).await {
             return Err(Hindrance::CutOff);
         }
         let awaited = self.awaited();
         // before its client is sent away for nothing
-        if !awaited.iter().all(|peer| self.is_linked(*peer)) {
-            return Err(Hindrance::ThirdNode);
-        }
+        self.await_linked_or_absent(&awaited).await?;
         // the shard is to hear first of a claim that was granted before
         while lock(&self.holder.clients).is_claimed(&client_id) {
             sleep(MOMENT).await;
@@ -115,7 +116,7 @@ impl HandOvers {
         );
         awaited.sort_unstable();
         awaited.dedup();
-        let is_whole = self.await_arrival(&awaited, cut).await?;
+        let is_whole = self.await_arrival_or_bypass(&awaited, cut).await?;
         loop {
             if let Reply::Copy(copy) = self
                 .step(client_id, began, Step::Copy { cut, is_whole })

@@ -113,18 +113,21 @@ impl HandOvers {
 
     /// Waits until all has reached its session that these members, and this node, matched below an index. Whether they are all.
     pub(super) async fn await_arrival(&self, awaited: &[NodeId], index: u64) -> Outcome<bool> {
-        let passed = |peer| async move {
-            while self
-                .floor_of(peer, index)
-                .await
-                .ok_or(Hindrance::ThirdNode)?
-                < index
-            {}
-            Outcome::Ok(())
-        };
+        let passed = |peer| self.await_floor_of(peer, index);
         try_join_all(awaited.iter().copied().map(passed)).await?;
         while self.floor(None, index).await < index {}
         Ok(self.senders().iter().all(|node| awaited.contains(node)))
+    }
+
+    /// Waits until all has arrived here that a peer matched below an index.
+    pub(super) async fn await_floor_of(&self, peer: NodeId, index: u64) -> Outcome<()> {
+        while self
+            .floor_of(peer, index)
+            .await
+            .ok_or(Hindrance::ThirdNode)?
+            < index
+        {}
+        Ok(())
     }
 
     /// Asks everybody once, unless the horizon is at `wanted` already.

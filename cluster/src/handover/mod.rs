@@ -15,9 +15,11 @@
 //! Only an entry ends a hand-over. Whoever sees that one cannot go on proposes that it is void; so does the end of either
 //! node's start, and a Clean Start.
 
+mod bypass;
 mod give;
 mod heir;
 mod horizon;
+mod stop;
 mod take;
 mod wills;
 
@@ -103,6 +105,7 @@ pub struct HandOvers {
     /// Sessions that are going, by the index that their hand-over began with, and client.
     giving: Mutex<BTreeMap<(u64, CompactString), give::Giving>>,
     horizon: horizon::Horizon,
+    bypass: bypass::Bypass,
     /// The horizon that ends all of the shards' tenures.
     tenures_until: AtomicU64,
     mourning: Mutex<wills::Mourning>,
@@ -154,6 +157,15 @@ pub(crate) enum Question {
         began: u64,
         offset: usize,
     },
+    /// Answer when the client's wills that its claim at `index` made due have arrived. Needs [`ProtocolLevel::ORDERED_WILLS`].
+    Wills {
+        client_id: CompactString,
+        index: u64,
+    },
+    /// To the leader: is that member silent for you too? Needs [`ProtocolLevel::BYPASS`].
+    Silent { node: NodeId },
+    /// Answer when all has arrived that `from` matched below `index`. Needs [`ProtocolLevel::BYPASS`].
+    Arrived { from: NodeId, index: u64 },
 }
 
 /// What it is told, unless that is a [`Hindrance`].
@@ -217,6 +229,7 @@ impl HandOvers {
             places: Arc::new(Semaphore::new(AT_ONCE)),
             giving: Mutex::default(),
             horizon: horizon::Horizon::default(),
+            bypass: bypass::Bypass::default(),
             tenures_until: AtomicU64::new(0),
             mourning: Mutex::default(),
             full: Mutex::default(),
@@ -224,6 +237,7 @@ impl HandOvers {
             estates_turn: tokio::sync::Mutex::default(),
         });
         proposer.answer_with(Arc::<Self>::downgrade(&hand_overs));
+        proposer.spawn(hand_overs.clone().watch_silence());
         proposer.spawn(hand_overs.clone().tend());
         proposer.spawn(hand_overs.clone().keep_tidy());
         if let Some(estates) = hand_overs.holder.estates.clone() {
@@ -300,6 +314,16 @@ impl HandOvers {
                     }
                     Ok(Response::Done)
                 }
+                Question::Wills { client_id, index } => self.confirm_wills(&client_id, index).await,
+                Question::Silent { node } => self
+                    .is_silent(node)
+                    .then_some(Response::Done)
+                    .ok_or(Hindrance::ThirdNode),
+                Question::Arrived { from, index } => self
+                    .await_arrival(&[from], index)
+                    .await
+                    .map(|_| Response::Done),
+                Question::Take { .. } if self.proposer.is_stopping() => Err(Hindrance::NoRoom),
                 Question::Take { client_id } => {
                     self.take(&client_id).await.map(|()| Response::Done)
                 }

@@ -7,14 +7,19 @@
 
 use std::time::Duration;
 
+use corqtt_port::handover::Ask;
 use tokio::time::{Instant, sleep};
 
-use super::{HandOvers, Hindrance, Outcome};
+use super::{HandOvers, Hindrance, Outcome, Question, Response};
+use crate::entry::NodeId;
 use crate::machine::Machine;
 use crate::threads::lock;
 
 /// Between two looks at the wills that are due.
 const LOOK_PERIOD: Duration = Duration::from_millis(20);
+
+/// Between two questions to a peer that cannot be reached.
+const ASK_AGAIN: Duration = Duration::from_millis(200);
 
 /// The wait for the wills of starts that are over.
 #[derive(Debug, Default)]
@@ -35,6 +40,35 @@ impl HandOvers {
             }
             sleep(LOOK_PERIOD).await;
         }
+    }
+
+    /// Waits until a peer confirms that a client's wills have arrived, or is dead. The caller sets the limit.
+    pub(crate) async fn await_wills_of(&self, peer: NodeId, client_id: &str, index: u64) {
+        let question = Question::Wills {
+            client_id: client_id.into(),
+            index,
+        };
+        let is_gone = |tables: &Machine| !tables.node(peer).is_some_and(|row| row.is_live);
+        let confirmed = async {
+            while self.ask_peer(peer, &question).await.is_err() {
+                sleep(ASK_AGAIN).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.proposer.await_tables(is_gone) => {}
+            () = confirmed => {}
+        }
+    }
+
+    /// The other end of [`Self::await_wills_of`]. The shard hears of the claim before it is asked.
+    pub(super) async fn confirm_wills(&self, client_id: &str, index: u64) -> Outcome<Response> {
+        if !self.proposer.applied_here(index).await {
+            return Err(Hindrance::CutOff);
+        }
+        let (shard, client_id) = ((self.holder.owner)(client_id), client_id.into());
+        self.ask_shard(shard, Ask::Wills { client_id }).await;
+        Ok(Response::Done)
     }
 
     fn mourns(&self, death: u64) -> bool {

@@ -9,6 +9,7 @@ mod census;
 mod moves;
 mod records;
 mod table;
+mod wills;
 
 #[cfg(test)]
 mod tests;
@@ -304,6 +305,25 @@ pub enum Output {
     },
     /// A node came, went, died or was heard of again.
     Members,
+    /// The client of a connection that is about to be [`Output::Taken`] has its CONNACK already: the will comes too late.
+    WillTooLate {
+        /// The client.
+        client_id: CompactString,
+        /// This node's connection.
+        connection: u64,
+    },
+    /// A will's row is gone. Copies of the will may still be on their way.
+    WillWithdrawn {
+        /// The client.
+        client_id: CompactString,
+        /// The id that its copies carry.
+        name: u64,
+    },
+    /// Hand-overs went on without this node.
+    Bypassed {
+        /// The old holder, which forwards this node's late messages.
+        holder: NodeId,
+    },
 }
 
 /// Bytes that are no snapshot.
@@ -582,6 +602,12 @@ impl Machine {
                 value,
                 replaces,
             } => self.state.records.set(index, key, value, replaces),
+            Entry::Bypassed { node, holder } => {
+                if node == self.me {
+                    self.outputs.push(Output::Bypassed { holder });
+                }
+                Ok(())
+            }
             Entry::Founded { cluster, timeouts } => self.found(cluster, timeouts),
             Entry::Joined { node, name } => self.join(node, name),
             Entry::Rows { node, boot, rows } => self.rows(index, node, boot, rows),
@@ -911,7 +937,11 @@ impl Machine {
             let is_other_users =
                 self.has_login_keys() && row.user.is_some() && row.user != new.user;
             if is_elsewhere && row.epoch > since && (is_earlier || is_other_users) {
+                self.will_too_late((node, connection), &client_id);
                 return self.take(node, client_id, new.boot, connection);
+            }
+            if let Some(old) = row.connected.filter(|(at, _)| *at != node) {
+                self.will_too_late(old, &client_id);
             }
         }
         self.give(client_id, new, true);
@@ -1043,8 +1073,8 @@ impl Machine {
     fn will(&mut self, id: WillId, client_id: CompactString, will: Option<Will>) {
         let key = will_key(id.node, &client_id);
         let Some(will) = will else {
-            self.state.wills.remove(&key);
-            return;
+            let old = self.state.wills.remove(&key);
+            return self.withdrawn(old);
         };
         let row = WillRow {
             id,
@@ -1053,16 +1083,20 @@ impl Machine {
             message: will.message,
             sender: None,
         };
-        self.state.wills.insert(key, row);
+        let old = self.state.wills.insert(key, row);
+        self.withdrawn(old);
     }
 
     /// Whoever says so: a node that was taken for dead has sent it all the same, and whose it is now need not.
     fn will_sent(&mut self, id: WillId, client_id: &str) {
+        self.drop_superseded(id, client_id);
         let Some(mut wills) = self.state.due.remove(client_id) else {
             return;
         };
         if let Some(at) = wills.iter().position(|will| will.id == id) {
-            self.take_back(&wills.remove(at));
+            let will = wills.remove(at);
+            self.take_back(&will);
+            self.withdrawn(Some(will));
         }
         self.put_due(client_id.into(), wills);
     }

@@ -20,8 +20,42 @@ use crate::own::{Way, Wish};
 use crate::raft::{Agreed, BatchError};
 use crate::threads::lock;
 
+/// Between two looks at what a claim waits for.
+const WAIT_PERIOD: Duration = Duration::from_millis(50);
+
 impl Member {
-    pub(super) fn claim(self: &Arc<Self>, proposer: &Proposer, asked: claims::Claim) {
+    pub(super) fn claim(
+        self: &Arc<Self>,
+        proposer: &Proposer,
+        asked: claims::Claim,
+        has_will: bool,
+    ) {
+        if !self.has_to_wait(proposer, &asked) {
+            return self.decide(proposer, asked, has_will);
+        }
+        let (member, asking) = (self.clone(), proposer.clone());
+        proposer.spawn(async move {
+            let until = Instant::now() + member.queued_max();
+            while member.has_to_wait(&asking, &asked) && Instant::now() < until {
+                sleep(WAIT_PERIOD).await;
+            }
+            member.answer(&asked, claims::Verdict::Again);
+        });
+    }
+
+    /// Whether a claim would be refused now for a reason that passes: an earlier claim of its client is open, or the lease
+    /// has lapsed so recently that a new leader may be on its way.
+    fn has_to_wait(&self, proposer: &Proposer, asked: &claims::Claim) -> bool {
+        let needs_lease = || {
+            !asked.clean_start
+                || asked.expiry_secs > 0
+                || proposer.client(&asked.client_id).0.is_some()
+        };
+        lock(&self.clients).is_claimed(&asked.client_id)
+            || proposer.expects_lease(&self.lease) && needs_lease()
+    }
+
+    fn decide(self: &Arc<Self>, proposer: &Proposer, asked: claims::Claim, has_will: bool) {
         if proposer.is_behind() {
             return self.answer(&asked, claims::Verdict::Behind);
         }
@@ -37,7 +71,9 @@ impl Member {
             expiry_secs: asked.expiry_secs,
         };
         let (me, now_ms) = (proposer.me(), wall_ms());
-        let way = lock(&self.clients).wish(me, wish, row.as_ref(), applied, now_ms);
+        let needs_claim = self.wills_need_claim(proposer, &asked.client_id, has_will);
+        let way =
+            lock(&self.clients).choose_way(me, wish, row.as_ref(), (applied, now_ms), needs_claim);
         match way {
             Way::At(number, delta) => {
                 proposer.push(vec![delta]);
@@ -46,6 +82,7 @@ impl Member {
                     number,
                     clean_start,
                 };
+                self.tell_earlier_wills(proposer, &asked);
                 self.answer(&asked, granted);
             }
             Way::Nowhere => self.answer(&asked, claims::Verdict::Unknown),
@@ -56,19 +93,33 @@ impl Member {
             }
             Way::Claim(claim) => {
                 let (member, asking) = (self.clone(), proposer.clone());
-                proposer.spawn(async move { member.agree(&asking, &asked, claim).await });
+                proposer.spawn(async move { member.agree(&asking, &asked, claim, has_will).await });
             }
         }
     }
 
     /// Proposes a claim and answers the shard in time, with a refusal if need be.
-    async fn agree(&self, proposer: &Proposer, asked: &claims::Claim, claim: Claim) {
+    async fn agree(
+        &self,
+        proposer: &Proposer,
+        asked: &claims::Claim,
+        claim: Claim,
+        has_will: bool,
+    ) {
         let (entry, began) = (ClientEntry::Claim(claim.clone()), Instant::now());
         // A claim that is sent has its full time, however long it was queued. Otherwise every claim of a long queue would be
         // sent just before its deadline, and be withdrawn.
         let proposing = proposer.propose_batched(entry, self.queued_max(), self.claim_max);
         match proposing.await {
             Ok(agreed) => {
+                // the claim stays open meanwhile, so its verdict tells whether the client has moved on
+                if matches!(agreed.answer, Answer::Claim(Verdict::Granted { .. }))
+                    && proposer.applied_here(agreed.index).await
+                {
+                    self.await_earlier_wills(proposer, &asked.client_id, agreed.index, has_will)
+                        .await;
+                    self.tell_earlier_wills(proposer, asked);
+                }
                 if let Some(verdict) = self.verdict(proposer, &claim, &agreed).await {
                     self.answer(asked, self.after_hand_over(asked, began, verdict).await);
                 }

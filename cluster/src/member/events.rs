@@ -46,7 +46,7 @@ impl Member {
                 self.has_applied(index);
             }
             // after a stop, the first one of a new start may be over already
-            CoreEvent::Lease(until_ns) if until_ns > boottime_ns() => {
+            CoreEvent::Lease(until_ns) if until_ns > boottime_ns() && !self.is_catching_up() => {
                 self.hand_on_stranded();
                 self.lease.extend(until_ns);
                 self.may_open();
@@ -79,6 +79,13 @@ impl Member {
             } => {
                 let number = *connection;
                 if lock(&self.clients).boot() == Some(*boot) {
+                    // the client's new node waits for the will only as long as this node's lease lasts
+                    if !self.lease.is_current() {
+                        self.tell(client_id, |client_id| Told::WillTooLate {
+                            client_id,
+                            number,
+                        });
+                    }
                     self.tell(client_id, |client_id| Told::Taken { client_id, number });
                 }
             }
@@ -103,6 +110,24 @@ impl Member {
                 self.will_is_due(*id, client_id, will);
             }
             Output::WillVoid { id } => lock(&self.wills).is_void(*id),
+            Output::WillTooLate {
+                client_id,
+                connection,
+            } if lock(&self.clients).boot().is_some() => {
+                let number = *connection;
+                self.tell(client_id, |client_id| Told::WillTooLate {
+                    client_id,
+                    number,
+                });
+            }
+            Output::WillWithdrawn { client_id, name } => {
+                lock(&self.withdrawn_wills).insert(client_id, *name)
+            }
+            Output::Bypassed { holder } => {
+                if let Some(hand_overs) = self.hand_overs.get() {
+                    hand_overs.catch_up(*holder);
+                }
+            }
             Output::Died { boot } => self.is_dead(*boot),
             Output::Ban {
                 client_id,
@@ -113,6 +138,12 @@ impl Member {
             }
             _ => {}
         }
+    }
+
+    fn is_catching_up(&self) -> bool {
+        self.hand_overs
+            .get()
+            .is_some_and(|hand_overs| hand_overs.is_catching_up())
     }
 
     fn end_session(&self, client_id: &str, epoch: u64, fate: Fate) {

@@ -10,6 +10,7 @@
 
 mod bans;
 mod claims;
+mod earlier_wills;
 mod events;
 mod opening;
 mod requests;
@@ -35,6 +36,7 @@ use crate::exchange::{Carried, Exchange, Shards};
 use crate::handover::{HandOvers, Holder};
 use crate::own::{OwnClients, OwnWills};
 use crate::threads::lock;
+use earlier_wills::WithdrawnWills;
 
 /// Between two tries of a claim, and two looks at the lease.
 const RETRY: Duration = Duration::from_millis(100);
@@ -92,6 +94,7 @@ pub struct Member {
     exchange: Arc<Exchange>,
     clients: Arc<Mutex<OwnClients>>,
     wills: Arc<Mutex<OwnWills>>,
+    withdrawn_wills: Mutex<WithdrawnWills>,
     /// See [`MemberSettings::drain_timeout`].
     drain_timeout: Duration,
     lease: Arc<Lease>,
@@ -164,6 +167,7 @@ impl Member {
             exchange,
             clients: Arc::new(Mutex::new(clients)),
             wills: Arc::default(),
+            withdrawn_wills: Mutex::default(),
             drain_timeout: settings.drain_timeout,
             lease: settings.lease,
             mailboxes: Arc::new(mailboxes),

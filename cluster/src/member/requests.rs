@@ -38,7 +38,11 @@ impl Member {
             return;
         };
         match said {
-            Said::Claim(claim) => self.claim(proposer, claim),
+            Said::Claim(claim) => self.claim(proposer, claim, false),
+            Said::ClaimWithWill(claim) => self.claim(proposer, claim, true),
+            Said::WillsSuperseded { client_id, names } => {
+                Self::drop_wills(proposer, &client_id, &names)
+            }
             Said::Disconnected { client_id, number } => {
                 lock(&self.clients).disconnected(&client_id, number);
                 proposer.push(vec![Delta::Disconnected {

@@ -135,6 +135,18 @@ impl OwnClients {
         applied: u64,
         now_ms: u64,
     ) -> Way {
+        self.choose_way(me, wish, row, (applied, now_ms), false)
+    }
+
+    /// As [`Self::wish`]. With `needs_claim` no client is admitted at once.
+    pub(crate) fn choose_way(
+        &mut self,
+        me: NodeId,
+        wish: Wish,
+        row: Option<&ClientRow>,
+        (applied, now_ms): (u64, u64),
+        needs_claim: bool,
+    ) -> Way {
         if self.boot.is_none() && self.early.is_none() {
             return Way::Nowhere;
         }
@@ -149,7 +161,7 @@ impl OwnClients {
         if self.waiting.contains(&wish.client_id) {
             return Way::Nowhere;
         }
-        if wish.clean_start && wish.expiry_secs == 0 && !is_anothers {
+        if wish.clean_start && wish.expiry_secs == 0 && !is_anothers && !needs_claim {
             let client_id = wish.client_id;
             self.held.remove(&client_id);
             let connected = Delta::Connected {

@@ -194,6 +194,13 @@ pub const fn is_deferred(bytes: &[u8]) -> bool {
     matches!(bytes, [WILL_VERSION, flags, ..] if *flags & DEFERRED != 0)
 }
 
+/// The id that the copies of an encoded will carry; `None`: the bytes are no will.
+#[must_use]
+pub fn will_name(bytes: &[u8]) -> Option<u64> {
+    let fields: WillFields<'_> = decode(bytes, WILL_VERSION, InvalidWire::Will).ok()?;
+    Some(fields.name)
+}
+
 /// The will of those bytes, to be sent after `delay_secs`, and as whom.
 ///
 /// # Errors

@@ -44,6 +44,12 @@ impl Lease {
         self.applied.load(Ordering::Acquire)
     }
 
+    /// When it ends or ended (ns of `CLOCK_BOOTTIME`); 0: there has been none, or it is revoked.
+    #[must_use]
+    pub fn until_ns(&self) -> u64 {
+        self.until_ns.load(Ordering::Acquire)
+    }
+
     /// From now on not at all.
     pub fn revoke(&self) {
         self.until_ns.store(0, Ordering::Release);
@@ -148,6 +154,15 @@ pub enum Said {
         /// Whether.
         banned: bool,
     },
+    /// As [`Said::Claim`], of a CONNECT with a will.
+    ClaimWithWill(Claim),
+    /// A connection has its CONNACK, so the wills of [`Told::EarlierWills`] are never to be published any more.
+    WillsSuperseded {
+        /// The client.
+        client_id: Arc<str>,
+        /// The wills' ids.
+        names: Vec<u64>,
+    },
 }
 
 /// The answer to a claim.
@@ -162,7 +177,7 @@ pub enum Verdict {
     },
     /// Another node holds its session, and does not hand it over now.
     HeldElsewhere,
-    /// Its session has moved meanwhile: the claim is made again, if its client still waits.
+    /// Its session has moved meanwhile, or it had to wait: the claim is made again, if its client still waits.
     Again,
     /// The client id belongs to another user.
     OtherUser,
@@ -239,5 +254,19 @@ pub enum Told {
         client_id: Arc<str>,
         /// Whether.
         banned: bool,
+    },
+    /// Comes before a granted claim's verdict: wills of the client's earlier connections that may not have arrived everywhere.
+    EarlierWills {
+        /// The connection of the claim.
+        connection: ConnectionKey,
+        /// The wills' ids.
+        names: Vec<u64>,
+    },
+    /// Comes before [`Told::Taken`] if the client's new connection may have published already: the will is dropped.
+    WillTooLate {
+        /// The client.
+        client_id: Arc<str>,
+        /// Up to which connection.
+        number: u64,
     },
 }

@@ -9,6 +9,7 @@ use corqtt_topics::{Digests, Nodes, Parts, ShardId, Stamp};
 
 use crate::kernel::wall_ns;
 use crate::outbox::Backlogs;
+use crate::superseded::SupersededWills;
 
 /// One for all shards of a node.
 #[derive(Debug, Default)]
@@ -26,6 +27,7 @@ pub struct Copies {
     digests: Option<Arc<Digests>>,
     nodes: Arc<Nodes>,
     backlogs: Backlogs,
+    superseded_wills: SupersededWills,
 }
 
 impl Copies {
@@ -60,6 +62,15 @@ impl Copies {
             });
         Stamp {
             time: above(given.unwrap_or_else(|newest| newest)),
+            origin: self.origin,
+        }
+    }
+
+    /// For a message that counts as published at that time (ns).
+    #[must_use]
+    pub const fn stamp_at(&self, time: u64) -> Stamp {
+        Stamp {
+            time,
             origin: self.origin,
         }
     }
@@ -122,6 +133,12 @@ impl Copies {
     #[must_use]
     pub const fn backlogs(&self) -> &Backlogs {
         &self.backlogs
+    }
+
+    /// The wills that come too late.
+    #[must_use]
+    pub const fn superseded_wills(&self) -> &SupersededWills {
+        &self.superseded_wills
     }
 
     /// What all shards retain; `None`: there is nobody to compare with.

@@ -60,6 +60,12 @@ pub enum Ask {
         /// The last entry that this node has applied: what names a later one is of a former cluster.
         applied: u64,
     },
+    /// [`Reply::Done`] when the wills that this shard has published for a client have reached their subscribers' shards, or
+    /// have had their time for that.
+    Wills {
+        /// The client.
+        client_id: Arc<str>,
+    },
 }
 
 /// What a shard does for a hand-over.

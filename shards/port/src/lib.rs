@@ -37,6 +37,7 @@ pub mod routes;
 pub mod store;
 #[cfg(feature = "doubles")]
 pub mod suite;
+pub mod superseded;
 
 /// Names a connection of a shard: its slot, and how often the slot was used, so that a late answer to a connection
 /// that is gone finds nobody.

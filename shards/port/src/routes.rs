@@ -100,6 +100,15 @@ pub struct Label {
     pub is_accepted: bool,
 }
 
+impl Label {
+    /// The id of the will that it labels.
+    #[must_use]
+    pub fn will(&self) -> Option<u64> {
+        let serial = self.serial.filter(|serial| serial.is_of_will())?;
+        Some(serial.stream)
+    }
+}
+
 /// Names a message between nodes, across restarts of both. A node gets those of a stream in ascending order, with gaps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Serial {
@@ -108,6 +117,9 @@ pub struct Serial {
     /// From 1; 0: a will.
     pub number: u64,
 }
+
+/// The topic of a notice between nodes, which no subscriber gets: the will that its serial names must not be delivered any more.
+pub const SUPERSEDED_WILL_TOPIC: &str = "$SYS/superseded-will";
 
 /// So many wills are remembered, by which a second copy is known.
 pub const WILLS_MARKED_MAX: usize = 1 << 17;
@@ -139,9 +151,23 @@ impl Publish {
     /// It came before, and is for nobody. Groups get a will again: its first copy may have been on its way to another node's member.
     pub fn blank(&mut self) {
         if !self.serial().is_some_and(Serial::is_of_will) {
-            self.groups = 0..0;
+            (self.groups, self.label) = (0..0, None);
         }
-        (self.plain, self.label) = (false, None);
+        self.plain = false;
+    }
+
+    /// The serial that its receiver is to remember. Only a will's copy for plain subscribers makes the next one a repeat.
+    #[must_use]
+    pub fn dedup_serial(&self) -> Option<Serial> {
+        self.serial()
+            .filter(|serial| self.plain || !serial.is_of_will())
+    }
+
+    /// The id of the will that it is a copy of.
+    #[inline]
+    #[must_use]
+    pub fn will(&self) -> Option<u64> {
+        self.label.as_ref()?.will()
     }
 }
 

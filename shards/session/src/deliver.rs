@@ -64,6 +64,8 @@ pub enum DropReason {
     Stranded,
     /// The client's rules forbid it to read the topic.
     NotAuthorized,
+    /// A will came after its client had connected again.
+    WillSuperseded,
 }
 
 /// Dropped messages by reason, counted since start.
@@ -75,7 +77,7 @@ pub struct Drops {
 
 impl Drops {
     /// All reasons with their names in metrics.
-    pub const REASONS: [(DropReason, &'static str); 17] = [
+    pub const REASONS: [(DropReason, &'static str); 18] = [
         (DropReason::Expired, "expired"),
         (DropReason::TooLarge, "too-large"),
         (DropReason::OutBuffer, "out-buffer"),
@@ -93,6 +95,7 @@ impl Drops {
         (DropReason::NodeRemoved, "node-removed"),
         (DropReason::Stranded, "stranded"),
         (DropReason::NotAuthorized, "not-authorized"),
+        (DropReason::WillSuperseded, "will-superseded"),
     ];
 
     /// Counts one.

@@ -401,6 +401,17 @@ impl Session {
         self.will.as_deref()
     }
 
+    /// Its client has retained a message with that timestamp (ns). A will on the same topic has to replace that message.
+    pub fn note_retained(&mut self, topic: &str, at_ns: u64) {
+        if let Some(will) = self
+            .will
+            .as_mut()
+            .filter(|will| will.message.topic.as_str() == topic)
+        {
+            will.retained_after_ns = at_ns;
+        }
+    }
+
     /// How long ago its connection ended, as far as its expiry or the delay of its will tells (ms).
     #[must_use]
     pub fn left_ago_ms(&self, now: Now) -> u64 {

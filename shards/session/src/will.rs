@@ -19,6 +19,8 @@ pub struct Will {
     pub name: u64,
     /// This node's subscribers have had a copy.
     pub is_known: bool,
+    /// In a cluster: when its connection began, or last retained a message on its topic (ns); 0: unknown.
+    pub retained_after_ns: u64,
     pub(crate) counted: Counted,
 }
 
@@ -59,6 +61,7 @@ impl Will {
             expiry_secs,
             name: 0,
             is_known: false,
+            retained_after_ns: 0,
         }
     }
 

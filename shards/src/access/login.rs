@@ -140,6 +140,7 @@ impl Shard {
                 .authentication_method
                 .map(|method| (method.into(), data)),
             granted: self.access.is_on().then(|| Box::new(granted)),
+            earlier_wills: Vec::new(),
             number: 0,
         };
         match self.forbidden_will(connect, &admitted) {

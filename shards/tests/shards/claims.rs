@@ -16,7 +16,7 @@ fn claimed(broker: &Broker, said: &Receiver<Said>, id: &str, verdict: Verdict) -
         said.wait(&mut heard, Some(DEADLINE));
         assert!(!heard.is_empty(), "it asks");
         asked = heard.drain(..).find_map(|said| match said {
-            Said::Claim(claim) => Some(claim),
+            Said::Claim(claim) | Said::ClaimWithWill(claim) => Some(claim),
             _ => None,
         });
     }

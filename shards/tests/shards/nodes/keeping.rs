@@ -146,7 +146,7 @@ impl Keeper {
         let will = (flags & WILL != 0).then(|| [text("t/will"), text("gone")].concat());
         client.send(&connect_bytes(4, "c", flags, &will.unwrap_or_default()));
         let claim = self.hear(|said| match said {
-            Said::Claim(claim) => Some(claim),
+            Said::Claim(claim) | Said::ClaimWithWill(claim) => Some(claim),
             _ => None,
         });
         self.tell(Told::Verdict {

@@ -1,0 +1,199 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Lets hand-overs go on without a member that has been silent for a lease.
+//!
+//! The old holder records that in the log, and later forwards what the member had matched before the cut. The member has to
+//! apply that entry to get its next lease. It then matches nothing until its old messages have arrived, which keeps the order
+//! of its publishers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::future::{join_all, try_join_all};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{HandOvers, Hindrance, Outcome, Question, STEP_MAX};
+use crate::entry::{Entry, NodeId};
+use crate::level::ProtocolLevel;
+use crate::machine::Machine;
+use crate::threads::lock;
+
+/// Between two looks at the links.
+const LOOK_PERIOD: Duration = Duration::from_millis(100);
+/// An idle link carries something every second, so a shorter silence means nothing.
+const SILENCE_MIN: Duration = Duration::from_millis(1500);
+
+#[derive(Debug, Default)]
+pub(super) struct Bypass {
+    /// The bytes that each member's link had brought, and when that changed last.
+    heard: Mutex<BTreeMap<NodeId, (u64, Instant)>>,
+    /// The index of the last entry for each member. Locked while one is proposed: it serves all cuts below it.
+    recorded: tokio::sync::Mutex<BTreeMap<NodeId, u64>>,
+    /// The holders that have bypassed this node, until it has caught up with them.
+    catching_up: Mutex<BTreeSet<NodeId>>,
+}
+
+impl HandOvers {
+    pub(super) async fn watch_silence(self: Arc<Self>) {
+        loop {
+            let members = self.members();
+            lock(&self.bypass.heard).retain(|node, _| members.contains(node));
+            for node in members {
+                self.silence(node);
+            }
+            sleep(LOOK_PERIOD).await;
+        }
+    }
+
+    fn silence(&self, node: NodeId) -> Duration {
+        let link = self.proposer.peers().link(node);
+        let received = link.map(|link| link.numbers().received_bytes);
+        let mut heard = lock(&self.bypass.heard);
+        let last = heard.entry(node).or_insert_with(|| (0, Instant::now()));
+        if let Some(bytes) = received.filter(|bytes| *bytes != last.0) {
+            *last = (bytes, Instant::now());
+        }
+        last.1.elapsed()
+    }
+
+    fn silence_max(&self) -> Duration {
+        self.proposer.settle_time().max(SILENCE_MIN)
+    }
+
+    pub(super) fn is_silent(&self, node: NodeId) -> bool {
+        node != self.proposer.me() && self.silence(node) >= self.silence_max()
+    }
+
+    /// The leader does not hear the member either, so the member has no lease.
+    async fn is_absent(&self, node: NodeId) -> bool {
+        match self.proposer.leader().filter(|_| self.is_silent(node)) {
+            Some(leader) if leader == self.proposer.me() => true,
+            Some(leader) if leader != node => self
+                .ask_peer(leader, &Question::Silent { node })
+                .await
+                .is_ok(),
+            _ => false,
+        }
+    }
+
+    fn may_bypass(&self) -> bool {
+        self.proposer.protocol_level() >= ProtocolLevel::BYPASS
+    }
+
+    /// Fails if one of these members has no link to this node and yet is not absent.
+    pub(super) async fn await_linked_or_absent(&self, members: &[NodeId]) -> Outcome<()> {
+        let until = Instant::now() + self.silence_max();
+        for &node in members {
+            while !self.is_linked(node)
+                && self.awaited().contains(&node)
+                && !self.is_absent(node).await
+            {
+                if !self.may_bypass() || Instant::now() >= until {
+                    return Err(Hindrance::ThirdNode);
+                }
+                sleep(LOOK_PERIOD).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// As [`Self::await_arrival`], without the members that are absent or have died.
+    pub(super) async fn await_arrival_or_bypass(
+        &self,
+        members: &[NodeId],
+        cut: u64,
+    ) -> Outcome<bool> {
+        if !self.may_bypass() {
+            return self.await_arrival(members, cut).await;
+        }
+        let hear = |&node: &NodeId| async move {
+            tokio::select! {
+                biased;
+                () = self.await_floor_patiently(node, cut) => Ok(Some(node)),
+                bypassed = self.bypass_when_absent(node, cut) => bypassed.map(|()| None),
+            }
+        };
+        let heard = try_join_all(members.iter().map(hear)).await?;
+        let heard: Vec<NodeId> = heard.into_iter().flatten().collect();
+        self.await_arrival(&heard, cut).await
+    }
+
+    async fn await_floor_patiently(&self, node: NodeId, index: u64) {
+        while self.await_floor_of(node, index).await.is_err() {
+            sleep(LOOK_PERIOD).await;
+        }
+    }
+
+    async fn bypass_when_absent(&self, node: NodeId, cut: u64) -> Outcome<()> {
+        while !self.is_absent(node).await {
+            if self.proposer.look(|tables| tables.died_at(node).is_some()) {
+                return Ok(());
+            }
+            sleep(LOOK_PERIOD).await;
+        }
+        let mut recorded = self.bypass.recorded.lock().await;
+        if recorded.get(&node).is_none_or(|index| *index < cut) {
+            let entry = Entry::Bypassed {
+                node,
+                holder: self.proposer.me(),
+            };
+            let index = self
+                .await_done(self.proposer.propose(&entry, STEP_MAX))
+                .await?;
+            recorded.insert(node, index);
+        }
+        Ok(())
+    }
+
+    /// No lease counts meanwhile.
+    pub(crate) fn is_catching_up(&self) -> bool {
+        !lock(&self.bypass.catching_up).is_empty()
+    }
+
+    /// A holder has bypassed this node.
+    pub(crate) fn catch_up(self: &Arc<Self>, holder: NodeId) {
+        // the publishers of an earlier incarnation are gone
+        if lock(&self.holder.clients).boot().is_none() {
+            return;
+        }
+        self.holder.lease.revoke();
+        if lock(&self.bypass.catching_up).insert(holder) {
+            self.proposer.spawn(self.clone().catch_up_with(holder));
+        }
+    }
+
+    async fn catch_up_with(self: Arc<Self>, holder: NodeId) {
+        let forwarded = async {
+            while self.awaited().contains(&holder) && self.await_forwarded(holder).await.is_err() {
+                sleep(LOOK_PERIOD).await;
+            }
+        };
+        let _ = timeout(self.holder.holder_timeout, forwarded).await;
+        lock(&self.bypass.catching_up).remove(&holder);
+    }
+
+    /// Waits until the holder has all that this node has matched, and until its forwarded copies have arrived.
+    async fn await_forwarded(&self, holder: NodeId) -> Outcome<()> {
+        let (from, index) = (self.proposer.me(), self.proposer.look(Machine::applied));
+        self.ask_peer(holder, &Question::Arrived { from, index })
+            .await?;
+        // an entry without effect: the holder matched those copies below its index
+        let entry = Entry::ProtocolLevel(self.proposer.protocol_level());
+        let index = self
+            .await_done(self.proposer.propose(&entry, STEP_MAX))
+            .await?;
+        let question = Question::Arrived {
+            from: holder,
+            index,
+        };
+        let mut others = self.awaited();
+        others.retain(|node| *node != holder && !self.is_silent(*node));
+        join_all(
+            others
+                .into_iter()
+                .map(|node| self.ask_peer(node, &question)),
+        )
+        .await;
+        self.await_arrival(&[holder], index).await.map(drop)
+    }
+}

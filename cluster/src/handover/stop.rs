@@ -1,0 +1,96 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A node that stops hands the sessions of its connected clients to its peers, so that those clients can resume at once.
+
+use std::collections::BTreeSet;
+use std::sync::Mutex;
+use std::time::Duration;
+
+use compact_str::CompactString;
+use futures_util::{StreamExt, stream};
+use tokio::time::sleep;
+
+use super::{HandOvers, Hindrance, Question};
+use crate::entry::NodeId;
+use crate::threads::lock;
+
+/// Between two rounds, and two looks at the peers.
+const PERIOD: Duration = Duration::from_millis(20);
+
+impl HandOvers {
+    /// Ends when peers hold the sessions of all clients that are connected now, or when no peer can take any more.
+    pub async fn give_connected(&self) {
+        let me = self.proposer.me();
+        let mut clients = self.proposer.look(|tables| tables.held_by(me));
+        clients.retain(|client_id| {
+            self.proposer
+                .client(client_id)
+                .0
+                .is_some_and(|row| row.connected.is_some())
+        });
+        let unfit = Mutex::default();
+        let hopeless = async {
+            while (self.holder.lease.is_current()
+                || self.proposer.expects_lease(&self.holder.lease))
+                && !self.lacks_majority()
+                && !self.takers(&unfit).is_empty()
+            {
+                sleep(PERIOD).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.give_each(&mut clients, &unfit) => {}
+            () = hopeless => {}
+        }
+        if !clients.is_empty() {
+            log::info!(sessions = clients.len(); "no peer can take the sessions of connected clients: they stay with this node");
+        }
+    }
+
+    fn lacks_majority(&self) -> bool {
+        let (reached, voters) = self.proposer.status().voters_reached();
+        reached <= voters / 2
+    }
+
+    fn takers(&self, unfit: &Mutex<BTreeSet<NodeId>>) -> Vec<NodeId> {
+        let mut peers = self.awaited();
+        peers.retain(|peer| {
+            self.is_linked(*peer) && !self.is_silent(*peer) && !lock(unfit).contains(peer)
+        });
+        peers
+    }
+
+    /// Leaves in `clients` those whose sessions are still here. A peer that fails to take one is not asked again.
+    async fn give_each(&self, clients: &mut Vec<CompactString>, unfit: &Mutex<BTreeSet<NodeId>>) {
+        let me = self.proposer.me();
+        while !clients.is_empty() {
+            let give = |(turn, client_id): (usize, CompactString)| async move {
+                let takers = self.takers(unfit);
+                if let Some(&peer) = takers.get(turn % takers.len().max(1))
+                    && self
+                        .proposer
+                        .client(&client_id)
+                        .0
+                        .is_some_and(|row| row.holder() == Some(me))
+                    && let Err(cause) = self.ask_peer(peer, &Question::Take { client_id }).await
+                    && cause != Hindrance::Ended
+                {
+                    lock(unfit).insert(peer);
+                }
+            };
+            stream::iter(clients.clone().into_iter().enumerate())
+                .for_each_concurrent(self.at_once(), give)
+                .await;
+            sleep(PERIOD).await;
+            // a session is gone once the store has dropped it, and its routes with it
+            self.proposer.look(|tables| {
+                let is_held = |client_id: &str| {
+                    tables
+                        .client(client_id)
+                        .is_some_and(|row| row.holder() == Some(me))
+                };
+                clients.retain(|client_id| is_held(client_id) || tables.is_moving(client_id, me));
+            });
+        }
+    }
+}

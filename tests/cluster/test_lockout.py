@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Persistent clients get their sessions while a node stops or has just been killed."""
+
+import time
+
+import pytest
+
+from cluster.sessions import admitted, attempt, payloads_so_far, resumed, sleeper
+from harness import V5, unique
+from harness.cluster import get
+from harness.wire import DISCONNECT, opened
+
+# no timeout can be the reason why a client is let in
+PATIENT = {"dead-node-timeout": "300s", "holder-timeout": "300s"}
+# the bounds in seconds hold on a machine that is not overloaded
+FULL = pytest.mark.full
+
+
+def subscribers(node, topic, count):
+    clients = {name: admitted(node, V5, name)[0] for name in (unique("c") for _ in range(count))}
+    for client in clients.values():
+        client.subscribe(topic, 1)
+    return clients
+
+
+@pytest.mark.parametrize("seconds", (None, pytest.param(2, marks=FULL)))
+def test_a_node_that_stops_hands_over_the_sessions_of_connected_clients(own_cluster, seconds):
+    cluster, topic = own_cluster(cluster=PATIENT), unique("t/")
+    first, second, third = cluster.nodes
+    clients, offline = subscribers(third, topic, 4), sleeper(third, topic)
+    publisher, _ = opened(first)
+    publisher.publish(topic, b"before", qos=1)
+    for client in clients.values():
+        client.expect_message(acknowledge=False)
+    began = time.monotonic()
+    third.terminate()
+    for client in clients.values():
+        client.expect(DISCONNECT)
+        client.close()
+    if seconds is None:
+        # without the hand-over, a client could still fetch its session from a node that has not exited yet
+        third.wait()
+    back = [resumed((first, second)[number % 2], V5, name) for number, name in enumerate(clients)]
+    took = time.monotonic() - began
+    print(f"all are back {took:.2f} s after SIGTERM")
+    assert seconds is None or took <= seconds
+    publisher.publish(topic, b"after", qos=1)
+    assert third.wait() == 0
+    for client in back:
+        assert [client.expect_message().payload for _ in range(2)] == [b"before", b"after"]
+    assert attempt(first, V5, offline)[1].reason == 0x88
+
+
+def test_nodes_that_stop_together_keep_their_sessions(own_cluster):
+    """A node that waited for a peer would take longer than this test waits for it."""
+    cluster, topic = own_cluster(cluster=PATIENT, mqtt={"limits": {"drain-timeout": "600s"}}), unique("t/")
+    clients = [subscribers(node, topic, 2) for node in cluster.nodes]
+    for node in cluster.nodes:
+        node.terminate()
+    for client in (client for of_node in clients for client in of_node.values()):
+        client.expect(DISCONNECT)
+        client.close()
+    assert [node.wait() for node in cluster.nodes] == [0, 0, 0]
+    cluster.bring_back(0, 1, 2)
+    for node, names in zip(cluster.nodes, clients, strict=True):
+        for name in names:
+            resumed(node, V5, name)
+
+
+@pytest.mark.parametrize(
+    "role, seconds", (("follower", None), pytest.param("follower", 5, marks=FULL), pytest.param("leader", 5, marks=FULL))
+)
+def test_a_session_moves_between_healthy_nodes_after_a_third_was_killed(own_cluster, role, seconds):
+    cluster, topic = own_cluster(cluster=PATIENT), unique("t/")
+    name_of_victim = next(each["name"] for each in get(cluster.nodes[0], "/cluster/ms")[1] if each["raft"] == role)
+    victim = cluster.nodes[int(name_of_victim.removeprefix("node")) - 1]
+    old, new = (node for node in cluster.nodes if node is not victim)
+    name = sleeper(old, topic)
+    opened(victim)[0].publish(topic, b"queued", qos=1)
+    victim.kill()
+    began = time.monotonic()
+    client, connack = attempt(new, V5, name) if seconds else admitted(new, V5, name)
+    took = time.monotonic() - began
+    print(f"the move took {took:.2f} s")
+    assert (connack.reason, connack.resumed) == (0, True)
+    assert seconds is None or took <= seconds
+    assert payloads_so_far(client, opened(old)[0], topic, 1) == [b"queued"]
