@@ -34,9 +34,24 @@ MUTANTS = {
         "next: Mutex::new(Some(incoming.mark())),",
         "next: Mutex::new(None),",
     ),
+    "wills-unordered": (
+        "cluster/src/machine/wills.rs",
+        "self.state.protocol_level >= ProtocolLevel::ORDERED_WILLS",
+        "self.state.protocol_level < ProtocolLevel::INITIAL",
+    ),
+    "late-will-delivered": (
+        "shards/port/src/superseded.rs",
+        "names.all.contains(&name)",
+        "names.all.contains(&name) && name == 0",
+    ),
 }
 # these need sessions that are kept: corqtt-simulation --keeping
 KEEPING = {
+    "bypassed-node-overtakes": (
+        "cluster/src/handover/bypass.rs",
+        "!lock(&self.bypass.catching_up).is_empty()",
+        "lock(&self.bypass.catching_up).len() == usize::MAX",
+    ),
     "fence-ignored": (
         "shards/src/lease.rs",
         "self.cut_off_since_ms.is_some() && self.fence(slot)",

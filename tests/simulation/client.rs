@@ -53,6 +53,7 @@ pub(super) struct Hello<'a> {
     pub(super) expiry_secs: u32,
     /// Topic, payload and QoS.
     pub(super) will: Option<(&'a str, &'a str, u8)>,
+    pub(super) retains_will: bool,
 }
 
 fn text(text: &str) -> Vec<u8> {
@@ -102,7 +103,7 @@ impl Wire {
         let mut flags = u8::from(hello.clean_start) << 1;
         let mut body = text("MQTT");
         if let Some((_, _, qos)) = hello.will {
-            flags |= 0b0000_0100 | qos << 3;
+            flags |= 0b0000_0100 | qos << 3 | u8::from(hello.retains_will) << 5;
         }
         body.extend([5, flags, 0, 0, 5, 0x11]);
         body.extend(hello.expiry_secs.to_be_bytes());

@@ -93,6 +93,8 @@ struct Group {
     /// What comes again, and when (ms).
     again: Vec<(u64, Bytes)>,
     snapshots: BTreeMap<NodeId, Snapshot>,
+    /// Which node got a snapshot in place of entries, and when (ms).
+    installed: Vec<(NodeId, u64)>,
     /// The members as each node's own log has them.
     known: BTreeMap<NodeId, Members>,
 }
@@ -183,6 +185,7 @@ impl Log {
             offered: Vec::new(),
             again: Vec::new(),
             snapshots: BTreeMap::new(),
+            installed: Vec::new(),
             known: BTreeMap::new(),
         })))
     }
@@ -206,6 +209,11 @@ impl Log {
     /// From now on each entry takes the leader so long. What it was given before takes its time all the same.
     pub(super) fn set_sync_ms(&self, sync_ms: u64) {
         lock(&self.0).sync_ms = sync_ms;
+    }
+
+    /// Which nodes got a snapshot in place of entries, and when (ms).
+    pub(super) fn installed(&self) -> Vec<(NodeId, u64)> {
+        lock(&self.0).installed.clone()
     }
 
     /// The index of the last entry that is agreed on.
@@ -334,6 +342,9 @@ impl Part {
             view.lags_until_ms = now_ms + group.dice.roll() % lag_ms;
         }
         let snapshot = self.snapshot_from(&mut group, &view);
+        group
+            .installed
+            .extend(snapshot.as_ref().map(|_| (self.me, now_ms)));
         drop((group, view));
         match snapshot {
             Some(snapshot) => self.install(snapshot),

@@ -3,6 +3,9 @@
 
 use std::ops::Range;
 
+/// Topics below this prefix hold one device's retained will, or what the device retains after its CONNACK.
+pub(super) const STATUS: &str = "status/";
+
 /// A connection, from its CONNECT on.
 #[derive(Clone, Debug)]
 pub(super) struct Connection {
@@ -18,6 +21,7 @@ pub(super) struct Connection {
     pub(super) is_goodbye: bool,
     /// The broker may not have read that: it ended the connection itself, or the client did with messages unanswered.
     pub(super) is_unread: bool,
+    /// It has a will on a topic below `w/`.
     pub(super) has_will: bool,
     /// Its session stays without it.
     pub(super) is_kept: bool,
@@ -81,6 +85,10 @@ pub(super) struct History {
     cut_offs: Vec<(usize, u64, u64)>,
     /// The times at which some node had no link to a peer.
     pub(super) unlinked: Vec<Range<u64>>,
+    /// Nodes that skipped entries of the log for a snapshot, and when.
+    pub(super) snapshots: Vec<(usize, u64)>,
+    /// When the first fault happened.
+    pub(super) first_fault_ms: u64,
     /// From when on nothing is wrong any more.
     pub(super) healed_ms: u64,
 }

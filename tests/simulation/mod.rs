@@ -19,6 +19,7 @@ mod absence;
 mod client;
 mod consensus;
 mod coverage;
+mod devices;
 mod faults;
 mod history;
 mod invariants;

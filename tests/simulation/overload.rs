@@ -126,6 +126,7 @@ impl Client {
             return;
         };
         self.wire.insert(Wire::new(stream)).connect(&Hello {
+            retains_will: false,
             client_id: &self.id,
             clean_start: visit == Visit::End,
             expiry_secs: if visit == Visit::End { 0 } else { 600 },

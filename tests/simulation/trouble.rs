@@ -4,8 +4,9 @@
 use anyhow::Context;
 
 use super::coverage::Coverage;
+use super::devices::Devices;
 use super::faults::Faults;
-use super::history::{matches, trace};
+use super::history::{STATUS, matches, trace};
 use super::world::{LAST_MS, NODES, Visit, World};
 use super::{invariants, overload};
 
@@ -38,6 +39,7 @@ pub(super) struct Trouble {
     acts_every_ms: u64,
     stays: u64,
     faults: Faults,
+    devices: Devices,
     /// The present connection of each client.
     clients: Vec<Option<usize>>,
 }
@@ -49,6 +51,7 @@ impl Trouble {
             stays: STAYS[world.dice.roll() as usize % STAYS.len()],
             world,
             faults: Faults::default(),
+            devices: Devices::default(),
             clients: vec![None; CLIENTS],
         }
     }
@@ -62,6 +65,7 @@ impl Trouble {
         while self.world.now_ms < end_ms {
             self.faults.turn(&mut self.world)?;
             self.act();
+            self.devices.turn(&mut self.world);
         }
         let publishes = self.world.history.publishes.iter();
         let coverage = Coverage {
@@ -86,6 +90,7 @@ impl Trouble {
         }
         let rested_ms = self.world.history.healed_ms - healed_ms;
         self.probe()?;
+        self.note_disturbances();
         broken.extend(invariants::broken(&self.world.history));
         broken.extend(self.farewell());
         let history = &self.world.history;
@@ -107,6 +112,22 @@ impl Trouble {
         }
         self.world.history.healed_ms = self.world.now_ms;
         Ok(self.faults.crowd.unrest(&self.world))
+    }
+
+    fn note_disturbances(&mut self) {
+        let World {
+            history,
+            log,
+            nodes,
+            ..
+        } = &mut self.world;
+        let place = |id| nodes.iter().position(|node| node.id == id);
+        let installed = log.installed().into_iter();
+        history.snapshots = installed
+            .filter_map(|(id, at_ms)| Some((place(id)?, at_ms)))
+            .collect();
+        let faults = self.faults.planned.iter().map(|(at_ms, _)| *at_ms);
+        history.first_fault_ms = faults.min().unwrap_or(u64::MAX);
     }
 
     fn qos(&mut self) -> u8 {
@@ -142,6 +163,7 @@ impl Trouble {
             }
             let qos = self.qos();
             self.world.subscribe(probe, "r/+", qos);
+            self.world.subscribe(probe, &format!("{STATUS}+"), qos);
         }
         self.world.turn_until(LAST_MS, |_| false);
         Ok(())

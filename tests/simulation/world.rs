@@ -11,7 +11,7 @@ use corqtt_port::kernel::simulated;
 
 use super::client::{self, Hello, Packet, Wire};
 use super::consensus::Log;
-use super::history::{Connection, History, Publish, Received, Subscription, What};
+use super::history::{Connection, History, Publish, Received, STATUS, Subscription, What};
 use super::network::Network;
 use super::node::{Node, Shared};
 use super::presence::Board;
@@ -357,6 +357,9 @@ impl World {
         log::debug!("connection {connection} is {client_id} at n{node}");
         let mut wire = Wire::new(stream);
         wire.connect(&Hello {
+            retains_will: will
+                .as_ref()
+                .is_some_and(|(topic, _)| topic.starts_with(STATUS)),
             client_id: &client_id,
             clean_start: true,
             expiry_secs: if is_kept { 60 } else { 0 },
@@ -377,7 +380,7 @@ impl World {
             ended_ms: None,
             is_goodbye: false,
             is_unread: false,
-            has_will: will.is_some(),
+            has_will: will.is_some_and(|(topic, _)| !topic.starts_with(STATUS)),
             is_kept,
             is_probe,
         });

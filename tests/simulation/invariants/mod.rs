@@ -5,6 +5,7 @@ mod clients;
 mod delivered;
 mod once;
 mod order;
+mod presence;
 mod retained;
 mod wills;
 
@@ -13,11 +14,12 @@ use super::history::History;
 /// One of them: what broke it.
 type Invariant = fn(&History) -> Vec<String>;
 
-const ALL: [(&str, Invariant); 6] = [
+const ALL: [(&str, Invariant); 7] = [
     ("clients", clients::check),
     ("delivered", delivered::check),
     ("once", once::check),
     ("order", order::check),
+    ("presence", presence::check),
     ("retained", retained::check),
     ("wills", wills::check),
 ];

@@ -4,13 +4,18 @@
 
 use std::collections::BTreeMap;
 
-use super::super::history::{History, What};
+use super::super::history::{History, STATUS, What};
 
 pub(super) fn check(history: &History) -> Vec<String> {
     let mut wrong = Vec::new();
     // by topic: what each node gives to a new subscription
     let mut given: BTreeMap<&str, BTreeMap<usize, usize>> = BTreeMap::new();
-    for each in history.received.iter().filter(|each| each.retain) {
+    let probed = history
+        .received
+        .iter()
+        .filter(|each| history.connections[each.connection].is_probe);
+    // a retained will is no publish: `presence` checks those topics
+    for each in probed.filter(|each| each.retain && !each.topic.starts_with(STATUS)) {
         let node = history.connections[each.connection].node;
         if let What::Publish(number) = each.what {
             given.entry(&each.topic).or_default().insert(node, number);

@@ -90,6 +90,7 @@ impl Client {
         let payload = format!("m{number}");
         let mut wire = Wire::new(stream);
         wire.connect(&Hello {
+            retains_will: false,
             client_id: role.client_id,
             clean_start: role.is_clean,
             expiry_secs: if role.is_clean { 0 } else { EXPIRY_SECS },

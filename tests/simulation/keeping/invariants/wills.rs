@@ -1,8 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The will of a connection that ends without a goodbye comes once; that of a refused one, or one that goes on, never. All have
-//! QoS 2 and no delay.
+//! QoS 2 and no delay. A will that a fault holds up is dropped if its client connects again.
 
+use super::super::super::faults::Fault;
 use super::super::record::{Connection, Message, Part, Record, TRUSTS_MS, overlap};
+use super::super::roles::Audience;
 use super::super::story::Finding;
 
 pub(super) fn lost(record: &Record) -> Vec<Finding> {
@@ -16,6 +18,7 @@ pub(super) fn lost(record: &Record) -> Vec<Finding> {
             outages.any(|(part, during)| *part == Part::Node(of.node) && overlap(during, &said));
         let is_lost = !of.is_goodbye
             && !is_unheard
+            && !may_be_superseded(record, of)
             && message.deliveries(&to).next().is_none()
             // no client is told when it is published
             && !record.is_given_up(message, &to, &(accepted_ms..u64::MAX));
@@ -34,12 +37,57 @@ pub(super) fn too_many(record: &Record) -> Vec<Finding> {
             .clients
             .iter()
             .any(|client| record.fresh_of(*client).next().is_some());
-        let most = usize::from(is_due) * (1 + usize::from(is_fresh));
+        let most =
+            usize::from(is_due) * (1 + usize::from(is_fresh || may_be_bypassed(record, of, &to)));
         let times = message.deliveries(&to).count();
         let what = format!("is a will that came {times} times, and may {most}, to");
         (times > most).then(|| Finding::of_message(message, &what, &to))
     });
     found.collect()
+}
+
+/// Its client was accepted again while a fault could hold the will up. Without a fault the will arrives before that CONNACK.
+fn may_be_superseded(record: &Record, of: &Connection) -> bool {
+    let others = record.connections_of(of.client).map(|(_, other)| other);
+    let others = others.filter(|other| !std::ptr::eq(*other, of));
+    let mut back = others
+        .filter_map(Connection::accepted_ms)
+        .filter(|at_ms| *at_ms >= of.asked_ms);
+    back.any(|back_ms| {
+        let meanwhile = of.asked_ms.saturating_sub(TRUSTS_MS)..back_ms;
+        let slows = |(at_ms, fault): &(u64, Fault)| match fault {
+            Fault::Trouble(1..) | Fault::SlowCommits(1..) => *at_ms <= back_ms,
+            Fault::Unlink => meanwhile.contains(at_ms),
+            _ => false,
+        };
+        record
+            .outages
+            .iter()
+            .any(|(_, during)| overlap(during, &meanwhile))
+            || record.faults.iter().any(slows)
+    })
+}
+
+/// The will's node failed before it could withdraw the will, and a subscriber's session moved while that node was away.
+fn may_be_bypassed(record: &Record, of: &Connection, to: &Audience) -> bool {
+    let ended_ms = of.ended_ms.unwrap_or(u64::MAX - TRUSTS_MS);
+    let published = of.asked_ms..ended_ms + TRUSTS_MS;
+    let mut outages = record.outages.iter();
+    outages.any(|(part, during)| {
+        let mut moves = to
+            .clients
+            .iter()
+            .flat_map(|client| record.connections_of(*client));
+        *part == Part::Node(of.node)
+            && overlap(during, &published)
+            && moves.any(|(_, other)| {
+                other.node != of.node
+                    && overlap(
+                        during,
+                        &(other.asked_ms..other.accepted_ms().unwrap_or(other.asked_ms)),
+                    )
+            })
+    })
 }
 
 /// Whose will it is, if it is one.

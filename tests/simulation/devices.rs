@@ -1,0 +1,90 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Devices that report their presence: a retained will, and a retained message on the same topic after each CONNACK. They move
+//! from node to node while a watcher on each node listens.
+
+use corqtt_cluster::ProtocolLevel;
+
+use super::history::STATUS;
+use super::node::Node;
+use super::world::{NODES, Visit, World};
+
+const DEVICES: usize = 4;
+/// A device that is connected moves so often (ms), and one that is not tries so often.
+const MOVES_EVERY_MS: u64 = 700;
+const TRIES_EVERY_MS: u64 = 100;
+
+#[derive(Debug, Default)]
+pub(super) struct Devices {
+    has_begun: bool,
+    /// The present connection of each device, and whether it has reported.
+    devices: [Option<(usize, bool)>; DEVICES],
+    /// The same of each node's watcher, and whether it has subscribed.
+    watchers: [Option<(usize, bool)>; NODES],
+}
+
+impl Devices {
+    pub(super) fn turn(&mut self, world: &mut World) {
+        // a cluster that was just founded may still speak the protocol of the first release
+        let proposers = world.nodes.iter().filter_map(Node::proposer);
+        let raised =
+            proposers.filter(|proposer| proposer.protocol_level() >= ProtocolLevel::ORDERED_WILLS);
+        if !self.has_begun && raised.count() < NODES {
+            return;
+        }
+        self.has_begun = true;
+        for (node, watcher) in self.watchers.iter_mut().enumerate() {
+            match watcher {
+                Some((connection, has_subscribed @ false))
+                    if world.history.is_live(*connection) =>
+                {
+                    *has_subscribed = true;
+                    world.subscribe(*connection, &format!("{STATUS}+"), 1);
+                }
+                _ if is_gone(world, *watcher) && happens(world, TRIES_EVERY_MS) => {
+                    let visit = Visit {
+                        client_id: format!("watcher{node}"),
+                        node,
+                        ..Visit::default()
+                    };
+                    *watcher = world.connect(visit).map(|connection| (connection, false));
+                }
+                _ => {}
+            }
+        }
+        for (number, device) in self.devices.iter_mut().enumerate() {
+            let topic = format!("{STATUS}{number}");
+            let qos = (number % 2) as u8;
+            let live = device.filter(|(connection, _)| world.history.is_live(*connection));
+            let comes = match live {
+                Some((connection, false)) => {
+                    world.publish(connection, &topic, qos, true);
+                    *device = Some((connection, true));
+                    false
+                }
+                Some((_, true)) => happens(world, MOVES_EVERY_MS),
+                None => is_gone(world, *device) && happens(world, TRIES_EVERY_MS),
+            };
+            if comes {
+                if let Some((connection, _)) = live.filter(|_| world.chance(2)) {
+                    world.leave(connection);
+                }
+                let visit = Visit {
+                    client_id: format!("device{number}"),
+                    node: world.dice.roll() as usize % NODES,
+                    will: Some((topic, qos)),
+                    ..Visit::default()
+                };
+                let connection = world.connect(visit).map(|connection| (connection, false));
+                *device = connection.or(*device);
+            }
+        }
+    }
+}
+
+fn is_gone(world: &World, client: Option<(usize, bool)>) -> bool {
+    client.is_none_or(|(connection, _)| world.history.connections[connection].ended_ms.is_some())
+}
+
+fn happens(world: &mut World, every_ms: u64) -> bool {
+    world.dice.roll() % every_ms < world.moment_ms
+}
