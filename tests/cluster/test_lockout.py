@@ -27,7 +27,8 @@ def subscribers(node, topic, count):
 def test_a_node_that_stops_hands_over_the_sessions_of_connected_clients(own_cluster, seconds):
     cluster, topic = own_cluster(cluster=PATIENT), unique("t/")
     first, second, third = cluster.nodes
-    clients, offline = subscribers(third, topic, 4), sleeper(third, topic)
+    # behind the SUBACKs every node knows that the first client is offline
+    offline, clients = sleeper(third, topic), subscribers(third, topic, 4)
     publisher, _ = opened(first)
     publisher.publish(topic, b"before", qos=1)
     for client in clients.values():
