@@ -8,9 +8,8 @@
 # takes true or false; flag --comqtt-api
 #comqtt-api: false
 
-# how many shards (cores that own clients) run
-# takes a whole number from 1 to 64; flag --shards; default: one per CPU that the process may use, at most 64,
-# less one in cluster mode
+# number of shards, the threads that serve clients; at most 64, and at most 48 in cluster mode
+# takes a whole number from 1 to 64; flag --shards; default: one per usable CPU, less one in cluster mode
 #shards:
 
 # CPUs that shards are pinned to, one shard each
@@ -18,13 +17,12 @@
 # process may use; with one or two of them nothing is pinned
 #cpus:
 
-# what drives a shard: auto is glommio, and epoll where the kernel denies io_uring or the memlock limit is too
-# low
+# event loop of a shard; auto uses glommio, or epoll if io_uring is denied or the memlock limit is too low
 # takes auto, glommio, epoll; flag --runtime
 #runtime: auto
 
-# at SIGTERM in a cluster: drain says goodbye to clients and keeps the membership, leave gives that up too,
-# now ends at once
+# what a cluster node does at SIGTERM: drain disconnects clients and stays a member, leave also hands over its
+# sessions and leaves the cluster, now exits at once
 # takes drain, leave, now; flag --leave
 #leave: drain
 
@@ -36,8 +34,7 @@
 # takes a path; flag --storage-path; default: data/<node name>
 #storage-path:
 
-# when an embedded store is flushed to the disk: before each acknowledgement, every so many milliseconds,
-# never
+# when an embedded store is flushed to disk: before each acknowledgement (always), at an interval, or never
 # takes always, never, or a duration of an hour at most (a number alone: milliseconds); flag --storage-sync
 #storage-sync: always
 
@@ -98,7 +95,7 @@ mqtt:
     # takes true or false
     #zero-rtt: false
   #listeners:
-      # what the listener speaks (without quic in this build)
+      # transport of the listener (without quic in this build)
       # takes tcp, tls, ws, wss, unix, quic
     #- kind: tcp
       # HOST:PORT, :PORT for all interfaces; a path for unix
@@ -140,14 +137,14 @@ mqtt:
     # takes a block of keys with texts; default: none
     #groups:
   limits:
-    # connections at once, also those that have not sent CONNECT yet, and no more than the limit of open files
-    # leaves room for; 0 = no limit but that one; the same as maximum-clients
+    # maximum open connections, including those before CONNECT; 0 = only the limit of open files; the same as
+    # maximum-clients
     # takes a whole number; default: the limit of open files less 512
     #connections:
-    # connections of one address, or one /64 of IPv6, at once; 0 = no limit
+    # maximum open connections per IPv4 address or IPv6 /64; 0 = no limit
     # takes a whole number
     #connections-per-ip: 0
-    # CONNECT packets per second, as many at once; 0 = no limit
+    # CONNECT packets per second, with a burst of the same size; 0 = no limit
     # takes a whole number
     #connect-rate: 0
     # time from accept to the end of CONNECT
@@ -165,13 +162,14 @@ mqtt:
     # bytes waiting for a slow reader, beyond which QoS 0 is shed; 0 = no limit
     # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes
     #out-buffer: 1MiB
-    # publishes per client and second, as many at once, beyond which it is not read; 0 = no limit
+    # publishes per client and second, with a burst of the same size; a faster client is slowed down; 0 = no
+    # limit
     # takes a whole number
     #publish-rate: 0
     # subscriptions per client; 0 = no limit
     # takes a whole number
     #subscriptions: 0
-    # levels of a topic; 0 = no limit, and one of 60,000 keeps its shard busy for milliseconds
+    # maximum levels of a topic or filter; 0 = no limit, which lets a client keep a shard busy
     # takes a whole number from 0 to 65535
     #topic-levels: 128
     # retained messages; 0 = no limit
@@ -180,20 +178,21 @@ mqtt:
     # bytes of retained messages; 0 = no limit
     # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes
     #retained-bytes: 0
-    # bytes of topic aliases per connection and direction, 64 for each beside its topic; 0 = no limit
+    # bytes of topic aliases per connection and direction; an alias counts as its topic plus 64; 0 = no limit
     # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes
     #alias-bytes: 64KiB
-    # bytes of everything that clients make the broker hold; a little below it queues count as full, half-sent
-    # packets and who does not read are closed, and new clients refused; messages are retained up to half of
-    # it, small ones up to three quarters; 0 = no limit
+    # memory for sessions, messages and connections; near it, queues count as full, stalled connections are
+    # closed and new clients are refused; retained messages may use half of it, small ones three quarters; 0 =
+    # no limit
     # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes; default: half of the machine's or the
     # cgroup's memory
     #memory-max:
-    # bytes that the rows of a store may take, beyond which what would have to be kept is refused; 0 = no
-    # limit
+    # maximum size of the stored data; beyond it, messages and sessions that need the store are refused; 0 =
+    # no limit
     # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes
     #store-bytes: 0
-    # longest time to say good-bye to clients at SIGTERM; in a cluster also how long their wills wait for them
+    # longest time to disconnect clients at SIGTERM; in a cluster also the time that they have to reconnect
+    # before their wills are sent
     # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 86400 seconds
     #drain-timeout: 30s
   options:
@@ -221,9 +220,10 @@ mqtt:
       # messages waiting to be written per connection, beyond which QoS 0 is shed; 0 = no limit
       # takes a whole number from 0 to 4294967295
       #maximum-client-writes-pending: 8192
-      # largest packet accepted; 0 = the protocol's limit of 268435460
+      # largest packet accepted; unless this key is set, the limit before login is 1MiB; 0 = the protocol
+      # limit
       # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes, from 0 to 268435460 bytes
-      #maximum-packet-size: 1MiB
+      #maximum-packet-size: 16MiB
       # QoS 1 and 2 publishes that a client may have unacknowledged
       # takes a whole number from 1 to 65535
       #receive-maximum: 1024
@@ -251,11 +251,10 @@ mqtt:
       # the same as mqtt.limits.connections
       # takes a whole number; default: mqtt.limits.connections
       #maximum-clients:
-      # QoS 1 and 2 messages unacknowledged by a client, whatever it can receive
+      # unacknowledged QoS 1 and 2 messages sent to one client, if the client's Receive Maximum is not lower
       # takes a whole number from 1 to 65535
       #maximum-inflight: 8192
-      # longest keep-alive in seconds, told to MQTT 5.0 clients; 0 = whatever the client asks for; earlier
-      # versions always get what they ask for
+      # longest keep-alive of an MQTT 5.0 client, in seconds; MQTT 3 clients keep their own; 0 = no limit
       # takes a whole number from 0 to 65535
       #maximum-keepalive: 0
       compatibilities:
@@ -270,8 +269,7 @@ mqtt:
         # reason strings even if the client did not ask
         # takes true or false
         #always-return-response: false
-        # continue the counters of $SYS and of the statistics after a restart, where a store keeps them;
-        # without it they begin with the process
+        # restore the counters of $SYS and of the statistics from the store after a restart
         # takes true or false
         #restore-sys-info-restart: false
         # accepted and unused (acknowledgements never carry the properties of their packet): do not copy user
@@ -284,15 +282,15 @@ mqtt:
   # takes a text; flag --node-name; default: the host name
   #node-name:
   # gossip and links to peers listen here
-  # takes an IP address; flag --bind-ip
+  # takes an IP address, or a host name that resolves to one; flag --bind-ip
   #bind-addr: 127.0.0.1
   # port of gossip, TCP and UDP
   # takes a whole number from 1 to 65535; flag --gossip-port
   #bind-port: 7946
-  # what the other nodes are told
-  # takes an IP address; flag --advertise-ip; default: cluster.bind-addr
+  # address at which the other nodes reach this node
+  # takes an IP address, or a host name that resolves to one; flag --advertise-ip; default: cluster.bind-addr
   #advertise-addr:
-  # gossip port that the other nodes are told
+  # gossip port at which the other nodes reach this node
   # takes a whole number from 1 to 65535; default: cluster.bind-port
   #advertise-port:
   # accepted and unused (raft goes over the links between nodes): comqtt's port of raft
@@ -301,7 +299,7 @@ mqtt:
   # UDP port of the QUIC links between nodes
   # takes a whole number from 1 to 65535; flag --peer-port; default: cluster.bind-port + 10000
   #peer-port:
-  # seeds: other nodes' HOST:GOSSIP-PORT
+  # seeds: HOST:GOSSIP-PORT of other nodes; a seed without a port has this node's gossip port
   # takes a list of HOST:PORT; flag --members; default: none
   #members:
   # directory of raft's log and snapshots
@@ -318,26 +316,25 @@ mqtt:
   # member had is given up
   # takes true or false; flag --replace-dead
   #replace-dead: false
-  # accepted and unused (what an operator should know of raft is in the broker's own lines): how much comqtt's
-  # raft logs
-  # takes -4 debug, 0 info, 4 warn, 8 error, or debug, info, warn, error, off
+  # accepted and unused (Raft events appear in the broker's own log): how much comqtt's raft logs
+  # takes -4 debug, 0 info, 4 warn, 8 error, or debug, info, warn, error, off; flag --raft-log-level
   #raft-log-level: warn
   # file with the shared secret, several lines for rotation; without it nodes link on loopback only
   # takes a path; flag --cluster-secret-file; default: none
   #secret-file:
-  # where clients reach this node; other nodes tell it to MQTT 5 clients that they send away
+  # address at which clients reach this node; other nodes send it to the MQTT 5.0 clients that they redirect
   # takes HOST:PORT; flag --server-reference; default: none
   #server-reference:
-  # silence after which a node counts as dead; at least three leases; the founder's holds for the whole
-  # cluster, from its founding on
+  # time after which a silent node is declared dead; at least three leases; the founder's value applies to the
+  # whole cluster
   # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 31536000 seconds
   #dead-node-timeout: 10s
-  # time after which a dead node is removed for good; the current leader's holds, so name it equally on every
-  # node
+  # time after which a dead node is removed from the cluster; the leader's value applies, so set it equally on
+  # every node
   # takes never, a duration like 10s, 5m, 2h or 1d, or a number of seconds
   #node-forget-timeout: never
-  # time that a node may trust its copy of the cluster's table; the founder's holds for the whole cluster,
-  # from its founding on
+  # time for which a node may trust its copy of the cluster state; the founder's value applies to the whole
+  # cluster
   # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 60 seconds
   #lease: 2s
   # time that a node has to answer the raft leader; the default suits round trips up to 200 ms; a dead leader
@@ -347,12 +344,12 @@ mqtt:
   # time after which a node that is cut off closes connections of persistent sessions
   # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 3600 seconds
   #fence-timeout: 10s
-  # time after which a peer that keeps nothing is no longer waited for: what its persistent sessions want goes
-  # to its outbox in the store
+  # time after which a peer that acknowledges nothing counts as stalled; messages for its persistent sessions
+  # then go to its outbox
   # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 3600 seconds
   #link-stall: 3s
-  # time that a client waits for the node that holds its session before it gets a new one; the current
-  # leader's holds, so name it equally on every node
+  # time after which the client of an unreachable holder gets a new session; the leader's value applies, so
+  # set it equally on every node
   # takes a duration like 500ms, 10s, 5m, 2h or 1d, or a number of seconds, from 1 to 86400 seconds
   #holder-timeout: 30s
   # bytes kept for each peer that is down; at most a quarter of memory-max
@@ -361,23 +358,24 @@ mqtt:
   # what happens to messages for a full outbox
   # takes refuse, drop-oldest
   #outbox-full: refuse
-  # what a node that is cut off does with QoS 1 and 2: hold keeps the promise, accept gives it up
+  # what a node that is cut off does with QoS 1 and 2 publishes: hold delays them, accept acknowledges them
+  # although other nodes may miss them
   # takes hold, accept
   #minority-publish: hold
   # whether a node that is cut off opens its listeners at start
   # takes true or false
   #minority-start: false
-  # largest will that every node keeps
+  # largest will that is replicated to every node
   # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes, from 0 to 1048576 bytes
   #will-row-max: 16KiB
   # gossip packets waiting to be handled; more are dropped
   # takes a whole number from 1 to 1048576
   #queue-depth: 1024
-  # texts by name that every node shows of this one in /cluster/ms; at most 400 bytes, with 4 for each
+  # labels of this node, shown in /cluster/ms; at most 400 bytes, counting 4 more per label
   # takes a block of keys with texts; default: none
   #tags:
   # accepted and unused (nodes find each other by memberlist): how nodes find each other
-  # takes memberlist/0/1/2/serf/mdns
+  # takes memberlist/0/1/2/3/serf/mdns
   #discovery-way: memberlist
   # accepted and unused (raft is openraft): which raft
   # takes openraft/0/1
@@ -400,12 +398,19 @@ mqtt:
   # accepted and unused (members are kept in cluster.raft-dir): comqtt's directory for the list of members
   # takes a path; flag --nodes-file-dir; default: none
   #nodes-file-dir:
+  # accepted and unused (nodes query each other over their links): comqtt's port for the HTTP interface of its
+  # peers
+  # takes a whole number from 1 to 65535; default: none
+  #http-port:
+  # accepted and unused (nodes find each other through cluster.members): comqtt's registry of nodes in Redis
+  # takes a block of keys with texts; default: none
+  #dynamic-membership:
   #tls:
-    # PEM file with the authority of all nodes' certificates; with it links show certificates in place of the
-    # secret, which gossip needs all the same
+    # PEM file with the CA of all nodes' certificates; links then authenticate with certificates, while gossip
+    # still needs the secret
     # takes a path; default: none
     #ca-cert:
-    # PEM file with this node's certificate chain, for servers and clients, and good for cluster.tls.name
+    # PEM file with this node's certificate chain, valid as server and client for cluster.tls.name
     # takes a path; default: none
     #node-cert:
     # PEM file with this node's private key
@@ -500,6 +505,9 @@ log:
   # whether rotated files are compressed with gzip
   # takes true or false
   #compress: false
+  # accepted and unused (the first line names the node): comqtt's node name in log lines
+  # takes a text; default: none
+  #node-name:
   # accepted and unused (lines carry no line numbers): comqtt's line numbers
   # takes true or false
   #caller: false

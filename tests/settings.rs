@@ -98,7 +98,7 @@ fn a_wrong_command_line_ends_with_code_2() {
     assert_eq!(run.code, Some(2));
     assert!(
         run.stderr
-            .starts_with("corqtt: --level: \"9\" is not what it takes"),
+            .starts_with("corqtt: --level: \"9\" is not valid"),
         "{}",
         run.stderr
     );
@@ -200,7 +200,7 @@ fn a_wrong_file_is_told_with_its_lines() {
         [
             format!("corqtt: {path}:2: unknown key mqtt.tpc; the nearest known key is mqtt.tcp"),
             format!(
-                "corqtt: {path}:4: mqtt.limits.queue-full: \"never\" is not what it takes; \
+                "corqtt: {path}:4: mqtt.limits.queue-full: \"never\" is not valid; \
                  expected drop-oldest, drop-new, reject, disconnect"
             ),
         ]

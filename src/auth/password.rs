@@ -46,7 +46,9 @@ impl Scheme {
     pub(super) fn read(block: &mut Block<'_>, default: Self) -> Self {
         let key = block.take("hash-key").text().unwrap_or_default();
         let field = block.take("password-hash");
-        let scheme = field.parse("0 to 8, argon2id or auto", |kind| Self::named(kind, &key));
+        let scheme = field.parse("0 to 8, argon2id or auto", |kind| {
+            Self::named(&kind.trim().to_ascii_lowercase(), &key)
+        });
         scheme.unwrap_or(default)
     }
 

@@ -163,7 +163,7 @@ pub(super) fn no_rules() -> Arc<Rules> {
 pub(super) fn read_rules(block: Field<'_>) -> Vec<Rule> {
     let rule = |(filter, access): (String, Field<'_>)| {
         let expected = "0 (deny), 1 (read), 2 (write) or 3 (both)";
-        let access = access.parse(expected, |text| text.parse().ok());
+        let access = access.parse(expected, |text| text.trim().parse().ok());
         Rule::new(&filter, Permission::from_number(access.unwrap_or(0)))
     };
     block.entries().into_iter().map(rule).collect()

@@ -4,7 +4,8 @@
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-const DAY_SECS: u64 = 86_400;
+/// The last moment of the year 9999, where RFC 3339 ends.
+const MILLIS_MAX: u64 = 253_402_300_799_999;
 
 /// A moment, in milliseconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,56 +40,13 @@ impl Moment {
     pub(super) fn for_file_name(self) -> String {
         self.to_string().trim_end_matches('Z').replace(':', "-")
     }
-
-    /// Year, month and day of the Gregorian calendar.
-    fn date(self) -> (u64, u64, u64) {
-        let mut days = self.0 / 1000 / DAY_SECS;
-        // whole cycles of 400 years first, so that the loop below is short for any moment
-        let mut year = 1970 + days / 146_097 * 400;
-        days %= 146_097;
-        while days >= days_in_year(year) {
-            days -= days_in_year(year);
-            year += 1;
-        }
-        let mut month = 1;
-        while days >= days_in_month(year, month) {
-            days -= days_in_month(year, month);
-            month += 1;
-        }
-        (year, month, days + 1)
-    }
-}
-
-fn is_leap(year: u64) -> bool {
-    year.is_multiple_of(4) && (!year.is_multiple_of(100) || year.is_multiple_of(400))
-}
-
-fn days_in_year(year: u64) -> u64 {
-    if is_leap(year) { 366 } else { 365 }
-}
-
-fn days_in_month(year: u64, month: u64) -> u64 {
-    match month {
-        2 if is_leap(year) => 29,
-        2 => 28,
-        4 | 6 | 9 | 11 => 30,
-        _ => 31,
-    }
 }
 
 /// RFC 3339 with milliseconds.
 impl fmt::Display for Moment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (year, month, day) = self.date();
-        let second = self.0 / 1000 % DAY_SECS;
-        write!(
-            f,
-            "{year:04}-{month:02}-{day:02}T{:02}:{:02}:{:02}.{:03}Z",
-            second / 3600,
-            second / 60 % 60,
-            second % 60,
-            self.0 % 1000
-        )
+        let time = UNIX_EPOCH + Duration::from_millis(self.0.min(MILLIS_MAX));
+        humantime::format_rfc3339_millis(time).fmt(f)
     }
 }
 

@@ -12,7 +12,7 @@ impl AuthSource {
             .parse("0 (allow all), 1 (user name) or 2 (client id)", |word| {
                 let mut choices = AuthWay::CHOICES.iter();
                 choices
-                    .position(|choice| choice.words.contains(&word))
+                    .position(|choice| choice.matches(word.trim()))
                     .map(AuthWay::nth)
             });
         named.unwrap_or(match self {

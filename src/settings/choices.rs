@@ -11,6 +11,13 @@ impl Choice {
     pub(super) fn name(&self) -> &'static str {
         self.words[0]
     }
+
+    /// Whether `text` is one of its words, in any case.
+    pub(super) fn matches(&self, text: &str) -> bool {
+        self.words
+            .iter()
+            .any(|word| word.eq_ignore_ascii_case(text))
+    }
 }
 
 macro_rules! choices {
@@ -207,7 +214,7 @@ choices! {
 
 /// comqtt's ways to find nodes; all of them mean memberlist here.
 pub(super) const DISCOVERY_WAYS: &[Choice] = &[Choice {
-    words: &["memberlist", "0", "1", "2", "serf", "mdns"],
+    words: &["memberlist", "0", "1", "2", "3", "serf", "mdns"],
 }];
 
 /// comqtt's raft implementations; both mean openraft here.

@@ -158,8 +158,14 @@ pub fn manual() -> String {
          A flag overrides its environment variable, which overrides the file that `--conf` names, which overrides the\n\
          default. Unknown flags and keys are errors. [corqtt.yml](corqtt.yml) is the file with every key commented out;\n\
          `corqtt --check` says what would run.\n\n\
-         A duration is a number and its unit, `500ms`, `10s`, `5m`, `2h`, `1d`; a number alone counts in the unit that its row\n\
-         names. A size is a number of bytes, or has `KiB`, `MiB`, `GiB`, `TiB` (1024) or `kB`, `MB`, `GB`, `TB` (1000) behind it.\n\
+         | value | examples |\n\
+         |---|---|\n\
+         | duration | `500ms`, `1m30s`, `1.5h`, `1d`; a plain number is in the unit of its row |\n\
+         | size | `512Ki`, `64MiB`, `1.5GiB` (powers of 1024); `512k`, `64MB`, `1G` (powers of 1000); a plain number is bytes |\n\
+         | path | `~/corqtt.log`, `${DATA}/store`, `${DATA:-/data}/store`; `$$` is a dollar sign; an unset variable is an error |\n\
+         | empty | an absent value or `\"\"` selects the default; `\"\"` switches a listener off |\n\n\
+         Files may be UTF-8 or UTF-16, and may use anchors, aliases and merge keys. Top-level keys that begin with `x-` are\n\
+         ignored, so they can hold anchors. The same applies to the files of authentication and of the bridge.\n\n\
          A row without a key is for the command line and the environment only, one without a flag for the file only.\n\
          Where several words stand for one choice they are separated by a slash.\n",
     );
@@ -198,6 +204,9 @@ fn manual_row(text: &mut String, row: &Row) {
     };
     let (takes, unit) = row.kind.in_short();
     let mut meaning = row.meaning.to_owned();
+    if row.zero_is_default {
+        meaning.push_str("; 0 = the default");
+    }
     if let Some(also) = row.also {
         let _ = write!(meaning, "; also `{also}`");
     }

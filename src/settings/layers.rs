@@ -14,12 +14,14 @@ use super::nearest::nearest;
 use super::table::{self, Preset, ROWS, Row};
 use super::value::{Address, Cidr, Dialect, Kind, Level, Raw, Value};
 use super::yaml;
-use super::{NamedSetting, Notice};
+use super::{NamedSetting, Notice, paths, side_file};
 use crate::command_line::Args;
 
 /// A settings file is small; something larger is another file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 const PREFIX: &str = "CORQTT_";
+/// Of the variables with which comqtt overrides keys of its file, such as `COMQTT_AUTH_WAY`.
+const COMQTT_PREFIX: &str = "COMQTT_";
 
 /// The text of a settings file and its name for messages.
 #[derive(Debug)]
@@ -28,7 +30,7 @@ pub(super) struct FileText {
     pub(super) text: String,
 }
 
-/// The `CORQTT_*` variables that are UTF-8, without empty ones: those count as not set.
+/// The `CORQTT_*` and `COMQTT_*` variables. An empty `CORQTT_*` counts as not set; an empty `COMQTT_*` clears its key.
 pub(super) fn corqtt_variables(
     environment: impl IntoIterator<Item = (OsString, OsString)>,
     problems: &mut Vec<Problem>,
@@ -38,7 +40,7 @@ pub(super) fn corqtt_variables(
         let Ok(name) = name.into_string() else {
             continue;
         };
-        if !name.starts_with(PREFIX) || value.is_empty() {
+        if !name.starts_with(COMQTT_PREFIX) && (!name.starts_with(PREFIX) || value.is_empty()) {
             continue;
         }
         match value.into_string() {
@@ -79,16 +81,19 @@ pub(super) fn read_file(
 }
 
 fn read_text(path: &str) -> std::io::Result<String> {
-    let mut text = String::new();
+    let path = paths::unless_existing(path)
+        .map_err(std::io::Error::other)?
+        .path;
+    let mut bytes = Vec::new();
     let file = std::fs::File::open(path)?;
-    file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text)?;
-    if text.len() as u64 > FILE_BYTES_MAX {
+    file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(std::io::Error::new(
             std::io::ErrorKind::FileTooLarge,
             "it is larger than 1 MiB",
         ));
     }
-    Ok(text)
+    side_file::decode(&bytes)
 }
 
 /// All sources, read but not understood.
@@ -134,6 +139,7 @@ impl Sources<'_> {
                 &mut problems,
             );
         }
+        values.expand_paths(&mut notices, &mut problems);
         let listeners = file_settings
             .listeners
             .into_iter()
@@ -141,6 +147,7 @@ impl Sources<'_> {
                 let name = self.file.map_or("", |file| &file.name);
                 let mut values = Values::default();
                 values.take_file(entry.entries, name, &mut problems);
+                values.expand_paths(&mut notices, &mut problems);
                 (
                     Origin::File {
                         file: name.to_owned(),
@@ -175,8 +182,16 @@ impl Sources<'_> {
         problems: &mut Vec<Problem>,
     ) {
         let known: Vec<String> = ROWS.iter().filter_map(Row::variable).collect();
+        // COMQTT_ sorts before CORQTT_, which therefore overrides it
         for (name, text) in self.environment {
             if is_of_an_orchestrator(name, text) {
+                continue;
+            }
+            if let Some(key) = name.strip_prefix(COMQTT_PREFIX) {
+                if let Some(place) = table::place_of_variable_key(key) {
+                    let raw = Raw::Scalar(text.clone());
+                    values.take(place, &raw, Origin::Variable(name.clone()), problems);
+                }
                 continue;
             }
             let place = ROWS
@@ -273,6 +288,7 @@ impl Origin {
 
     fn dialect(&self) -> Dialect {
         match self {
+            Self::Variable(name) if name.starts_with(COMQTT_PREFIX) => Dialect::File,
             Self::Flag(_) | Self::Variable(_) => Dialect::CommandLine,
             Self::File { .. } => Dialect::File,
         }
@@ -310,7 +326,8 @@ pub(super) struct Named {
 pub(super) struct Values(BTreeMap<usize, Named>);
 
 /// Keys that only the log block of comqtt's older files has.
-const OLDER_LOG_KEYS: [&str; 5] = [
+const OLDER_LOG_KEYS: [&str; 6] = [
+    "log.node-name",
     "log.info-file",
     "log.error-file",
     "log.thirdparty-file",
@@ -367,7 +384,7 @@ impl Values {
                 .collect::<Vec<_>>()
                 .join(","),
         };
-        match kind.read(raw, origin.dialect()) {
+        match ROWS[place].read(raw, origin.dialect()) {
             Ok(Value::Absent) => {
                 self.0.remove(&place);
             }
@@ -382,10 +399,49 @@ impl Values {
                 );
             }
             Err(expected) => {
-                problems.push(origin.problem(format_args!(
-                    "{shown:?} is not what it takes; expected {expected}"
-                )));
+                problems.push(
+                    origin.problem(format_args!("{shown:?} is not valid; expected {expected}")),
+                );
             }
+        }
+    }
+
+    /// Expands the paths that hold, and warns of a variable where none is expanded.
+    fn expand_paths(&mut self, notices: &mut Vec<Notice>, problems: &mut Vec<Problem>) {
+        for (&place, Named { value, origin, .. }) in &mut self.0 {
+            let warning = match value {
+                Value::Path(path) => {
+                    let written = path.to_string_lossy().into_owned();
+                    // an old log file is no reason to keep the literal name
+                    let is_log = ROWS[place].name().starts_with("log.");
+                    let expanded = match paths::expand(&written) {
+                        Ok(path) if is_log => Ok(paths::Expanded {
+                            path,
+                            warning: None,
+                        }),
+                        _ => paths::unless_existing(&written),
+                    };
+                    match expanded {
+                        Ok(expanded) => {
+                            *path = expanded.path;
+                            expanded.warning
+                        }
+                        Err(cause) => {
+                            problems.push(origin.problem(cause));
+                            None
+                        }
+                    }
+                }
+                Value::Text(text) if text.starts_with("${") && text.ends_with('}') => Some(
+                    "variables are expanded in paths only, so this value is used as it is written"
+                        .to_owned(),
+                ),
+                _ => None,
+            };
+            notices.extend(warning.map(|warning| Notice {
+                level: log::Level::Warn,
+                text: format!("{origin}: {warning}"),
+            }));
         }
     }
 

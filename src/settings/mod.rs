@@ -18,8 +18,12 @@ mod error;
 mod in_force;
 mod layers;
 mod nearest;
+mod obstacles;
 mod parts;
+mod paths;
+mod quantity;
 pub mod side_file;
+mod syntax;
 mod table;
 mod value;
 mod yaml;
@@ -499,8 +503,21 @@ impl Settings {
         found.map_or("tcp", |listener| listener.socket.protocol())
     }
 
+    /// The largest packet of a connection that has not logged in: 1 MiB, unless `maximum-packet-size` is set.
+    pub(crate) fn packet_bytes_max_before_login(&self) -> u32 {
+        let key = "mqtt.options.capabilities.maximum-packet-size";
+        if self.named.iter().any(|named| named.name == key) {
+            self.capabilities.packet_bytes_max
+        } else {
+            1 << 20
+        }
+    }
+
     /// Logs what an operator should read about these settings; to be called once, when logging is up.
     pub fn log_notices(&self) {
+        for obstacle in self.obstacles() {
+            log::warn!("{obstacle}");
+        }
         for missing in &self.missing {
             log::info!(
                 "{}: {} is not in this build",

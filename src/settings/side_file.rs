@@ -14,9 +14,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::error::{Problem, SettingsError};
+use super::syntax::{self, Content, Node};
 use super::value::{Dialect, Kind, Raw, Unit, Value};
-use super::yaml::{self, Content, Node};
-use super::{Secret, edits_of_a_slip, nearest};
+use super::{Secret, edits_of_a_slip, nearest, paths, quantity};
 
 /// Room for a users file with 100,000 users.
 const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -44,7 +44,7 @@ pub fn parse<T>(
     text: &str,
     build: impl FnOnce(&mut Block<'_>) -> T,
 ) -> Result<T, SettingsError> {
-    let root = yaml::parse(text).map_err(|error| Problem::file(name, error.line, error.text))?;
+    let root = syntax::parse(text).map_err(|error| Problem::file(name, error.line, error.text))?;
     let report = Report {
         file: name,
         problems: RefCell::default(),
@@ -55,29 +55,37 @@ pub fn parse<T>(
     SettingsError::of(report.problems.into_inner()).map_or(Ok(built), Err)
 }
 
-/// The text of a file as editors save it: UTF-8 with or without a byte order mark, or UTF-16 with one.
+/// The text of a file as editors save it: UTF-8 or UTF-16, with or without a byte order mark.
 ///
 /// # Errors
 /// The file cannot be read, is larger than 64 MiB, or has another encoding.
 pub fn read_text(path: &Path) -> io::Result<String> {
-    let bytes = read_bytes(path)?;
+    decode(&read_bytes(path)?)
+}
+
+/// As [`read_text`], for bytes that are at hand.
+pub(crate) fn decode(bytes: &[u8]) -> io::Result<String> {
     let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
         let units = bytes.as_chunks().0.iter().map(|pair| unit(*pair));
         let text: Result<String, _> = char::decode_utf16(units).collect();
         text.map_err(|_| io::Error::other("it is not valid UTF-16; save it as UTF-8"))
     };
-    match bytes.as_slice() {
-        [0xFF, 0xFE, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xFE, 0xFF, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xEF, 0xBB, 0xBF, rest @ ..] | rest => match str::from_utf8(rest) {
-            Ok(text) => Ok(text.to_owned()),
-            Err(error) => {
-                let line = rest[..error.valid_up_to()].split(|&b| b == b'\n').count();
-                let text = format!("line {line} is not UTF-8; save the file as UTF-8");
-                Err(io::Error::other(text))
-            }
-        },
-    }
+    let text = match bytes {
+        [0xFF, 0xFE, 0, 0, ..] | [0, 0, 0xFE, 0xFF, ..] => {
+            Err(io::Error::other("it is UTF-32; save it as UTF-8"))
+        }
+        [0xFF, 0xFE, ..] | [1..=255, 0, 1..=255, 0, ..] => utf16(bytes, u16::from_le_bytes),
+        [0xFE, 0xFF, ..] | [0, 1..=255, 0, 1..=255, ..] => utf16(bytes, u16::from_be_bytes),
+        _ => str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
+            let line = bytes[..error.valid_up_to()].split(|&b| b == b'\n').count();
+            io::Error::other(format!("line {line} is not UTF-8; save the file as UTF-8"))
+        }),
+    }?;
+    // files that were joined have byte order marks in the middle, and `copy` on Windows ends them with Ctrl-Z
+    let text = text
+        .trim_start_matches('\u{feff}')
+        .trim_end_matches('\u{1a}');
+    Ok(text.replace("\n\u{feff}", "\n"))
 }
 
 /// The bytes of a file.
@@ -235,13 +243,16 @@ impl<'a> Field<'a> {
         self.text().map(Secret::new)
     }
 
-    /// A path; a relative one begins at the working directory, as in the settings file.
+    /// A path, with `~` and variables expanded; a relative one begins at the working directory, as in the settings file.
     #[must_use]
     pub fn path(&self) -> Option<PathBuf> {
-        self.of_kind(Kind::Path, |value| match value {
-            Value::Path(path) => Some(path),
-            _ => None,
-        })
+        let written = self.parse("a path", |text| Some(text.trim().to_owned()))?;
+        let expanded = paths::unless_existing(&written);
+        let expanded = expanded.map_err(|cause| self.refuse(cause)).ok()?;
+        if let Some(warning) = expanded.warning {
+            log::warn!("{}:{}: {warning}", self.report.file, self.node.line);
+        }
+        Some(expanded.path)
     }
 
     /// `true` or `false`, in any spelling that the settings file takes.
@@ -261,7 +272,7 @@ impl<'a> Field<'a> {
     {
         let expected = format!("a whole number from {} to {}", range.start(), range.end());
         self.parse(&expected, |text| {
-            let number = text.trim().parse().ok()?;
+            let number = quantity::integer(text.trim())?.to_string().parse().ok()?;
             range.contains(&number).then_some(number)
         })
     }
@@ -318,8 +329,8 @@ impl<'a> Field<'a> {
     pub fn items(self) -> Vec<Self> {
         let items = match self.node.content {
             Content::List(items) => items,
-            Content::Null => Vec::new(),
-            Content::Scalar(_) | Content::Map(_) => {
+            ref content if content.is_empty() => Vec::new(),
+            _ => {
                 self.refuse("expected a list");
                 Vec::new()
             }
@@ -332,14 +343,18 @@ impl<'a> Field<'a> {
     fn take_pairs(&mut self) -> Vec<(String, Node)> {
         match std::mem::replace(&mut self.node.content, Content::Null) {
             Content::Map(pairs) => return pairs,
-            Content::Null => {}
-            Content::Scalar(_) | Content::List(_) => self.refuse("expected a block of keys"),
+            content if content.is_empty() => {}
+            _ => self.refuse("expected a block of keys"),
         }
         Vec::new()
     }
 
     fn of_kind<T>(&self, kind: Kind, unwrap: impl FnOnce(Value) -> Option<T>) -> Option<T> {
-        self.parse(&kind.expected(Dialect::File), |text| {
+        let written = match &self.node.content {
+            Content::Scalar(text) => text.as_str(),
+            _ => "",
+        };
+        self.parse(&kind.expected_instead_of(written, Dialect::File), |text| {
             let raw = Raw::Scalar(text.to_owned());
             unwrap(kind.read(&raw, Dialect::File).ok()?)
         })

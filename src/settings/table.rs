@@ -10,7 +10,8 @@ use super::choices::{
     RaftBootstrap, Runtime, StorageWay, TlsVersion,
 };
 use super::parts::Part;
-use super::value::{Kind, Unit};
+use super::quantity;
+use super::value::{Dialect, Kind, Raw, Unit, Value};
 
 /// One setting.
 #[derive(Clone, Copy, Debug)]
@@ -30,6 +31,8 @@ pub(super) struct Row {
     pub(super) values_need: &'static [(&'static str, Part)],
     /// Why the setting does nothing here, for the warning of who names it.
     pub(super) unused: Option<&'static str>,
+    /// 0 selects the default, as in comqtt.
+    pub(super) zero_is_default: bool,
 }
 
 /// What holds when a setting is not named.
@@ -46,6 +49,42 @@ pub(super) enum Preset {
 use Preset::{Derived, Is};
 
 impl Row {
+    /// Reads a value; the error says what is expected.
+    pub(super) fn read(&self, raw: &Raw, dialect: Dialect) -> Result<Value, String> {
+        let Raw::Scalar(text) = raw else {
+            return self.kind.read(raw, dialect);
+        };
+        let text = text.trim();
+        // templates render "" for what is unset; an empty listener address means off
+        let is_unset =
+            text.is_empty() && dialect == Dialect::File && !matches!(self.kind, Kind::Listen);
+        let is_zero = || {
+            quantity::number(text) == Some(0)
+                || quantity::duration(text).is_some_and(|time| time.is_zero())
+        };
+        if is_unset || self.zero_is_default && is_zero() {
+            return Ok(Value::Absent);
+        }
+        self.kind.read(raw, dialect).or_else(|expected| {
+            let number = self.in_own_unit(text).ok_or(expected)?;
+            self.kind.read(&Raw::Scalar(number.to_string()), dialect)
+        })
+    }
+
+    /// Converts a text with a unit for the two settings that are plain numbers of seconds and of megabytes.
+    fn in_own_unit(&self, text: &str) -> Option<u64> {
+        match self.key? {
+            "mqtt.options.capabilities.maximum-keepalive" => {
+                let time = quantity::duration(text).filter(|time| time.subsec_nanos() == 0);
+                Some(time?.as_secs())
+            }
+            "log.maxsize" if quantity::number(text).is_none() => {
+                Some(quantity::bytes(text)?.div_ceil(MIB))
+            }
+            _ => None,
+        }
+    }
+
     /// It means something in cluster mode only.
     pub(super) fn is_for_clusters(&self) -> bool {
         let counts = matches!(self.key, Some("cluster.node-name" | "cluster.raft-dir"));
@@ -100,6 +139,11 @@ impl Row {
         self
     }
 
+    const fn zero_is_default(mut self) -> Self {
+        self.zero_is_default = true;
+        self
+    }
+
     const fn unused(mut self, why: &'static str) -> Self {
         self.unused = Some(why);
         self
@@ -117,6 +161,7 @@ const fn key(key: &'static str, kind: Kind, default: Preset, meaning: &'static s
         needs: &[],
         values_need: &[],
         unused: None,
+        zero_is_default: false,
     }
 }
 
@@ -166,7 +211,7 @@ const WITH_CREDENTIALS: &[(&str, Part)] = &[
 pub(super) const ACTIONS: &[(&str, &str)] = &[
     (
         "check",
-        "read the settings, say what would run and what is missing, and exit with 0 or 1",
+        "check the settings and the files that they name, print what would run, and exit with 0 or 1",
     ),
     ("version", "print the version and exit"),
     ("help", "print this text and exit"),
@@ -179,21 +224,21 @@ pub(super) const ROWS: &[Row] = &[
 
     key("comqtt-api", Kind::Bool, Is("false"),
         "answer /api/v1/node/config, /api/v1/cluster/stat/* and DELETE /api/v1/node/NAME as comqtt does").flag("comqtt-api"),
-    key("shards", number(1, 64), Derived("one per CPU that the process may use, at most 64, less one in cluster mode"),
-        "how many shards (cores that own clients) run").flag("shards"),
+    key("shards", number(1, 64), Derived("one per usable CPU, less one in cluster mode"),
+        "number of shards, the threads that serve clients; at most 64, and at most 48 in cluster mode").flag("shards"),
     key("cpus", Kind::Cpus, Derived("the CPUs that the process may use; with one or two of them nothing is pinned"),
         "CPUs that shards are pinned to, one shard each").flag("cpus"),
     key("runtime", Kind::Choice(Runtime::CHOICES), Is("auto"),
-        "what drives a shard: auto is glommio, and epoll where the kernel denies io_uring or the memlock limit is too low").flag("runtime"),
+        "event loop of a shard; auto uses glommio, or epoll if io_uring is denied or the memlock limit is too low").flag("runtime"),
     key("leave", Kind::Choice(Leave::CHOICES), Is("drain"),
-        "at SIGTERM in a cluster: drain says goodbye to clients and keeps the membership, leave gives that up too, now ends at once").flag("leave"),
+        "what a cluster node does at SIGTERM: drain disconnects clients and stays a member, leave also hands over its sessions and leaves the cluster, now exits at once").flag("leave"),
 
     key("storage-way", Kind::Choice(StorageWay::CHOICES), Is("redb"),
         "where sessions, retained messages and queues are kept").flag("storage-way")
         .values_need(&[("redb", Part::Redb), ("fjall", Part::Fjall), ("redis", Part::Redis)]),
     key("storage-path", Kind::Path, Derived("data/<node name>"), "directory of the embedded store").flag("storage-path"),
     key("storage-sync", Kind::Sync, Is("always"),
-        "when an embedded store is flushed to the disk: before each acknowledgement, every so many milliseconds, never")
+        "when an embedded store is flushed to disk: before each acknowledgement (always), at an interval, or never")
         .flag("storage-sync"),
 
     key("bridge-way", Kind::Choice(BridgeWay::CHOICES), Is("none"), "where connects, subscriptions and publishes are sent as records")
@@ -231,7 +276,7 @@ pub(super) const ROWS: &[Row] = &[
     key("mqtt.tls.server-key", Kind::Path, Preset::None, "PEM file with the server's private key").needs(&[Part::Tls]),
     key("mqtt.tls.zero-rtt", Kind::Bool, Is("false"), "whether QUIC clients may send early data").needs(&[Part::Quic]),
 
-    key("mqtt.listeners[].kind", Kind::Choice(ListenerKind::CHOICES), Is("tcp"), "what the listener speaks")
+    key("mqtt.listeners[].kind", Kind::Choice(ListenerKind::CHOICES), Is("tcp"), "transport of the listener")
         .values_need(&[("tls", Part::Tls), ("ws", Part::WebSocket), ("wss", Part::WebSocket),
             ("wss", Part::Tls), ("unix", Part::Unix), ("quic", Part::Quic)]),
     key("mqtt.listeners[].address", Kind::Text, Preset::None, "HOST:PORT, :PORT for all interfaces; a path for unix"),
@@ -256,10 +301,9 @@ pub(super) const ROWS: &[Row] = &[
     key("mqtt.shared.groups", Kind::Map, Preset::None, "strategies of groups by their names, where they differ"),
 
     key("mqtt.limits.connections", COUNT, Derived("the limit of open files less 512"),
-        "connections at once, also those that have not sent CONNECT yet, and no more than the limit of open files leaves room for; \
-         0 = no limit but that one; the same as maximum-clients"),
-    key("mqtt.limits.connections-per-ip", COUNT, Is("0"), "connections of one address, or one /64 of IPv6, at once; 0 = no limit"),
-    key("mqtt.limits.connect-rate", COUNT, Is("0"), "CONNECT packets per second, as many at once; 0 = no limit"),
+        "maximum open connections, including those before CONNECT; 0 = only the limit of open files; the same as maximum-clients"),
+    key("mqtt.limits.connections-per-ip", COUNT, Is("0"), "maximum open connections per IPv4 address or IPv6 /64; 0 = no limit"),
+    key("mqtt.limits.connect-rate", COUNT, Is("0"), "CONNECT packets per second, with a burst of the same size; 0 = no limit"),
     key("mqtt.limits.connect-timeout", seconds(1, 3600), Is("10s"), "time from accept to the end of CONNECT"),
     key("mqtt.limits.queue-messages", COUNT, Is("100000"), "messages queued per session; 0 = no limit"),
     key("mqtt.limits.queue-bytes", SIZE, Is("64MiB"), "bytes queued per session; 0 = no limit"),
@@ -267,25 +311,23 @@ pub(super) const ROWS: &[Row] = &[
         "what happens to a message for a full queue"),
     key("mqtt.limits.out-buffer", SIZE, Is("1MiB"),
         "bytes waiting for a slow reader, beyond which QoS 0 is shed; 0 = no limit"),
-    key("mqtt.limits.publish-rate", COUNT, Is("0"), "publishes per client and second, as many at once, beyond which it is not read; 0 = no limit"),
+    key("mqtt.limits.publish-rate", COUNT, Is("0"), "publishes per client and second, with a burst of the same size; a faster client is slowed down; 0 = no limit"),
     key("mqtt.limits.subscriptions", COUNT, Is("0"), "subscriptions per client; 0 = no limit"),
-    key("mqtt.limits.topic-levels", number(0, 65_535), Is("128"), "levels of a topic; 0 = no limit, and one of 60,000 keeps its shard busy for milliseconds"),
+    key("mqtt.limits.topic-levels", number(0, 65_535), Is("128"), "maximum levels of a topic or filter; 0 = no limit, which lets a client keep a shard busy"),
     key("mqtt.limits.retained-messages", COUNT, Is("0"), "retained messages; 0 = no limit"),
     key("mqtt.limits.retained-bytes", SIZE, Is("0"), "bytes of retained messages; 0 = no limit"),
-    key("mqtt.limits.alias-bytes", SIZE, Is("64KiB"), "bytes of topic aliases per connection and direction, 64 for each beside its topic; 0 = no limit"),
+    key("mqtt.limits.alias-bytes", SIZE, Is("64KiB"), "bytes of topic aliases per connection and direction; an alias counts as its topic plus 64; 0 = no limit"),
     key("mqtt.limits.memory-max", SIZE, Derived("half of the machine's or the cgroup's memory"),
-        "bytes of everything that clients make the broker hold; a little below it queues count as full, half-sent packets and who \
-         does not read are closed, and new clients refused; messages are retained up to half of it, small ones up to three \
-         quarters; 0 = no limit"),
+        "memory for sessions, messages and connections; near it, queues count as full, stalled connections are closed and new clients are refused; retained messages may use half of it, small ones three quarters; 0 = no limit"),
     key("mqtt.limits.store-bytes", SIZE, Is("0"),
-        "bytes that the rows of a store may take, beyond which what would have to be kept is refused; 0 = no limit"),
-    key("mqtt.limits.drain-timeout", seconds(1, 86_400), Is("30s"), "longest time to say good-bye to clients at SIGTERM; in a cluster also how long their wills wait for them"),
+        "maximum size of the stored data; beyond it, messages and sessions that need the store are refused; 0 = no limit"),
+    key("mqtt.limits.drain-timeout", seconds(1, 86_400), Is("30s"), "longest time to disconnect clients at SIGTERM; in a cluster also the time that they have to reconnect before their wills are sent"),
 
     key("mqtt.options.client-write-buffer-size", bytes(0, 1024 * MIB), Is("0"), "a hint in bytes; 0 = as needed")
         .unused("buffers are lent to busy connections only and grow as needed"),
     key("mqtt.options.client-read-buffer-size", bytes(0, 1024 * MIB), Is("0"), "a hint in bytes; 0 = as needed")
         .unused("buffers are lent to busy connections only and grow as needed"),
-    key("mqtt.options.sys-topic-resend-interval", seconds(1, 86_400), Is("10s"), "time between two updates of $SYS"),
+    key("mqtt.options.sys-topic-resend-interval", seconds(1, 86_400), Is("10s"), "time between two updates of $SYS").zero_is_default(),
     key("mqtt.options.inline-client", Kind::Bool, Is("false"), "an embedder's client in the process")
         .unused("a server has no inline client"),
     key("mqtt.options.capabilities.maximum-message-expiry-interval", seconds(0, u32::MAX as u64), Is("0"),
@@ -294,10 +336,10 @@ pub(super) const ROWS: &[Row] = &[
         "longest time that a session outlives its connection; 4294967295 = for ever"),
     key("mqtt.options.capabilities.maximum-client-writes-pending", number(0, u32::MAX as u64), Is("8192"),
         "messages waiting to be written per connection, beyond which QoS 0 is shed; 0 = no limit"),
-    key("mqtt.options.capabilities.maximum-packet-size", bytes(0, 268_435_460), Is("1MiB"),
-        "largest packet accepted; 0 = the protocol's limit of 268435460"),
+    key("mqtt.options.capabilities.maximum-packet-size", bytes(0, 268_435_460), Is("16MiB"),
+        "largest packet accepted; unless this key is set, the limit before login is 1MiB; 0 = the protocol limit"),
     key("mqtt.options.capabilities.receive-maximum", number(1, 65_535), Is("1024"),
-        "QoS 1 and 2 publishes that a client may have unacknowledged"),
+        "QoS 1 and 2 publishes that a client may have unacknowledged").zero_is_default(),
     key("mqtt.options.capabilities.topic-alias-maximum", number(0, 65_535), Is("65535"), "highest topic alias; 0 = no aliases"),
     key("mqtt.options.capabilities.maximum-qos", number(0, 2), Is("2"), "highest QoS that clients may publish with"),
     key("mqtt.options.capabilities.retain-available", Kind::Bool, Is("true"), "whether messages can be retained"),
@@ -305,12 +347,12 @@ pub(super) const ROWS: &[Row] = &[
     key("mqtt.options.capabilities.sub-id-available", Kind::Bool, Is("true"), "whether subscription identifiers work"),
     key("mqtt.options.capabilities.shared-sub-available", Kind::Bool, Is("true"), "whether shared subscriptions work"),
     key("mqtt.options.capabilities.minimum-protocol-version", number(3, 5), Is("3"),
-        "oldest protocol level accepted: 3 is MQTT 3.1, 4 is 3.1.1, 5 is 5.0"),
+        "oldest protocol level accepted: 3 is MQTT 3.1, 4 is 3.1.1, 5 is 5.0").zero_is_default(),
     key("mqtt.options.capabilities.maximum-clients", COUNT, Derived("mqtt.limits.connections"), "the same as mqtt.limits.connections"),
     key("mqtt.options.capabilities.maximum-inflight", number(1, 65_535), Is("8192"),
-        "QoS 1 and 2 messages unacknowledged by a client, whatever it can receive"),
+        "unacknowledged QoS 1 and 2 messages sent to one client, if the client's Receive Maximum is not lower").zero_is_default(),
     key("mqtt.options.capabilities.maximum-keepalive", number(0, 65_535), Is("0"),
-        "longest keep-alive in seconds, told to MQTT 5.0 clients; 0 = whatever the client asks for; earlier versions always get what they ask for"),
+        "longest keep-alive of an MQTT 5.0 client, in seconds; MQTT 3 clients keep their own; 0 = no limit"),
     key("mqtt.options.capabilities.compatibilities.obscure-not-authorized", Kind::Bool, Is("false"),
         "answer unspecified error instead of not authorized").also("mqtt.options.compatibilities.obscure-not-authorized"),
     key("mqtt.options.capabilities.compatibilities.passive-client-disconnect", Kind::Bool, Is("false"),
@@ -322,7 +364,7 @@ pub(super) const ROWS: &[Row] = &[
         .also("mqtt.options.compatibilities.always-return-response")
         .unused("there is no response information to return"),
     key("mqtt.options.capabilities.compatibilities.restore-sys-info-restart", Kind::Bool, Is("false"),
-        "continue the counters of $SYS and of the statistics after a restart, where a store keeps them; without it they begin with the process")
+        "restore the counters of $SYS and of the statistics from the store after a restart")
         .also("mqtt.options.compatibilities.restore-sys-info-restart"),
     key("mqtt.options.capabilities.compatibilities.no-inherited-properties-on-ack", Kind::Bool, Is("false"),
         "do not copy user properties of a packet to its acknowledgement")
@@ -331,13 +373,13 @@ pub(super) const ROWS: &[Row] = &[
 
     key("cluster.node-name", Kind::Text, Derived("the host name"), "name of this node, unique in the cluster").flag("node-name"),
     key("cluster.bind-addr", Kind::Ip, Is("127.0.0.1"), "gossip and links to peers listen here").flag("bind-ip"),
-    key("cluster.bind-port", PORT, Is("7946"), "port of gossip, TCP and UDP").flag("gossip-port"),
-    key("cluster.advertise-addr", Kind::Ip, Derived("cluster.bind-addr"), "what the other nodes are told").flag("advertise-ip"),
-    key("cluster.advertise-port", PORT, Derived("cluster.bind-port"), "gossip port that the other nodes are told"),
+    key("cluster.bind-port", PORT, Is("7946"), "port of gossip, TCP and UDP").flag("gossip-port").zero_is_default(),
+    key("cluster.advertise-addr", Kind::Ip, Derived("cluster.bind-addr"), "address at which the other nodes reach this node").flag("advertise-ip"),
+    key("cluster.advertise-port", PORT, Derived("cluster.bind-port"), "gossip port at which the other nodes reach this node").zero_is_default(),
     key("cluster.raft-port", PORT, Is("8946"), "comqtt's port of raft").flag("raft-port")
-        .unused("raft goes over the links between nodes"),
-    key("cluster.peer-port", PORT, Derived("cluster.bind-port + 10000"), "UDP port of the QUIC links between nodes").flag("peer-port"),
-    key("cluster.members", Kind::HostPorts, Preset::None, "seeds: other nodes' HOST:GOSSIP-PORT").flag("members"),
+        .unused("raft goes over the links between nodes").zero_is_default(),
+    key("cluster.peer-port", PORT, Derived("cluster.bind-port + 10000"), "UDP port of the QUIC links between nodes").flag("peer-port").zero_is_default(),
+    key("cluster.members", Kind::HostPorts, Preset::None, "seeds: HOST:GOSSIP-PORT of other nodes; a seed without a port has this node's gossip port").flag("members"),
     key("cluster.raft-dir", Kind::Path, Derived("data/<node name>/raft"), "directory of raft's log and snapshots").flag("raft-dir"),
     key("cluster.raft-bootstrap", Kind::Choice(RaftBootstrap::CHOICES), Is("false"),
         "first node of a new cluster; force founds one even where seeds answer").flag("raft-bootstrap"),
@@ -347,58 +389,57 @@ pub(super) const ROWS: &[Row] = &[
     key("cluster.replace-dead", Kind::Bool, Is("false"),
         "a node with an empty raft-dir removes a dead member of its own name and joins in its place; what only that member \
          had is given up").flag("replace-dead"),
-    key("cluster.raft-log-level", Kind::Level, Is("warn"), "how much comqtt's raft logs")
-        .unused("what an operator should know of raft is in the broker's own lines"),
+    key("cluster.raft-log-level", Kind::Level, Is("warn"), "how much comqtt's raft logs").flag("raft-log-level")
+        .unused("Raft events appear in the broker's own log"),
     key("cluster.secret-file", Kind::Path, Preset::None,
         "file with the shared secret, several lines for rotation; without it nodes link on loopback only")
         .flag("cluster-secret-file"),
     key("cluster.server-reference", Kind::HostPort, Preset::None,
-        "where clients reach this node; other nodes tell it to MQTT 5 clients that they send away")
+        "address at which clients reach this node; other nodes send it to the MQTT 5.0 clients that they redirect")
         .flag("server-reference"),
     key("cluster.dead-node-timeout", seconds(1, YEAR), Is("10s"),
-        "silence after which a node counts as dead; at least three leases; the founder's holds for the whole cluster, from \
-         its founding on"),
+        "time after which a silent node is declared dead; at least three leases; the founder's value applies to the whole cluster"),
     key("cluster.node-forget-timeout", Kind::DurationOrNever { unit: Unit::Seconds }, Is("never"),
-        "time after which a dead node is removed for good; the current leader's holds, so name it equally on every node"),
+        "time after which a dead node is removed from the cluster; the leader's value applies, so set it equally on every node"),
     key("cluster.lease", Kind::Duration { unit: Unit::Seconds, min: 1, max: 60 }, Is("2s"),
-        "time that a node may trust its copy of the cluster's table; the founder's holds for the whole cluster, from its \
-         founding on"),
+        "time for which a node may trust its copy of the cluster state; the founder's value applies to the whole cluster"),
     key("cluster.raft-timeout", Kind::Duration { unit: Unit::Millis, min: 100, max: 2000 }, Is("250ms"),
         "time that a node has to answer the raft leader; the default suits round trips up to 200 ms; a dead leader is \
          replaced after 4 to 7 times this; set it equally on every node"),
     key("cluster.fence-timeout", seconds(1, 3600), Is("10s"),
         "time after which a node that is cut off closes connections of persistent sessions"),
     key("cluster.link-stall", seconds(1, 3600), Is("3s"),
-        "time after which a peer that keeps nothing is no longer waited for: what its persistent sessions want goes to its \
-         outbox in the store"),
+        "time after which a peer that acknowledges nothing counts as stalled; messages for its persistent sessions then go to its outbox"),
     key("cluster.holder-timeout", seconds(1, 86_400), Is("30s"),
-        "time that a client waits for the node that holds its session before it gets a new one; the current leader's holds, \
-         so name it equally on every node"),
+        "time after which the client of an unreachable holder gets a new session; the leader's value applies, so set it equally on every node"),
     key("cluster.outbox-bytes", bytes(MIB, ANY), Is("1GiB"), "bytes kept for each peer that is down; at most a quarter of memory-max"),
     key("cluster.outbox-full", Kind::Choice(OutboxFull::CHOICES), Is("refuse"), "what happens to messages for a full outbox"),
     key("cluster.minority-publish", Kind::Choice(MinorityPublish::CHOICES), Is("hold"),
-        "what a node that is cut off does with QoS 1 and 2: hold keeps the promise, accept gives it up"),
+        "what a node that is cut off does with QoS 1 and 2 publishes: hold delays them, accept acknowledges them although other nodes may miss them"),
     key("cluster.minority-start", Kind::Bool, Is("false"), "whether a node that is cut off opens its listeners at start"),
-    key("cluster.will-row-max", bytes(0, MIB), Is("16KiB"), "largest will that every node keeps"),
-    key("cluster.queue-depth", number(1, 1 << 20), Is("1024"), "gossip packets waiting to be handled; more are dropped"),
-    key("cluster.tags", Kind::Map, Preset::None, "texts by name that every node shows of this one in /cluster/ms; at most 400 bytes, with 4 for each"),
+    key("cluster.will-row-max", bytes(0, MIB), Is("16KiB"), "largest will that is replicated to every node"),
+    key("cluster.queue-depth", number(1, 1 << 20), Is("1024"), "gossip packets waiting to be handled; more are dropped").zero_is_default(),
+    key("cluster.tags", Kind::Map, Preset::None, "labels of this node, shown in /cluster/ms; at most 400 bytes, counting 4 more per label"),
     key("cluster.discovery-way", Kind::Choice(DISCOVERY_WAYS), Is("memberlist"), "how nodes find each other")
         .unused("nodes find each other by memberlist"),
     key("cluster.raft-impl", Kind::Choice(RAFT_IMPLS), Is("openraft"), "which raft")
         .unused("raft is openraft"),
     key("cluster.grpc-enable", Kind::Bool, Is("false"), "comqtt's links between nodes").flag("grpc-enable")
         .unused("links between nodes are QUIC"),
-    key("cluster.grpc-port", PORT, Derived("cluster.peer-port"), "read as cluster.peer-port").flag("grpc-port"),
+    key("cluster.grpc-port", PORT, Derived("cluster.peer-port"), "read as cluster.peer-port").flag("grpc-port").zero_is_default(),
     key("cluster.inbound-pool-size", COUNT, Is("0"), "comqtt's pool for messages from peers").unused("there is no such pool"),
     key("cluster.outbound-pool-size", COUNT, Is("0"), "comqtt's pool for messages to peers").unused("there is no such pool"),
     key("cluster.inout-pool-nonblocking", Kind::Bool, Is("false"), "comqtt's mode of these pools").unused("there is no such pool"),
     key("cluster.nodes-file-dir", Kind::Path, Preset::None, "comqtt's directory for the list of members").flag("nodes-file-dir")
         .unused("members are kept in cluster.raft-dir"),
+    key("cluster.http-port", PORT, Preset::None, "comqtt's port for the HTTP interface of its peers")
+        .unused("nodes query each other over their links").zero_is_default(),
+    key("cluster.dynamic-membership", Kind::Map, Preset::None, "comqtt's registry of nodes in Redis")
+        .unused("nodes find each other through cluster.members"),
     key("cluster.tls.ca-cert", Kind::Path, Preset::None,
-        "PEM file with the authority of all nodes' certificates; with it links show certificates in place of the secret, which \
-         gossip needs all the same"),
+        "PEM file with the CA of all nodes' certificates; links then authenticate with certificates, while gossip still needs the secret"),
     key("cluster.tls.node-cert", Kind::Path, Preset::None,
-        "PEM file with this node's certificate chain, for servers and clients, and good for cluster.tls.name"),
+        "PEM file with this node's certificate chain, valid as server and client for cluster.tls.name"),
     key("cluster.tls.node-key", Kind::Path, Preset::None, "PEM file with this node's private key"),
     key("cluster.tls.name", Kind::Text, Is("corqtt"), "DNS name that every node's certificate has"),
 
@@ -428,10 +469,11 @@ pub(super) const ROWS: &[Row] = &[
     key("log.filename", Kind::Path, Preset::None, "file for every line").flag("log-file"),
     key("log.info-file", Kind::Path, Preset::None, "file for the lines below error").flag("info-file"),
     key("log.error-file", Kind::Path, Preset::None, "file for errors").flag("error-file"),
-    key("log.maxsize", number(1, 1 << 20), Is("100"), "size in MB at which a file is rotated"),
-    key("log.max-age", days(36_500), Is("30d"), "age in days at which a rotated file is removed; 0 = no limit"),
-    key("log.max-backups", number(0, 10_000), Is("10"), "rotated files that are kept; 0 = all"),
+    key("log.maxsize", number(1, 1 << 20), Is("100"), "size in MB at which a file is rotated").zero_is_default(),
+    key("log.max-age", days(36_500), Is("30d"), "age in days at which a rotated file is removed; 0 = no limit").also("log.maxage"),
+    key("log.max-backups", number(0, 10_000), Is("10"), "rotated files that are kept; 0 = all").also("log.maxbackups"),
     key("log.compress", Kind::Bool, Is("false"), "whether rotated files are compressed with gzip"),
+    key("log.node-name", Kind::Text, Preset::None, "comqtt's node name in log lines").unused("the first line names the node"),
     key("log.caller", Kind::Bool, Is("false"), "comqtt's line numbers").unused("lines carry no line numbers"),
     key("log.localtime", Kind::Bool, Is("false"), "comqtt's local time").unused("times are UTC"),
     key("log.thirdparty-file", Kind::Path, Preset::None, "comqtt's file for libraries")
@@ -468,6 +510,12 @@ pub(super) fn place_of_flag(flag: &str) -> Option<usize> {
 pub(super) fn place_of_key(path: &str) -> Option<usize> {
     ROWS.iter()
         .position(|row| row.key == Some(path) || row.also == Some(path))
+}
+
+/// The place of the setting whose path is spelled as in a variable: `CLUSTER_BIND_ADDR`.
+pub(super) fn place_of_variable_key(name: &str) -> Option<usize> {
+    let is_meant = |key: &str| key.to_ascii_uppercase().replace(['.', '-'], "_") == name;
+    ROWS.iter().position(|row| row.key.is_some_and(is_meant))
 }
 
 /// Every path that the file may have.

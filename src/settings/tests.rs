@@ -490,7 +490,7 @@ fn the_documented_tables_have_a_row_for_every_setting() {
     let manual = manual();
     let rows: Vec<_> = manual
         .lines()
-        .filter(|line| line.starts_with("| ") && !line.starts_with("| key"))
+        .filter(|line| line.starts_with("| `") || line.starts_with("|  |"))
         .collect();
     assert_eq!(rows.len(), ROWS.len());
     for (row, line) in ROWS.iter().zip(rows) {
@@ -718,7 +718,7 @@ fn problems_of_the_file_name_key_and_line() {
         ),
         (
             "shards: two\n",
-            "c.yml:1: shards: \"two\" is not what it takes; expected a whole number from 1 to 64",
+            "c.yml:1: shards: \"two\" is not valid; expected a whole number from 1 to 64",
         ),
         (
             "mqtt:\n  limits:\n    memory-max: 512\n",
@@ -726,28 +726,28 @@ fn problems_of_the_file_name_key_and_line() {
         ),
         (
             "shards: 0\n",
-            "c.yml:1: shards: \"0\" is not what it takes; expected a whole number from 1 to 64",
+            "c.yml:1: shards: \"0\" is not valid; expected a whole number from 1 to 64",
         ),
         (
             "shards: -1\n",
-            "c.yml:1: shards: \"-1\" is not what it takes; expected a whole number from 1 to 64",
+            "c.yml:1: shards: \"-1\" is not valid; expected a whole number from 1 to 64",
         ),
         (
             "\nshards:\n  - 1\n",
-            "c.yml:2: shards: \"1\" is not what it takes; expected a whole number from 1 to 64",
+            "c.yml:2: shards: \"1\" is not valid; expected a whole number from 1 to 64",
         ),
         (
             "runtime: tokio\n",
-            "c.yml:1: runtime: \"tokio\" is not what it takes; expected auto, glommio, epoll",
+            "c.yml:1: runtime: \"tokio\" is not valid; expected auto, glommio, epoll",
         ),
         (
             "mqtt:\n  limits:\n    connect-timeout: 10 parsecs\n",
-            "c.yml:3: mqtt.limits.connect-timeout: \"10 parsecs\" is not what it takes; expected a duration like 500ms, 10s, 5m, 2h or 1d, \
+            "c.yml:3: mqtt.limits.connect-timeout: \"10 parsecs\" is not valid; expected a duration like 500ms, 10s, 5m, 2h or 1d, \
              or a number of seconds, from 1 to 3600 seconds",
         ),
         (
-            "mqtt:\n  limits:\n    queue-bytes: 1.5MiB\n",
-            "c.yml:3: mqtt.limits.queue-bytes: \"1.5MiB\" is not what it takes; expected a size like 512KiB, 64MiB or 1GiB, or a number of bytes",
+            "mqtt:\n  limits:\n    queue-bytes: 1.5\n",
+            "c.yml:3: mqtt.limits.queue-bytes: \"1.5\" is not valid; expected a size like 512KiB, 64MiB or 1GiB, or a number of bytes",
         ),
         (
             "mqtt: 1883\n",
@@ -755,7 +755,7 @@ fn problems_of_the_file_name_key_and_line() {
         ),
         (
             "mqtt:\n  tcp: {port: 1}\n",
-            "c.yml:2: mqtt.tcp: \"port=1\" is not what it takes; expected HOST:PORT, :PORT for all interfaces, or off",
+            "c.yml:2: mqtt.tcp: \"port=1\" is not valid; expected HOST:PORT, :PORT for all interfaces, or off",
         ),
         (
             "mqtt:\n  tcp: [[1]]\n",
@@ -787,8 +787,8 @@ fn problems_of_the_file_name_key_and_line() {
             "c.yml:3: a second document; a settings file has one",
         ),
         (
-            "cpus: &a [1]\n",
-            "c.yml:1: anchors and aliases are not supported; write the value out",
+            "cpus: &a [*a]\n",
+            "c.yml:1: an alias must refer to a value that ends before it",
         ),
         (
             "{a: {b: }}\n",
@@ -820,26 +820,22 @@ fn problems_of_flags_name_the_flag() {
         (
             "level",
             "9",
-            "--level: \"9\" is not what it takes; expected 0 debug",
+            "--level: \"9\" is not valid; expected 0 debug",
         ),
         (
             "tcp",
             "1883",
-            "--tcp: \"1883\" is not what it takes; expected HOST:PORT",
+            "--tcp: \"1883\" is not valid; expected HOST:PORT",
         ),
-        (
-            "tcp",
-            "::1:1883",
-            "--tcp: \"::1:1883\" is not what it takes",
-        ),
+        ("tcp", "::1:1883", "--tcp: \"::1:1883\" is not valid"),
         (
             "tcp",
             "127.0.0.999:1",
-            "--tcp: \"127.0.0.999:1\" is not what it takes",
+            "--tcp: \"127.0.0.999:1\" is not valid",
         ),
-        ("tcp", ":65536", "--tcp: \":65536\" is not what it takes"),
-        ("cpus", "3-1", "--cpus: \"3-1\" is not what it takes"),
-        ("cpus", "1,1", "--cpus: \"1,1\" is not what it takes"),
+        ("tcp", ":65536", "--tcp: \":65536\" is not valid"),
+        ("cpus", "3-1", "--cpus: \"3-1\" is not valid"),
+        ("cpus", "1,1", "--cpus: \"1,1\" is not valid"),
         (
             "node-name",
             "a/b",
@@ -847,24 +843,12 @@ fn problems_of_flags_name_the_flag() {
         ),
         (
             "members",
-            "a",
-            "--members: \"a\" is not what it takes; expected a list of HOST:PORT",
+            "7946",
+            "--members: \"7946\" is not valid; expected a list of HOST:PORT",
         ),
-        (
-            "storage-sync",
-            "0",
-            "--storage-sync: \"0\" is not what it takes",
-        ),
-        (
-            "storage-sync",
-            "2h",
-            "--storage-sync: \"2h\" is not what it takes",
-        ),
-        (
-            "redis",
-            "localhost",
-            "--redis: \"localhost\" is not what it takes",
-        ),
+        ("storage-sync", "0", "--storage-sync: \"0\" is not valid"),
+        ("storage-sync", "2h", "--storage-sync: \"2h\" is not valid"),
+        ("redis", "localhost", "--redis: \"localhost\" is not valid"),
     ];
     for (flag, text, expected) in table {
         let found = problems(&[(flag, text)], "", Parts::ALL);
@@ -1407,10 +1391,7 @@ fn log_files_are_used_when_they_are_named() {
     assert!(both.console && both.file.is_some());
     assert!(!log("{log: {filename: a.log, output: 1}}").console);
     assert!(log("{log: {filename: a.log, output: 0}}").file.is_none());
-    assert_eq!(
-        problems(&[], "{log: {output: 1}}", NOTHING),
-        ["c.yml:1: log.output: needs a file; name it with log.filename"]
-    );
+    assert!(log("{log: {output: 1, filename: ''}}").console);
     assert_eq!(log("{log: {env: 1}}").format, LogFormat::Json);
     assert_eq!(log("{log: {env: 1, format: 0}}").format, LogFormat::Text);
 }
@@ -1486,8 +1467,10 @@ fn durations_and_sizes_have_units() {
         "1 furlong",
         "99999999999999999999",
         "18446744073709551615TiB",
-        "0x10",
-        "1_000",
+        "1,000",
+        "100.000",
+        "1 30s",
+        "18446744073709551615s 1000ms",
     ] {
         assert!(
             bytes

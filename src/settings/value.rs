@@ -13,11 +13,10 @@ use rustix::io::Errno;
 use rustix::net::{AddressFamily, SocketType, socket};
 
 use super::choices::Choice;
+use super::quantity;
 
 /// What is not on the disk for longer might as well be in memory.
 const SYNC_MAX: Duration = Duration::from_secs(3600);
-
-const KIB: u64 = 1024;
 
 /// What a setting takes. Bounds are inclusive.
 #[derive(Clone, Copy, Debug)]
@@ -157,7 +156,7 @@ impl Level {
 
     fn read(text: &str, dialect: Dialect) -> Option<Self> {
         let by_name = match text.to_ascii_lowercase().as_str() {
-            "debug" => Some(Self::Debug),
+            "debug" | "trace" => Some(Self::Debug),
             "info" => Some(Self::Info),
             "warn" | "warning" => Some(Self::Warn),
             // fatal and panic are errors here: nothing is logged above them
@@ -383,6 +382,10 @@ impl Kind {
     /// Reads a value. The error says what is expected, to be put after "expected".
     pub(super) fn read(self, raw: &Raw, dialect: Dialect) -> Result<Value, String> {
         match raw {
+            // spaces may be part of a password; a line break comes from the file that it was read from
+            Raw::Scalar(text) if matches!(self, Self::Secret) => {
+                self.read_scalar(text.trim_end_matches(['\r', '\n']), dialect)
+            }
             Raw::Scalar(text) => self.read_scalar(text.trim(), dialect),
             Raw::List(items) => self.read_list(items),
             Raw::Map(pairs) => match self {
@@ -395,18 +398,10 @@ impl Kind {
     fn read_scalar(self, text: &str, dialect: Dialect) -> Result<Value, String> {
         let value = match self {
             Self::Bool => read_bool(text).map(Value::Bool),
-            Self::Number { min, max } => read_number(text)
+            Self::Number { min, max } => quantity::number(text)
                 .filter(|number| (min..=max).contains(number))
                 .map(Value::Number),
-            Self::Choice(choices) => choices
-                .iter()
-                .position(|choice| {
-                    choice
-                        .words
-                        .iter()
-                        .any(|word| word.eq_ignore_ascii_case(text))
-                })
-                .map(Value::Choice),
+            Self::Choice(choices) => read_choice(choices, text).map(Value::Choice),
             Self::Duration { unit, min, max } => read_duration(text, unit)
                 .filter(|&d| unit.of(min) <= Some(d) && Some(d) <= unit.of(max))
                 .map(Value::Duration),
@@ -414,13 +409,13 @@ impl Kind {
                 Some(Value::Never)
             }
             Self::DurationOrNever { unit } => read_duration(text, unit).map(Value::Duration),
-            Self::Bytes { min, max } => read_bytes(text)
+            Self::Bytes { min, max } => quantity::bytes(text)
                 .filter(|bytes| (min..=max).contains(bytes))
                 .map(Value::Bytes),
             Self::Sync => match text.to_ascii_lowercase().as_str() {
                 "always" => Some(Value::Always),
                 "never" => Some(Value::Never),
-                text => read_duration(text, Unit::Millis)
+                _ => read_duration(text, Unit::Millis)
                     .filter(|sync| !sync.is_zero() && *sync <= SYNC_MAX)
                     .map(Value::Duration),
             },
@@ -428,7 +423,7 @@ impl Kind {
             Self::Text | Self::Secret | Self::Path if text.is_empty() => Some(Value::Absent),
             Self::Text | Self::Secret => Some(Value::Text(text.to_owned())),
             Self::Path => Some(Value::Path(PathBuf::from(text))),
-            Self::Listen if matches!(text, "" | "off" | "none") => Some(Value::Off),
+            Self::Listen if is_off(text) => Some(Value::Off),
             Self::Listen => Address::read(text).map(Value::Address),
             Self::HostPort if text.is_empty() => Some(Value::Absent),
             Self::HostPort => read_peer(text).map(Value::Address),
@@ -438,26 +433,22 @@ impl Kind {
                 (url || read_peer(text).is_some()).then(|| Value::Text(text.to_owned()))
             }
             Self::Ip if text.is_empty() => Some(Value::Absent),
-            Self::Ip => text.parse().ok().map(Value::Ip),
+            Self::Ip => read_ip(text).map(Value::Ip),
             Self::Cpus => read_cpus(text).map(Value::Cpus),
             Self::HostPorts | Self::Cidrs | Self::Texts => {
-                let items: Vec<String> = text
-                    .split(',')
-                    .map(|item| item.trim().to_owned())
-                    .filter(|item| !item.is_empty())
-                    .collect();
-                return self.read_list(&items);
+                return self.read_list(&[text.to_owned()]);
             }
             Self::Map => None,
         };
-        value.ok_or_else(|| self.expected(dialect))
+        value.ok_or_else(|| self.expected_instead_of(text, dialect))
     }
 
     fn read_list(self, items: &[String]) -> Result<Value, String> {
-        let items = items.iter().map(|item| item.trim());
+        let items = items.iter().flat_map(|item| item.split(','));
+        let items = items.map(str::trim).filter(|item| !item.is_empty());
         let value = match self {
             Self::HostPorts => items
-                .map(read_peer)
+                .map(read_seed)
                 .collect::<Option<_>>()
                 .map(Value::Addresses),
             Self::Cidrs => items
@@ -503,6 +494,22 @@ impl Kind {
         }
     }
 
+    /// As [`Kind::expected`], with the reason why `text` is ambiguous if it is. It does not quote `text`.
+    pub(super) fn expected_instead_of(self, text: &str, dialect: Dialect) -> String {
+        let ambiguity = match self {
+            Self::Bytes { .. } => quantity::ambiguity(text, true),
+            Self::Number { .. }
+            | Self::Duration { .. }
+            | Self::DurationOrNever { .. }
+            | Self::Sync => quantity::ambiguity(text, false),
+            _ => None,
+        };
+        match ambiguity {
+            Some(why) => format!("{}; {why}", self.expected(dialect)),
+            None => self.expected(dialect),
+        }
+    }
+
     /// What this kind takes, in words.
     pub(super) fn expected(self, dialect: Dialect) -> String {
         match self {
@@ -541,7 +548,7 @@ impl Kind {
             Self::Listen => "HOST:PORT, :PORT for all interfaces, or off".into(),
             Self::HostPort => "HOST:PORT".into(),
             Self::RedisAddress => "HOST:PORT, redis://... or rediss://...".into(),
-            Self::Ip => "an IP address".into(),
+            Self::Ip => "an IP address, or a host name that resolves to one".into(),
             Self::Cpus => "a list of CPU numbers without repeats, like 0,2 or 0-3".into(),
             Self::HostPorts => "a list of HOST:PORT".into(),
             Self::Cidrs => "a list of address ranges like 10.0.0.0/8".into(),
@@ -554,53 +561,42 @@ impl Kind {
 /// Go's words for a boolean, and YAML's.
 pub(crate) fn read_bool(text: &str) -> Option<bool> {
     match text.to_ascii_lowercase().as_str() {
-        "true" | "t" | "1" | "yes" | "on" => Some(true),
-        "false" | "f" | "0" | "no" | "off" => Some(false),
+        "true" | "t" | "1" | "yes" | "y" | "on" => Some(true),
+        "false" | "f" | "0" | "no" | "n" | "off" => Some(false),
         _ => None,
     }
 }
 
-fn read_number(text: &str) -> Option<u64> {
-    let digits = !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit());
-    digits.then(|| text.parse().ok()).flatten()
+/// Helm renders `off` and `on` as `false` and `true`, so any spelling of a boolean selects those words.
+fn read_choice(choices: &[Choice], text: &str) -> Option<usize> {
+    let place = |word: &str| choices.iter().position(|choice| choice.matches(word));
+    place(text).or_else(|| place(if read_bool(text)? { "on" } else { "off" }))
 }
 
-/// Splits `10s` in 10 and `s`.
-fn read_quantity(text: &str) -> Option<(u64, &str)> {
-    let digits = text.bytes().take_while(u8::is_ascii_digit).count();
-    let (number, unit) = text.split_at(digits);
-    Some((read_number(number)?, unit.trim()))
+/// Whether it switches a listener off. `0` does not: it could be meant as a port.
+fn is_off(text: &str) -> bool {
+    matches!(
+        text.to_ascii_lowercase().as_str(),
+        "" | "off" | "none" | "no" | "false"
+    )
 }
 
 fn read_duration(text: &str, unit: Unit) -> Option<Duration> {
-    let (number, suffix) = read_quantity(text)?;
-    let seconds = |each: u64| number.checked_mul(each).map(Duration::from_secs);
-    match suffix {
-        "" => unit.of(number),
-        "ms" => Some(Duration::from_millis(number)),
-        "s" => seconds(1),
-        "m" => seconds(60),
-        "h" => seconds(3600),
-        "d" => seconds(86_400),
-        _ => None,
-    }
+    quantity::number(text).map_or_else(|| quantity::duration(text), |number| unit.of(number))
 }
 
-fn read_bytes(text: &str) -> Option<u64> {
-    let (number, suffix) = read_quantity(text)?;
-    let each = match suffix.to_ascii_lowercase().as_str() {
-        "" | "b" => 1,
-        "kib" => KIB,
-        "mib" => KIB.pow(2),
-        "gib" => KIB.pow(3),
-        "tib" => KIB.pow(4),
-        "kb" => 1000,
-        "mb" => 1_000_000,
-        "gb" => 1_000_000_000,
-        "tb" => 1_000_000_000_000,
-        _ => return None,
-    };
-    number.checked_mul(each)
+/// An IP address, or the address of a host name, IPv4 first.
+fn read_ip(text: &str) -> Option<IpAddr> {
+    text.parse().ok().or_else(|| {
+        let host = Address::read(&format!("{text}:0"))?;
+        let ips = host.resolve().ok()?.into_iter().map(|found| found.ip());
+        ips.min_by_key(IpAddr::is_ipv6)
+    })
+}
+
+/// `HOST:PORT`, or `HOST` with port 0, which stands for this node's own gossip port.
+fn read_seed(text: &str) -> Option<Address> {
+    read_peer(text).or_else(|| Address::read(&format!("{text}:0")))
 }
 
 fn read_peer(text: &str) -> Option<Address> {
@@ -614,7 +610,7 @@ fn read_cpus(text: &str) -> Option<Vec<usize>> {
     let mut cpus = Vec::new();
     for part in text.split(',').map(str::trim) {
         let (first, last) = part.split_once('-').unwrap_or((part, part));
-        let number = |text| read_number(text).and_then(|n| usize::try_from(n).ok());
+        let number = |text| quantity::number(text).and_then(|n| usize::try_from(n).ok());
         let (first, last) = (number(first.trim())?, number(last.trim())?);
         if first > last || last > CPU_MAX {
             return None;

@@ -1,19 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The settings file: YAML events to settings of the table, with the line of each.
+//! Sorts the tree of a settings file into the rows of the table, with the line of each.
 //!
-//! Strict: an unknown or repeated key, a second document, an anchor or an alias is a problem, never skipped.
-
-use std::collections::HashMap;
-
-use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Span, StrInput};
+//! An unknown or repeated key is a problem, never skipped. An empty value counts as an absent one.
 
 use super::error::Problem;
 use super::nearest::nearest_key;
+use super::syntax::{Content, Node, parse};
 use super::table;
 use super::value::Raw;
-
-/// Blocks within blocks. The table needs five.
-const DEPTH_MAX: usize = 16;
 
 /// A setting as the file has it.
 #[derive(Debug)]
@@ -55,145 +49,6 @@ pub(super) fn read(text: &str, file: &str, problems: &mut Vec<Problem>) -> FileS
     found
 }
 
-#[derive(Debug)]
-pub(super) struct Node {
-    pub(super) line: usize,
-    pub(super) content: Content,
-}
-
-#[derive(Debug)]
-pub(super) enum Content {
-    Null,
-    Scalar(String),
-    List(Vec<Node>),
-    Map(Vec<(String, Node)>),
-}
-
-pub(super) struct YamlError {
-    pub(super) line: usize,
-    pub(super) text: String,
-}
-
-impl From<ScanError> for YamlError {
-    fn from(error: ScanError) -> Self {
-        Self {
-            line: error.marker().line(),
-            text: format!("not YAML: {}", error.info()),
-        }
-    }
-}
-
-type Events<'text> = Parser<'text, StrInput<'text>>;
-
-/// The file's one document, none if it is empty.
-pub(super) fn parse(text: &str) -> Result<Option<Node>, YamlError> {
-    let mut events = Parser::new_from_str(text.trim_start_matches('\u{feff}'));
-    let mut root = None;
-    while let Some(event) = events.next_event() {
-        let (event, span) = event?;
-        match event {
-            Event::StreamStart
-            | Event::StreamEnd
-            | Event::DocumentStart(_)
-            | Event::DocumentEnd
-            | Event::Nothing => {}
-            event if root.is_none() => root = Some(node(event, span, &mut events, 0)?),
-            _ => {
-                return Err(YamlError {
-                    line: span.start.line(),
-                    text: "a second document; a settings file has one".into(),
-                });
-            }
-        }
-    }
-    Ok(root)
-}
-
-fn node(
-    event: Event<'_>,
-    span: Span,
-    events: &mut Events<'_>,
-    depth: usize,
-) -> Result<Node, YamlError> {
-    let line = span.start.line();
-    let refuse = |text: &str| {
-        Err(YamlError {
-            line,
-            text: text.into(),
-        })
-    };
-    if depth > DEPTH_MAX {
-        return refuse("blocks are nested too deeply");
-    }
-    let content = match event {
-        Event::Scalar(_, _, anchor, _)
-        | Event::SequenceStart(anchor, _)
-        | Event::MappingStart(anchor, _)
-            if anchor != 0 =>
-        {
-            return refuse("anchors and aliases are not supported; write the value out");
-        }
-        Event::Scalar(text, ScalarStyle::Plain, _, _)
-            if matches!(&*text, "" | "~" | "null" | "Null" | "NULL") =>
-        {
-            Content::Null
-        }
-        Event::Scalar(text, ..) => Content::Scalar(text.into_owned()),
-        Event::SequenceStart(..) => {
-            let mut items = Vec::new();
-            loop {
-                match next(events)? {
-                    (Event::SequenceEnd, _) => break Content::List(items),
-                    (event, span) => items.push(node(event, span, events, depth + 1)?),
-                }
-            }
-        }
-        Event::MappingStart(..) => mapping(events, depth)?,
-        _ => return refuse("anchors and aliases are not supported; write the value out"),
-    };
-    Ok(Node { line, content })
-}
-
-fn mapping(events: &mut Events<'_>, depth: usize) -> Result<Content, YamlError> {
-    let mut pairs: Vec<(String, Node)> = Vec::new();
-    let mut lines: HashMap<String, usize> = HashMap::new();
-    loop {
-        let (event, span) = next(events)?;
-        let line = span.start.line();
-        let key = match event {
-            Event::MappingEnd => return Ok(Content::Map(pairs)),
-            Event::Scalar(key, _, 0, _) => key.into_owned(),
-            _ => {
-                return Err(YamlError {
-                    line,
-                    text: "a key must be a plain word".into(),
-                });
-            }
-        };
-        if let Some(first) = lines.insert(key.clone(), line) {
-            return Err(YamlError {
-                line,
-                text: format!("the key {key} is there twice, first in line {first}"),
-            });
-        }
-        let (event, span) = next(events)?;
-        let mut value = node(event, span, events, depth + 1)?;
-        // an empty value starts where the next token does; a block starts below its key
-        value.line = line;
-        pairs.push((key, value));
-    }
-}
-
-fn next<'text>(events: &mut Events<'text>) -> Result<(Event<'text>, Span), YamlError> {
-    match events.next_event() {
-        Some(event) => Ok(event?),
-        None => Err(YamlError {
-            line: 1,
-            text: "not YAML: the text ends inside a block".into(),
-        }),
-    }
-}
-
 /// Sorts the nodes of a document into settings.
 struct Walk<'a> {
     file: &'a str,
@@ -230,8 +85,8 @@ impl Walk<'_> {
             } else if is_block(&key) {
                 match node.content {
                     Content::Map(pairs) => self.block(&format!("{key}."), pairs, entries),
-                    Content::Null => {}
-                    Content::Scalar(_) | Content::List(_) => {
+                    content if content.is_empty() => {}
+                    _ => {
                         self.refuse(node.line, format!("{key} is a block of keys, not a value"));
                     }
                 }
@@ -255,6 +110,7 @@ impl Walk<'_> {
             // comqtt's own files leave values out to mean the default
             Content::Null => return,
             Content::Scalar(text) => Some(Raw::Scalar(text)),
+            content if content.is_empty() => return,
             Content::List(items) => items
                 .into_iter()
                 .map(Node::scalar)
@@ -283,8 +139,8 @@ impl Walk<'_> {
     fn listeners(&mut self, node: Node) {
         let items = match node.content {
             Content::List(items) => items,
-            Content::Null => return,
-            Content::Scalar(_) | Content::Map(_) => {
+            content if content.is_empty() => return,
+            _ => {
                 return self.refuse(node.line, "mqtt.listeners is a list of blocks".to_owned());
             }
         };

@@ -19,7 +19,7 @@ impl Builder<'_> {
     /// Cluster mode is on when members, bootstrap or a cluster block are there.
     pub(super) fn cluster(&mut self) -> Option<ClusterSettings> {
         let values = self.values;
-        let members = values.addresses("cluster.members");
+        let mut members = values.addresses("cluster.members");
         let raft_bootstrap =
             RaftBootstrap::nth(values.choice("cluster.raft-bootstrap").unwrap_or_default());
         let by_members = values
@@ -59,6 +59,9 @@ impl Builder<'_> {
             .ip("cluster.bind-addr")
             .unwrap_or(IpAddr::V4(Ipv4Addr::LOCALHOST));
         let gossip_port = port("cluster.bind-port").unwrap_or_default();
+        for seed in members.iter_mut().filter(|seed| seed.port == 0) {
+            seed.port = gossip_port;
+        }
         let peer_port = self.peer_port(gossip_port);
         let lease = seconds(values, "cluster.lease");
         let dead_node_timeout = seconds(values, "cluster.dead-node-timeout");

@@ -1,13 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Settings of the MQTT and HTTP listeners, with their certificates.
 
-use std::path::PathBuf;
-
 use super::Builder;
 use crate::settings::choices::{AuthSource, AuthWay, ListenerKind, TlsVersion};
 use crate::settings::error::Problem;
 use crate::settings::layers::{Origin, Values};
 use crate::settings::parts::Part;
+use crate::settings::paths;
 use crate::settings::value::Address;
 use crate::settings::{
     AuthSettings, HttpSettings, ListenerSettings, ListenerSocket, Missing, Notice, TlsSettings,
@@ -218,7 +217,9 @@ impl Builder<'_> {
             );
         }
         let socket = if kind == ListenerKind::Unix {
-            ListenerSocket::Unix(PathBuf::from(text))
+            let path =
+                paths::expand(&text).map_err(|cause| self.problems.push(origin.problem(cause)));
+            ListenerSocket::Unix(path.ok()?)
         } else {
             let Some(address) = Address::read(&text) else {
                 self.problems.push(origin.problem(format_args!(

@@ -25,16 +25,16 @@ impl Builder<'_> {
             None if named_a_file => LogOutput::Both,
             None => LogOutput::Console,
         };
-        if output != LogOutput::Console
-            && !named_a_file
-            && let Some(named) = values.named("log.output")
-        {
-            self.problems.push(
-                named
-                    .origin
-                    .problem("needs a file; name it with log.filename"),
-            );
-        }
+        let output = match values.named("log.output") {
+            Some(named) if output != LogOutput::Console && !named_a_file => {
+                self.warn(format!(
+                    "{}: log.filename is not set, so the log goes to the console",
+                    named.origin
+                ));
+                LogOutput::Console
+            }
+            _ => output,
+        };
         let [file, info_file, error_file] =
             files.map(|file| file.filter(|_| output != LogOutput::Console));
         let level = values.level("log.level").unwrap_or(Level::Info);

@@ -95,7 +95,8 @@ pub(super) fn capabilities(values: &Values) -> Capabilities {
     let number = |name: &str| values.number(&key(name)).unwrap_or_default();
     let above_zero = |name: &str| values.above_zero(&key(name));
     let bool = |name: &str| values.bool(&key(name));
-    let expiry = |name: &str| to::<u32>(seconds(values, &key(name)).as_secs());
+    // rounded up, since 0 has a meaning of its own
+    let expiry = |name: &str| to::<u32>(seconds(values, &key(name)).as_secs_f64().ceil() as u64);
     let message_expiry = expiry("maximum-message-expiry-interval");
     Capabilities {
         message_expiry_max_secs: (message_expiry > 0).then_some(message_expiry),

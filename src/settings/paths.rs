@@ -1,0 +1,69 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Expands `~`, `$NAME`, `${NAME}` and `${NAME:-default}` in paths, from the environment of the process.
+
+use std::path::{Path, PathBuf};
+
+/// The path to use.
+pub(super) struct Expanded {
+    pub(super) path: PathBuf,
+    /// Set if the path is used as it is written.
+    pub(super) warning: Option<String>,
+}
+
+/// Expands a path, unless it exists as it is written: release 0.1.0 expanded nothing, and may have stored data there.
+pub(super) fn unless_existing(written: &str) -> Result<Expanded, String> {
+    let literal = Path::new(written);
+    let has_entries = || {
+        literal
+            .read_dir()
+            .is_ok_and(|mut entries| entries.next().is_some())
+    };
+    match expand(written) {
+        Ok(path) if path == literal => Ok(Expanded {
+            path,
+            warning: None,
+        }),
+        _ if literal.is_file() || has_entries() => Ok(Expanded {
+            path: literal.to_owned(),
+            warning: Some(format!(
+                "{written} exists under this literal name, so it is used and not expanded; stop the broker and move it to use the expanded path"
+            )),
+        }),
+        expanded => expanded.map(|path| Expanded {
+            path,
+            warning: None,
+        }),
+    }
+}
+
+/// Expands a path. The error is a sentence that names the cause.
+pub(super) fn expand(written: &str) -> Result<PathBuf, String> {
+    let written = match written.strip_prefix('~') {
+        Some(rest) if rest.is_empty() || rest.starts_with('/') => format!("${{HOME}}{rest}"),
+        Some(_) if written.contains('/') => {
+            return Err("~USER is not expanded; write the full path".to_owned());
+        }
+        _ => written.to_owned(),
+    };
+    if written
+        .rsplit_once("${")
+        .is_some_and(|(_, rest)| !rest.contains('}'))
+    {
+        return Err("the path has a ${ without its }".to_owned());
+    }
+    // with an empty variable, `${DATA}/store` would lie in the root directory
+    let variable = |name: &str| {
+        std::env::var(name)
+            .ok()
+            .filter(|value| !value.is_empty())
+            .map(Some)
+            .ok_or(())
+    };
+    match shellexpand::env_with_context(&written, variable) {
+        Ok(path) => Ok(PathBuf::from(&*path)),
+        Err(error) => Err(format!(
+            "the environment variable {} is not set; set it, or write $$ for a dollar sign",
+            error.var_name.escape_debug()
+        )),
+    }
+}
