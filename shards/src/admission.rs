@@ -34,6 +34,8 @@ pub struct Admission {
     connect_due_ns: AtomicU64,
     /// CONNECT packets up to now.
     heard: AtomicU32,
+    /// The largest packet of a connection that has not logged in, if `maximum-packet-size` is not lower.
+    pub(crate) packet_bytes_max_before_login: u32,
     pub(crate) lines: Lines,
     pub(crate) shares: Shares,
 }
@@ -130,6 +132,13 @@ fn whose(address: IpAddr) -> IpAddr {
 }
 
 impl Admission {
+    /// Limits the packets of connections that have not logged in to `bytes`.
+    #[must_use]
+    pub const fn with_packet_bytes_max_before_login(mut self, bytes: u32) -> Self {
+        self.packet_bytes_max_before_login = bytes;
+        self
+    }
+
     /// Nobody is there.
     #[must_use]
     pub fn new(config: &Config) -> Self {
@@ -157,6 +166,7 @@ impl Admission {
             connects: Rate::per_second(limits.connects_per_sec),
             connect_due_ns: AtomicU64::new(0),
             heard: AtomicU32::new(1),
+            packet_bytes_max_before_login: u32::MAX,
             lines: Lines::default(),
             shares: Shares::new(config.shards),
         }

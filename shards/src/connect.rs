@@ -187,6 +187,12 @@ impl Shard {
             }
             Err(error) => return self.refuse_malformed(slot, frame, error),
         };
+        // [MQTT5-1.5.5-1] only 5.0 demands the shortest form of the length
+        if connect.version.is_v5()
+            && let Err(error) = corqtt_codec::frame_len(rest)
+        {
+            return self.refuse_malformed(slot, frame, error);
+        }
         self.work -= connect_work(size);
         let connection = &mut self.wires.slots[slot as usize];
         connection.version = connect.version;
@@ -251,11 +257,8 @@ impl Shard {
                     version.is_v5()
                 }
                 Err(unknown) => {
-                    // a client of a later version knows 5.0 best
                     let level = frame.body.strip_prefix(b"\0\x04MQTT");
-                    let is_later =
-                        level.is_some_and(|rest| rest.first().is_some_and(|n| n & 0x7F > 5));
-                    connection.version = if is_later { Version::V5 } else { Version::V311 };
+                    connection.version = Version::V311;
                     // [MQTT-3.1.2-1] [MQTT5-3.1.2-1] another protocol is not answered, [MQTT-3.1.2-2] [MQTT5-3.1.2-2]
                     // another level is
                     let is_ours = level.is_some() || frame.body.starts_with(b"\0\x06MQIsdp");
@@ -344,13 +347,7 @@ impl Shard {
             // [MQTT-3.1.3-6] [MQTT5-3.1.3-6]
             return Ok(Some(self.assign_client_id()));
         }
-        // [MQTT-3.1.3-5] [MQTT5-3.1.3-5] only long ids are refused; 3.1 has a limit
-        if connect.version == Version::V31 && connect.client_id.chars().count() > 23 {
-            return refused(
-                ReasonCode::CLIENT_IDENTIFIER_NOT_VALID,
-                "its client id is longer than 23 characters",
-            );
-        }
+        // [MQTT-3.1.3-5] [MQTT5-3.1.3-5] only ids that cannot be stored are refused; 3.1 clients exceed their 23 characters
         if self.keeping.records
             && connect.client_id.len() > CLIENT_ID_BYTES_MAX
             && self.expiry_secs(connect).0 > 0

@@ -6,7 +6,8 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use corqtt_codec::{
-    DecodeError, Disconnect, Packet, ReasonCode, check_first, encode, frame, frame_len,
+    DecodeError, Disconnect, Packet, ReasonCode, Version, any_frame_len, check_first, encode,
+    frame_of,
 };
 use corqtt_port::claims::Said;
 use corqtt_port::kernel::{boottime_ns, wall_ms};
@@ -33,8 +34,8 @@ use crate::wires::{Close, Connection, Flushed, NONE, Stage, Why};
 
 /// After our goodbye, how long a client may take to close before we do (ms).
 const LINGER_MS: u64 = 2000;
-/// The first byte of TLS, which would be a CONNECT with flags that none has.
-const TLS_HANDSHAKE: u8 = 0x16;
+/// How TLS begins. As a CONNECT it would be too short.
+const TLS_HANDSHAKE: &[u8] = &[0x16, 0x03];
 const SPEAKS_TLS: &str = "it speaks TLS, and this listener does not: is this the right port?";
 const SPEAKS_PROXY: &str =
     "it speaks the PROXY protocol, and its address is not in proxy-protocol-from";
@@ -199,7 +200,7 @@ impl Shard {
         let connection = &self.wires.slots[slot as usize];
         // an error ends a connection at once, and is read when nothing is left of what came before
         let ends_later = (connection.hangup || connection.layers.is_some())
-            && matches!(frame_len(carried), Ok(Some(size)) if size <= carried.len());
+            && any_frame_len(carried).is_some_and(|size| size <= carried.len());
         if filled <= CARRY_BYTES && connection.readable && !ends_later {
             let room = scratch.len().min(filled + READ_BYTES);
             match self.read(slot, &mut scratch[filled..room]) {
@@ -520,7 +521,7 @@ impl Shard {
             Decoded::Gone => return false,
         };
         let rest = &bytes[used..];
-        let known = frame_len(rest).ok().flatten();
+        let known = any_frame_len(rest);
         // the beginning of a large packet is as good as what follows
         let begins = rest.len() >= PROGRESS_BYTES && known.is_some_and(|whole| whole > rest.len());
         if used > 0 || begins {
@@ -538,6 +539,7 @@ impl Shard {
 
     fn decode_all(&mut self, slot: u32, bytes: &[u8], whole: Option<&Bytes>) -> Decoded {
         let limit = self.packet_bytes_max();
+        let limit_before_login = limit.min(self.admission.packet_bytes_max_before_login);
         let mut used = 0;
         let mut look_at = self.work - WORK_PER_LOOK;
         loop {
@@ -572,9 +574,9 @@ impl Shard {
             // [MQTT-3.1.0-1] [MQTT5-3.1.0-1] what is not CONNECT need not come whole
             if connection.stage == Stage::Opening
                 && let Some(&first) = bytes.get(used)
-                && (first >> 4 != CONNECT || first == TLS_HANDSHAKE)
+                && (first >> 4 != CONNECT || bytes[used..].starts_with(TLS_HANDSHAKE))
             {
-                let what = if first == TLS_HANDSHAKE {
+                let what = if bytes[used..].starts_with(TLS_HANDSHAKE) {
                     SPEAKS_TLS
                 } else if proxy::is_header(&bytes[used..]) {
                     SPEAKS_PROXY
@@ -590,7 +592,13 @@ impl Shard {
                 self.close_soon(slot, close);
                 return Decoded::Gone;
             }
-            let (packet, size) = match frame(&bytes[used..], limit) {
+            // the version is not known before CONNECT, which checks the form of its own length
+            let (limit, version) = match connection.stage {
+                Stage::Live => (limit, connection.version),
+                Stage::Opening => (limit_before_login, Version::V311),
+                _ => (limit_before_login, connection.version),
+            };
+            let (packet, size) = match frame_of(&bytes[used..], limit, version) {
                 Ok(Some(next)) => next,
                 Ok(None) => {
                     // what can be no packet need not come whole
@@ -707,19 +715,11 @@ impl Shard {
         if was_live {
             self.report_disconnected(session, close);
         }
-        if was_live && matches!(close.why, Why::Denied(_)) {
-            self.connection_refused(
-                self.client_of(slot),
-                peer,
-                &close.why,
-                "client disconnected",
-            );
-        } else if log::log_enabled!(log::Level::Debug) && was_live {
-            let client = self.sessions.slots[session as usize].session.client_id();
-            log::debug!(client = client, remote:% = peer, reason:% = close.why; "client disconnected");
-        } else if !was_live && !matches!(close.why, Why::Limit(_)) {
+        if was_live {
+            self.log_disconnect(self.client_of(slot), peer, close);
+        } else if !matches!(close.why, Why::Limit(_)) {
             // limits have lines of their own
-            self.connection_refused(self.client_of(slot), peer, &close.why, "connection refused");
+            self.connection_refused(self.client_of(slot), peer, &close.why);
         }
         // a client that did not end it itself may be writing: closing at once would answer that with a reset, which
         // takes back what it has not read yet

@@ -226,7 +226,7 @@ impl Shard {
 
 /// A CONNECT that was decoded before.
 pub(crate) fn connect_of(packet: &[u8]) -> Option<Connect<'_>> {
-    let (frame, _) = corqtt_codec::frame(packet, u32::MAX).ok()??;
+    let (frame, _) = corqtt_codec::frame_of(packet, u32::MAX, Version::V311).ok()??;
     match decode(frame, Version::V5) {
         Ok(Packet::Connect(connect)) => Some(connect),
         _ => None,

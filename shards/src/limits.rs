@@ -15,11 +15,11 @@ use crate::listener::Peer;
 use crate::rate::Rate;
 use crate::shard::Shard;
 use crate::wheel::{Timer, Wheel};
-use crate::wires::{Stage, Why};
+use crate::wires::{Close, Stage, Why};
 
 /// A line about a limit is followed by the next one not sooner than this (ms).
 const LINE_MS: u64 = 1000;
-/// So many refused connections have a line of their own within `LINE_MS`.
+/// So many refused connections, and as many disconnected clients, have a line of their own within `LINE_MS`.
 const REFUSED_LINES_MAX: u64 = 10;
 
 /// A limit that was reached.
@@ -147,6 +147,7 @@ pub(crate) struct Lines {
     subscriptions: Line,
     wills: Line,
     connections: FewLines,
+    disconnects: FewLines,
 }
 
 #[derive(Debug, Default)]
@@ -405,18 +406,31 @@ impl Shard {
         }
     }
 
-    /// A connection ended before its client was accepted, or its access was taken away. `client`: who it is, if its CONNECT could
-    /// be read.
+    /// Logs the end of a client's connection: at info level, and at a bounded rate, if the broker ended it.
+    pub(crate) fn log_disconnect(&self, client: Option<&str>, peer: Peer, close: &Close) {
+        let by_broker = !matches!(
+            close.why,
+            Why::Disconnected(_) | Why::Client(_) | Why::Transport(_)
+        );
+        // a drain has a line of its own
+        let is_news = by_broker && self.draining.is_none();
+        let level = match is_news && self.admission.lines.disconnects.may_tell(self.now.mono_ms) {
+            true => log::Level::Info,
+            false => log::Level::Debug,
+        };
+        let user = match &close.why {
+            Why::Denied(denial) => denial.username.as_deref(),
+            _ => None,
+        };
+        log::log!(level, client = client, user = user, remote:% = peer, reason:% = close.why; "client disconnected");
+    }
+
+    /// A connection ended before its client was accepted. `client`: who it is, if its CONNECT could be read.
     #[cold]
-    pub(crate) fn connection_refused(
-        &self,
-        client: Option<&str>,
-        peer: Peer,
-        why: &Why,
-        what: &str,
-    ) {
-        // who went by itself, or never spoke MQTT, is no news
+    pub(crate) fn connection_refused(&self, client: Option<&str>, peer: Peer, why: &Why) {
+        // who went by itself, or never spoke MQTT, is no news: health probes do that
         let level = match why {
+            Why::Transport(_) => log::Level::Debug,
             Why::Client(what) if !MISDIRECTED.contains(what) => log::Level::Debug,
             _ => log::Level::Info,
         };
@@ -430,7 +444,7 @@ impl Shard {
             Why::Denied(denial) => denial.username.as_deref(),
             _ => None,
         };
-        log::log!(level, client = client, user = user, remote:% = peer, reason:% = why; "{what}");
+        log::log!(level, client = client, user = user, remote:% = peer, reason:% = why; "connection refused");
     }
 
     /// Tells what came since the last line, where a second has passed.
@@ -438,6 +452,10 @@ impl Shard {
         let left_out = &self.admission.lines.connections.left_out;
         if let Some(times) = left_out.due(self.now.mono_ms) {
             log::info!(times = times; "more connections refused");
+        }
+        let left_out = &self.admission.lines.disconnects.left_out;
+        if let Some(times) = left_out.due(self.now.mono_ms) {
+            log::info!(times = times; "more clients disconnected");
         }
         if let Some(times) = self.admission.lines.publishes.due(self.now.mono_ms) {
             log::info!(times = times; "publish refused");

@@ -331,7 +331,8 @@ impl Shard {
             qos: publish.qos,
             retain: publish.retain,
             properties: &properties,
-            expires_at_ms: expiry_secs.map(|secs| self.now.wall_ms + u64::from(secs) * 1000),
+            expires_at_ms: expiry_secs
+                .map(|secs| corqtt_codec::expires_at_ms(secs, self.now.wall_ms)),
             payload: match &large {
                 Some(large) => Payload::shared(large),
                 None => Payload::borrowed(publish.payload),
@@ -673,7 +674,9 @@ impl Shard {
         goes_on: bool,
     ) {
         let version = self.wires.slots[slot as usize].version;
-        let Ok(Some((frame, _))) = corqtt_codec::frame(packet, u32::MAX) else {
+        let Ok(Some((frame, _))) =
+            corqtt_codec::frame_of(packet, u32::MAX, corqtt_codec::Version::V311)
+        else {
             return;
         };
         let Ok(publish) = decode_publish(frame, version) else {

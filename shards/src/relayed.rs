@@ -60,7 +60,7 @@ impl Shard {
                     keep_will: false,
                 };
                 self.meter.connection_ended(&close, false);
-                self.connection_refused(None, peer, &close.why, "connection refused");
+                self.connection_refused(None, peer, &close.why);
             }
         }
     }

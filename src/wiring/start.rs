@@ -192,7 +192,9 @@ impl<'a> Node<'a> {
         let Self {
             config, inboxes, ..
         } = self;
-        let admission = Arc::new(Admission::new(config));
+        let before_login = self.settings.packet_bytes_max_before_login();
+        let admission =
+            Arc::new(Admission::new(config).with_packet_bytes_max_before_login(before_login));
         let to_others = lanes.map_or(&[][..], |lanes| &lanes.senders);
         let mut starting = Vec::new();
         let parts = (0..config.shards).zip(receivers).zip(restored);

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Each end of a connection and each refusal has its cause in the log, in every version and whatever narrows the broker;
-who came and went is told at debug only."""
+who came and went by itself is told at debug only."""
 
 import re
 import time
@@ -56,7 +56,8 @@ def remote_of(client):
 
 def ended(own, client_id, cause, since, where=""):
     """That connection has ended for this cause, and nothing else was said of its end."""
-    own.await_line("DEBUG client disconnected ", f"client={client_id} ", where, f'reason="{cause}', since=since)
+    level = "DEBUG" if cause.startswith(("client:", "connection:", "broker: shutting down")) else "INFO"
+    own.await_line(f"{level} client disconnected ", f"client={client_id} ", where, f'reason="{cause}', since=since)
     lines = [line for line in list(own.lines) if f"client={client_id} " in line and "disconnected" in line]
     assert len(lines) == 1, lines
 
@@ -137,6 +138,8 @@ def test_who_is_not_authorized_need_not_know(spawn, wire):
     ],
 )
 def test_the_end_of_a_connection_names_its_cause(spawn, wire, version, act, cause):
+    if version == V31 and "flags of a fixed header" in cause:
+        pytest.skip("3.1 does not reserve these bits")
     own = spawn()
     client, client_id, since = wire(version, own), unique("e"), own.log_mark()
     client.connect(client_id)
@@ -288,7 +291,6 @@ def test_receive_maximum_and_alias_bytes_are_named(spawn, wire):
         (V311, connect(V311, unique(), level=9), f'{MALFORMED}a protocol name and level of no supported version"'),
         (V311, connect(V311, unique(), name="MQXX"), f'{MALFORMED}a protocol name and level of no supported version"'),
         (V31, connect(V31, ""), 'broker: its client id is empty"'),
-        (V31, connect(V31, "c" * 24), 'broker: its client id is longer than 23 characters"'),
         (V311, connect(V311, "", clean=False), 'broker: its client id is empty"'),
         (V311, connect(V311, unique(), password=b"x"), f'{MALFORMED}a password without a user name"'),
         (V5, connect(V5, unique(), rest=b"x"), f'{MALFORMED}a packet has bytes behind its last field"'),
@@ -299,7 +301,7 @@ def test_receive_maximum_and_alias_bytes_are_named(spawn, wire):
             'broker: its authentication method is not known"',
         ),
     ],
-    ids=["level", "name", "empty-3.1", "long-3.1", "empty-3.1.1", "password", "rest", "will", "method"],
+    ids=["level", "name", "empty-3.1", "empty-3.1.1", "password", "rest", "will", "method"],
 )
 def test_a_refused_connect_names_its_cause(spawn, wire, version, sent, cause):
     own = spawn()
@@ -498,7 +500,7 @@ def test_a_thousand_refusals_are_a_line_and_a_number(spawn, wire):
 
 @pytest.mark.parametrize("level", ["debug", "info"])
 def test_who_comes_and_goes_is_told_at_debug_only(spawn, wire, level):
-    """Refusals are told at both levels."""
+    """Refusals, and disconnects by the broker, are told at both levels."""
     own = spawn(conf=str(capabilities(shared_sub_available=False)), level=level)
     names = {}
 
@@ -521,11 +523,17 @@ def test_who_comes_and_goes_is_told_at_debug_only(spawn, wire, level):
     stranger.send(connect(V311, "", clean=False))
     assert stranger.expect(CONNACK).reason == 2
     stranger.expect_closed()
+    by_broker = ("second CONNECT", "malformed", "taken over")
+    for why in by_broker:
+        own.await_line(" INFO client disconnected ", f"client={names[why]} ")
     own.stop()
     told = {why: [line for line in own.lines if f"client={name} " in line] for why, name in names.items()}
     for why, lines in told.items():
         for event in ("client connected", "client disconnected"):
             found = [line for line in lines if f" DEBUG {event} " in line]
+            if event == "client disconnected" and why in by_broker:
+                assert sum(f" INFO {event} " in line for line in lines) == 1, (why, lines)
+                continue
             assert bool(found) == (level == "debug"), (why, event, lines)
             assert found == [line for line in lines if event in line]
     for refusal in ("subscription refused", "publish refused"):

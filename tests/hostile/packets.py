@@ -214,7 +214,7 @@ def flags(version):
             if kind == PUBLISH:
                 body = utf8(TOPIC) + (u16(7) if nibble & 6 else b"") + empty(version) + b"payload"
             yield Case(f"type-{kind}-flags-{nibble:x}", version, packet(kind, nibble, body), nibble_wants(version, kind, nibble))
-            if (kind, nibble) != (CONNECT, 0):
+            if kind != CONNECT or (nibble and version != V31):
                 yield Case(f"first-type-{kind}-flags-{nibble:x}", version, packet(kind, nibble, body), REFUSED, True)
 
 
@@ -222,13 +222,15 @@ def nibble_wants(version, kind, nibble):
     """What section 2.1.3 of 5.0 (2.2.2 of 3.1.1) says of a type with these flags behind CONNECT."""
     if kind == PUBLISH:
         qos, dup = nibble >> 1 & 3, nibble & 8
-        return REFUSED if qos == 3 or (dup and not qos) else ALIVE
+        return REFUSED if qos == 3 or (dup and not qos and version != V31) else ALIVE
+    if version == V31:
+        # 3.1 does not reserve these bits
+        nibble = 2 if kind in (SUBSCRIBE, UNSUBSCRIBE, PUBREL) else 0
     if kind in (SUBSCRIBE, UNSUBSCRIBE):
-        # clients of 3.1 repeat these with DUP
-        return ALIVE if nibble == 2 else LOOSE if version == V31 and nibble == 10 else REFUSED
+        return ALIVE if nibble == 2 else REFUSED
     if kind == PUBREL:
-        # an unknown id is answered or ignored; 3.1 repeats with DUP
-        return LOOSE if nibble == 2 or (version == V31 and nibble == 10) else REFUSED
+        # an unknown id is answered or ignored
+        return LOOSE if nibble == 2 else REFUSED
     if nibble == 0 and kind in (PUBACK, PUBREC, PUBCOMP, DISCONNECT):
         return LOOSE
     return ALIVE if kind == PINGREQ and nibble == 0 else REFUSED
@@ -275,14 +277,14 @@ def bent(version):
 
 
 def lengths(version):
-    """Remaining lengths that are no numbers, or larger than what is accepted (1 MiB)."""
+    """Remaining lengths that are no numbers, or larger than what is accepted (1 MiB before login, then 16 MiB)."""
     for first in (True, False):
         place = "first-" if first else ""
         kind = 0x10 if first else 0x30
         for tail in (b"", b"\x01", b"\x7f"):
             data = bytes([kind]) + b"\xff\xff\xff\xff" + tail
             yield Case(f"{place}length-of-five-bytes-{len(tail)}{tail.hex()}", version, data, REFUSED, first)
-        for size in ((1 << 20) + 1, 1 << 27, 268_435_455):
+        for size in (((1 if first else 16) << 20) + 1, 1 << 27, 268_435_455):
             yield Case(f"{place}length-{size}", version, bytes([kind]) + varint(size) + b"\0\4", REFUSED, first)
         for padded in (b"\x80\x00", b"\x80\x80\x80\x00"):
             yield Case(f"{place}padded-length-{padded.hex()}", version, bytes([kind]) + padded, LOOSE, first)

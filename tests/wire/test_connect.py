@@ -106,7 +106,7 @@ MALFORMED_CONNECTS = {
 @pytest.mark.parametrize("build", MALFORMED_CONNECTS.values(), ids=MALFORMED_CONNECTS.keys())
 def test_malformed_connect_is_closed_and_before_5_without_connack(wire, version, build):
     """[MQTT-3.1.4-1] [MQTT5-3.1.4-1] [MQTT5-3.14.0-1]"""
-    if version == V31 and build is MALFORMED_CONNECTS["reserved-flag"]:
+    if version == V31 and build in (MALFORMED_CONNECTS["reserved-flag"], MALFORMED_CONNECTS["header-flags"]):
         pytest.skip("3.1 does not use this bit and says nothing of it")
     client = wire(version)
     client.send(build(version))
@@ -265,6 +265,8 @@ def test_every_shorter_connect_is_refused(wire, version):
 @pytest.mark.parametrize("flags", [1, 2, 4, 8, 15])
 def test_header_flags(wire, version, flags):
     """[MQTT-2.2.2-2] [MQTT5-2.1.3-1]"""
+    if version == V31:
+        pytest.skip("3.1 does not reserve these bits")
     client = wire(version)
     client.send(packet(CONNECT, flags, connect(version, "x")[2:]))
     expect_no_connection(client, *EITHER)
@@ -289,10 +291,9 @@ def test_empty_client_id_wants_a_clean_session(wire):
     assert wire(V5).connect("", clean=False).properties["assigned_client_id"]  # [MQTT5-3.1.3-7]
 
 
-@pytest.mark.parametrize("client_id", ["", "x" * 24], ids=["empty", "24-characters"])
-def test_client_ids_of_3_1_have_1_to_23_characters(wire, client_id):
+def test_3_1_has_no_empty_client_id(wire):
     client = wire(V31)
-    client.send(connect(V31, client_id))
+    client.send(connect(V31, ""))
     assert client.expect(CONNACK).reason == 2
     client.expect_closed()
 
@@ -505,7 +506,7 @@ def test_packets_behind_a_refused_connect_are_not_served(wire, version):
     watcher, client = wire(version), wire(version)
     watcher.connect()
     watcher.subscribe(topic)
-    refused = connect(version, "x" * 24 if version == V31 else "a\0")
+    refused = connect(version, "" if version == V31 else "a\0")
     client.send(refused, connect(version, unique("w")), publish(version, topic, b"x"))
     while (found := client.receive()) is not None:
         assert (found.kind, found.reason != 0) == (CONNACK, True)

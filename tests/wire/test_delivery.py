@@ -82,7 +82,7 @@ def test_packet_id_after_puback_is_a_new_message(wire, version, dup):
 
 
 def test_qos2_exchange_outlives_the_expiry_of_its_message(wire):
-    """[MQTT5-4.3.3-13]: nobody gets it any more, and its repeat and PUBREL are answered as ever."""
+    """[MQTT5-4.3.3-13]: it is delivered once, and its repeat and PUBREL are answered as ever."""
     topic = unique("t/")
     watcher, client = wire(V5), wire(V5)
     watcher.connect()
@@ -90,14 +90,14 @@ def test_qos2_exchange_outlives_the_expiry_of_its_message(wire):
     client.connect()
     block = properties(message_expiry=0)
     for dup in (False, True):
-        client.send(publish(V5, topic, b"expired", qos=2, pid=8, dup=dup, block=block))
+        client.send(publish(V5, topic, b"at once", qos=2, pid=8, dup=dup, block=block))
         pubrec = client.expect(PUBREC)
         assert (pubrec.pid, pubrec.reason) == (8, 0)
     client.send(ack(PUBREL, 8))
     pubcomp = client.expect(PUBCOMP)
     assert (pubcomp.pid, pubcomp.reason) == (8, 0)
     client.publish(topic, b"fence", qos=2)
-    assert watcher.expect_message().payload == b"fence"
+    assert [watcher.expect_message().payload for _ in range(2)] == [b"at once", b"fence"]
 
 
 def test_acks_carry_nothing_that_could_be_too_large(wire):

@@ -37,6 +37,8 @@ MALFORMED, PROTOCOL, ALIAS, TOO_LARGE = 0x81, 0x82, 0x94, 0x95
 EITHER = (MALFORMED, PROTOCOL)
 V3 = (V31, V311)
 ONLY5 = (V5,)
+# 3.1 reserves no bit of the fixed header
+SINCE_311 = (V311, V5)
 
 NOT_UTF8 = {
     "stray-byte": b"a\xff",
@@ -81,13 +83,11 @@ for kind, right, body in (
 ):
     for wrong in (1, 2, 4, 8, 0):
         if wrong != right:
-            case(f"type-{kind}-flags-{wrong:x}", lambda _v, k=kind, w=wrong, b=body: packet(k, w, b))
+            case(f"type-{kind}-flags-{wrong:x}", lambda _v, k=kind, w=wrong, b=body: packet(k, w, b), versions=SINCE_311)
 for wrong in (0, 1, 3, 6, 10):
     # [MQTT-3.8.1-1] [MQTT5-3.8.1-1] and [MQTT-3.10.1-1] [MQTT5-3.10.1-1]
-    # clients of 3.1 repeat these with DUP
-    of = (V311, V5) if wrong == 10 else VERSIONS
-    case(f"subscribe-flags-{wrong:x}", lambda v, w=wrong: with_flags(w, subscribe(v, 1, ("a", 0))), versions=of)
-    case(f"unsubscribe-flags-{wrong:x}", lambda v, w=wrong: with_flags(w, unsubscribe(v, 1, "a")), versions=of)
+    case(f"subscribe-flags-{wrong:x}", lambda v, w=wrong: with_flags(w, subscribe(v, 1, ("a", 0))), versions=SINCE_311)
+    case(f"unsubscribe-flags-{wrong:x}", lambda v, w=wrong: with_flags(w, unsubscribe(v, 1, "a")), versions=SINCE_311)
 case5("auth-flags", packet(AUTH, 1, b"\0\0"), (MALFORMED,))  # [MQTT5-3.15.1-1]
 # [MQTT5-1.5.5-1]
 case5("remaining-length-of-a-byte-too-many", b"\xc0\x80\0", (MALFORMED,))
@@ -105,7 +105,7 @@ case("second-connect-cut-short", lambda v: packet(CONNECT, 0, connect(v, unique(
 
 # PUBLISH
 case("publish-qos-3", lambda v: packet(PUBLISH, 6, utf8("a") + u16(1) + empty(v)))  # [MQTT-3.3.1-4] [MQTT5-3.3.1-4]
-case("publish-dup-qos-0", lambda v: publish(v, "a", dup=True))  # [MQTT-3.3.1-2] [MQTT5-3.3.1-2]
+case("publish-dup-qos-0", lambda v: publish(v, "a", dup=True), versions=SINCE_311)  # [MQTT-3.3.1-2] [MQTT5-3.3.1-2]
 for qos in (1, 2):
     # [MQTT-2.3.1-1] [MQTT5-2.2.1-3]
     case(f"publish-qos-{qos}-id-0", lambda v, q=qos: publish(v, "a", qos=q, pid=0))

@@ -327,9 +327,10 @@ fn publish_of(
         retain: entry.flags & RETAIN != 0,
         plain: entry.flags & PLAIN != 0,
         publisher: entry.publisher,
-        expires_at_ms: entry
-            .expires_at_ms
-            .map(|at_ms| at_ms.saturating_add_signed(ahead_ms.saturating_neg())),
+        expires_at_ms: entry.expires_at_ms.map(|at_ms| match at_ms {
+            corqtt_codec::EXPIRES_AT_ONCE => at_ms,
+            _ => at_ms.saturating_add_signed(ahead_ms.saturating_neg()),
+        }),
         id: None,
         is_owed: false,
         passed_on: ((entry.flags & PASSED_ON) >> PASSED_ON.trailing_zeros()) as u8,

@@ -50,7 +50,8 @@ pub fn decode_unchecked(frame: Frame<'_>, version: Version) -> Result<Packet<'_>
         _ => {}
     }
     let reader = Reader::new(frame.body);
-    check_flags(frame, version)?;
+    let own_version = (packet_type == packet_type::CONNECT).then(|| connect_version(frame).ok());
+    check_flags(frame, own_version.flatten().unwrap_or(version))?;
     match packet_type {
         packet_type::CONNECT => connect(reader).map(Packet::Connect),
         packet_type::CONNACK => connack(reader, version).map(Packet::ConnAck),
@@ -73,7 +74,7 @@ pub fn decode_unchecked(frame: Frame<'_>, version: Version) -> Result<Packet<'_>
 #[inline]
 pub fn decode_publish(frame: Frame<'_>, version: Version) -> Result<Publish<'_>, DecodeError> {
     debug_assert_eq!(frame.packet_type(), packet_type::PUBLISH);
-    let (dup, qos) = publish_flags(frame.flags())?;
+    let (dup, qos) = publish_flags(frame.flags(), version)?;
     let mut reader = Reader::new(frame.body);
     // [MQTT-3.3.2-1] [MQTT5-3.3.2-1] the first field
     let name = reader.binary()?;
@@ -111,13 +112,17 @@ pub fn decode_publish(frame: Frame<'_>, version: Version) -> Result<Publish<'_>,
 
 /// DUP and QoS of a PUBLISH.
 #[inline]
-fn publish_flags(flags: u8) -> Result<(bool, QoS), DecodeError> {
+fn publish_flags(flags: u8, version: Version) -> Result<(bool, QoS), DecodeError> {
     // [MQTT-3.3.1-4] [MQTT5-3.3.1-4]
     let qos = QoS::from_bits(flags >> 1 & 0b11).ok_or(ErrorKind::QosReserved)?;
     let dup = flags & 0b1000 != 0;
     // [MQTT-3.3.1-2] [MQTT5-3.3.1-2]
     if dup && qos == QoS::AtMostOnce {
-        return Err(ErrorKind::DupWithQos0.into());
+        // 3.1 does not use the flag there
+        return match version {
+            Version::V31 => Ok((false, qos)),
+            Version::V311 | Version::V5 => Err(ErrorKind::DupWithQos0.into()),
+        };
     }
     Ok((dup, qos))
 }
@@ -129,7 +134,7 @@ fn publish_flags(flags: u8) -> Result<(bool, QoS), DecodeError> {
 pub fn check_first(first: u8, version: Version) -> Result<(), DecodeError> {
     let frame = Frame { first, body: &[] };
     if frame.packet_type() == packet_type::PUBLISH {
-        return publish_flags(frame.flags()).map(|_| ());
+        return publish_flags(frame.flags(), version).map(|_| ());
     }
     check_flags(frame, version)?;
     match frame.packet_type() {
@@ -193,17 +198,14 @@ pub fn connect_version(frame: Frame<'_>) -> Result<Version, DecodeError> {
 /// `[MQTT-2.2.2-1] [MQTT-2.2.2-2] [MQTT5-2.1.3-1]`.
 #[inline]
 fn check_flags(frame: Frame<'_>, version: Version) -> Result<(), DecodeError> {
-    let (flags, expected) = match frame.packet_type() {
-        // [MQTT-3.6.1-1] [MQTT-3.8.1-1] [MQTT-3.10.1-1] [MQTT5-3.6.1-1] [MQTT5-3.8.1-1] [MQTT5-3.10.1-1];
-        // in 3.1 these are QoS 1 messages with a DUP flag of their own
-        packet_type::PUBREL | packet_type::SUBSCRIBE | packet_type::UNSUBSCRIBE => {
-            let ignored = if version == Version::V31 { 0b1000 } else { 0 };
-            (frame.flags() & !ignored, 0b0010)
-        }
+    let expected = match frame.packet_type() {
+        // [MQTT-3.6.1-1] [MQTT-3.8.1-1] [MQTT-3.10.1-1] [MQTT5-3.6.1-1] [MQTT5-3.8.1-1] [MQTT5-3.10.1-1]
+        packet_type::PUBREL | packet_type::SUBSCRIBE | packet_type::UNSUBSCRIBE => 0b0010,
         // [MQTT-3.14.1-1] [MQTT5-3.14.1-1] [MQTT5-3.15.1-1]
-        _ => (frame.flags(), 0),
+        _ => 0,
     };
-    if flags == expected {
+    // 3.1 does not reserve these bits
+    if frame.flags() == expected || version == Version::V31 {
         Ok(())
     } else {
         Err(ErrorKind::FixedHeaderFlags.into())

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Where one packet ends and the next begins: the fixed header (section 2.1 of 5.0, 2.2 of 3.1.1).
 
-use crate::{DecodeError, ErrorKind};
+use crate::{DecodeError, ErrorKind, Version};
 
 /// Control packet types, the high nibble of the first byte.
 #[allow(missing_docs, reason = "the names are those of section 2.1.2")]
@@ -77,6 +77,59 @@ pub fn frame<'a>(
         .map(|body| (Frame { first, body }, total)))
 }
 
+/// As [`frame`], for a peer of this version: before 5.0 a Remaining Length need not have its shortest form.
+///
+/// # Errors
+/// As [`frame`].
+#[inline]
+pub fn frame_of(
+    buf: &[u8],
+    packet_bytes_max: u32,
+    version: Version,
+) -> Result<Option<(Frame<'_>, usize)>, DecodeError> {
+    match frame(buf, packet_bytes_max) {
+        Err(_) if !version.is_v5() => padded_frame(buf, packet_bytes_max),
+        shortest => shortest,
+    }
+}
+
+/// As [`frame_len`], with a Remaining Length in any form; `None` also if it is malformed.
+#[inline]
+#[must_use]
+pub fn any_frame_len(buf: &[u8]) -> Option<usize> {
+    frame_len(buf).unwrap_or_else(|_| {
+        padded_header(buf).map(|(header_bytes, remaining)| header_bytes + remaining)
+    })
+}
+
+#[cold]
+fn padded_frame(
+    buf: &[u8],
+    packet_bytes_max: u32,
+) -> Result<Option<(Frame<'_>, usize)>, DecodeError> {
+    let (header_bytes, remaining) = padded_header(buf).ok_or(ErrorKind::RemainingLength)?;
+    let total = header_bytes + remaining;
+    if total > packet_bytes_max as usize {
+        return Err(ErrorKind::PacketTooLarge.into());
+    }
+    let parts = buf.first().zip(buf.get(header_bytes..total));
+    Ok(parts.map(|(&first, body)| (Frame { first, body }, total)))
+}
+
+/// Bytes of a whole fixed header, and its Remaining Length of up to four bytes in any form.
+#[cold]
+fn padded_header(buf: &[u8]) -> Option<(usize, usize)> {
+    let length = buf.iter().skip(1).take(4);
+    let bytes = length.clone().position(|byte| *byte < 0x80)? + 1;
+    let digits = length.take(bytes).enumerate();
+    Some((
+        1 + bytes,
+        digits
+            .map(|(at, byte)| usize::from(byte & 0x7f) << (7 * at))
+            .sum(),
+    ))
+}
+
 /// Total bytes of the packet that starts at `buf`, fixed header included; `None` while the fixed header is incomplete.
 ///
 /// # Errors
@@ -91,7 +144,7 @@ pub fn frame_len(buf: &[u8]) -> Result<Option<usize>, DecodeError> {
 fn fixed_header(buf: &[u8]) -> Result<Option<(u8, usize, usize)>, DecodeError> {
     match *buf {
         [first, low, ..] if low < 0x80 => Ok(Some((first, 2, usize::from(low)))),
-        // a last byte of 0 would be one more than needed [MQTT5-1.5.5-1]; no version describes such a length
+        // a last byte of 0 would be one more than needed [MQTT5-1.5.5-1]
         [first, low, high, ..] if high.wrapping_sub(1) < 0x7f => Ok(Some((
             first,
             3,

@@ -37,8 +37,8 @@ pub use decode::{
 };
 pub use encode::{PublishHeader, SubscribeFiltersBuf, UnsubscribeFiltersBuf, encode, encode_ack};
 pub use error::{DecodeError, ErrorKind};
-pub use frame::{Frame, PACKET_BYTES_MAX, frame, frame_len, packet_type};
-pub use message::{Message, MessageId, MessageRef, Payload};
+pub use frame::{Frame, PACKET_BYTES_MAX, any_frame_len, frame, frame_len, frame_of, packet_type};
+pub use message::{EXPIRES_AT_ONCE, Message, MessageId, MessageRef, Payload, expires_at_ms};
 pub use packet::*;
 pub use properties::{
     InvalidProperty, PropertiesBuf, PublishProperties, SUBSCRIPTION_ID_MAX, SubscriptionIds,

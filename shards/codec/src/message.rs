@@ -6,6 +6,20 @@ use compact_str::CompactString;
 
 use crate::{QoS, TopicName};
 
+/// The `expires_at_ms` of a message with a Message Expiry Interval of 0. It has expired for every queue and store, but is
+/// delivered to whoever can take it at once.
+pub const EXPIRES_AT_ONCE: u64 = 0;
+
+/// When a message with this Message Expiry Interval expires.
+#[inline]
+#[must_use]
+pub const fn expires_at_ms(expiry_secs: u32, now_ms: u64) -> u64 {
+    match expiry_secs {
+        0 => EXPIRES_AT_ONCE,
+        secs => now_ms + secs as u64 * 1000,
+    }
+}
+
 /// Payload bytes, and the shared buffer that holds them where there is one.
 #[derive(Clone, Copy, Debug)]
 pub struct Payload<'a> {

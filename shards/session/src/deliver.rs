@@ -609,7 +609,8 @@ impl Session {
         // [MQTT5-3.3.2-5]
         let mut expiry_secs = None;
         if let Some(expires_at_ms) = outgoing.message.expires_at_ms {
-            let Some(left) = remaining_secs(expires_at_ms, now) else {
+            let at_once = (expires_at_ms == corqtt_codec::EXPIRES_AT_ONCE).then_some(0);
+            let Some(left) = at_once.or_else(|| remaining_secs(expires_at_ms, now)) else {
                 drops.count(DropReason::Expired);
                 return Delivered::Dropped(DropReason::Expired);
             };
@@ -640,7 +641,8 @@ impl Session {
         }
         let is_written = out.is_some();
         // it passes through the queue only for its packet id, and a full memory does not keep it out
-        let passes = limits.memory_full
+        let is_instant = expiry_secs == Some(0);
+        let passes = (limits.memory_full || is_instant)
             && self.queue.is_empty()
             && self.resend == self.fresh
             && self.may_begin(limits)
@@ -695,6 +697,10 @@ impl Session {
             }
             return sent;
         }
+        if is_instant && !passes {
+            drops.count(DropReason::Expired);
+            return Delivered::Dropped(DropReason::Expired);
+        }
         let delivered = if passes {
             let limits = &Limits {
                 memory_full: false,
@@ -705,6 +711,9 @@ impl Session {
             self.enqueue(outgoing, &grant, qos, limits, drops, now)
         };
         if delivered == Delivered::Queued && is_written {
+            if is_instant && self.may_commit(limits) {
+                self.commit_next();
+            }
             // those that have expired before it make room
             while self.may_commit(limits) && !self.commit_unless_expired(drops, now) {}
         }
@@ -1304,7 +1313,7 @@ impl Session {
         let expires_at_ms = message.as_ref().expires_at_ms;
         let mut expiry_secs = expires_at_ms.and_then(|at_ms| remaining_secs(at_ms, now));
         if expires_at_ms.is_some() && expiry_secs.is_none() {
-            if first {
+            if first && expires_at_ms != Some(corqtt_codec::EXPIRES_AT_ONCE) {
                 // [MQTT5-3.3.2-5] it has its packet id, but the client has seen nothing of it
                 self.finish(id);
                 drops.count(DropReason::Expired);

@@ -71,7 +71,7 @@ impl Will {
         let mut message = self.message;
         message.expires_at_ms = self
             .expiry_secs
-            .map(|secs| now.wall_ms + u64::from(secs) * 1000);
+            .map(|secs| corqtt_codec::expires_at_ms(secs, now.wall_ms));
         message
     }
 }

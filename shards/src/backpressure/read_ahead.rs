@@ -4,7 +4,7 @@
 //! A publisher may be a subscriber too, and it expects answers to its pings. All other packets keep their order in the
 //! connection's read buffer. That includes PUBREL: a repeat of its PUBLISH may be before it.
 
-use corqtt_codec::frame;
+use corqtt_codec::frame_of;
 use corqtt_transport::Carry;
 
 use crate::connect::Pending;
@@ -69,10 +69,12 @@ impl Shard {
         let Some(searched) = self.searched(slot).copied() else {
             return true;
         };
+        let version = self.wires.slots[slot as usize].version;
         let (mut kept, mut next, mut skipped) = (searched, searched, 0);
         while self.work > 0
             && !self.wires.slots[slot as usize].closing
-            && let Ok(Some((packet, size))) = frame(&bytes[next..], self.packet_bytes_max())
+            && let Ok(Some((packet, size))) =
+                frame_of(&bytes[next..], self.packet_bytes_max(), version)
         {
             match packet.packet_type() {
                 DISCONNECT => break,

@@ -545,6 +545,13 @@ pub(crate) fn invalid() -> Vec<Invalid> {
     // Fixed header: [MQTT-2.2.2-2] [MQTT5-2.1.3-1]
     for version in [V31, V311, V5] {
         row("type 0", version, b"\x00\x00", E::PacketType);
+        row("CONNECT with flags", version, b"\x11\x0d\x00\x04MQTT\x04\x02\x00\x3c\x00\x01c", E::FixedHeaderFlags);
+        row("PINGREQ with a body", version, b"\xc0\x01\x00", E::TrailingBytes);
+        row("PINGRESP with a body", version, b"\xd0\x01\x00", E::TrailingBytes);
+    }
+    // 3.1 does not reserve these bits
+    for version in [V311, V5] {
+        row("DUP with QoS 0", version, b"\x38\x08\x00\x03a/b\x00hi", E::DupWithQos0); // [MQTT-3.3.1-2] [MQTT5-3.3.1-2]
         row("PINGREQ with flags", version, b"\xc1\x00", E::FixedHeaderFlags);
         row("PINGRESP with flags", version, b"\xd8\x00", E::FixedHeaderFlags);
         row("PUBACK with flags", version, b"\x42\x02\x00\x0a", E::FixedHeaderFlags);
@@ -560,9 +567,6 @@ pub(crate) fn invalid() -> Vec<Invalid> {
         // [MQTT-3.14.1-1] [MQTT5-3.14.1-1]
         row("DISCONNECT with flags", version, b"\xe1\x00", E::FixedHeaderFlags);
         row("CONNACK with flags", version, b"\x21\x02\x00\x00", E::FixedHeaderFlags);
-        row("CONNECT with flags", version, b"\x11\x0d\x00\x04MQTT\x04\x02\x00\x3c\x00\x01c", E::FixedHeaderFlags);
-        row("PINGREQ with a body", version, b"\xc0\x01\x00", E::TrailingBytes);
-        row("PINGRESP with a body", version, b"\xd0\x01\x00", E::TrailingBytes);
     }
     row("PUBREL with DUP in 3.1.1", V311, b"\x6a\x02\x00\x0a", E::FixedHeaderFlags);
     row("PUBREL with DUP in 5.0", V5, b"\x6a\x02\x00\x0a", E::FixedHeaderFlags);
@@ -800,8 +804,6 @@ pub(crate) fn invalid() -> Vec<Invalid> {
     for version in [V31, V311, V5] {
         // [MQTT-3.3.1-4] [MQTT5-3.3.1-4]
         row("QoS 3", version, b"\x36\x0a\x00\x03a/b\x00\x0a\x00hi", E::QosReserved);
-        // [MQTT-3.3.1-2] [MQTT5-3.3.1-2]
-        row("DUP with QoS 0", version, b"\x38\x08\x00\x03a/b\x00hi", E::DupWithQos0);
         // [MQTT-2.3.1-1] [MQTT5-2.2.1-3]
         row("packet id 0", version, b"\x32\x0a\x00\x03a/b\x00\x00\x00hi", E::PacketIdZero);
         // [MQTT-3.3.2-2] [MQTT5-3.3.2-2]

@@ -95,7 +95,7 @@ impl fmt::Display for WebSocketError {
         f.write_str(match self {
             Self::Request => "the bytes are not an HTTP request (is this the right port?)",
             Self::HeadTooLarge => {
-                "the head of the HTTP request has more than 8192 bytes or 64 headers"
+                "the head of the HTTP request has more than 32 KiB or 64 headers"
             }
             Self::Method => "the method of the HTTP request is not GET",
             Self::HttpVersion => {

@@ -12,8 +12,8 @@ use tungstenite::handshake::derive_accept_key;
 
 use super::{Origins, WebSocketError};
 
-/// Bytes of the request head, from its method to its empty line.
-pub const HEAD_BYTES_MAX: usize = 8192;
+/// Bytes of the request head, from its method to its empty line. Browsers send all cookies of a site.
+pub const HEAD_BYTES_MAX: usize = 32 * 1024;
 
 /// A browser sends about 15, a proxy adds a few.
 const HEADERS_MAX: usize = 64;

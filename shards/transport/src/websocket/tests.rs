@@ -275,7 +275,7 @@ fn other_protocols_are_refused_at_their_first_byte() {
 }
 
 #[test]
-fn a_head_of_8192_bytes_is_accepted_and_a_longer_one_refused_at_once() {
+fn a_head_of_32_kib_is_accepted_and_a_longer_one_refused_at_once() {
     let padding = HEAD_BYTES_MAX - REQUEST.len() - "X: \r\n".len();
     let fits = request_with("Host", &format!("X: {}\r\nHost", "x".repeat(padding)));
     assert_eq!(fits.len(), HEAD_BYTES_MAX);
