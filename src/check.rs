@@ -2,14 +2,21 @@
 //! `--check`: what would run with these settings, and what this build lacks for them.
 
 use std::fmt::Write as _;
+use std::path::Path;
+
+use anyhow::{Context, anyhow};
+use corqtt_cluster::is_member_directory;
+use corqtt_transport::websocket::Origins;
 
 use crate::edge::Http;
 use crate::redis_client::Connector;
-use crate::settings::{Level, Limit, Settings, SettingsError, StorageSync, StorageWay};
-use crate::{auth, bridge, wiring};
+use crate::settings::{
+    Level, Limit, ListenerSocket, Settings, SettingsError, StorageSync, StorageWay,
+};
+use crate::{auth, bridge, tls, wiring};
 
-/// What `--check` prints, and its exit code: 0 when these settings can be used on this machine, else 1. Addresses,
-/// certificates and stores are not tried.
+/// What `--check` prints, and its exit code: 0 when these settings can be used on this machine, else 1. Files and
+/// certificates are read; no address is bound, no server is contacted and no store is opened.
 #[must_use]
 pub fn report(read: &Result<Settings, SettingsError>) -> (String, u8) {
     let problems: Vec<String> = match read {
@@ -18,7 +25,7 @@ pub fn report(read: &Result<Settings, SettingsError>) -> (String, u8) {
             if settings.storage.way == StorageWay::Redis
                 && let Err(error) = Connector::new(&settings.redis)
             {
-                missing.push(anyhow::anyhow!("redis: {error}"));
+                missing.push(anyhow!("redis: {error}"));
             }
             missing.extend(
                 settings
@@ -26,6 +33,8 @@ pub fn report(read: &Result<Settings, SettingsError>) -> (String, u8) {
                     .iter()
                     .filter_map(|http| Http::check(http, settings).err()),
             );
+            missing.extend(settings.obstacles().into_iter().map(anyhow::Error::msg));
+            missing.extend(start_errors(settings));
             let auth = auth::Config::read(settings).map_err(|error| missing.push(error));
             let bridge = bridge::Config::of(settings).map_err(|error| {
                 missing.extend(error.problems().iter().cloned().map(anyhow::Error::msg));
@@ -42,6 +51,68 @@ pub fn report(read: &Result<Settings, SettingsError>) -> (String, u8) {
         line(&mut text, format_args!("  {problem}"));
     }
     (text, 1)
+}
+
+/// What the start would find wrong with certificates, origins and directories.
+fn start_errors(settings: &Settings) -> Vec<anyhow::Error> {
+    let mut errors = Vec::new();
+    for listener in &settings.listeners {
+        let id = &listener.id;
+        if let ListenerSocket::Tls(_, files)
+        | ListenerSocket::Wss(_, files)
+        | ListenerSocket::Quic(_, files) = &listener.socket
+        {
+            errors.extend(
+                tls::terms(files, None)
+                    .with_context(|| format!("listener {id}"))
+                    .err(),
+            );
+        }
+        let origins = Origins::new(listener.allowed_origins.iter().map(String::as_str), false);
+        errors.extend(
+            origins
+                .with_context(|| format!("listener {id}: allowed-origins"))
+                .err(),
+        );
+    }
+    let cluster = settings.cluster.as_ref();
+    if let Some(files) = cluster.and_then(|cluster| cluster.tls.as_ref()) {
+        errors.extend(tls::identity(files).context("cluster.tls").err());
+    }
+    let secret_file = cluster.and_then(|cluster| cluster.secret_file.as_deref());
+    if let Some(Ok(secrets)) = secret_file.map(crate::cluster::secrets::read) {
+        errors.extend(
+            corqtt_cluster::Identity::of_secrets(&secrets)
+                .context("--cluster-secret-file")
+                .err(),
+        );
+    }
+    if cluster.is_none() && is_member_directory(&settings.raft_dir) {
+        let directory = settings.raft_dir.display();
+        errors.push(anyhow!("{directory} belongs to a node of a cluster; name its --members, or remove that directory"));
+    }
+    let is_embedded = matches!(settings.storage.way, StorageWay::Redb | StorageWay::Fjall);
+    let directories = [
+        (
+            "--storage-path",
+            is_embedded.then_some(&*settings.storage.path),
+        ),
+        ("--raft-dir", cluster.map(|_| &*settings.raft_dir)),
+        (
+            "--log-file",
+            settings.log.file.as_deref().and_then(Path::parent),
+        ),
+    ];
+    for (flag, directory) in directories {
+        let existing = directory.and_then(|path| path.ancestors().find(|path| path.exists()));
+        if let Some(file) = existing.filter(|path| !path.is_dir()) {
+            errors.push(anyhow!(
+                "{flag}: {} is a file, but a directory is needed; choose another path",
+                file.display()
+            ));
+        }
+    }
+    errors
 }
 
 fn would_run(
@@ -167,7 +238,9 @@ fn would_run(
         }
     }
     let notices = settings.notices.iter().map(|notice| notice.text.as_str());
+    let expiring = tls::expiry::warnings();
     let notes: Vec<_> = notices
+        .chain(expiring.iter().map(String::as_str))
         .chain(auth.into_iter().flat_map(auth::Config::warnings))
         .collect();
     if !notes.is_empty() {

@@ -207,6 +207,11 @@ impl Cluster {
         })
     }
 
+    /// Why this node cannot stay in the cluster, once that is known.
+    pub(crate) fn exclusion(&self) -> Option<&str> {
+        self.member.exclusion()
+    }
+
     /// Who knows the cluster, as this node sees it.
     pub(crate) fn proposer(&self) -> Proposer {
         self.core.proposer()

@@ -13,7 +13,7 @@ use crate::settings::Settings;
 pub use crate::signals::Signals;
 use crate::wiring::{Broker, Edges};
 use crate::{
-    args, auth, check, logging, memory, recover, reload, restart, settings, signals, store,
+    args, auth, check, logging, memory, recover, reload, restart, settings, signals, store, tls,
 };
 
 /// Runs the broker until a signal ends it. The exit code is 0 after a drain, and where it had not started yet; 1 if it could
@@ -160,9 +160,14 @@ struct Around<'a> {
 }
 
 fn run(broker: Broker, signals: &Signals, around: &Around<'_>) -> ExitCode {
-    while let Some(signal) = signals.next() {
+    while let Some(signal) = signals.next(tls::expiry::WARNING_INTERVAL, tls::expiry::log_warnings)
+    {
         if signal != Signal::SIGHUP {
-            log::info!(signal = signal.as_str(); "server draining");
+            // a node that its cluster excludes sends SIGTERM to itself
+            match broker.exclusion() {
+                Some(cause) => log::info!(cause = cause; "server draining"),
+                None => log::info!(signal = signal.as_str(); "server draining"),
+            }
             break;
         }
         reload(&broker, around);

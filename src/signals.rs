@@ -25,9 +25,15 @@ impl Signals {
         *self.wait.lock().unwrap_or_else(PoisonError::into_inner) = true;
     }
 
-    /// Waits for the next signal. `None`: the thread that receives them has ended.
-    pub(crate) fn next(&self) -> Option<Signal> {
-        self.came.recv().ok()
+    /// Waits for the next signal, and calls `tick` each time that `interval` passes without one. `None`: the thread that
+    /// receives them has ended.
+    pub(crate) fn next(&self, interval: Duration, tick: impl Fn()) -> Option<Signal> {
+        loop {
+            match self.came.recv_timeout(interval) {
+                Err(mpsc::RecvTimeoutError::Timeout) => tick(),
+                received => return received.ok(),
+            }
+        }
     }
 
     /// Starts the thread. Every thread must have blocked `all`.

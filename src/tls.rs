@@ -1,6 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Certificates, keys and revocation lists: from files to what listeners show, at start and whenever they are read again.
 
+mod diagnosis;
+pub(crate) mod expiry;
+mod pem;
+
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
 use std::time::{Duration, Instant};
@@ -10,10 +14,10 @@ use corqtt_cluster::Identity;
 use corqtt_transport::tls::Terms;
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{CipherSuiteCommon, CryptoProvider, ring};
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ServerConfig, WebPkiClientVerifier};
+use rustls::sign::CertifiedKey;
 use rustls::version::{TLS12, TLS13};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, NamedGroup, RootCertStore,
@@ -67,11 +71,10 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
 /// A file cannot be read, holds something else, or does not fit the others: the error names the file and the next step.
 pub fn terms(settings: &TlsSettings, earlier: Option<&Terms>) -> anyhow::Result<Terms> {
     let provider = PROVIDER.clone();
-    let chain = certificates(&settings.server_cert)?;
-    let key = key(&settings.server_key)?;
+    let (chain, key) = chain_and_key(&settings.server_cert, &settings.server_key)?;
     if let Some(took) = signature(&key, &provider).filter(|took| *took > SIGNATURE_MAX) {
         let took_us = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
-        log::warn!(file:% = settings.server_key.display(), signature_us = took_us; "everybody on a core waits while a TLS handshake is signed with this key: use one of ECDSA P-256, or RSA with 2048 bits");
+        log::warn!(file:% = settings.server_key.display(), signature_us = took_us; "signing with this TLS key is slow and delays the other clients of a shard; use ECDSA P-256, or RSA with 2048 bits");
     }
     let versions: &[_] = match settings.min_version {
         TlsVersion::Tls12 => &[&TLS13, &TLS12],
@@ -86,18 +89,13 @@ pub fn terms(settings: &TlsSettings, earlier: Option<&Terms>) -> anyhow::Result<
         Some(clients) => builder.with_client_cert_verifier(clients.clone()),
         None => builder.with_no_client_auth(),
     };
-    let mut config = builder.with_single_cert(chain, key).with_context(|| {
-        format!(
-            "the certificate in {} and the key in {} cannot be used together; check that they belong to each other",
-            settings.server_cert.display(),
-            settings.server_key.display()
-        )
-    })?;
+    let mut config = builder.with_single_cert(chain.clone(), key)?;
     config.ticketer = match earlier {
         Some(earlier) => earlier.config.ticketer.clone(),
         None => ring::Ticketer::new().context("no random numbers for TLS tickets")?,
     };
     config.send_tls13_tickets = TICKETS;
+    expiry::record_chain(&settings.server_cert, &chain);
     Ok(Terms {
         config: Arc::new(config),
         clients,
@@ -132,14 +130,7 @@ fn clients(
     let roots = roots(authorities)?;
     let mut builder = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
     if let Some(path) = revoked {
-        let lists = CertificateRevocationListDer::pem_file_iter(path);
-        let lists: Vec<_> = all(path, lists)?;
-        if lists.is_empty() {
-            bail!(
-                "{} holds no revocation list; it must be PEM with X509 CRL",
-                path.display()
-            );
-        }
+        let lists = pem::revocation_lists(path)?;
         // the list is about clients; one for the authorities between would be another file
         builder = builder.with_crls(lists).only_check_end_entity_revocation();
     }
@@ -181,7 +172,9 @@ impl ClientCertVerifier for FewBetween {
         if between.len() > BETWEEN_MAX || bytes > BETWEEN_BYTES_MAX {
             return Err(CertificateError::UnknownIssuer.into());
         }
-        self.0.verify_client_cert(own, between, now)
+        self.0
+            .verify_client_cert(own, between, now)
+            .map_err(|error| diagnosis::explain_client(own, error))
     }
 
     fn verify_tls12_signature(
@@ -192,6 +185,7 @@ impl ClientCertVerifier for FewBetween {
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         self.0
             .verify_tls12_signature(message, certificate, signature)
+            .map_err(|error| diagnosis::explain_client(certificate, error))
     }
 
     fn verify_tls13_signature(
@@ -202,6 +196,7 @@ impl ClientCertVerifier for FewBetween {
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
         self.0
             .verify_tls13_signature(message, certificate, signature)
+            .map_err(|error| diagnosis::explain_client(certificate, error))
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
@@ -215,8 +210,8 @@ impl ClientCertVerifier for FewBetween {
 /// A file cannot be read, holds something else, or does not fit the others.
 pub fn identity(settings: &LinkTlsSettings) -> anyhow::Result<Identity> {
     let authorities = roots(&settings.ca_cert)?;
-    let chain = certificates(&settings.node_cert)?;
-    let key = key(&settings.node_key)?;
+    let (chain, key) = chain_and_key(&settings.node_cert, &settings.node_key)?;
+    expiry::record_chain(&settings.node_cert, &chain);
     Ok(Identity::of_certificates(
         authorities,
         chain,
@@ -238,11 +233,9 @@ pub(crate) fn client(
     let Some((chain, own_key)) = identity else {
         return Ok(Arc::new(builder.with_no_client_auth()));
     };
-    let config = builder.with_client_auth_cert(certificates(chain)?, key(own_key)?);
-    config.map(Arc::new).with_context(|| {
-        let (chain, key) = (chain.display(), own_key.display());
-        format!("the certificate in {chain} does not belong to the key in {key}")
-    })
+    let (certificates, key) = chain_and_key(chain, own_key)?;
+    expiry::record_chain(chain, &certificates);
+    Ok(Arc::new(builder.with_client_auth_cert(certificates, key)?))
 }
 
 fn system_roots() -> anyhow::Result<RootCertStore> {
@@ -255,44 +248,46 @@ fn system_roots() -> anyhow::Result<RootCertStore> {
 }
 
 fn roots(path: &Path) -> anyhow::Result<RootCertStore> {
+    let certificates = pem::certificates(path)?;
     let mut roots = RootCertStore::empty();
-    for certificate in certificates(path)? {
-        roots
-            .add(certificate)
-            .with_context(|| format!("{} holds what is no certificate", path.display()))?;
+    for certificate in &certificates {
+        let damaged = || format!("{} holds a damaged certificate", path.display());
+        roots.add(certificate.clone()).with_context(damaged)?;
     }
+    expiry::record_authorities(path, &certificates);
     Ok(roots)
 }
 
-fn certificates(path: &Path) -> anyhow::Result<Vec<CertificateDer<'static>>> {
-    let chain = all(path, CertificateDer::pem_file_iter(path))?;
-    if chain.is_empty() {
+/// Reads a certificate chain and its key, and puts the key's certificate first. The error names the real cause.
+fn chain_and_key(
+    chain_path: &Path,
+    key_path: &Path,
+) -> anyhow::Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {
+    let (mut chain, key) = (pem::certificates(chain_path)?, pem::key(key_path)?);
+    let signer = PROVIDER.key_provider.load_private_key(key.clone_key());
+    let signer = signer.map_err(|_| diagnosis::refused_key(key_path, &key))?;
+    let check = |certificate: &CertificateDer<'static>| {
+        CertifiedKey::new(vec![certificate.clone()], signer.clone()).keys_match()
+    };
+    if let Some(own) = chain
+        .iter()
+        .position(|certificate| check(certificate).is_ok())
+    {
+        chain[..=own].rotate_right(1);
+        return Ok((chain, key));
+    }
+    let (chain_path, key_path) = (chain_path.display(), key_path.display());
+    if let Some(cause) = diagnosis::old_version(&chain[0]) {
+        bail!("the certificate in {chain_path} cannot be used: {cause}");
+    }
+    if let Err(error @ rustls::Error::InvalidCertificate(_)) = check(&chain[0]) {
         bail!(
-            "{} holds no certificate; it must be PEM with CERTIFICATE",
-            path.display()
+            "the certificate in {chain_path} is damaged or not supported ({error}); inspect it with `openssl x509 -noout -text -in {chain_path}`"
         );
     }
-    Ok(chain)
-}
-
-fn key(path: &Path) -> anyhow::Result<PrivateKeyDer<'static>> {
-    PrivateKeyDer::from_pem_file(path).map_err(|error| match error {
-        pem::Error::NoItemsFound => anyhow::anyhow!(
-            "{} holds no private key; it must be PEM with PRIVATE KEY, and not encrypted",
-            path.display()
-        ),
-        error => anyhow::anyhow!("{} cannot be read: {error}", path.display()),
-    })
-}
-
-/// Everything of a kind in a PEM file.
-fn all<T>(
-    path: &Path,
-    items: Result<impl Iterator<Item = Result<T, pem::Error>>, pem::Error>,
-) -> anyhow::Result<Vec<T>> {
-    items
-        .and_then(Iterator::collect)
-        .map_err(|error| anyhow::anyhow!("{} cannot be read: {error}", path.display()))
+    bail!(
+        "the certificate in {chain_path} and the key in {key_path} do not belong to each other; compare `openssl x509 -noout -pubkey -in {chain_path}` with `openssl pkey -pubout -in {key_path}`"
+    )
 }
 
 #[cfg(test)]

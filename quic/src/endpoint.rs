@@ -48,6 +48,8 @@ const HELLO_BYTES_MAX: usize = 4 << 10;
 
 /// The close code of an end that goes on purpose.
 const LEAVING: VarInt = VarInt::from_u32(0);
+/// Tells a node that stops from a link that is closed for another reason, with the same code.
+pub(crate) const LEAVING_REASON: &[u8] = b"leaving";
 
 /// The socket of all links of a node.
 #[derive(Debug)]
@@ -167,7 +169,7 @@ impl Endpoint {
 
     /// Ends all links, and waits until the peers were told.
     pub async fn close(&self) {
-        self.quinn.close(LEAVING, b"leaving");
+        self.quinn.close(LEAVING, LEAVING_REASON);
         self.quinn.wait_idle().await;
     }
 }

@@ -44,6 +44,14 @@ pub enum LinkError {
     Order(OutOfOrder),
 }
 
+impl LinkError {
+    /// Whether the peer closed the link because it stops.
+    #[must_use]
+    pub fn is_peer_stopping(&self) -> bool {
+        matches!(self, Self::Connection(quinn::ConnectionError::ApplicationClosed(close)) if close.reason == crate::endpoint::LEAVING_REASON)
+    }
+}
+
 impl fmt::Display for LinkError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {

@@ -114,6 +114,9 @@ fn logger(
         .filter_module(OWN, settings.level.filter())
         // rskafka warns of every failed attempt; the bridge reports an outage once
         .filter_module("rskafka", LevelFilter::Off)
+        // these log each failed heartbeat, without node names; the cluster logs each change once
+        .filter_module("openraft", LevelFilter::Off)
+        .filter_module("memberlist", LevelFilter::Off)
         .format(move |buffer, record| {
             let line = format(clock::now(), record);
             lane::write_framed(buffer, record.level(), &line)

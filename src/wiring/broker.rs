@@ -45,6 +45,11 @@ impl Broker {
         self.edge.is_serving()
     }
 
+    /// Why this node cannot stay in its cluster, if that is what stops the broker.
+    pub(crate) fn exclusion(&self) -> Option<&str> {
+        self.cluster.as_ref()?.exclusion()
+    }
+
     /// Reads every file again that may change under a running broker. What cannot be used changes nothing, and nobody is
     /// disconnected.
     #[must_use]

@@ -84,7 +84,9 @@ impl Announcer {
                 Over::Stopped => return None,
                 Over::Removed => return Some(self.shared.removed()),
                 Over::Dead => {
-                    log::warn!("the cluster thought this node dead: it begins another start");
+                    log::warn!(
+                        "the cluster declared this node dead; it joins again as a new incarnation"
+                    );
                     self.shared.with_lease(Lease::handle_over);
                     let birth = self.birth.clone();
                     if let Err(error) = aside(move || lock(&birth).begin_again()).await {
@@ -262,7 +264,7 @@ impl Announcer {
                 match timeout(TRY_MAX, &mut proposing).await {
                     Ok(proposed) => break proposed,
                     Err(_) => {
-                        log::warn!(cause = "the cluster has no leader, or a slow one"; "this node's rows wait")
+                        log::warn!(cause = "the cluster has no leader, or a slow one"; "this node's routes and clients are not replicated yet")
                     }
                 }
             };
@@ -270,13 +272,13 @@ impl Announcer {
                 Ok(Agreed { index, answer }) => match answer {
                     Answer::Refused(Refusal::NoMember) => return Err(Over::Removed),
                     Answer::Refused(refusal) => {
-                        log::warn!(refusal:? = refusal; "the cluster does not take this node's rows");
+                        log::warn!(refusal:? = refusal; "the cluster refused this node's routes and clients");
                         return Err(Over::Dead);
                     }
                     Answer::Done | Answer::Claim(_) | Answer::Batch(_) => return Ok(index),
                 },
                 Err(error) => {
-                    log::warn!(cause:% = error; "this node's rows wait");
+                    log::warn!(cause:% = error; "this node's routes and clients are not replicated yet");
                     sleep(RETRY).await;
                 }
             }

@@ -133,6 +133,7 @@ impl Dialling {
 async fn keep(dialler: Dialler, peer: NodeId, address: SocketAddr, called: Arc<Notify>) {
     let mut pause = REDIAL;
     let mut is_told = false;
+    let mut name = None;
     loop {
         let hello = dialler.greeting.hello();
         let level = dialler.raft.look(Machine::protocol_level);
@@ -146,8 +147,9 @@ async fn keep(dialler: Dialler, peer: NodeId, address: SocketAddr, called: Arc<N
         };
         match dialled {
             Ok(link) => {
-                log::info!(address:% = address; "link to a peer is up");
-                (pause, is_told) = (REDIAL, false);
+                name = Hello::decode(link.answer()).map(|answer| answer.name);
+                log::info!(node = name.as_deref(), address:% = address; "link to a peer is up");
+                pause = REDIAL;
                 dialler.peers.set(peer, link.clone());
                 // its streams end with it
                 let _carrying = carry(&dialler.carrier, hello.node, peer, &link);
@@ -164,11 +166,17 @@ async fn keep(dialler: Dialler, peer: NodeId, address: SocketAddr, called: Arc<N
                 };
                 dialler.peers.remove(peer);
                 dialler.heard.set(peer, Instant::now());
-                log::warn!(address:% = address, cause:% = cause; "link to a peer is down");
+                // that a peer which has stopped cannot be reached is no news
+                is_told = cause.is_peer_stopping();
+                if is_told {
+                    log::info!(node = name.as_deref(), address:% = address; "peer has stopped");
+                } else {
+                    log::warn!(node = name.as_deref(), address:% = address, cause:% = cause; "link to a peer is down");
+                }
             }
             Err(cause) if !is_told => {
                 is_told = true;
-                log::warn!(address:% = address, cause:% = cause; "a peer cannot be reached, and is tried on");
+                log::warn!(node = name.as_deref(), address:% = address, cause:% = cause; "cannot reach peer, retrying");
             }
             Err(_) => {}
         }
@@ -185,8 +193,10 @@ fn carry(carrier: &Arc<dyn Carrier>, me: NodeId, peer: NodeId, link: &Link) -> J
             let on_mark = |mark: &Mark| carrier.marked(peer, number, mark);
             let cause = link.carry(&stream, &header, on_mark).await;
             log::debug!(cause:% = cause; "a stream to a peer waits for the next link");
-            // nobody carries it over this one again
-            link.close("one of its streams has ended");
+            // nobody carries it over this one again; closing a closed link would hide why it was closed
+            if !matches!(cause, LinkError::Connection(_)) {
+                link.close("one of its streams has ended");
+            }
         });
     }
     carrying

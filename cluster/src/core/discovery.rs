@@ -161,7 +161,7 @@ impl Shared {
             let wanted = seeds.chain(known).collect();
             let not_joined = gossip.join(wanted, is_back).await;
             for (place, cause) in unjoined.news(not_joined) {
-                log::warn!(address = place.as_str(), cause = cause.as_str(); "a node cannot be joined, and is tried on");
+                log::warn!(address = place.as_str(), cause = cause.as_str(); "cannot reach seed, retrying");
             }
             if let Ok(Some((address, done))) = timeout(TEND_PERIOD, orders.recv()).await {
                 // The operator may have stopped waiting.

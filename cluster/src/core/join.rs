@@ -140,7 +140,7 @@ impl Announcer {
             match shared.raft.propose(&founded, TRY_MAX).await {
                 Ok(agreed) => {
                     if agreed.answer == Answer::Done {
-                        log::info!(cluster:% = format_args!("{cluster:016x}"); "cluster founded");
+                        log::warn!(cluster:% = format_args!("{cluster:016x}"); "cluster founded: --raft-bootstrap created a new cluster; if this node belongs to an existing one, stop it, delete its raft-dir, drop that flag and name seeds with --members");
                     }
                     return Ok(());
                 }

@@ -66,7 +66,7 @@ impl Shared {
             log::warn!(
                 dead_node_timeout:? = timeouts.dead_node,
                 lease:? = timeouts.lease;
-                "the cluster was founded with other timeouts than this node's settings have; those hold"
+                "cluster.dead-node-timeout or cluster.lease differs from the founder's; the founder's values apply"
             );
         }
         let index = *self.shards_applied.borrow();

@@ -339,10 +339,13 @@ impl Opened {
         if is_led() {
             let _ = shared.raft.propose(&over, GOODBYE_MAX).await;
         }
-        tasks.shutdown().await;
-        shared.raft.stop().await;
-        gossip.leave().await;
-        shared.peers.clear();
-        let _ = timeout(GOODBYE_MAX, endpoint.close()).await;
+        let stop = async {
+            tasks.shutdown().await;
+            shared.raft.stop().await;
+            gossip.leave().await;
+            shared.peers.clear();
+        };
+        // first, or the tasks would drop their links without telling the peers that this node stops
+        let _ = tokio::join!(biased; timeout(GOODBYE_MAX, endpoint.close()), stop);
     }
 }

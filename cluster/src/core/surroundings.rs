@@ -79,7 +79,7 @@ impl Surroundings for Real {
     ) -> Result<Endpoint, CoreError> {
         let socket = UdpSocket::bind(settings.links).map_err(|error| {
             failed(format_args!(
-                "links between nodes cannot be taken on {}: {error}",
+                "links between nodes cannot listen on UDP {}: {error}; check --peer-port (by default the gossip port + 10000) and --bind-ip",
                 settings.links
             ))
         })?;

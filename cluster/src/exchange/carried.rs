@@ -177,7 +177,7 @@ impl Carrier for Carried {
 
     fn compared(&self, peer: NodeId, at: u64, answer: &[u8], members: &[NodeId]) -> bool {
         let Ok(Some(parts)) = decode_words(answer).map(Parts::from_words) else {
-            log::warn!("a peer's answer to what is retained here cannot be read");
+            log::warn!("cannot read a peer's answer about retained messages");
             return false;
         };
         self.0.differs(peer, at, parts, members)

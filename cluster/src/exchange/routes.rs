@@ -76,7 +76,7 @@ impl Exchange {
             if let Output::Route { node, filter, want } = output {
                 state.groups.set(*node, filter, *want);
                 let Some(place) = self.place(&mut state, *node) else {
-                    log::error!(nodes = self.nodes; "there are more nodes than lanes for them: what another one wants is not known here");
+                    log::error!(nodes = self.nodes; "the cluster has more nodes than this node supports; one node's routes are ignored");
                     continue;
                 };
                 let filter = filter.clone();

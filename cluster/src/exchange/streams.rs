@@ -155,7 +155,7 @@ impl Exchange {
             }
             // what the first link does not bring any more an earlier process of this node had kept
             if accepted.missing > 0 && state.marks.is_some() {
-                log::error!(entries = accepted.missing; "a peer does not have messages any more that never came");
+                log::error!(entries = accepted.missing; "messages from a peer are lost: it no longer has them");
             }
             let known = incoming.mark();
             state.done = state.done.max(known.done);

@@ -196,7 +196,10 @@ impl fmt::Display for GossipError {
         match self {
             Self::Secret(error) => error.fmt(f),
             Self::Address(address, cause) => {
-                write!(f, "gossip cannot listen on {address}: {cause}")
+                write!(
+                    f,
+                    "gossip cannot listen on {address}: {cause}; check --gossip-port and --bind-ip"
+                )
             }
         }
     }

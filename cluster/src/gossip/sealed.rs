@@ -138,6 +138,12 @@ async fn accept(
                         .send(SealedStream::new(stream.into(), local, from))
                         .await,
                 ),
+                // a health probe connects and hangs up
+                Err(error)
+                    if matches!(
+                        error.kind(),
+                        io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset
+                    ) => {}
                 Err(error) => on_stranger(from, &error),
             }
         });

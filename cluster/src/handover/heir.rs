@@ -115,7 +115,7 @@ impl HandOvers {
                 lock(&self.estates).remove(&dead);
             }
             Err(error) => {
-                log::warn!(node = name.as_str(), error:% = error; "the store of a node that is away cannot be opened, and is tried on");
+                log::warn!(node = name.as_str(), error:% = error; "cannot open the store of a dead node, retrying");
                 sleep(estates.pulse_period()).await;
             }
         }
@@ -484,7 +484,7 @@ impl Heir {
                 Ok(done)
             }
             (Err(error), _) => {
-                log::warn!(node = self.name.as_str(), error:% = error; "the store of a dead node is given up; it is opened again unless that node is back");
+                log::warn!(node = self.name.as_str(), error:% = error; "closed the store of a dead node after an error; retrying unless that node returns");
                 Err(Hindrance::Unreachable)
             }
         }

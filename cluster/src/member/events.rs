@@ -63,7 +63,7 @@ impl Member {
             CoreEvent::Out(why) => {
                 log::error!("the broker stops, because this node is not in the cluster: {why}");
                 lock(&self.waiting).tell = None;
-                self.is_out.store(true, Ordering::Release);
+                self.exclusion.get_or_init(|| why);
                 (self.stop_broker)();
             }
             _ => {}
@@ -176,7 +176,7 @@ impl Member {
         let mut clients = lock(&self.clients);
         if clients.boot() == Some(boot) {
             if !self.is_stopping.load(Ordering::Relaxed) {
-                log::error!("the cluster took this node for dead: its clients have to come again");
+                log::error!("the cluster declared this node dead; its clients must reconnect");
             }
             // nobody waits any more until this node has applied something
             self.lease.revoke();

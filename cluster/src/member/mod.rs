@@ -117,7 +117,7 @@ pub struct Member {
     /// Who waits until clients may come; gone when they may.
     waiting: Mutex<Waiting>,
     /// It is none of the cluster any more, or never will be.
-    is_out: AtomicBool,
+    exclusion: OnceLock<String>,
     /// It tells the others itself that this start is over.
     is_stopping: AtomicBool,
 }
@@ -184,7 +184,7 @@ impl Member {
             stop_broker: settings.stop_broker,
             stranded: Mutex::default(),
             waiting: Mutex::new(waiting),
-            is_out: AtomicBool::default(),
+            exclusion: OnceLock::new(),
             is_stopping: AtomicBool::default(),
         })
     }
@@ -251,7 +251,13 @@ impl Member {
     /// The node was removed from its cluster, or can never join it.
     #[must_use]
     pub fn is_out(&self) -> bool {
-        self.is_out.load(Ordering::Acquire)
+        self.exclusion().is_some()
+    }
+
+    /// Why this node cannot stay in the cluster, once that is known.
+    #[must_use]
+    pub fn exclusion(&self) -> Option<&str> {
+        self.exclusion.get().map(String::as_str)
     }
 
     /// Tells the shard that a client id belongs to.

@@ -44,7 +44,9 @@ impl Member {
     async fn open(self: Arc<Self>) {
         let compared = self.exchange.has_retained();
         if timeout(RETAINED_WITHIN, compared).await.is_err() {
-            log::warn!("clients come before all retained messages of the other nodes are here");
+            log::warn!(
+                "accepting clients although retained messages of other nodes are still missing"
+            );
         }
         if let Some(tell) = lock(&self.waiting).tell.take() {
             // nobody listens any more if the broker stops

@@ -15,7 +15,7 @@ use rustls::server::{ServerConfig, UnbufferedServerConnection};
 use rustls::unbuffered::{
     ConnectionState, EncodeError, EncryptError, InsufficientSizeError, UnbufferedStatus,
 };
-use rustls::{Error, HandshakeKind, InvalidMessage};
+use rustls::{CertificateError, Error, HandshakeKind, InvalidMessage};
 
 /// What a listener's TLS stands on; exchanged as a whole when certificates are read again.
 #[derive(Debug)]
@@ -38,6 +38,10 @@ pub enum TlsError {
 impl fmt::Display for TlsError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            // rustls shows this kind in its Debug form
+            Self::Rustls(Error::InvalidCertificate(CertificateError::Other(cause))) => {
+                write!(f, "TLS: invalid peer certificate: {cause}")
+            }
             Self::Rustls(error) => write!(f, "TLS: {error}"),
             Self::KeyExhausted => f.write_str("TLS: the key has encrypted all that it may"),
         }

@@ -112,6 +112,16 @@ fn of_process(page: &mut Page, overall: &Overall, process: OfProcess) {
         page.family(name, kind, help);
         page.sample(name, &[], value);
     }
+    let (name, times) = (
+        "corqtt_certificate_expiry_timestamp_seconds",
+        crate::tls::expiry::times(),
+    );
+    if !times.is_empty() {
+        page.family(name, Gauge, "when a certificate file expires, since 1970");
+    }
+    for (file, secs) in times {
+        page.sample(name, &[("file", &file)], secs);
+    }
 }
 
 /// The lines of authentication.
