@@ -140,6 +140,13 @@ def api(full: bool) -> Iterator[Job]:
 
 
 @stage
+def inputs(full: bool) -> Iterator[Job]:
+    """what users bring: settings files, certificates, old clients, comqtt's files and command lines; and the log"""
+    needs = [tools.REDIS, tools.MOSQUITTO, *NAMESPACES]
+    yield pytest("inputs", Variant(2, "epoll"), needs=needs, without=full_only(full), workers=3)
+
+
+@stage
 def hostile(full: bool) -> Iterator[Job]:
     """hostile input and overload, beside a well-behaved client"""
     for variant in (Variant(2, "epoll"), *extra(full, Variant(1))):
@@ -180,7 +187,7 @@ def kafka(full: bool) -> Iterator[Job]:
     """the Kafka bridge against a real Kafka, read back with kcat"""
     for version, jars in list(tools.KAFKA_JARS.items())[: None if full else 1]:
         # One worker, so that the tests share one Kafka.
-        job = pytest("kafka", Variant(2, "epoll"), needs=[jars, tools.KCAT], without=full_only(full), workers=1)
+        job = pytest("kafka", Variant(2, "epoll"), needs=[jars, tools.KCAT, tools.REDIS], without=full_only(full), workers=1)
         yield dataclasses.replace(job, name=f"kafka-{version}", env={**job.env, "CORQTT_TEST_KAFKA": version})
 
 

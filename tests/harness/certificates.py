@@ -31,7 +31,7 @@ class Authority:
         self._key = ec.generate_private_key(ec.SECP256R1())
         self._subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
         certificate = (
-            self._builder(self._subject, self._key.public_key(), -DAY, 30 * DAY)
+            self._builder(self._subject, self._key.public_key(), -DAY, 90 * DAY)
             .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
             .add_extension(key_usage(signs=True), critical=True)
             .sign(self._key, hashes.SHA256())
@@ -84,12 +84,12 @@ class Authority:
         self._issued[name] = certificate
         return certificate.serial_number
 
-    def issue_server(self, name="server", *, rsa_bits=None):
+    def issue_server(self, name="server", *, rsa_bits=None, days=90):
         """A server's certificate for this machine, in place of one of that name; answers its serial number."""
         key = rsa.generate_private_key(65537, rsa_bits) if rsa_bits else None
         loopback = [ipaddress.ip_address("127.0.0.1"), ipaddress.ip_address("::1")]
         names = [x509.DNSName("localhost"), *(x509.IPAddress(each) for each in loopback)]
-        return self._issue(name, ExtendedKeyUsageOID.SERVER_AUTH, names, -DAY, 30 * DAY, key)
+        return self._issue(name, ExtendedKeyUsageOID.SERVER_AUTH, names, -9 * DAY, days * DAY, key)
 
     def issue_client(self, name, *, expired=False, dns_names=None):
         valid = (-3 * DAY, -DAY) if expired else (-DAY, 30 * DAY)

@@ -1,0 +1,7 @@
+auth:
+    - client: stolen-*
+      allow: false
+acl:
+    - username:
+      filters:
+        plant/secret: 0

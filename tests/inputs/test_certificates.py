@@ -1,0 +1,149 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Certificates and keys as OpenSSL and editors leave them."""
+
+import contextlib
+import socket
+import ssl
+import subprocess
+import textwrap
+
+import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives import serialization
+
+from harness import DEADLINE
+from harness.certificates import Authority
+from inputs.process import check
+
+CONF = "mqtt: {tls: {server-cert: server.pem, server-key: server.key}}"
+
+
+@pytest.fixture
+def authority(tmp_path):
+    made = Authority(tmp_path)
+    made.issue_server()
+    (tmp_path / "c.yml").write_text(CONF)
+    return made
+
+
+def openssl(folder, line):
+    subprocess.run(["openssl", *line.split()], cwd=folder, check=True, capture_output=True, timeout=DEADLINE * 4)
+
+
+def version_1(folder, name):
+    """Rewrites a certificate without its version and extensions. Newer OpenSSL no longer makes such ones."""
+
+    def split(der):
+        """The elements of a DER sequence."""
+
+        def extent(data):
+            count = data[1] & 0x7F if data[1] & 0x80 else 0
+            return 2 + count, int.from_bytes(data[2 : 2 + count], "big") if count else data[1]
+
+        rest = der[extent(der)[0] :]
+        while rest:
+            yield rest[: sum(extent(rest))]
+            rest = rest[sum(extent(rest)) :]
+
+    def join(elements):
+        body = b"".join(elements)
+        return b"\x30" + (b"\x82" + len(body).to_bytes(2, "big") if len(body) > 255 else bytes([0x81, len(body)])) + body
+
+    path = folder / f"{name}.pem"
+    signed, *signature = split(ssl.PEM_cert_to_DER_cert(path.read_text()))
+    path.write_text(ssl.DER_cert_to_PEM_cert(join([join(list(split(signed))[1:-1]), *signature])))
+
+
+def serve(spawn, authority, **more):
+    files = {"server-cert": str(authority.file("server.pem")), "server-key": str(authority.file("server.key")), **more}
+    return spawn(listeners=[("tls", {"kind": "tls", "address": "127.0.0.1:0", "tls": files})], level="info")
+
+
+def shake_hands(broker, context):
+    plain = socket.create_connection((broker.host, broker.port), DEADLINE)
+    with context.wrap_socket(plain, server_hostname="localhost") as encrypted:
+        encrypted.sendall(b"\x10\x0d\x00\x04MQTT\x04\x02\x00\x3c\x00\x01c")
+        return encrypted.recv(4)
+
+
+def der_key(pem):
+    key = serialization.load_pem_private_key(pem.encode(), None)
+    return key.private_bytes(
+        serialization.Encoding.DER, serialization.PrivateFormat.TraditionalOpenSSL, serialization.NoEncryption()
+    )
+
+
+HARMLESS = {
+    "bom": lambda own, _ca, key: (own.encode("utf-8-sig"), key.replace("\n", "\r\n").encode("utf-8-sig")),
+    "utf-16": lambda own, _ca, key: (own.encode("utf-16"), key.encode("utf-16")),
+    "joined": lambda own, ca, key: ((own.strip() + ca).encode(), key.encode()),
+    "ca-first": lambda own, ca, key: ((ca + own).encode(), key.encode()),
+    "one-file": lambda own, _ca, key: (b"Bag Attributes: M\xfcller\n" + (key + own).encode(),) * 2,
+    "indented": lambda own, _ca, key: (textwrap.indent(own, "    ").encode(), key.replace("\n", "\\n").encode()),
+    "der": lambda own, _ca, key: (ssl.PEM_cert_to_DER_cert(own), der_key(key)),
+}
+
+
+@pytest.mark.parametrize("form", HARMLESS)
+def test_a_harmless_form_works(spawn, authority, form):
+    own, key = authority.file("server.pem"), authority.file("server.key")
+    own_bytes, key_bytes = HARMLESS[form](own.read_text(), authority.ca.read_text(), key.read_text())
+    own.write_bytes(own_bytes)
+    key.write_bytes(key_bytes)
+    assert shake_hands(serve(spawn, authority), authority.context()) == b"\x20\x02\x00\x00"
+
+
+@pytest.mark.parametrize(
+    ("command", "parts"),
+    [
+        ("genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-521 -out new", ("P-521", "P-256", "openssl genpkey")),
+        ("ecparam -name secp256k1 -genkey -out new", ("secp256k1", "openssl genpkey")),
+        ("genrsa -out new 1024", ("RSA key of 1024 bits", "2048")),
+        ("genrsa -traditional -out new 1024", ("RSA key of 1024 bits", "2048")),
+        ("genpkey -algorithm ED448 -out new", ("Ed448",)),
+        ("pkey -in server.key -aes256 -passout pass:abcd -out new", ("is encrypted", "openssl pkey")),
+        ("ec -in server.key -aes256 -passout pass:abcd -out new", ("is encrypted", "openssl pkey")),
+        ("pkcs12 -export -inkey server.key -in server.pem -passout pass:abcd -out new", ("openssl pkcs12",)),
+        ("pkey -in server.key -pubout -out new", ("it is a public key",)),
+        ("x509 -in server.pem -out new", ("it is a certificate",)),
+        ("genpkey -algorithm ED25519 -out new", ("do not belong to each other",)),
+    ],
+    ids=lambda value: value.split(" -out ")[0] if isinstance(value, str) else "",
+)
+def test_an_unusable_key_is_refused_with_its_cause(tmp_path, authority, command, parts):
+    openssl(tmp_path, command)
+    (tmp_path / "new").replace(authority.file("server.key"))
+    status, report = check(tmp_path, "--conf=c.yml", "--tls=:8883")
+    assert status == 1
+    assert all(part in report for part in ("server.key", *parts)), report
+
+
+@pytest.mark.usefixtures("authority")
+def test_a_server_certificate_of_version_1_is_refused_with_the_command(tmp_path):
+    version_1(tmp_path, "server")
+    status, report = check(tmp_path, "--conf=c.yml", "--tls=:8883")
+    assert status == 1
+    assert "version 3 is required" in report
+    assert "openssl x509 -req" in report
+
+
+def test_a_client_certificate_of_version_1_is_logged_with_the_command(tmp_path, spawn, authority):
+    authority.issue_client("old")
+    version_1(tmp_path, "old")
+    broker = serve(spawn, authority, **{"ca-cert": str(authority.ca)})
+    with contextlib.suppress(OSError):
+        assert not shake_hands(broker, authority.context("old"))
+    broker.await_line("connection refused", "version 3 is required", "openssl x509 -req")
+
+
+@pytest.mark.parametrize(("days", "warning"), [(-1, "expired on"), (29, "expires on"), (31, None)])
+def test_expiry_is_warned_of_and_has_a_metric(tmp_path, spawn, authority, days, warning):
+    authority.issue_server(days=days)
+    broker = serve(spawn, authority)
+    report = check(tmp_path, "--conf=c.yml", "--tls=:8883")
+    assert report[0] == 0
+    for text in ("".join(broker.lines), report[1]):
+        assert f"server.pem {warning}" in text if warning else "renew it" not in text
+    path = authority.file("server.pem")
+    expiry = x509.load_pem_x509_certificate(path.read_bytes()).not_valid_after_utc.timestamp()
+    assert broker.metric("corqtt_certificate_expiry_timestamp_seconds", file=path) == expiry
