@@ -525,7 +525,7 @@ log:
     # takes a whole number
     #period: 0
 
-# whether the HTTP interface has a dashboard (not in this build)
+# whether the HTTP interface has a dashboard
 # takes true or false
 #dashboard-enable: true
 

@@ -48,6 +48,7 @@ pub(crate) struct Parts {
     pub(crate) clients: Arc<Clients>,
     pub(crate) sys_topic_interval: Duration,
     pub(crate) comqtt_api: bool,
+    pub(crate) has_dashboard: bool,
     pub(crate) http: Option<Http>,
     /// Answers HTTP until this thread does.
     pub(crate) meanwhile: Option<Meanwhile>,
@@ -362,6 +363,7 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
         evicted: Arc::default(),
         cluster: parts.cluster,
         auth: parts.auth,
+        has_dashboard: parts.has_dashboard,
         api: ApiState::new(parts.comqtt_api),
         auth_admin: parts.auth_admin,
         login: login.unwrap_or_else(|| Arc::new(Login::closed())),

@@ -86,6 +86,7 @@ const BUILT: &[Part] = &[
     Part::Cluster,
     Part::AccessControl,
     Part::Bridge,
+    Part::Dashboard,
 ];
 
 /// A set of parts: those of this build, or others in a test.

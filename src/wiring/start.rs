@@ -278,6 +278,7 @@ impl<'a> Node<'a> {
             clients: self.clients.clone(),
             sys_topic_interval: settings.sys_topic_interval,
             comqtt_api: settings.comqtt_api,
+            has_dashboard: settings.dashboard.is_some(),
             http,
             meanwhile,
             auth: authority.as_ref().map(Authority::metrics),

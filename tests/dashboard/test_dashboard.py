@@ -231,6 +231,12 @@ def test_a_viewer_sees_no_control_that_changes_anything(spawn, tmp_path, page):
     world.close()
 
 
+@pytest.mark.parametrize(("setting", "status"), [("true", 200), ("false", 404)])
+def test_a_setting_turns_the_pages_off(spawn, setting, status):
+    api = Api(spawn(conf=f"dashboard-enable: {setting}"))
+    assert api.request("GET", "/dashboard/assets/dashboard.css").status == status
+
+
 def test_the_history_counts_each_message_in_one_sample(spawn):
     node = spawn(shards=2)
     api, world = Api(node), World(node, V5)

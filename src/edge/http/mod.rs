@@ -52,12 +52,12 @@ fn routes() -> OpenApiRouter<Arc<Sources>> {
         .merge(auth_users::routes())
         .merge(login::routes::routes())
         .merge(api::routes())
-        .merge(dashboard::routes())
 }
 
 /// All routes, behind the access check.
 pub(crate) fn router(sources: Arc<Sources>, access: Access) -> Router {
-    let checked = openapi::documented(routes())
+    let pages = sources.has_dashboard.then(dashboard::routes);
+    let checked = openapi::documented(routes().merge(pages.unwrap_or_default()))
         .fallback(not_found)
         .with_state(sources.clone())
         .layer(from_fn_with_state(

@@ -19,6 +19,8 @@ use crate::store::StoreNumbers;
 /// Where handlers get their data.
 pub(crate) struct Sources {
     pub(crate) queries: Arc<ShardQueries>,
+    /// The setting `dashboard-enable`.
+    pub(crate) has_dashboard: bool,
     pub(crate) history: Arc<History>,
     /// Log lines that were dropped since start.
     pub(crate) log_lines_dropped: Box<dyn Fn() -> u64 + Send + Sync>,

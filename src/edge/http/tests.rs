@@ -20,6 +20,7 @@ use crate::settings::{Address, Host, HttpSettings, LoginSettings};
 pub(super) fn sources(rig: &Rig) -> Arc<Sources> {
     Arc::new(Sources {
         queries: rig.queries.clone(),
+        has_dashboard: true,
         history: Arc::default(),
         log_lines_dropped: Box::new(|| 0),
         store: None,
