@@ -6,6 +6,7 @@ import shutil
 import socket
 
 import pytest
+
 from harness import DEADLINE, V5, V311, certificates, unique
 from harness import wire as mqtt
 from harness.broker import ExitedAtStart

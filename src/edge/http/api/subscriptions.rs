@@ -44,6 +44,7 @@ struct Topic {
     /// `limit` leaves out some children.
     more: Option<bool>,
     #[schema(no_recursion)]
+    #[expect(clippy::use_self, reason = "the schema refers to the type by its name")]
     children: Option<Vec<Topic>>,
 }
 
