@@ -116,7 +116,7 @@ def wire(full: bool) -> Iterator[Job]:
 
 @stage
 def transports(full: bool) -> Iterator[Job]:
-    """TLS, WebSocket, PROXY headers, unix sockets, several listeners"""
+    """TLS, WebSocket, QUIC, PROXY headers, unix sockets, several listeners"""
     for variant in (Variant(2, "epoll"), *extra(full, Variant(2, "glommio"))):
         yield pytest("transports", variant)
 
