@@ -38,7 +38,7 @@ class Watcher:
 
     def __init__(self, node, base):
         self.base = base
-        self.wire, _ = opened(node)
+        self.wire, _ = opened(node, keep_alive=0)
         self.wire.subscribe(f"{base}/#")
         self.last = {}
         self.online = {}
