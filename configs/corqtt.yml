@@ -78,7 +78,7 @@ mqtt:
   # HTTP interface; if not named, it is loopback only
   # takes HOST:PORT, :PORT for all interfaces, or off; flag --http
   #http: ":8080"
-  # MQTT over QUIC (not in this build)
+  # MQTT over QUIC
   # takes HOST:PORT, :PORT for all interfaces, or off; flag --quic; default: none
   #quic:
   tls:
@@ -91,11 +91,11 @@ mqtt:
     # PEM file with the server's private key
     # takes a path; default: none
     #server-key:
-    # whether QUIC clients may send early data (not in this build)
+    # whether QUIC clients may send early data
     # takes true or false
     #zero-rtt: false
   #listeners:
-      # transport of the listener (without quic in this build)
+      # transport of the listener
       # takes tcp, tls, ws, wss, unix, quic
     #- kind: tcp
       # HOST:PORT, :PORT for all interfaces; a path for unix
