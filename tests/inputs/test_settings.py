@@ -30,7 +30,6 @@ def meaning(report):
     return re.split(r"named settings:|notes:", report)[0]
 
 
-@pytest.mark.full
 def test_an_anonymous_broker_with_a_dashboard_needs_neither_list_nor_users_file(tmp_path):
     with running(tmp_path, case("dashboard-blacklist.yml"), *ANY_PORTS) as node:
         node.await_line("server started")
