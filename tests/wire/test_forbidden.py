@@ -287,13 +287,20 @@ def test_verdict_does_not_depend_on_segments(wire, version, split):
     whole = with_flags(0, subscribe(version, 1, ("a/b", 0)))
     client.send(whole[:split])
     client.send(whole[split:])
-    client.expect_refused(*EITHER)
+    if version == V31:
+        assert client.expect(SUBACK).pid == 1
+    else:
+        client.expect_refused(*EITHER)
 
 
 @pytest.mark.parametrize(
-    "first",
-    [0x00, 0x36, 0x38, 0x41, 0x60, 0x80, 0xA3, 0xC1],
-    ids=lambda first: f"{first:02x}",
+    ("version", "first"),
+    [
+        pytest.param(version, first, id=f"{VERSION_NAMES[version]}-{first:02x}")
+        for versions, firsts in ((VERSIONS, (0x00, 0x36)), (SINCE_311, (0x38, 0x41, 0x60, 0x80, 0xA3, 0xC1)))
+        for version in versions
+        for first in firsts
+    ],
 )
 def test_a_forbidden_first_byte_is_enough(wire, version, first):
     """What can be no packet is not waited for."""
