@@ -117,6 +117,8 @@ fn logger(
         // these log each failed heartbeat, without node names; the cluster logs each change once
         .filter_module("openraft", LevelFilter::Off)
         .filter_module("memberlist", LevelFilter::Off)
+        // any stranger can make rustls warn, at any rate; the shards log failed handshakes at a bounded one
+        .filter_module("rustls", LevelFilter::Off)
         .format(move |buffer, record| {
             let line = format(clock::now(), record);
             lane::write_framed(buffer, record.level(), &line)
