@@ -34,7 +34,6 @@ def test_comqtts_files_start_with_everything_on(kafka, tmp_path, count):
         redis.command("HSET", "comqtt-acl:ann", "plant/#", "3")
         shared = {"redis": redis.address, "kafka": kafka.address(), "topic": topic, "storage_way": 1 if count == 1 else 3}
         (tmp_path / "config").mkdir()
-        (tmp_path / "config/dashboard-secret").write_text("0123456789abcdef" * 4)
         for name in ("auth-redis.yml", "blacklist.yml", "bridge-kafka.yml"):
             (tmp_path / "config" / name).write_text(render(name, **shared))
 

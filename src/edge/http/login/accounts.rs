@@ -15,7 +15,7 @@ const DELETED_MAX: usize = 256;
 
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Accounts {
-    /// Signs logins unless `dashboard.secret-file` is named.
+    /// Signs logins unless there is a `dashboard.secret-file`.
     key: String,
     users: BTreeMap<String, Account>,
     /// Digests of the hashes of deleted users, so that an outdated file on a new node does not bring them back.

@@ -61,7 +61,7 @@ struct Secrets {
 
 impl Secrets {
     fn read(settings: &LoginSettings) -> anyhow::Result<Self> {
-        let key = settings.secret_file.as_deref().map(read_key).transpose();
+        let key = settings.secret_file.as_deref().map_or(Ok(None), read_key);
         let lasting = settings
             .tokens_file
             .as_deref()
@@ -76,8 +76,16 @@ impl Secrets {
     }
 }
 
-fn read_key(path: &Path) -> anyhow::Result<Vec<u8>> {
+/// `None`: the file does not exist. comqtt's sample settings name one that nobody has made.
+fn read_key(path: &Path) -> anyhow::Result<Option<Vec<u8>>> {
     let (shown, advice) = (path.display(), "fill it with `openssl rand -hex 32`");
+    if path.try_exists().is_ok_and(|exists| !exists) {
+        log::warn!(
+            "dashboard.secret-file {shown} does not exist, so logins are signed with the broker's random key; \
+             remove the setting, or create the file and {advice}"
+        );
+        return Ok(None);
+    }
     let key = read_bytes(path).with_context(|| format!("cannot read {shown}"))?;
     ensure!(!key.is_empty(), "{shown} is empty; {advice}");
     if key.len() < KEY_BYTES_MIN {
@@ -85,7 +93,7 @@ fn read_key(path: &Path) -> anyhow::Result<Vec<u8>> {
             "dashboard.secret-file {shown} has fewer than {KEY_BYTES_MIN} bytes, so logins can be forged; {advice}"
         );
     }
-    Ok(key)
+    Ok(Some(key))
 }
 
 /// Checks passwords and tokens.
