@@ -12,7 +12,8 @@ from harness.client import World
 from harness.transport import LOOPBACK, PROTOCOLS, listener, socket_path
 from harness.wire import CONNACK, Wire, connect
 
-TRANSPORTS = list(PROTOCOLS)
+# test_quic.py has QUIC, whose client is too slow for the sizes here
+TRANSPORTS = [transport for transport in PROTOCOLS if transport != "quic"]
 ROOMY = "mqtt:\n  options:\n    capabilities:\n      maximum-packet-size: 16777216\n"
 
 
