@@ -14,8 +14,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::birth::Birth;
 use super::event::{CoreEvent, OwnRows, Provide};
-use super::lease::ToSettle;
-use super::shared::{RETRY, Shared, TRY_MAX};
+use super::shared::{RETRY, Shared, TRY_MAX, ToSettle};
 use super::surroundings::Presence;
 use crate::entry::{Boot, Delta, Entry, Rows};
 use crate::gossip::Card;

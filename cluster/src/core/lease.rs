@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::event::CoreEvent;
 use super::handle::Proposer;
 use super::requests;
-use super::shared::{RETRY, Shared, TRY_MAX};
+use super::shared::{RETRY, Shared, TRY_MAX, ToSettle};
 use crate::entry::NodeId;
 use crate::lease::Lease;
 use crate::machine::Machine;
@@ -26,15 +26,6 @@ use crate::threads::lock;
 
 /// A lease, and what two clocks may differ by.
 pub(super) const LEASES_TO_SETTLE: f64 = 1.1;
-
-/// What the cluster has agreed on and not every member may know yet.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct ToSettle {
-    pub(super) index: u64,
-    /// Of the last delta that the entries up to it hold.
-    pub(super) ticket: u64,
-    pub(super) agreed_at: Instant,
-}
 
 impl Shared {
     pub(super) async fn follow_shards(self: Arc<Self>) {

@@ -42,6 +42,15 @@ pub(super) struct Seen {
     pub(super) is_alive: bool,
 }
 
+/// What the cluster has agreed on and not every member may know yet.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ToSettle {
+    pub(super) index: u64,
+    /// Of the last delta that the entries up to it hold.
+    pub(super) ticket: u64,
+    pub(super) agreed_at: Instant,
+}
+
 pub(super) struct Shared {
     pub(super) settings: CoreSettings,
     pub(super) join_policy: JoinPolicy,
