@@ -13,7 +13,7 @@ use corqtt_port::kernel::boottime_ns;
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{sleep, sleep_until};
 
 use super::event::CoreEvent;
 use super::handle::Proposer;
