@@ -15,7 +15,7 @@ use quinn::{
 use quinn_proto::HashedConnectionIdGenerator;
 use ring::hmac;
 
-use crate::error::{LinkError, REFUSED};
+use crate::error::{LEAVING_REASON, LinkError, REFUSED};
 use crate::identity::Identity;
 use crate::link::{Arrivals, Link, read_short, write_short};
 use crate::places::{PLACES_MAX, Place, Places};
@@ -48,8 +48,6 @@ const HELLO_BYTES_MAX: usize = 4 << 10;
 
 /// The close code of an end that goes on purpose.
 const LEAVING: VarInt = VarInt::from_u32(0);
-/// Tells a node that stops from a link that is closed for another reason, with the same code.
-pub(crate) const LEAVING_REASON: &[u8] = b"leaving";
 
 /// The socket of all links of a node.
 #[derive(Debug)]

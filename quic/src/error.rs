@@ -12,6 +12,8 @@ use crate::outgoing::InvalidMark;
 
 /// The close code of a refusal; its reason is a text.
 pub(crate) const REFUSED: VarInt = VarInt::from_u32(1);
+/// Tells a node that stops from a link that is closed for another reason, with the same code.
+pub(crate) const LEAVING_REASON: &[u8] = b"leaving";
 
 /// Why a link could not be had, or ended.
 #[derive(Debug)]
@@ -48,7 +50,7 @@ impl LinkError {
     /// Whether the peer closed the link because it stops.
     #[must_use]
     pub fn is_peer_stopping(&self) -> bool {
-        matches!(self, Self::Connection(quinn::ConnectionError::ApplicationClosed(close)) if close.reason == crate::endpoint::LEAVING_REASON)
+        matches!(self, Self::Connection(quinn::ConnectionError::ApplicationClosed(close)) if close.reason == LEAVING_REASON)
     }
 }
 
