@@ -172,7 +172,7 @@ def test_what_only_the_newest_version_can_do_wrong(spawn, wire, sent, cause):
     ended(own, client_id, cause, since)
 
 
-@pytest.mark.skipif(transport.CHOSEN == "unix", reason="a unix socket knows no reset")
+@pytest.mark.skipif(transport.CHOSEN in ("unix", "quic"), reason="a unix socket knows no reset, and QUIC ends in one")
 def test_a_reset_is_told_from_a_close(spawn, wire):
     own = spawn()
     client, client_id, since = wire(V5, own), unique("e"), own.log_mark()

@@ -35,7 +35,7 @@ class Stream:
 class Connection:
     """One QUIC connection, driven by a thread of its own."""
 
-    def __init__(self, address, *, authority=None, client=None, alpn="mqtt", source="127.0.0.1", ticket=None):
+    def __init__(self, address, *, authority=None, client=None, alpn="mqtt", source=("127.0.0.1", 0), ticket=None):
         authority = authority or certificates.authority()
         configuration = QuicConfiguration(alpn_protocols=[alpn], server_name="localhost", session_ticket=ticket)
         configuration.load_verify_locations(str(authority.ca))
@@ -89,7 +89,7 @@ class Connection:
 
     def move(self, source):
         """Goes on from another address, as behind a NAT that forgot its binding."""
-        moved = self._bind(source)
+        moved = self._bind((source, 0))
 
         def swap():
             self._udp.close()
@@ -110,7 +110,10 @@ class Connection:
     @staticmethod
     def _bind(source):
         udp = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
-        udp.bind((source, 0))
+        try:
+            udp.bind(source)
+        except OSError:
+            udp.bind((source[0], 0))
         udp.setblocking(False)
         return udp
 
@@ -204,12 +207,12 @@ class Connection:
 
 @functools.cache
 def tcp_port_for(host, port):
-    """A TCP port whose connections each go on as a QUIC connection to this listener, from the same IP address."""
+    """A TCP port whose connections each go on as a QUIC connection to this listener, from the same address if that is free."""
     server = socket.create_server((host, 0), backlog=1024)
 
     def accept():
         while True:
-            sock, (source, _) = server.accept()
+            sock, source = server.accept()
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             Connection((host, port), source=source).carry(sock)
 
