@@ -96,7 +96,7 @@ def behaviour(full: bool) -> Iterator[Job]:
     needs = [tools.IPROUTE]
     yield pytest("behaviour", Variant(4, "glommio", store="redb"), needs=needs)
     yield pytest("behaviour", Variant(transport="unix", build="doubles"), needs=needs, without=[] if full else ["heavy"])
-    for variant in extra(full, *MATRIX, Variant(store="redb"), Variant(store="fjall"), *TRANSPORTS):
+    for variant in extra(full, *MATRIX, Variant(store="redb"), Variant(store="fjall"), *TRANSPORTS, Variant(transport="quic")):
         yield pytest("behaviour", variant, needs=needs)
 
 

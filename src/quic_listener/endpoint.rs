@@ -14,12 +14,13 @@ use tokio::time::timeout;
 
 use super::config;
 use super::connection::{Connection, Shards};
+use super::stream::LINGER;
 
 /// Connections without a stream, which no limit of the shards sees: handshakes, mostly.
 const UNUSED_MAX: usize = 1024;
 /// Above this many, a client first proves that it receives at its address, so that forged addresses take no slot.
 const UNVALIDATED_MAX: usize = UNUSED_MAX / 4;
-/// How long clients get at shutdown to acknowledge their last bytes, and again the close.
+/// How long clients get at shutdown to acknowledge the close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A QUIC listener on one address.
@@ -77,7 +78,7 @@ impl Endpoint {
             }
         }
         // The shards have closed their sockets; their DISCONNECT packets may still be on the way.
-        let _ = timeout(CLOSE_TIMEOUT, connections.join_all()).await;
+        let _ = timeout(LINGER, connections.join_all()).await;
         self.quinn.close(VarInt::from_u32(0), b"shutting down");
         let _ = timeout(CLOSE_TIMEOUT, self.quinn.wait_idle()).await;
     }

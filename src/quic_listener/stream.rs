@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 const READ_BYTES: usize = 64 * 1024;
 /// How long a stream outlives its socket, for the client to take the last bytes.
-const LINGER: Duration = Duration::from_secs(2);
+pub(super) const LINGER: Duration = Duration::from_secs(5);
 
 thread_local! {
     static SCRATCH: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
