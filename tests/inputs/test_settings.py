@@ -33,6 +33,8 @@ def meaning(report):
 def test_an_anonymous_broker_with_a_dashboard_needs_neither_list_nor_users_file(tmp_path):
     with running(tmp_path, case("dashboard-blacklist.yml"), *ANY_PORTS) as node:
         node.await_line("server started")
+        # The users file is written beside the start, and this line follows it.
+        node.await_line("created the dashboard user admin")
     assert (tmp_path / "users.json").exists()
 
 
