@@ -106,7 +106,7 @@ impl Builder<'_> {
         }
         let port = address.port;
         let (cause, what) = match flag {
-            "http" => ("there is no login for HTTP", "its health checks"),
+            "http" => ("no address is set for HTTP", "it, behind its login,"),
             _ => ("clients are anonymous", "it"),
         };
         self.notices.push(Notice {
