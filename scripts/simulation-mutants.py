@@ -20,7 +20,7 @@ from mutants import NotJudged, broken, build, judge_all
 # name: (file, what stands there once, what takes its place)
 MUTANTS = {
     "lease-ignored": (
-        "shards/src/lease.rs",
+        "shards/src/cluster/lease.rs",
         "        if self.is_current() {\n            return true;\n        }\n",
         "        if self.is_current() || slot < u32::MAX {\n            return true;\n        }\n",
     ),
@@ -53,17 +53,17 @@ KEEPING = {
         "lock(&self.bypass.catching_up).len() == usize::MAX",
     ),
     "fence-ignored": (
-        "shards/src/lease.rs",
+        "shards/src/cluster/lease.rs",
         "self.cut_off_since_ms.is_some() && self.fence(slot)",
         "self.cut_off_since_ms.is_some() && slot == u32::MAX",
     ),
     "relay-doubled": (
-        "shards/src/tenures.rs",
+        "shards/src/cluster/relay.rs",
         "self.relay(&client_id, until, &outgoing.keep());",
         "(0..2).for_each(|_| self.relay(&client_id, until, &outgoing.keep()));",
     ),
     "mark-not-committed": (
-        "shards/src/keeping.rs",
+        "shards/src/persist/persistence.rs",
         "        self.push(Op::Marked { serial, at_ms });\n",
         "",
     ),

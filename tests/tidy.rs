@@ -37,7 +37,7 @@ fn glommio_is_imported_in_one_file() {
         .filter(|(_, text)| text.contains(concat!("glommio", "::")))
         .map(|(path, _)| path)
         .collect();
-    assert_eq!(users, [Path::new("shards/src/driver.rs")]);
+    assert_eq!(users, [Path::new("shards/src/shard/driver.rs")]);
 }
 
 #[test]

@@ -12,7 +12,7 @@ use corqtt_transport::Layers;
 use corqtt_transport::tls::Terms;
 use corqtt_transport::websocket::Origins;
 
-use crate::listener::Bound;
+use crate::net::listener::Bound;
 
 /// How a shard waits for work.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -15,60 +15,33 @@
 #![forbid(unsafe_code)]
 
 mod access;
-mod admission;
-mod background;
-mod backpressure;
-mod bans;
-mod claims;
-mod commit_delay;
+mod cluster;
 mod config;
-mod connect;
-mod connection;
-mod copies;
-mod departure;
-mod driver;
-mod events;
-mod extended;
-mod handover;
-mod keeping;
-mod lanes;
-mod layers;
-mod lease;
 mod limits;
-mod listener;
-mod memory;
-mod numbers;
+mod mqtt;
+mod net;
 mod observe;
-mod outbox;
-mod packets;
-mod rate;
-mod relayed;
-mod restore;
-mod retain;
-mod router;
-mod sessions;
+mod persist;
+mod retained;
+mod route;
 mod shard;
-mod shares;
-mod store_backlog;
-mod subscribe;
-mod tenures;
-mod wheel;
-mod wills;
-mod wills_in_transit;
-mod wires;
 
-pub use admission::Admission;
 pub use config::{
     Capabilities, Certificates, Compatibilities, Config, Limits, Listener, Network, Runtime,
 };
-pub use driver::{Driven, StartError, Starting, glommio_available, locked_memory_kib, start};
-pub use lanes::{DrainStep, HandOff, ToShard};
-pub use limits::Limited;
-pub use listener::{BindError, Bound, Place, bind, bind_udp, bind_unix, listen_alone, open_each};
-pub use numbers::Clients;
-pub use relayed::Relayed;
-pub use restore::Restored;
-pub use sessions::NameHasher;
+pub use limits::admission::Admission;
+pub use limits::limited::Limited;
+pub use mqtt::sessions::NameHasher;
+pub use net::listener::{
+    BindError, Bound, Place, bind, bind_udp, bind_unix, listen_alone, open_each,
+};
+pub use net::relayed::Relayed;
+pub use observe::metrics::Clients;
+pub use persist::restore::Restored;
+pub use shard::driver::{
+    Driven, StartError, Starting, glommio_available, locked_memory_kib, start,
+};
+pub use shard::message::{DrainStep, HandOff, ToShard};
 pub use shard::{Ports, Shard};
 
 /// A step of the order in which things are kept and sent; `CORQTT_CRASH_AT=NAME:N` ends a process of the doubles' build

@@ -8,7 +8,7 @@ use corqtt_session::{DropReason, Session};
 use corqtt_topics::ClientKey;
 use corqtt_topics::acl::{Action, Decision, Names};
 
-use super::table::{Judged, Reading, Rules};
+use crate::access::table::{Judged, Reading, Rules};
 use crate::shard::Shard;
 
 /// Rules that are looked at for what a packet or delivery costs.

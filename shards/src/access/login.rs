@@ -7,11 +7,12 @@ use corqtt_codec::{Connect, ReasonCode};
 use corqtt_port::auth::{Grant, Identity, Login, LoginKey, Owner, Proof, Question, Verdict, Wish};
 use corqtt_topics::acl::{Action, Names};
 
-use super::judge::Ruling;
-use super::table::{Judged, Terms, at_ms};
-use crate::connect::{Admitted, Pending, will_of};
+use crate::access::judge::Ruling;
+use crate::access::table::{Judged, Terms, at_ms};
+use crate::mqtt::connect::will_of;
+use crate::mqtt::pending::{Admitted, Pending};
+use crate::net::reason::Why;
 use crate::shard::Shard;
-use crate::wires::Why;
 
 /// A login that was accepted, on its way to its session.
 #[derive(Debug)]

@@ -5,6 +5,9 @@
 //! * A session has rules only while it has a connection. What is queued meanwhile is judged when it is sent.
 //! * Without authentication no table here has an entry.
 
+pub(crate) mod auth_exchange;
+mod ban;
+pub(crate) mod ban_list;
 mod judge;
 mod login;
 mod renewal;

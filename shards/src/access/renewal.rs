@@ -5,11 +5,13 @@ use corqtt_codec::ReasonCode;
 use corqtt_port::ConnectionKey;
 use corqtt_port::auth::{Question, Verdict, Wish};
 
-use super::login::Denial;
-use super::table::{Rules, Terms};
-use crate::shard::{LOOK_AGAIN_MS, Shard};
-use crate::wheel::{Timer, Wheel};
-use crate::wires::{Close, Stage, Why};
+use crate::access::login::Denial;
+use crate::access::table::{Rules, Terms};
+use crate::net::connection::Stage;
+use crate::net::reason::{Close, Why};
+use crate::shard::Shard;
+use crate::shard::timeouts::LOOK_AGAIN_MS;
+use crate::shard::wheel::{Timer, Wheel};
 
 /// Sessions that a turn looks at for renewals.
 const RENEWALS_PER_TURN: usize = 128;

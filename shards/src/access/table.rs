@@ -10,8 +10,8 @@ use corqtt_port::admin::ByReason;
 use corqtt_port::auth::{Auth, Lease, Login, Question, Verdict};
 use corqtt_topics::acl::{Acl, Action, Names};
 
-use crate::extended::Method;
-use crate::wheel::Earliest;
+use crate::access::auth_exchange::Method;
+use crate::shard::wheel::Earliest;
 
 /// Renewals that a shard has asked for and that are not answered yet.
 const RENEWALS_MAX: usize = 256;
@@ -19,6 +19,7 @@ const RENEWALS_MAX: usize = 256;
 const RENEWAL_SLOT: u32 = u32::MAX - 1;
 /// A time that never comes (monotonic ms).
 const NEVER: u64 = u64::MAX;
+const JUDGED_NAMES: [&str; 4] = ["publish", "subscribe", "deliver", "will"];
 
 /// What is judged by rules, as metrics name it.
 #[derive(Clone, Copy, Debug)]
@@ -28,8 +29,6 @@ pub(crate) enum Judged {
     Deliver,
     Will,
 }
-
-const JUDGED_NAMES: [&str; 4] = ["publish", "subscribe", "deliver", "will"];
 
 /// The rules of a session now.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]

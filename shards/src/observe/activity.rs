@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use corqtt_port::inspect::{Disconnect, Search};
 
-use crate::listener::Peer;
-use crate::wires::Why;
+use crate::net::listener::Peer;
+use crate::net::reason::Why;
 
 /// Disconnects that a shard remembers.
 const DISCONNECTS_MAX: usize = 1024;

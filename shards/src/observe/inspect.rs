@@ -7,14 +7,15 @@ use corqtt_codec::{Message, MessageRef, Payload, QoS, ReasonCode, TopicFilter};
 use corqtt_port::inspect::{ClientDetails, Refusal, Request, Response, Scan, Scanned, TreeCursor};
 use corqtt_topics::{ClientKey, Publisher, Subscription};
 
-use crate::background::Next;
-use crate::lanes::Waiter;
+use crate::net::connection::{NONE, Stage};
+use crate::net::reason::{Close, Why};
 use crate::observe::activity::{Activity, shortened};
 use crate::observe::listing::{self, COPY_COST, Cost, TreeStep, is_wanted};
 use crate::observe::operators::{Caller, Waiting};
-use crate::router::{Routed, Source};
+use crate::route::fan_outs::Next;
+use crate::route::routed::{Routed, Source};
+use crate::route::waiter::Waiter;
 use crate::shard::Shard;
-use crate::wires::{Close, NONE, Stage, Why};
 
 /// Subscriptions, and bytes of their filters, that the description of one client has.
 const SUBSCRIPTIONS_MAX: usize = 1000;

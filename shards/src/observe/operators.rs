@@ -9,7 +9,7 @@ use corqtt_port::inspect::Response;
 use corqtt_port::lane::Sender;
 use foldhash::HashMap;
 
-use crate::lanes::Waiter;
+use crate::route::waiter::Waiter;
 
 /// Requests that may wait at a time.
 const WAITING_MAX: usize = 1024;

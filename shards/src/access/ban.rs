@@ -1,0 +1,113 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Bans and disconnects clients on an operator's order.
+
+use std::sync::Arc;
+
+use corqtt_codec::ReasonCode;
+use corqtt_port::admin::{Answer, Reply};
+use corqtt_port::claims::Said;
+use corqtt_port::lane::Sender;
+use corqtt_port::store::Op;
+
+use crate::access::ban_list::Order;
+use crate::net::connection::NONE;
+use crate::net::reason::{Close, Why};
+use crate::route::waiter::Waiter;
+use crate::shard::Shard;
+
+/// Bans of one shard at most.
+const BANS_MAX: usize = 100_000;
+
+impl Shard {
+    /// As the store gives it back. In a cluster it may have been lifted meanwhile: the tables tell which there are.
+    pub(crate) fn restore_ban(&mut self, client_id: Arc<str>) {
+        if self.claims.is_none() {
+            self.bans.client_ids.insert(client_id);
+        }
+    }
+
+    /// A client id is banned from now on, or no more. Answered when that is kept.
+    pub(crate) fn ban(&mut self, client_id: &str, banned: bool, id: u64, reply: Sender<Reply>) {
+        let owner = self.sessions.hash(client_id) % u64::from(self.config.shards);
+        let is_there = self.bans.client_ids.contains(client_id);
+        let is_one = (1..=usize::from(u16::MAX)).contains(&client_id.len());
+        let answer = if !is_one || owner != u64::from(self.me.0) || (!banned && !is_there) {
+            Answer::NotHere
+        } else if banned && !is_there && self.bans.client_ids.len() >= BANS_MAX {
+            Answer::NoRoom
+        } else {
+            if banned != is_there {
+                let client_id: Arc<str> = client_id.into();
+                if self.claims.is_some() {
+                    let order = Order {
+                        client_id: client_id.clone(),
+                        banned,
+                        id,
+                        reply,
+                    };
+                    self.bans.agreeing.push(order);
+                    return self.say(Said::Ban { client_id, banned });
+                }
+                self.change_ban(&client_id, banned);
+                if self.keeping.records {
+                    self.keeping.push(Op::Ban { client_id, banned });
+                }
+            }
+            if self.keeping.records && self.keeping.lags() {
+                self.bans.waiting.push_back((id, reply));
+                return self.keeping.wait(Waiter::Ban);
+            }
+            Answer::Done
+        };
+        reply.push(Reply { id, answer });
+    }
+
+    fn change_ban(&mut self, client_id: &Arc<str>, banned: bool) {
+        if banned {
+            self.bans.client_ids.insert(client_id.clone());
+            self.disconnect(client_id, "its client id was banned");
+        } else {
+            self.bans.client_ids.remove(client_id);
+        }
+    }
+
+    /// What the cluster has agreed on: its log keeps it.
+    pub(crate) fn ban_is_agreed(&mut self, client_id: &Arc<str>, banned: bool) {
+        if banned != self.bans.client_ids.contains(client_id) {
+            self.change_ban(client_id, banned);
+        }
+        let is_due = |order: &mut Order| order.client_id == *client_id;
+        for order in self.bans.agreeing.extract_if(.., is_due) {
+            // else the asker hears nothing
+            if order.banned == banned {
+                let (id, answer) = (order.id, Answer::Done);
+                order.reply.push(Reply { id, answer });
+            }
+        }
+    }
+
+    /// The first order that waited is kept.
+    pub(crate) fn ban_is_kept(&mut self) {
+        if let Some((id, reply)) = self.bans.waiting.pop_front() {
+            let answer = Answer::Done;
+            reply.push(Reply { id, answer });
+        }
+    }
+
+    /// Closes a client's connection as an operator's act (0x98); false: there is no such client here.
+    pub(crate) fn disconnect(&mut self, client_id: &str, why: &'static str) -> bool {
+        let Some(session) = self.sessions.find(client_id) else {
+            return false;
+        };
+        let connection = self.sessions.slots[session as usize].connection;
+        if connection != NONE {
+            let close = Close {
+                reason: Some(ReasonCode::ADMINISTRATIVE_ACTION),
+                why: Why::Broker(why),
+                keep_will: true,
+            };
+            self.close_soon(connection, close);
+        }
+        true
+    }
+}

@@ -1,0 +1,290 @@
+// SPDX-License-Identifier: Apache-2.0
+//! In a cluster: a client id is agreed on before CONNACK, and connections and sessions end that are elsewhere now.
+
+use std::sync::Arc;
+
+use corqtt_codec::{Connect, ReasonCode};
+use corqtt_port::ConnectionKey;
+use corqtt_port::auth::Owner;
+use corqtt_port::claims::{Claim, Said, Told, Verdict};
+
+use crate::access::auth_exchange::connect_of;
+use crate::limits::limited::Limited;
+use crate::mqtt::accept::OTHER_USER;
+use crate::mqtt::pending::{Admitted, Claiming, Pending};
+use crate::mqtt::will::WillOwner;
+use crate::net::connection::{NONE, Stage};
+use crate::net::reason::{Close, Why};
+use crate::persist::restore::will_of;
+use crate::route::waiter::Waiter;
+use crate::shard::Shard;
+
+impl Shard {
+    pub(crate) fn say(&self, said: Said) {
+        if let Some(claims) = &self.claims {
+            claims.push(said);
+        }
+    }
+
+    /// Asks the cluster for the client id of a CONNECT.
+    pub(crate) fn claim(
+        &mut self,
+        slot: u32,
+        connect: &Connect<'_>,
+        packet: &[u8],
+        admitted: Admitted,
+    ) {
+        let client_id = admitted.client_id(connect);
+        let said = if connect.will.is_some() {
+            Said::ClaimWithWill
+        } else {
+            Said::Claim
+        };
+        self.say(said(Claim {
+            shard: self.me,
+            connection: self.wires.key(slot),
+            client_id: client_id.into(),
+            username: admitted.owner(connect).key(client_id).map(Into::into),
+            clean_start: connect.clean_start,
+            expiry_secs: self.expiry_secs(connect).0,
+        }));
+        let connection = &mut self.wires.slots[slot as usize];
+        connection.pending = Some(Box::new(Pending::Claim(Claiming {
+            packet: packet.into(),
+            admitted,
+        })));
+        connection.asking = true;
+        connection.stage = Stage::Connecting;
+    }
+
+    /// The store has given a session back: the cluster is to know who holds it.
+    pub(crate) fn declare_held(&mut self, session: u32) {
+        if self.claims.is_some() {
+            let username = self.login_key(session).map(Into::into);
+            let slot = &mut self.sessions.slots[session as usize];
+            slot.is_held = true;
+            let said = Said::Held {
+                client_id: slot.client_id(),
+                username,
+                expiry_secs: slot.session.session_expiry_secs(),
+            };
+            self.say(said);
+        }
+    }
+
+    /// What the cluster tells of a client.
+    pub(crate) fn handle_told(&mut self, told: Told) {
+        match told {
+            Told::Verdict {
+                connection,
+                client_id,
+                verdict,
+            } => self.claim_answered(connection, client_id, verdict),
+            Told::Taken { client_id, number } => {
+                if let Some(session) = self.sessions.find(&client_id)
+                    && self.sessions.slots[session as usize].number <= number
+                {
+                    self.close_taken(session);
+                }
+            }
+            Told::EarlierWills { connection, names } => {
+                if let Some(slot) = self.wires.find(connection)
+                    && let Some(Pending::Claim(claiming)) =
+                        self.wires.slots[slot as usize].pending.as_deref_mut()
+                {
+                    claiming.admitted.earlier_wills = names;
+                }
+            }
+            Told::WillTooLate { client_id, number } => self.drop_late_will(&client_id, number),
+            Told::Ask(ticket, ask) => self.handle_ask(ticket, ask),
+            Told::Fresh { client_id, epoch } => self.end_tenure(client_id, epoch, None),
+            Told::Ended {
+                client_id,
+                epoch,
+                fate,
+            } => {
+                if let Some(session) = self.sessions.find(&client_id) {
+                    self.close_taken(session);
+                }
+                // with a connection that never lived it may be gone already
+                if let Some(session) = self.sessions.find(&client_id) {
+                    self.give_up_session(session, epoch, fate);
+                }
+                self.dropping.push_back((client_id, epoch));
+                if self.keeping.records && self.keeping.lags() {
+                    self.keeping.wait(Waiter::Dropped);
+                } else {
+                    self.drop_is_kept();
+                }
+            }
+            Told::Will {
+                client_id,
+                username,
+                will,
+                number,
+                is_known,
+            } => {
+                let owner = WillOwner::new(client_id.clone(), Owner::decode(username.as_deref()));
+                let mut will = will_of(&will);
+                will.is_known = is_known;
+                self.send_will(will, owner);
+                self.say_of_will(&client_id, Said::WillSent { number });
+            }
+            Told::Ban { client_id, banned } => self.ban_is_agreed(&client_id, banned),
+            Told::Over { number, wills } => {
+                for client_id in wills {
+                    self.forget_will(&client_id);
+                }
+                let slots = (0..).zip(&self.sessions.slots);
+                let over: Vec<u32> = slots
+                    .filter(|(_, slot)| slot.used && slot.connection != NONE)
+                    .filter(|(_, slot)| slot.number <= number)
+                    .map(|(session, _)| session)
+                    .collect();
+                let why = "the cluster goes on without this node";
+                for session in over {
+                    self.close_lost(session, ReasonCode::USE_ANOTHER_SERVER, why);
+                }
+            }
+        }
+    }
+
+    /// No store has the first of those sessions any more.
+    pub(crate) fn drop_is_kept(&mut self) {
+        if let Some((client_id, epoch)) = self.dropping.pop_front() {
+            self.say(Said::Dropped { client_id, epoch });
+        }
+    }
+
+    /// `[MQTT-3.1.4-2] [MQTT5-3.1.4-3]` on another node.
+    pub(crate) fn close_taken(&mut self, session: u32) {
+        let why = "its client id is connected to another node";
+        self.close_lost(session, ReasonCode::SESSION_TAKEN_OVER, why);
+    }
+
+    fn close_lost(&mut self, session: u32, reason: ReasonCode, why: &'static str) {
+        let connection = self.sessions.slots[session as usize].connection;
+        if connection != NONE {
+            let close = Close {
+                reason: Some(reason),
+                why: Why::Broker(why),
+                keep_will: true,
+            };
+            self.close_now(connection, close);
+        }
+    }
+
+    fn claim_answered(&mut self, key: ConnectionKey, client_id: Arc<str>, verdict: Verdict) {
+        let claiming = self.take_claim(key);
+        let refusal = match verdict {
+            Verdict::Granted {
+                number,
+                clean_start,
+            } => {
+                let lives = claiming
+                    .is_some_and(|(slot, claiming)| self.claim_granted(slot, claiming, number));
+                if !lives {
+                    self.give_back(client_id, number, clean_start);
+                }
+                return;
+            }
+            Verdict::Again
+                if claiming
+                    .as_ref()
+                    .is_some_and(|(slot, _)| self.still_waits(*slot)) =>
+            {
+                if let Some((slot, Claiming { packet, admitted })) = claiming
+                    && let Some(connect) = connect_of(&packet)
+                {
+                    self.claim(slot, &connect, &packet, admitted);
+                }
+                return;
+            }
+            Verdict::HeldElsewhere | Verdict::Again => (
+                ReasonCode::SERVER_UNAVAILABLE,
+                "another node holds its session, and cannot hand it over now",
+            ),
+            Verdict::OtherUser => (ReasonCode::NOT_AUTHORIZED, OTHER_USER),
+            Verdict::Unknown => (
+                ReasonCode::SERVER_UNAVAILABLE,
+                "the cluster did not agree on its client id in time",
+            ),
+            Verdict::Behind => (
+                ReasonCode::SERVER_UNAVAILABLE,
+                "too much waits to be said to the cluster",
+            ),
+        };
+        if let Some((slot, claiming)) = claiming
+            && let Some(connect) = connect_of(&claiming.packet)
+        {
+            if verdict == Verdict::Behind {
+                self.limited_client(Limited::ClusterBehind, slot);
+            }
+            self.refuse(slot, &connect, refusal.0, refusal.1);
+        }
+    }
+
+    /// There is time for another claim, and somebody to answer: one of a client that has gone on would end its next connection.
+    fn still_waits(&mut self, slot: u32) -> bool {
+        let claim_ms = self.config.limits.connect_timeout.as_millis() as u64 / 5;
+        let has_time = self.now.mono_ms + claim_ms < self.wires.slots[slot as usize].clock_ms;
+        has_time && (self.says_more(slot) || !self.wires.has_hung_up(slot))
+    }
+
+    fn claim_granted(&mut self, slot: u32, claiming: Claiming, number: u64) -> bool {
+        let Claiming { packet, admitted } = claiming;
+        let Some(connect) = connect_of(&packet) else {
+            return false;
+        };
+        let admitted = Admitted { number, ..admitted };
+        let lives = self.admit_client(slot, &connect, admitted);
+        if self.wires.slots[slot as usize].stage != Stage::Lingering {
+            // what came behind CONNECT
+            self.make_ready(slot);
+        }
+        lives
+    }
+
+    /// A client id was granted to a connection that is not there any more: for the cluster it is the client's last one, and
+    /// those before it are over.
+    fn give_back(&mut self, client_id: Arc<str>, number: u64, clean_start: bool) {
+        let before = self.sessions.find(&client_id);
+        let before = before.filter(|at| self.sessions.slots[*at as usize].number < number);
+        if let Some(session) = before {
+            self.close_taken(session);
+        }
+        if let Some(session) = before
+            && self.sessions.find(&client_id) == before
+        {
+            if clean_start {
+                self.drop_session(session);
+            } else {
+                self.sessions.slots[session as usize].number = number;
+            }
+        }
+        if self.sessions.find(&client_id).is_none() {
+            let client_id = client_id.clone();
+            self.say(Said::Ended { client_id, number });
+        }
+        self.say(Said::Disconnected { client_id, number });
+    }
+
+    /// The connection of a claim, if it still waits.
+    fn take_claim(&mut self, key: ConnectionKey) -> Option<(u32, Claiming)> {
+        let slot = self.wires.find(key)?;
+        let connection = &mut self.wires.slots[slot as usize];
+        if connection.closing {
+            return None;
+        }
+        match connection.pending.take().map(|pending| *pending) {
+            Some(Pending::Claim(claiming)) => {
+                connection.asking = false;
+                Some((slot, claiming))
+            }
+            other => {
+                connection.pending = other.map(Box::new);
+                None
+            }
+        }
+    }
+}

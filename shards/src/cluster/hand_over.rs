@@ -1,0 +1,408 @@
+// SPDX-License-Identifier: Apache-2.0
+//! In a cluster: a shard's steps when a session changes its node ([`corqtt_port::handover`]).
+//!
+//! Until the entry that moves it the old holder has all of the session and takes every message. So there is nothing to undo when
+//! a hand-over is void, at whichever step: the new holder drops what it has.
+
+use std::sync::Arc;
+
+use corqtt_codec::{Message, TopicFilter};
+use corqtt_port::auth::Owner;
+use corqtt_port::claims::Said;
+use corqtt_port::handover::{Ask, Carried, Fate, Filter, Left, Reply, SessionCopy, Step};
+use corqtt_port::store::{CLIENT_ID_BYTES_MAX, Op, Terms};
+use corqtt_session::{Change, DropReason, Session};
+use corqtt_topics::{ClientKey, ShardId};
+
+use crate::cluster::moving::Moving;
+use crate::mqtt::connect::kept_will;
+use crate::net::connection::NONE;
+use crate::persist::restore::will_of;
+use crate::route::waiter::Waiter;
+use crate::shard::Shard;
+use crate::shard::job::{Former, Job};
+
+fn parsed(filters: &[Filter]) -> impl Iterator<Item = (TopicFilter<'_>, &Filter)> {
+    filters
+        .iter()
+        .filter_map(|of| Some((TopicFilter::parse(&of.filter).ok()?, of)))
+}
+
+impl Shard {
+    /// What the cluster asks.
+    pub(crate) fn handle_ask(&mut self, ticket: u64, ask: Ask) {
+        let reply = match ask {
+            Ask::Floor { peer } => Reply::Floor(self.floor(peer)),
+            Ask::Wills { client_id } => {
+                if self.await_wills(&client_id, Waiter::Reply(ticket)) {
+                    self.hand_overs.replies.insert(ticket, (1, Reply::Done));
+                    return;
+                }
+                Reply::Done
+            }
+            Ask::Parcels { peer, kept, below } => self
+                .collect_parcels(peer, kept, below)
+                .map_or(Reply::NotYet, Reply::Parcels),
+            Ask::Tidy {
+                members,
+                full,
+                wound_up,
+                arrived,
+                applied,
+            } => {
+                self.outboxes.set_members(&members, &full);
+                self.tenures.wound_up = wound_up;
+                self.tidy_tenures(&arrived, applied);
+                Reply::Left(Left {
+                    until: self.tenures.until,
+                    may_send: !self.outboxes.is_empty() || self.takes_publishes(),
+                    is_full: self.keeping.is_full,
+                })
+            }
+            Ask::Step {
+                client_id,
+                began,
+                step,
+            } => return self.step(ticket, client_id, began, step),
+        };
+        self.say(Said::Reply(ticket, reply));
+    }
+
+    fn step(&mut self, ticket: u64, client_id: Arc<str>, began: u64, step: Step) {
+        let is_in_it = |session: &u32| {
+            self.hand_overs
+                .moving
+                .get(session)
+                .is_some_and(|moving| moving.began == began)
+        };
+        let session = self.sessions.find(&client_id).filter(is_in_it);
+        let tells_routes = matches!(step, Step::Shadow(_) | Step::Adopt { .. });
+        let is_stored = matches!(step, Step::Copy { .. } | Step::Adopt { .. });
+        let reply = match (step, session) {
+            (Step::Freeze, _) => self.freeze(&client_id, began),
+            (Step::Shadow(filters), _) => self.shadow(&client_id, began, filters),
+            (Step::Copy { cut, is_whole }, Some(session)) => self.copy(session, cut, is_whole),
+            // other sessions may have come since its shadow began
+            (Step::Adopt { .. }, Some(_)) if !self.takes_sessions() => Reply::Refused,
+            (Step::Adopt { cut, copy }, Some(session)) => self.adopt_copy(session, cut, *copy),
+            (Step::Thaw, Some(session)) => self.thaw(session),
+            (_, None) => Reply::Missing,
+        };
+        let waiter = Waiter::Reply(ticket);
+        let mut answers = 1;
+        if tells_routes {
+            for (lane, item) in self.unconfirmed_interest() {
+                self.lanes[usize::from(lane)].wait_done(item, waiter);
+                answers += 1;
+            }
+        }
+        if is_stored && self.keeping.lags() {
+            self.keeping.wait(waiter);
+            answers += 1;
+        }
+        // the will that the freeze has published arrives before the client has its CONNACK
+        if matches!(reply, Reply::Copy(_)) && self.await_wills(&client_id, waiter) {
+            answers += 1;
+        }
+        self.hand_overs.replies.insert(ticket, (answers, reply));
+        self.reply_may_go(ticket);
+    }
+
+    /// One of the answers is in that a reply waits for.
+    pub(crate) fn reply_may_go(&mut self, ticket: u64) {
+        match self.hand_overs.replies.remove(&ticket) {
+            Some((1, reply)) => self.say(Said::Reply(ticket, reply)),
+            Some((answers, reply)) => {
+                drop(self.hand_overs.replies.insert(ticket, (answers - 1, reply)))
+            }
+            None => {}
+        }
+    }
+
+    /// See [`Ask::Floor`].
+    fn floor(&self, peer: Option<u64>) -> u64 {
+        let lanes = (0..).map(ShardId).zip(&self.lanes);
+        let lanes = lanes.filter(|(lane, _)| self.copies.nodes().behind(*lane) == peer);
+        let waiting = match peer {
+            Some(peer) => self.outboxes.floor(peer),
+            None => {
+                let fan_outs = self.fan_outs.iter().map(|job| job.routed.index);
+                let all = fan_outs.chain(self.keeping.forward_indexes());
+                all.filter(|index| *index > 0).min()
+            }
+        };
+        lanes
+            .map(|(_, lane)| lane.floor())
+            .chain(waiting)
+            .chain(self.wills.floor())
+            .fold(self.applied(), u64::min)
+    }
+
+    fn freeze(&mut self, client_id: &str, began: u64) -> Reply {
+        // it may have said DISCONNECT before it went to the other node
+        if self.last_words(client_id).is_some() {
+            return Reply::NotYet;
+        }
+        if let Some(session) = self.sessions.find(client_id) {
+            self.catch_up(session);
+        }
+        if let Some(session) = self.sessions.find(client_id) {
+            let moving = Moving {
+                began,
+                ..Moving::default()
+            };
+            self.hand_overs.moving.insert(session, moving);
+            match self.sessions.slots[session as usize].connection {
+                // this node stops, and has asked for it
+                slot if slot != NONE && self.draining.is_some() => {
+                    let close = self.farewell(slot);
+                    self.close_now(slot, close);
+                }
+                _ => self.close_taken(session),
+            }
+        }
+        // it may have expired, or ended with its connection
+        let Some(session) = self.sessions.find(client_id) else {
+            return Reply::Missing;
+        };
+        let pages = self.left_pages.get(&session);
+        let filters =
+            self.topics
+                .subscriptions(ClientKey(session))
+                .map(|(filter, subscription)| Filter {
+                    filter: filter.into(),
+                    subscription,
+                    wants_retained: pages.is_some_and(|pages| pages.may_have(filter)),
+                });
+        Reply::Filters(filters.collect())
+    }
+
+    /// A node that is only drained does: it may be a dead one's heir.
+    fn takes_sessions(&self) -> bool {
+        let is_full =
+            self.keeping.is_full || self.keeping.is_behind() || self.session_limits.memory_full;
+        !is_full && self.draining.is_none()
+    }
+
+    fn shadow(&mut self, client_id: &str, began: u64, filters: Vec<Filter>) -> Reply {
+        let fits = !self.keeping.records || client_id.len() <= CLIENT_ID_BYTES_MAX;
+        if !self.takes_sessions() || !fits || self.sessions.find(client_id).is_some() {
+            return Reply::Refused;
+        }
+        let session = self.add_absent(Session::new(client_id, None));
+        // a shared group's message goes to one node only, and a shadow is in no store
+        for (filter, of) in parsed(&filters).filter(|(filter, _)| !filter.is_shared()) {
+            self.topics.subscribe(
+                ClientKey(session),
+                filter,
+                of.subscription,
+                &mut self.changes,
+            );
+        }
+        self.spread_interest();
+        let moving = Moving {
+            began,
+            filters,
+            taken: Vec::new(),
+        };
+        self.hand_overs.moving.insert(session, moving);
+        Reply::Done
+    }
+
+    fn copy(&mut self, session: u32, cut: u64, is_whole: bool) -> Reply {
+        let slot = &self.sessions.slots[session as usize];
+        let (state, generation) = (&slot.session, slot.generation);
+        let member = Former::Member {
+            session,
+            generation,
+        };
+        let gives_away = |job: &Job| matches!(job, Job::Redispatch { from, .. } if *from == member);
+        // a packet id that moves makes a repeat count as kept: its message has to be so
+        let publishes = self.keeping.records && state.acks_waiting() > 0;
+        let is_owed = self
+            .fan_outs
+            .iter()
+            .any(|job| (1..cut).contains(&job.routed.index));
+        if slot.effects > 0 || publishes || is_owed || self.jobs.iter().any(gives_away) {
+            return Reply::NotYet;
+        }
+        let moving = &self.hand_overs.moving[&session];
+        let copy = SessionCopy {
+            terms: Terms {
+                username: self.owner(session).encode(),
+                version: state.version(),
+                expiry_secs: state.session_expiry_secs(),
+            },
+            left_ago_ms: state.left_ago_ms(self.now),
+            will: state.will().map(kept_will),
+            messages: state
+                .carried()
+                .filter(|carried| !moving.is_from(cut, carried))
+                .collect(),
+            received: state.received().collect(),
+        };
+        if !is_whole {
+            let client_id = self.sessions.slots[session as usize].client_id();
+            self.end_tenure(client_id, cut, Some(session));
+        }
+        Reply::Copy(Box::new(copy))
+    }
+
+    /// The shadow becomes the session, in one commit.
+    fn adopt_copy(&mut self, session: u32, cut: u64, copy: SessionCopy) -> Reply {
+        let SessionCopy {
+            terms,
+            left_ago_ms,
+            will,
+            messages,
+            received,
+        } = copy;
+        // one without a name is from a dead node's store; where it was a row it is due already
+        let will = will.map(|will| Box::new(will_of(&will)));
+        let will = will.filter(|will| will.name != 0 || !self.is_wills_row(will));
+        let slot = &mut self.sessions.slots[session as usize];
+        let client_id = slot.client_id();
+        let owner = Owner::decode(terms.username.as_deref());
+        self.access.set_login(session, owner.login);
+        let mut state =
+            Session::restored(&client_id, owner.username, terms.version, terms.expiry_secs);
+        state.restore_left(will, left_ago_ms, self.now);
+        if self.keeping.records {
+            state.keep();
+        }
+        let shadow = std::mem::replace(&mut slot.session, state);
+        if self.keep_terms(session, terms.version, terms.expiry_secs, true) {
+            self.keep_as_before(session);
+        }
+        let moving = self.hand_overs.moving.entry(session).or_default();
+        let filters = std::mem::take(&mut moving.filters);
+        let own: Vec<Carried> = shadow
+            .carried()
+            .filter(|carried| moving.is_from(cut, carried))
+            .collect();
+        for mut carried in messages {
+            carried.message = carried
+                .message
+                .map(|message| self.restored_message(message));
+            self.take_carried(session, carried);
+        }
+        for carried in own {
+            let seq = self.sessions.slots[session as usize].session.last_seq() + 1;
+            self.take_carried(session, Carried { seq, ..carried });
+        }
+        for packet_id in received {
+            self.sessions.slots[session as usize]
+                .session
+                .restore_received(packet_id);
+            self.keep_change(session, Change::Received { packet_id });
+        }
+        for (filter, of) in parsed(&filters) {
+            if filter.is_shared() {
+                self.topics.subscribe(
+                    ClientKey(session),
+                    filter,
+                    of.subscription,
+                    &mut self.changes,
+                );
+            } else if of.wants_retained {
+                self.restore_paging(session, filter, of.subscription);
+            }
+            self.record_subscription(
+                session,
+                filter,
+                of.subscription,
+                of.wants_retained && !filter.is_shared(),
+            );
+        }
+        self.spread_interest();
+        self.end_tenure(client_id, cut, None);
+        self.declare_held(session);
+        self.counters.adopted += 1;
+        let inflight = self.sessions.slots[session as usize].session.inflight_len();
+        self.meter.inflight_changed(0, inflight);
+        Reply::Done
+    }
+
+    fn take_carried(&mut self, session: u32, carried: Carried) {
+        self.work -= 1;
+        if let Some(id) = self.keeping.name(self.me) {
+            let Carried {
+                seq,
+                message,
+                delivery,
+                packet_id,
+            } = carried.clone();
+            let message = message.unwrap_or_else(|| Arc::new(Message::placeholder()));
+            self.keep_change(
+                session,
+                Change::Enqueued {
+                    seq,
+                    id,
+                    message,
+                    delivery,
+                    packet_id,
+                },
+            );
+            if carried.message.is_none() {
+                self.keep_change(session, Change::Released { seq });
+            }
+        }
+        self.sessions.slots[session as usize]
+            .session
+            .take_carried(carried);
+    }
+
+    fn keep_change(&mut self, session: u32, change: Change) {
+        if self.keeping.records {
+            let client_id = self.sessions.slots[session as usize].client_id();
+            self.keeping.push(Op::Changed { client_id, change });
+        }
+    }
+
+    fn thaw(&mut self, session: u32) -> Reply {
+        self.hand_overs.forget(session);
+        self.say_will(session);
+        if let Some(deadline) = self.sessions.slots[session as usize]
+            .session
+            .poll_deadline()
+        {
+            self.session_deadline(session, deadline.at_ms());
+        }
+        Reply::Done
+    }
+
+    /// A session without a connection is over on this node, by the entry at `epoch`.
+    pub(crate) fn give_up_session(&mut self, session: u32, epoch: u64, fate: Fate) {
+        let slot = &mut self.sessions.slots[session as usize];
+        let (client_id, inflight) = (slot.client_id(), slot.session.inflight_len());
+        let mut stranded = Vec::new();
+        match fate {
+            Fate::Ended => {}
+            Fate::Copied { shared_upto } => {
+                slot.session.take_will();
+                slot.session.keep_shared_above(shared_upto);
+            }
+            Fate::Stranded => {
+                let is_plain = |carried: &Carried| carried.delivery.group.is_none();
+                stranded.extend(slot.session.carried().filter(is_plain));
+                slot.session.keep_shared_above(0);
+                self.end_tenure(client_id.clone(), epoch, Some(session));
+            }
+        }
+        let left = self.sessions.slots[session as usize].session.inflight_len();
+        self.meter.inflight_changed(inflight, left);
+        match fate {
+            Fate::Copied { .. } => self.remove_session(session),
+            Fate::Ended | Fate::Stranded => self.drop_session(session),
+        }
+        for carried in stranded {
+            match &carried.message {
+                Some(message) if carried.may_go_elsewhere() => {
+                    self.relay(&client_id, epoch, message)
+                }
+                Some(_) => self.drops.count(DropReason::Stranded),
+                None => {}
+            }
+        }
+    }
+}

@@ -1,0 +1,130 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What clients are told by a node that does not serve them any more (MQTT 5.0, section 4.11).
+
+use std::sync::Arc;
+
+use corqtt_codec::ReasonCode;
+use corqtt_port::departure::{Departure, Directions};
+
+use crate::net::connection::Stage;
+use crate::net::reason::{Close, Why};
+use crate::shard::Shard;
+use crate::shard::wheel::{TICK_MS, Timer, Wheel};
+
+pub(crate) const SHUTTING_DOWN: &str = "the broker is shutting down";
+const LEAVING: &str = "this node leaves its cluster";
+const DRAINED: &str = "this node is drained";
+/// Clients that a drained node sends away in a second, all shards together: the others have to let them in.
+const SENT_AWAY_PER_SEC: u64 = 1000;
+/// Connection slots that are looked at in a tick.
+const LOOKED_AT_MAX: usize = 4096;
+/// For so long after the order to drain, clients stay that still get messages which no store has (ms).
+const GRACE_MS: u64 = 10_000;
+
+/// The connection ends because the server goes away, not for anything that its client did.
+pub(crate) fn is_going_away(reason: ReasonCode) -> bool {
+    reason == ReasonCode::SERVER_SHUTTING_DOWN || points_elsewhere(reason)
+}
+
+const fn points_elsewhere(reason: ReasonCode) -> bool {
+    matches!(
+        reason,
+        ReasonCode::USE_ANOTHER_SERVER | ReasonCode::SERVER_MOVED
+    )
+}
+
+impl Shard {
+    pub(crate) fn handle_directions(&mut self, directions: Directions) {
+        self.departing.directions = directions;
+        if self.departing.drained_since_ms.is_none() {
+            self.send_clients_away();
+        }
+    }
+
+    /// One tick's share of a drained node's clients goes. It keeps going round, so a CONNECT that was under way is found too.
+    pub(crate) fn send_clients_away(&mut self) {
+        if self.departing.directions.departure != Some(Departure::Drained) {
+            self.departing.drained_since_ms = None;
+            return;
+        }
+        let now_ms = self.now.mono_ms;
+        let since_ms = *self.departing.drained_since_ms.get_or_insert(now_ms);
+        let is_patient = now_ms < since_ms + GRACE_MS;
+        let mut left = (SENT_AWAY_PER_SEC * TICK_MS / 1000 / u64::from(self.config.shards)).max(1);
+        let slots = self.wires.slots.len();
+        for _ in 0..slots.min(LOOKED_AT_MAX) {
+            self.departing.looked_at = (self.departing.looked_at + 1) % slots;
+            let slot = self.departing.looked_at as u32;
+            let connection = &self.wires.slots[slot as usize];
+            if connection.stage != Stage::Live
+                || connection.closing
+                || is_patient && self.awaits_more(slot)
+            {
+                continue;
+            }
+            let close = self.farewell(slot);
+            self.close_soon(slot, close);
+            left -= 1;
+            if left == 0 {
+                break;
+            }
+        }
+        self.wheel
+            .insert(Wheel::tick_now(now_ms) + 1, Timer::SendAway);
+    }
+
+    /// How a connection ends because this node departs; [`Shard::close`] adds the Server Reference.
+    ///
+    /// A will with a delay stays with a session that goes on; any other is deferred, if it is a row.
+    pub(crate) fn farewell(&mut self, slot: u32) -> Close {
+        let connection = &self.wires.slots[slot as usize];
+        let session = self.sessions.slots.get(connection.session as usize);
+        let persistent = session
+            .map(|of| &of.session)
+            .filter(|of| of.is_persistent());
+        let is_persistent = persistent.is_some();
+        let will_waits = persistent.is_some_and(|session| session.will_waits());
+        if connection.stage == Stage::Live && !connection.closing && !will_waits {
+            self.defer_will(connection.session);
+        }
+        let directions = &self.departing.directions;
+        let can_follow = !is_persistent && !directions.references.is_empty();
+        let (reason, why) = match directions.departure {
+            Some(Departure::Drained) => (ReasonCode::USE_ANOTHER_SERVER, DRAINED),
+            Some(Departure::Leaving) => (ReasonCode::SERVER_MOVED, LEAVING),
+            Some(Departure::Stopping) if can_follow => {
+                (ReasonCode::USE_ANOTHER_SERVER, "shutting down")
+            }
+            Some(Departure::Stopping) | None => (ReasonCode::SERVER_SHUTTING_DOWN, "shutting down"),
+        };
+        Close {
+            reason: Some(reason),
+            why: Why::Broker(why),
+            keep_will: true,
+        }
+    }
+
+    /// What a CONNECT is refused with because this node departs; `None`: it does not.
+    pub(crate) fn unwelcome(&self) -> Option<(ReasonCode, &'static str)> {
+        match self.departing.directions.departure {
+            Some(Departure::Drained) => Some((ReasonCode::USE_ANOTHER_SERVER, DRAINED)),
+            Some(Departure::Leaving) => Some((ReasonCode::SERVER_MOVED, LEAVING)),
+            None if self.draining.is_none() => None,
+            Some(Departure::Stopping) | None => {
+                Some((ReasonCode::SERVER_UNAVAILABLE, SHUTTING_DOWN))
+            }
+        }
+    }
+
+    /// The Server Reference for the next client that is told `reason`.
+    pub(crate) fn next_reference(&mut self, reason: ReasonCode) -> Option<Arc<str>> {
+        let references = &self.departing.directions.references;
+        if !points_elsewhere(reason) || references.is_empty() {
+            return None;
+        }
+        // shards with one client each do not all name the same node
+        let turn = self.departing.referred + usize::from(self.me.0);
+        self.departing.referred += 1;
+        Some(references[turn % references.len()].clone())
+    }
+}

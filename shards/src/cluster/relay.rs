@@ -1,0 +1,194 @@
+// SPDX-License-Identifier: Apache-2.0
+//! In a cluster: messages that come late for a session that has moved.
+//!
+//! A node that was down during a hand-over may still have messages that it matched before. They come to the old holder, whose
+//! [`Tenure`] relays them: publishes them anew, for that client alone. Where they come to the new holder too, its tenure keeps
+//! them from the session. Both end when nothing so old can come any more.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use corqtt_codec::{Message, QoS, TopicFilter};
+use corqtt_port::handover::Tenure;
+use corqtt_port::routes::Label;
+use corqtt_port::store::Op;
+use corqtt_session::{DropReason, Frame, Grant, Outgoing};
+use corqtt_topics::{ClientKey, Matches, Publisher, ShardId, Subscription};
+
+use crate::route::routed::{Routed, bits};
+use crate::shard::Shard;
+
+/// Tenures that end at a time.
+const ENDED_MAX: usize = 1024;
+
+impl Shard {
+    /// From now on no session of a client here takes what was matched below `until`. What `session` would have taken of that is
+    /// relayed.
+    pub(crate) fn end_tenure(&mut self, client_id: Arc<str>, until: u64, session: Option<u32>) {
+        let since = self.tenures.since(&client_id);
+        if since >= until {
+            return;
+        }
+        let subscriptions = session
+            .into_iter()
+            .flat_map(|session| self.topics.subscriptions(ClientKey(session)));
+        let tenure = Tenure::new(client_id, since..until, subscriptions);
+        if self.keeping.records {
+            self.keeping.push(Op::Tenure(Box::new(tenure.clone())));
+        }
+        self.add_tenure(tenure);
+        self.spread_interest();
+    }
+
+    /// One that is new, or that the store gives back.
+    pub(crate) fn add_tenure(&mut self, tenure: Tenure) {
+        let key = (tenure.client_id.clone(), tenure.until);
+        let stand_in = (!tenure.filters.is_empty()).then(|| self.sessions.add_retired());
+        if let Some(slot) = stand_in {
+            self.declare(slot, true, false);
+            let sub = Subscription {
+                qos: QoS::ExactlyOnce,
+                no_local: false,
+                retain_as_published: false,
+                id: None,
+            };
+            for filter in tenure
+                .filters
+                .iter()
+                .flat_map(|filter| TopicFilter::parse(filter))
+            {
+                self.topics
+                    .subscribe(ClientKey(slot), filter, sub, &mut self.changes);
+            }
+            self.tenures.stand_ins.insert(slot, key.clone());
+        }
+        self.tenures.until = self.tenures.until.max(tenure.until);
+        self.tenures.all.insert(key, (tenure, stand_in));
+    }
+
+    /// Whether nobody can tell any more which sessions have had what came on a lane and was matched at that index.
+    #[inline]
+    pub(crate) fn is_stale(&self, lane: ShardId, index: u64) -> bool {
+        self.tenures.wound_up.iter().any(|&(peer, died_at)| {
+            (1..died_at).contains(&index) && self.copies.nodes().behind(lane) == Some(peer)
+        })
+    }
+
+    /// Whether a plain subscription of that slot takes a message; a stand-in relays it instead.
+    #[cold]
+    pub(crate) fn takes(
+        &mut self,
+        slot: u32,
+        outgoing: &mut Outgoing<'_>,
+        routed: &mut Routed,
+    ) -> bool {
+        let is_for = |client_id: &str| routed.only().is_none_or(|only| **only == *client_id);
+        if let Some(key) = self.tenures.stand_ins.get(&slot) {
+            let (tenure, _) = &self.tenures.all[key];
+            if (tenure.since.max(1)..tenure.until).contains(&routed.index) && is_for(&key.0) {
+                let (client_id, until) = key.clone();
+                self.relay(&client_id, until, &outgoing.keep());
+                routed.stored |= self.keeping.records;
+                routed.strict = true;
+            }
+            return false;
+        }
+        let slot = &mut self.sessions.slots[slot as usize];
+        let is_old = (1..self.tenures.until).contains(&routed.index)
+            && routed.index < self.tenures.since(&slot.client_id());
+        !is_old && is_for(slot.session.client_id())
+    }
+
+    /// Publishes a message anew for one client, whose session has been elsewhere from the index `until` on. It goes by the routes
+    /// like any other, so it finds a session that is moving again.
+    pub(crate) fn relay(&mut self, client_id: &Arc<str>, until: u64, message: &Arc<Message>) {
+        let label = Label {
+            serial: None,
+            only: Some(client_id.clone()),
+            is_accepted: true,
+        };
+        let mut routed = Routed {
+            strict: true,
+            moves: true,
+            index: self.applied().max(until),
+            label: Some(Arc::new(label)),
+            ..Routed::default()
+        };
+        let (mut frame, mut matches) = (Frame::default(), Matches::default());
+        let mut outgoing = Outgoing::kept(message, &mut frame);
+        outgoing.set_accepted(true);
+        outgoing.set_id(self.keeping.name(self.me));
+        let (message, publisher) = (*outgoing.message(), Publisher::default());
+        // on this node that client is this shard's
+        let nodes = !self.config.here();
+        self.topics
+            .matches_plain(message.topic, publisher, nodes, &mut matches);
+        for lane in bits(matches.shards) {
+            self.send_away(
+                lane,
+                &message,
+                None,
+                publisher,
+                true,
+                &[],
+                true,
+                None,
+                &mut routed,
+            );
+        }
+        let own = self.sessions.find(client_id).map(ClientKey);
+        let mut is_wanted = matches.shards != 0;
+        for hit in &matches.hits {
+            if Some(hit.client) == own || self.tenures.is_stand_in(hit.client.0) {
+                is_wanted |= Some(hit.client) == own;
+                let retain = message.retain && hit.retain_as_published;
+                let ids = matches.subscription_ids(hit);
+                let grant = Grant {
+                    qos: hit.qos,
+                    retain,
+                    ids,
+                    group: None,
+                };
+                self.deliver(hit.client, &mut outgoing, grant, &mut routed);
+            }
+        }
+        if is_wanted {
+            self.counters.relayed += 1;
+        } else {
+            self.drops.count(DropReason::Stranded);
+        }
+    }
+
+    /// Relays what a start found owed, and ends the tenures for which nothing can come: those that have arrived, and those of
+    /// a former cluster, which lie beyond what this one has applied.
+    pub(crate) fn tidy_tenures(&mut self, arrived: &Range<u64>, applied: u64) {
+        let (mut late, mut over) = (Vec::new(), Vec::new());
+        for (key, (tenure, _)) in &mut self.tenures.all {
+            if !tenure.late.is_empty() {
+                late.push((key.clone(), std::mem::take(&mut tenure.late)));
+                self.keeping.push(Op::Tenure(Box::new(tenure.clone())));
+            }
+            let has_arrived = arrived.start <= tenure.since && tenure.until <= arrived.end;
+            if has_arrived && over.len() < ENDED_MAX || tenure.until > applied {
+                over.push(key.clone());
+            }
+        }
+        for ((client_id, until), messages) in late {
+            for message in &messages {
+                self.relay(&client_id, until, message);
+            }
+        }
+        for key in over {
+            if let Some((_, Some(slot))) = self.tenures.all.remove(&key) {
+                self.tenures.stand_ins.remove(&slot);
+                self.end_subscriptions(slot);
+            }
+            if self.keeping.records {
+                let (client_id, until) = key;
+                self.keeping.push(Op::TenureOver { client_id, until });
+            }
+        }
+        let ends = self.tenures.all.keys().map(|(_, until)| *until);
+        self.tenures.until = ends.max().unwrap_or(0);
+    }
+}

@@ -1,0 +1,238 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Slows down the publishers that fill the path to a peer or to the store.
+//!
+//! ```text
+//!  PUBLISH, QoS 1 or 2 ─► room on its paths? ─ yes ─► routed
+//!                               └─ no ─► held with its connection ─► the path drains ─► routed
+//! ```
+//!
+//! * A held message is neither delivered nor acknowledged: if its connection ends, its client still has it.
+//! * Only clients are held, never the streams of other shards or nodes. So no path waits for another one.
+//! * A peer that is down or stalls, and a store without room, hold nobody: the outbox and the refusals apply instead.
+
+use bytes::Bytes;
+use corqtt_codec::{Publish, QoS, ReasonCode, TopicName};
+use corqtt_port::ConnectionKey;
+use corqtt_port::auth::Verdict;
+use corqtt_topics::ShardId;
+use corqtt_transport::LARGE_PACKET_BYTES_MIN;
+
+use crate::limits::limited::Limited;
+use crate::limits::paths::{Destination, Load, MESSAGE_BYTES, Needs};
+use crate::mqtt::pending::Pending;
+use crate::net::connection::Stage;
+use crate::net::connections::Wires;
+use crate::persist::backlog::BROADCAST_SUBSCRIBERS_MIN;
+use crate::route::routed::bits;
+use crate::route::stream::Volume;
+use crate::shard::Shard;
+
+/// What a shard queues for a peer before it holds publishers (bytes). It keeps the outbox's window full. With the reserve and a
+/// message of 16 MiB on top the lane is still not full, so QoS 0 is not shed.
+const PEER_BYTES_MAX: u64 = 12 << 20;
+/// Operations that all shards together gather for a commit before they hold publishers: a few tenths of a second of writing.
+const STORE_OPERATIONS_MAX: u64 = 1 << 16;
+/// The same for copies of broadcasts that wait to be written. Several copies for one session are written at the cost of one.
+const BROADCAST_COPIES_MAX: u64 = 1 << 19;
+/// With more shards than this, each has as much of those two limits as with so many.
+const SHARING_SHARDS_MAX: u8 = 8;
+
+/// A PUBLISH that waits for room. It has passed all checks, and its topic alias is resolved.
+#[derive(Debug)]
+pub(crate) struct Held {
+    packet: Bytes,
+    topic: Box<str>,
+    /// So many bytes behind it were searched for acknowledgements and pings.
+    pub(super) searched: usize,
+}
+
+/// Whether that connection is still there, with a held PUBLISH.
+fn is_held(wires: &Wires, key: ConnectionKey) -> bool {
+    wires.find(key).is_some_and(|slot| {
+        let connection = &wires.slots[slot as usize];
+        connection.stage == Stage::Live && !connection.closing && connection.is_held()
+    })
+}
+
+impl Shard {
+    /// Holds a PUBLISH if a path that it takes has no room for it; true if so. `bytes` are the packet, `whole` is the buffer of a
+    /// large one.
+    #[inline]
+    pub(crate) fn holds_publish(
+        &mut self,
+        slot: u32,
+        publish: &Publish<'_>,
+        topic: TopicName<'_>,
+        (bytes, whole): (&[u8], Option<&Bytes>),
+    ) -> bool {
+        (self.paths.is_active() || bytes.len() >= LARGE_PACKET_BYTES_MIN)
+            && publish.qos > QoS::AtMostOnce
+            && self.offer_publish(slot, publish.retain, topic, bytes, whole)
+    }
+
+    #[cold]
+    fn offer_publish(
+        &mut self,
+        slot: u32,
+        is_retained: bool,
+        topic: TopicName<'_>,
+        bytes: &[u8],
+        whole: Option<&Bytes>,
+    ) -> bool {
+        let key = self.wires.key(slot);
+        if self.paths.take_released(key) {
+            return false;
+        }
+        if bytes.len() >= LARGE_PACKET_BYTES_MIN {
+            // a few of them fill a path within one turn
+            self.observe_paths();
+        }
+        if !self.paths.is_active() {
+            return false;
+        }
+        // the packet may have an alias in place of its topic
+        let needs = self.needs(topic, bytes.len().max(topic.as_str().len()), is_retained);
+        let session = self.wires.slots[slot as usize].session;
+        let publisher = self.sessions.slots[session as usize].publisher;
+        let limit = match self.paths.offer(key, publisher, needs) {
+            Ok(()) => return false,
+            Err(Destination::Peer(_)) => Limited::PeerBehind,
+            Err(Destination::Store | Destination::Broadcasts) => Limited::StoreBehind,
+        };
+        self.limited_client(limit, slot);
+        let connection = &mut self.wires.slots[slot as usize];
+        connection.asking = true;
+        connection.pending = Some(Box::new(Pending::Held(Held {
+            packet: self.memory.keep(bytes, whole),
+            topic: topic.as_str().into(),
+            searched: 0,
+        })));
+        // for what has come behind it
+        self.make_ready(slot);
+        true
+    }
+
+    /// What a message of that size would add to the paths that it may take.
+    fn needs(&mut self, topic: TopicName<'_>, bytes: usize, is_retained: bool) -> Needs {
+        let reach = self.topics.reach(topic);
+        let (linked, weight) = (self.copies.linked(), bytes as u64 + MESSAGE_BYTES);
+        // every peer gets a copy of what is retained
+        let peers = linked & if is_retained { u64::MAX } else { reach.lanes };
+        let peers = bits(peers).map(|lane| (Destination::Peer(ShardId(lane)), weight));
+        let mut needs: Needs = peers.collect();
+        // for a session on this node, or in the outbox for a peer that is down
+        if is_retained || reach.persistent & !linked != 0 {
+            let weight = weight + reach.subscriptions.saturating_sub(1) as u64 * MESSAGE_BYTES;
+            needs.push((Destination::Store, weight));
+            if reach.subscriptions >= BROADCAST_SUBSCRIBERS_MIN {
+                needs.push((Destination::Broadcasts, weight));
+            }
+        }
+        needs
+    }
+
+    /// Looks at how much is queued for each peer and for the store.
+    #[inline]
+    pub(crate) fn observe_paths(&mut self) {
+        if self.config.nodes > 0 {
+            self.observe_peers();
+        }
+        if self.keeping.records {
+            self.observe_store();
+        }
+    }
+
+    fn observe_peers(&mut self) {
+        let linked = self.copies.linked();
+        // a lane whose peer has gone may still have connections that wait
+        let lanes = if self.paths.is_active() {
+            (self.config.shards + 1..self.config.lanes()).fold(0, |all, lane| all | 1 << lane)
+        } else {
+            linked
+        };
+        for lane in bits(lanes).map(ShardId) {
+            let load = if linked & lane.bit() == 0 || !self.takes_publishes() {
+                Load::UNLIMITED
+            } else {
+                self.peer_load(lane)
+            };
+            self.paths.observe(Destination::Peer(lane), load);
+        }
+    }
+
+    fn peer_load(&self, lane: ShardId) -> Load {
+        let weigh = |volume: Volume| volume.bytes + volume.items * MESSAGE_BYTES;
+        let peer = self.copies.nodes().behind(lane);
+        let unsent = peer.map_or(0, |peer| self.outboxes.unsent_bytes(peer));
+        let lane = &self.lanes[usize::from(lane.0)];
+        Load {
+            queued: weigh(lane.outstanding()) + unsent,
+            limit: PEER_BYTES_MAX.min(self.config.limits.outbox_bytes()),
+            drained: weigh(lane.delivered()),
+        }
+    }
+
+    fn observe_store(&mut self) {
+        let holds_nobody = self.keeping.is_full || !self.takes_publishes();
+        let shards = u64::from(self.config.shards.min(SHARING_SHARDS_MAX));
+        let load = |queued: usize, limit: u64, drained: u64| {
+            if holds_nobody {
+                return Load::UNLIMITED;
+            }
+            Load {
+                queued: queued as u64 * MESSAGE_BYTES,
+                limit: limit / shards * MESSAGE_BYTES,
+                drained: drained * MESSAGE_BYTES,
+            }
+        };
+        // a batch leaves all at once, so it is never above its limit for longer than one commit
+        let batch = load(self.keeping.gathered(), STORE_OPERATIONS_MAX, 0);
+        self.paths.observe(Destination::Store, batch);
+        let backlog = &self.keeping.backlog;
+        let broadcasts = load(backlog.copies(), BROADCAST_COPIES_MAX, backlog.written());
+        self.paths.observe(Destination::Broadcasts, broadcasts);
+    }
+
+    /// Whether [`Self::release_publishers`] has something to do.
+    pub(crate) fn has_due_publishers(&self) -> bool {
+        self.paths.is_active() && self.paths.has_due() && self.may_release()
+    }
+
+    /// Without a lease nothing is matched that would be acknowledged.
+    fn may_release(&self) -> bool {
+        self.is_current() || self.config.limits.publishes_without_lease
+    }
+
+    /// Held messages go on as far as their paths have room. Each connection then gets one read's worth of messages in.
+    pub(crate) fn release_publishers(&mut self) {
+        let wires = &self.wires;
+        self.paths.age(self.now.mono_ms, |key| is_held(wires, key));
+        while !self.stops_serving()
+            && self.may_release()
+            && let Some(key) = self.paths.poll_released(|key| is_held(&self.wires, key))
+        {
+            self.resume_publish(key.slot);
+            // the other clients get the rest of the turn
+            if self.is_late_for_shards() {
+                break;
+            }
+        }
+    }
+
+    fn resume_publish(&mut self, slot: u32) {
+        let connection = &mut self.wires.slots[slot as usize];
+        let Some(Pending::Held(held)) = connection.pending.take().map(|pending| *pending) else {
+            return;
+        };
+        connection.asking = false;
+        // it was not silent: it was not read
+        connection.heard(self.now.mono_ms);
+        if self.takes_publishes() {
+            self.continue_publish(slot, &held.packet, &held.topic, &Verdict::Allow, false);
+        } else {
+            let reason = ReasonCode::SERVER_SHUTTING_DOWN.name();
+            self.meter.publishes_refused.count(reason);
+        }
+        self.serve(slot);
+    }
+}

@@ -1,0 +1,118 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The limits that can be reached, and how often each was.
+
+/// A limit that was reached.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(usize)]
+pub enum Limited {
+    /// A connection was refused: there are too many.
+    Connections,
+    /// A connection was refused: its listener has too many.
+    ListenerConnections,
+    /// A connection was refused: its address has too many.
+    ConnectionsPerIp,
+    /// A CONNECT was refused: too many in this second.
+    ConnectRate,
+    /// A connection was closed: its CONNECT did not come in time.
+    ConnectTimeout,
+    /// A listener paused: the process has no file descriptors left, or the kernel no memory.
+    Descriptors,
+    /// The node held as much as it may.
+    MemoryMax,
+    /// A connection was refused because of that.
+    MemoryConnections,
+    /// A connection was closed because of that: it had half sent something large.
+    MemoryReads,
+    /// A connection was closed because of that: its client had long taken nothing of much that waited for it.
+    MemoryWrites,
+    /// A message was not retained because of that, or because such messages have their part of it.
+    MemoryRetained,
+    /// A SUBSCRIBE got 0x97 for a filter because of that: it was long, or the client had many.
+    MemorySubscriptions,
+    /// A connection is not read for a moment: its client published too much in this second.
+    PublishRate,
+    /// A connection is not read: this node is cut off from its cluster, and its client published with QoS 1 or 2.
+    Lease,
+    /// A PUBLISH with QoS 1 or 2 was matched all the same, as `minority-publish` says.
+    LeasePublish,
+    /// A SUBACK of a clean session left: this node is cut off from its cluster, so others may not know its filters.
+    LeaseSubscribe,
+    /// A CONNECT was refused: too much waits to be said to the cluster.
+    ClusterBehind,
+    /// A SUBSCRIBE got 0x97 for a filter: the client has too many.
+    Subscriptions,
+    /// A message was not retained: there are too many.
+    RetainedMessages,
+    /// A message was not retained: there are too many bytes.
+    RetainedBytes,
+    /// A connection was closed because of `memory-max`: it had many QoS 2 messages without PUBREL.
+    MemoryReceived,
+    /// A PUBLISH or a filter had too many levels.
+    TopicLevels,
+    /// A connection was closed: its topic aliases take too much.
+    AliasBytes,
+    /// A connection was closed: it announced a packet that is too large.
+    PacketSize,
+    /// A connection was closed: it had more messages unacknowledged than our Receive Maximum.
+    ReceiveMaximum,
+    /// A PUBLISH with QoS 1 or 2 waits with its connection: much is queued for a peer that it goes to.
+    PeerBehind,
+    /// A PUBLISH with QoS 1 or 2 waits with its connection: much is queued for the store.
+    StoreBehind,
+}
+
+impl Limited {
+    /// All reasons with their names in metrics and in the log; where it is a setting's, that of its key.
+    pub const REASONS: [(Self, &'static str); 27] = [
+        (Self::Connections, "connections"),
+        (Self::ListenerConnections, "max-connections"),
+        (Self::ConnectionsPerIp, "connections-per-ip"),
+        (Self::ConnectRate, "connect-rate"),
+        (Self::ConnectTimeout, "connect-timeout"),
+        (Self::Descriptors, "descriptors"),
+        (Self::MemoryMax, "memory-max"),
+        (Self::MemoryConnections, "memory-max-connection"),
+        (Self::MemoryReads, "memory-max-read"),
+        (Self::MemoryWrites, "memory-max-write"),
+        (Self::MemoryRetained, "memory-max-retained"),
+        (Self::MemorySubscriptions, "memory-max-subscription"),
+        (Self::PublishRate, "publish-rate"),
+        (Self::Lease, "lease"),
+        (Self::LeasePublish, "lease-publish"),
+        (Self::LeaseSubscribe, "lease-subscribe"),
+        (Self::ClusterBehind, "cluster-behind"),
+        (Self::Subscriptions, "subscriptions"),
+        (Self::RetainedMessages, "retained-messages"),
+        (Self::RetainedBytes, "retained-bytes"),
+        (Self::MemoryReceived, "memory-max-received"),
+        (Self::TopicLevels, "topic-levels"),
+        (Self::AliasBytes, "alias-bytes"),
+        (Self::PacketSize, "maximum-packet-size"),
+        (Self::ReceiveMaximum, "receive-maximum"),
+        (Self::PeerBehind, "peer-behind"),
+        (Self::StoreBehind, "store-behind"),
+    ];
+
+    /// Its name in metrics and in the log.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        Self::REASONS[self as usize].1
+    }
+}
+
+/// How often each limit was reached since start. Single writer: the shard.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct LimitCounts([u64; Limited::REASONS.len()]);
+
+impl LimitCounts {
+    pub(crate) const fn count(&mut self, reason: Limited) {
+        self.0[reason as usize] += 1;
+    }
+
+    /// (reason, how often).
+    pub(crate) fn all(&self) -> impl Iterator<Item = (&'static str, u64)> {
+        Limited::REASONS
+            .iter()
+            .map(|(reason, name)| (*name, self.0[*reason as usize]))
+    }
+}

@@ -1,0 +1,16 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Admission, rates, memory and backpressure.
+
+pub(crate) mod admission;
+pub(crate) mod backpressure;
+pub(crate) mod limited;
+pub(crate) mod log_rate;
+pub(crate) mod memory;
+pub(crate) mod memory_max;
+pub(crate) mod paths;
+pub(crate) mod publish_rates;
+pub(crate) mod rate;
+pub(crate) mod read_ahead;
+pub(crate) mod report;
+pub(crate) mod shares;
+pub(crate) mod throttle;

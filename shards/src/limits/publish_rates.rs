@@ -1,0 +1,82 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Each session's allowance of `publish-rate`, and the connections that wait for it.
+
+use std::collections::{BTreeMap, HashMap};
+
+use corqtt_port::ConnectionKey;
+
+use crate::limits::rate::Rate;
+
+/// Clients without a session whose rate is known before those are looked through for which it makes no difference any more.
+const LEFT_MIN: usize = 1024;
+
+/// What clients may publish per second, and who waits for the next token.
+#[derive(Debug, Default)]
+pub(crate) struct PublishRates {
+    rate: Option<Rate>,
+    /// By session slot; see [`Rate::take`]. Empty without a limit.
+    due_ns: Vec<u64>,
+    /// The same of sessions that are over, by hash of the client id: a new one has no new burst.
+    left: HashMap<u64, u64>,
+    /// So many of those, and the ones without effect are thrown away.
+    left_max: usize,
+    /// Connections that are not decoded, by the tick at which they go on.
+    pub(super) waiting: BTreeMap<u64, Vec<ConnectionKey>>,
+}
+
+impl PublishRates {
+    pub(crate) fn new(per_second: u64) -> Self {
+        Self {
+            rate: Rate::per_second(per_second),
+            ..Self::default()
+        }
+    }
+
+    /// There is a limit.
+    #[inline]
+    pub(crate) const fn are_limited(&self) -> bool {
+        self.rate.is_some()
+    }
+
+    /// A slot holds a new session of that client (hash of its id) from now on.
+    pub(crate) fn begin(&mut self, session: u32, client: u64) {
+        if let Some(due_ns) = self.due_ns.get_mut(session as usize) {
+            *due_ns = 0;
+        }
+        if let Some(due_ns) = self.left.remove(&client) {
+            *self.due_ns_of(session) = due_ns;
+        }
+    }
+
+    /// The session of a client (hash of its id) is over.
+    pub(crate) fn end(&mut self, session: u32, client: u64, now_ms: u64) {
+        let now_ns = now_ms * 1_000_000;
+        if let Some(due_ns) = self.due_ns.get(session as usize)
+            && *due_ns > now_ns
+        {
+            self.left.insert(client, *due_ns);
+            if self.left.len() > self.left_max {
+                self.left.retain(|_, due_ns| *due_ns > now_ns);
+                self.left_max = 2 * self.left.len() + LEFT_MIN;
+            }
+        }
+    }
+
+    fn due_ns_of(&mut self, session: u32) -> &mut u64 {
+        let at = session as usize;
+        if self.due_ns.len() <= at {
+            self.due_ns.resize(at + 1, 0);
+        }
+        &mut self.due_ns[at]
+    }
+
+    /// One more publish of a session, or how many nanoseconds it must wait.
+    pub(super) fn take(&mut self, session: u32, now_ms: u64) -> Result<(), u64> {
+        let Some(rate) = self.rate else {
+            return Ok(());
+        };
+        let due_ns = self.due_ns_of(session);
+        *due_ns = rate.take(*due_ns, now_ms * 1_000_000)?;
+        Ok(())
+    }
+}

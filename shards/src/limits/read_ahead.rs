@@ -1,0 +1,111 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Handles the acknowledgements and pings that a client sends behind a held PUBLISH.
+//!
+//! A publisher may be a subscriber too, and it expects answers to its pings. All other packets keep their order in the
+//! connection's read buffer. That includes PUBREL: a repeat of its PUBLISH may be before it.
+
+use corqtt_codec::frame_of;
+use corqtt_transport::Carry;
+
+use crate::mqtt::pending::Pending;
+use crate::net::read::{CARRY_BYTES, READ_BYTES};
+use crate::shard::Shard;
+
+/// What is read behind a held PUBLISH and has to wait (bytes). The rest stays in the socket, where TCP slows the client down.
+const READ_AHEAD_BYTES_MAX: usize = CARRY_BYTES + READ_BYTES;
+/// Packets that are passed over for the cost of handling one.
+const SKIPPED_PER_WORK: i64 = 8;
+const PUBACK: u8 = 4;
+const PUBREC: u8 = 5;
+const PUBCOMP: u8 = 7;
+const PINGREQ: u8 = 12;
+const DISCONNECT: u8 = 14;
+
+impl Shard {
+    /// Serves a connection whose PUBLISH is held.
+    #[cold]
+    pub(crate) fn read_ahead(&mut self, slot: u32) {
+        let mut bytes = match self.wires.take_carry(slot) {
+            Carry::Empty => Vec::new(),
+            Carry::Small(bytes) => bytes,
+            Carry::Large {
+                bytes,
+                packet_bytes,
+            } if packet_bytes < READ_AHEAD_BYTES_MAX => bytes,
+            large @ Carry::Large { .. } => return self.wires.put_carry(slot, large),
+        };
+        let is_open = !self.may_read_ahead(slot, &bytes) || self.read_more(slot, &mut bytes);
+        let is_searched = self.handle_overtaking(slot, &mut bytes);
+        if !is_searched || is_open && self.may_read_ahead(slot, &bytes) {
+            self.make_ready(slot);
+        }
+        if !bytes.is_empty() {
+            self.wires.put_carry(slot, Carry::Small(bytes));
+        }
+    }
+
+    fn may_read_ahead(&self, slot: u32, bytes: &[u8]) -> bool {
+        let connection = &self.wires.slots[slot as usize];
+        // the end of a connection is read when all that came before it is handled
+        connection.readable && !connection.hangup && bytes.len() < READ_AHEAD_BYTES_MAX
+    }
+
+    /// One read; false at the end of the stream.
+    fn read_more(&mut self, slot: u32, bytes: &mut Vec<u8>) -> bool {
+        let mut scratch = std::mem::take(&mut self.scratch);
+        let count = self.read(slot, &mut scratch[..READ_AHEAD_BYTES_MAX - bytes.len()]);
+        let read = &scratch[..count.unwrap_or(0)];
+        bytes.reserve_exact(read.len());
+        bytes.extend_from_slice(read);
+        self.scratch = scratch;
+        if count.is_none() {
+            self.end_of_stream(slot, true);
+        }
+        count.is_some()
+    }
+
+    /// Handles the packets that may overtake the held one, and takes them out of `bytes`. False: the turn ended before.
+    fn handle_overtaking(&mut self, slot: u32, bytes: &mut Vec<u8>) -> bool {
+        let Some(searched) = self.searched(slot).copied() else {
+            return true;
+        };
+        let version = self.wires.slots[slot as usize].version;
+        let (mut kept, mut next, mut skipped) = (searched, searched, 0);
+        while self.work > 0
+            && !self.wires.slots[slot as usize].closing
+            && let Ok(Some((packet, size))) =
+                frame_of(&bytes[next..], self.packet_bytes_max(), version)
+        {
+            match packet.packet_type() {
+                DISCONNECT => break,
+                PUBACK | PUBREC | PUBCOMP | PINGREQ => {
+                    self.counters.packets_received += 1;
+                    self.work -= 1;
+                    self.handle_packet(slot, packet, &bytes[next..], size, None);
+                }
+                _ => {
+                    if kept < next {
+                        bytes.copy_within(next..next + size, kept);
+                    }
+                    kept += size;
+                    skipped += 1;
+                }
+            }
+            next += size;
+        }
+        bytes.drain(kept..next);
+        if let Some(searched) = self.searched(slot) {
+            *searched = kept;
+        }
+        let is_searched = self.work > 0;
+        self.work -= skipped / SKIPPED_PER_WORK;
+        is_searched
+    }
+
+    fn searched(&mut self, slot: u32) -> Option<&mut usize> {
+        match self.wires.slots[slot as usize].pending.as_deref_mut() {
+            Some(Pending::Held(held)) => Some(&mut held.searched),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,145 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Counts and logs limits that were reached and what was refused.
+
+use std::fmt::Display;
+
+use corqtt_codec::ReasonCode;
+use corqtt_port::auth::Identity;
+use corqtt_topics::acl::Action;
+
+use crate::limits::limited::Limited;
+use crate::net::decode::MISDIRECTED;
+use crate::net::listener::Peer;
+use crate::net::reason::{Close, Why};
+use crate::shard::Shard;
+
+impl Shard {
+    /// A limit was reached. `whom` goes to the log with the first of several.
+    #[cold]
+    pub(crate) fn limited(&mut self, reason: Limited, whom: impl Display) {
+        self.counters.limited.count(reason);
+        self.admission.lines.count(reason);
+        if let Some(times) = self.admission.lines.due(reason, self.now.mono_ms) {
+            log::warn!(limit = reason.name(), times = times, last:% = whom; "limit reached");
+        }
+    }
+
+    /// As [`Shard::limited`], for a connection.
+    #[cold]
+    pub(crate) fn limited_client(&mut self, reason: Limited, slot: u32) {
+        let peer = self.wires.slots[slot as usize].peer;
+        self.limited(reason, peer);
+    }
+
+    /// A PUBLISH was refused. The log names the first of several.
+    #[cold]
+    pub(crate) fn publish_refused(&mut self, session: u32, topic: &str, reason: ReasonCode) {
+        self.meter.publishes_refused.count(reason.name());
+        self.admission.lines.publishes.count();
+        if let Some(times) = self.admission.lines.publishes.due(self.now.mono_ms) {
+            let (client, user, remote) = self.named(session);
+            let rule = self
+                .ruling(session, Action::Write, topic)
+                .map(|rule| rule.to_string());
+            log::info!(client = client, user = user, remote:% = remote, topic = topic, reason:% = reason, rule = rule.as_deref(), times = times; "publish refused");
+        }
+    }
+
+    /// The same for a filter of a SUBSCRIBE.
+    #[cold]
+    pub(crate) fn subscription_refused(&mut self, session: u32, filter: &str, reason: ReasonCode) {
+        self.meter.subscriptions_refused.count(reason.name());
+        self.admission.lines.subscriptions.count();
+        if let Some(times) = self.admission.lines.subscriptions.due(self.now.mono_ms) {
+            let (client, user, remote) = self.named(session);
+            let rule = self
+                .ruling(session, Action::Read, filter)
+                .map(|rule| rule.to_string());
+            log::info!(client = client, user = user, remote:% = remote, filter = filter, reason:% = reason, rule = rule.as_deref(), times = times; "subscription refused");
+        }
+    }
+
+    /// Client id, user name and address of a connected session.
+    fn named(&self, session: u32) -> (&str, Option<&str>, Peer) {
+        let slot = &self.sessions.slots[session as usize];
+        let peer = self.wires.slots[slot.connection as usize].peer;
+        (slot.session.client_id(), slot.session.username(), peer)
+    }
+
+    /// A will was not published; `rule` says why.
+    #[cold]
+    pub(crate) fn will_refused(&self, owner: &Identity, topic: &str, rule: &dyn Display) {
+        self.admission.lines.wills.count();
+        if let Some(times) = self.admission.lines.wills.due(self.now.mono_ms) {
+            let (client, user) = (&*owner.client_id, owner.username.as_deref());
+            log::info!(client = client, user = user, remote = &*owner.remote, topic = topic, rule:% = rule, times = times; "will refused");
+        }
+    }
+
+    /// Logs the end of a client's connection: at info level, and at a bounded rate, if the broker ended it.
+    pub(crate) fn log_disconnect(&self, client: Option<&str>, peer: Peer, close: &Close) {
+        let by_broker = !matches!(
+            close.why,
+            Why::Disconnected(_) | Why::Client(_) | Why::Transport(_)
+        );
+        // a drain has a line of its own
+        let is_news = by_broker && self.draining.is_none();
+        let level = match is_news && self.admission.lines.disconnects.may_tell(self.now.mono_ms) {
+            true => log::Level::Info,
+            false => log::Level::Debug,
+        };
+        let user = match &close.why {
+            Why::Denied(denial) => denial.username.as_deref(),
+            _ => None,
+        };
+        log::log!(level, client = client, user = user, remote:% = peer, reason:% = close.why; "client disconnected");
+    }
+
+    /// A connection ended before its client was accepted. `client`: who it is, if its CONNECT could be read.
+    #[cold]
+    pub(crate) fn connection_refused(&self, client: Option<&str>, peer: Peer, why: &Why) {
+        // who went by itself, or never spoke MQTT, is no news: health probes do that
+        let level = match why {
+            Why::Transport(_) => log::Level::Debug,
+            Why::Client(what) if !MISDIRECTED.contains(what) => log::Level::Debug,
+            _ => log::Level::Info,
+        };
+        // anybody who reaches the port can be refused as often as they like
+        if level == log::Level::Info && !self.admission.lines.connections.may_tell(self.now.mono_ms)
+        {
+            return;
+        }
+        let client = client.filter(|id| !id.is_empty());
+        let user = match why {
+            Why::Denied(denial) => denial.username.as_deref(),
+            _ => None,
+        };
+        log::log!(level, client = client, user = user, remote:% = peer, reason:% = why; "connection refused");
+    }
+
+    /// Tells what came since the last line, where a second has passed.
+    pub(crate) fn tell_limits(&self) {
+        let left_out = &self.admission.lines.connections.left_out;
+        if let Some(times) = left_out.due(self.now.mono_ms) {
+            log::info!(times = times; "more connections refused");
+        }
+        let left_out = &self.admission.lines.disconnects.left_out;
+        if let Some(times) = left_out.due(self.now.mono_ms) {
+            log::info!(times = times; "more clients disconnected");
+        }
+        if let Some(times) = self.admission.lines.publishes.due(self.now.mono_ms) {
+            log::info!(times = times; "publish refused");
+        }
+        if let Some(times) = self.admission.lines.subscriptions.due(self.now.mono_ms) {
+            log::info!(times = times; "subscription refused");
+        }
+        if let Some(times) = self.admission.lines.wills.due(self.now.mono_ms) {
+            log::info!(times = times; "will refused");
+        }
+        for (reason, name) in Limited::REASONS {
+            if let Some(times) = self.admission.lines.due(reason, self.now.mono_ms) {
+                log::warn!(limit = name, times = times; "limit reached");
+            }
+        }
+    }
+}

@@ -1,0 +1,52 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Pauses connections that exceed `publish-rate`.
+
+use crate::limits::limited::Limited;
+use crate::net::connection::Stage;
+use crate::shard::Shard;
+use crate::shard::wheel::{Timer, Wheel};
+
+impl Shard {
+    /// Takes a token for the PUBLISH at hand. Without one the connection is not decoded until there is one again: what
+    /// the client sends waits in its socket, acks and pings behind the PUBLISH too.
+    pub(crate) fn may_publish(&mut self, slot: u32) -> bool {
+        let connection = &self.wires.slots[slot as usize];
+        if connection.stage != Stage::Live {
+            return true;
+        }
+        let Err(wait_ns) = self
+            .publish_rates
+            .take(connection.session, self.now.mono_ms)
+        else {
+            return true;
+        };
+        self.wires.slots[slot as usize].throttled = true;
+        self.limited_client(Limited::PublishRate, slot);
+        let tick = Wheel::tick_of(self.now.mono_ms + wait_ns.div_ceil(1_000_000));
+        let key = self.wires.key(slot);
+        let waiting = self.publish_rates.waiting.entry(tick).or_default();
+        if waiting.is_empty() {
+            self.wheel.insert(tick, Timer::Publish);
+        }
+        waiting.push(key);
+        false
+    }
+
+    /// Those whose tokens are back are decoded again.
+    pub(crate) fn resume_publishers(&mut self) {
+        let now = self.now.mono_ms;
+        while let Some(first) = self.publish_rates.waiting.first_entry()
+            && *first.key() <= Wheel::tick_now(now)
+        {
+            for key in first.remove() {
+                if let Some(slot) = self.wires.find(key)
+                    && std::mem::take(&mut self.wires.slots[slot as usize].throttled)
+                {
+                    // it was not silent: it was not read
+                    self.wires.slots[slot as usize].heard(now);
+                    self.make_ready(slot);
+                }
+            }
+        }
+    }
+}

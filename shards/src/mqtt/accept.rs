@@ -1,0 +1,519 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Gives an accepted CONNECT its session: take-over, resume and CONNACK (sections 3.1.4 and 3.2).
+
+use std::num::NonZeroU16;
+
+use corqtt_codec::{ConnAck, ConnAckProperties, Connect, Packet, QoS, ReasonCode, Version, encode};
+use corqtt_port::ConnectionKey;
+use corqtt_port::store::{self, Op};
+use corqtt_session::{Opening, Session, Will};
+use corqtt_transport::Carry;
+
+use crate::access::auth_exchange::Method;
+use crate::cluster::redirect::SHUTTING_DOWN;
+use crate::mqtt::connect::{Refused, kept_will, will_of};
+use crate::mqtt::pending::{Admitted, Pending, Terms};
+use crate::net::connection::{Connection, NONE, Stage};
+use crate::net::deadline::keep_alive_ms;
+use crate::net::read::CARRY_BYTES;
+use crate::net::reason::{Close, Why};
+use crate::route::waiter::Waiter;
+use crate::shard::Shard;
+use crate::shard::job::Job;
+
+/// A CONNECT is late if so many others, or fewer, were read after it. Numbers wrap, and connections live for years.
+const LATE_MAX: u32 = 1 << 20;
+/// So long after it came a new connection of a client waits for what its old one has sent (ms), unless its CONNECT is large.
+const HEARD_OUT_MS: u64 = 1000;
+pub(crate) const OTHER_USER: &str = "its client id belongs to another user";
+
+/// What a client has sent on its old connection is still to be read.
+pub(crate) enum LastWords {
+    /// In the next turns.
+    Soon,
+    /// Once the store has what its CONNACK waits for.
+    BehindStore,
+}
+
+impl Shard {
+    /// The slot of a client's connection, [`NONE`] without one.
+    fn connection_of(&self, client_id: &str) -> u32 {
+        let session = self.sessions.find(client_id);
+        session.map_or(NONE, |at| self.sessions.slots[at as usize].connection)
+    }
+
+    /// A client has closed its old connection, and what it sent there is not read yet: it may end with DISCONNECT.
+    pub(crate) fn last_words(&mut self, client_id: &str) -> Option<LastWords> {
+        let old = self.connection_of(client_id);
+        let connection = self.wires.slots.get(old as usize)?;
+        if connection.closing {
+            return None;
+        }
+        if connection.paused {
+            // who takes nothing is not read to the end either
+            let goes_on = connection.stage == Stage::Live && self.is_held_back(connection.session);
+            let has_more = goes_on && self.wires.has_hung_up(old);
+            return has_more.then_some(LastWords::BehindStore);
+        }
+        if matches!(connection.pending.as_deref(), Some(Pending::Open(_))) {
+            let has_more = self.wires.has_hung_up(old);
+            return has_more.then_some(LastWords::BehindStore);
+        }
+        if connection.stage != Stage::Live {
+            return None;
+        }
+        let goes_on = connection.fanning_out || connection.is_held();
+        let is_read = !connection.decoding_waits() && !self.is_fenced(old);
+        let has_more = (is_read || goes_on) && self.wires.has_hung_up(old);
+        if has_more && is_read {
+            self.make_ready(old);
+        }
+        has_more.then_some(LastWords::Soon)
+    }
+
+    /// The client may connect, as soon as its client id is its own.
+    pub(crate) fn open_session(
+        &mut self,
+        slot: u32,
+        connect: &Connect<'_>,
+        packet: &[u8],
+        admitted: Admitted,
+    ) {
+        // its own deadline is that much later than its beginning
+        let timeout = self.config.limits.connect_timeout;
+        let deadline_ms = self.wires.slots[slot as usize].clock_ms;
+        let begun_ms = deadline_ms.saturating_sub(timeout.as_millis() as u64);
+        let may_wait = self.now.mono_ms < begun_ms + HEARD_OUT_MS && packet.len() <= CARRY_BYTES;
+        if may_wait && let Some(words) = self.last_words(connect.client_id) {
+            let key = self.wires.key(slot);
+            let connection = &mut self.wires.slots[slot as usize];
+            connection.pending = Some(Box::new(Pending::Behind {
+                packet: packet.into(),
+                admitted,
+            }));
+            connection.asking = true;
+            connection.stage = Stage::Connecting;
+            return match words {
+                LastWords::Soon => self.jobs.push_back(Job::Packet(key)),
+                LastWords::BehindStore => self.keeping.wait(Waiter::Connect(key)),
+            };
+        }
+        if self.claims.is_none() {
+            self.admit_client(slot, connect, admitted);
+        } else if let Some(refused) = self.refusal(connect, &admitted) {
+            self.refuse(slot, connect, refused.reason, refused.why);
+        } else {
+            self.claim(slot, connect, packet, admitted);
+        }
+    }
+
+    /// Why a client may not connect now.
+    fn refusal(&self, connect: &Connect<'_>, admitted: &Admitted) -> Option<Refused> {
+        let refused = |reason, why| Some(Refused { reason, why });
+        // wills are published already: its own would never be
+        if self.draining.is_some() {
+            return refused(ReasonCode::SERVER_UNAVAILABLE, SHUTTING_DOWN);
+        }
+        if self.keeping.is_behind() && self.expiry_secs(connect).0 > 0 {
+            let why = "the store is far behind, and would have to keep its session";
+            return refused(ReasonCode::SERVER_UNAVAILABLE, why);
+        }
+        let client_id = admitted.client_id(connect);
+        if self.bans.contains(client_id) {
+            return refused(ReasonCode::BANNED, "its client id is banned");
+        }
+        if self.access.is_on()
+            && let Some(existing) = self.sessions.find(client_id)
+            && let Some(key) = self.login_key(existing)
+            && Some(key) != admitted.owner(connect).key(client_id)
+        {
+            return refused(ReasonCode::NOT_AUTHORIZED, OTHER_USER);
+        }
+        None
+    }
+
+    /// The client has another connection that must not end for this one: its CONNECT came later and was faster, as this one was
+    /// read by another shard or had to wait; or this one is closed already, with nothing behind CONNECT.
+    fn is_outdated(&mut self, slot: u32, client_id: &str) -> bool {
+        let other = self.connection_of(client_id);
+        let ends = |other: &Connection| other.closing || other.stage == Stage::Lingering;
+        if self.wires.slots.get(other as usize).is_none_or(ends) || self.wires.has_hung_up(other) {
+            return false;
+        }
+        let other = &self.wires.slots[other as usize];
+        let connection = &self.wires.slots[slot as usize];
+        let ahead = other.heard.wrapping_sub(connection.heard);
+        let is_late = (1..=LATE_MAX).contains(&ahead);
+        !self.says_more(slot) && (is_late || self.wires.has_hung_up(slot))
+    }
+
+    /// There is more of a connection than CONNECT, or may be below its layers: what it says counts.
+    pub(crate) fn says_more(&self, slot: u32) -> bool {
+        let connection = &self.wires.slots[slot as usize];
+        let unread = |fd| rustix::io::ioctl_fionread(fd).is_ok_and(|bytes| bytes > 0);
+        connection.says_more
+            || connection.layers.is_some()
+            || !matches!(connection.carry, Carry::Empty)
+            || connection.fd.as_ref().is_some_and(unread)
+    }
+
+    /// An older connection of a client's id ends, its session is found, ended or made. False: it is refused.
+    pub(crate) fn admit_client(
+        &mut self,
+        slot: u32,
+        connect: &Connect<'_>,
+        admitted: Admitted,
+    ) -> bool {
+        if let Some(refused) = self.refusal(connect, &admitted) {
+            self.refuse(slot, connect, refused.reason, refused.why);
+            return false;
+        }
+        let (client_id, number) = (admitted.client_id(connect), admitted.number);
+        let username = admitted.owner(connect).username;
+        if number == 0 && self.is_outdated(slot, client_id) {
+            // before CONNACK there is no DISCONNECT
+            let why = "a later connection has its client id";
+            self.violation(slot, ReasonCode::SESSION_TAKEN_OVER, why);
+            return false;
+        }
+        let forwards = self.keeping.forwards_len();
+        if let Some(existing) = self.sessions.find(client_id) {
+            let old = self.sessions.slots[existing as usize].connection;
+            if old != NONE {
+                self.follow_fan_out(old, slot);
+                // [MQTT-3.1.4-2] [MQTT5-3.1.4-3]
+                let why = Why::Broker("another connection took its client id over");
+                self.close_now(
+                    old,
+                    Close {
+                        reason: Some(ReasonCode::SESSION_TAKEN_OVER),
+                        why,
+                        keep_will: true,
+                    },
+                );
+            } else {
+                self.hand_overs.forget(existing);
+                self.catch_up(existing);
+            }
+        }
+        // the will that this published goes on before what the client says next
+        let will_waits = self.keeping.forwards_len() > forwards;
+        let existing = self.sessions.find(client_id);
+        if let Some(existing) = existing
+            && connect.clean_start
+        {
+            // [MQTT-3.1.2-6] [MQTT-3.1.4-3] [MQTT5-3.1.2-4] [MQTT5-3.1.4-4] for the cluster its claim has ended it
+            self.drop_session(existing);
+        }
+        // by this CONNECT, an earlier one, DISCONNECT, or its expiry
+        let mut ended = self.keeping.is_ending(self.sessions.hash(client_id));
+        let existing = if connect.clean_start { None } else { existing };
+        // [MQTT-3.2.2-1] [MQTT-3.2.2-2] [MQTT-3.2.2-3] [MQTT5-3.2.2-2] [MQTT5-3.2.2-3]
+        let session_present = existing.is_some();
+        let session = match existing {
+            // [MQTT-3.1.2-4] [MQTT5-3.1.2-5]
+            Some(session) => session,
+            // [MQTT5-3.1.2-6]
+            None => {
+                let session = Session::new(client_id, username);
+                let session = self.sessions.add(session);
+                let hash = self.sessions.slots[session as usize].hash;
+                self.publish_rates.begin(session, hash);
+                session
+            }
+        };
+        let claimed = number > 0;
+        let of_session = &mut self.sessions.slots[session as usize];
+        of_session.connection = slot;
+        of_session.number = number;
+        of_session.session.set_username(username);
+        let connection = &mut self.wires.slots[slot as usize];
+        connection.session = session;
+        connection.stage = Stage::Connecting;
+        if let Some(granted) = admitted.granted {
+            self.log_in(session, *granted);
+        }
+        let mut terms = self.terms(
+            connect,
+            session_present,
+            admitted.assigned,
+            admitted.authentication,
+        );
+        terms.earlier_wills = admitted.earlier_wills;
+        let persistent = terms.opening.session_expiry_secs > 0;
+        let of_session = &mut self.sessions.slots[session as usize];
+        // one that goes on was held before, if only for as long as this connection
+        of_session.is_held = claimed && (persistent || of_session.is_held);
+        // a claim may have ended a session before this was told of it
+        ended |= claimed && connect.clean_start && self.keeping.lags();
+        let state = &mut self.sessions.slots[session as usize].session;
+        let keeps = self.keeping.records && (persistent || ended || state.is_kept());
+        if keeps {
+            if persistent {
+                state.keep();
+            }
+            self.keep_session(session, &terms.opening, !session_present);
+        }
+        let waiter = Waiter::Connect(self.wires.key(slot));
+        if keeps || will_waits {
+            self.keeping.wait(waiter);
+        }
+        if keeps || will_waits || self.await_wills(connect.client_id, waiter) {
+            let connection = &mut self.wires.slots[slot as usize];
+            connection.asking = true;
+            connection.pending = Some(Box::new(Pending::Open(Box::new(terms))));
+            return true;
+        }
+        self.finish_connect(slot, terms);
+        true
+    }
+
+    /// The store is to have a session with these terms, and the will that came with them.
+    fn keep_session(&mut self, session: u32, opening: &Opening, fresh: bool) {
+        // a client that never gets its CONNACK finds the session as it was: until that leaves it lasts as long as before
+        let state = &self.sessions.slots[session as usize].session;
+        let expiry_secs = opening.session_expiry_secs.max(state.session_expiry_secs());
+        if !self.keep_terms(session, opening.version, expiry_secs, fresh) {
+            return;
+        }
+        let will = opening.will.as_deref().map(kept_will);
+        if will.is_some() || !fresh {
+            let client_id = self.sessions.slots[session as usize].client_id();
+            self.keeping.keep_will(client_id, will);
+        }
+    }
+
+    /// The store is to have a session with these terms. False: none keeps it.
+    pub(crate) fn keep_terms(
+        &mut self,
+        session: u32,
+        version: Version,
+        expiry_secs: u32,
+        fresh: bool,
+    ) -> bool {
+        if !self.sessions.slots[session as usize].session.is_kept() {
+            return false;
+        }
+        let terms = store::Terms {
+            username: self.owner(session).encode(),
+            version,
+            expiry_secs,
+        };
+        let client_id = self.sessions.slots[session as usize].client_id();
+        self.keeping.push(Op::Session {
+            client_id,
+            terms,
+            fresh,
+        });
+        true
+    }
+
+    /// A CONNECT that got no CONNACK changes nothing: the store is to have the session as it was.
+    pub(crate) fn keep_as_before(&mut self, session: u32) {
+        let state = &self.sessions.slots[session as usize].session;
+        let (version, expiry_secs) = (state.version(), state.session_expiry_secs());
+        let will = state.will().map(kept_will);
+        let at_ms = self.now.wall_ms - state.left_ago_ms(self.now).min(self.now.wall_ms);
+        if self.keep_terms(session, version, expiry_secs, false) {
+            let client_id = self.sessions.slots[session as usize].client_id();
+            self.keeping.keep_will(client_id.clone(), will);
+            self.keeping.push(Op::Left { client_id, at_ms });
+        }
+    }
+
+    /// How long a session stays, and how long its client wants it to (s).
+    pub(crate) fn expiry_secs(&self, connect: &Connect<'_>) -> (u32, u32) {
+        let wanted = match connect.version {
+            Version::V5 => connect.session_expiry_secs.unwrap_or(0),
+            // before 5.0 a session that is not clean never ends
+            _ if connect.clean_start => 0,
+            _ => u32::MAX,
+        };
+        let maximum = self.config.capabilities.session_expiry_max_secs;
+        (wanted.min(maximum), wanted)
+    }
+
+    fn terms(
+        &self,
+        connect: &Connect<'_>,
+        session_present: bool,
+        assigned: Option<Box<str>>,
+        authentication: Option<(Box<str>, Box<[u8]>)>,
+    ) -> Terms {
+        let capabilities = &self.config.capabilities;
+        let (session_expiry_secs, wanted_expiry) = self.expiry_secs(connect);
+        let keep_alive_max = capabilities.keep_alive_max_secs;
+        let too_long = keep_alive_max > 0
+            && (connect.keep_alive_secs == 0 || connect.keep_alive_secs > keep_alive_max);
+        // a client before 5.0 cannot be told another one
+        let tell_keep_alive = too_long && connect.version.is_v5();
+        let keep_alive_secs = if tell_keep_alive {
+            // [MQTT5-3.1.2-21] [MQTT5-3.2.2-21]
+            keep_alive_max
+        } else {
+            // [MQTT5-3.2.2-22]
+            connect.keep_alive_secs
+        };
+        let opening = Opening {
+            version: connect.version,
+            session_expiry_secs,
+            receive_maximum: connect.receive_maximum.get(),
+            packet_bytes_max: connect.maximum_packet_size.unwrap_or(u32::MAX),
+            topic_alias_maximum: connect.topic_alias_maximum,
+            problem_information: connect.request_problem_information,
+            will: will_of(connect).map(|will| {
+                let mut will = Will::new(will);
+                will.expiry_secs = self.config.capabilities.expiry_secs(will.expiry_secs);
+                Box::new(will)
+            }),
+        };
+        Terms {
+            opening,
+            session_present,
+            clean_start: connect.clean_start,
+            assigned,
+            keep_alive_secs,
+            tell_keep_alive,
+            tell_expiry: session_expiry_secs != wanted_expiry,
+            earlier_wills: Vec::new(),
+            authentication,
+        }
+    }
+
+    /// The store has the session: CONNACK may leave.
+    pub(crate) fn connect_is_kept(&mut self, key: ConnectionKey) {
+        let Some(slot) = self.wires.find(key) else {
+            return;
+        };
+        let connection = &mut self.wires.slots[slot as usize];
+        match connection.pending.take().map(|pending| *pending) {
+            Some(Pending::Open(_)) if self.draining.is_some() && !connection.closing => {
+                let why = Why::Broker(SHUTTING_DOWN);
+                self.refuse_why(slot, None, ReasonCode::SERVER_UNAVAILABLE, why);
+            }
+            Some(Pending::Open(terms)) if !connection.closing => {
+                let client_id = self.sessions.slots[connection.session as usize].client_id();
+                let waits = self.await_wills(&client_id, Waiter::Connect(key));
+                let connection = &mut self.wires.slots[slot as usize];
+                if waits {
+                    connection.pending = Some(Box::new(Pending::Open(terms)));
+                    return;
+                }
+                connection.asking = false;
+                crate::crash_point("connack");
+                self.finish_connect(slot, *terms);
+                self.make_ready(slot);
+            }
+            Some(behind @ Pending::Behind { .. }) => {
+                connection.pending = Some(Box::new(behind));
+                self.jobs.push_back(Job::Packet(key));
+            }
+            other => connection.pending = other.map(Box::new),
+        }
+    }
+
+    fn finish_connect(&mut self, slot: u32, mut terms: Terms) {
+        let version = self.wires.slots[slot as usize].version;
+        // [MQTT-3.1.4-4] [MQTT-3.2.0-1] [MQTT5-3.1.4-5] [MQTT5-3.2.0-1] before anything else
+        let connack_bytes = self.write_connack(slot, version, &terms);
+        // [MQTT5-3.1.2-24] a client that has no room for its CONNACK cannot be served
+        if connack_bytes > terms.opening.packet_bytes_max as usize {
+            let why = "its Maximum Packet Size is below that of its CONNACK";
+            return self.close_soon(
+                slot,
+                Close {
+                    reason: Some(ReasonCode::PACKET_TOO_LARGE),
+                    why: Why::Broker(why),
+                    keep_will: true,
+                },
+            );
+        }
+        let connection = &mut self.wires.slots[slot as usize];
+        let session = connection.session;
+        connection.stage = Stage::Live;
+        self.meter.client_came();
+        connection.keep_alive_secs = terms.keep_alive_secs;
+        connection.clock_ms = self.now.mono_ms;
+        if let Some(span) = keep_alive_ms(terms.keep_alive_secs) {
+            let at = self.now.mono_ms + span;
+            self.connection_deadline(slot, at);
+        }
+        if let Some((method, _)) = &terms.authentication {
+            self.access.set_method(slot, Method::new(method.clone()));
+        }
+        if let Some(will) = &mut terms.opening.will
+            && self.is_wills_row(will)
+        {
+            will.name = self.random();
+            will.retained_after_ns = self.copies.stamp().time;
+        }
+        if !terms.earlier_wills.is_empty() {
+            self.supersede_wills(session, std::mem::take(&mut terms.earlier_wills));
+        }
+        let expiry_secs = terms.opening.session_expiry_secs;
+        let state = &mut self.sessions.slots[session as usize].session;
+        let was_longer = state.session_expiry_secs() > expiry_secs;
+        state.open(terms.opening);
+        if was_longer {
+            self.keep_terms(session, version, expiry_secs, false);
+        }
+        self.say_will(session);
+        self.declare(session, expiry_secs > 0, true);
+        self.spread_interest();
+        let state = &self.sessions.slots[session as usize].session;
+        let peer = self.wires.slots[slot as usize].peer;
+        log::debug!(client = state.client_id(), remote:% = peer, protocol = version as u8, clean = terms.clean_start; "client connected");
+        self.record_connect(slot, terms.clean_start);
+        self.report_connected(slot, terms.clean_start);
+        // [MQTT-4.6.0-4] [MQTT5-4.6.0-4] what was begun is sent again at once, before an answer of the store adds to it
+        self.send_queued(session);
+        self.take_up_pages(slot, session);
+    }
+
+    /// Bytes of the CONNACK; it is written if the client takes as many.
+    fn write_connack(&mut self, slot: u32, version: Version, terms: &Terms) -> usize {
+        let capabilities = &self.config.capabilities;
+        let limits = &self.config.session;
+        let properties = if version.is_v5() {
+            ConnAckProperties {
+                session_expiry_secs: terms
+                    .tell_expiry
+                    .then_some(terms.opening.session_expiry_secs),
+                receive_maximum: NonZeroU16::new(limits.receive_maximum)
+                    .filter(|maximum| maximum.get() != u16::MAX),
+                // [MQTT5-3.2.2-9]
+                maximum_qos: Some(capabilities.maximum_qos)
+                    .filter(|maximum| *maximum < QoS::ExactlyOnce),
+                retain_available: (!capabilities.retain).then_some(false),
+                maximum_packet_size: Some(capabilities.packet_bytes_max)
+                    .filter(|bytes| *bytes != 0),
+                // [MQTT5-3.1.3-7]
+                assigned_client_id: terms.assigned.as_deref(),
+                topic_alias_maximum: Some(limits.topic_alias_maximum)
+                    .filter(|maximum| *maximum != 0),
+                wildcard_subscription_available: (!capabilities.wildcards).then_some(false),
+                subscription_ids_available: (!capabilities.subscription_ids).then_some(false),
+                shared_subscription_available: (!capabilities.shared).then_some(false),
+                server_keep_alive_secs: terms.tell_keep_alive.then_some(terms.keep_alive_secs),
+                authentication_method: terms.authentication.as_ref().map(|(method, _)| &**method),
+                authentication_data: terms.authentication.as_ref().map(|(_, data)| &**data),
+                ..ConnAckProperties::default()
+            }
+        } else {
+            ConnAckProperties::default()
+        };
+        let ack = ConnAck {
+            session_present: terms.session_present,
+            reason: ReasonCode::SUCCESS,
+            properties,
+        };
+        let out = self.wires.output(slot).bytes_mut();
+        let before = out.len();
+        encode(&Packet::ConnAck(ack), version, out);
+        let bytes = out.len() - before;
+        if bytes > terms.opening.packet_bytes_max as usize {
+            out.truncate(before);
+        }
+        bytes
+    }
+}

@@ -1,0 +1,123 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A client's PUBACK, PUBREC, PUBREL and PUBCOMP (sections 3.4 to 3.7).
+
+use corqtt_codec::{PacketId, ReasonCode};
+use corqtt_session::{Receipt, Violation};
+
+use crate::mqtt::packets::{PUBACK, PUBREC, PUBREL};
+use crate::shard::Shard;
+
+/// The first byte of a PUBACK.
+pub(crate) const PUBACK_FIRST: u8 = PUBACK << 4;
+/// So many of them are handled before anything else is looked at.
+const PUBACKS_MAX: usize = 64;
+
+impl Shard {
+    /// PUBACK packets without a reason, which clients write many of in a row: they are handled like others, and what they
+    /// make room for is sent once for all. Returns their bytes; what is left is for [`Self::handle_packet`].
+    pub(crate) fn handle_pubacks(&mut self, slot: u32, bytes: &[u8]) -> usize {
+        let session = self.wires.slots[slot as usize].session;
+        let before = self.sessions.slots[session as usize].session.inflight_len();
+        let mut count = 0;
+        let (packets, _) = bytes.as_chunks::<4>();
+        for packet in &packets[..packets.len().min(PUBACKS_MAX)] {
+            let [PUBACK_FIRST, 2, high, low] = *packet else {
+                break;
+            };
+            let Some(id) = PacketId::new(u16::from_be_bytes([high, low])) else {
+                break;
+            };
+            crate::crash_point("publish-sent");
+            if self
+                .handle_puback(session, id, ReasonCode::SUCCESS)
+                .is_err()
+            {
+                break;
+            }
+            count += 1;
+        }
+        if count > 0 {
+            let connection = &mut self.wires.slots[slot as usize];
+            connection.acked = connection.acked.saturating_add(count as u8);
+            self.counters.packets_received += count as u64;
+            self.work -= count as i64;
+            self.note_news(session);
+            self.acks_handled(slot, session, before, true);
+        }
+        4 * count
+    }
+
+    /// The client has a message of QoS 1, or refuses it; who waits for that hears of it.
+    #[inline]
+    fn handle_puback(
+        &mut self,
+        session: u32,
+        id: PacketId,
+        reason: ReasonCode,
+    ) -> Result<(), Violation> {
+        let state = &mut self.sessions.slots[session as usize].session;
+        let receipt = state.handle_puback(id, reason, &mut self.drops)?;
+        if let Some(receipt) = receipt
+            && receipt != Receipt::default()
+        {
+            self.receipt_done(receipt);
+        }
+        Ok(())
+    }
+
+    /// Packet ids may be free again: what waits for them is sent.
+    #[inline]
+    fn acks_handled(&mut self, slot: u32, session: u32, before: usize, may_pump: bool) {
+        let state = &mut self.sessions.slots[session as usize].session;
+        self.meter.inflight_changed(before, state.inflight_len());
+        if may_pump && state.wants_pump(&self.config.session) {
+            self.pump(session);
+        }
+        self.wake_pages(slot);
+    }
+
+    #[inline]
+    pub(super) fn handle_ack(&mut self, slot: u32, kind: u8, id: PacketId, reason: ReasonCode) {
+        let session = self.wires.slots[slot as usize].session;
+        let state = &mut self.sessions.slots[session as usize].session;
+        let before = state.inflight_len();
+        crate::crash_point(match kind {
+            PUBACK | PUBREC => "publish-sent",
+            PUBREL => "pubrec-sent",
+            _ => "pubcomp",
+        });
+        let mut waits = None;
+        match kind {
+            PUBACK => {
+                if let Err(broken) = self.handle_puback(session, id, reason) {
+                    return self.violation(slot, broken.reason, broken.text);
+                }
+                let connection = &mut self.wires.slots[slot as usize];
+                connection.acked = connection.acked.saturating_add(1);
+            }
+            PUBREC => {
+                let out = self.wires.output(slot);
+                if let Err(broken) = state.handle_pubrec(id, reason, out, &mut self.drops) {
+                    return self.violation(slot, broken.reason, broken.text);
+                }
+            }
+            PUBREL => {
+                let out = self.wires.output(slot);
+                waits = state.handle_pubrel(id, out);
+            }
+            _ => {
+                if let Err(broken) = state.handle_pubcomp(id) {
+                    return self.violation(slot, broken.reason, broken.text);
+                }
+                let connection = &mut self.wires.slots[slot as usize];
+                connection.acked = connection.acked.saturating_add(1);
+            }
+        }
+        self.note_news(session);
+        // behind what it waits for
+        if let Some(key) = waits {
+            self.keeping.wait(self.sessions.waiter(session, key));
+        }
+        self.acks_handled(slot, session, before, kind != PUBREL);
+    }
+}

@@ -1,0 +1,385 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Checks a CONNECT, finds its shard and asks for its login, or refuses it (section 3.1).
+
+use std::sync::Arc;
+
+use corqtt_codec::{
+    ConnAck, ConnAckProperties, Connect, Frame, Packet, ReasonCode, Version, decode, encode,
+};
+use corqtt_port::auth::Verdict;
+use corqtt_port::kernel;
+use corqtt_port::store::{self, CLIENT_ID_BYTES_MAX};
+use corqtt_session::Will;
+
+use crate::access::auth_exchange::connect_of;
+use crate::limits::limited::Limited;
+use crate::mqtt::pending::{Admitted, Pending};
+use crate::net::connection::Stage;
+use crate::net::deadline::ANSWER_MS;
+use crate::net::decode::NOT_CONNECT;
+use crate::net::reason::{Close, Why};
+use crate::shard::Shard;
+
+/// What a CONNECT costs, in packets or deliveries.
+const CONNECT_WORK: i64 = 32;
+/// Bytes of a CONNECT that count as much again: each property is looked at.
+const CONNECT_BYTES_PER_WORK: usize = 64;
+
+/// A CONNECT that is refused.
+pub(super) struct Refused {
+    pub(super) reason: ReasonCode,
+    pub(super) why: &'static str,
+}
+
+/// What a CONNECT of so many bytes costs.
+pub(crate) const fn connect_work(bytes: usize) -> i64 {
+    CONNECT_WORK + (bytes / CONNECT_BYTES_PER_WORK) as i64
+}
+
+pub(crate) fn kept_will(will: &Will) -> store::Will {
+    store::Will {
+        message: Arc::new(will.message.clone()),
+        delay_secs: will.delay_secs,
+        expiry_secs: will.expiry_secs,
+        name: will.name,
+    }
+}
+
+/// The will of a client. A bridge of mosquitto has one that says below `$SYS` that it is gone: nobody here hears that, but the
+/// bridge is welcome.
+pub(crate) fn will_of<'a, 'b>(connect: &'a Connect<'b>) -> Option<&'a corqtt_codec::Will<'b>> {
+    let is_notice = |topic: &str| {
+        let id = topic.strip_prefix("$SYS/broker/connection/");
+        id.and_then(|id| id.strip_suffix("/state"))
+            .is_some_and(|id| !id.is_empty() && !id.contains('/'))
+    };
+    let will = connect.will.as_ref();
+    will.filter(|will| !is_notice(will.topic.as_str()))
+}
+
+impl Shard {
+    /// The first packet of a connection. `rest` begins with it.
+    pub(crate) fn handle_connect(&mut self, slot: u32, frame: Frame<'_>, size: usize, rest: &[u8]) {
+        // what is no CONNECT was closed before it came whole
+        let connect = match decode(frame, Version::V5) {
+            Ok(Packet::Connect(connect)) => connect,
+            Ok(_) => {
+                let why = Why::Client(NOT_CONNECT);
+                return self.close_soon(
+                    slot,
+                    Close {
+                        reason: None,
+                        why,
+                        keep_will: true,
+                    },
+                );
+            }
+            Err(error) => return self.refuse_malformed(slot, frame, error),
+        };
+        // [MQTT5-1.5.5-1] only 5.0 demands the shortest form of the length
+        if connect.version.is_v5()
+            && let Err(error) = corqtt_codec::frame_len(rest)
+        {
+            return self.refuse_malformed(slot, frame, error);
+        }
+        self.work -= connect_work(size);
+        let connection = &mut self.wires.slots[slot as usize];
+        connection.version = connect.version;
+        connection.bridge = connect.bridge;
+        connection.says_more = rest.len() > size;
+        if connection.heard == 0 {
+            connection.heard = self.admission.hear();
+            connection.clock_ms = connection.clock_ms.max(self.now.mono_ms + ANSWER_MS);
+            // once, and before anything that could refuse it for less
+            if let Err(limit) = self.admission.connect(self.now.mono_ms) {
+                let reason = ReasonCode::CONNECTION_RATE_EXCEEDED;
+                return self.refuse_limited(slot, &connect, limit, reason);
+            }
+        }
+        let assigned = match self.check_connect(&connect) {
+            Ok(assigned) => assigned,
+            Err(refused) => {
+                if refused.reason == ReasonCode::TOPIC_NAME_INVALID {
+                    self.limited_client(Limited::TopicLevels, slot);
+                }
+                return self.refuse(slot, &connect, refused.reason, refused.why);
+            }
+        };
+        let client_id = assigned.as_deref().unwrap_or(connect.client_id);
+        let owner = self.sessions.hash(client_id) % u64::from(self.config.shards);
+        if owner != u64::from(self.me.0) {
+            log::debug!(client = client_id, from = self.me.0, to = owner; "client goes to its shard");
+            return self.hand_over_socket(slot, owner, rest);
+        }
+        if let Err(limit) = self.memory_for_client(client_id) {
+            return self.refuse_limited(slot, &connect, limit, ReasonCode::QUOTA_EXCEEDED);
+        }
+        let Some(question) = self.connect_question(slot, &connect, client_id) else {
+            let admitted = Admitted {
+                assigned,
+                ..Admitted::default()
+            };
+            return self.open_session(slot, &connect, &rest[..size], admitted);
+        };
+        match self.access.ask(question) {
+            Some(verdict) => self.connect_verdict(slot, &connect, &rest[..size], assigned, verdict),
+            None => {
+                let packet = rest[..size].into();
+                let connection = &mut self.wires.slots[slot as usize];
+                connection.pending = Some(Box::new(Pending::Connect { packet, assigned }));
+                connection.asking = true;
+                connection.stage = Stage::Connecting;
+            }
+        }
+    }
+
+    /// A CONNECT that cannot be decoded: closed, with CONNACK where the client can understand one
+    /// `[MQTT-3.1.4-1] [MQTT5-3.1.4-1]`.
+    fn refuse_malformed(&mut self, slot: u32, frame: Frame<'_>, error: corqtt_codec::DecodeError) {
+        let connection = &mut self.wires.slots[slot as usize];
+        let version = corqtt_codec::connect_version(frame);
+        if frame.packet_type() == 1 {
+            let answer = match version {
+                Ok(version) => {
+                    connection.version = version;
+                    // [MQTT-3.1.4-1] before 5.0 without an answer
+                    version.is_v5()
+                }
+                Err(unknown) => {
+                    let level = frame.body.strip_prefix(b"\0\x04MQTT");
+                    connection.version = Version::V311;
+                    // [MQTT-3.1.2-1] [MQTT5-3.1.2-1] another protocol is not answered, [MQTT-3.1.2-2] [MQTT5-3.1.2-2]
+                    // another level is
+                    let is_ours = level.is_some() || frame.body.starts_with(b"\0\x06MQIsdp");
+                    is_ours && unknown.reason() == ReasonCode::UNSUPPORTED_PROTOCOL_VERSION
+                }
+            };
+            if answer {
+                let ack = ConnAck {
+                    session_present: false,
+                    reason: error.reason(),
+                    properties: ConnAckProperties::default(),
+                };
+                let version = connection.version;
+                encode(
+                    &Packet::ConnAck(ack),
+                    version,
+                    self.wires.output(slot).bytes_mut(),
+                );
+            }
+        }
+        self.malformed(slot, error);
+    }
+
+    /// Whether a CONNECT that is well-formed may go on; a client id that was assigned `[MQTT5-3.1.4-2]`.
+    fn check_connect(&mut self, connect: &Connect<'_>) -> Result<Option<Box<str>>, Refused> {
+        let capabilities = &self.config.capabilities;
+        let refused = |reason, why| Err(Refused { reason, why });
+        if let Some((reason, why)) = self.unwelcome() {
+            return refused(reason, why);
+        }
+        if connect.version < capabilities.minimum_version {
+            return refused(
+                ReasonCode::UNSUPPORTED_PROTOCOL_VERSION,
+                "its version is below minimum-protocol-version",
+            );
+        }
+        if let Some(will) = will_of(connect) {
+            // [MQTT5-3.2.2-12]
+            if will.qos > capabilities.maximum_qos {
+                return refused(
+                    ReasonCode::QOS_NOT_SUPPORTED,
+                    "the QoS of its will is above maximum-qos",
+                );
+            }
+            // [MQTT5-3.2.2-13]
+            if will.retain && !capabilities.retain {
+                return refused(
+                    ReasonCode::RETAIN_NOT_SUPPORTED,
+                    "its will is retained and retain-available is off",
+                );
+            }
+            let levels_max = self.config.limits.topic_levels_max;
+            if levels_max > 0 && will.topic.level_count() > levels_max {
+                return refused(
+                    ReasonCode::TOPIC_NAME_INVALID,
+                    "the topic of its will has too many levels",
+                );
+            }
+            if corqtt_topics::is_system(will.topic.as_str()) {
+                return refused(ReasonCode::NOT_AUTHORIZED, "its will is for $SYS");
+            }
+        }
+        if let Some(method) = connect.authentication_method
+            // [MQTT5-4.12.0-1]
+            && !self.access.knows_method(method)
+        {
+            return refused(
+                ReasonCode::BAD_AUTHENTICATION_METHOD,
+                "its authentication method is not known",
+            );
+        }
+        if connect.client_id.is_empty() {
+            // [MQTT-3.1.3-7] 3.1 has no empty client ids
+            let allowed = match connect.version {
+                Version::V31 => false,
+                Version::V311 => connect.clean_start,
+                Version::V5 => true,
+            };
+            if !allowed {
+                // [MQTT-3.1.3-8] [MQTT-3.1.3-9]
+                return refused(
+                    ReasonCode::CLIENT_IDENTIFIER_NOT_VALID,
+                    "its client id is empty",
+                );
+            }
+            // [MQTT-3.1.3-6] [MQTT5-3.1.3-6]
+            return Ok(Some(self.assign_client_id()));
+        }
+        // [MQTT-3.1.3-5] [MQTT5-3.1.3-5] only ids that cannot be stored are refused; 3.1 clients exceed their 23 characters
+        if self.keeping.records
+            && connect.client_id.len() > CLIENT_ID_BYTES_MAX
+            && self.expiry_secs(connect).0 > 0
+        {
+            // [MQTT5-3.1.3-8]
+            return refused(
+                ReasonCode::CLIENT_IDENTIFIER_NOT_VALID,
+                "its client id is longer than 65,526 bytes, and its session would have to be kept",
+            );
+        }
+        Ok(None)
+    }
+
+    /// A client id that nobody has and that belongs to this shard.
+    fn assign_client_id(&mut self) -> Box<str> {
+        // an id is as good as a password to who knows it: one must not tell what the next will be
+        let secret = kernel::random().unwrap_or_else(|_| self.random());
+        loop {
+            // [MQTT5-3.2.2-16]
+            let id = format!("auto-{secret:016X}{:08X}", self.random() as u32);
+            let owner = self.sessions.hash(&id) % u64::from(self.config.shards);
+            if owner == u64::from(self.me.0) && self.sessions.find(&id).is_none() {
+                return id.into();
+            }
+        }
+    }
+
+    /// Auth answered a CONNECT late.
+    pub(crate) fn connect_answered(
+        &mut self,
+        slot: u32,
+        packet: &[u8],
+        assigned: Option<Box<str>>,
+        verdict: Verdict,
+    ) {
+        if let Some(connect) = connect_of(packet) {
+            self.connect_verdict(slot, &connect, packet, assigned, verdict);
+        }
+    }
+
+    /// CONNACK with an error, then the connection closes `[MQTT-3.2.2-5] [MQTT5-3.2.2-7]`.
+    pub(crate) fn refuse(
+        &mut self,
+        slot: u32,
+        connect: &Connect<'_>,
+        reason: ReasonCode,
+        why: &'static str,
+    ) {
+        let refused = Pending::Refused(connect.client_id.into());
+        self.wires.slots[slot as usize].pending = Some(Box::new(refused));
+        self.refuse_why(slot, Some(connect), reason, Why::Broker(why));
+    }
+
+    /// As [`Shard::refuse`], by a limit.
+    fn refuse_limited(
+        &mut self,
+        slot: u32,
+        connect: &Connect<'_>,
+        limit: Limited,
+        reason: ReasonCode,
+    ) {
+        self.limited_client(limit, slot);
+        self.refuse_why(slot, Some(connect), reason, Why::Limit(limit));
+    }
+
+    /// The reason that a client is told: who is not authorized need not know (`obscure-not-authorized`).
+    pub(crate) fn obscured(&self, reason: ReasonCode) -> ReasonCode {
+        let is_obscure = self.config.compatibilities.obscure_not_authorized;
+        if is_obscure && reason == ReasonCode::NOT_AUTHORIZED {
+            ReasonCode::UNSPECIFIED_ERROR
+        } else {
+            reason
+        }
+    }
+
+    /// As [`Shard::refuse`]; `connect` says whether the client is told why in words.
+    pub(crate) fn refuse_why(
+        &mut self,
+        slot: u32,
+        connect: Option<&Connect<'_>>,
+        reason: ReasonCode,
+        why: Why,
+    ) {
+        let version = self.wires.slots[slot as usize].version;
+        let is_bad_login =
+            reason == ReasonCode::BAD_USER_NAME_OR_PASSWORD && matches!(why, Why::Denied(_));
+        // comqtt's clients before 5.0 know a refused login by code 5
+        let hides_login = !version.is_v5() || self.config.compatibilities.obscure_not_authorized;
+        let told = self.obscured(if is_bad_login && hides_login {
+            ReasonCode::NOT_AUTHORIZED
+        } else {
+            reason
+        });
+        // [MQTT-3.2.2-6] no return code says what is wrong with a will
+        let unspeakable = !version.is_v5()
+            && matches!(
+                reason,
+                ReasonCode::QOS_NOT_SUPPORTED
+                    | ReasonCode::RETAIN_NOT_SUPPORTED
+                    | ReasonCode::TOPIC_NAME_INVALID
+            );
+        if !unspeakable {
+            // who may not know that it is not authorized is not told in words either
+            let is_obscure =
+                self.config.compatibilities.obscure_not_authorized && matches!(why, Why::Broker(_));
+            // [MQTT5-3.1.2-29] it could be told all the same
+            let asking =
+                connect.filter(|connect| connect.request_problem_information && !is_obscure);
+            let text = asking.and_then(|_| why.reason_string());
+            let bytes_max = connect.and_then(|connect| connect.maximum_packet_size);
+            let reference = self.next_reference(reason);
+            let reference = reference.as_deref();
+            let ack = |reason_string, server_reference| {
+                // [MQTT-3.2.2-4] [MQTT5-3.2.2-6] no session present with an error
+                Packet::ConnAck(ConnAck {
+                    session_present: false,
+                    reason: told,
+                    properties: ConnAckProperties {
+                        reason_string,
+                        server_reference,
+                        ..ConnAckProperties::default()
+                    },
+                })
+            };
+            let out = self.wires.output(slot).bytes_mut();
+            let before = out.len();
+            encode(&ack(text.as_deref(), reference), version, out);
+            // [MQTT5-3.2.2-19] the words go first, then the reference
+            for reference in [reference, None] {
+                if bytes_max.is_some_and(|bytes_max| out.len() - before > bytes_max as usize) {
+                    out.truncate(before);
+                    encode(&ack(None, reference), version, out);
+                }
+            }
+        }
+        self.close_soon(
+            slot,
+            Close {
+                // told in CONNACK; no DISCONNECT follows
+                reason: Some(reason),
+                why,
+                keep_will: true,
+            },
+        );
+    }
+}

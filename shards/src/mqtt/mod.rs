@@ -1,0 +1,15 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The protocol: what each packet does to a session.
+
+pub(crate) mod accept;
+pub(crate) mod acks;
+pub(crate) mod connect;
+pub(crate) mod packets;
+pub(crate) mod pending;
+pub(crate) mod pending_wills;
+pub(crate) mod publish;
+pub(crate) mod session;
+pub(crate) mod sessions;
+pub(crate) mod subscribe;
+pub(crate) mod will;
+pub(crate) mod wills_in_transit;

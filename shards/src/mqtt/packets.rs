@@ -1,0 +1,200 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Dispatches a client's packets by type.
+
+use bytes::Bytes;
+use corqtt_codec::{
+    Disconnect, Frame, Packet, ReasonCode, decode_ack, decode_publish, decode_unchecked, encode,
+};
+use corqtt_port::auth::Answer;
+
+use crate::access::Access;
+use crate::mqtt::pending::Pending;
+use crate::mqtt::pending_wills::Wills;
+use crate::mqtt::publish::Received;
+use crate::net::connection::Stage;
+use crate::net::decode::QOS_BITS;
+use crate::net::reason::{Close, Why};
+use crate::shard::Shard;
+
+const CONNECT: u8 = 1;
+const CONNACK: u8 = 2;
+pub(super) const PUBLISH: u8 = 3;
+pub(super) const PUBACK: u8 = 4;
+pub(super) const PUBREC: u8 = 5;
+pub(super) const PUBREL: u8 = 6;
+const PUBCOMP: u8 = 7;
+const SUBACK: u8 = 9;
+const UNSUBACK: u8 = 11;
+const PINGRESP: u8 = 13;
+
+impl Shard {
+    /// A whole packet. `rest` are the bytes that begin with it, `size` its own; `whole` is the buffer of a large one.
+    #[inline]
+    pub(crate) fn handle_packet(
+        &mut self,
+        slot: u32,
+        frame: Frame<'_>,
+        rest: &[u8],
+        size: usize,
+        whole: Option<&Bytes>,
+    ) {
+        let connection = &self.wires.slots[slot as usize];
+        let version = connection.version;
+        match connection.stage {
+            Stage::Live => {}
+            Stage::Opening => return self.handle_connect(slot, frame, size, rest),
+            Stage::Connecting => return self.handle_exchange(slot, frame),
+            Stage::Free | Stage::Lingering => return,
+        }
+        match frame.packet_type() {
+            PUBLISH => match decode_publish(frame, version) {
+                Ok(publish) => {
+                    let received = Received {
+                        bytes: &rest[..size],
+                        whole,
+                        goes_on: false,
+                    };
+                    self.handle_publish(slot, &publish, received);
+                }
+                Err(error) => self.malformed(slot, error),
+            },
+            kind @ (PUBACK | PUBREC | PUBREL | PUBCOMP) => match decode_ack(frame, version) {
+                Ok(ack) => self.handle_ack(slot, kind, ack.packet_id, ack.reason),
+                Err(error) => self.malformed(slot, error),
+            },
+            // [MQTT-3.1.0-2] [MQTT5-3.1.0-2] [MQTT5-3.2.0-2] a second CONNECT, whatever is in it
+            CONNECT => self.violation(slot, ReasonCode::PROTOCOL_ERROR, "a second CONNECT"),
+            // whatever is in it
+            CONNACK | SUBACK | UNSUBACK | PINGRESP if frame.flags() == 0 => self.violation(
+                slot,
+                ReasonCode::PROTOCOL_ERROR,
+                "a packet that only a server sends",
+            ),
+            // filters are checked as they are handled
+            _ => match decode_unchecked(frame, version) {
+                Ok(packet) => self.handle_other(slot, packet, whole),
+                Err(error) => self.malformed(slot, error),
+            },
+        }
+    }
+
+    fn handle_other(&mut self, slot: u32, packet: Packet<'_>, whole: Option<&Bytes>) {
+        match packet {
+            Packet::Subscribe(subscribe) => self.handle_subscribe(slot, &subscribe, whole),
+            Packet::Unsubscribe(unsubscribe) => self.handle_unsubscribe(slot, &unsubscribe, whole),
+            Packet::PingReq => {
+                // [MQTT-3.12.4-1] [MQTT5-3.12.4-1]
+                let version = self.wires.slots[slot as usize].version;
+                encode(
+                    &Packet::PingResp,
+                    version,
+                    self.wires.output(slot).bytes_mut(),
+                );
+            }
+            Packet::Disconnect(disconnect) => self.handle_disconnect(slot, &disconnect),
+            Packet::Auth(auth) => self.handle_auth(slot, &auth),
+            _ => self.violation(
+                slot,
+                ReasonCode::PROTOCOL_ERROR,
+                "a packet that only a server sends",
+            ),
+        }
+    }
+
+    /// The client broke a rule: DISCONNECT with the reason in 5.0, then the connection closes
+    /// `[MQTT-4.8.0-1] [MQTT5-4.13.1-1]`.
+    pub(crate) fn violation(&mut self, slot: u32, reason: ReasonCode, what: &'static str) {
+        self.close_soon(
+            slot,
+            Close {
+                reason: Some(reason),
+                why: Why::Broker(what),
+                keep_will: true,
+            },
+        );
+    }
+
+    fn handle_disconnect(&mut self, slot: u32, disconnect: &Disconnect<'_>) {
+        let session = self.wires.slots[slot as usize].session;
+        // sections 3.14.2.1 and 3.14.2.2.5 say who sends what
+        if !disconnect.reason.is_of_client_disconnect() || disconnect.server_reference.is_some() {
+            let text = "a DISCONNECT that only servers send";
+            return self.violation(slot, ReasonCode::PROTOCOL_ERROR, text);
+        }
+        if let Some(secs) = disconnect.session_expiry_secs {
+            let secs = secs.min(self.config.capabilities.session_expiry_max_secs);
+            let state = &mut self.sessions.slots[session as usize].session;
+            if let Err(violation) = state.set_session_expiry(secs) {
+                return self.violation(slot, violation.reason, violation.text);
+            }
+            let version = state.version();
+            self.keep_terms(session, version, secs, false);
+        }
+        // [MQTT-3.1.2-10] [MQTT5-3.1.2-10] [MQTT-3.14.4-3] [MQTT5-3.14.4-3]
+        let keep_will = disconnect.reason != ReasonCode::NORMAL_DISCONNECTION;
+        // [MQTT-3.14.4-1] [MQTT5-3.14.4-2] [MQTT5-4.13.2-1]
+        self.close_soon(
+            slot,
+            Close {
+                reason: None,
+                why: Why::Disconnected(disconnect.reason),
+                keep_will,
+            },
+        );
+    }
+
+    /// Auth answered late: the connection goes on where it stopped.
+    pub(crate) fn handle_verdict(&mut self, answer: Answer) {
+        if Wills::is_key(answer.connection) {
+            return self.will_answered(&answer);
+        }
+        if Access::is_renewal(answer.connection) {
+            return self.renewal_answered(answer.connection, answer.verdict);
+        }
+        let Some(slot) = self.wires.find(answer.connection) else {
+            return;
+        };
+        let connection = &mut self.wires.slots[slot as usize];
+        if connection.stage == Stage::Lingering || connection.closing || !connection.asking {
+            return;
+        }
+        if let Some(Pending::Publish { packet, .. }) = connection.pending.as_deref()
+            && packet.first().is_some_and(|first| first & QOS_BITS != 0)
+            && !self.may_match(slot)
+        {
+            return self.held_answers.push(answer);
+        }
+        let connection = &mut self.wires.slots[slot as usize];
+        let Some(pending) = connection.pending.take() else {
+            return;
+        };
+        connection.asking = false;
+        match *pending {
+            Pending::Connect { packet, assigned } => {
+                self.connect_answered(slot, &packet, assigned, answer.verdict)
+            }
+            Pending::Auth => self.auth_verdict(slot, answer.verdict),
+            Pending::Subscribe(under_way) => {
+                self.continue_subscribing(slot, under_way, Some(&answer.verdict))
+            }
+            Pending::Publish { packet, topic } => {
+                self.continue_publish(slot, &packet, &topic, &answer.verdict, false)
+            }
+            other @ (Pending::Open(_)
+            | Pending::Behind { .. }
+            | Pending::Claim(_)
+            | Pending::LookUp { .. }
+            | Pending::Held(_)
+            | Pending::Refused(_)) => {
+                // that one waits for somebody else
+                connection.pending = Some(Box::new(other));
+                connection.asking = true;
+            }
+        }
+        if self.wires.find(answer.connection).is_some()
+            && self.wires.slots[slot as usize].stage != Stage::Lingering
+        {
+            self.make_ready(slot);
+        }
+    }
+}

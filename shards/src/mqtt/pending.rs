@@ -1,0 +1,114 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What a connection waits for before its next packet is decoded.
+
+use corqtt_codec::Connect;
+use corqtt_session::Opening;
+
+use crate::access::Granted;
+use crate::access::auth_exchange::connect_of;
+use crate::limits::backpressure::Held;
+use crate::mqtt::subscribe::Subscribing;
+
+/// What a connection does once an answer is in.
+#[derive(Debug)]
+pub(crate) enum Pending {
+    /// CONNECT waits for auth.
+    Connect {
+        packet: Box<[u8]>,
+        assigned: Option<Box<str>>,
+    },
+    /// CONNECT waits until what its client sent before it closed its old connection is read.
+    Behind {
+        packet: Box<[u8]>,
+        admitted: Admitted,
+    },
+    /// CONNECT waits for the cluster.
+    Claim(Claiming),
+    /// CONNACK waits for the store.
+    Open(Box<Terms>),
+    /// AUTH of a live connection waits for auth.
+    Auth,
+    /// SUBSCRIBE or UNSUBSCRIBE waits for auth, or for the next turn.
+    Subscribe(Subscribing),
+    /// PUBLISH waits for auth; its alias is resolved already.
+    Publish {
+        packet: bytes::Bytes,
+        topic: Box<str>,
+    },
+    /// PUBLISH waits until the filters that match it are looked up.
+    LookUp {
+        packet: bytes::Bytes,
+        topic: Box<str>,
+    },
+    /// PUBLISH waits for room on its way to a peer or to the store.
+    Held(Held),
+    /// CONNECT is refused, and the connection is about to close: whose it was, for the log.
+    Refused(Box<str>),
+}
+
+impl Pending {
+    /// The client id in a CONNECT that waits or is refused.
+    pub(crate) fn client_id(&self) -> Option<&str> {
+        let packet = match self {
+            Self::Refused(client_id) => return Some(client_id),
+            Self::Connect { packet, .. } | Self::Behind { packet, .. } => packet,
+            Self::Claim(claiming) => claiming.packet(),
+            Self::Open(_)
+            | Self::Auth
+            | Self::Subscribe(_)
+            | Self::Publish { .. }
+            | Self::LookUp { .. }
+            | Self::Held(_) => return None,
+        };
+        connect_of(packet).map(|connect| connect.client_id)
+    }
+}
+
+/// What CONNECT and the broker agreed on.
+#[derive(Debug)]
+pub(crate) struct Terms {
+    pub(super) opening: Opening,
+    pub(super) session_present: bool,
+    pub(super) clean_start: bool,
+    pub(super) assigned: Option<Box<str>>,
+    pub(super) keep_alive_secs: u16,
+    /// The client asked for more or less than it gets.
+    pub(super) tell_keep_alive: bool,
+    pub(super) tell_expiry: bool,
+    /// See [`Admitted::earlier_wills`].
+    pub(super) earlier_wills: Vec<u64>,
+    pub(super) authentication: Option<(Box<str>, Box<[u8]>)>,
+}
+
+/// A client that may connect.
+#[derive(Debug, Default)]
+pub(crate) struct Admitted {
+    pub(crate) assigned: Option<Box<str>>,
+    pub(crate) authentication: Option<(Box<str>, Box<[u8]>)>,
+    /// `None`: nobody is authenticated.
+    pub(crate) granted: Option<Box<Granted>>,
+    /// Of its connection, among all of this node; 0: there is no cluster.
+    pub(crate) number: u64,
+    /// Ids of the client's earlier wills, which must not follow its CONNACK.
+    pub(crate) earlier_wills: Vec<u64>,
+}
+
+impl Admitted {
+    pub(crate) fn client_id<'a>(&'a self, connect: &Connect<'a>) -> &'a str {
+        self.assigned.as_deref().unwrap_or(connect.client_id)
+    }
+}
+
+/// A CONNECT that waits for its client id.
+#[derive(Debug)]
+pub(crate) struct Claiming {
+    pub(crate) packet: Box<[u8]>,
+    pub(crate) admitted: Admitted,
+}
+
+impl Claiming {
+    /// The CONNECT.
+    pub(crate) const fn packet(&self) -> &[u8] {
+        &self.packet
+    }
+}

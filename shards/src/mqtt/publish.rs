@@ -1,0 +1,401 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A client's PUBLISH, from its checks to its acknowledgement (section 3.3).
+
+use bytes::Bytes;
+use corqtt_codec::{
+    MessageRef, PacketId, Payload, Publish, QoS, ReasonCode, TopicName, decode_publish,
+};
+use corqtt_port::auth::{Verdict, Wish};
+use corqtt_port::store::{Op, Owed};
+use corqtt_session::{DropReason, FEWER_RECEIVED, Inbound, PublishTopic, SHARED_PAYLOAD_BYTES_MIN};
+use corqtt_topics::{ClientKey, Publisher, Stamp};
+
+use crate::access::Rules;
+use crate::limits::limited::Limited;
+use crate::mqtt::pending::Pending;
+use crate::persist::persistence::Forward;
+use crate::route::completion::REFUSED;
+use crate::route::fan_outs::Next;
+use crate::route::routed::{Routed, Source};
+use crate::route::waiter::Waiter;
+use crate::shard::Shard;
+use crate::shard::budget::NAME_BYTES_PER_WORK;
+use crate::shard::job::Job;
+
+/// A PUBLISH as it came.
+#[derive(Clone, Copy)]
+pub(super) struct Received<'a> {
+    pub(super) bytes: &'a [u8],
+    /// The buffer of a large one.
+    pub(super) whole: Option<&'a Bytes>,
+    /// Some of the filters that match were looked up in an earlier turn.
+    pub(super) goes_on: bool,
+}
+
+impl Shard {
+    pub(super) fn handle_publish(
+        &mut self,
+        slot: u32,
+        publish: &Publish<'_>,
+        received: Received<'_>,
+    ) {
+        self.counters.messages_received += 1;
+        self.meter.messages_received_by_qos[usize::from(publish.qos as u8)] += 1;
+        let capabilities = &self.config.capabilities;
+        if publish.qos > capabilities.maximum_qos {
+            // [MQTT5-3.2.2-11]
+            return self.violation(
+                slot,
+                ReasonCode::QOS_NOT_SUPPORTED,
+                "a QoS above maximum-qos",
+            );
+        }
+        if publish.properties.has_subscription_ids() {
+            // [MQTT5-3.3.4-6]
+            let what = "a PUBLISH with a subscription identifier";
+            return self.violation(slot, ReasonCode::PROTOCOL_ERROR, what);
+        }
+        if publish.retain && !capabilities.retain {
+            // [MQTT5-3.2.2-14]
+            return self.violation(
+                slot,
+                ReasonCode::RETAIN_NOT_SUPPORTED,
+                "RETAIN while retain-available is off",
+            );
+        }
+        let session = self.wires.slots[slot as usize].session;
+        if self.session_limits.store_lags
+            && self.sessions.slots[session as usize]
+                .session
+                .free_again(publish)
+        {
+            // before the record of the new one
+            self.note_news(session);
+        }
+        let inbound = self.sessions.slots[session as usize]
+            .session
+            .handle_publish(publish, &self.session_limits);
+        let topic = match inbound {
+            Ok(Inbound::Route(topic)) => topic,
+            Ok(Inbound::Repeat) => {
+                if let Some(id) = publish.packet_id {
+                    let out = self.wires.output(slot);
+                    self.sessions.slots[session as usize]
+                        .session
+                        .acknowledge_repeat(id, out);
+                }
+                return;
+            }
+            Err(violation) => {
+                match violation.reason {
+                    _ if violation == FEWER_RECEIVED => {
+                        self.limited_client(Limited::MemoryReceived, slot);
+                    }
+                    ReasonCode::QUOTA_EXCEEDED => self.limited_client(Limited::AliasBytes, slot),
+                    ReasonCode::RECEIVE_MAXIMUM_EXCEEDED => {
+                        self.limited_client(Limited::ReceiveMaximum, slot)
+                    }
+                    _ => {}
+                }
+                return self.violation(slot, violation.reason, violation.text);
+            }
+        };
+        if self.access.is_on() {
+            if !self.rules_allow_publish(session, topic.name().as_str()) {
+                return self.deny_publish(slot, publish, topic.name());
+            }
+            if self.access.asks_publish() {
+                return self.ask_publish(slot, publish, &topic, received);
+            }
+        }
+        self.accept_publish(slot, publish, topic.name(), received);
+    }
+
+    fn ask_publish(
+        &mut self,
+        slot: u32,
+        publish: &Publish<'_>,
+        topic: &PublishTopic<'_>,
+        received: Received<'_>,
+    ) {
+        let question = self.question(slot, Wish::Publish(topic.name().as_str().into()));
+        match self.access.ask(question) {
+            Some(verdict) => self.publish_verdict(slot, publish, topic.name(), received, &verdict),
+            None => {
+                let connection = &mut self.wires.slots[slot as usize];
+                connection.asking = true;
+                connection.pending = Some(Box::new(Pending::Publish {
+                    packet: self.memory.keep(received.bytes, received.whole),
+                    topic: topic.name().as_str().into(),
+                }));
+            }
+        }
+    }
+
+    fn publish_verdict(
+        &mut self,
+        slot: u32,
+        publish: &Publish<'_>,
+        topic: TopicName<'_>,
+        received: Received<'_>,
+        verdict: &Verdict,
+    ) {
+        match verdict {
+            Verdict::Deny(reason) | Verdict::Refuse { reason, .. } => {
+                self.refuse_publish(slot, publish, topic, *reason)
+            }
+            _ => self.accept_publish(slot, publish, topic, received),
+        }
+    }
+
+    /// The client's rules forbid it, or have lapsed.
+    #[cold]
+    fn deny_publish(&mut self, slot: u32, publish: &Publish<'_>, topic: TopicName<'_>) {
+        let connection = &self.wires.slots[slot as usize];
+        let has_lapsed = matches!(self.access.rules(connection.session), Rules::Lapsed(_));
+        if has_lapsed && publish.qos > QoS::AtMostOnce && !connection.version.is_v5() {
+            // an acknowledgement would lose a message that the client may well be allowed to publish
+            let why = "its rules have lapsed, since the auth source is failing";
+            return self.violation(slot, ReasonCode::SERVER_UNAVAILABLE, why);
+        }
+        self.refuse_publish(slot, publish, topic, ReasonCode::NOT_AUTHORIZED);
+    }
+
+    /// The message is dropped. Before 5.0 the client cannot be told, and is acknowledged as if it were not
+    /// `[MQTT-3.3.5-2]`; in 5.0 the reason is one of PUBACK and PUBREC `[MQTT5-3.4.2-1] [MQTT5-3.5.2-1]`.
+    fn refuse_publish(
+        &mut self,
+        slot: u32,
+        publish: &Publish<'_>,
+        topic: TopicName<'_>,
+        reason: ReasonCode,
+    ) {
+        let connection = &self.wires.slots[slot as usize];
+        let session = connection.session;
+        let told = if connection.version.is_v5() {
+            self.obscured(reason)
+        } else {
+            ReasonCode::SUCCESS
+        };
+        self.publish_refused(session, topic.as_str(), reason);
+        let out = self.wires.output(slot);
+        let state = &mut self.sessions.slots[session as usize].session;
+        state.acknowledge(publish.qos, publish.packet_id, told, 0, out);
+    }
+
+    fn accept_publish(
+        &mut self,
+        slot: u32,
+        publish: &Publish<'_>,
+        topic: TopicName<'_>,
+        received: Received<'_>,
+    ) {
+        let name = topic.as_str();
+        // an alias stands for many bytes
+        self.work -= (name.len() / NAME_BYTES_PER_WORK) as i64;
+        if corqtt_topics::is_system(name) {
+            return self.refuse_publish(slot, publish, topic, ReasonCode::NOT_AUTHORIZED);
+        }
+        let levels_max = self.config.limits.topic_levels_max;
+        // a topic has at most one level more than it has bytes
+        if levels_max > 0 && name.len() >= levels_max && topic.level_count() > levels_max {
+            self.limited_client(Limited::TopicLevels, slot);
+            return self.violation(
+                slot,
+                ReasonCode::TOPIC_NAME_INVALID,
+                "a topic with too many levels",
+            );
+        }
+        let key = self.wires.key(slot);
+        let source = Source::Client(key);
+        if !self.look_up(topic, source, received.goes_on) {
+            let connection = &mut self.wires.slots[slot as usize];
+            connection.asking = true;
+            connection.pending = Some(Box::new(Pending::LookUp {
+                packet: self.memory.keep(received.bytes, received.whole),
+                topic: name.into(),
+            }));
+            return self.jobs.push_back(Job::Packet(key));
+        }
+        if self.holds_publish(slot, publish, topic, (received.bytes, received.whole)) {
+            return;
+        }
+        let properties = publish.properties.forwarded();
+        let large = received
+            .whole
+            .filter(|_| publish.payload.len() >= SHARED_PAYLOAD_BYTES_MIN)
+            .map(|whole| whole.slice_ref(publish.payload));
+        let expiry_secs = publish.properties.message_expiry_secs;
+        let expiry_secs = self.config.capabilities.expiry_secs(expiry_secs);
+        let message = MessageRef {
+            topic,
+            qos: publish.qos,
+            retain: publish.retain,
+            properties: &properties,
+            expires_at_ms: expiry_secs
+                .map(|secs| corqtt_codec::expires_at_ms(secs, self.now.wall_ms)),
+            payload: match &large {
+                Some(large) => Payload::shared(large),
+                None => Payload::borrowed(publish.payload),
+            },
+        };
+        let session = self.wires.slots[slot as usize].session;
+        let client_id_hash = self.sessions.slots[session as usize].publisher;
+        let publisher = Publisher {
+            client: Some(ClientKey(session)),
+            client_id_hash,
+            rng: 0,
+        };
+        let (qos, id) = (publish.qos, publish.packet_id);
+        let is_kept = self.sessions.slots[session as usize].session.is_kept();
+        if qos == QoS::ExactlyOnce && is_kept && self.keeping.is_full {
+            // there is no room for its packet id, which PUBREC would wait for
+            self.drops.count(DropReason::StoreFull);
+            let refused = Routed {
+                refused: true,
+                ..Routed::default()
+            };
+            return self.acknowledge(slot, qos, id, refused);
+        }
+        if self.events.as_ref().is_some_and(|all| all.want(name)) {
+            return self.route_observed(slot, publish, message, publisher);
+        }
+        let routed = self.route(message, publisher, source, None, || Next::Nothing);
+        self.acknowledge(slot, qos, id, routed);
+    }
+
+    /// The message of a PUBLISH went where it should: acknowledge it, now or when the answers are in.
+    #[inline]
+    pub(crate) fn acknowledge(
+        &mut self,
+        slot: u32,
+        qos: QoS,
+        id: Option<PacketId>,
+        routed: Routed,
+    ) {
+        if qos == QoS::AtMostOnce {
+            return;
+        }
+        if qos == QoS::AtLeastOnce && routed.is_done() {
+            let session = self.wires.slots[slot as usize].session;
+            let out = self.wires.output(slot);
+            let state = &mut self.sessions.slots[session as usize].session;
+            state.acknowledge(qos, id, routed.reason(), 0, out);
+            return;
+        }
+        self.acknowledge_later(slot, qos, id, routed, 0);
+    }
+
+    /// Acknowledges QoS 1 or 2 once the answers that `routed` names are in, and `more` that the caller owes to the
+    /// returned waiter.
+    pub(crate) fn acknowledge_later(
+        &mut self,
+        slot: u32,
+        qos: QoS,
+        id: Option<PacketId>,
+        mut routed: Routed,
+        more: u16,
+    ) -> Option<Waiter> {
+        let connection = &self.wires.slots[slot as usize];
+        let session = connection.session;
+        let is_closed = routed.refused && !connection.version.is_v5();
+        // it was opened for sessions that then did not take the message
+        if (is_closed || !routed.stored)
+            && let Some(receipt) = routed.receipt.take()
+        {
+            self.keeping.close_receipt(receipt);
+        }
+        if is_closed {
+            // [MQTT-4.8.0-2] before 5.0 there is no way to refuse but to close without an acknowledgement
+            self.violation(slot, ReasonCode::QUOTA_EXCEEDED, REFUSED);
+            return None;
+        }
+        // a QoS 2 publisher that is kept: PUBREC waits until the store has the packet id
+        let is_kept = self.sessions.slots[session as usize].session.is_kept();
+        // [MQTT5-4.3.3-9] one that is refused is over, and its packet id stands for the next message
+        let recorded = is_kept && qos == QoS::ExactlyOnce && !routed.refused;
+        routed.stored |= recorded;
+        routed.strict |= recorded;
+        let held = routed.held.take();
+        let owed = routed.owed.len() as u16
+            + routed.posted.count_ones() as u16
+            + held
+                .as_ref()
+                .map_or(0, |owed| owed.receivers().count_ones() as u16)
+            + u16::from(routed.stored)
+            + u16::from(routed.continues)
+            + more;
+        let out = self.wires.output(slot);
+        let state = &mut self.sessions.slots[session as usize];
+        let key = state
+            .session
+            .acknowledge(qos, id, routed.reason(), owed, out);
+        self.note_news(session);
+        if let Some(key) = key {
+            let waiter = self.sessions.waiter(session, key);
+            if let (Some(owed), Some(packet_id)) = (held, id) {
+                self.hold(session, packet_id, *owed, waiter, recorded, routed.retained);
+            }
+            self.await_answers(&routed, waiter);
+            if routed.continues
+                && let Some(fan_out) = self.fan_outs.back_mut()
+            {
+                fan_out.next = Next::Release(waiter);
+            }
+        }
+        key.map(|key| self.sessions.waiter(session, key))
+    }
+
+    /// The record of a QoS 2 message says which shards are still to get it, and they do once that is kept.
+    fn hold(
+        &mut self,
+        session: u32,
+        packet_id: PacketId,
+        owed: Owed,
+        waiter: Waiter,
+        recorded: bool,
+        retained: Option<Stamp>,
+    ) {
+        if recorded {
+            let client_id = self.sessions.slots[session as usize].client_id();
+            let owed = Box::new(owed.clone());
+            self.keeping.push(Op::Owed {
+                publisher: Some((client_id, packet_id)),
+                owed,
+            });
+        }
+        self.keeping.forward(Forward {
+            owed,
+            waiter: Some(waiter),
+            recorded,
+            retained,
+            label: None,
+        });
+    }
+
+    /// A PUBLISH that had to wait; `goes_on`: for the filters that match it.
+    pub(crate) fn continue_publish(
+        &mut self,
+        slot: u32,
+        packet: &Bytes,
+        topic: &str,
+        verdict: &Verdict,
+        goes_on: bool,
+    ) {
+        let version = self.wires.slots[slot as usize].version;
+        let Ok(Some((frame, _))) =
+            corqtt_codec::frame_of(packet, u32::MAX, corqtt_codec::Version::V311)
+        else {
+            return;
+        };
+        let Ok(publish) = decode_publish(frame, version) else {
+            return;
+        };
+        let received = Received {
+            bytes: packet,
+            whole: Some(packet),
+            goes_on,
+        };
+        self.publish_verdict(slot, &publish, TopicName::trusted(topic), received, verdict);
+    }
+}

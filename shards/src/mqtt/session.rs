@@ -1,0 +1,253 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What happens to a session when its connection closes, its will is due or it expires.
+
+use corqtt_port::claims::Said;
+use corqtt_port::store::Op;
+use corqtt_session::Deadline;
+use corqtt_topics::ClientKey;
+
+use crate::net::connection::NONE;
+use crate::shard::Shard;
+use crate::shard::job::{Former, Job};
+
+/// The same for filters: they are found, told to other shards and freed.
+const FILTER_BYTES_PER_WORK: usize = 256;
+/// Memberships in shared groups that end with their session at once; of a client with more of them a group may choose
+/// one that is about to go, and the message is lost, counted.
+const MEMBERSHIPS_MAX: usize = 512;
+/// Subscriptions that end in one turn.
+const SUBSCRIPTIONS_ENDED_MAX: usize = 512;
+/// What the end of a session, and of each of its subscriptions, costs in packets or deliveries.
+const END_WORK: i64 = 16;
+const SUBSCRIPTION_WORK: i64 = 4;
+
+impl Shard {
+    pub(crate) fn leave_session(
+        &mut self,
+        session: u32,
+        connection: u32,
+        was_live: bool,
+        keep_will: bool,
+    ) {
+        let unlooked = self.leave_pages(connection, session);
+        let slot = &mut self.sessions.slots[session as usize];
+        debug_assert_eq!(slot.connection, connection);
+        slot.connection = NONE;
+        if let Some(waiter) = unlooked {
+            self.resolve(&mut vec![(waiter, false)]);
+        }
+        let slot = &mut self.sessions.slots[session as usize];
+        if slot.number > 0 {
+            let (client_id, number) = (slot.client_id(), slot.number);
+            self.say(Said::Disconnected { client_id, number });
+        }
+        let slot = &mut self.sessions.slots[session as usize];
+        if !was_live {
+            self.access.disconnect(session);
+            // its CONNACK never left: as if it had not come, but for what that CONNECT ended
+            if slot.session.poll_deadline().is_none() && !slot.session.is_persistent() {
+                self.end_session(session);
+            } else {
+                let slot = &self.sessions.slots[session as usize];
+                if let Some(deadline) = slot.session.poll_deadline() {
+                    self.session_deadline(session, deadline.at_ms());
+                }
+                self.keep_as_before(session);
+            }
+            return;
+        }
+        let had_will = slot.session.has_will();
+        let closed = slot.session.close(keep_will, self.now);
+        if slot.session.is_kept() && !closed.ended {
+            let client_id = slot.client_id();
+            if had_will && !slot.session.has_will() {
+                self.keep_no_will(session);
+            }
+            let at_ms = self.now.wall_ms;
+            self.keeping.push(Op::Left { client_id, at_ms });
+        }
+        let will = closed.will.map(|will| (will, self.will_owner(session)));
+        self.access.disconnect(session);
+        let slot = &mut self.sessions.slots[session as usize];
+        // its row goes behind the will, not with the session
+        let said =
+            (will.is_some() && std::mem::take(&mut slot.will_is_said)).then(|| slot.client_id());
+        if closed.ended {
+            self.end_session(session);
+        } else {
+            let slot = &self.sessions.slots[session as usize];
+            let persistent = slot.session.is_persistent();
+            if let Some(deadline) = slot.session.poll_deadline() {
+                self.session_deadline(session, deadline.at_ms());
+            }
+            self.declare(session, persistent, false);
+            self.spread_interest();
+            self.note_news(session);
+            if !self.keeps_place() && !self.hand_overs.is_moving(session) {
+                let slot = &mut self.sessions.slots[session as usize];
+                let has_other = |group: &str| self.topics.is_group_online(group);
+                let unsent = slot.session.take_unsent_shared(has_other);
+                let from = Former::Member {
+                    session,
+                    generation: slot.generation,
+                };
+                if !unsent.is_empty() {
+                    self.redispatch(unsent, from);
+                }
+            }
+        }
+        if let Some((will, owner)) = will {
+            self.send_will(*will, owner);
+        }
+        if let Some(client_id) = said {
+            self.say_no_will(client_id);
+        } else if !closed.ended {
+            self.say_will(session);
+        }
+    }
+
+    /// The will of a session is published or dropped: the store forgets it.
+    pub(crate) fn keep_no_will(&mut self, session: u32) {
+        let slot = &mut self.sessions.slots[session as usize];
+        if slot.session.is_kept() {
+            let client_id = slot.client_id();
+            let will = None;
+            self.keeping.push(Op::Will { client_id, will });
+        }
+    }
+
+    /// A session is over: its subscriptions, queue and will with it; retained messages are no part of it
+    /// `[MQTT-3.1.2-7]`.
+    pub(crate) fn end_session(&mut self, session: u32) {
+        let slot = &mut self.sessions.slots[session as usize];
+        if slot.is_held || slot.number > 0 {
+            let (client_id, number) = (slot.client_id(), slot.number);
+            self.say(Said::Ended { client_id, number });
+        }
+        self.drop_session(session);
+    }
+
+    /// As [`Shard::end_session`], without a word to the cluster.
+    pub(crate) fn drop_session(&mut self, session: u32) {
+        self.report_session_ended(session);
+        self.remove_session(session);
+    }
+
+    /// As [`Shard::drop_session`], without an event: for a session that goes on at another node.
+    pub(crate) fn remove_session(&mut self, session: u32) {
+        let slot = &mut self.sessions.slots[session as usize];
+        let will = slot.session.take_will();
+        let said = slot.will_is_said.then(|| slot.client_id());
+        let will = will.map(|will| (will, self.will_owner(session)));
+        let slot = &mut self.sessions.slots[session as usize];
+        let kept = slot.session.is_kept();
+        let former = Former::Member {
+            session,
+            generation: slot.generation,
+        };
+        if kept {
+            self.keeping.end(slot.client_id(), slot.hash);
+        }
+        // what it was giving away when it left is in the same commit as its end
+        for job in &mut self.jobs {
+            if let Job::Redispatch { from, left } = job
+                && *from == former
+            {
+                left.begin_again();
+                let is_one_commit = kept;
+                *from = Former::Ended { is_one_commit };
+                if is_one_commit {
+                    self.keeping.begin();
+                }
+            }
+        }
+        self.meter.inflight_ended(slot.session.inflight_len());
+        self.publish_rates.end(session, slot.hash, self.now.mono_ms);
+        let unsent = slot.session.into_unsent();
+        let is_one_commit = kept && unsent.is_shared();
+        if is_one_commit {
+            self.keeping.begin();
+        }
+        self.work -= END_WORK;
+        // no group chooses it any more
+        self.topics
+            .leave_groups_step(ClientKey(session), MEMBERSHIPS_MAX, &mut self.changes);
+        self.left_pages.remove(&session);
+        self.hand_overs.forget(session);
+        self.access.set_login(session, None);
+        self.sessions.retire(session);
+        self.end_subscriptions(session);
+        self.redispatch(unsent, Former::Ended { is_one_commit });
+        if let Some((will, owner)) = will {
+            self.send_will(*will, owner);
+        }
+        if let Some(client_id) = said {
+            self.say_no_will(client_id);
+        }
+    }
+
+    /// Ends subscriptions of a session that is over, some in each turn.
+    pub(crate) fn end_subscriptions(&mut self, session: u32) {
+        let client = ClientKey(session);
+        let ended = self
+            .topics
+            .subscription_count(client)
+            .min(SUBSCRIPTIONS_ENDED_MAX);
+        let before = self.topics.memory_bytes();
+        let done =
+            self.topics
+                .remove_client_step(client, SUBSCRIPTIONS_ENDED_MAX, &mut self.changes);
+        let freed = before.saturating_sub(self.topics.memory_bytes());
+        self.work -= ended as i64 * SUBSCRIPTION_WORK + (freed / FILTER_BYTES_PER_WORK) as i64;
+        self.spread_interest();
+        if done {
+            self.sessions.release(session);
+        } else {
+            self.jobs.push_back(Job::End(session));
+        }
+    }
+
+    /// The wheel reached an entry of a session slot.
+    pub(crate) fn session_timer(&mut self, session: u32) {
+        let now = self.now.mono_ms;
+        let Some(slot) = self.sessions.slots.get_mut(session as usize) else {
+            return;
+        };
+        if !slot.used || slot.connection != NONE || self.hand_overs.is_moving(session) {
+            return;
+        }
+        match slot.session.poll_deadline() {
+            None => {}
+            Some(deadline) if deadline.at_ms() > now => {
+                self.session_deadline(session, deadline.at_ms())
+            }
+            // [MQTT5-4.1.0-2]
+            Some(Deadline::Expiry(_)) => self.end_session(session),
+            Some(Deadline::Will(_)) => {
+                if let Some(will) = slot.session.take_will() {
+                    self.keep_no_will(session);
+                    let slot = &self.sessions.slots[session as usize];
+                    if let Some(next) = slot.session.poll_deadline() {
+                        self.session_deadline(session, next.at_ms());
+                    }
+                    let owner = self.will_owner(session);
+                    self.send_will(*will, owner);
+                    self.say_will(session);
+                }
+            }
+        }
+    }
+
+    /// What is due of a session happens before its client is back: its will, then its end. The wheel may be behind, after a
+    /// start above all.
+    pub(crate) fn catch_up(&mut self, session: u32) {
+        for _ in 0..2 {
+            let slot = &self.sessions.slots[session as usize];
+            let deadline = slot.session.poll_deadline();
+            let is_due = deadline.is_some_and(|deadline| deadline.at_ms() <= self.now.mono_ms);
+            if slot.used && is_due {
+                self.session_timer(session);
+            }
+        }
+    }
+}

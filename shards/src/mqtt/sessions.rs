@@ -1,0 +1,254 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The shard's table of sessions, found by client id.
+
+use std::hash::BuildHasher;
+use std::sync::Arc;
+
+use corqtt_session::{AckKey, Session};
+use corqtt_topics::{Index, Publisher};
+
+use crate::net::connection::NONE;
+use crate::observe::activity::{Activity, Disconnects};
+use crate::observe::operators::Operators;
+use crate::route::waiter::Waiter;
+use crate::shard::wheel::Earliest;
+
+/// A session and where its connection is.
+#[derive(Debug)]
+pub(crate) struct Slot {
+    pub(crate) session: Session,
+    /// Uses of the slot before this one.
+    pub(crate) generation: u32,
+    /// Sessions that had begun on this shard by then, with this one.
+    begun: u64,
+    /// Slot of its connection, or `NONE`.
+    pub(crate) connection: u32,
+    /// Of its last connection, among all of this node in a cluster; 0: there was none.
+    pub(crate) number: u64,
+    /// The cluster knows it as one that stays without its connection.
+    pub(crate) is_held: bool,
+    /// The cluster knows its will.
+    pub(crate) will_is_said: bool,
+    /// Of this slot: outlives the session.
+    pub(crate) timer: Earliest,
+    /// Keyed hash of its client id.
+    pub(crate) hash: u64,
+    /// [`Publisher::hash`] of its client id.
+    pub(crate) publisher: u64,
+    /// Effects of it that wait for the store.
+    pub(crate) effects: u32,
+    /// Its client id for the store, once there was something to tell it.
+    name: Option<Arc<str>>,
+    pub(crate) used: bool,
+    pub(crate) activity: Activity,
+}
+
+impl Slot {
+    /// The client id, as it is told to others.
+    pub(crate) fn client_id(&mut self) -> Arc<str> {
+        self.name
+            .get_or_insert_with(|| self.session.client_id().into())
+            .clone()
+    }
+}
+
+/// Keyed hash of client ids and topics, the same on every shard and, with the seed of a store, in every start: decides
+/// which shard owns what.
+#[derive(Clone, Debug)]
+pub struct NameHasher(foldhash::fast::FixedState);
+
+impl NameHasher {
+    /// With the seed of this start or of its store.
+    #[must_use]
+    pub const fn new(seed: u64) -> Self {
+        Self(foldhash::fast::FixedState::with_seed(seed))
+    }
+
+    /// The hash of a name.
+    #[inline]
+    #[must_use]
+    pub fn hash(&self, name: &str) -> u64 {
+        self.0.hash_one(name)
+    }
+}
+
+/// All sessions of a shard.
+#[derive(Debug)]
+pub(crate) struct Sessions {
+    pub(crate) slots: Vec<Slot>,
+    free: Vec<u32>,
+    /// Slots that are neither used nor free.
+    retired: usize,
+    /// Sessions that have begun on this shard.
+    pub(crate) begun: u64,
+    by_client: Index,
+    hasher: NameHasher,
+    pub(crate) disconnects: Disconnects,
+    /// Operators publish and subscribe without a session.
+    pub(crate) operators: Operators,
+}
+
+impl Sessions {
+    pub(crate) fn new(hash_seed: u64) -> Self {
+        Self {
+            slots: Vec::new(),
+            free: Vec::new(),
+            retired: 0,
+            begun: 0,
+            by_client: Index::default(),
+            hasher: NameHasher::new(hash_seed),
+            disconnects: Disconnects::default(),
+            operators: Operators::default(),
+        }
+    }
+
+    /// [`NameHasher::hash`] of a client id.
+    #[inline]
+    pub(crate) fn hash(&self, client_id: &str) -> u64 {
+        self.hasher.hash(client_id)
+    }
+
+    /// The session of a client.
+    pub(crate) fn find(&self, client_id: &str) -> Option<u32> {
+        // [MQTT-3.1.3-2] [MQTT5-3.1.3-2] its id alone says which
+        let hash = self.hash(client_id);
+        self.by_client.find(hash, |slot| {
+            self.slots[slot as usize].session.client_id() == client_id
+        })
+    }
+
+    /// Adds a session; its client id must not be there.
+    pub(crate) fn add(&mut self, session: Session) -> u32 {
+        let hash = self.hash(session.client_id());
+        let publisher = Publisher::hash(session.client_id());
+        let slot = self.free.pop().unwrap_or(self.slots.len() as u32);
+        self.begun += 1;
+        let begun = self.begun;
+        match self.slots.get_mut(slot as usize) {
+            Some(old) => {
+                old.session = session;
+                old.generation = old.generation.wrapping_add(1);
+                old.begun = begun;
+                old.connection = NONE;
+                old.number = 0;
+                old.is_held = false;
+                old.will_is_said = false;
+                old.hash = hash;
+                old.publisher = publisher;
+                old.effects = 0;
+                old.name = None;
+                old.used = true;
+                old.activity = Activity::default();
+            }
+            None => {
+                self.slots.push(Slot {
+                    session,
+                    generation: 0,
+                    begun,
+                    connection: NONE,
+                    number: 0,
+                    is_held: false,
+                    will_is_said: false,
+                    timer: Earliest::default(),
+                    hash,
+                    publisher,
+                    effects: 0,
+                    name: None,
+                    used: true,
+                    activity: Activity::default(),
+                });
+            }
+        }
+        let slots = &self.slots;
+        self.by_client
+            .insert(hash, slot, |slot| slots[slot as usize].hash);
+        slot
+    }
+
+    /// A slot for subscriptions without a session, until [`Sessions::release`].
+    pub(crate) fn add_retired(&mut self) -> u32 {
+        let slot = self.add(Session::over());
+        self.retire(slot);
+        slot
+    }
+
+    /// A session has ended and is found no more; its slot is not used again before [`Sessions::release`].
+    pub(crate) fn retire(&mut self, slot: u32) {
+        let slots = &self.slots;
+        self.by_client
+            .remove(slots[slot as usize].hash, slot, |slot| {
+                slots[slot as usize].hash
+            });
+        let old = &mut self.slots[slot as usize];
+        old.session = Session::over();
+        old.used = false;
+        old.connection = NONE;
+        self.retired += 1;
+    }
+
+    /// Nothing refers to a retired session's slot any more.
+    pub(crate) fn release(&mut self, slot: u32) {
+        debug_assert!(!self.slots[slot as usize].used);
+        self.retired -= 1;
+        self.free.push(slot);
+    }
+
+    /// Stands for an acknowledgement of a session that waits.
+    pub(crate) fn waiter(&self, session: u32, key: AckKey) -> Waiter {
+        Waiter::Ack {
+            session,
+            generation: self.slots[session as usize].generation,
+            key,
+        }
+    }
+
+    /// The session, if the slot still holds the same one.
+    #[inline]
+    pub(crate) fn get(&mut self, slot: u32, generation: u32) -> Option<&mut Slot> {
+        self.slots
+            .get_mut(slot as usize)
+            .filter(|slot| slot.used && slot.generation == generation)
+    }
+
+    /// Whether the slot still holds the session that it held when so many had [begun](Self::begun).
+    #[inline]
+    pub(crate) fn is_since(&self, slot: u32, begun: u64) -> bool {
+        let slot = &self.slots[slot as usize];
+        slot.used && slot.begun <= begun
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.slots.len() - self.free.len() - self.retired
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_publisher_is_the_same_to_groups_whatever_its_nodes_seed() {
+        let publisher = |seed| {
+            let mut sessions = Sessions::new(seed);
+            let slot = sessions.add(Session::new("c", None));
+            sessions.slots[slot as usize].publisher
+        };
+        assert_eq!(publisher(1), publisher(2));
+    }
+
+    #[test]
+    fn who_takes_a_slot_is_not_taken_for_who_had_it() {
+        let mut sessions = Sessions::new(1);
+        let slot = sessions.add(Session::over());
+        let begun = sessions.begun;
+        let other = sessions.add(Session::over());
+        assert!(sessions.is_since(slot, begun));
+        assert!(!sessions.is_since(other, begun));
+        sessions.retire(slot);
+        assert!(!sessions.is_since(slot, begun));
+        sessions.release(slot);
+        assert_eq!(sessions.add(Session::over()), slot);
+        assert!(!sessions.is_since(slot, begun));
+        assert!(sessions.is_since(slot, sessions.begun));
+    }
+}

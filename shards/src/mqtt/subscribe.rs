@@ -1,0 +1,642 @@
+// SPDX-License-Identifier: Apache-2.0
+//! SUBSCRIBE and UNSUBSCRIBE (sections 3.8 to 3.11).
+//!
+//! A packet may name a hundred thousand filters, so it is handled in parts: one in the turn that decodes it, one in
+//! each turn after it. Its connection is not decoded meanwhile, and its acknowledgement follows the last part, so what
+//! the client sees is as if it had all been done at once.
+
+use std::num::NonZeroU32;
+use std::ops::Deref;
+
+use bytes::Bytes;
+use corqtt_codec::{
+    Checked, DecodeError, PacketId, QoS, ReasonCode, RetainHandling, Subscribe, SubscribeFilters,
+    SubscribeOptions, TopicFilter, Unsubscribe, UnsubscribeFilters, Version,
+};
+use corqtt_port::auth::{Verdict, Wish};
+use corqtt_port::store::{NAMES_BYTES_MAX, Op};
+use corqtt_session::AckKey;
+use corqtt_topics::{ClientKey, Subscription};
+use smallvec::SmallVec;
+
+use crate::limits::limited::Limited;
+use crate::limits::memory::Memory;
+use crate::mqtt::pending::Pending;
+use crate::shard::Shard;
+use crate::shard::job::Job;
+
+/// Filters of one part, which is what one turn handles of a packet and what auth is asked at once.
+const PART_FILTERS: usize = 256;
+/// A part ends with the filter that brings it to so many bytes.
+const PART_BYTES: usize = 16 << 10;
+/// Filters that are checked, as far as their bytes go, for what a packet or delivery costs.
+const CHECKED_PER_WORK: usize = 4;
+/// A SUBACK of more filters that want what is retained does not wait for the first look at it.
+const LOOK_FIRST_MAX: usize = 16;
+/// What a filter costs, in packets or deliveries.
+const FILTER_WORK: i64 = 16;
+/// Long ones cost more.
+const FILTER_BYTES_PER_WORK: usize = 16;
+/// On the wire, before a filter and behind it.
+const FILTER_LENGTH_BYTES: usize = 2;
+const OPTIONS_BYTES: usize = 1;
+/// The granted QoS is also the reason code `[MQTT-3.9.3-2]`.
+const _: () = assert!(QoS::ExactlyOnce.bits() == ReasonCode::GRANTED_QOS_2.0);
+
+type Codes = SmallVec<[u8; 16]>;
+
+/// A SUBSCRIBE or UNSUBSCRIBE that is being handled.
+#[derive(Debug)]
+pub(crate) struct Subscribing {
+    packet_id: PacketId,
+    unsubscribe: bool,
+    subscription_id: Option<u32>,
+    /// As on the wire, all of them; empty until it has to wait.
+    filters: Bytes,
+    /// How far they are known to be well formed; none is looked at before all of them are.
+    checked: Checked,
+    /// Bytes of them that are done.
+    done: usize,
+    /// [MQTT-3.8.4-5] [MQTT5-3.8.4-6] [MQTT5-3.11.3-2] a code per filter, in order.
+    codes: Codes,
+    /// Where the filters are that want retained messages.
+    retained: Wanting,
+}
+
+/// Filters of a SUBSCRIBE that want what is retained.
+pub(crate) type Wanting = SmallVec<[Wanted; 4]>;
+
+/// One of them.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Wanted {
+    /// Its place, in bytes of the filters as on the wire: no packet has more.
+    at: u32,
+    pub(crate) sub: Subscription,
+    /// The store is to hear when the client has all of it.
+    pub(crate) is_noted: bool,
+}
+
+impl Subscribing {
+    fn new(packet_id: PacketId, unsubscribe: bool, subscription_id: Option<u32>) -> Self {
+        Self {
+            packet_id,
+            unsubscribe,
+            subscription_id,
+            filters: Bytes::new(),
+            checked: Checked::default(),
+            done: 0,
+            codes: Codes::new(),
+            retained: SmallVec::new(),
+        }
+    }
+
+    /// Checks some of the filters; how many.
+    fn check(&mut self, filters: &[u8], version: Version) -> Result<usize, DecodeError> {
+        let rest = &filters[self.checked.bytes..];
+        let now = if self.unsubscribe {
+            UnsubscribeFilters::check(rest, PART_BYTES)
+        } else {
+            SubscribeFilters::check(rest, version, PART_BYTES)
+        }?;
+        self.checked.bytes += now.bytes;
+        self.checked.filters += now.filters;
+        Ok(now.filters)
+    }
+}
+
+/// Filters as on the wire.
+pub(crate) enum Filters<'a> {
+    /// Of a packet that is being decoded; a large one is in a buffer of its own.
+    Passing(&'a [u8], Option<&'a Bytes>),
+    /// Of one that had to wait.
+    Kept(Bytes),
+}
+
+impl Deref for Filters<'_> {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match self {
+            Self::Passing(filters, _) => filters,
+            Self::Kept(filters) => filters,
+        }
+    }
+}
+
+impl Filters<'_> {
+    pub(crate) fn keep(self, memory: &Memory) -> Bytes {
+        match self {
+            Self::Passing(filters, whole) => memory.keep(filters, whole),
+            Self::Kept(filters) => filters,
+        }
+    }
+}
+
+/// The items at the start of `rest` that one part has; `filter_of` names the filter of each.
+pub(crate) fn part<'a, T>(
+    rest: impl Iterator<Item = T>,
+    filter_of: impl Fn(&T) -> &'a str,
+) -> impl Iterator<Item = T> {
+    let mut bytes = 0;
+    rest.take(PART_FILTERS).take_while(move |item| {
+        let goes_on = bytes < PART_BYTES;
+        bytes += filter_of(item).len();
+        goes_on
+    })
+}
+
+/// The filters of a SUBSCRIBE that want what is retained, where `places` says that they stand.
+pub(crate) fn wanting<'a>(
+    places: &'a [Wanted],
+    filters: &'a [u8],
+    version: Version,
+) -> impl Iterator<Item = (&'a str, Wanted)> {
+    places.iter().filter_map(move |wanted| {
+        let rest = SubscribeFilters::trusted(&filters[wanted.at as usize..], version);
+        let (filter, _) = rest.iter().next()?;
+        Some((filter, *wanted))
+    })
+}
+
+pub(crate) fn filter_work(filter: &str) -> i64 {
+    FILTER_WORK + (filter.len() / FILTER_BYTES_PER_WORK) as i64
+}
+
+/// How far a SUBSCRIBE or UNSUBSCRIBE has come.
+enum Progress {
+    /// Its connection is over.
+    Ended,
+    /// It is acknowledged: the key, unless that left at once. `looks_first`: not before the other shards were looked at.
+    Acknowledged {
+        key: Option<AckKey>,
+        looks_first: bool,
+    },
+    /// The next part waits for auth.
+    Asked,
+    /// It goes on in the next turn.
+    NextTurn,
+}
+
+impl Shard {
+    pub(crate) fn handle_subscribe(
+        &mut self,
+        slot: u32,
+        subscribe: &Subscribe<'_>,
+        whole: Option<&Bytes>,
+    ) {
+        if subscribe.subscription_id.is_some() && !self.config.capabilities.subscription_ids {
+            let reason = ReasonCode::SUBSCRIPTION_IDENTIFIERS_NOT_SUPPORTED;
+            return self.violation(
+                slot,
+                reason,
+                "a subscription identifier while sub-id-available is off",
+            );
+        }
+        let under_way = Subscribing::new(subscribe.packet_id, false, subscribe.subscription_id);
+        self.begin_subscribing(slot, under_way, subscribe.filters.raw(), whole);
+    }
+
+    pub(crate) fn handle_unsubscribe(
+        &mut self,
+        slot: u32,
+        unsubscribe: &Unsubscribe<'_>,
+        whole: Option<&Bytes>,
+    ) {
+        let under_way = Subscribing::new(unsubscribe.packet_id, true, None);
+        self.begin_subscribing(slot, under_way, unsubscribe.filters.raw(), whole);
+    }
+
+    fn begin_subscribing(
+        &mut self,
+        slot: u32,
+        mut under_way: Subscribing,
+        filters: &[u8],
+        whole: Option<&Bytes>,
+    ) {
+        let progress = self.subscribe_step(slot, &mut under_way, filters, None);
+        let filters = Filters::Passing(filters, whole);
+        self.after_subscribing(slot, under_way, filters, &progress);
+    }
+
+    /// Goes on with a SUBSCRIBE or UNSUBSCRIBE that had to wait; `verdict`: what auth says of its next part.
+    pub(crate) fn continue_subscribing(
+        &mut self,
+        slot: u32,
+        mut under_way: Subscribing,
+        verdict: Option<&Verdict>,
+    ) {
+        let filters = std::mem::take(&mut under_way.filters);
+        let progress = self.subscribe_step(slot, &mut under_way, &filters, verdict);
+        self.after_subscribing(slot, under_way, Filters::Kept(filters), &progress);
+    }
+
+    /// What is retained follows the acknowledgement. Until then nothing more of the connection is decoded.
+    fn after_subscribing(
+        &mut self,
+        slot: u32,
+        mut under_way: Subscribing,
+        filters: Filters<'_>,
+        progress: &Progress,
+    ) {
+        if let Progress::Acknowledged { key, looks_first } = *progress {
+            self.send_retained(slot, filters, under_way.retained, key);
+            if let Some(ack) = key.filter(|_| looks_first) {
+                self.look_before(slot, ack);
+            }
+            return;
+        }
+        if matches!(progress, Progress::Ended) {
+            return;
+        }
+        under_way.filters = filters.keep(&self.memory);
+        let connection = &mut self.wires.slots[slot as usize];
+        connection.asking = true;
+        connection.pending = Some(Box::new(Pending::Subscribe(under_way)));
+        if matches!(progress, Progress::NextTurn) {
+            let key = self.wires.key(slot);
+            self.jobs.push_back(Job::Packet(key));
+        }
+    }
+
+    /// One part of the filters, and behind the last one the acknowledgement; what is retained for them follows.
+    fn subscribe_step(
+        &mut self,
+        slot: u32,
+        under_way: &mut Subscribing,
+        filters: &[u8],
+        verdict: Option<&Verdict>,
+    ) -> Progress {
+        if under_way.checked.bytes < filters.len() {
+            let version = self.wires.slots[slot as usize].version;
+            match under_way.check(filters, version) {
+                Ok(checked) => self.work -= (checked / CHECKED_PER_WORK) as i64,
+                Err(error) => {
+                    self.malformed(slot, error);
+                    return Progress::Ended;
+                }
+            }
+            if under_way.checked.bytes < filters.len() {
+                return Progress::NextTurn;
+            }
+            if !self.codes_fit(slot, under_way.checked.filters) {
+                return Progress::Ended;
+            }
+        }
+        if under_way.done < filters.len() {
+            let asked;
+            let verdict = match verdict {
+                Some(verdict) => verdict,
+                None if under_way.unsubscribe || !self.access.asks_subscribe() => &Verdict::Allow,
+                None => match self.ask_subscribe(slot, &filters[under_way.done..]) {
+                    Some(verdict) => {
+                        asked = verdict;
+                        &asked
+                    }
+                    None => return Progress::Asked,
+                },
+            };
+            if under_way.unsubscribe {
+                self.unsubscribe_part(slot, under_way, filters);
+            } else {
+                self.subscribe_part(slot, under_way, filters, verdict);
+            }
+            self.spread_interest();
+            if under_way.done < filters.len() {
+                return Progress::NextTurn;
+            }
+        }
+        // [MQTT-3.8.4-1] [MQTT-3.8.4-2] [MQTT5-3.8.4-1] [MQTT5-3.8.4-2] and for UNSUBSCRIBE, also where nothing ended,
+        // [MQTT-3.10.4-4] [MQTT-3.10.4-5] [MQTT5-3.10.4-4] [MQTT5-3.10.4-5]
+        let looks_first = self.looks_first(slot, under_way, filters);
+        let key = self.acknowledge_subscription(slot, under_way, looks_first);
+        Progress::Acknowledged { key, looks_first }
+    }
+
+    /// Whether SUBACK waits until the other shards were looked at.
+    fn looks_first(&self, slot: u32, under_way: &Subscribing, filters: &[u8]) -> bool {
+        let connection = &self.wires.slots[slot as usize];
+        under_way.retained.len() <= LOOK_FIRST_MAX
+            && !connection.paging
+            && wanting(&under_way.retained, filters, connection.version)
+                .any(|(filter, _)| self.is_retained_elsewhere(TopicFilter::trusted(filter)))
+    }
+
+    /// Asks about the next part.
+    fn ask_subscribe(&mut self, slot: u32, rest: &[u8]) -> Option<Verdict> {
+        let version = self.wires.slots[slot as usize].version;
+        let rest = SubscribeFilters::trusted(rest, version);
+        let wanted = part(rest.iter(), |(filter, _)| filter).map(|(filter, options)| {
+            let filter = TopicFilter::trusted(filter);
+            (filter.filter().into(), options.qos)
+        });
+        let question = self.question(slot, Wish::Subscribe(wanted.collect()));
+        self.access.ask(question)
+    }
+
+    /// Subscribes to a part of the filters, which are checked.
+    fn subscribe_part(
+        &mut self,
+        slot: u32,
+        under_way: &mut Subscribing,
+        filters: &[u8],
+        verdict: &Verdict,
+    ) {
+        let connection = &self.wires.slots[slot as usize];
+        let (session, version, bridge) =
+            (connection.session, connection.version, connection.bridge);
+        let mut asked = 0;
+        let mut granted = Vec::new();
+        let rest = SubscribeFilters::trusted(&filters[under_way.done..], version);
+        // [MQTT-3.8.4-4] [MQTT5-3.8.4-5] one after the other; [MQTT-3.8.4-5] [MQTT-3.9.3-1] [MQTT5-3.8.4-6]
+        // [MQTT5-3.9.3-1] a code per filter, in order
+        for (filter, options) in part(rest.iter(), |(filter, _)| filter) {
+            self.work -= filter_work(filter);
+            let at = under_way.done;
+            under_way.done += FILTER_LENGTH_BYTES + filter.len() + OPTIONS_BYTES;
+            let parsed = TopicFilter::trusted(filter);
+            let denied = match verdict {
+                Verdict::Deny(reason) | Verdict::Refuse { reason, .. } => Some(*reason),
+                Verdict::Filters(reasons) => {
+                    asked += 1;
+                    reasons
+                        .get(asked - 1)
+                        .copied()
+                        .unwrap_or(Some(ReasonCode::NOT_AUTHORIZED))
+                }
+                _ => None,
+            };
+            let checked = match denied {
+                Some(reason) => Err(reason),
+                None if !self.rules_allow_subscription(session, parsed) => {
+                    Err(ReasonCode::NOT_AUTHORIZED)
+                }
+                None => self.check_filter(slot, parsed),
+            };
+            let filter = match checked {
+                Ok(filter) => filter,
+                Err(reason) => {
+                    // limits have lines of their own
+                    if reason != ReasonCode::QUOTA_EXCEEDED {
+                        self.subscription_refused(session, filter, reason);
+                    }
+                    // [MQTT5-3.8.4-7] [MQTT5-3.9.3-2] [MQTT-3.8.4-5]; the encoder makes 0x80 of it before 5.0. 3.1 has no code for
+                    // a failure: its client is answered as if there were none (section 3.8 of 3.1)
+                    under_way.codes.push(if version == Version::V31 {
+                        options.qos.bits()
+                    } else {
+                        self.obscured(reason).0
+                    });
+                    continue;
+                }
+            };
+            let options = SubscribeOptions {
+                // [MQTT5-3.2.2-10]
+                qos: options.qos.min(self.config.capabilities.maximum_qos),
+                no_local: options.no_local || (bridge && !filter.is_shared()),
+                // a bridge retains what others have retained
+                retain_as_published: options.retain_as_published || bridge,
+                ..options
+            };
+            let sub = Subscription {
+                qos: options.qos,
+                no_local: options.no_local,
+                retain_as_published: options.retain_as_published,
+                id: under_way.subscription_id.and_then(NonZeroU32::new),
+            };
+            let is_new = self
+                .topics
+                .subscribe(ClientKey(session), filter, sub, &mut self.changes);
+            let wants_retained = match options.retain_handling {
+                // [MQTT-3.3.1-6] [MQTT-3.8.4-3] [MQTT5-3.3.1-9] [MQTT5-3.8.4-4]
+                RetainHandling::Send => true,
+                // [MQTT5-3.3.1-10]
+                RetainHandling::SendIfNew => is_new,
+                // [MQTT5-3.3.1-11]
+                RetainHandling::DontSend => false,
+            };
+            // section 4.8.2: none for shared subscriptions
+            let wants_retained = wants_retained && !filter.is_shared();
+            let is_noted = self.record_subscription(session, filter, sub, wants_retained);
+            if wants_retained {
+                under_way.retained.push(Wanted {
+                    at: at as u32,
+                    sub,
+                    is_noted,
+                });
+            }
+            if self.events.is_some() {
+                granted.push(filter.full().into());
+            }
+            // [MQTT-3.8.4-5] [MQTT5-3.8.4-7]
+            under_way.codes.push(options.qos.bits());
+        }
+        self.report_subscribed(session, under_way.packet_id, granted);
+    }
+
+    /// Unsubscribes from a part of the filters, which are checked.
+    fn unsubscribe_part(&mut self, slot: u32, under_way: &mut Subscribing, filters: &[u8]) {
+        let session = self.wires.slots[slot as usize].session;
+        let mut named = Vec::new();
+        let rest = UnsubscribeFilters::trusted(&filters[under_way.done..]);
+        // [MQTT5-3.11.3-1] a code per filter, in order; [MQTT-3.10.4-6] [MQTT5-3.10.4-6] one after the other
+        for filter in part(rest.iter(), |filter| filter) {
+            self.work -= filter_work(filter);
+            under_way.done += FILTER_LENGTH_BYTES + filter.len();
+            if self.events.is_some() {
+                named.push(filter.into());
+            }
+            let filter = TopicFilter::trusted(filter);
+            // [MQTT-3.10.4-1] [MQTT-3.10.4-2] [MQTT5-3.10.4-1] [MQTT5-3.10.4-2]; what the session has begun to send is
+            // not touched [MQTT-3.10.4-3] [MQTT5-3.10.4-3]
+            let existed = self.end_subscription(session, filter);
+            if !filter.is_shared() {
+                self.stop_retained(slot, filter.filter());
+            }
+            // [MQTT5-3.11.3-2]
+            let code = if existed {
+                ReasonCode::SUCCESS
+            } else {
+                ReasonCode::NO_SUBSCRIPTION_EXISTED
+            };
+            under_way.codes.push(code.0);
+        }
+        self.report_unsubscribed(session, under_way.packet_id, named);
+    }
+
+    /// Ends a subscription, in the store too; whether there was one.
+    pub(crate) fn end_subscription(&mut self, session: u32, filter: TopicFilter<'_>) -> bool {
+        let existed = self
+            .topics
+            .unsubscribe(ClientKey(session), filter, &mut self.changes);
+        let state = &self.sessions.slots[session as usize].session;
+        if existed && state.is_kept() {
+            self.keeping.push(Op::Unsubscribed {
+                client_id: state.client_id().into(),
+                filter: filter.full().into(),
+            });
+        }
+        existed
+    }
+
+    /// Whether the client has room for the answer to so many filters; if not, the connection ends, since there is no
+    /// shorter answer.
+    fn codes_fit(&mut self, slot: u32, codes: usize) -> bool {
+        let session = self.wires.slots[slot as usize].session;
+        let bytes_max = self.sessions.slots[session as usize]
+            .session
+            .packet_bytes_max();
+        // packet id, property length, a code per filter
+        let remaining = 2 + 1 + codes;
+        let header = match remaining {
+            0..0x80 => 2,
+            0x80..0x4000 => 3,
+            0x4000..0x20_0000 => 4,
+            _ => 5,
+        };
+        let fits = header + remaining <= bytes_max as usize;
+        // [MQTT5-3.1.2-24]
+        if !fits {
+            self.violation(
+                slot,
+                ReasonCode::PACKET_TOO_LARGE,
+                "more filters than codes fit its Maximum Packet Size",
+            );
+        }
+        fits
+    }
+
+    fn check_filter<'a>(
+        &mut self,
+        slot: u32,
+        filter: TopicFilter<'a>,
+    ) -> Result<TopicFilter<'a>, ReasonCode> {
+        let capabilities = &self.config.capabilities;
+        if filter.is_shared() && !capabilities.shared {
+            return Err(ReasonCode::SHARED_SUBSCRIPTIONS_NOT_SUPPORTED);
+        }
+        // [MQTT-3.8.3-2]
+        if filter.has_wildcard() && !capabilities.wildcards {
+            return Err(ReasonCode::WILDCARD_SUBSCRIPTIONS_NOT_SUPPORTED);
+        }
+        let levels_max = self.config.limits.topic_levels_max;
+        if levels_max > 0
+            && filter.filter().len() >= levels_max
+            && filter.level_count() > levels_max
+        {
+            self.limited_client(Limited::TopicLevels, slot);
+            return Err(ReasonCode::TOPIC_FILTER_INVALID);
+        }
+        let client = ClientKey(self.wires.slots[slot as usize].session);
+        let state = &self.sessions.slots[client.0 as usize].session;
+        if state.is_kept() && self.keeping.is_behind() {
+            self.subscription_refused(client.0, filter.full(), ReasonCode::QUOTA_EXCEEDED);
+            return Err(ReasonCode::QUOTA_EXCEEDED);
+        }
+        // nobody takes what would be told to the cluster: it gathers here
+        if let Some(tables) = self.tables_lane()
+            && self.lanes[tables].is_full()
+            && !self.is_current()
+        {
+            self.subscription_refused(client.0, filter.full(), ReasonCode::QUOTA_EXCEEDED);
+            return Err(ReasonCode::QUOTA_EXCEEDED);
+        }
+        // no store could keep it
+        if state.is_kept() && state.client_id().len() + filter.full().len() > NAMES_BYTES_MAX {
+            return Err(ReasonCode::TOPIC_FILTER_INVALID);
+        }
+        let subscriptions_max = self.config.limits.subscriptions_max;
+        if subscriptions_max > 0
+            && self.topics.subscription_count(client) >= subscriptions_max
+            && !self.topics.is_subscribed(client, filter)
+        {
+            self.limited_client(Limited::Subscriptions, slot);
+            return Err(ReasonCode::QUOTA_EXCEEDED);
+        }
+        if let Err(limit) = self.memory_for_subscription(client, filter) {
+            self.limited_client(limit, slot);
+            return Err(ReasonCode::QUOTA_EXCEEDED);
+        }
+        Ok(filter)
+    }
+
+    /// For the store; `wants_retained`: it gets what is retained, if there is any. True: the store takes down that it has not
+    /// got that yet.
+    pub(crate) fn record_subscription(
+        &mut self,
+        session: u32,
+        filter: TopicFilter<'_>,
+        sub: Subscription,
+        wants_retained: bool,
+    ) -> bool {
+        let state = &self.sessions.slots[session as usize].session;
+        if !state.is_kept() {
+            return false;
+        }
+        let is_due = wants_retained && self.may_be_retained(filter);
+        self.keeping.push(Op::Subscribed {
+            client_id: state.client_id().into(),
+            filter: filter.full().into(),
+            options: SubscribeOptions {
+                qos: sub.qos,
+                no_local: sub.no_local,
+                retain_as_published: sub.retain_as_published,
+                retain_handling: if is_due {
+                    RetainHandling::Send
+                } else {
+                    RetainHandling::DontSend
+                },
+            },
+            subscription_id: sub.id.map_or(0, NonZeroU32::get),
+        });
+        is_due
+    }
+
+    /// SUBACK or UNSUBACK leaves when every shard knows, and when it is kept for a persistent session; `looks_first`: and
+    /// when the other shards were looked at for what is retained.
+    fn acknowledge_subscription(
+        &mut self,
+        slot: u32,
+        under_way: &Subscribing,
+        looks_first: bool,
+    ) -> Option<AckKey> {
+        let session = self.wires.slots[slot as usize].session;
+        let state = &self.sessions.slots[session as usize];
+        // this turn's batch, or that of an earlier part
+        let stored = state.session.is_kept() && self.keeping.lags();
+        let is_persistent = state.session.is_persistent();
+        let mut interest = self.unconfirmed_interest();
+        if let Some(tables) = self.tables_lane()
+            && let Some(at) = interest
+                .iter()
+                .position(|(lane, _)| usize::from(*lane) == tables)
+            && !is_persistent
+            && !self.is_current()
+        {
+            interest.remove(at);
+            self.limited_client(Limited::LeaseSubscribe, slot);
+        }
+        let owed = interest.len() as u16 + u16::from(stored) + u16::from(looks_first);
+        let out = self.wires.output(slot);
+        let state = &mut self.sessions.slots[session as usize];
+        let key = state.session.acknowledge_subscription(
+            under_way.packet_id,
+            under_way.unsubscribe,
+            &under_way.codes,
+            owed,
+            out,
+        );
+        if let Some(key) = key {
+            let waiter = self.sessions.waiter(session, key);
+            let now_ns = self.meter.turns.now_ns();
+            for (shard, item) in interest {
+                let shard = usize::from(shard);
+                self.lanes[shard].wait_done(item, waiter);
+                self.meter.waits.lane(shard, item, now_ns);
+            }
+            if stored {
+                self.keeping.wait(waiter);
+            }
+        }
+        key
+    }
+}

@@ -1,0 +1,365 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Wills on their way out.
+//!
+//! ```text
+//!  auth: may its client still publish it? ─► published ─► committed ─► the cluster takes its row away
+//! ```
+//!
+//! The connection is gone by then, so an answer that comes late finds the will by a number in its place. Until the commit the row
+//! is all that a crash would leave of the will.
+
+use std::fmt::Display;
+use std::sync::Arc;
+
+use corqtt_codec::{Message, QoS};
+use corqtt_port::auth::{Answer, Identity, Owner, Question, Verdict, Wish};
+use corqtt_port::claims::Said;
+use corqtt_port::kernel::{boottime_ns, wall_ns};
+use corqtt_port::routes::{Label, SUPERSEDED_WILL_TOPIC, Serial};
+use corqtt_port::store;
+use corqtt_session::{DropReason, Will};
+use corqtt_topics::acl::{Action, Names};
+use corqtt_topics::{ShardId, Stamp};
+
+use crate::access::{Judged, Rules, Ruling};
+use crate::mqtt::connect::kept_will;
+use crate::mqtt::pending_wills::{Wills, Withheld};
+use crate::net::listener::Peer;
+use crate::route::waiter::Waiter;
+use crate::shard::Shard;
+
+/// As whom a will is sent.
+#[derive(Debug)]
+pub(crate) struct WillOwner {
+    identity: Identity,
+    /// Those of its connection, if that has only just ended.
+    rules: Rules,
+}
+
+impl WillOwner {
+    pub(crate) fn new(client_id: Arc<str>, owner: Owner<'_>) -> Self {
+        let remote = owner
+            .login
+            .map(|login| login.remote.map_or(Peer::Unix, Peer::Ip));
+        let identity = Identity {
+            client_id,
+            username: owner.username.map(Into::into),
+            remote: remote.map_or_else(Arc::default, |peer| peer.to_string().into()),
+            listener: None,
+            certificate: None,
+            login: owner.login,
+        };
+        let rules = Rules::Unknown;
+        Self { identity, rules }
+    }
+}
+
+/// Whether every node keeps it.
+fn is_row(will: &Will, bytes_max: usize) -> bool {
+    let message = &will.message;
+    message.topic.len() + message.properties.len() + message.payload.len() <= bytes_max
+}
+
+impl Shard {
+    /// As whom a session's will is sent.
+    pub(crate) fn will_owner(&self, session: u32) -> WillOwner {
+        let client_id = self.sessions.slots[session as usize].session.client_id();
+        WillOwner {
+            rules: self.access.rules(session).clone(),
+            ..WillOwner::new(client_id.into(), self.owner(session))
+        }
+    }
+
+    /// Sends a will, if its client may still publish to that topic: by the rules of its connection, or else the authority is asked.
+    pub(crate) fn send_will(&mut self, will: Will, owner: WillOwner) {
+        let WillOwner { identity, rules } = owner;
+        if will.name != 0 {
+            self.wills
+                .withheld
+                .entry(identity.client_id.clone())
+                .or_default()
+                .on_their_way += 1;
+        }
+        if !self.access.is_on() || rules == Rules::Unrestricted {
+            return self.release_will(identity.client_id, will);
+        }
+        let topic = will.message.topic.as_str();
+        if let Rules::Acl(acl) = &rules {
+            let names = Names {
+                client_id: &identity.client_id,
+                username: identity.username.as_deref().unwrap_or_default(),
+            };
+            let decision = acl.judge(Action::Write, topic, names);
+            let ruling = Ruling::Of(decision);
+            return self.decide_will(identity, will, (!decision.allowed).then_some(&ruling));
+        }
+        let number = self.wills.next;
+        self.wills.next = number.wrapping_add(1);
+        let question = Question {
+            connection: Wills::key(number),
+            identity: identity.clone(),
+            wish: Wish::Publish(topic.into()),
+        };
+        match self.access.ask(question) {
+            Some(verdict) => self.will_verdict(identity, will, &verdict),
+            None => {
+                self.wills.waiting.insert(number, (identity, will));
+            }
+        }
+    }
+
+    /// Auth answered late.
+    pub(crate) fn will_answered(&mut self, answer: &Answer) {
+        if let Some((owner, will)) = self.wills.waiting.remove(&answer.connection.generation) {
+            self.will_verdict(owner, will, &answer.verdict);
+        }
+    }
+
+    fn will_verdict(&mut self, owner: Identity, will: Will, verdict: &Verdict) {
+        let refusal: Option<&dyn Display> = match verdict {
+            Verdict::Deny(reason) => Some(reason),
+            Verdict::Refuse { cause, .. } => Some(cause),
+            _ => None,
+        };
+        self.decide_will(owner, will, refusal);
+    }
+
+    fn decide_will(&mut self, owner: Identity, will: Will, refusal: Option<&dyn Display>) {
+        self.access.count(Judged::Will, refusal.is_none());
+        let Some(rule) = refusal else {
+            return self.release_will(owner.client_id, will);
+        };
+        self.will_refused(&owner, will.message.topic.as_str(), rule);
+        if will.name != 0 {
+            self.will_is_out(&owner.client_id);
+        }
+    }
+
+    /// Publishes a will that is allowed.
+    fn release_will(&mut self, client_id: Arc<str>, will: Will) {
+        let (is_row, index) = (will.name != 0, self.applied());
+        let is_stored = !(is_row && self.is_superseded(will.name)) && self.publish_will(will);
+        if is_row && is_stored && !self.keeping.is_full {
+            self.wills.unkept.push_back((client_id, index));
+            self.keeping.wait(Waiter::Will);
+        } else if is_row {
+            self.will_is_out(&client_id);
+        }
+    }
+
+    /// The store has the first of those that wait for it.
+    pub(crate) fn will_is_kept(&mut self) {
+        if let Some((client_id, index)) = self.wills.unkept.pop_front() {
+            self.wills.kept.entry(client_id.clone()).or_insert(index);
+            self.will_is_out(&client_id);
+        }
+    }
+
+    fn will_is_out(&mut self, client_id: &str) {
+        self.wills
+            .in_transit
+            .push(client_id.into(), self.now.mono_ms);
+        match self.wills.withheld.get_mut(client_id) {
+            Some(withheld) if withheld.on_their_way > 1 => withheld.on_their_way -= 1,
+            _ => {
+                let withheld = self.wills.withheld.remove(client_id).unwrap_or_default();
+                let kept = self.wills.kept.remove(client_id);
+                let kept = kept.map(|index| Said::WillKept { index });
+                for said in withheld.words.into_iter().chain(kept) {
+                    self.say(said);
+                }
+            }
+        }
+    }
+
+    /// Whether a will of that client has yet to reach a shard or peer. If so, `waiter` is told when it has.
+    pub(crate) fn await_wills(&mut self, client_id: &str, waiter: Waiter) -> bool {
+        let waits =
+            self.wills.withheld.contains_key(client_id) || self.wills.in_transit.has(client_id);
+        if waits {
+            self.wills.in_transit.wait(client_id, waiter);
+        }
+        waits
+    }
+
+    /// Once a turn, when what waited for a commit is on its lanes.
+    pub(crate) fn tend_wills_in_transit(&mut self) {
+        if self.wills.in_transit.is_empty() {
+            return;
+        }
+        let (lanes, there) = (&self.lanes, self.config.here() | self.copies.linked());
+        let Wills {
+            in_transit,
+            withheld,
+            ..
+        } = &mut self.wills;
+        if self.fan_outs.is_empty() {
+            let unconfirmed = (0..)
+                .zip(lanes)
+                .filter(|(_, lane)| !lane.has_released(lane.last_will()));
+            in_transit.handle_sent(
+                &unconfirmed
+                    .map(|(at, lane)| (at, lane.last_will()))
+                    .collect(),
+            );
+        }
+        let has_arrived = |lane: u8, item| {
+            there & ShardId(lane).bit() == 0 || lanes[usize::from(lane)].has_released(item)
+        };
+        let mut resolved = in_transit.poll_arrived(self.now.mono_ms, has_arrived, |client_id| {
+            withheld.contains_key(client_id)
+        });
+        self.resolve(&mut resolved);
+    }
+
+    /// A client gets its CONNACK: no shard or peer delivers these wills any more. The notice to a peer travels ahead of the
+    /// client's messages, on the same stream.
+    pub(crate) fn supersede_wills(&mut self, session: u32, names: Vec<u64>) {
+        let notice = Message {
+            topic: SUPERSEDED_WILL_TOPIC.into(),
+            qos: QoS::AtMostOnce,
+            ..Message::placeholder()
+        };
+        for &name in &names {
+            self.copies.superseded_wills().insert(name);
+            let label = Arc::new(Label {
+                serial: Some(Serial::of_will(name)),
+                ..Label::default()
+            });
+            for (at, lane) in (0..).map(ShardId).zip(&mut self.lanes) {
+                let has_room = self.copies.linked() & at.bit() != 0 || !lane.is_half_full();
+                if self.config.is_node(at) && self.copies.nodes().behind(at).is_some() && has_room {
+                    lane.push_publish(self.me, &notice.as_ref(), 0, false, &[], false, None);
+                    lane.label_last(0, Some(label.clone()));
+                }
+            }
+        }
+        let client_id = self.sessions.slots[session as usize].client_id();
+        self.say(Said::WillsSuperseded { client_id, names });
+    }
+
+    /// Whether a will comes too late, which is counted.
+    pub(crate) fn is_superseded(&mut self, name: u64) -> bool {
+        let is_superseded = self.copies.superseded_wills().contains(name);
+        if is_superseded {
+            self.drops.count(DropReason::WillSuperseded);
+        }
+        is_superseded
+    }
+
+    /// The client is connected elsewhere and may have published there: the will of its connection up to `number` is dropped.
+    pub(crate) fn drop_late_will(&mut self, client_id: &str, number: u64) {
+        if let Some(session) = self.sessions.find(client_id)
+            && self.sessions.slots[session as usize].number <= number
+            && self.sessions.slots[session as usize]
+                .session
+                .take_will()
+                .is_some()
+        {
+            self.drops.count(DropReason::WillSuperseded);
+            self.keep_no_will(session);
+            self.say_will(session);
+        }
+    }
+
+    /// Without a lease, a will's client may be connected elsewhere since the lease ended. The will is then retained as of that
+    /// time, so that it loses to what the new connection has retained. `None`: it is retained as of now.
+    pub(crate) fn will_stamp(&self, will: &Will) -> Option<Stamp> {
+        let lease = self.lease.as_ref().filter(|_| will.retained_after_ns > 0)?;
+        let lapsed_ns = boottime_ns().checked_sub(lease.until_ns())?;
+        let ended_ns = match lease.until_ns() {
+            0 => 0,
+            _ => wall_ns().saturating_sub(lapsed_ns),
+        };
+        Some(
+            self.copies
+                .stamp_at(ended_ns.max(will.retained_after_ns + 1)),
+        )
+    }
+
+    /// Says something that would take the place of a row of that client, once no will needs the row.
+    pub(crate) fn say_of_will(&mut self, client_id: &str, said: Said) {
+        let Some(Withheld { words, .. }) = self.wills.withheld.get_mut(client_id) else {
+            return self.say(said);
+        };
+        if matches!(said, Said::Will { .. }) {
+            words.retain(|earlier| matches!(earlier, Said::WillSent { .. }));
+        }
+        words.push(said);
+    }
+
+    /// Its will, or that there is none any more, is said if the cluster is to know.
+    pub(crate) fn say_will(&mut self, session: u32) {
+        if self.claims.is_none() {
+            return;
+        }
+        let bytes_max = self.config.limits.will_row_bytes_max;
+        let slot = &mut self.sessions.slots[session as usize];
+        let will = slot.session.will();
+        let will = will.filter(|will| is_row(will, bytes_max)).map(kept_will);
+        // [MQTT5-3.1.3-9] when the session ends, if that comes first
+        let expiry_secs = slot.session.session_expiry_secs();
+        let will = will.map(|will| store::Will {
+            delay_secs: will.delay_secs.min(expiry_secs),
+            ..will
+        });
+        if will.is_none() && slot.session.will().is_some() {
+            let client = slot.session.client_id();
+            log::warn!(client = client, will_row_max = bytes_max; "its will is larger than will-row-max: if this node dies it is not sent before this node is back");
+        }
+        if will.is_some() || slot.will_is_said {
+            slot.will_is_said = will.is_some();
+            let client_id = slot.client_id();
+            let username = self.owner(session).encode().map(Into::into);
+            self.say_of_will(
+                &client_id.clone(),
+                Said::Will {
+                    client_id,
+                    username,
+                    will,
+                },
+            );
+        }
+    }
+
+    /// The row of a client's will is to go; its session may be gone.
+    pub(crate) fn say_no_will(&mut self, client_id: Arc<str>) {
+        let (username, will) = (None, None);
+        self.say_of_will(
+            &client_id.clone(),
+            Said::Will {
+                client_id,
+                username,
+                will,
+            },
+        );
+    }
+
+    /// Whether a restored will is the cluster's: another node has sent it, or will.
+    pub(crate) fn is_wills_row(&self, will: &Will) -> bool {
+        self.claims.is_some() && is_row(will, self.config.limits.will_row_bytes_max)
+    }
+
+    /// Its client is sent away: a will that is a row is the cluster's from now on.
+    pub(crate) fn defer_will(&mut self, session: u32) {
+        let slot = &mut self.sessions.slots[session as usize];
+        if std::mem::take(&mut slot.will_is_said) {
+            let (client_id, number) = (slot.client_id(), slot.number);
+            slot.session.take_will();
+            self.keep_no_will(session);
+            self.say_of_will(&client_id.clone(), Said::WillDeferred { client_id, number });
+        }
+    }
+
+    /// Another node sends it, unless the row is that of an earlier one.
+    pub(crate) fn forget_will(&mut self, client_id: &str) {
+        if let Some(session) = self.sessions.find(client_id)
+            && self.sessions.slots[session as usize].will_is_said
+            && !self.wills.withheld.contains_key(client_id)
+        {
+            self.sessions.slots[session as usize].session.take_will();
+            self.keep_no_will(session);
+            self.say_will(session);
+        }
+    }
+}

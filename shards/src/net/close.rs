@@ -1,0 +1,214 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Closes connections, with a DISCONNECT where one is due.
+
+use corqtt_codec::{Disconnect, Packet, encode};
+use corqtt_port::kernel::boottime_ns;
+
+use crate::cluster::redirect::is_going_away;
+use crate::limits::limited::Limited;
+use crate::net::connection::{NONE, Stage};
+use crate::net::connections::Flushed;
+use crate::net::reason::{Close, Why};
+use crate::shard::Shard;
+use crate::shard::budget::CLOSE_WORK;
+
+/// Connections closed in each half of a turn even if it has lasted long enough.
+const CLOSES_MIN: usize = 2;
+/// What all of them take of each half (ns): while thousands end at once, the kernel does more for the others in each close(2) than for
+/// the one that it is about.
+const CLOSES_NS: u64 = 200_000;
+/// After our goodbye, how long a client may take to close before we do (ms).
+const LINGER_MS: u64 = 2000;
+/// The same for memory that is given back: 4 KiB take the kernel some 200 ns.
+const FREED_BYTES_PER_WORK: usize = 1024;
+
+impl Shard {
+    /// Frees a slot; the socket closes.
+    pub(crate) fn forget(&mut self, slot: u32) {
+        let connection = &self.wires.slots[slot as usize];
+        let address = connection.peer.ip().filter(|_| connection.address_counted);
+        self.admission.leave(connection.listener, address);
+        if connection.stage == Stage::Lingering {
+            self.meter.lingered();
+        }
+        self.wires.remove(slot);
+        self.access.forget_method(slot);
+    }
+
+    pub(crate) fn close_connections(&mut self) {
+        if self.closing.is_empty() {
+            return;
+        }
+        let ends_ns = self.half_ends_ns.min(boottime_ns() + CLOSES_NS);
+        let has_time = |closed| closed < CLOSES_MIN || boottime_ns() < ends_ns;
+        let mut closed = 0;
+        while closed == 0 || (self.work > 0 && has_time(closed)) {
+            let Some((key, close)) = self.closing.pop_front() else {
+                return;
+            };
+            closed += 1;
+            self.work -= CLOSE_WORK;
+            if let Some(slot) = self.wires.find(key)
+                && self.wires.slots[slot as usize].closing
+            {
+                if close.keep_will && self.has_will(slot) && self.publishes_many() {
+                    return self.closing.push_front((key, close));
+                }
+                self.close(slot, &close);
+            }
+        }
+    }
+
+    fn has_will(&self, slot: u32) -> bool {
+        let session = self.wires.slots[slot as usize].session;
+        let slot = self.sessions.slots.get(session as usize);
+        slot.is_some_and(|slot| slot.session.has_will())
+    }
+
+    /// Ends a connection soon; until then nothing of it is handled any more. The first reason counts.
+    pub(crate) fn close_soon(&mut self, slot: u32, close: Close) {
+        let connection = &mut self.wires.slots[slot as usize];
+        if connection.stage == Stage::Free || connection.closing {
+            return;
+        }
+        connection.closing = true;
+        self.closing.push_back((self.wires.key(slot), close));
+    }
+
+    /// Ends a connection now; the reason of an end that is due already counts.
+    pub(crate) fn close_now(&mut self, slot: u32, close: Close) {
+        let close = if self.wires.slots[slot as usize].closing {
+            let key = self.wires.key(slot);
+            let due = self.closing.iter().position(|(due, _)| *due == key);
+            due.and_then(|at| self.closing.remove(at))
+                .map_or(close, |(_, due)| due)
+        } else {
+            close
+        };
+        self.close(slot, &close);
+    }
+
+    /// Ends a connection: the session keeps or publishes its will, expires or waits; the socket closes.
+    pub(crate) fn close(&mut self, slot: u32, close: &Close) {
+        let connection = &mut self.wires.slots[slot as usize];
+        connection.closing = false;
+        match connection.stage {
+            Stage::Free => return,
+            Stage::Lingering => return self.forget(slot),
+            Stage::Opening | Stage::Connecting | Stage::Live => {}
+        }
+        let was_live = connection.stage == Stage::Live;
+        let (session, version, peer) = (connection.session, connection.version, connection.peer);
+        let held_bytes = self.held_bytes();
+        drop(self.wires.take_carry(slot));
+        self.meter.connection_ended(close, was_live);
+        self.record_disconnect(slot, &close.why);
+        if was_live {
+            self.report_disconnected(session, close);
+        }
+        if was_live {
+            self.log_disconnect(self.client_of(slot), peer, close);
+        } else if !matches!(close.why, Why::Limit(_)) {
+            // limits have lines of their own
+            self.connection_refused(self.client_of(slot), peer, &close.why);
+        }
+        // a client that did not end it itself may be writing: closing at once would answer that with a reset, which
+        // takes back what it has not read yet
+        let mut goodbye = was_live
+            && !matches!(
+                close.why,
+                Why::Disconnected(_) | Why::Client(_) | Why::Transport(_)
+            );
+        if let Some(reason) = close.reason
+            // [MQTT5-3.14.0-1] not before CONNACK
+            && was_live
+            && version.is_v5()
+        {
+            let state = &self.sessions.slots[session as usize].session;
+            let bytes_max = state.packet_bytes_max() as usize;
+            // [MQTT5-3.1.2-29] it could have one all the same
+            let asked = state.problem_information();
+            let text = close.why.reason_string().filter(|_| asked);
+            let reference = self.next_reference(reason);
+            let reference = reference.as_deref();
+            // [MQTT5-3.14.2-2] no other property
+            let told = |reason_string, server_reference| {
+                Packet::Disconnect(Disconnect {
+                    reason_string,
+                    server_reference,
+                    ..Disconnect::new(reason)
+                })
+            };
+            let out = self.wires.output(slot).bytes_mut();
+            let before = out.len();
+            encode(&told(text.as_deref(), reference), version, out);
+            for reference in [reference, None] {
+                if out.len() - before > bytes_max {
+                    // [MQTT5-3.14.2-3]; [MQTT5-3.1.2-24] the last one is shorter than the CONNACK that had room
+                    out.truncate(before);
+                    encode(&told(None, reference), version, out);
+                }
+            }
+        }
+        let connection = &mut self.wires.slots[slot as usize];
+        goodbye |= connection.out.is_some();
+        if let Some(layers) = &mut connection.layers
+            && !matches!(close.why, Why::Transport(_))
+            && layers.has_goodbye()
+        {
+            layers.end(close.reason.is_some_and(is_going_away));
+            goodbye = true;
+        }
+        // who takes nothing gets no goodbye either, and what waits for it is to be free at once
+        goodbye &= !matches!(close.why, Why::Limit(Limited::MemoryWrites));
+        self.linger_or_forget(slot, goodbye);
+        if session != NONE {
+            self.leave_session(session, slot, was_live, close.keep_will);
+        }
+        // a large packet that had half come, a large will
+        let freed = held_bytes.saturating_sub(self.held_bytes());
+        self.work -= (freed / FREED_BYTES_PER_WORK) as i64;
+    }
+
+    /// Whose connection it is, as soon as CONNECT was read.
+    pub(crate) fn client_of(&self, slot: u32) -> Option<&str> {
+        let connection = &self.wires.slots[slot as usize];
+        match self.sessions.slots.get(connection.session as usize) {
+            Some(of_session) => Some(of_session.session.client_id()),
+            None => connection.pending.as_ref()?.client_id(),
+        }
+    }
+
+    /// After a goodbye nothing is written and the connection ends
+    /// `[MQTT-3.2.2-5] [MQTT5-3.2.2-7] [MQTT5-3.14.4-1] [MQTT5-3.14.4-2] [MQTT5-4.13.2-1]`.
+    fn linger_or_forget(&mut self, slot: u32, goodbye: bool) {
+        if !goodbye {
+            return self.forget(slot);
+        }
+        let flushed = self.wires.flush(slot);
+        let connection = &mut self.wires.slots[slot as usize];
+        if matches!(flushed, Flushed::Broken(_)) {
+            return self.forget(slot);
+        }
+        connection.stage = Stage::Lingering;
+        self.meter.lingers();
+        connection.session = NONE;
+        connection.pending = None;
+        connection.clock_ms = self.now.mono_ms + LINGER_MS;
+        let at = connection.clock_ms;
+        if flushed == Flushed::All {
+            self.wires.end_output(slot);
+        }
+        self.connection_deadline(slot, at);
+        self.wires.slots[slot as usize].readable = true;
+        self.make_ready(slot);
+    }
+
+    /// One that still takes what was written for it before its goodbye.
+    pub(crate) fn lingers_on(&mut self, slot: u32) {
+        let connection = &mut self.wires.slots[slot as usize];
+        if connection.stage == Stage::Lingering {
+            connection.clock_ms = self.now.mono_ms + LINGER_MS;
+        }
+    }
+}

@@ -1,0 +1,457 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The shard's table of connections, and the output buffers that busy ones borrow.
+
+use std::collections::BTreeSet;
+use std::io::IoSlice;
+use std::os::fd::OwnedFd;
+
+use corqtt_codec::Version;
+use corqtt_port::ConnectionKey;
+use corqtt_session::Output;
+use corqtt_transport::{Carry, Workspace};
+use rustix::event::{PollFd, PollFlags, poll};
+use rustix::io::Errno;
+use rustix::time::Timespec;
+
+use crate::net::connection::{Connection, NONE, Stage};
+use crate::net::layers::Layered;
+use crate::net::listener::Peer;
+use crate::net::reason::Why;
+use crate::observe::activity::Traffic;
+
+/// Output buffers kept for the next busy connections.
+const POOLED_MAX: usize = 1024;
+/// Memory that a pooled buffer keeps, bytes.
+const POOLED_BYTES_MAX: usize = 16 * 1024;
+/// Output from this on is offered to the kernel at once instead of at the end of the turn (bytes).
+const EARLY_FLUSH_BYTES: usize = 128 * 1024;
+/// Less than this, half sent, is not worth taking away (bytes).
+const PARTIAL_BYTES_MIN: usize = 1024;
+/// Less than this, unread by its client, is not worth closing it for (bytes).
+const STALLED_BYTES_MIN: usize = 64 * 1024;
+
+/// What a flush came to.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Flushed {
+    /// Everything is with the kernel.
+    All,
+    /// The kernel has no room: EPOLLOUT will come.
+    Blocked,
+    /// The connection is broken.
+    Broken(Why),
+}
+
+/// All connections of a shard.
+#[derive(Debug, Default)]
+pub(crate) struct Wires {
+    pub(crate) slots: Vec<Connection>,
+    /// By slot.
+    pub(crate) traffic: Vec<Traffic>,
+    free: Vec<u32>,
+    #[expect(clippy::vec_box, reason = "the boxes themselves are used again")]
+    pool: Vec<Box<Output>>,
+    /// Slots with output that was not offered to the kernel yet.
+    pub(crate) dirty: Vec<u32>,
+    pub(crate) bytes_sent: u64,
+    /// Encoded, and offered to the kernel at least once.
+    pub(crate) packets_sent: u64,
+    workspace: Workspace,
+    /// Lent to a layered connection while it is flushed.
+    spare: Vec<u8>,
+    /// Bytes of memory in read buffers, and in out-buffers that the kernel did not take at once.
+    pub(crate) held_bytes: usize,
+    /// Connections whose half-sent packet or record is worth taking away: (bytes, slot).
+    partial_reads: BTreeSet<(usize, u32)>,
+    /// Connections whose client takes nothing of much that waits for it: (since when, monotonic ms, slot).
+    stalled: BTreeSet<(u64, u32)>,
+}
+
+impl Wires {
+    /// Takes a slot for a new connection.
+    pub(crate) fn add(
+        &mut self,
+        fd: OwnedFd,
+        layers: Option<Box<Layered>>,
+        peer: Peer,
+        listener: u16,
+        deadline_ms: u64,
+        address_counted: bool,
+    ) -> u32 {
+        let slot = self.free.pop().unwrap_or(self.slots.len() as u32);
+        let old = self.slots.get(slot as usize);
+        let (generation, timer) = old.map_or_else(Default::default, |old| {
+            (old.generation.wrapping_add(1), old.timer)
+        });
+        let connection = Connection {
+            fd: Some(fd),
+            generation,
+            session: NONE,
+            stage: Stage::Opening,
+            version: Version::V311,
+            bridge: false,
+            dirty: false,
+            ready: false,
+            readable: false,
+            hangup: false,
+            write_blocked: false,
+            asking: false,
+            fanning_out: false,
+            throttled: false,
+            paused: false,
+            closing: false,
+            acked: 0,
+            paging: false,
+            address_counted,
+            listener,
+            heard: 0,
+            says_more: false,
+            keep_alive_secs: 0,
+            clock_ms: deadline_ms,
+            timer,
+            carry: Carry::Empty,
+            out: None,
+            pending: None,
+            layers,
+            peer,
+        };
+        match self.slots.get_mut(slot as usize) {
+            Some(old) => *old = connection,
+            None => self.slots.push(connection),
+        }
+        self.traffic.resize(self.slots.len(), Traffic::default());
+        self.traffic[slot as usize] = Traffic::default();
+        slot
+    }
+
+    /// Frees a slot; the socket closes. Entries of it in `dirty` and the ready list find a free slot.
+    pub(crate) fn remove(&mut self, slot: u32) {
+        drop(self.take_carry(slot));
+        let connection = &mut self.slots[slot as usize];
+        debug_assert!(connection.stage != Stage::Free);
+        connection.stage = Stage::Free;
+        connection.fd = None;
+        connection.pending = None;
+        self.take_layers(slot);
+        let connection = &mut self.slots[slot as usize];
+        connection.session = NONE;
+        if let Some(out) = connection.out.take() {
+            self.give_back(slot, out);
+        }
+        self.free.push(slot);
+    }
+
+    #[inline]
+    pub(crate) fn key(&self, slot: u32) -> ConnectionKey {
+        ConnectionKey {
+            slot,
+            generation: self.slots[slot as usize].generation,
+        }
+    }
+
+    /// The slot, if it is still the same connection.
+    #[inline]
+    pub(crate) fn find(&self, key: ConnectionKey) -> Option<u32> {
+        let connection = self.slots.get(key.slot as usize)?;
+        (connection.generation == key.generation && connection.stage != Stage::Free)
+            .then_some(key.slot)
+    }
+
+    /// Where to write packets for a connection; it is flushed at the end of the turn.
+    #[inline]
+    pub(crate) fn output(&mut self, slot: u32) -> &mut Output {
+        self.make_dirty(slot);
+        self.slots[slot as usize]
+            .out
+            .get_or_insert_with(|| self.pool.pop().unwrap_or_default())
+    }
+
+    /// A connection is flushed at the end of the turn.
+    #[inline]
+    pub(crate) fn make_dirty(&mut self, slot: u32) {
+        let connection = &mut self.slots[slot as usize];
+        if !connection.dirty {
+            connection.dirty = true;
+            self.dirty.push(slot);
+        }
+    }
+
+    /// Bytes that wait for the socket.
+    #[inline]
+    pub(crate) fn output_len(&self, slot: u32) -> usize {
+        let connection = &self.slots[slot as usize];
+        connection.out.as_ref().map_or(0, |out| out.len())
+            + connection
+                .layers
+                .as_ref()
+                .map_or(0, |layers| layers.unsent().len())
+    }
+
+    /// So much waits that it is offered to the kernel at once: what is shed must be what the socket would not take.
+    #[inline]
+    pub(crate) fn is_early(&self, slot: u32, messages_max: usize) -> bool {
+        self.slots[slot as usize]
+            .out
+            .as_ref()
+            .is_some_and(|out| out.len() >= EARLY_FLUSH_BYTES || out.messages() >= messages_max)
+    }
+
+    /// Takes what an earlier read left over.
+    #[inline]
+    pub(crate) fn take_carry(&mut self, slot: u32) -> Carry {
+        let carry = std::mem::take(&mut self.slots[slot as usize].carry);
+        let bytes = carry.memory_bytes();
+        if bytes > 0 {
+            self.held_bytes -= bytes;
+            let below = self.partial_below(slot);
+            self.partial_changed(slot, bytes + below, below);
+        }
+        carry
+    }
+
+    /// Keeps what a read left over, in place of nothing.
+    #[inline]
+    pub(crate) fn put_carry(&mut self, slot: u32, carry: Carry) {
+        let bytes = carry.memory_bytes();
+        if bytes > 0 {
+            self.held_bytes += bytes;
+            let below = self.partial_below(slot);
+            self.partial_changed(slot, below, bytes + below);
+        }
+        let connection = &mut self.slots[slot as usize];
+        debug_assert!(connection.carry.is_empty());
+        connection.carry = carry;
+    }
+
+    /// What a connection has half sent below MQTT.
+    fn partial_below(&self, slot: u32) -> usize {
+        let layers = &self.slots[slot as usize].layers;
+        layers.as_ref().map_or(0, |each| each.counted().partial)
+    }
+
+    /// What a connection has half sent, in its carry and below, takes `now` bytes instead of `before`.
+    fn partial_changed(&mut self, slot: u32, before: usize, now: usize) {
+        if before == now {
+            return;
+        }
+        if before >= PARTIAL_BYTES_MIN {
+            self.partial_reads.remove(&(before, slot));
+        }
+        if now >= PARTIAL_BYTES_MIN {
+            self.partial_reads.insert((now, slot));
+        }
+    }
+
+    /// The largest that was not taken by this before, and its slot.
+    pub(crate) fn largest_partial_read(&mut self) -> Option<(usize, u32)> {
+        self.partial_reads.pop_last()
+    }
+
+    /// The kernel did not take a connection's output, or only a part of it (`is_moving`): its memory counts.
+    pub(crate) fn count_output(&mut self, slot: u32, is_moving: bool, mono_ms: u64) {
+        let Some(out) = &mut self.slots[slot as usize].out else {
+            return;
+        };
+        let (now, before) = out.count_memory();
+        self.held_bytes = self.held_bytes + now - before;
+        if is_moving && let Some(since) = out.stalled_since_ms.take() {
+            self.stalled.remove(&(since, slot));
+        }
+        if out.stalled_since_ms.is_none() && out.len() >= STALLED_BYTES_MIN {
+            out.stalled_since_ms = Some(mono_ms);
+            self.stalled.insert((mono_ms, slot));
+        }
+    }
+
+    /// Whose client has taken nothing for longest, since `mono_ms` at least, and was not taken by this before: how much
+    /// waits for it (bytes), and its slot.
+    pub(crate) fn longest_stalled(&mut self, mono_ms: u64) -> Option<(usize, u32)> {
+        self.stalled
+            .first()
+            .filter(|(since, _)| *since <= mono_ms)?;
+        let (_, slot) = self.stalled.pop_first()?;
+        Some((self.output_len(slot), slot))
+    }
+
+    /// What a connection's layers hold has changed.
+    pub(crate) fn count_layers(&mut self, slot: u32) {
+        let connection = &mut self.slots[slot as usize];
+        if let Some(layers) = &mut connection.layers {
+            let (now, before) = layers.count_memory();
+            let carried = connection.carry.memory_bytes();
+            self.held_bytes = self.held_bytes + now.all - before.all;
+            self.partial_changed(slot, carried + before.partial, carried + now.partial);
+        }
+    }
+
+    /// Takes the layers off a connection.
+    pub(crate) fn take_layers(&mut self, slot: u32) -> Option<Box<Layered>> {
+        let connection = &mut self.slots[slot as usize];
+        let mut layers = connection.layers.take()?;
+        let before = layers.uncount_memory();
+        let carried = connection.carry.memory_bytes();
+        self.held_bytes -= before.all;
+        self.partial_changed(slot, carried + before.partial, carried);
+        Some(layers)
+    }
+
+    fn give_back(&mut self, slot: u32, mut out: Box<Output>) {
+        self.held_bytes -= out.uncount_memory();
+        if let Some(since) = out.stalled_since_ms.take() {
+            self.stalled.remove(&(since, slot));
+        }
+        if self.pool.len() < POOLED_MAX {
+            out.reset(POOLED_BYTES_MAX);
+            self.pool.push(out);
+        }
+    }
+
+    /// The other end has closed: what it sent before is still to be read, and then its end. The event may still be on its way.
+    pub(crate) fn has_hung_up(&mut self, slot: u32) -> bool {
+        let connection = &mut self.slots[slot as usize];
+        if let Some(fd) = connection.fd.as_ref().filter(|_| !connection.hangup) {
+            let mut asked = [PollFd::new(fd, PollFlags::RDHUP)];
+            let found = poll(&mut asked, Some(&Timespec::default()));
+            connection.hangup = found.is_ok_and(|found| found > 0);
+        }
+        connection.readable |= connection.hangup;
+        connection.hangup
+    }
+
+    /// Nobody takes it any more.
+    pub(crate) fn drop_output(&mut self, slot: u32) {
+        let connection = &mut self.slots[slot as usize];
+        if let Some(layers) = &mut connection.layers {
+            layers.drop_unsent();
+        }
+        if let Some(out) = connection.out.take() {
+            self.give_back(slot, out);
+        }
+        self.count_layers(slot);
+    }
+
+    /// Offers a connection's output to the kernel.
+    pub(crate) fn flush(&mut self, slot: u32) -> Flushed {
+        let connection = &mut self.slots[slot as usize];
+        if let Some(out) = &mut connection.out {
+            self.packets_sent += out.take_packets();
+        }
+        if connection.layers.is_some() {
+            let flushed = self.flush_layered(slot);
+            self.count_layers(slot);
+            return flushed;
+        }
+        let (Some(fd), Some(out)) = (&connection.fd, &mut connection.out) else {
+            return Flushed::All;
+        };
+        if connection.write_blocked {
+            return Flushed::Blocked;
+        }
+        while !out.is_empty() {
+            let (offered, written) = match out.plain() {
+                Some(bytes) => (bytes.len(), rustix::io::write(fd, bytes)),
+                None => {
+                    let mut slices = [IoSlice::new(&[]); 64];
+                    let count = out.slices(&mut slices);
+                    let offered = slices[..count].iter().map(|slice| slice.len()).sum();
+                    (offered, rustix::io::writev(fd, &slices[..count]))
+                }
+            };
+            match written {
+                Ok(written) => {
+                    self.bytes_sent += written as u64;
+                    self.traffic[slot as usize].sent += written as u64;
+                    out.advance(written);
+                    if written < offered {
+                        connection.write_blocked = true;
+                        return Flushed::Blocked;
+                    }
+                }
+                Err(Errno::INTR) => {}
+                Err(Errno::AGAIN) => {
+                    connection.write_blocked = true;
+                    return Flushed::Blocked;
+                }
+                Err(errno) => return Flushed::Broken(Why::Transport(errno)),
+            }
+        }
+        if let Some(out) = connection.out.take() {
+            self.give_back(slot, out);
+        }
+        Flushed::All
+    }
+
+    /// As [`Wires::flush`], through the connection's layers.
+    fn flush_layered(&mut self, slot: u32) -> Flushed {
+        let connection = &mut self.slots[slot as usize];
+        let (Some(fd), Some(layers)) = (&connection.fd, &mut connection.layers) else {
+            return Flushed::All;
+        };
+        if connection.write_blocked {
+            return Flushed::Blocked;
+        }
+        if layers.sending.capacity() == 0 {
+            layers.sending = std::mem::take(&mut self.spare);
+        }
+        loop {
+            while !layers.unsent().is_empty() {
+                match rustix::io::write(fd, layers.unsent()) {
+                    Ok(written) => {
+                        self.bytes_sent += written as u64;
+                        self.traffic[slot as usize].sent += written as u64;
+                        let offered = layers.unsent().len();
+                        layers.advance(written);
+                        if written < offered {
+                            connection.write_blocked = true;
+                            return Flushed::Blocked;
+                        }
+                    }
+                    Err(Errno::INTR) => {}
+                    Err(Errno::AGAIN) => {
+                        connection.write_blocked = true;
+                        return Flushed::Blocked;
+                    }
+                    Err(errno) => return Flushed::Broken(Why::Transport(errno)),
+                }
+            }
+            match &mut connection.out {
+                Some(out) if !out.is_empty() => {
+                    let mut slices = [IoSlice::new(&[]); 64];
+                    let count = out.slices(&mut slices);
+                    match layers.wrap(&slices[..count], &mut self.workspace) {
+                        Ok(taken) => out.advance(taken),
+                        Err(error) => return Flushed::Broken(Why::Layers(error)),
+                    }
+                }
+                _ if layers.say_goodbye() => {}
+                _ => break,
+            }
+        }
+        // what a busy moment left over is not kept for a quiet one
+        self.spare = std::mem::take(&mut layers.sending);
+        if let Some(out) = connection.out.take() {
+            self.give_back(slot, out);
+        }
+        Flushed::All
+    }
+
+    /// Nothing more will be written. Bytes that still come are read and thrown away, below the layers: closing now could
+    /// take the goodbye back (RST).
+    pub(crate) fn end_output(&mut self, slot: u32) {
+        self.take_layers(slot);
+        if let Some(fd) = &self.slots[slot as usize].fd {
+            let _ = rustix::net::shutdown(fd, rustix::net::Shutdown::Write);
+        }
+    }
+
+    /// All slots in use.
+    pub(crate) fn in_use(&self) -> impl Iterator<Item = u32> {
+        let used = |(slot, connection): (usize, &Connection)| {
+            (connection.stage != Stage::Free).then_some(slot as u32)
+        };
+        self.slots.iter().enumerate().filter_map(used)
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.slots.len() - self.free.len()
+    }
+}

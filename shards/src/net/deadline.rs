@@ -1,0 +1,118 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A connection's timeouts: CONNECT, keep-alive and linger.
+
+use corqtt_codec::ReasonCode;
+
+use crate::limits::limited::Limited;
+use crate::mqtt::pending::Pending;
+use crate::net::connection::{Connection, Stage};
+use crate::net::reason::{Close, Why};
+use crate::shard::Shard;
+use crate::shard::timeouts::STOPPED_MS;
+
+/// A client whose CONNECT is late while bytes of it wait to be read has so much more time: whoever sends without end must not
+/// have all (ms).
+const OPENING_GRACE_MS: u64 = 20_000;
+/// What comes of the next step to CONNACK has so long in any case, or a step that we took late was for nothing (ms).
+pub(crate) const ANSWER_MS: u64 = 2000;
+/// A client whose keep-alive is over while bytes of it are not decoded yet is looked at again after so long.
+const UNREAD_LOOK_MS: u64 = 100;
+
+/// Monotonic ms at which a connection must be looked at.
+pub(super) fn deadline_ms(connection: &Connection) -> Option<u64> {
+    match connection.stage {
+        Stage::Free => None,
+        Stage::Opening | Stage::Connecting | Stage::Lingering => Some(connection.clock_ms),
+        Stage::Live => {
+            keep_alive_ms(connection.keep_alive_secs).map(|span| connection.clock_ms + span)
+        }
+    }
+}
+
+/// One and a half times the keep-alive, in ms; `None`: none.
+pub(crate) fn keep_alive_ms(secs: u16) -> Option<u64> {
+    (secs > 0).then(|| u64::from(secs) * 1500)
+}
+
+impl Shard {
+    /// The wheel reached an entry of a connection slot.
+    pub(crate) fn connection_timer(&mut self, slot: u32) {
+        let now = self.now.mono_ms;
+        let Some(connection) = self.wires.slots.get_mut(slot as usize) else {
+            return;
+        };
+        let Some(at_ms) = deadline_ms(connection) else {
+            return;
+        };
+        if at_ms > now {
+            return self.connection_deadline(slot, at_ms);
+        }
+        // what clients sent while the process was stopped is still to be read
+        if self.went_on_ms > 0 && now < self.went_on_ms + STOPPED_MS {
+            return self.connection_deadline(slot, self.went_on_ms + STOPPED_MS);
+        }
+        match connection.stage {
+            Stage::Free => {}
+            Stage::Lingering => {
+                // thousands of them may be due at once
+                let close = Close {
+                    reason: None,
+                    why: Why::Broker("it did not close its side"),
+                    keep_will: true,
+                };
+                self.close_soon(slot, close);
+            }
+            // its CONNECT came in time
+            Stage::Connecting
+                if !connection.closing
+                    && matches!(
+                        connection.pending.as_deref(),
+                        Some(Pending::Open(_) | Pending::Behind { .. })
+                    ) =>
+            {
+                let why = Why::Broker("what its session needs was not kept in time");
+                self.refuse_why(slot, None, ReasonCode::SERVER_UNAVAILABLE, why);
+            }
+            Stage::Connecting
+                if !connection.closing
+                    && connection.asking
+                    && matches!(connection.pending.as_deref(), Some(Pending::Connect { .. })) =>
+            {
+                let why = Why::Broker("its login was not checked in time");
+                self.refuse_why(slot, None, ReasonCode::SERVER_UNAVAILABLE, why);
+            }
+            // it waits for us, among thousands who came at once
+            Stage::Opening if connection.ready && now < at_ms + OPENING_GRACE_MS => {
+                self.connection_deadline(slot, now + UNREAD_LOOK_MS);
+            }
+            Stage::Opening | Stage::Connecting => {
+                // section 3.1.4: no CONNECT in a reasonable time
+                self.limited_client(Limited::ConnectTimeout, slot);
+                let close = Close {
+                    reason: None,
+                    why: Why::Limit(Limited::ConnectTimeout),
+                    keep_will: true,
+                };
+                self.close_soon(slot, close);
+            }
+            // bytes of it wait for us to be done with earlier ones: what they are shows when they are decoded
+            Stage::Live
+                if connection.decoding_waits()
+                    || connection.ready
+                    || (connection.readable || connection.paused) && !connection.write_blocked =>
+            {
+                self.connection_deadline(slot, now + UNREAD_LOOK_MS);
+            }
+            Stage::Live => {
+                // [MQTT-3.1.2-23] [MQTT-3.1.2-24] [MQTT5-3.1.2-20] [MQTT5-3.1.2-22]
+                let why = Why::Broker("nothing came for one and a half times the keep-alive");
+                let close = Close {
+                    reason: Some(ReasonCode::KEEP_ALIVE_TIMEOUT),
+                    why,
+                    keep_will: true,
+                };
+                self.close_soon(slot, close);
+            }
+        }
+    }
+}

@@ -1,0 +1,203 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Cuts the bytes that were read into packets, and hands each to its handler.
+
+use bytes::Bytes;
+use corqtt_codec::{DecodeError, ReasonCode, Version, any_frame_len, check_first, frame_of};
+use corqtt_transport::{Carry, proxy};
+
+use crate::limits::limited::Limited;
+use crate::mqtt::acks::PUBACK_FIRST;
+use crate::net::connection::Stage;
+use crate::net::read::{BYTES_PER_WORK, PROGRESS_BYTES};
+use crate::net::reason::{Close, Why};
+use crate::shard::Shard;
+use crate::shard::budget::WORK_PER_LOOK;
+
+/// How TLS begins. As a CONNECT it would be too short.
+const TLS_HANDSHAKE: &[u8] = &[0x16, 0x03];
+const SPEAKS_TLS: &str = "it speaks TLS, and this listener does not: is this the right port?";
+const SPEAKS_PROXY: &str =
+    "it speaks the PROXY protocol, and its address is not in proxy-protocol-from";
+pub(crate) const NOT_CONNECT: &str = "the first packet was not CONNECT";
+/// Mistakes of operators.
+pub(crate) const MISDIRECTED: [&str; 2] = [SPEAKS_TLS, SPEAKS_PROXY];
+/// Of a PUBLISH: it has a QoS above 0.
+pub(crate) const QOS_BITS: u8 = 0x06;
+pub(crate) const CONNECT: u8 = 1;
+pub(super) const PUBLISH: u8 = 3;
+
+/// What decoding came to.
+enum Decoded {
+    /// Everything was handled; so many bytes were whole packets.
+    All(usize),
+    /// It stopped in between, with something left: an answer must come first, or the turn is over.
+    Stopped(usize),
+    /// The connection is closing or has moved.
+    Gone,
+}
+
+impl Shard {
+    /// Handles what is whole and keeps the rest; true if there may be whole packets in that.
+    pub(super) fn decode_and_carry(
+        &mut self,
+        slot: u32,
+        bytes: &[u8],
+        whole: Option<&Bytes>,
+    ) -> bool {
+        let (used, stopped) = match self.decode_all(slot, bytes, whole) {
+            Decoded::All(used) => (used, false),
+            Decoded::Stopped(used) => (used, true),
+            Decoded::Gone => return false,
+        };
+        let rest = &bytes[used..];
+        let known = any_frame_len(rest);
+        // the beginning of a large packet is as good as what follows
+        let begins = rest.len() >= PROGRESS_BYTES && known.is_some_and(|whole| whole > rest.len());
+        if used > 0 || begins {
+            self.wires.slots[slot as usize].heard(self.now.mono_ms);
+        }
+        self.work -= (rest.len() / BYTES_PER_WORK) as i64;
+        self.wires.put_carry(slot, Carry::keep(rest, known));
+        let connection = &mut self.wires.slots[slot as usize];
+        let waits = connection.decoding_waits();
+        if (stopped || connection.readable) && !waits {
+            self.make_ready(slot);
+        }
+        stopped
+    }
+
+    fn decode_all(&mut self, slot: u32, bytes: &[u8], whole: Option<&Bytes>) -> Decoded {
+        let limit = self.packet_bytes_max();
+        let limit_before_login = limit.min(self.admission.packet_bytes_max_before_login);
+        let mut used = 0;
+        let mut look_at = self.work - WORK_PER_LOOK;
+        loop {
+            if self.work <= 0 {
+                return Decoded::Stopped(used);
+            }
+            if self.work < look_at {
+                if self.is_late() {
+                    return Decoded::Stopped(used);
+                }
+                look_at = self.work - WORK_PER_LOOK;
+            }
+            let connection = &self.wires.slots[slot as usize];
+            // what its layers, or the socket, ended is not handed to another shard
+            if connection.closing && connection.stage == Stage::Opening {
+                return Decoded::Gone;
+            }
+            if connection.stage == Stage::Live && self.has_enough_waiting(connection.session) {
+                return Decoded::Stopped(used);
+            }
+            if connection.stage == Stage::Live && bytes.get(used) == Some(&PUBACK_FIRST) {
+                let taken = self.handle_pubacks(slot, &bytes[used..]);
+                used += taken;
+                if taken > 0 {
+                    match self.ends_decoding(slot, used) {
+                        Some(end) => return end,
+                        None => continue,
+                    }
+                }
+            }
+            let connection = &self.wires.slots[slot as usize];
+            // [MQTT-3.1.0-1] [MQTT5-3.1.0-1] what is not CONNECT need not come whole
+            if connection.stage == Stage::Opening
+                && let Some(&first) = bytes.get(used)
+                && (first >> 4 != CONNECT || bytes[used..].starts_with(TLS_HANDSHAKE))
+            {
+                let what = if bytes[used..].starts_with(TLS_HANDSHAKE) {
+                    SPEAKS_TLS
+                } else if proxy::is_header(&bytes[used..]) {
+                    SPEAKS_PROXY
+                } else {
+                    NOT_CONNECT
+                };
+                let why = Why::Client(what);
+                let close = Close {
+                    reason: None,
+                    why,
+                    keep_will: true,
+                };
+                self.close_soon(slot, close);
+                return Decoded::Gone;
+            }
+            // the version is not known before CONNECT, which checks the form of its own length
+            let (limit, version) = match connection.stage {
+                Stage::Live => (limit, connection.version),
+                Stage::Opening => (limit_before_login, Version::V311),
+                _ => (limit_before_login, connection.version),
+            };
+            let (packet, size) = match frame_of(&bytes[used..], limit, version) {
+                Ok(Some(next)) => next,
+                Ok(None) => {
+                    // what can be no packet need not come whole
+                    let first = bytes.get(used).filter(|_| connection.stage == Stage::Live);
+                    let begins =
+                        first.map_or(Ok(()), |&first| check_first(first, connection.version));
+                    let Err(error) = begins else {
+                        return Decoded::All(used);
+                    };
+                    self.malformed(slot, error);
+                    return Decoded::Gone;
+                }
+                Err(error) => {
+                    self.malformed(slot, error);
+                    return Decoded::Gone;
+                }
+            };
+            if packet.packet_type() == PUBLISH && !self.takes_publishes() {
+                // what is behind it may be acknowledgements
+                let reason = ReasonCode::SERVER_SHUTTING_DOWN.name();
+                self.meter.publishes_refused.count(reason);
+                self.work -= 1;
+                used += size;
+                continue;
+            }
+            if packet.packet_type() == PUBLISH
+                && (packet.flags() & QOS_BITS != 0 && !self.may_match(slot)
+                    || self.publish_rates.are_limited() && !self.may_publish(slot))
+            {
+                return Decoded::Stopped(used);
+            }
+            self.counters.packets_received += 1;
+            self.work -= 1;
+            let rest = &bytes[used..];
+            used += size;
+            self.handle_packet(slot, packet, rest, size, whole);
+            if let Some(end) = self.ends_decoding(slot, used) {
+                return end;
+            }
+        }
+    }
+
+    /// What the last packet came to may end decoding behind it.
+    #[inline]
+    fn ends_decoding(&mut self, slot: u32, used: usize) -> Option<Decoded> {
+        let connection = &mut self.wires.slots[slot as usize];
+        match connection.stage {
+            Stage::Free | Stage::Lingering => return Some(Decoded::Gone),
+            Stage::Opening | Stage::Connecting | Stage::Live => {}
+        }
+        // [MQTT-3.1.4-5] [MQTT-3.14.4-2] [MQTT5-3.1.4-6] what is behind the last packet counts for nothing
+        if connection.closing {
+            connection.readable = false;
+            return Some(Decoded::Gone);
+        }
+        connection
+            .decoding_waits()
+            .then_some(Decoded::Stopped(used))
+    }
+
+    /// Bytes that are no packet: the connection ends, with the reason where the version has one.
+    pub(crate) fn malformed(&mut self, slot: u32, error: DecodeError) {
+        if error.reason() == ReasonCode::PACKET_TOO_LARGE {
+            self.limited_client(Limited::PacketSize, slot);
+        }
+        let close = Close {
+            reason: Some(error.reason()),
+            why: Why::Malformed(error),
+            keep_will: true,
+        };
+        self.close_soon(slot, close);
+    }
+}

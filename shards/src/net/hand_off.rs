@@ -1,0 +1,57 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Moves a new connection to the shard that owns its client id.
+
+use corqtt_transport::Carry;
+
+use crate::shard::Shard;
+use crate::shard::message::{HandOff, ToShard};
+
+impl Shard {
+    /// Sends a connection to the shard that owns its client id: it leaves this shard's epoll set first.
+    pub(crate) fn hand_over_socket(&mut self, slot: u32, owner: u64, bytes: &[u8]) {
+        let connection = &self.wires.slots[slot as usize];
+        let (peer, listener, deadline_ms) =
+            (connection.peer, connection.listener, connection.clock_ms);
+        let (address_counted, heard) = (connection.address_counted, connection.heard);
+        let Some(fd) = self.unwatch(slot) else { return };
+        // the owner decodes CONNECT once more, and counts it
+        self.counters.packets_received -= 1;
+        let hand_off = HandOff {
+            fd,
+            layers: self.wires.take_layers(slot),
+            address_counted,
+            peer,
+            listener,
+            bytes: self.memory.large(bytes.to_vec()),
+            heard,
+            deadline_ms,
+        };
+        self.wires.remove(slot);
+        self.lanes[owner as usize].send(ToShard::Connection(Box::new(hand_off)));
+    }
+
+    /// A connection whose client id belongs here: carried bytes first, then the socket.
+    pub(crate) fn take_over_socket(&mut self, hand_off: HandOff) {
+        let Some(slot) = self.adopt(
+            hand_off.fd,
+            hand_off.layers,
+            hand_off.peer,
+            hand_off.listener,
+            hand_off.deadline_ms,
+            hand_off.address_counted,
+        ) else {
+            return;
+        };
+        self.wires.count_layers(slot);
+        self.wires.traffic[slot as usize].received = hand_off.bytes.len() as u64;
+        self.wires
+            .put_carry(slot, Carry::Small(hand_off.bytes.to_vec()));
+        let connection = &mut self.wires.slots[slot as usize];
+        connection.heard = hand_off.heard;
+        if let Some(layers) = &connection.layers {
+            connection.readable = layers.wants_read();
+            self.wires.make_dirty(slot);
+        }
+        self.make_ready(slot);
+    }
+}

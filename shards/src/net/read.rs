@@ -1,0 +1,484 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Reads a connection's socket, through its TLS, WebSocket and PROXY layers.
+
+use std::net::SocketAddr;
+use std::time::Instant;
+
+use corqtt_codec::{ReasonCode, any_frame_len};
+use corqtt_port::kernel::{boottime_ns, wall_ms};
+use corqtt_transport::{Carry, reserve_for_read};
+use rustix::io::Errno;
+
+use crate::net::connection::Stage;
+use crate::net::deadline::ANSWER_MS;
+use crate::net::layers::{ANSWERS_BYTES_MAX, LayerScratch};
+use crate::net::listener::Peer;
+use crate::net::reason::{Close, Why};
+use crate::shard::Shard;
+use crate::shard::budget::{BULK_NS, BULK_WORK, CLOSE_WORK};
+use crate::shard::shutdown::FAREWELL_SILENCE_MS;
+
+/// Bytes of one read, behind the room for what an earlier read left over.
+pub(crate) const READ_BYTES: usize = 64 * 1024;
+/// Room in front of a read for what an earlier one left over.
+pub(crate) const CARRY_BYTES: usize = 16 * 1024;
+/// Acknowledgements that may wait in a session before its connection is no longer read; clients of 5.0 are held to
+/// Receive Maximum anyway.
+const ACKS_WAITING_MAX: usize = 16 * 1024;
+/// Bytes of a large packet that count as much as a small packet does. They are copied twice, mostly to memory that the
+/// kernel has to find first.
+pub(super) const BYTES_PER_WORK: usize = 64;
+/// The same for bytes of small packets, beside what the packets cost.
+const SMALL_BYTES_PER_WORK: usize = 256;
+/// The same for bytes that pass through layers: the smallest frames have six.
+const LAYERED_BYTES_PER_WORK: usize = 64;
+/// Reads in a turn whose bytes are thrown away.
+const DISCARD_READS_MAX: usize = 4;
+/// What each of them costs beside its bytes, in packets.
+const DISCARD_WORK: i64 = 8;
+/// So many more bytes of a packet that is on its way are a sign of life, or a large message over a slow line would end
+/// its own connection: to its client, keep-alive is the time between two packets `[MQTT-3.1.2-23]` `[MQTT5-3.1.2-20]`.
+pub(super) const PROGRESS_BYTES: usize = CARRY_BYTES;
+/// Acknowledgements in one read up to which a client is taken to send one message at a time; TCP acknowledges its
+/// segment at once then.
+const ACKED_MAX: u8 = 4;
+
+impl Shard {
+    /// Reads and decodes what a connection has.
+    pub(crate) fn serve(&mut self, slot: u32) {
+        let connection = &mut self.wires.slots[slot as usize];
+        match connection.stage {
+            Stage::Free => return,
+            Stage::Lingering => return self.discard(slot),
+            Stage::Opening | Stage::Connecting | Stage::Live => {}
+        }
+        let waits = connection.decoding_waits();
+        if connection.closing || waits && !connection.is_held() || self.is_fenced(slot) {
+            return;
+        }
+        if self.owes_too_much(slot) {
+            self.wires.slots[slot as usize].paused = true;
+            return;
+        }
+        if waits {
+            return self.read_ahead(slot);
+        }
+        match self.wires.take_carry(slot) {
+            Carry::Large {
+                bytes,
+                packet_bytes,
+            } => self.read_large(slot, bytes, packet_bytes),
+            Carry::Small(bytes) => self.read_small(slot, &bytes),
+            Carry::Empty => self.read_small(slot, &[]),
+        }
+        self.acknowledge_segment(slot);
+    }
+
+    /// Acknowledgements that have no answer leave TCP nothing to carry its own on, and it would wait 40 ms for
+    /// something. A client that does not set TCP_NODELAY holds its next message back as long.
+    fn acknowledge_segment(&mut self, slot: u32) {
+        let connection = &mut self.wires.slots[slot as usize];
+        if (1..=ACKED_MAX).contains(&std::mem::take(&mut connection.acked))
+            && !connection.dirty
+            && let Some(fd) = &connection.fd
+        {
+            // only a hint: a socket that is being reset has no use for it
+            let _ = rustix::net::sockopt::set_tcp_quickack(fd, true);
+        }
+    }
+
+    /// So many answers wait for this client that it is not to cause more of them.
+    fn owes_too_much(&self, slot: u32) -> bool {
+        let connection = &self.wires.slots[slot as usize];
+        let limits = &self.config.session;
+        // messages stop at the limit for them, the last one above it; what is beyond are answers
+        let answers_max = if self.session_limits.memory_full {
+            0
+        } else {
+            limits.out_buffer_bytes_max
+        };
+        let output_max = limits
+            .out_buffer_bytes_max
+            .saturating_add(answers_max)
+            .saturating_add(self.packet_bytes_max() as usize);
+        if self.wires.output_len(slot) > output_max {
+            return true;
+        }
+        connection.stage == Stage::Live && self.has_enough_waiting(connection.session)
+    }
+
+    /// More acknowledgements wait for somebody else than a session is to have, or some wait for a long commit already.
+    #[inline]
+    pub(super) fn has_enough_waiting(&self, session: u32) -> bool {
+        let slot = &self.sessions.slots[session as usize];
+        slot.session.acks_waiting() > ACKS_WAITING_MAX || self.is_held_back(session)
+    }
+
+    pub(crate) fn packet_bytes_max(&self) -> u32 {
+        match self.config.capabilities.packet_bytes_max {
+            0 => u32::MAX,
+            limit => limit,
+        }
+    }
+
+    /// What a paused connection waited for may be there.
+    #[inline]
+    pub(crate) fn resume(&mut self, slot: u32) {
+        let connection = &mut self.wires.slots[slot as usize];
+        if connection.paused {
+            connection.paused = false;
+            self.make_ready(slot);
+        }
+    }
+
+    fn read_small(&mut self, slot: u32, carried: &[u8]) {
+        let mut scratch = std::mem::take(&mut self.scratch);
+        // whole packets that had to wait are handled before more is read
+        let mut filled = carried.len().min(scratch.len());
+        if carried.len() > scratch.len() {
+            scratch.resize(carried.len(), 0);
+            filled = carried.len();
+        }
+        scratch[..filled].copy_from_slice(carried);
+        let mut alive = true;
+        let connection = &self.wires.slots[slot as usize];
+        // an error ends a connection at once, and is read when nothing is left of what came before
+        let ends_later = (connection.hangup || connection.layers.is_some())
+            && any_frame_len(carried).is_some_and(|size| size <= carried.len());
+        if filled <= CARRY_BYTES && connection.readable && !ends_later {
+            let room = scratch.len().min(filled + READ_BYTES);
+            match self.read(slot, &mut scratch[filled..room]) {
+                Some(count) => {
+                    filled += count;
+                    // large names and properties cost by their bytes
+                    self.work -= (count / SMALL_BYTES_PER_WORK) as i64;
+                }
+                None => alive = false,
+            }
+            // layers may have taken all of it for themselves
+            if filled == 0 && alive && self.wires.slots[slot as usize].readable {
+                self.make_ready(slot);
+            }
+        }
+        let stopped = filled > 0 && self.decode_and_carry(slot, &scratch[..filled], None);
+        if scratch.len() > CARRY_BYTES + READ_BYTES {
+            scratch.truncate(CARRY_BYTES + READ_BYTES);
+            scratch.shrink_to_fit();
+        }
+        self.scratch = scratch;
+        if !alive {
+            self.end_of_stream(slot, stopped);
+        }
+    }
+
+    fn read_large(&mut self, slot: u32, mut bytes: Vec<u8>, packet_bytes: usize) {
+        if self.wires.slots[slot as usize].stage == Stage::Opening
+            && let Err(limit) = self.memory_for_connect(packet_bytes)
+        {
+            self.limited_client(limit, slot);
+            let close = Close {
+                reason: Some(ReasonCode::QUOTA_EXCEEDED),
+                why: Why::Limit(limit),
+                keep_will: true,
+            };
+            return self.close_soon(slot, close);
+        }
+        let mut alive = true;
+        let begun = bytes.len();
+        let ends_ns = boottime_ns() + BULK_NS;
+        let mut budget = 4 * READ_BYTES;
+        let mut scratch = std::mem::take(&mut self.scratch);
+        while bytes.len() < packet_bytes
+            && self.wires.slots[slot as usize].readable
+            && budget > 0
+            && self.work > 0
+        {
+            reserve_for_read(&mut bytes, packet_bytes);
+            let room = bytes.capacity().min(packet_bytes) - bytes.len();
+            let room = room.min(scratch.len()).min(budget);
+            // through the scratch, so that what a read costs is what came, not the room there was
+            match self.read(slot, &mut scratch[..room]) {
+                // layers may have taken all of it for themselves
+                Some(0) => break,
+                Some(count) => {
+                    bytes.extend_from_slice(&scratch[..count]);
+                    budget = budget.saturating_sub(count);
+                    // copying is work too, and what a turn reads is how far memory-max can be passed
+                    self.work -= (count / BYTES_PER_WORK) as i64;
+                    // records without data take a hundred times as long
+                    if boottime_ns() >= ends_ns {
+                        break;
+                    }
+                }
+                None => {
+                    alive = false;
+                    break;
+                }
+            }
+        }
+        self.scratch = scratch;
+        if bytes.len() / PROGRESS_BYTES > begun / PROGRESS_BYTES {
+            self.wires.slots[slot as usize].heard(self.now.mono_ms);
+        }
+        let opening = self.wires.slots[slot as usize].stage == Stage::Opening;
+        let work_min = if opening { BULK_WORK } else { 1 };
+        if bytes.len() == packet_bytes && self.work < work_min {
+            // it waits as it is: what decoding leaves over is copied. A CONNECT of so many bytes takes a turn of its own
+            let carry = Carry::Large {
+                bytes,
+                packet_bytes,
+            };
+            self.wires.put_carry(slot, carry);
+            self.make_next(slot);
+        } else if bytes.len() == packet_bytes {
+            let whole = self.memory.large(bytes);
+            self.decode_and_carry(slot, &whole, Some(&whole));
+            // unless it moved to another shard
+            if self.wires.slots[slot as usize].stage != Stage::Free
+                && self.wires.slots[slot as usize].readable
+            {
+                self.make_ready(slot);
+            }
+        } else {
+            let carry = Carry::Large {
+                bytes,
+                packet_bytes,
+            };
+            self.wires.put_carry(slot, carry);
+            let connection = &mut self.wires.slots[slot as usize];
+            if connection.readable && alive {
+                self.make_ready(slot);
+            }
+        }
+        if !alive {
+            self.end_of_stream(slot, false);
+        }
+    }
+
+    /// One read. `None`: the stream has ended (or broke: then it is closing already).
+    pub(crate) fn read(&mut self, slot: u32, into: &mut [u8]) -> Option<usize> {
+        let connection = &self.wires.slots[slot as usize];
+        if connection.layers.is_some() && connection.stage != Stage::Lingering {
+            return self.read_layered(slot, into);
+        }
+        self.read_socket(slot, into)
+    }
+
+    /// One read of the socket itself.
+    fn read_socket(&mut self, slot: u32, into: &mut [u8]) -> Option<usize> {
+        let connection = &mut self.wires.slots[slot as usize];
+        let fd = connection.fd.as_ref()?;
+        loop {
+            match rustix::io::read(fd, &mut *into) {
+                Ok(0) => return None,
+                Ok(count) => {
+                    // a short read means that the socket is empty, unless the peer has closed: then the end comes next
+                    connection.readable = count == into.len() || connection.hangup;
+                    self.counters.bytes_received += count as u64;
+                    self.wires.traffic[slot as usize].received += count as u64;
+                    return Some(count);
+                }
+                Err(Errno::INTR) => {}
+                Err(Errno::AGAIN) => {
+                    connection.readable = false;
+                    connection.hangup = false;
+                    return Some(0);
+                }
+                Err(errno) => {
+                    connection.readable = false;
+                    let close = Close {
+                        reason: None,
+                        why: Why::Transport(errno),
+                        keep_will: true,
+                    };
+                    self.close_soon(slot, close);
+                    return Some(0);
+                }
+            }
+        }
+    }
+
+    /// One read through the connection's layers, which may leave nothing of it.
+    fn read_layered(&mut self, slot: u32, into: &mut [u8]) -> Option<usize> {
+        let layers = self.wires.slots[slot as usize].layers.as_mut()?;
+        let mut count = layers.take_ready(into);
+        if count > 0 && !layers.has_ready() {
+            self.wires.count_layers(slot);
+        } else if count == 0 {
+            if layers.is_ended {
+                return None;
+            }
+            let read_max = layers.read_max;
+            let mut scratch = std::mem::take(&mut self.layer_scratch);
+            let read = self.read_socket(slot, &mut scratch.raw[..read_max]);
+            count = match read {
+                Some(0) => 0,
+                Some(taken) => self.handle_layers(slot, taken, &mut scratch, into),
+                None => {
+                    self.layer_scratch = scratch;
+                    return self.end_of_socket(slot);
+                }
+            };
+            self.layer_scratch = scratch;
+        }
+        let connection = &mut self.wires.slots[slot as usize];
+        if connection.closing {
+            return Some(0);
+        }
+        connection.readable |= connection
+            .layers
+            .as_ref()
+            .is_some_and(|layers| layers.wants_read());
+        Some(count)
+    }
+
+    /// The socket has ended below the layers, whatever they said.
+    fn end_of_socket(&mut self, slot: u32) -> Option<usize> {
+        if let Some(layers) = &mut self.wires.slots[slot as usize].layers {
+            layers.is_ended = true;
+        }
+        None
+    }
+
+    /// Lets the layers have the first `taken` bytes of the scratch; returns how many MQTT bytes went to `into`.
+    fn handle_layers(
+        &mut self,
+        slot: u32,
+        taken: usize,
+        scratch: &mut LayerScratch,
+        into: &mut [u8],
+    ) -> usize {
+        // frames and records may hold nothing, and take their time all the same
+        self.work -= (taken / LAYERED_BYTES_PER_WORK) as i64;
+        let connection = &mut self.wires.slots[slot as usize];
+        let Some(layers) = &mut connection.layers else {
+            return 0;
+        };
+        let begun = layers.transport.is_handshaking().then(Instant::now);
+        let before = layers.sending.len();
+        scratch.mqtt.clear();
+        let handled = layers.transport.handle_bytes(
+            &mut scratch.raw[..taken],
+            &mut scratch.mqtt,
+            &mut layers.sending,
+            &mut scratch.workspace,
+            // a certificate is valid by the clock that people set
+            wall_ms(),
+        );
+        if let Some(begun) = begun {
+            scratch.handshakes += begun.elapsed();
+            if layers.sending.len() > before {
+                layers.is_answered = true;
+                connection.clock_ms = connection.clock_ms.max(self.now.mono_ms + ANSWER_MS);
+            }
+        }
+        // what came before an error counts: it may be a PUBLISH, or DISCONNECT
+        let count = layers.give(&scratch.mqtt, into);
+        layers.note_read(taken, scratch.mqtt.len());
+        layers.is_ended |= layers.transport.is_ended();
+        let answers = !layers.unsent().is_empty();
+        let is_deaf = layers.unsent().len() > ANSWERS_BYTES_MAX;
+        let source = layers.transport.poll_source();
+        if layers.transport.is_transparent() && !layers.has_ready() {
+            self.wires.take_layers(slot);
+        }
+        self.wires.count_layers(slot);
+        if answers {
+            self.wires.make_dirty(slot);
+        }
+        if let Some(source) = source {
+            self.told_source(slot, source);
+        }
+        let why = match handled {
+            Err(error) if count > 0 => {
+                if let Some(layers) = &mut self.wires.slots[slot as usize].layers {
+                    layers.end_with(error);
+                }
+                None
+            }
+            Err(error) => Some(Why::Layers(error)),
+            Ok(_) if is_deaf => Some(Why::Broker("it does not read the answers to its pings")),
+            Ok(_) => None,
+        };
+        if let Some(why) = why {
+            let close = Close {
+                reason: None,
+                why,
+                keep_will: true,
+            };
+            self.close_soon(slot, close);
+        }
+        count
+    }
+
+    /// A load balancer said for whom it speaks.
+    fn told_source(&mut self, slot: u32, source: SocketAddr) {
+        let connection = &mut self.wires.slots[slot as usize];
+        let source = SocketAddr::new(source.ip().to_canonical(), source.port());
+        connection.peer = Peer::Ip(source);
+        match self.admission.admit_address(source.ip()) {
+            Ok(()) => connection.address_counted = true,
+            Err(limit) => {
+                self.limited_client(limit, slot);
+                let close = Close {
+                    reason: None,
+                    why: Why::Limit(limit),
+                    keep_will: true,
+                };
+                self.close_soon(slot, close);
+            }
+        }
+    }
+
+    /// The client has closed. `stopped`: something that it sent before is still to be handled.
+    pub(crate) fn end_of_stream(&mut self, slot: u32, stopped: bool) {
+        let connection = &mut self.wires.slots[slot as usize];
+        connection.readable = false;
+        let why = match connection.stage {
+            Stage::Free => return,
+            Stage::Opening => "closed before CONNECT",
+            _ => "closed without DISCONNECT",
+        };
+        if stopped || connection.decoding_waits() {
+            // the end is read again once that is done
+            connection.hangup = true;
+            connection.readable = true;
+            return;
+        }
+        let error = connection
+            .layers
+            .as_mut()
+            .and_then(|layers| layers.poll_error());
+        let close = Close {
+            reason: None,
+            why: error.map_or(Why::Client(why), Why::Layers),
+            keep_will: true,
+        };
+        self.close_soon(slot, close);
+    }
+
+    fn discard(&mut self, slot: u32) {
+        let mut scratch = std::mem::take(&mut self.scratch);
+        let mut ended = false;
+        for _ in 0..DISCARD_READS_MAX {
+            if ended || !self.wires.slots[slot as usize].readable {
+                break;
+            }
+            let read = self.read(slot, &mut scratch);
+            ended = read.is_none();
+            // it acknowledges what it still reads, and closing now would take that back
+            let has_time = self.now.mono_ms < self.farewell_progress.1 + FAREWELL_SILENCE_MS;
+            if self.draining.is_some() && has_time && read.is_some_and(|count| count > 0) {
+                self.lingers_on(slot);
+            }
+            self.work -= DISCARD_WORK + (read.unwrap_or(0) / BYTES_PER_WORK) as i64;
+        }
+        self.scratch = scratch;
+        if ended {
+            self.work -= CLOSE_WORK;
+            self.forget(slot);
+        } else if self.wires.slots[slot as usize].readable {
+            self.make_ready(slot);
+        }
+    }
+}

@@ -1,0 +1,67 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Takes connections whose transport another thread terminates: the streams of a QUIC listener.
+
+use std::net::SocketAddr;
+use std::os::fd::OwnedFd;
+
+use corqtt_transport::{Transport, TransportError};
+
+use crate::limits::limited::Limited;
+use crate::net::layers::Layered;
+use crate::net::listener::Peer;
+use crate::net::reason::{Close, Why};
+use crate::shard::Shard;
+
+/// What became of a client on the thread that terminates its transport.
+#[derive(Debug)]
+pub enum Relayed {
+    /// It opened a stream, which is an MQTT connection of its own.
+    Stream {
+        /// The listener's place in the configuration.
+        listener: u16,
+        /// Non-blocking; carries the plain bytes of the stream.
+        socket: OwnedFd,
+        /// The client's verified certificate (DER), if it showed one.
+        certificate: Option<Box<[u8]>>,
+    },
+    /// A limit ended its connection.
+    Limited(Limited),
+    /// Its handshake failed.
+    Failed(TransportError),
+}
+
+impl Shard {
+    /// Serves a stream, or counts and logs a refusal, as for a client of the shard's own listeners.
+    pub(crate) fn handle_relayed(&mut self, remote: SocketAddr, relayed: Relayed) {
+        let peer = Peer::Ip(SocketAddr::new(remote.ip().to_canonical(), remote.port()));
+        match relayed {
+            Relayed::Stream {
+                listener,
+                socket,
+                certificate,
+            } => {
+                // Dropping the socket closes the stream.
+                if self.is_listening() && self.admit(listener, peer.ip(), peer) {
+                    let layers = certificate.map(Transport::terminated_elsewhere);
+                    let layers = layers.map(|transport| Box::new(Layered::new(transport)));
+                    let timeout_ms = self.config.limits.connect_timeout.as_millis() as u64;
+                    let deadline_ms = self.now.mono_ms + timeout_ms;
+                    self.adopt(socket, layers, peer, listener, deadline_ms, true);
+                }
+            }
+            Relayed::Limited(limit) => {
+                self.meter.connection_refused(limit);
+                self.limited(limit, peer);
+            }
+            Relayed::Failed(error) => {
+                let close = Close {
+                    reason: None,
+                    why: Why::Layers(error),
+                    keep_will: false,
+                };
+                self.meter.connection_ended(&close, false);
+                self.connection_refused(None, peer, &close.why);
+            }
+        }
+    }
+}

@@ -1,0 +1,153 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Writes output to the sockets, and refills it from the sessions' queues.
+
+use corqtt_port::kernel::boottime_ns;
+use corqtt_topics::acl::Action;
+
+use crate::access::{Rules, names_of};
+use crate::net::connection::{NONE, Stage};
+use crate::net::connections::Flushed;
+use crate::net::reason::{Close, Why};
+use crate::shard::Shard;
+use crate::shard::budget::{HALF_TURN_NS, STEPS_PER_LOOK, WORK_MAX};
+
+/// Sockets written to in a turn; at one to two microseconds each this is well below a millisecond.
+const FLUSHES_MAX: usize = 512;
+/// The kernel takes so long for so many bytes that the clock is looked at.
+const LARGE_FLUSH_BYTES: u64 = 256 * 1024;
+/// Messages sent from a session's queue at once.
+const PUMP_MAX: usize = 256;
+
+impl Shard {
+    pub(crate) fn flush_dirty(&mut self) {
+        // what queues refill is work of its own, or a busy shard would never come to it
+        self.work = WORK_MAX / 2;
+        let mut list = std::mem::take(&mut self.flush_list);
+        let count = self.wires.dirty.len().min(FLUSHES_MAX);
+        if count > 0 {
+            self.half_ends_ns = boottime_ns() + HALF_TURN_NS;
+        }
+        list.extend(self.wires.dirty.drain(..count));
+        let mut flushed = 0;
+        for slot in &list {
+            let before = self.wires.bytes_sent;
+            self.wires.slots[*slot as usize].dirty = false;
+            self.flush(*slot);
+            flushed += 1;
+            let is_large = self.wires.bytes_sent - before >= LARGE_FLUSH_BYTES;
+            if (is_large || flushed % STEPS_PER_LOOK == 0) && self.is_late() {
+                break;
+            }
+        }
+        // the others are the first of the next turn
+        let left = list.drain(..).skip(flushed);
+        self.wires.dirty.splice(..0, left);
+        self.flush_list = list;
+    }
+
+    /// Offers a connection's output to the kernel, and refills it from the session's queue.
+    pub(crate) fn flush(&mut self, slot: u32) {
+        let connection = &self.wires.slots[slot as usize];
+        // who is refused gets its CONNACK with the goodbye
+        let is_refused = connection.closing && connection.stage != Stage::Live;
+        if is_refused || self.is_fenced(slot) {
+            return;
+        }
+        let before = self.wires.bytes_sent;
+        let flushed = self.wires.flush(slot);
+        let is_moving = self.wires.bytes_sent > before;
+        if self.draining.is_some() && is_moving {
+            self.lingers_on(slot);
+        }
+        match flushed {
+            Flushed::All => {
+                self.resume(slot);
+                let connection = &self.wires.slots[slot as usize];
+                if connection.stage == Stage::Lingering {
+                    self.wires.end_output(slot);
+                }
+                if self.wires.slots[slot as usize].paging {
+                    self.wake_pages(slot);
+                }
+                let connection = &self.wires.slots[slot as usize];
+                if connection.stage == Stage::Live
+                    && self.sessions.slots[connection.session as usize]
+                        .session
+                        .wants_pump(&self.config.session)
+                {
+                    let session = connection.session;
+                    if self.work > 0 {
+                        self.pump(session);
+                    } else {
+                        self.wires.output(slot);
+                    }
+                }
+            }
+            Flushed::Blocked => self.wires.count_output(slot, is_moving, self.now.mono_ms),
+            Flushed::Broken(why) => {
+                let stage = self.wires.slots[slot as usize].stage;
+                if stage == Stage::Lingering {
+                    self.forget(slot);
+                } else if stage == Stage::Live
+                    && matches!(why, Why::Transport(_))
+                    && self.wires.has_hung_up(slot)
+                {
+                    // what it sent before may end with DISCONNECT
+                    self.wires.drop_output(slot);
+                    self.make_ready(slot);
+                } else {
+                    let close = Close {
+                        reason: None,
+                        why,
+                        keep_will: true,
+                    };
+                    self.close_soon(slot, close);
+                }
+            }
+        }
+    }
+
+    /// Sends what a session has waiting, as far as its client can take it.
+    pub(crate) fn pump(&mut self, session: u32) {
+        if !self.is_held_back(session) {
+            self.send_queued(session);
+        }
+    }
+
+    /// The same for a session that may have to wait: who comes back gets what was begun before anything that follows from it.
+    pub(crate) fn send_queued(&mut self, session: u32) {
+        let slot = &mut self.sessions.slots[session as usize];
+        if slot.connection == NONE || !slot.session.wants_pump(&self.config.session) {
+            return;
+        }
+        let connection = slot.connection;
+        if self.is_fenced(connection) {
+            return;
+        }
+        let acl = match self.access.rules(session) {
+            Rules::Unknown | Rules::Unrestricted => None,
+            Rules::Acl(acl) => Some(&**acl),
+            Rules::Lapsed(_) => return,
+        };
+        let slot = &mut self.sessions.slots[session as usize];
+        let out = self.wires.output(connection);
+        let limits = &self.session_limits;
+        let before = slot.session.inflight_len();
+        let sent = slot.session.pump_allowed(
+            |session, topic| {
+                acl.is_none_or(|acl| acl.judge(Action::Read, topic, names_of(session)).allowed)
+            },
+            out,
+            &mut self.frame,
+            limits,
+            &mut self.drops,
+            PUMP_MAX,
+            self.now,
+        );
+        let after = slot.session.inflight_len();
+        self.meter.inflight_changed(before, after);
+        self.counters.messages_sent += sent as u64;
+        self.work -= sent as i64;
+        self.note_news(session);
+    }
+}

@@ -1,0 +1,131 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Answers an operator's queries.
+
+use corqtt_port::admin::{Answer, Ask, Client, Numbers, Query, Reply};
+use corqtt_topics::ClientKey;
+
+use crate::net::connection::NONE;
+use crate::observe::operators::Caller;
+use crate::shard::Shard;
+use crate::shard::budget::WORK_MAX;
+use crate::shard::message::ToShard;
+
+impl Shard {
+    /// An operator asks or orders something.
+    pub(crate) fn handle_admin(&mut self, query: Query) {
+        let answer = match query.ask {
+            Ask::Numbers => Answer::Numbers(Box::new(self.numbers())),
+            Ask::Client(client_id) => Answer::Client(
+                self.sessions
+                    .find(&client_id)
+                    .map(|at| Box::new(self.client(at))),
+            ),
+            Ask::Disconnect(client_id) => {
+                if self.disconnect(&client_id, "an operator's order") {
+                    Answer::Done
+                } else {
+                    Answer::NotHere
+                }
+            }
+            Ask::Ban(client_id) => return self.ban(&client_id, true, query.id, query.reply),
+            Ask::Unban(client_id) => return self.ban(&client_id, false, query.id, query.reply),
+            Ask::Inspect(request) => {
+                return self.inspect(
+                    request,
+                    Caller {
+                        id: query.id,
+                        reply: query.reply,
+                    },
+                );
+            }
+            Ask::Bans => Answer::Bans(self.bans.list()),
+            Ask::Publish(message) => {
+                self.publish_own(&message, None);
+                self.report_inline(&message);
+                Answer::Done
+            }
+            Ask::System(mut messages) => {
+                while let Some(message) = messages.pop_front() {
+                    self.publish_own(&message, None);
+                    if self.work <= WORK_MAX / 2 && !messages.is_empty() {
+                        let ask = Ask::System(messages);
+                        let rest = ToShard::Admin(Query { ask, ..query });
+                        return self.messages.push_front(rest);
+                    }
+                }
+                Answer::Done
+            }
+        };
+        query.reply.push(Reply {
+            id: query.id,
+            answer,
+        });
+    }
+
+    fn client(&self, at: u32) -> Client {
+        let slot = &self.sessions.slots[at as usize];
+        let session = &slot.session;
+        let connection =
+            (slot.connection != NONE).then(|| &self.wires.slots[slot.connection as usize]);
+        Client {
+            client_id: session.client_id().into(),
+            username: session.username().map(Into::into),
+            online: session.is_connected(),
+            remote: connection.map(|connection| connection.peer.to_string().into()),
+            filters: self
+                .topics
+                .subscriptions(ClientKey(at))
+                .map(|(filter, _)| filter.into())
+                .collect(),
+            queued: session.queue_len(),
+            inflight: session.inflight_len(),
+            protocol_version: session.version() as u8,
+        }
+    }
+
+    /// A copy of all counters.
+    pub(crate) fn numbers(&self) -> Numbers {
+        let mut dropped: Vec<_> = corqtt_session::Drops::REASONS
+            .iter()
+            .map(|(reason, name)| (*name, self.drops.of(*reason)))
+            .collect();
+        dropped.push(("lane-full", self.counters.lane_full));
+        let meter = &self.meter;
+        let connections = self.wires.count() as u64;
+        Numbers {
+            bytes_received: self.counters.bytes_received,
+            bytes_sent: self.wires.bytes_sent,
+            packets_received: self.counters.packets_received,
+            packets_sent: self.wires.packets_sent,
+            messages_received: self.counters.messages_received,
+            messages_received_by_qos: meter.messages_received_by_qos,
+            messages_sent: self.counters.messages_sent,
+            messages_relayed: self.counters.relayed,
+            sessions_adopted: self.counters.adopted,
+            dropped,
+            limited: self.counters.limited.all().collect(),
+            refused: meter.refused.0.clone(),
+            closed: meter.closed.0.clone(),
+            publishes_refused: meter.publishes_refused.0.clone(),
+            subscriptions_refused: meter.subscriptions_refused.0.clone(),
+            acl_allowed: self.access.decisions(true),
+            acl_denied: self.access.decisions(false),
+            connections_opening: connections - meter.connected - meter.lingering,
+            connections_lingering: meter.lingering,
+            clients_connected: meter.connected,
+            clients_total: self.sessions.count() as u64,
+            subscriptions: self.topics.len() as u64,
+            retained: self.retained.of_clients() as u64,
+            retained_bytes: self.retained.bytes_of_clients() as u64,
+            retained_digest: self.retained.digest(),
+            held_bytes: self.held_bytes() as u64,
+            inflight: meter.inflight,
+            inflight_dropped: meter.inflight_dropped,
+            store_gathered: (self.keeping.gathered() + self.keeping.backlog.copies()) as u64,
+            turn_cpu: meter.turns.cpu.clone(),
+            turn_wall: meter.turns.wall.clone(),
+            waited_for_shards: meter.waits.for_shards.clone(),
+            waited_for_store: meter.waits.for_store.clone(),
+        }
+    }
+}

@@ -1,0 +1,358 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Reports what clients do: to the Kafka bridge, and to the lane of [`Event`]s of a program that embeds the shards.
+//!
+//! A shard with neither has no [`Observers`], and each report costs it one branch.
+
+use std::sync::Arc;
+
+use corqtt_codec::{Message, MessageRef, PacketId, Publish, QoS, ReasonCode};
+use corqtt_port::bridge::{self, Action, FromBridge};
+use corqtt_port::events::Event;
+use corqtt_port::inspect::Refusal;
+use corqtt_port::store;
+use corqtt_topics::{ClientKey, Publisher};
+
+use crate::mqtt::subscribe::part;
+use crate::net::reason::{Close, Why};
+use crate::observe::feed::{Client, Feed, Room};
+use crate::observe::observers::Observers;
+use crate::route::fan_outs::Next;
+use crate::route::routed::{Routed, Source};
+use crate::route::waiter::Waiter;
+use crate::shard::Shard;
+
+/// The publisher of a message that an operator sends, as comqtt names it.
+const INLINE: Client<'static> = Client {
+    id: "inline",
+    username: "",
+};
+/// Encoding so many bytes of an entry costs as much as a packet or a delivery.
+const BYTES_PER_WORK: usize = 1024;
+
+/// Takes the field and not the shard, so that callers can borrow sessions beside it.
+#[inline]
+pub(super) fn feed(observers: &mut Option<Box<Observers>>) -> Option<&mut Feed> {
+    observers.as_mut()?.bridge.as_mut()
+}
+
+fn publish_action<'a>(
+    message: &MessageRef<'a>,
+    packet_id: u16,
+    expiry_secs: Option<u32>,
+) -> Action<'a> {
+    Action::Publish(bridge::Publish {
+        packet_id,
+        qos: message.qos.bits(),
+        retain: message.retain,
+        topic: message.topic.as_str(),
+        expiry_secs,
+        properties: message.properties,
+        payload: message.payload.bytes,
+    })
+}
+
+impl Shard {
+    /// Routes and acknowledges a client's message that an observer wants. The bridge may refuse it before anybody
+    /// has it, and may hold its acknowledgement back.
+    #[inline(never)]
+    pub(crate) fn route_observed(
+        &mut self,
+        slot: u32,
+        publish: &Publish<'_>,
+        message: MessageRef<'_>,
+        publisher: Publisher,
+    ) {
+        let (qos, id) = (publish.qos, publish.packet_id);
+        let session = self.wires.slots[slot as usize].session;
+        let client = Client::from(&self.sessions.slots[session as usize].session);
+        let room = feed(&mut self.events)
+            .filter(|feed| feed.takes_topic(message.topic.as_str()))
+            .map(|feed| feed.admit(client, message.size(), id.is_some()));
+        let routed = if room == Some(Room::Refused) {
+            Routed {
+                refused: true,
+                ..Routed::default()
+            }
+        } else {
+            let source = Source::Client(self.wires.key(slot));
+            self.route(message, publisher, source, None, || Next::Nothing)
+        };
+        // QoS 0 has no refusal: a subscriber's full queue loses its own copy only
+        if routed.refused && id.is_some() {
+            return self.acknowledge(slot, qos, id, routed);
+        }
+        self.tell_lane(session, |client_id| Event::Published {
+            client_id,
+            message: Arc::new(message.to_message()),
+        });
+        if room == Some(Room::Available) {
+            self.work -= 1 + (message.size() / BYTES_PER_WORK) as i64;
+            let expiry_secs = publish.properties.message_expiry_secs;
+            let action = publish_action(&message, id.map_or(0, PacketId::value), expiry_secs);
+            self.bridge_and_acknowledge(slot, publish, action, routed);
+        } else {
+            self.acknowledge(slot, qos, id, routed);
+        }
+    }
+
+    fn bridge_and_acknowledge(
+        &mut self,
+        slot: u32,
+        publish: &Publish<'_>,
+        action: Action<'_>,
+        routed: Routed,
+    ) {
+        let (qos, id) = (publish.qos, publish.packet_id);
+        let session = self.wires.slots[slot as usize].session;
+        let acks_wait = feed(&mut self.events).is_some_and(|feed| feed.acks_wait());
+        let asks_others = !routed.owed.is_empty() || routed.posted != 0 || routed.held.is_some();
+        let may_be_refused = id.is_some() && (asks_others || routed.continues);
+        let waiter = if id.is_some() && acks_wait || may_be_refused {
+            self.acknowledge_later(slot, qos, id, routed, 1)
+        } else {
+            self.acknowledge(slot, qos, id, routed);
+            None
+        };
+        let Some(feed) = feed(&mut self.events) else {
+            return;
+        };
+        let state = &self.sessions.slots[session as usize].session;
+        if acks_wait && qos == QoS::ExactlyOnce && state.is_kept() {
+            // Once the store has the packet id, a repeat after a crash is acknowledged without being routed, so the
+            // entry must be durable first. It cannot also wait for answers that follow that commit.
+            feed.decide(session, state, true);
+            feed.push(state.into(), action, waiter);
+            feed.precede_commit();
+        } else if may_be_refused || feed.has_undecided(session) {
+            feed.push_undecided(session, state, action, waiter);
+        } else {
+            feed.push(state.into(), action, waiter);
+        }
+    }
+
+    /// An acknowledgement of the session got one of its answers.
+    #[inline]
+    pub(crate) fn report_answer(&mut self, session: u32) {
+        if let Some(feed) = feed(&mut self.events)
+            && feed.has_undecided(session)
+        {
+            let state = &self.sessions.slots[session as usize].session;
+            feed.decide(session, state, false);
+        }
+    }
+
+    /// An operator's message was published.
+    pub(crate) fn report_inline(&mut self, message: &Message) {
+        if let Some(feed) = feed(&mut self.events)
+            && feed.takes_topic(&message.topic)
+            && feed.admit(INLINE, message.size(), false) == Room::Available
+        {
+            self.bridge_inline(message, None);
+        }
+    }
+
+    /// Whether the bridge takes an operator's message, which it may refuse as it may a client's of QoS 1.
+    pub(crate) fn admit_inline(&mut self, message: &Message) -> Result<bool, Refusal> {
+        let feed = feed(&mut self.events).filter(|feed| feed.takes_topic(&message.topic));
+        match feed.map(|feed| feed.admit(INLINE, message.size(), true)) {
+            Some(Room::Refused) => Err(Refusal::BridgeFull),
+            room => Ok(room == Some(Room::Available)),
+        }
+    }
+
+    /// Gives the bridge an operator's message that it has admitted.
+    pub(crate) fn bridge_inline(&mut self, message: &Message, waiter: Option<Waiter>) {
+        let now_ms = self.now.wall_ms;
+        if let Some(feed) = feed(&mut self.events) {
+            let secs_until = |at_ms: u64| at_ms.saturating_sub(now_ms).div_ceil(1000);
+            let expiry_secs = message.expires_at_ms.map(secs_until);
+            let expiry_secs = expiry_secs.map(|secs| secs.try_into().unwrap_or(u32::MAX));
+            let packet_id = message.qos.bits().into();
+            let action = publish_action(&message.as_ref(), packet_id, expiry_secs);
+            feed.push(INLINE, action, waiter);
+        }
+    }
+
+    /// CONNACK with success was written to the connection in `slot`.
+    pub(crate) fn report_connected(&mut self, slot: u32, clean: bool) {
+        if self.events.is_none() {
+            return;
+        }
+        let connection = &self.wires.slots[slot as usize];
+        let (session, version) = (connection.session, connection.version);
+        let remote = connection.peer.to_string();
+        let config = self.config.clone();
+        let listener = &config.listeners[usize::from(connection.listener)].id;
+        let username = self.sessions.slots[session as usize].session.username();
+        self.tell_lane(session, |client_id| Event::Connected {
+            client_id,
+            username: username.map(Into::into),
+            remote: remote.as_str().into(),
+            version,
+            clean,
+        });
+        let action = Action::Connect {
+            remote: &remote,
+            listener,
+            version: version as u8,
+            clean,
+        };
+        self.tell_bridge(session, remote.len() + listener.len(), action);
+    }
+
+    /// The connection of a connected client ends.
+    pub(crate) fn report_disconnected(&mut self, session: u32, close: &Close) {
+        if self.events.is_none() {
+            return;
+        }
+        let reason = match (close.reason, close.keep_will) {
+            (Some(reason), _) => reason,
+            (None, true) => ReasonCode::UNSPECIFIED_ERROR,
+            (None, false) => ReasonCode::NORMAL_DISCONNECTION,
+        };
+        self.tell_lane(session, |client_id| Event::Disconnected {
+            client_id,
+            reason,
+        });
+        let cause = match &close.why {
+            Why::Disconnected(_) => String::new(),
+            why => why.to_string(),
+        };
+        self.tell_bridge(session, cause.len(), Action::Disconnect { cause: &cause });
+    }
+
+    /// These filters of a SUBSCRIBE were granted.
+    pub(crate) fn report_subscribed(&mut self, session: u32, id: PacketId, filters: Vec<Box<str>>) {
+        if filters.is_empty() {
+            return;
+        }
+        let (bytes, taken) = self.bridged_filters(&filters);
+        if !taken.is_empty() {
+            let action = Action::Subscribe {
+                packet_id: id.value(),
+                filters: taken,
+            };
+            self.tell_bridge(session, bytes, action);
+        }
+        self.tell_lane(session, |client_id| Event::Subscribed {
+            client_id,
+            filters,
+        });
+    }
+
+    /// An UNSUBSCRIBE named these filters.
+    pub(crate) fn report_unsubscribed(
+        &mut self,
+        session: u32,
+        id: PacketId,
+        filters: Vec<Box<str>>,
+    ) {
+        let (bytes, taken) = self.bridged_filters(&filters);
+        if !taken.is_empty() {
+            let action = Action::Unsubscribe {
+                packet_id: id.value(),
+                filters: taken,
+            };
+            self.tell_bridge(session, bytes, action);
+        }
+        self.tell_lane(session, |client_id| Event::Unsubscribed {
+            client_id,
+            filters,
+        });
+    }
+
+    /// A session ends, and its subscriptions with it. Many filters make several entries, as in a long UNSUBSCRIBE.
+    pub(crate) fn report_session_ended(&mut self, session: u32) {
+        let Some(feed) = feed(&mut self.events) else {
+            return;
+        };
+        let client = Client::from(&self.sessions.slots[session as usize].session);
+        let all = self.topics.subscriptions(ClientKey(session));
+        let mut all: Vec<&str> = all.map(|(filter, _)| filter).collect();
+        self.work -= all.len() as i64;
+        all.retain(|filter| feed.takes_filter(filter));
+        let mut rest = all.as_slice();
+        while !rest.is_empty() {
+            let filters: Vec<&str> = part(rest.iter().copied(), |filter| filter).collect();
+            rest = &rest[filters.len()..];
+            let bytes = filters.iter().map(|filter| filter.len()).sum();
+            if feed.admit(client, bytes, false) == Room::Available {
+                let packet_id = 0;
+                feed.push(client, Action::Unsubscribe { packet_id, filters }, None);
+            }
+        }
+    }
+
+    /// The bridge says something.
+    pub(crate) fn handle_bridge(&mut self, message: FromBridge) {
+        match message {
+            FromBridge::Attach(port) => {
+                self.events.get_or_insert_default().bridge = Some(Feed::new(*port));
+            }
+            FromBridge::Durable(number) => {
+                let feed = feed(&mut self.events);
+                if let Some(commit) = feed.and_then(|feed| feed.handle_durable(number)) {
+                    self.put_commit(commit);
+                }
+                self.release_acks();
+            }
+        }
+    }
+
+    /// Gives a commit back unless it has to wait for the bridge.
+    pub(crate) fn commit_behind_bridge(&mut self, commit: store::Batch) -> Option<store::Batch> {
+        match feed(&mut self.events) {
+            Some(feed) => feed.pass_commit(commit),
+            None => Some(commit),
+        }
+    }
+
+    /// At the end of a turn: the bridge gets the turn's entries.
+    #[inline]
+    pub(crate) fn flush_events(&mut self) {
+        if self.events.is_some() {
+            self.release_acks();
+            if let Some(feed) = feed(&mut self.events) {
+                feed.flush();
+            }
+        }
+    }
+
+    fn release_acks(&mut self) {
+        // resolving one may decide further entries
+        while let Some(mut released) = feed(&mut self.events).map(Feed::take_released)
+            && !released.is_empty()
+        {
+            self.resolve(&mut released);
+        }
+    }
+
+    /// The filters that the bridge's rules take, after the sum of their lengths.
+    fn bridged_filters<'a>(&mut self, filters: &'a [Box<str>]) -> (usize, Vec<&'a str>) {
+        let Some(feed) = feed(&mut self.events) else {
+            return (0, Vec::new());
+        };
+        let filters = filters.iter().map(Box::as_ref);
+        let taken: Vec<_> = filters.filter(|text| feed.takes_filter(text)).collect();
+        (taken.iter().map(|filter| filter.len()).sum(), taken)
+    }
+
+    /// Adds an entry that is no publish, behind all publishes of the session; `bytes` are those of its texts.
+    fn tell_bridge(&mut self, session: u32, bytes: usize, action: Action<'_>) {
+        let Some(feed) = feed(&mut self.events) else {
+            return;
+        };
+        let state = &self.sessions.slots[session as usize].session;
+        feed.decide(session, state, true);
+        if feed.admit(state.into(), bytes, false) == Room::Available {
+            feed.push(state.into(), action, None);
+        }
+    }
+
+    fn tell_lane(&self, session: u32, event: impl FnOnce(Arc<str>) -> Event) {
+        if let Some(lane) = self.events.as_ref().and_then(|all| all.lane.as_ref()) {
+            let client_id = self.sessions.slots[session as usize].session.client_id();
+            lane.push(event(client_id.into()));
+        }
+    }
+}

@@ -1,0 +1,263 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A shard's side of the bridge: the batch that gathers in this turn, and what waits for the bridge.
+//!
+//! * A client's entries enter the batch in the order of its packets.
+//! * A publish that another shard or node may still refuse is *undecided*. Its entry waits outside the batch, and the
+//!   client's later publishes wait behind it.
+//! * Each [`Waiter`] given to the feed comes back exactly once.
+
+use std::collections::VecDeque;
+
+use corqtt_port::bridge::{Action, Batch, Entry, Port};
+use corqtt_port::kernel::wall_ms;
+use corqtt_port::store;
+use corqtt_session::Session;
+use foldhash::HashMap;
+
+use crate::route::waiter::Waiter;
+
+/// Bytes of undecided entries. Above this, entries no longer wait for a node that does not answer.
+const UNDECIDED_BYTES_MAX: usize = 8 << 20;
+/// The most that an entry takes beside its texts and payload.
+const ENTRY_OVERHEAD_BYTES: usize = 32;
+/// A new batch starts with the size of the last one, up to this.
+const RESERVED_BYTES_MAX: usize = 128 << 10;
+
+/// Whether the bridge takes an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Room {
+    Available,
+    /// The entry is dropped and counted; MQTT goes on.
+    Dropped,
+    /// The publish is to be refused.
+    Refused,
+}
+
+/// The client that an entry is about.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Client<'a> {
+    pub(super) id: &'a str,
+    pub(super) username: &'a str,
+}
+
+impl<'a> From<&'a Session> for Client<'a> {
+    fn from(session: &'a Session) -> Self {
+        Self {
+            id: session.client_id(),
+            username: session.username().unwrap_or_default(),
+        }
+    }
+}
+
+#[derive(Debug)]
+struct Undecided {
+    entry: Vec<u8>,
+    /// Its acknowledgement, which is owed one answer of the feed.
+    waiter: Option<Waiter>,
+}
+
+/// Owned by one shard.
+#[derive(Debug)]
+pub(super) struct Feed {
+    port: Port,
+    /// The batch that gathers.
+    entries: Vec<u8>,
+    /// The number of that batch.
+    number: u64,
+    /// The time of this turn's entries, read for the first of them.
+    at_ms: Option<u64>,
+    /// Batches up to this number are durable.
+    durable: u64,
+    /// Acknowledgements with the batch that each waits for, oldest first.
+    waiters: VecDeque<(u64, Waiter)>,
+    /// Acknowledgements that the feed no longer holds up.
+    released: Vec<(Waiter, bool)>,
+    /// By session slot; no queue is empty.
+    undecided: HashMap<u32, VecDeque<Undecided>>,
+    undecided_bytes: usize,
+    /// The store's next commit waits until this batch is durable.
+    commit_follows: u64,
+    /// A commit that waits, and the batch that it waits for.
+    commit: Option<(u64, store::Batch)>,
+}
+
+impl Feed {
+    pub(super) fn new(port: Port) -> Self {
+        Self {
+            port,
+            entries: Vec::new(),
+            number: 1,
+            at_ms: None,
+            durable: 0,
+            waiters: VecDeque::new(),
+            released: Vec::new(),
+            undecided: HashMap::default(),
+            undecided_bytes: 0,
+            commit_follows: 0,
+            commit: None,
+        }
+    }
+
+    #[inline]
+    pub(super) fn takes_topic(&self, topic: &str) -> bool {
+        self.port.topics.take(topic)
+    }
+
+    pub(super) fn takes_filter(&self, filter: &str) -> bool {
+        self.port.filters.take(filter)
+    }
+
+    /// Whether PUBACK and PUBREC wait until their entry is durable.
+    pub(super) const fn acks_wait(&self) -> bool {
+        self.port.acks_wait
+    }
+
+    /// Looks for room for an entry with `bytes` of topics and payload, and counts it if there is none.
+    /// `is_acknowledged`: it is a QoS 1 or 2 publish.
+    pub(super) fn admit(&self, client: Client<'_>, bytes: usize, is_acknowledged: bool) -> Room {
+        let backlog = &self.port.backlog;
+        let bytes = bytes + client.id.len() + client.username.len() + ENTRY_OVERHEAD_BYTES;
+        let unsent_bytes = self.entries.len() + self.undecided_bytes;
+        let is_awaited = is_acknowledged && self.port.acks_wait;
+        if backlog.has_room(unsent_bytes, bytes, is_awaited) {
+            Room::Available
+        } else if is_awaited || is_acknowledged && backlog.refuses() {
+            backlog.count_refused();
+            Room::Refused
+        } else {
+            backlog.count_dropped(1);
+            Room::Dropped
+        }
+    }
+
+    /// Adds an admitted entry to the batch.
+    #[inline]
+    pub(super) fn push(&mut self, client: Client<'_>, action: Action<'_>, waiter: Option<Waiter>) {
+        self.entry(client, action).encode(&mut self.entries);
+        self.hold_ack(waiter);
+    }
+
+    /// Keeps an admitted entry out of the batch until [`Self::decide`] lets it in.
+    pub(super) fn push_undecided(
+        &mut self,
+        slot: u32,
+        session: &Session,
+        action: Action<'_>,
+        waiter: Option<Waiter>,
+    ) {
+        let mut entry = Vec::with_capacity(256);
+        self.entry(session.into(), action).encode(&mut entry);
+        self.undecided_bytes += entry.len();
+        let queue = self.undecided.entry(slot).or_default();
+        queue.push_back(Undecided { entry, waiter });
+        if self.undecided_bytes > UNDECIDED_BYTES_MAX {
+            self.decide(slot, session, true);
+        }
+    }
+
+    /// Whether entries of the session in `slot` wait outside the batch.
+    #[inline]
+    pub(super) fn has_undecided(&self, slot: u32) -> bool {
+        !self.undecided.is_empty() && self.undecided.contains_key(&slot)
+    }
+
+    /// Moves the session's entries into the batch as far as their answers are in, and drops those that were refused.
+    /// With `at_once`, a publish that nobody has refused yet counts as accepted.
+    pub(super) fn decide(&mut self, slot: u32, session: &Session, at_once: bool) {
+        let Some(mut queue) = self.undecided.remove(&slot) else {
+            return;
+        };
+        while let Some(first) = queue.front() {
+            let ack = match first.waiter {
+                Some(Waiter::Ack { key, .. }) => session.waiting_ack(key),
+                _ => None,
+            };
+            match ack {
+                Some((_, reason)) if reason.is_error() => {
+                    self.released
+                        .extend(first.waiter.map(|waiter| (waiter, false)));
+                }
+                // one of the answers is the feed's own
+                Some((answers, _)) if answers > 1 && !at_once => {
+                    self.undecided.insert(slot, queue);
+                    return;
+                }
+                _ => {
+                    self.entries.extend_from_slice(&first.entry);
+                    self.hold_ack(first.waiter);
+                }
+            }
+            self.undecided_bytes -= first.entry.len();
+            queue.pop_front();
+        }
+    }
+
+    /// Makes the store's next commit wait until the batch that gathers is durable.
+    pub(super) const fn precede_commit(&mut self) {
+        self.commit_follows = self.number;
+    }
+
+    /// Gives the commit back if it may go to the store now; otherwise [`Self::handle_durable`] will.
+    pub(super) fn pass_commit(&mut self, commit: store::Batch) -> Option<store::Batch> {
+        if self.commit_follows <= self.durable {
+            return Some(commit);
+        }
+        debug_assert!(self.commit.is_none(), "a shard has one commit on its way");
+        self.commit = Some((self.commit_follows, commit));
+        None
+    }
+
+    /// Batches up to `number` are durable; returns the commit that waited for them.
+    pub(super) fn handle_durable(&mut self, number: u64) -> Option<store::Batch> {
+        self.durable = number;
+        while let Some((_, waiter)) = self.waiters.pop_front_if(|(batch, _)| *batch <= number) {
+            self.released.push((waiter, false));
+        }
+        let commit = self.commit.take_if(|(batch, _)| *batch <= number);
+        commit.map(|(_, commit)| commit)
+    }
+
+    /// The acknowledgements that no longer wait for the bridge.
+    pub(super) fn take_released(&mut self) -> Vec<(Waiter, bool)> {
+        std::mem::take(&mut self.released)
+    }
+
+    /// Hands the turn's batch to the bridge.
+    pub(super) fn flush(&mut self) {
+        self.at_ms = None;
+        if self.entries.is_empty() {
+            return;
+        }
+        let next = Vec::with_capacity(self.entries.len().min(RESERVED_BYTES_MAX));
+        let mut entries = std::mem::replace(&mut self.entries, next);
+        // the backlog counts lengths, so a batch must not hold much more
+        entries.shrink_to(2 * entries.len());
+        let last_awaited = self.waiters.back().map(|(batch, _)| *batch);
+        self.port.backlog.add(entries.len() as u64);
+        self.port.sink.push(Batch {
+            number: self.number,
+            is_awaited: last_awaited == Some(self.number),
+            entries,
+        });
+        self.number += 1;
+    }
+
+    fn entry<'a>(&mut self, client: Client<'a>, action: Action<'a>) -> Entry<'a> {
+        Entry {
+            // consumers compare it with other machines' clocks, so it follows the clock when that is set
+            at_ms: *self.at_ms.get_or_insert_with(wall_ms),
+            client_id: client.id,
+            username: client.username,
+            action,
+        }
+    }
+
+    /// The entry of this acknowledgement has just entered the batch.
+    fn hold_ack(&mut self, waiter: Option<Waiter>) {
+        match waiter {
+            Some(waiter) if self.port.acks_wait => self.waiters.push_back((self.number, waiter)),
+            Some(waiter) => self.released.push((waiter, false)),
+            None => {}
+        }
+    }
+}

@@ -1,0 +1,174 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Copies of broadcasts that wait to be written, so that no commit holds more than a slice of them.
+//!
+//! A QoS 1 message for 100,000 offline sessions is 100,000 rows, and every CONNACK would wait for the commit that holds them.
+//! Instead the copies enter the sessions' queues at once, and the changes stay in the sessions' journals. Each batch for the store
+//! takes the journals of some sessions.
+//!
+//! * A session's changes are written in order: whatever else happens to the session takes its whole journal along.
+//! * A waiter leaves the backlog behind all sessions that were in it when the waiter came.
+
+use std::collections::VecDeque;
+
+use crate::route::waiter::Waiter;
+
+/// A message for so many subscribers of one shard is a broadcast.
+pub(crate) const BROADCAST_SUBSCRIBERS_MIN: usize = 64;
+/// Operations that all shards together take from their backlogs for one commit. Each may be on a page of its own.
+const SLICE_OPERATIONS: usize = 8192;
+/// The least of that for one shard.
+const SLICE_OPERATIONS_MIN: usize = 1024;
+
+/// What is next in a backlog.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Entry {
+    /// The slot of a session whose journal is to be written.
+    Session(u32),
+    /// Waits for the commit that holds everything before it.
+    Waiter(Waiter),
+}
+
+/// The backlog of one shard.
+#[derive(Debug)]
+pub(crate) struct StoreBacklog {
+    queue: VecDeque<Entry>,
+    /// Copies per session slot; a slot is in `queue` once if it has any.
+    by_session: Vec<u32>,
+    /// The sum of these.
+    copies: usize,
+    /// Copies that have left since the start.
+    written: u64,
+    /// Operations that the backlog has added to the batch that gathers.
+    slice: usize,
+    slice_max: usize,
+}
+
+impl StoreBacklog {
+    /// For one of so many shards.
+    pub(crate) fn new(shards: u8) -> Self {
+        Self {
+            queue: VecDeque::new(),
+            by_session: Vec::new(),
+            copies: 0,
+            written: 0,
+            slice: 0,
+            slice_max: (SLICE_OPERATIONS / usize::from(shards.max(1))).max(SLICE_OPERATIONS_MIN),
+        }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    /// Copies that wait.
+    pub(crate) const fn copies(&self) -> usize {
+        self.copies
+    }
+
+    /// Copies that have left since the start.
+    pub(crate) const fn written(&self) -> u64 {
+        self.written
+    }
+
+    /// A session got a copy of a broadcast, and the batch that gathers has so many operations. False: the copy goes into that
+    /// batch, which is still small.
+    pub(crate) fn defer(&mut self, session: u32, gathered: usize) -> bool {
+        let at = session as usize;
+        if self.by_session.get(at).is_none_or(|copies| *copies == 0) {
+            if gathered.saturating_sub(self.slice) < self.slice_max {
+                return false;
+            }
+            if self.by_session.len() <= at {
+                self.by_session.resize(at + 1, 0);
+            }
+            self.queue.push_back(Entry::Session(session));
+        }
+        self.by_session[at] += 1;
+        self.copies += 1;
+        true
+    }
+
+    /// `waiter` comes behind all copies so far.
+    pub(crate) fn wait(&mut self, waiter: Waiter) {
+        self.queue.push_back(Entry::Waiter(waiter));
+    }
+
+    /// Whether [`Self::poll`] gives something.
+    #[inline]
+    pub(crate) fn has_due(&self) -> bool {
+        let fits = |first: &Entry| self.slice < self.slice_max || matches!(first, Entry::Waiter(_));
+        self.queue.front().is_some_and(fits)
+    }
+
+    /// The next entry, unless the batch that gathers has its slice.
+    pub(crate) fn poll(&mut self) -> Option<Entry> {
+        if !self.has_due() {
+            return None;
+        }
+        let entry = self.queue.pop_front()?;
+        if let Entry::Session(session) = entry {
+            let copies = std::mem::take(&mut self.by_session[session as usize]);
+            self.copies -= copies as usize;
+            self.written += u64::from(copies);
+        }
+        if self.queue.is_empty() {
+            (self.queue, self.by_session) = Default::default();
+        }
+        Some(entry)
+    }
+
+    /// The journal of the session that was polled last added so many operations to the batch that gathers.
+    pub(crate) const fn add_to_slice(&mut self, operations: usize) {
+        self.slice += operations;
+    }
+
+    /// Another batch gathers.
+    pub(crate) const fn begin_slice(&mut self) {
+        self.slice = 0;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sessions_of_slice(backlog: &mut StoreBacklog) -> Vec<Option<u32>> {
+        backlog.begin_slice();
+        let next = || match backlog.poll()? {
+            Entry::Session(session) => {
+                backlog.add_to_slice(SLICE_OPERATIONS / 2);
+                Some(Some(session))
+            }
+            Entry::Waiter(_) => Some(None),
+        };
+        std::iter::from_fn(next).collect()
+    }
+
+    #[test]
+    fn a_copy_is_deferred_if_the_batch_is_large_or_its_session_waits_already() {
+        let mut backlog = StoreBacklog::new(1);
+        assert!(!backlog.defer(7, SLICE_OPERATIONS - 1));
+        assert!(backlog.defer(7, SLICE_OPERATIONS));
+        assert!(backlog.defer(7, 0));
+        assert!(!backlog.defer(3, 0));
+        assert_eq!(backlog.copies(), 2);
+        assert_eq!(sessions_of_slice(&mut backlog), [Some(7)]);
+        assert_eq!((backlog.copies(), backlog.written()), (0, 2));
+        // what the backlog itself has added does not count
+        assert!(!backlog.defer(7, SLICE_OPERATIONS));
+    }
+
+    #[test]
+    fn a_waiter_leaves_with_the_slice_that_has_the_last_session_before_it() {
+        let mut backlog = StoreBacklog::new(1);
+        for session in 0..4 {
+            backlog.defer(session, usize::MAX);
+        }
+        backlog.wait(Waiter::Ban);
+        backlog.defer(4, usize::MAX);
+        assert_eq!(sessions_of_slice(&mut backlog), [Some(0), Some(1)]);
+        assert_eq!(sessions_of_slice(&mut backlog), [Some(2), Some(3), None]);
+        assert_eq!(sessions_of_slice(&mut backlog), [Some(4)]);
+        assert!(backlog.is_empty());
+    }
+}

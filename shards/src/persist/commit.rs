@@ -1,0 +1,278 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Hands batches to the store, and continues what waited for each commit.
+
+use corqtt_codec::Message;
+use corqtt_port::store::{self, Answer, Token};
+use corqtt_session::{Effect, Receipt};
+use corqtt_topics::ShardId;
+use hashbrown::HashSet;
+
+use crate::net::connection::NONE;
+use crate::persist::backlog::Entry;
+use crate::persist::persistence::Forward;
+use crate::route::routed::bits;
+use crate::shard::Shard;
+use crate::shard::budget::SMALL_STEPS_PER_LOOK;
+
+/// Operations that a turn takes from the backlog.
+const BACKLOG_STEP: usize = 1024;
+
+impl Shard {
+    /// Takes what a session has for the store.
+    #[inline]
+    pub(crate) fn note_news(&mut self, session: u32) {
+        if self.keeping.records && self.sessions.slots[session as usize].session.has_news() {
+            self.take_news(session);
+        }
+    }
+
+    // apart, so that the check before it costs nothing where nothing is kept
+    #[inline(never)]
+    fn take_news(&mut self, session: u32) {
+        let slot = &mut self.sessions.slots[session as usize];
+        let (changes, effects, unreceived) = slot.session.take_news();
+        let generation = slot.generation;
+        let now_ms = self.now.mono_ms;
+        for change in changes {
+            let client_id = || slot.client_id();
+            self.keeping.note(session, client_id, change, now_ms);
+        }
+        if !effects.is_empty() {
+            self.keeping.hurry();
+            self.keeping.look_at_length(now_ms);
+        }
+        let token = self.keeping.last_token();
+        slot.effects += effects.len() as u32;
+        let effects = effects
+            .into_iter()
+            .map(|effect| (token, session, generation, effect));
+        self.keeping.effects.extend(effects);
+        for receipt in unreceived {
+            self.receipt_done(receipt);
+        }
+    }
+
+    /// Moves a part of the backlog into the batch that gathers.
+    #[inline]
+    pub(crate) fn continue_backlog(&mut self) {
+        let mut done = 0;
+        while done < BACKLOG_STEP
+            && let Some(entry) = self.keeping.backlog.poll()
+        {
+            let before = self.keeping.ops.places();
+            match entry {
+                Entry::Session(session) => self.note_news(session),
+                Entry::Waiter(waiter) => self.keeping.wait_behind_backlog(waiter),
+            }
+            let added = self.keeping.ops.places() - before;
+            self.keeping.backlog.add_to_slice(added);
+            done += added.max(1);
+        }
+    }
+
+    /// A session has done with a message that it was sent.
+    pub(crate) fn receipt_done(&mut self, receipt: Receipt) {
+        if let Some(waiter) = self.keeping.receipts.done(receipt) {
+            let mut resolved = std::mem::take(&mut self.resolved);
+            resolved.push((waiter, false));
+            self.resolve(&mut resolved);
+            self.resolved = resolved;
+        }
+    }
+
+    /// Hands what has gathered to the store, if that has answered the batch before. True: something went on at once.
+    pub(crate) fn commit(&mut self) -> bool {
+        let kept = match self.keeping.next_batch(self.now.mono_ms) {
+            None => None,
+            Some(Err(token)) => Some(token),
+            Some(Ok(batch)) => self
+                .commit_behind_bridge(batch)
+                .and_then(|batch| self.keeping.store.put(batch)),
+        };
+        if self.now.mono_ms >= self.keeping.long_ends_ms {
+            self.end_long();
+        }
+        if let Some(token) = kept {
+            self.handle_kept(token);
+        }
+        kept.is_some()
+    }
+
+    /// Hands the store a batch that had to wait for the bridge.
+    pub(crate) fn put_commit(&mut self, batch: store::Batch) {
+        if let Some(token) = self.keeping.store.put(batch) {
+            self.handle_kept(token);
+        }
+    }
+
+    /// The store says something.
+    pub(crate) fn handle_store(&mut self, answer: Answer) {
+        match answer {
+            Answer::Kept(token) => self.handle_kept(token),
+            Answer::Full(is_full) => {
+                self.keeping.is_full = is_full;
+                if is_full {
+                    self.end_long();
+                }
+            }
+        }
+    }
+
+    fn handle_kept(&mut self, token: Token) {
+        let keeping = &mut self.keeping;
+        keeping.kept = keeping.kept.max(token);
+        if keeping.kept.0 + 1 == keeping.next_token.0 {
+            keeping.outstanding = false;
+            keeping.ending[1] = HashSet::default();
+        }
+        crate::crash_point("commit");
+        let now_ns = self.meter.turns.now_ns();
+        self.meter.waits.kept(self.keeping.kept, now_ns);
+        self.continue_kept();
+    }
+
+    /// What waited for the store goes on, as far as the turn has work for it.
+    pub(crate) fn continue_kept(&mut self) {
+        if !self.keeping.has_due() {
+            return;
+        }
+        let kept = self.keeping.kept;
+        loop {
+            let mut resolved = std::mem::take(&mut self.resolved);
+            while self.work > 0
+                && resolved.len() < SMALL_STEPS_PER_LOOK
+                && let Some((token, waiter)) = self.keeping.waiters.front()
+                && *token <= kept
+            {
+                self.work -= 1;
+                resolved.push((*waiter, false));
+                self.keeping.waiters.pop_front();
+            }
+            let is_last = resolved.len() < SMALL_STEPS_PER_LOOK;
+            self.resolve(&mut resolved);
+            self.resolved = resolved;
+            if is_last {
+                break;
+            }
+            // who connects gets what waited
+            if self.is_late() {
+                break;
+            }
+        }
+        while self.work > 0
+            && let Some((token, ..)) = self.keeping.forwards.front()
+            && *token <= kept
+            && let Some((_, forward)) = self.keeping.forwards.pop_front()
+        {
+            self.work -= 1;
+            self.forward_kept(forward);
+        }
+        while self.work > 0
+            && let Some((token, session, generation, effect)) = self.keeping.effects.front()
+            && *token <= kept
+        {
+            let (session, generation, effect) = (*session, *generation, *effect);
+            self.keeping.effects.pop_front();
+            self.work -= 1;
+            self.apply_effect(session, generation, effect);
+        }
+    }
+
+    /// The session waits for a commit, and what gathers for the next one is long: it is not read, nor sent what is queued.
+    #[inline]
+    pub(crate) fn is_held_back(&self, session: u32) -> bool {
+        self.keeping.is_long && self.sessions.slots[session as usize].effects > 0
+    }
+
+    /// Nobody is held back any more.
+    fn end_long(&mut self) {
+        if !std::mem::take(&mut self.keeping.is_long) {
+            return;
+        }
+        for at in 0..self.keeping.effects.len() {
+            let session = self.keeping.effects[at].1;
+            let slot = &mut self.sessions.slots[session as usize];
+            let connection = slot.connection;
+            if connection != NONE {
+                if slot.session.wants_pump(&self.config.session) {
+                    // whose next flush sends it
+                    self.wires.output(connection);
+                }
+                self.resume(connection);
+            }
+        }
+    }
+
+    fn apply_effect(&mut self, session: u32, generation: u32, effect: Effect) {
+        let Some(slot) = self.sessions.get(session, generation) else {
+            return;
+        };
+        slot.effects -= 1;
+        let connection = slot.connection;
+        let out = if connection == NONE {
+            None
+        } else {
+            crate::crash_point(match effect {
+                Effect::Publish(_) => "begun",
+                Effect::Release(_) => "pubrec-kept",
+                Effect::Free(_) => "freed",
+            });
+            Some(self.wires.output(connection))
+        };
+        let before = slot.session.inflight_len();
+        slot.session.apply(effect, out);
+        let after = slot.session.inflight_len();
+        self.meter.inflight_changed(before, after);
+        if connection != NONE {
+            self.pump(session);
+            if !self.is_held_back(session) {
+                self.resume(connection);
+            }
+        }
+    }
+
+    /// The record of a message is kept: the shards that are owed it get it.
+    fn forward_kept(&mut self, forward: Forward) {
+        let Forward {
+            owed,
+            waiter,
+            recorded,
+            retained,
+            label,
+        } = forward;
+        let message: &Message = &owed.message;
+        crate::crash_point("forward");
+        let receivers = owed.receivers();
+        for shard in bits(owed.shards) {
+            // another one hears of the record behind what it retains, and nobody waits for that
+            let is_receiver = receivers & ShardId(shard).bit() != 0;
+            self.keeping.forwarding[usize::from(shard)] -= u32::from(is_receiver);
+            let groups: smallvec::SmallVec<[&str; 4]> = owed
+                .groups
+                .iter()
+                .filter(|(_, chosen)| chosen.0 == shard)
+                .map(|(group, _)| &**group)
+                .collect();
+            let plain = owed.plain & ShardId(shard).bit() != 0;
+            let lane = &mut self.lanes[usize::from(shard)];
+            let item = lane.push_publish(
+                self.me,
+                &message.as_ref(),
+                owed.publisher,
+                plain,
+                &groups,
+                is_receiver,
+                Some((owed.id, recorded)),
+            );
+            lane.label_last(owed.index, label.clone());
+            if let Some(stamp) = retained.filter(|_| plain) {
+                lane.retain_last(stamp);
+            }
+            if let Some(waiter) = waiter.filter(|_| is_receiver) {
+                lane.wait(item, waiter);
+                let now_ns = self.meter.turns.now_ns();
+                self.meter.waits.lane(usize::from(shard), item, now_ns);
+            }
+        }
+    }
+}

@@ -1,0 +1,621 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What the shard hands to its store, and what waits until that is kept.
+//!
+//! ```text
+//!   session calls ──► changes ──► ops of the next batch ──put──► store
+//!                 └─► effects ─┐        ▲ one batch at a time      │
+//!   acknowledgements ──────────┴─ wait for its token ◄────"kept"───┘
+//! ```
+//!
+//! While a batch is on its way the next one gathers, and a QoS 1 message that its subscriber acknowledges meanwhile
+//! leaves it again. Its publisher's acknowledgement does not wait for the store then: a receipt counts the sessions.
+//! A batch with nothing but such messages is not handed over at once: [`CommitDelay`].
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
+
+use corqtt_codec::{Message, MessageId, QoS};
+use corqtt_port::routes::{Label, Serial, WILLS_MARKED_MAX};
+use corqtt_port::store::{self, Op, Ops, Owed, Store, Token};
+use corqtt_session::{Change, Effect, Receipt};
+use corqtt_topics::{ShardId, Stamp};
+use hashbrown::{HashMap, HashSet};
+
+use crate::config::Config;
+use crate::persist::backlog::StoreBacklog;
+use crate::persist::commit_delay::CommitDelay;
+use crate::persist::receipts::Receipts;
+use crate::route::routed::{Routed, bits};
+use crate::route::waiter::Waiter;
+
+/// Operations that gather for one commit before clients whose sessions would add more are refused: a store that does its work
+/// has far fewer.
+const GATHERED_MAX: usize = 1 << 18;
+/// A commit of so many takes a few tens of milliseconds.
+const LONG: usize = 1 << 14;
+/// Who waits for a long batch gets no answer to its pings meanwhile; so not for longer than this, if the store hangs.
+const LONG_MS: u64 = 1000;
+/// Bytes of retained messages and wills among them, before those are refused too.
+const GATHERED_BYTES_MAX: usize = 256 << 20;
+/// Waiters among which those of no further use are looked for; a store that does its work has fewer.
+const WAITERS_SWEPT_MIN: usize = 1 << 16;
+/// Retained messages that wait for one commit at most.
+const RETAINED_GATHERED_MAX: usize = 100_000;
+/// In place of the token of a mark that waits behind the backlog.
+const BEHIND_BACKLOG: Token = Token(u64::MAX);
+
+/// The shard's side of its store.
+pub(crate) struct Keeping {
+    /// False: sessions end with the process, and nothing here is used.
+    pub(crate) records: bool,
+    pub(super) store: Box<dyn Store>,
+    /// Of the batch that gathers.
+    pub(super) ops: Ops,
+    /// Messages in `ops` that were sent and may still go: (session slot, sequence number) to place.
+    recent: HashMap<(u32, u64), u32, foldhash::fast::RandomState>,
+    delay: CommitDelay,
+    /// What later batches are to hold.
+    pub(crate) backlog: StoreBacklog,
+    /// It has so much that a session which waits for a commit adds no more: clients that come back to long queues would fill
+    /// one that takes seconds, and everybody else waits for it.
+    pub(super) is_long: bool,
+    /// When that ends at the latest (monotonic ms); 0: the batch is new, and was never long.
+    pub(super) long_ends_ms: u64,
+    /// Token of the batch that gathers.
+    pub(super) next_token: Token,
+    /// All batches up to this one are kept.
+    pub(super) kept: Token,
+    /// A batch is on its way.
+    pub(super) outstanding: bool,
+    /// What is to be in one commit and is not complete: the batch that gathers waits for so many.
+    incomplete: u32,
+    /// Retained messages in it.
+    retained: usize,
+    /// Bytes of those and of wills.
+    gathered_bytes: usize,
+    /// Hashes of the client ids whose sessions end with the batch that gathers, and with the one on its way.
+    pub(super) ending: [HashSet<u64, foldhash::fast::RandomState>; 2],
+    /// (token, who waits), ascending.
+    pub(super) waiters: VecDeque<(Token, Waiter)>,
+    /// When there are so many, those of acknowledgements that have left already are taken out.
+    waiters_swept: usize,
+    /// (token, session slot, its generation, what), ascending.
+    pub(super) effects: VecDeque<(Token, u32, u32, Effect)>,
+    /// Messages for other shards, (token of their record, what), ascending.
+    pub(super) forwards: VecDeque<(Token, Forward)>,
+    /// How many of them are for each shard.
+    pub(super) forwarding: Vec<u32>,
+    pub(super) receipts: Receipts,
+    /// (when, name) of the wills whose marks the store has.
+    marked_wills: BTreeSet<(u64, u64)>,
+    /// Per node: the token that the last mark of its stream waits for.
+    mark_tokens: Vec<Token>,
+    /// Per shard: what its stream waits for, ascending.
+    marks: Vec<VecDeque<MarkDue>>,
+    /// The store has no room: what would take more is refused.
+    pub(crate) is_full: bool,
+    /// Starts of the broker on this store before this one, and messages named in this one.
+    start: u32,
+    named: u64,
+}
+
+/// A message whose record is on its way to the store.
+#[derive(Debug)]
+pub(crate) struct Forward {
+    pub(crate) owed: Owed,
+    /// PUBREC, which waits for a mark of each of its shards; the broker's own messages have none.
+    pub(crate) waiter: Option<Waiter>,
+    /// There is a record, and the shards say when they have it.
+    pub(crate) recorded: bool,
+    /// What it is retained as, by whichever shard.
+    pub(crate) retained: Option<Stamp>,
+    /// What another node said of it.
+    pub(crate) label: Option<Arc<Label>>,
+}
+
+/// What the store is to have of a batch of another shard, as far as that is done.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Unkept {
+    /// Something.
+    pub(crate) stored: bool,
+    /// Not only messages of sessions that count for the receipt.
+    pub(crate) strict: bool,
+    pub(crate) receipt: Option<Receipt>,
+    /// Some of it is in the backlog.
+    pub(crate) is_deferred: bool,
+}
+
+impl Unkept {
+    /// One more message of the batch went where it should.
+    pub(crate) fn add(&mut self, routed: &Routed, is_owed: bool) {
+        // of what goes on nobody tells it
+        let stored = routed.stored || is_owed || routed.continues;
+        self.stored |= stored;
+        self.strict |= stored && routed.strict || routed.continues;
+        self.receipt = routed.receipt.or(self.receipt);
+        self.is_deferred |= routed.is_deferred;
+    }
+
+    /// The rest comes in a later turn, and maybe in a later commit: the mark waits for that.
+    pub(crate) const fn pause(&mut self) {
+        self.strict |= self.stored;
+    }
+}
+
+/// Up to `upto` a stream is kept with that token, or when all sessions of the receipt have done with their messages.
+#[derive(Clone, Debug)]
+struct MarkDue {
+    token: Token,
+    receipt: Option<Receipt>,
+    upto: u64,
+}
+
+impl std::fmt::Debug for Keeping {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Keeping")
+            .field("next_token", &self.next_token)
+            .field("kept", &self.kept)
+            .finish_non_exhaustive()
+    }
+}
+
+impl MarkDue {
+    fn waits_for(&self, token: Token) -> bool {
+        self.receipt.is_none() && self.token == token
+    }
+}
+
+impl Keeping {
+    pub(crate) fn new(store: Box<dyn Store>, config: &Config) -> Self {
+        let (shards, start) = (config.lanes(), config.start);
+        Self {
+            records: store.records(),
+            store,
+            ops: Ops::default(),
+            recent: HashMap::default(),
+            delay: CommitDelay::default(),
+            backlog: StoreBacklog::new(config.shards),
+            is_long: false,
+            long_ends_ms: 0,
+            next_token: Token(1),
+            kept: Token(0),
+            outstanding: false,
+            incomplete: 0,
+            retained: 0,
+            gathered_bytes: 0,
+            ending: Default::default(),
+            waiters: VecDeque::new(),
+            waiters_swept: WAITERS_SWEPT_MIN,
+            effects: VecDeque::new(),
+            forwards: VecDeque::new(),
+            forwarding: vec![0; usize::from(shards)],
+            receipts: Receipts::default(),
+            marked_wills: BTreeSet::new(),
+            mark_tokens: vec![Token(0); usize::from(shards)],
+            marks: vec![VecDeque::new(); usize::from(shards)],
+            is_full: false,
+            start,
+            named: 0,
+        }
+    }
+
+    /// The batch that gathers is not handed over before as many [`Keeping::complete`] follow.
+    pub(crate) fn begin(&mut self) {
+        self.incomplete += 1;
+    }
+
+    /// All of something that is to be in one commit is there.
+    pub(crate) fn complete(&mut self) {
+        self.incomplete = self.incomplete.saturating_sub(1);
+    }
+
+    /// False: a retained message can't be kept. Nobody waits for those of QoS 0, so that only this bounds them.
+    pub(crate) fn may_retain(&self) -> bool {
+        !self.is_full
+            && self.retained < RETAINED_GATHERED_MAX
+            && self.gathered_bytes < GATHERED_BYTES_MAX
+    }
+
+    /// The store is so far behind that no client is to connect whose session it would have to keep: each attempt adds to what
+    /// gathers.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.ops.len() >= GATHERED_MAX || self.gathered_bytes >= GATHERED_BYTES_MAX
+    }
+
+    /// Operations that gather for the next batch.
+    pub(crate) fn gathered(&self) -> usize {
+        self.ops.len()
+    }
+
+    /// A retained message for the batch that gathers.
+    pub(crate) fn retain(&mut self, message: Arc<Message>, stamp: Stamp) {
+        self.retained += 1;
+        self.gathered_bytes += message.size();
+        self.push(Op::Retained { message, stamp });
+    }
+
+    /// The will of a session for the batch that gathers.
+    pub(crate) fn keep_will(&mut self, client_id: Arc<str>, will: Option<store::Will>) {
+        self.gathered_bytes += will.as_ref().map_or(0, |will| will.message.size());
+        self.push(Op::Will { client_id, will });
+    }
+
+    /// The batch that gathers has all effects of the message with that serial.
+    pub(crate) fn mark(&mut self, serial: Serial, at_ms: u64) {
+        self.push(Op::Marked { serial, at_ms });
+        self.note_mark(serial, at_ms);
+    }
+
+    /// The store has a mark; of wills it has the newest ones only.
+    pub(crate) fn note_mark(&mut self, serial: Serial, at_ms: u64) {
+        if serial.is_of_will()
+            && self.marked_wills.insert((at_ms, serial.stream))
+            && self.marked_wills.len() > WILLS_MARKED_MAX
+            && let Some((_, oldest)) = self.marked_wills.pop_first()
+        {
+            self.push(Op::Unmarked(Serial::of_will(oldest)));
+        }
+    }
+
+    /// The session of a client is over; `hash` is that of its id.
+    pub(crate) fn end(&mut self, client_id: Arc<str>, hash: u64) {
+        self.ending[0].insert(hash);
+        self.push(Op::SessionEnded { client_id });
+    }
+
+    /// After a crash now that client would have its former session again. Also true if another id has that hash.
+    pub(crate) fn is_ending(&self, hash: u64) -> bool {
+        self.ending.iter().any(|ending| ending.contains(&hash))
+    }
+
+    /// One more operation for the batch that gathers.
+    pub(crate) fn push(&mut self, op: Op) {
+        self.ops.push(op);
+        self.delay.end();
+    }
+
+    /// The token that covers all that was done up to now: that of the batch that gathers, or the last one where that
+    /// is empty.
+    pub(crate) fn last_token(&self) -> Token {
+        let next = self.next_token.0;
+        Token(if self.ops.places() == 0 {
+            next - 1
+        } else {
+            next
+        })
+    }
+
+    /// That batch is kept.
+    pub(crate) fn is_kept(&self, token: Token) -> bool {
+        token <= self.kept
+    }
+
+    /// Something that was done up to now is not kept yet.
+    pub(crate) fn lags(&self) -> bool {
+        self.last_token() > self.kept
+    }
+
+    /// Everything is kept, and what waited for it is done.
+    pub(crate) fn is_settled(&self) -> bool {
+        self.ops.places() == 0 && !self.outstanding && !self.has_due() && self.backlog.is_empty()
+    }
+
+    /// `waiter` is told when everything up to now is kept.
+    pub(crate) fn wait(&mut self, waiter: Waiter) {
+        self.waiters.push_back((self.last_token(), waiter));
+        self.hurry();
+    }
+
+    /// `waiter` is told when all copies of a message are kept.
+    pub(crate) fn wait_for(&mut self, routed: &Routed, waiter: Waiter) {
+        if routed.is_deferred {
+            self.backlog.wait(waiter);
+        } else {
+            self.wait(waiter);
+        }
+    }
+
+    /// An offline session got a copy of a broadcast. True: its journal is taken later, by way of the backlog.
+    pub(crate) fn defer(&mut self, session: u32) -> bool {
+        self.backlog.defer(session, self.ops.len())
+    }
+
+    /// All that was before `waiter` in the backlog is in the batch that gathers, or in an earlier one.
+    pub(super) fn wait_behind_backlog(&mut self, waiter: Waiter) {
+        if let Waiter::Mark(from) = waiter {
+            let token = self.last_token();
+            let mut marks = self.marks[usize::from(from.0)].iter_mut();
+            if let Some(due) = marks.find(|due| due.token == BEHIND_BACKLOG) {
+                due.token = token;
+            }
+        }
+        self.wait(waiter);
+    }
+
+    /// Something waits for the batch that gathers, if there is one.
+    pub(super) fn hurry(&mut self) {
+        if self.ops.places() > 0 {
+            self.delay.end();
+        }
+    }
+
+    /// What was done for items of a node's stream is kept in order: a mark waits for those before it.
+    pub(crate) fn mark_waits(&mut self, from: ShardId, stored: bool) -> bool {
+        let last = self.last_token();
+        let token = &mut self.mark_tokens[usize::from(from.0)];
+        if last <= self.kept || (!stored && *token <= self.kept) {
+            return false;
+        }
+        *token = last;
+        true
+    }
+
+    /// That shard's stream is done up to `upto`, with a batch of which the store is to have so much. False: it is told when that
+    /// is kept; once for all of its batches that wait for the same: while a store is away there may be any number.
+    pub(crate) fn is_marked(&mut self, from: ShardId, upto: u64, batch: Unkept) -> bool {
+        if batch.is_deferred {
+            if let Some(unused) = batch.receipt {
+                self.receipts.close(unused);
+            }
+            self.marks[usize::from(from.0)].push_back(MarkDue {
+                token: BEHIND_BACKLOG,
+                receipt: None,
+                upto,
+            });
+            self.backlog.wait(Waiter::Mark(from));
+            return false;
+        }
+        let token = self.last_token();
+        let is_done = |receipt| !self.receipts.is_open(receipt);
+        let is_received = !batch.strict && batch.receipt.is_some_and(is_done);
+        let waits = token > self.kept && batch.stored && !is_received;
+        let receipt = batch.receipt.filter(|_| waits && !batch.strict);
+        if receipt.is_none()
+            && let Some(unused) = batch.receipt
+        {
+            self.receipts.close(unused);
+        }
+        let marks = &mut self.marks[usize::from(from.0)];
+        match marks.back_mut() {
+            None if !waits => return true,
+            Some(last) if !waits || receipt.is_none() && last.waits_for(token) => last.upto = upto,
+            _ => {
+                marks.push_back(MarkDue {
+                    token,
+                    receipt,
+                    upto,
+                });
+                match receipt {
+                    Some(receipt) => self.wait_for_receipt(receipt, Waiter::Mark(from)),
+                    None => self.wait(Waiter::Mark(from)),
+                }
+            }
+        }
+        false
+    }
+
+    /// Up to where that shard's stream is kept, if it is to be told.
+    pub(crate) fn take_mark(&mut self, to: ShardId) -> Option<u64> {
+        let (kept, receipts) = (self.kept, &self.receipts);
+        let is_kept = |due: &mut MarkDue| {
+            let is_received = |receipt| !receipts.is_open(receipt);
+            due.token <= kept || due.receipt.is_some_and(is_received)
+        };
+        let marks = &mut self.marks[usize::from(to.0)];
+        let mut upto = None;
+        while let Some(due) = marks.pop_front_if(is_kept) {
+            upto = Some(due.upto);
+        }
+        upto
+    }
+
+    pub(crate) fn open_receipt(&mut self) -> Receipt {
+        self.receipts.open()
+    }
+
+    /// `waiter` is told when all sessions of the receipt have done with the message; the store does not count.
+    pub(crate) fn set_waiter(&mut self, receipt: Receipt, waiter: Waiter) {
+        if let Some((_, expected)) = self.receipts.find(receipt) {
+            expected.waiter = Some(waiter);
+        }
+    }
+
+    /// One more session is to have done with the message.
+    pub(crate) fn expect(&mut self, receipt: Receipt) {
+        if let Some((_, expected)) = self.receipts.find(receipt) {
+            expected.sessions += 1;
+        }
+    }
+
+    /// `waiter` is told when everything up to now is kept, or all sessions of the receipt have done with the message.
+    pub(crate) fn wait_for_receipt(&mut self, receipt: Receipt, waiter: Waiter) {
+        if self.receipts.find(receipt).is_some() {
+            self.set_waiter(receipt, waiter);
+            // sessions have done with messages in about the order in which they came
+            while let Some((_, Waiter::Receipt(first))) = self.waiters.front()
+                && self.receipts.find(*first).is_none()
+            {
+                self.waiters.pop_front();
+            }
+            let token = self.last_token();
+            self.waiters.push_back((token, Waiter::Receipt(receipt)));
+            if self.waiters.len() >= self.waiters_swept {
+                self.sweep_waiters();
+            }
+        }
+    }
+
+    /// While a commit takes long, sessions have done with most messages before it ends.
+    #[cold]
+    fn sweep_waiters(&mut self) {
+        let receipts = &mut self.receipts;
+        self.waiters.retain(|(_, waiter)| match waiter {
+            Waiter::Receipt(receipt) => receipts.find(*receipt).is_some(),
+            _ => true,
+        });
+        self.waiters_swept = (2 * self.waiters.len()).max(WAITERS_SWEPT_MIN);
+    }
+
+    /// Everything up to a receipt is kept: who waits for it.
+    pub(crate) fn take_receipt(&mut self, receipt: Receipt) -> Option<Waiter> {
+        self.receipts.close(receipt)
+    }
+
+    /// Nobody waits for that receipt.
+    pub(crate) fn close_receipt(&mut self, receipt: Receipt) {
+        self.receipts.close(receipt);
+    }
+
+    /// A name for a message that sessions may keep.
+    #[inline]
+    pub(crate) fn name(&mut self, shard: ShardId) -> Option<MessageId> {
+        self.records.then(|| {
+            self.named += 1;
+            MessageId {
+                start: self.start,
+                number: self.named,
+                shard: shard.0,
+            }
+        })
+    }
+
+    /// QoS 2 messages for that shard wait for their records.
+    pub(crate) fn is_forwarding(&self, shard: u8) -> bool {
+        self.forwarding[usize::from(shard)] > 0
+    }
+
+    /// Messages for other shards wait for their records, which are soon there.
+    pub(crate) fn forwards(&self) -> bool {
+        !self.is_full && !self.forwards.is_empty()
+    }
+
+    /// How many messages wait for their records.
+    pub(crate) fn forwards_len(&self) -> usize {
+        self.forwards.len()
+    }
+
+    /// The indexes at which they were matched.
+    pub(crate) fn forward_indexes(&self) -> impl Iterator<Item = u64> {
+        self.forwards.iter().map(|(_, forward)| forward.owed.index)
+    }
+
+    /// The message goes on to its shards once everything up to now is kept.
+    pub(crate) fn forward(&mut self, forward: Forward) {
+        for shard in bits(forward.owed.receivers()) {
+            self.forwarding[usize::from(shard)] += 1;
+        }
+        self.forwards.push_back((self.last_token(), forward));
+        self.hurry();
+    }
+
+    /// One that is full is not handed over soon.
+    pub(super) fn look_at_length(&mut self, now_ms: u64) {
+        if self.long_ends_ms == 0 && self.ops.len() >= LONG && !self.is_full {
+            self.is_long = true;
+            self.long_ends_ms = now_ms + LONG_MS;
+        }
+    }
+
+    /// The batch that gathers does not wait for acknowledgements.
+    pub(crate) const fn is_hurried(&self) -> bool {
+        self.delay.is_over()
+    }
+
+    /// There is a batch to be handed over.
+    pub(crate) fn wants_commit(&self) -> bool {
+        self.may_commit() && (self.delay.is_over() || self.ops.is_empty())
+    }
+
+    /// There is one that could be.
+    fn may_commit(&self) -> bool {
+        !self.outstanding && self.incomplete == 0 && self.ops.places() > 0
+    }
+
+    /// When the batch that gathers is to be looked at (monotonic ms).
+    pub(crate) fn looks_at_ms(&self) -> Option<u64> {
+        let at_ms = self.delay.looks_at_ms(self.recent.is_empty());
+        let at_ms = at_ms.filter(|_| self.may_commit());
+        let ends_ms = self.is_long.then_some(self.long_ends_ms);
+        at_ms.into_iter().chain(ends_ms).min()
+    }
+
+    /// It would be handed over now if it were complete.
+    pub(crate) fn is_held_up(&self) -> bool {
+        !self.outstanding && self.incomplete > 0 && self.ops.places() > 0
+    }
+
+    /// Something that waited may go on.
+    pub(crate) fn has_due(&self) -> bool {
+        let due = |token: Option<&Token>| token.is_some_and(|token| *token <= self.kept);
+        due(self.waiters.front().map(|(token, _)| token))
+            || due(self.effects.front().map(|(token, ..)| token))
+            || due(self.forwards.front().map(|(token, _)| token))
+    }
+
+    /// The next batch, if there is something for it and none is on its way. `Err`: all of it has gone again, as if it
+    /// had been kept.
+    pub(super) fn next_batch(&mut self, now_ms: u64) -> Option<Result<store::Batch, Token>> {
+        // it ages while another one is on its way, too
+        if self.ops.places() > 0 {
+            let recent = self.recent.iter();
+            let recent = recent.map(|((session, _), place)| (*session, *place as usize));
+            self.delay.look(now_ms, self.ops.places(), recent);
+        }
+        if !self.wants_commit() {
+            return None;
+        }
+        self.delay.begin();
+        self.backlog.begin_slice();
+        self.long_ends_ms = 0;
+        let token = self.next_token;
+        self.next_token.0 += 1;
+        self.recent.clear();
+        self.retained = 0;
+        self.gathered_bytes = 0;
+        let ops = std::mem::take(&mut self.ops);
+        if ops.is_empty() {
+            return Some(Err(token));
+        }
+        self.outstanding = true;
+        self.ending[1] = std::mem::take(&mut self.ending[0]);
+        Some(Ok(store::Batch { token, ops }))
+    }
+
+    /// Notes what a session changed; `client_id` is counted, so that it is asked for only where it is needed.
+    pub(super) fn note(
+        &mut self,
+        session: u32,
+        client_id: impl FnOnce() -> Arc<str>,
+        change: Change,
+        now_ms: u64,
+    ) {
+        let waits = match &change {
+            Change::Enqueued {
+                seq,
+                delivery,
+                packet_id: Some(_),
+                ..
+            } if delivery.qos == QoS::AtLeastOnce => {
+                let place = self.ops.places() as u32;
+                self.recent.insert((session, *seq), place);
+                self.delay.is_slow(session, now_ms)
+            }
+            Change::Dequeued { seq } => {
+                if let Some(place) = self.recent.remove(&(session, *seq)) {
+                    self.ops.remove(place as usize);
+                    self.delay.removed(place as usize);
+                    return;
+                }
+                false
+            }
+            _ => true,
+        };
+        self.ops.push(Op::Changed {
+            client_id: client_id(),
+            change,
+        });
+        if waits {
+            self.delay.end();
+        }
+    }
+}

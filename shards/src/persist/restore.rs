@@ -1,0 +1,214 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A start on a store: the sessions, messages and retained messages that it kept come back before anybody connects.
+
+use std::collections::HashMap;
+use std::num::NonZeroU32;
+use std::sync::{Arc, mpsc};
+
+use corqtt_codec::{Message, MessageId, PacketId, RetainHandling, TopicFilter};
+use corqtt_port::auth::Owner;
+use corqtt_port::claims::Said;
+use corqtt_port::store::{self, Op};
+use corqtt_session::{Change, Held, SHARED_PAYLOAD_BYTES_MIN, Session, Will};
+use corqtt_topics::{ClientKey, Subscription};
+
+use crate::shard::Shard;
+
+/// Spreads starts a moment apart over all packet ids (Fibonacci hashing: 2^16 divided by the golden ratio).
+const PACKET_ID_STRIDE: u16 = 40_503;
+
+/// What a shard is given at a start: operations of its sessions and topics, in batches.
+pub type Restored = mpsc::Receiver<Vec<Op>>;
+
+/// Messages that came back already, and that others have too.
+type Bodies = HashMap<MessageId, Held, foldhash::fast::RandomState>;
+
+/// The session that is coming back.
+#[derive(Default)]
+struct Reviving {
+    session: Option<u32>,
+    will: Option<Box<Will>>,
+    left_at_ms: Option<u64>,
+    /// Of its last message in flight.
+    packet_id: Option<PacketId>,
+}
+
+pub(crate) fn will_of(will: &store::Will) -> Will {
+    let mut restored = Will::restored((*will.message).clone(), will.delay_secs, will.expiry_secs);
+    restored.name = will.name;
+    restored
+}
+
+impl Shard {
+    /// Takes everything back that the store has for this shard; waits for it.
+    pub(crate) fn restore(&mut self, restored: &Restored) {
+        let mut reviving = Reviving::default();
+        let mut bodies = Bodies::default();
+        let mut retained = Vec::new();
+        while let Ok(ops) = restored.recv() {
+            for op in ops {
+                match op {
+                    // in between, whatever session is coming back
+                    Op::Retained { message, stamp } => {
+                        retained.push((self.restored_message(message), stamp));
+                    }
+                    op => self.restore_op(op, &mut reviving, &mut bodies),
+                }
+            }
+        }
+        self.finish_reviving(&mut reviving);
+        if !retained.is_empty() {
+            self.retained.restore(retained);
+            self.share_retained();
+            self.admission.shares.will_retain(usize::from(self.me.0));
+        }
+        self.spread_interest();
+    }
+
+    fn restore_op(&mut self, op: Op, reviving: &mut Reviving, bodies: &mut Bodies) {
+        match op {
+            Op::Session {
+                client_id, terms, ..
+            } => {
+                self.finish_reviving(reviving);
+                let owner = Owner::decode(terms.username.as_deref());
+                let mut session =
+                    Session::restored(&client_id, owner.username, terms.version, terms.expiry_secs);
+                session.keep();
+                let session = self.add_absent(session);
+                self.access.set_login(session, owner.login);
+                self.declare_held(session);
+                reviving.session = Some(session);
+            }
+            Op::Left { at_ms, .. } => reviving.left_at_ms = Some(at_ms),
+            Op::Will { will, .. } => {
+                let will = will.map(|will| Box::new(will_of(&will)));
+                reviving.will = will.filter(|will| !self.is_wills_row(will));
+            }
+            Op::Subscribed {
+                filter,
+                options,
+                subscription_id,
+                ..
+            } => {
+                if let (Some(session), Ok(filter)) = (reviving.session, TopicFilter::parse(&filter))
+                {
+                    let sub = Subscription {
+                        qos: options.qos,
+                        no_local: options.no_local,
+                        retain_as_published: options.retain_as_published,
+                        id: NonZeroU32::new(subscription_id),
+                    };
+                    let client = ClientKey(session);
+                    self.topics
+                        .subscribe(client, filter, sub, &mut self.changes);
+                    if options.retain_handling == RetainHandling::Send {
+                        self.restore_paging(session, filter, sub);
+                    }
+                }
+            }
+            Op::Changed { change, .. } => self.restore_change(change, reviving, bodies),
+            Op::Ban { client_id, .. } => self.restore_ban(client_id),
+            // they stay in the store until this node is in a cluster again
+            Op::Posted(_) | Op::Tenure(_) if self.claims.is_none() => {}
+            Op::Posted(mut parcel) => {
+                parcel.message = self.restored_message(parcel.message);
+                self.outboxes.restore(*parcel);
+            }
+            Op::Tenure(tenure) => self.add_tenure(*tenure),
+            Op::Marked { serial, at_ms } => {
+                self.keeping.note_mark(serial, at_ms);
+                self.say(Said::Marked(serial));
+            }
+            // a store gives none of these back
+            Op::Retained { .. }
+            | Op::SessionEnded { .. }
+            | Op::Unsubscribed { .. }
+            | Op::Unposted { .. }
+            | Op::Unmarked(_)
+            | Op::TenureOver { .. }
+            | Op::Owed { .. }
+            | Op::Settled { .. } => debug_assert!(false, "no part of a state: {op:?}"),
+        }
+    }
+
+    /// Adds a persistent session whose client is not connected.
+    pub(crate) fn add_absent(&mut self, session: Session) -> u32 {
+        let session = self.sessions.add(session);
+        let hash = self.sessions.slots[session as usize].hash;
+        self.publish_rates.begin(session, hash);
+        self.declare(session, true, false);
+        session
+    }
+
+    /// Its payload counts from now on, if it is a large one.
+    pub(crate) fn restored_message(&self, mut message: Arc<Message>) -> Arc<Message> {
+        if message.payload.len() >= SHARED_PAYLOAD_BYTES_MIN {
+            let payload = self.memory.uncounted(message.payload.clone());
+            Arc::make_mut(&mut message).payload = payload;
+        }
+        message
+    }
+
+    fn restore_change(&mut self, change: Change, reviving: &mut Reviving, bodies: &mut Bodies) {
+        let Some(at) = reviving.session else { return };
+        let session = &mut self.sessions.slots[at as usize].session;
+        match change {
+            Change::Enqueued {
+                seq,
+                id,
+                message,
+                delivery,
+                packet_id,
+            } => {
+                reviving.packet_id = packet_id;
+                // the store, or the next operation with it, has it too as long as another session is to get it
+                let is_small = message.payload.len() < SHARED_PAYLOAD_BYTES_MIN;
+                let held = if is_small && Arc::strong_count(&message) == 1 {
+                    Held::shared(self.restored_message(message))
+                } else {
+                    let held = || Held::shared(self.restored_message(message));
+                    bodies.entry(id).or_insert_with(held).clone()
+                };
+                let session = &mut self.sessions.slots[at as usize].session;
+                session.restore_message(seq, held, delivery, packet_id);
+            }
+            // it follows its message
+            Change::Released { .. } => {
+                if let Some(id) = reviving.packet_id {
+                    session.restore_released(id);
+                }
+            }
+            Change::Received { packet_id } => session.restore_received(packet_id),
+            Change::Begun { .. } | Change::Dequeued { .. } | Change::Freed { .. } => {
+                debug_assert!(false, "no part of a state");
+            }
+        }
+    }
+
+    /// All of a session is there: it expires, and its will is due, as if it had been there all the time.
+    fn finish_reviving(&mut self, reviving: &mut Reviving) {
+        let Reviving {
+            session: Some(session),
+            will,
+            left_at_ms,
+            ..
+        } = std::mem::take(reviving)
+        else {
+            return;
+        };
+        let now = self.now;
+        let ago_ms = left_at_ms.map_or(0, |at_ms| now.wall_ms.saturating_sub(at_ms));
+        let slot = &mut self.sessions.slots[session as usize];
+        slot.session.restore_left(will, ago_ms, now);
+        if self.session_limits.store_lags {
+            // the client may have others half done of which the store knows nothing: it would take new ones for them
+            let elsewhere = (now.wall_ms as u16).wrapping_mul(PACKET_ID_STRIDE);
+            slot.session.go_on_with_packet_id(elsewhere);
+        }
+        self.meter.inflight_changed(0, slot.session.inflight_len());
+        if let Some(deadline) = slot.session.poll_deadline() {
+            self.session_deadline(session, deadline.at_ms());
+        }
+    }
+}

@@ -1,0 +1,8 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Retained messages: setting them, sending them to new subscriptions, and repairing the copies of peers.
+
+pub(crate) mod pages;
+pub(crate) mod paging;
+pub(crate) mod query;
+pub(crate) mod repair;
+pub(crate) mod set;

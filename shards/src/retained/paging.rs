@@ -1,0 +1,564 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Retained messages on their way to new subscriptions: page by page, from every shard that may have some.
+//!
+//! A connection's subscriptions are served one after the other, and only while its client has room; so what waits
+//! costs nothing until the socket is empty, an acknowledgement comes, or a page arrives. When the connection ends, the
+//! session keeps what is left for the next one.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use corqtt_codec::{Message, ReasonCode, TopicFilter, TopicName};
+use corqtt_port::routes::{RetainedAsk, RetainedKey};
+use corqtt_session::{AckKey, Counted, Grant, Outgoing};
+use corqtt_topics::{ClientKey, Cursor, Stamp, Subscription};
+
+use crate::mqtt::subscribe::{Filters, Wanted, Wanting, filter_work, part, wanting};
+use crate::net::connection::Stage;
+use crate::retained::pages::{First, Pages, Paging, Rest, Seen};
+use crate::route::routed::Routed;
+use crate::route::waiter::Waiter;
+use crate::shard::Shard;
+use crate::shard::budget::SMALL_STEPS_PER_LOOK;
+use crate::shard::message::ToShard;
+
+/// Topics looked at for one page.
+pub(super) const PAGE_ENTRIES: usize = 256;
+/// What a page for a filter with wildcards costs, in packets or deliveries.
+const PAGE_WORK: i64 = PAGE_ENTRIES as i64 * 4;
+/// What a message out of it costs beside its delivery: nobody has looked at it for long.
+const RETAINED_WORK: i64 = 6;
+/// Topics that are remembered because they came live; of more than these a copy may come twice.
+const SEEN_MAX: usize = 65_536;
+/// What each of them takes (bytes), with what a hash table leaves free.
+const SEEN_BYTES: usize = 2 * size_of::<(u64, Seen)>();
+/// While memory is full a client with more of them is closed.
+const SEEN_FEW: usize = 1024;
+/// Subscriptions in a queue at most, and as many more as one part of a SUBSCRIBE has: others join it when it is empty.
+const QUEUE_MAX: usize = 256;
+/// Subscriptions that wait behind the queue, beyond four times those that the client has: it makes the same ones again and
+/// again without taking what is retained.
+const WAITING_MAX: usize = 65_536;
+
+/// What it costs to look for a page: topics that a wildcard may match, or the one that a filter names.
+pub(super) fn page_work(filter: TopicFilter<'_>) -> i64 {
+    if filter.has_wildcard() {
+        PAGE_WORK
+    } else {
+        filter_work(filter.filter())
+    }
+}
+
+impl Shard {
+    /// Begins to send what is retained for filters of a SUBSCRIBE, behind what the connection still gets for others.
+    /// `filters`: as on the wire; `places`: those that want it; `after`: its SUBACK, unless that has left.
+    pub(crate) fn send_retained(
+        &mut self,
+        slot: u32,
+        filters: Filters<'_>,
+        places: Wanting,
+        after: Option<AckKey>,
+    ) {
+        let version = self.wires.slots[slot as usize].version;
+        let number = self.paging_number + 1;
+        self.paging_number += places.len() as u64;
+        let has_room = |pages: &Pages| pages.rest.is_empty() && pages.queue.len() < QUEUE_MAX;
+        let mut done = 0;
+        if self.pages.get(&slot).is_none_or(has_room) {
+            let filters = wanting(&places, &filters, version);
+            for (filter, wanted) in part(filters, |(filter, _)| filter) {
+                self.work -= filter_work(filter);
+                let number = number + done as u64;
+                done += 1;
+                let Ok(filter) = TopicFilter::parse(filter) else {
+                    continue;
+                };
+                // until its SUBACK leaves something may still be retained that does not come live
+                let may_come = self.config.nodes > 0 || after.is_some() && self.config.shards > 1;
+                if may_come || !self.has_none(filter) {
+                    self.queue_paging(slot, filter, wanted, number, after);
+                } else if wanted.is_noted {
+                    self.retained_is_sent(slot, filter);
+                }
+            }
+        }
+        let left = places.len() - done;
+        if left > 0 {
+            let rest = Rest {
+                filters: filters.keep(&self.memory),
+                version,
+                places,
+                done,
+                number,
+                after,
+            };
+            let client = ClientKey(self.wires.slots[slot as usize].session);
+            let max = self.waiting_max(client);
+            let pages = self.pages.entry(slot).or_default();
+            pages.waiting += left;
+            pages.waiting_bytes += rest.filters.len();
+            pages.rest.push_back(rest);
+            let is_beyond = pages.is_beyond(max);
+            self.wires.slots[slot as usize].paging = true;
+            self.wake_pages(slot);
+            if is_beyond {
+                let what = "it subscribes again and again, and does not take what is retained";
+                self.violation(slot, ReasonCode::QUOTA_EXCEEDED, what);
+            }
+        }
+    }
+
+    fn waiting_max(&self, client: ClientKey) -> usize {
+        4 * self.topics.subscription_count(client) + WAITING_MAX
+    }
+
+    /// One more subscription of a connection gets what is retained.
+    fn queue_paging(
+        &mut self,
+        slot: u32,
+        filter: TopicFilter<'_>,
+        wanted: Wanted,
+        number: u64,
+        after: Option<AckKey>,
+    ) {
+        let paging = self.paging(filter, wanted.sub, wanted.is_noted, number, after);
+        self.pages.entry(slot).or_default().push(paging);
+        self.wires.slots[slot as usize].paging = true;
+        self.wake_pages(slot);
+    }
+
+    fn paging(
+        &self,
+        filter: TopicFilter<'_>,
+        sub: Subscription,
+        is_noted: bool,
+        number: u64,
+        after: Option<AckKey>,
+    ) -> Paging {
+        Paging {
+            number,
+            filter: filter.filter().into(),
+            sub,
+            is_noted,
+            after,
+            shards: if filter.has_wildcard() {
+                (0..usize::from(self.config.shards)).collect()
+            } else {
+                vec![self.retained_shard(filter.filter())]
+            },
+            goes_on: false,
+            cursor: Cursor::new(),
+            is_asked: false,
+            messages: VecDeque::new(),
+            bytes: Counted::default(),
+        }
+    }
+
+    /// A session comes back from the store before its client had all that was retained for a subscription: it gets that from
+    /// the beginning.
+    pub(crate) fn restore_paging(
+        &mut self,
+        session: u32,
+        filter: TopicFilter<'_>,
+        sub: Subscription,
+    ) {
+        self.paging_number += 1;
+        let paging = self.paging(filter, sub, true, self.paging_number, None);
+        self.left_pages.entry(session).or_default().push(paging);
+    }
+
+    /// The next part of what waits behind an empty queue joins it. False: it waits for its SUBACK, or for room.
+    fn queue_rest(&mut self, slot: u32, mut rest: Rest) -> bool {
+        let goes_on = self.has_room(slot, rest.after) && self.work > 0;
+        let before = rest.done;
+        if goes_on {
+            let client = ClientKey(self.wires.slots[slot as usize].session);
+            let places = &rest.places[rest.done..];
+            let filters = wanting(places, &rest.filters, rest.version);
+            for (filter, wanted) in part(filters, |(filter, _)| filter) {
+                let number = rest.number + rest.done as u64;
+                rest.done += 1;
+                self.work -= filter_work(filter);
+                let Ok(filter) = TopicFilter::parse(filter) else {
+                    continue;
+                };
+                if self.has_none(filter) {
+                    if wanted.is_noted {
+                        self.retained_is_sent(slot, filter);
+                    }
+                // [MQTT-3.10.4-2] [MQTT5-3.10.4-2]
+                } else if self.topics.is_subscribed(client, filter) {
+                    self.queue_paging(slot, filter, wanted, number, rest.after);
+                }
+            }
+        }
+        if let Some(pages) = self.pages.get_mut(&slot) {
+            pages.waiting -= rest.done - before;
+            if rest.done < rest.places.len() {
+                pages.rest.push_front(rest);
+            } else {
+                pages.waiting_bytes -= rest.filters.len();
+            }
+        }
+        goes_on
+    }
+
+    /// Pages for a filter that is no longer subscribed to end `[MQTT-3.10.4-2] [MQTT5-3.10.4-2]`.
+    pub(crate) fn stop_retained(&mut self, slot: u32, filter: &str) {
+        if self.wires.slots[slot as usize].paging
+            && let Some(pages) = self.pages.get_mut(&slot)
+        {
+            pages.counting.remove(filter);
+        }
+    }
+
+    /// The connection is over: its session keeps what is left, as long as there is one (sections 4.1 of both
+    /// specifications). What this returns is to be resolved: a SUBACK waited for pages.
+    #[must_use]
+    pub(crate) fn leave_pages(&mut self, slot: u32, session: u32) -> Option<Waiter> {
+        if !std::mem::take(&mut self.wires.slots[slot as usize].paging) {
+            return None;
+        }
+        let mut pages = self.pages.remove(&slot)?;
+        let first = pages.first.take();
+        // who subscribes again and again is closed for it
+        if !pages.is_beyond(self.waiting_max(ClientKey(session))) {
+            pages.rewind(|topic| self.retained_shard(topic));
+            self.left_pages.insert(session, pages);
+        }
+        first.map(First::waiter)
+    }
+
+    /// A session's next connection gets what the last one had no room for.
+    pub(crate) fn take_up_pages(&mut self, slot: u32, session: u32) {
+        if let Some(pages) = self.left_pages.remove(&session) {
+            self.pages.insert(slot, pages);
+            self.wires.slots[slot as usize].paging = true;
+            self.wake_pages(slot);
+        }
+    }
+
+    /// Whether it is seen at once that nothing is retained for a filter, as for most of many.
+    fn has_none(&self, filter: TopicFilter<'_>) -> bool {
+        let is_here_alone = if filter.has_wildcard() {
+            self.config.shards == 1
+        } else {
+            self.retained_shard(filter.filter()) == usize::from(self.me.0)
+        };
+        if !is_here_alone || self.is_behind() {
+            return false;
+        }
+        if filter.has_wildcard() {
+            return self.retained.is_empty();
+        }
+        let topic = TopicName::trusted(filter.filter());
+        self.retained.get(topic, self.now.wall_ms).is_none()
+    }
+
+    /// Whether any shard may have something for a filter that clients published.
+    pub(crate) fn may_be_retained(&self, filter: TopicFilter<'_>) -> bool {
+        let is_here = if filter.has_wildcard() {
+            self.retained.of_clients() > 0
+        } else {
+            let topic = TopicName::trusted(filter.filter());
+            self.retained.get(topic, self.now.wall_ms).is_some()
+        };
+        is_here || self.is_behind() || self.is_retained_elsewhere(filter)
+    }
+
+    /// Whether other shards may have something for a filter.
+    pub(crate) fn is_retained_elsewhere(&self, filter: TopicFilter<'_>) -> bool {
+        let me = usize::from(self.me.0);
+        let retains = |shard: usize| shard != me && self.admission.shares.retains(shard);
+        if filter.has_wildcard() {
+            (0..usize::from(self.config.shards)).any(retains)
+        } else {
+            retains(self.retained_shard(filter.filter()))
+        }
+    }
+
+    /// A SUBACK waits for the first pages of the subscriptions that are in the queue.
+    pub(crate) fn look_before(&mut self, slot: u32, ack: AckKey) {
+        let session = self.wires.slots[slot as usize].session;
+        let generation = self.sessions.slots[session as usize].generation;
+        let first = First {
+            ack,
+            session,
+            generation,
+            upto: self.paging_number,
+        };
+        match self.pages.get_mut(&slot) {
+            Some(pages) => pages.first = Some(first),
+            None => self.resolve(&mut vec![(first.waiter(), false)]),
+        }
+    }
+
+    /// A live retained message went to a connection that still gets pages.
+    pub(crate) fn remember_live(&mut self, slot: u32, topic: TopicName<'_>, stamp: Stamp) {
+        let Some(pages) = self.pages.get_mut(&slot) else {
+            return;
+        };
+        let topic = self.sessions.hash(topic.as_str());
+        if pages.seen.len() < SEEN_MAX || pages.seen.contains_key(&topic) {
+            let before = pages.seen.capacity();
+            let seen = pages.seen.entry(topic).or_default();
+            if stamp >= seen.stamp {
+                let upto = self.paging_number;
+                *seen = Seen { stamp, upto };
+            }
+            if pages.seen.capacity() != before {
+                pages.seen_bytes = Counted::new(pages.seen.capacity() * SEEN_BYTES);
+            }
+        }
+        if pages.seen.len() > SEEN_FEW && self.session_limits.memory_full {
+            let what = "it does not take what is retained, and memory-max is reached";
+            self.violation(slot, ReasonCode::QUOTA_EXCEEDED, what);
+        }
+    }
+
+    /// Something that a connection's pages may have waited for has happened.
+    #[inline]
+    pub(crate) fn wake_pages(&mut self, slot: u32) {
+        if self.wires.slots[slot as usize].paging {
+            self.list_pages(slot);
+        }
+    }
+
+    fn list_pages(&mut self, slot: u32) {
+        if let Some(pages) = self.pages.get_mut(&slot)
+            && !pages.listed
+        {
+            pages.listed = true;
+            self.page_ready.push_back(slot);
+        }
+    }
+
+    /// Sends pages to those connections that may have room. What this turn has no work or time left for is not even looked
+    /// at: ten thousand clients may have come back at once.
+    pub(crate) fn continue_paging(&mut self) {
+        let mut steps = 0;
+        let mut late = false;
+        // who is listed meanwhile waits for the next turn
+        for _ in 0..self.page_ready.len() {
+            if late || self.work <= 0 {
+                return;
+            }
+            let Some(slot) = self.page_ready.pop_front() else {
+                return;
+            };
+            let Some(pages) = self.pages.get_mut(&slot) else {
+                continue;
+            };
+            pages.listed = false;
+            let mut before = self.work;
+            // messages that are at hand leave with their SUBACK: who has seen that may publish, and comes behind them
+            while self.work > 0 && (!late || self.has_page(slot)) && self.page_step(slot) {
+                steps += 1;
+                // a page is long, and longer where topics are
+                let is_page = before - self.work >= PAGE_WORK;
+                let looks = is_page || steps % SMALL_STEPS_PER_LOOK == 0;
+                late = late || looks && self.is_late();
+                before = self.work;
+            }
+            if late || self.work <= 0 {
+                self.wake_pages(slot);
+            }
+        }
+    }
+
+    /// Messages of a page are at hand for a connection, and may be sent.
+    fn has_page(&self, slot: u32) -> bool {
+        let pages = self.pages.get(&slot).filter(|pages| pages.first.is_none());
+        let first = pages.and_then(|pages| pages.queue.front());
+        first.is_some_and(|paging| !paging.messages.is_empty())
+    }
+
+    /// The client has room: neither its socket nor its session holds much.
+    fn has_room(&self, slot: u32, after: Option<AckKey>) -> bool {
+        let connection = &self.wires.slots[slot as usize];
+        let out = connection.out.as_ref();
+        if connection.stage != Stage::Live
+            || self.wires.output_len(slot) > self.config.session.out_buffer_bytes_max / 4
+            || out.is_some_and(|out| !out.has_room(&self.session_limits))
+        {
+            return false;
+        }
+        let session = &self.sessions.slots[connection.session as usize].session;
+        session.queue_len() < PAGE_ENTRIES && after.is_none_or(|ack| session.has_left(ack))
+    }
+
+    /// One step for the first subscription of a connection: a message, a page, or its end. False: it waits.
+    fn page_step(&mut self, slot: u32) -> bool {
+        let Some(pages) = self.pages.get_mut(&slot) else {
+            return false;
+        };
+        if let Some(first) = &pages.first {
+            let (session, ack) = (first.session, first.ack);
+            return self.look_step(slot, session, ack);
+        }
+        let Some(paging) = pages.queue.front() else {
+            if let Some(rest) = pages.rest.pop_front() {
+                return self.queue_rest(slot, rest);
+            }
+            self.wires.slots[slot as usize].paging = false;
+            self.pages.remove(&slot);
+            return false;
+        };
+        let after = paging.after;
+        if !pages.counts(paging) {
+            pages.queue.pop_front();
+            return true;
+        }
+        if !self.has_room(slot, after) {
+            return false;
+        }
+        if self.work <= 0 {
+            self.wake_pages(slot);
+            return false;
+        }
+        let Some(pages) = self.pages.get_mut(&slot) else {
+            return false;
+        };
+        let Some(paging) = pages.queue.front_mut() else {
+            return false;
+        };
+        if let Some((message, stamp)) = paging.messages.pop_front() {
+            let (number, sub) = (paging.number, paging.sub);
+            // skipped where a live copy came that is as new
+            let is_seen = !pages.seen.is_empty() && {
+                let seen = pages.seen.get(&self.sessions.hash(&message.topic));
+                seen.is_some_and(|seen| seen.upto >= number && seen.stamp >= stamp)
+            };
+            if !is_seen {
+                self.work -= RETAINED_WORK;
+                self.send_retained_message(slot, &message, sub);
+            }
+            return true;
+        }
+        if paging.shards.is_empty() {
+            if let Some(filter) = pages.finish() {
+                self.retained_is_sent(slot, TopicFilter::trusted(&filter));
+            }
+            return true;
+        }
+        self.ask_page(slot, 0)
+    }
+
+    /// A client has all that was retained for one of its subscriptions, of which the store has taken down that it had not. Also
+    /// if nothing is retained any more: what is from now on comes live, and not once more after a start.
+    fn retained_is_sent(&mut self, slot: u32, filter: TopicFilter<'_>) {
+        let session = self.wires.slots[slot as usize].session;
+        if let Some(sub) = self.topics.subscription(ClientKey(session), filter) {
+            self.record_subscription(session, filter, sub, false);
+        }
+    }
+
+    /// A step towards a SUBACK that waits for first pages. False: it waits.
+    fn look_step(&mut self, slot: u32, session: u32, ack: AckKey) -> bool {
+        // the shards' interest first: what is retained behind a page comes live
+        if self.sessions.slots[session as usize]
+            .session
+            .answers_owed(ack)
+            > 1
+        {
+            return false;
+        }
+        if self.work <= 0 {
+            self.wake_pages(slot);
+            return false;
+        }
+        let Some(pages) = self.pages.get_mut(&slot) else {
+            return false;
+        };
+        let Some(first) = &pages.first else {
+            return true;
+        };
+        let mut found = 0;
+        for (at, paging) in pages.queue.iter().enumerate() {
+            found += paging.messages.len();
+            // enough: the client is not kept waiting for what fills its buffer
+            if paging.number > first.upto || found >= PAGE_ENTRIES {
+                break;
+            }
+            if pages.counts(paging) && !paging.goes_on && !paging.shards.is_empty() {
+                return self.ask_page(slot, at);
+            }
+        }
+        if let Some(first) = pages.first.take() {
+            self.resolve(&mut vec![(first.waiter(), false)]);
+        }
+        true
+    }
+
+    /// Asks the next shard of a subscription for a page. False: that is under way.
+    fn ask_page(&mut self, slot: u32, at: usize) -> bool {
+        let is_behind = self.is_behind();
+        let Some(pages) = self.pages.get_mut(&slot) else {
+            return false;
+        };
+        let Some(paging) = pages.queue.get_mut(at) else {
+            return false;
+        };
+        let Some(shard) = paging.shards.last().copied() else {
+            return false;
+        };
+        if std::mem::replace(&mut paging.is_asked, true) {
+            return false;
+        }
+        let mut cursor = paging.cursor.clone();
+        if shard == usize::from(self.me.0) && !is_behind {
+            let filter = TopicFilter::trusted(&paging.filter);
+            self.work -= page_work(filter);
+            let mut messages = Vec::new();
+            let now_ms = self.now.wall_ms;
+            let finished =
+                self.retained
+                    .page(filter, &mut cursor, PAGE_ENTRIES, now_ms, &mut messages);
+            paging.add(messages, (!finished).then_some(cursor));
+            return true;
+        }
+        let subscription = RetainedKey {
+            connection: self.wires.key(slot),
+            number: paging.number,
+        };
+        let ask = RetainedAsk {
+            reply_to: self.me,
+            subscription,
+            filter: paging.filter.clone(),
+            cursor,
+        };
+        if shard == usize::from(self.me.0) {
+            self.ask_retained(ask);
+            return false;
+        }
+        // [MQTT-3.3.1-5] [MQTT5-3.3.1-5] behind what this client, or another, has retained before; the page comes behind what
+        // went live to others then
+        self.flush_lanes();
+        self.lanes[shard].send(ToShard::RetainedAsk(ask));
+        false
+    }
+
+    fn send_retained_message(&mut self, slot: u32, message: &Arc<Message>, sub: Subscription) {
+        let session = self.wires.slots[slot as usize].session;
+        let mut frame = std::mem::take(&mut self.frame);
+        let name = self.keeping.name(self.me);
+        let mut outgoing = Outgoing::kept(message, &mut frame);
+        outgoing.set_single(true);
+        outgoing.set_id(name);
+        let id = sub.id.map(std::num::NonZeroU32::get);
+        // [MQTT-3.3.1-8] (section 3.3.1.3 of 5.0) retained messages of a new subscription have RETAIN set
+        let grant = Grant {
+            qos: sub.qos,
+            retain: true,
+            ids: id.as_slice(),
+            group: None,
+        };
+        // nobody waits for it, and it is not remembered as a live copy
+        let mut routed = Routed {
+            strict: true,
+            ..Routed::default()
+        };
+        self.deliver(ClientKey(session), &mut outgoing, grant, &mut routed);
+        self.frame = frame;
+    }
+}

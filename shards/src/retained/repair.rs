@@ -1,0 +1,86 @@
+// SPDX-License-Identifier: Apache-2.0
+//! In a cluster every node has all retained messages. Whoever publishes one sends it to all whose links are up; what a node
+//! missed while it was away is found by comparing sums, and sent here.
+
+use corqtt_codec::Message;
+use corqtt_port::copies::Difference;
+use corqtt_topics::{ShardId, Stamped, Survey};
+
+use crate::shard::Shard;
+use crate::shard::job::{Job, Surveying};
+
+/// Topics looked at in one step.
+const LOOKED_AT_MAX: usize = 1024;
+/// What that costs, and each message that is sent, in packets or deliveries.
+const LOOK_WORK: i64 = 512;
+const COPY_WORK: i64 = 4;
+
+impl Shard {
+    /// Another node has others than this one in some parts of all topics: it is sent what is here.
+    pub(crate) fn survey(&mut self, difference: Difference) {
+        self.jobs.push_back(Job::Survey(Surveying {
+            survey: Survey::new(difference.tells_removals),
+            difference,
+        }));
+    }
+
+    pub(crate) fn continue_survey(&mut self, mut surveying: Surveying) {
+        let lane = surveying.difference.lane;
+        let is_linked = self.copies.linked() & lane.bit() != 0;
+        if !is_linked || self.draining.is_some() {
+            return;
+        }
+        if self.lanes[usize::from(lane.0)].is_half_full() {
+            return self.surveys.push(surveying);
+        }
+        let mut found = Vec::new();
+        let is_over = self.retained.survey(
+            &surveying.difference.parts,
+            &mut surveying.survey,
+            LOOKED_AT_MAX,
+            self.now.wall_ms,
+            &mut found,
+        );
+        self.work -= LOOK_WORK + found.len() as i64 * COPY_WORK;
+        for copy in &found {
+            self.send_copy(lane, copy);
+        }
+        if !is_over {
+            self.jobs.push_back(Job::Survey(surveying));
+        }
+    }
+
+    /// Nobody there is to be delivered it: who wants it had it live, or asks for what is retained.
+    fn send_copy(&mut self, to: ShardId, (message, stamp): &Stamped) {
+        let lane = &mut self.lanes[usize::from(to.0)];
+        lane.push_publish(
+            self.me,
+            &Message::as_ref(message),
+            0,
+            false,
+            &[],
+            false,
+            None,
+        );
+        lane.retain_last(*stamp);
+    }
+
+    /// A node has marked something: there may be room in its lane.
+    pub(crate) fn resume_surveys(&mut self, lane: ShardId) {
+        if self.surveys.is_empty() || self.lanes[usize::from(lane.0)].is_half_full() {
+            return;
+        }
+        let resumed = (self.surveys).extract_if(.., |surveying| surveying.difference.lane == lane);
+        self.jobs.extend(resumed.map(Job::Survey));
+    }
+
+    /// A node is not there: what it misses it gets when it is back.
+    pub(crate) fn handle_unlinked(&mut self, lane: ShardId) {
+        self.surveys
+            .retain(|surveying| surveying.difference.lane != lane);
+        let mut resolved = std::mem::take(&mut self.resolved);
+        self.lanes[usize::from(lane.0)].give_up_copies(&mut resolved);
+        self.resolve(&mut resolved);
+        self.resolved = resolved;
+    }
+}

@@ -1,0 +1,196 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Registers what an acknowledgement waits for, and completes it. No other file resolves a [`Waiter`].
+
+use corqtt_codec::{MessageId, ReasonCode};
+use corqtt_port::store::Op;
+use corqtt_session::Receipt;
+use corqtt_topics::ShardId;
+
+use crate::net::connection::NONE;
+use crate::route::fan_outs::Next;
+use crate::route::routed::Routed;
+use crate::route::waiter::Waiter;
+use crate::shard::Shard;
+
+/// Why a client before 5.0 is closed instead of acknowledged.
+pub(crate) const REFUSED: &str =
+    "a message that a full queue (queue-full: reject) or a limit on retained messages refused";
+
+impl Shard {
+    /// Registers an acknowledgement with everything that it waits for.
+    pub(crate) fn await_answers(&mut self, routed: &Routed, waiter: Waiter) {
+        let now_ns = self.meter.turns.now_ns();
+        let mut copies = routed.copies;
+        for (shard, item) in &routed.owed {
+            let bit = ShardId(*shard).bit();
+            let is_copy = copies & bit != 0;
+            copies &= !bit;
+            let shard = usize::from(*shard);
+            self.lanes[shard].wait_for(*item, waiter, is_copy);
+            self.meter.waits.lane(shard, *item, now_ns);
+        }
+        self.await_posted(routed.posted, waiter);
+        match routed.receipt {
+            Some(receipt) if !routed.strict => {
+                if self.keeping.is_hurried() {
+                    self.meter.waits.store(self.keeping.last_token(), now_ns);
+                }
+                self.keeping.wait_for_receipt(receipt, waiter);
+            }
+            receipt => {
+                if let Some(receipt) = receipt {
+                    self.keeping.close_receipt(receipt);
+                }
+                if routed.stored {
+                    self.meter.waits.store(self.keeping.last_token(), now_ns);
+                    self.keeping.wait_for(routed, waiter);
+                }
+            }
+        }
+    }
+
+    /// The acknowledgement of a message that goes on waits for what its last step sent to other shards, too.
+    pub(crate) fn await_more(&mut self, next: Next, routed: &mut Routed) {
+        let owed = std::mem::take(&mut routed.owed);
+        let posted = std::mem::take(&mut routed.posted);
+        if let Next::Release(Waiter::Operator(ticket)) = next {
+            self.sessions.operators.expect(ticket, 1);
+            return self.await_order(
+                ticket,
+                &Routed {
+                    owed,
+                    posted,
+                    ..Routed::default()
+                },
+            );
+        }
+        if let Next::Release(waiter) = next
+            && let Waiter::Ack {
+                session,
+                generation,
+                key,
+            } = waiter
+            && let Some(slot) = self.sessions.get(session, generation)
+            && slot
+                .session
+                .owe_more(key, owed.len() as u16 + posted.count_ones() as u16)
+        {
+            self.await_posted(posted, waiter);
+            let now_ns = self.meter.turns.now_ns();
+            for (shard, item) in owed {
+                let shard = usize::from(shard);
+                self.lanes[shard].wait(item, waiter);
+                self.meter.waits.lane(shard, item, now_ns);
+            }
+        }
+    }
+
+    /// Somebody's wait is over, or part of it.
+    pub(crate) fn resolve(&mut self, waiters: &mut Vec<(Waiter, bool)>) {
+        for (waiter, refused) in waiters.drain(..) {
+            let waiter = match waiter {
+                Waiter::Receipt(receipt) => match self.keeping.take_receipt(receipt) {
+                    Some(waiter) => waiter,
+                    // all its sessions have done with the message
+                    None => continue,
+                },
+                waiter => waiter,
+            };
+            match waiter {
+                Waiter::Ack {
+                    session,
+                    generation,
+                    key,
+                } => {
+                    let Some(slot) = self.sessions.get(session, generation) else {
+                        continue;
+                    };
+                    let mut connection = slot.connection;
+                    // before 5.0 there is no way to refuse but to close without an acknowledgement; an earlier connection
+                    // is closed already, and what waits behind its message is told
+                    if refused
+                        && !slot.session.version().is_v5()
+                        && connection != NONE
+                        && !slot.session.is_muted(key)
+                    {
+                        self.violation(connection, ReasonCode::QUOTA_EXCEEDED, REFUSED);
+                        connection = NONE;
+                    }
+                    let Some(slot) = self.sessions.get(session, generation) else {
+                        continue;
+                    };
+                    let out = if connection == NONE {
+                        None
+                    } else {
+                        Some(self.wires.output(connection))
+                    };
+                    let error = refused.then_some(ReasonCode::QUOTA_EXCEEDED);
+                    crate::crash_point(match slot.session.awaited(key) {
+                        Some(4) => "puback",
+                        Some(5) => "received",
+                        Some(7) => "pubrel-kept",
+                        _ => "suback",
+                    });
+                    let frees = slot.session.release(key, error, out);
+                    self.freed_by_refusal(session, frees, waiter);
+                    self.report_answer(session);
+                    if connection != NONE {
+                        self.resume(connection);
+                        self.wake_pages(connection);
+                    }
+                }
+                Waiter::Connect(key) => self.connect_is_kept(key),
+                Waiter::Mark(to) => {
+                    if let Some(upto) = self.keeping.take_mark(to) {
+                        crate::crash_point("settled");
+                        self.send_mark(to, upto, upto, true);
+                    }
+                }
+                Waiter::Item { from, item } => self.item_is_kept(from, item, refused),
+                Waiter::Given {
+                    session,
+                    generation,
+                    seq,
+                } => {
+                    if !refused {
+                        self.give_up(session, generation, seq);
+                    }
+                }
+                Waiter::Settled(id) => {
+                    if !refused {
+                        self.settled(id);
+                    }
+                }
+                Waiter::Operator(ticket) => self.confirm_order(ticket, refused),
+                Waiter::Ban => self.ban_is_kept(),
+                Waiter::Dropped => self.drop_is_kept(),
+                Waiter::Will => self.will_is_kept(),
+                Waiter::Reply(ticket) => self.reply_may_go(ticket),
+                Waiter::Receipt(_) => {}
+            }
+        }
+    }
+
+    /// Notes what became of a session's acknowledgement; one that frees a packet id waits until that is kept.
+    fn freed_by_refusal(&mut self, session: u32, frees: bool, waiter: Waiter) {
+        self.note_news(session);
+        if frees {
+            self.keeping.wait(waiter);
+        }
+    }
+
+    /// This shard has all that it was owed of a message.
+    pub(super) fn settled(&mut self, id: MessageId) {
+        let shard = self.me;
+        self.keeping.push(Op::Settled { id, shard });
+    }
+
+    /// What a session that is not kept says when it has done with a message that has another place until then.
+    /// The first to say so is who gives it away: [`Self::receipt_done`].
+    pub(super) fn lend(&mut self, waiter: Waiter) -> Receipt {
+        let receipt = self.keeping.open_receipt();
+        self.keeping.set_waiter(receipt, waiter);
+        self.keeping.expect(receipt);
+        receipt
+    }
+}

@@ -1,0 +1,210 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Gives a message to local sessions.
+
+use corqtt_codec::{QoS, ReasonCode};
+use corqtt_session::{Delivered, DropReason, Grant, Outgoing, Receipt};
+use corqtt_topics::{ClientKey, Matches, Publisher};
+
+use crate::access::Reading;
+use crate::net::connection::{NONE, Stage};
+use crate::net::reason::{Close, Why};
+use crate::persist::backlog::BROADCAST_SUBSCRIBERS_MIN;
+use crate::route::fan_out::fan_out_step;
+use crate::route::fan_outs::Next;
+use crate::route::routed::{Routed, Source};
+use crate::shard::Shard;
+
+/// So many bytes to one client are as much work as another delivery: the kernel copies them.
+const BYTES_PER_WORK: usize = 1024;
+
+impl Shard {
+    /// The plain local subscribers. Where there are many of them, or groups are left, the message goes on in later turns, and
+    /// `matches` with it.
+    pub(super) fn deliver_all(
+        &mut self,
+        outgoing: &mut Outgoing<'_>,
+        matches: &mut Matches,
+        publisher: Publisher,
+        source: Source,
+        next: impl FnOnce() -> Next,
+        routed: &mut Routed,
+    ) {
+        let retained = outgoing.message().retain;
+        let step = fan_out_step(outgoing.message().size());
+        let now = matches.hits.len().min(step);
+        if matches.hits.len() >= BROADCAST_SUBSCRIBERS_MIN {
+            // QoS 2, and what leaves another place in the store, need all their copies in one commit
+            routed.is_broadcast = outgoing.message().qos == QoS::AtLeastOnce
+                && !(routed.moves || routed.is_owed || routed.is_marked);
+        }
+        for hit in &matches.hits[..now] {
+            let grant = Grant {
+                qos: hit.qos,
+                // [MQTT-3.3.1-9] [MQTT5-3.3.1-12] [MQTT5-3.3.1-13]
+                retain: retained && hit.retain_as_published,
+                ids: matches.subscription_ids(hit),
+                group: None,
+            };
+            self.deliver(hit.client, outgoing, grant, routed);
+        }
+        if matches.hits.len() > now || matches.groups_left.is_some() {
+            self.start_fan_out(outgoing, matches, publisher, source, next(), routed);
+        }
+    }
+
+    /// One client gets the message.
+    #[inline]
+    pub(crate) fn deliver(
+        &mut self,
+        client: ClientKey,
+        outgoing: &mut Outgoing<'_>,
+        grant: Grant<'_>,
+        routed: &mut Routed,
+    ) {
+        self.work -= 1 + (outgoing.message().size() / BYTES_PER_WORK) as i64;
+        let session = client.0;
+        if let Some(tap) = self.sessions.operators.tap(session) {
+            // A relayed message is a second copy for one client.
+            if routed.only().is_none() {
+                tap.push(|| outgoing.keep(), self.now.wall_ms);
+            }
+            return;
+        }
+        if (self.tenures.until > 0 || routed.only().is_some())
+            && grant.group.is_none()
+            && !self.takes(session, outgoing, routed)
+        {
+            return;
+        }
+        let qos = grant.qos.min(outgoing.message().qos);
+        let mut is_postponed = false;
+        if self.access.judges_deliveries(session) {
+            match self.judge_delivery(session, outgoing.message().topic.as_str(), qos) {
+                Reading::Allowed => {}
+                Reading::Denied => return,
+                Reading::Postponed => is_postponed = true,
+            }
+        }
+        let keeps = self.keeping.records
+            && qos > QoS::AtMostOnce
+            && self.sessions.slots[session as usize].session.is_kept();
+        if !keeps {
+            // its acknowledgement is not that of a session before it, which the store does not have yet
+            let lent = Some(routed.lent).filter(|_| qos == QoS::AtLeastOnce);
+            outgoing.set_receipt(lent.unwrap_or_default());
+        } else if !self.may_keep(qos, outgoing, routed) {
+            return;
+        }
+        let connection = self.sessions.slots[session as usize].connection;
+        // what counts as sent with QoS 2 is lost if the session turns out to be stranded
+        let out = if connection == NONE
+            || qos > QoS::AtMostOnce && (is_postponed || self.is_fenced(connection))
+        {
+            None
+        } else {
+            Some(self.wires.output(connection))
+        };
+        let slot = &mut self.sessions.slots[session as usize];
+        let before = slot.session.inflight_len();
+        let dropped = self.drops.total();
+        let delivered = slot.session.deliver(
+            outgoing,
+            grant,
+            out,
+            &self.session_limits,
+            &mut self.drops,
+            self.now,
+        );
+        if delivered != Delivered::Sent {
+            slot.activity.dropped += self.drops.total() - dropped;
+        }
+        // what is queued may have its packet id already, and wait for the store
+        self.meter
+            .inflight_changed(before, slot.session.inflight_len());
+        let reached = matches!(delivered, Delivered::Sent | Delivered::Queued);
+        if delivered != Delivered::Sent
+            && let Some(limit) = slot.session.has_filled()
+        {
+            let client = slot.session.client_id();
+            log::warn!(client = client, limit = limit; "its queue is full: from now on messages go as queue-full says, and are counted");
+        }
+        match delivered {
+            Delivered::Sent => {
+                self.counters.messages_sent += 1;
+                if self
+                    .wires
+                    .is_early(connection, self.config.session.writes_pending_max)
+                {
+                    self.flush(connection);
+                }
+            }
+            Delivered::Queued if grant.group.is_none() => {
+                let seq = slot.session.last_seq();
+                self.hand_overs.note_queued(session, seq, routed.index);
+            }
+            Delivered::Queued => {}
+            Delivered::Dropped(DropReason::QueueFullRejected) => routed.refused = true,
+            Delivered::Dropped(_) => {}
+            Delivered::Disconnect => {
+                let why = Why::Broker("the session's queue is full (queue-full: disconnect)");
+                let close = Close {
+                    reason: Some(ReasonCode::QUOTA_EXCEEDED),
+                    why,
+                    keep_will: true,
+                };
+                // who is still connecting comes to take what waits
+                if connection != NONE && self.wires.slots[connection as usize].stage == Stage::Live
+                {
+                    self.close_soon(connection, close);
+                }
+            }
+        }
+        if keeps {
+            if reached {
+                routed.stored = true;
+                match routed.receipt {
+                    Some(receipt) if outgoing.message().qos == QoS::AtLeastOnce => {
+                        self.keeping.expect(receipt);
+                    }
+                    _ => routed.strict = true,
+                }
+            }
+            if routed.is_broadcast && connection == NONE && self.keeping.defer(session) {
+                (routed.is_deferred, routed.strict) = (true, true);
+                return;
+            }
+        } else if reached && qos == QoS::AtLeastOnce && routed.lent != Receipt::default() {
+            self.keeping.expect(routed.lent);
+            routed.is_lent = true;
+        }
+        self.note_news(session);
+        // [MQTT5-3.3.4-5] a group's copy is one beside those of other filters, and does not stand for them
+        if let Some(stamp) = routed.retained
+            && connection != NONE
+            && self.wires.slots[connection as usize].paging
+            && reached
+            && grant.group.is_none()
+        {
+            self.remember_live(connection, outgoing.message().topic, stamp);
+        }
+    }
+
+    /// Before a session is given a message that its store is to keep. False: there is no room in the store.
+    fn may_keep(&mut self, qos: QoS, outgoing: &mut Outgoing<'_>, routed: &mut Routed) -> bool {
+        // what was accepted before only changes its place
+        let is_let_in = routed.is_let_in || outgoing.is_accepted() && !self.keeping.is_behind();
+        if self.keeping.is_full && !is_let_in {
+            self.drops.count(DropReason::StoreFull);
+            routed.refused = true;
+            return false;
+        }
+        let mut receipt = Receipt::default();
+        if qos == QoS::AtLeastOnce && outgoing.message().qos == qos && !routed.strict {
+            receipt = *routed
+                .receipt
+                .get_or_insert_with(|| self.keeping.open_receipt());
+        }
+        outgoing.set_receipt(receipt);
+        true
+    }
+}

@@ -1,0 +1,203 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Delivers a message with thousands of receivers over several turns.
+
+use corqtt_codec::QoS;
+use corqtt_session::{Frame, Grant, Outgoing};
+use corqtt_topics::{GROUPS_AT_ONCE, Matches, Publisher};
+
+use crate::route::fan_outs::{FanOut, Next};
+use crate::route::routed::{Routed, Source};
+use crate::shard::Shard;
+
+/// Large fan-outs under way; above this no more publishes are decoded.
+pub(crate) const FAN_OUTS_MAX: usize = 16;
+/// Deliveries made at once; more go on in later turns.
+const FAN_OUT_INLINE: usize = 4096;
+/// Bytes that go out with them, at least two each time: the kernel copies them, and TLS encrypts them.
+const FAN_OUT_BYTES: usize = 2 << 20;
+// another shard does an item at once, with all groups in it
+const _: () = assert!(GROUPS_AT_ONCE <= FAN_OUT_INLINE);
+
+/// So many clients get a message of this size in one step.
+#[inline]
+pub(crate) fn fan_out_step(message_bytes: usize) -> usize {
+    if message_bytes <= FAN_OUT_BYTES / FAN_OUT_INLINE {
+        FAN_OUT_INLINE
+    } else {
+        (FAN_OUT_BYTES / message_bytes).max(2)
+    }
+}
+
+impl Shard {
+    /// So many messages of its own still go to thousands of clients that more of them have to wait: clients are served
+    /// meanwhile.
+    pub(crate) fn publishes_many(&self) -> bool {
+        let is_own = |job: &&FanOut| matches!(job.source, Source::Broker);
+        self.fan_outs.iter().filter(is_own).count() >= FAN_OUTS_MAX / 2
+    }
+
+    pub(super) fn start_fan_out(
+        &mut self,
+        outgoing: &mut Outgoing<'_>,
+        matches: &mut Matches,
+        publisher: Publisher,
+        source: Source,
+        next: Next,
+        routed: &mut Routed,
+    ) {
+        routed.continues = true;
+        let mut is_kept = false;
+        if let Source::Client(key) = source
+            && let Some(slot) = self.wires.find(key)
+        {
+            let connection = &mut self.wires.slots[slot as usize];
+            connection.fanning_out = true;
+            let session = &self.sessions.slots[connection.session as usize].session;
+            is_kept = session.is_kept();
+        }
+        // what tells a repeat is kept with all that it stands for, and a record lasts until all have the message
+        let is_exactly_once = outgoing.message().qos == QoS::ExactlyOnce;
+        let has_record = is_kept || matches!(source, Source::Shard(_));
+        let is_one_commit =
+            self.keeping.records && (routed.is_owed || has_record && is_exactly_once);
+        if is_one_commit {
+            self.keeping.begin();
+        }
+        self.fan_outs.push_back(FanOut {
+            message: outgoing.keep(),
+            id: outgoing.id(),
+            position: matches
+                .hits
+                .len()
+                .min(fan_out_step(outgoing.message().size())),
+            // as they are: hundreds of thousands take long to copy, and longer to look at
+            matches: std::mem::take(matches),
+            begun: self.sessions.begun,
+            publisher,
+            source,
+            next,
+            is_accepted: outgoing.is_accepted(),
+            is_one_commit,
+            // what it began with has a receipt, the rest waits for the store
+            routed: Routed {
+                strict: true,
+                moves: source == Source::Broker,
+                is_let_in: routed.is_let_in || is_kept && is_exactly_once,
+                retained: routed.retained,
+                index: routed.index,
+                label: routed.label.clone(),
+                is_broadcast: routed.is_broadcast,
+                ..Routed::default()
+            },
+        });
+    }
+
+    /// Goes on with the oldest large fan-out, and with the sources of those that are over. Where a commit waits for others
+    /// they wait for it too: a source has at most one in each, and the commit comes whatever they send.
+    pub(crate) fn continue_fan_outs(&mut self) {
+        if let Some(job) = self.fan_outs.pop_front() {
+            self.continue_fan_out(job);
+        }
+        if !self.fanned_out.is_empty() && !self.keeping.is_held_up() {
+            // before they begin the next
+            self.commit();
+            for job in std::mem::take(&mut self.fanned_out) {
+                self.end_fan_out(&job);
+            }
+        }
+    }
+
+    fn continue_fan_out(&mut self, mut job: FanOut) {
+        let mut frame = Frame::default();
+        let mut outgoing = Outgoing::kept(&job.message, &mut frame);
+        outgoing.set_accepted(job.is_accepted);
+        outgoing.set_id(job.id);
+        let hits = &job.matches.hits;
+        if job.position < hits.len() {
+            let step = fan_out_step(job.message.size());
+            let end = hits.len().min(job.position + step);
+            for hit in &hits[job.position..end] {
+                if !self.sessions.is_since(hit.client.0, job.begun)
+                    && !self.tenures.is_stand_in(hit.client.0)
+                    && self.sessions.operators.tap(hit.client.0).is_none()
+                {
+                    continue;
+                }
+                let retain = outgoing.message().retain && hit.retain_as_published;
+                let grant = Grant {
+                    qos: hit.qos,
+                    retain,
+                    ids: job.matches.subscription_ids(hit),
+                    group: None,
+                };
+                self.deliver(hit.client, &mut outgoing, grant, &mut job.routed);
+            }
+            job.position = end;
+        } else if let Some(left) = job.matches.groups_left {
+            let (publisher, routed) = (job.publisher, &mut job.routed);
+            job.matches.groups_left = self.route_to_more(left, &mut outgoing, publisher, routed);
+            self.await_more(job.next, &mut job.routed);
+        }
+        if job.position < job.matches.hits.len() || job.matches.groups_left.is_some() {
+            return self.fan_outs.push_front(job);
+        }
+        // its memory serves another one
+        let matches = std::mem::take(&mut job.matches);
+        let room = |matches: &Matches| matches.hits.capacity();
+        if room(&matches) > self.matches.as_deref().map_or(0, room) {
+            self.matches = Some(Box::new(matches));
+        }
+        if job.is_one_commit {
+            self.keeping.complete();
+            self.fanned_out.push(job);
+        } else {
+            self.end_fan_out(&job);
+        }
+    }
+
+    /// A client comes back while a message of its old connection still goes to others: what it says next waits for that, too
+    /// `[MQTT-4.6.0-6] [MQTT5-4.6.0-5]`.
+    pub(crate) fn follow_fan_out(&mut self, old: u32, new: u32) {
+        if !self.wires.slots[old as usize].fanning_out {
+            return;
+        }
+        let (old, key) = (self.wires.key(old), self.wires.key(new));
+        for job in self.fan_outs.iter_mut().chain(&mut self.fanned_out) {
+            if matches!(job.source, Source::Client(from) if from == old) {
+                job.source = Source::Client(key);
+                self.wires.slots[new as usize].fanning_out = true;
+            }
+        }
+    }
+
+    /// The message went to everybody: its source goes on.
+    fn end_fan_out(&mut self, job: &FanOut) {
+        if let Source::Client(key) = job.source
+            && let Some(slot) = self.wires.find(key)
+        {
+            self.wires.slots[slot as usize].fanning_out = false;
+            self.make_ready(slot);
+        }
+        match job.next {
+            Next::Release(waiter) => {
+                let lags = job.routed.is_deferred || self.keeping.lags();
+                if job.routed.stored && !job.routed.refused && lags {
+                    self.keeping.wait_for(&job.routed, waiter);
+                } else {
+                    let mut resolved = std::mem::take(&mut self.resolved);
+                    resolved.push((waiter, job.routed.refused));
+                    self.resolve(&mut resolved);
+                    self.resolved = resolved;
+                }
+            }
+            Next::Batches { from, item } => {
+                if job.routed.refused {
+                    self.refused[usize::from(from.0)].push(item);
+                }
+                self.unkept[usize::from(from.0)].is_deferred |= job.routed.is_deferred;
+                self.continue_batches(from);
+            }
+            Next::Nothing => {}
+        }
+    }
+}

@@ -1,0 +1,326 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Chooses the member of a shared group, and redistributes what a member leaves behind.
+
+use std::sync::Arc;
+
+use corqtt_port::routes::PASSED_ON_MAX;
+use corqtt_session::{DropReason, Frame, Grant, Leftover, Outgoing, Receipt};
+use corqtt_topics::{Choice, ClientKey, Publisher, ShardId};
+use smallvec::SmallVec;
+
+use crate::net::connection::NONE;
+use crate::route::outbound::hold_back;
+use crate::route::routed::Routed;
+use crate::route::waiter::Waiter;
+use crate::shard::Shard;
+use crate::shard::job::{Former, Job};
+
+/// So many members of a group are passed over for one message, because they have just ended or have no room.
+const PASSED_OVER_MAX: usize = 64;
+/// Messages of a queue that are redispatched, or ended, at once.
+const REDISPATCHED_MAX: usize = 256;
+
+impl Shard {
+    /// A shared group's message for which another shard or node chose this one; a node's stays on this node if it can.
+    pub(super) fn deliver_from(
+        &mut self,
+        from: ShardId,
+        group: &str,
+        outgoing: &mut Outgoing<'_>,
+        publisher: Publisher,
+        routed: &mut Routed,
+    ) {
+        let (here, there) = (self.config.here(), self.there());
+        // another node chose this one, and none of its shards
+        let is_open = self.config.is_node(from);
+        if is_open && self.leave_to_shard(group, outgoing, publisher, here, routed) {
+            return;
+        }
+        let all = if routed.passed_on > PASSED_ON_MAX {
+            here
+        } else {
+            u64::MAX
+        };
+        // its members here may have gone meanwhile
+        let is_taken = if self.config.is_node(from) {
+            let online = self.topics.online_lanes(group);
+            let others = there & all & !here;
+            // who sent it may have some, and chose this node among others
+            let mut ways = [here, others & !from.bit(), others & from.bit()].into_iter();
+            let online = ways.find(|among| among & online != 0);
+            let mut among = [online.unwrap_or(here), here, there & all, all].into_iter();
+            among.any(|among| self.deliver_to_group(group, outgoing, publisher, &[], among, routed))
+        } else {
+            // then this shard owes it to another one, since who sent it hears that it is kept
+            routed.moves = true;
+            let is_taken = self.deliver_to_group(group, outgoing, publisher, &[], all, routed);
+            routed.moves = false;
+            is_taken
+        };
+        if !is_taken {
+            self.drops.count(DropReason::SessionEnded);
+        }
+    }
+
+    /// The session is over, and its subscriptions go one after the other.
+    pub(super) fn has_ended(&self, client: ClientKey) -> bool {
+        !self.sessions.slots[client.0 as usize].used
+    }
+
+    fn queue_takes(&self, client: ClientKey, outgoing: &Outgoing<'_>) -> bool {
+        let session = &self.sessions.slots[client.0 as usize].session;
+        session.has_room(outgoing.message(), &self.session_limits)
+    }
+
+    /// One member of a shared group gets the message; prefers members here, then those on the lanes of `among`, and of these
+    /// nodes that are there. False: there is none.
+    pub(crate) fn deliver_to_group(
+        &mut self,
+        full_filter: &str,
+        outgoing: &mut Outgoing<'_>,
+        publisher: Publisher,
+        except: &[ClientKey],
+        among: u64,
+        routed: &mut Routed,
+    ) -> bool {
+        let there = self.there();
+        [among & there, among & !there].into_iter().any(|among| {
+            self.deliver_to_one(full_filter, outgoing, publisher, except, among, routed)
+        })
+    }
+
+    fn deliver_to_one(
+        &mut self,
+        full_filter: &str,
+        outgoing: &mut Outgoing<'_>,
+        publisher: Publisher,
+        except: &[ClientKey],
+        among: u64,
+        routed: &mut Routed,
+    ) -> bool {
+        let topic = outgoing.message().topic;
+        let mut except = SmallVec::<[ClientKey; 4]>::from_slice(except);
+        let choice = loop {
+            let choice = self
+                .topics
+                .choose_member(full_filter, publisher, topic, &except, among);
+            let is_fit = match choice {
+                Some(Choice::Local { client, online, .. }) => {
+                    !self.has_ended(client)
+                        && (online || !routed.has_place)
+                        && (!routed.wants_room || self.queue_takes(client, outgoing))
+                }
+                Some(Choice::Shard { online, .. }) => online || !routed.has_place,
+                None => true,
+            };
+            match choice {
+                choice if is_fit => break choice,
+                Some(Choice::Local { client, .. }) if except.len() < PASSED_OVER_MAX => {
+                    except.push(client);
+                }
+                _ => break None,
+            }
+        };
+        match choice {
+            Some(Choice::Local { client, sub, .. }) => {
+                let filter: Arc<str> = full_filter.into();
+                let id = sub.id.map(std::num::NonZeroU32::get);
+                let grant = Grant {
+                    qos: sub.qos,
+                    retain: sub.retain_as_published && outgoing.message().retain,
+                    ids: id.as_slice(),
+                    group: Some(&filter),
+                };
+                self.deliver(client, outgoing, grant, routed);
+                true
+            }
+            Some(Choice::Shard {
+                shard, persistent, ..
+            }) => {
+                self.send_to_group(shard, persistent, full_filter, outgoing, publisher, routed);
+                true
+            }
+            None => false,
+        }
+    }
+
+    /// Another shard of `among` gets a shared group's message if it is its turn.
+    pub(super) fn leave_to_shard(
+        &mut self,
+        full_filter: &str,
+        outgoing: &mut Outgoing<'_>,
+        publisher: Publisher,
+        among: u64,
+        routed: &mut Routed,
+    ) -> bool {
+        let topic = outgoing.message().topic;
+        let choice = self
+            .topics
+            .choose_shard(full_filter, publisher, topic, among);
+        let Some(Choice::Shard {
+            shard, persistent, ..
+        }) = choice
+        else {
+            return false;
+        };
+        self.send_to_group(shard, persistent, full_filter, outgoing, publisher, routed);
+        true
+    }
+
+    /// Another shard or node chooses the member.
+    fn send_to_group(
+        &mut self,
+        shard: ShardId,
+        persistent: bool,
+        full_filter: &str,
+        outgoing: &mut Outgoing<'_>,
+        publisher: Publisher,
+        routed: &mut Routed,
+    ) {
+        let message = *outgoing.message();
+        let groups = [full_filter];
+        // what is lent is recorded for those too who are not kept
+        let is_lent = routed.lent != Receipt::default();
+        let waits = persistent || is_lent || self.hears_refusals(shard);
+        if self.holds_back(&message, publisher, shard.0, waits, routed) {
+            let of = self.config.shards;
+            return hold_back(outgoing, publisher, shard.0, false, &groups, routed, of);
+        }
+        self.send_away(
+            shard.0,
+            &message,
+            outgoing.id(),
+            publisher,
+            false,
+            &groups,
+            waits,
+            None,
+            routed,
+        );
+    }
+
+    /// Messages that a member of a shared group leaves over go to another member (section 4.8.2 of 5.0); others end.
+    /// A long queue takes several turns. The store has each of them all the time: it leaves a member that is still there in
+    /// the commit that brings it to another one, or says which shard is still to get it, and a session that is over in the
+    /// commit of all. Whoever is not kept gets it on loan: it leaves the store when that one's client has it. Not so one of
+    /// QoS 2, which must not go to two clients, nor one that another node gets.
+    pub(crate) fn redispatch(&mut self, mut left: Leftover, from: Former) {
+        // since its last step the store may be full, say
+        if let Former::Member {
+            session,
+            generation,
+        } = from
+            && self.keeps_place()
+        {
+            return self.take_back(session, generation, left);
+        }
+        let mut frame = Frame::default();
+        for _ in 0..REDISPATCHED_MAX {
+            let Some(unsent) = left.next() else {
+                break;
+            };
+            self.work -= 1;
+            let Some(group) = &unsent.group else {
+                self.drops.count(DropReason::SessionEnded);
+                continue;
+            };
+            let publisher = Publisher {
+                client: None,
+                client_id_hash: 0,
+                rng: self.random(),
+            };
+            let id = self.keeping.name(self.me);
+            let mut outgoing = Outgoing::held(&unsent.message, &mut frame);
+            outgoing.set_accepted(true);
+            outgoing.set_id(id);
+            let lent = match from {
+                Former::Member {
+                    session,
+                    generation,
+                } if self.keeping.records => self.lend(Waiter::Given {
+                    session,
+                    generation,
+                    seq: unsent.seq,
+                }),
+                _ => unsent.receipt,
+            };
+            let has_place = matches!(from, Former::Member { .. });
+            // it stays in the batch where its former member gives it up
+            let mut routed = Routed {
+                strict: true,
+                moves: true,
+                has_place,
+                wants_room: has_place || lent != Receipt::default(),
+                index: self.applied(),
+                lent,
+                ..Routed::default()
+            };
+            let except: SmallVec<[ClientKey; 1]> = from.member().into_iter().collect();
+            let mut give = |routed: &mut Routed| {
+                let all = u64::MAX;
+                self.deliver_to_group(group, &mut outgoing, publisher, &except, all, routed)
+            };
+            let mut is_taken = give(&mut routed);
+            if !is_taken && !has_place && routed.wants_room {
+                routed.wants_room = false;
+                is_taken = give(&mut routed);
+            }
+            if let Some(owed) = routed.held.take() {
+                self.move_away(*owed, None, None);
+            }
+            if has_place && (!is_taken || routed.refused) {
+                self.keeping.close_receipt(lent);
+                left.put_back(unsent);
+                continue;
+            }
+            if !is_taken {
+                self.drops.count(DropReason::SessionEnded);
+            } else if routed.refused {
+                // where it was lent from it still is, for the next start
+                self.keeping.close_receipt(lent);
+            }
+            match routed.owed.first() {
+                Some((shard, item)) if !routed.is_lent && lent != Receipt::default() => {
+                    self.lanes[usize::from(*shard)].wait(*item, Waiter::Receipt(lent));
+                }
+                _ => self.receipt_done(lent),
+            }
+        }
+        match from {
+            _ if !left.is_empty() => self.jobs.push_back(Job::Redispatch { left, from }),
+            Former::Member {
+                session,
+                generation,
+            } => self.take_back(session, generation, left),
+            Former::Ended {
+                is_one_commit: true,
+            } => self.keeping.complete(),
+            Former::Ended { .. } => {}
+        }
+    }
+
+    /// Whoever leaves keeps what it has: nobody can be given anything where the store or the memory has no room, and while the
+    /// broker ends the others go too.
+    pub(crate) fn keeps_place(&self) -> bool {
+        self.session_limits.memory_full
+            || self.keeping.records && (self.keeping.is_full || self.draining.is_some())
+    }
+
+    /// What nobody has taken of a session's messages for shared groups is its own again.
+    fn take_back(&mut self, session: u32, generation: u32, left: Leftover) {
+        if let Some(slot) = self.sessions.get(session, generation) {
+            slot.session.take_back(left);
+            if slot.connection != NONE {
+                self.pump(session);
+            }
+        }
+    }
+
+    /// Another member has a message of that session.
+    pub(super) fn give_up(&mut self, session: u32, generation: u32, seq: u64) {
+        if let Some(slot) = self.sessions.get(session, generation) {
+            slot.session.give_up(seq);
+            self.note_news(session);
+        }
+    }
+}

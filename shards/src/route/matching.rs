@@ -1,0 +1,366 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Matches a published message once, against local subscribers, shared groups, other shards and other nodes.
+
+use std::sync::Arc;
+
+use corqtt_codec::{Message, MessageRef, Payload, QoS, TopicName};
+use corqtt_port::claims::Said;
+use corqtt_port::routes::Label;
+use corqtt_session::{DropReason, Grant, Outgoing, SHARED_PAYLOAD_BYTES_MIN, Will};
+use corqtt_topics::{Choice, GroupsLeft, Matches, Publisher, ShardId, Stamp, Step};
+use smallvec::SmallVec;
+
+use crate::route::fan_out::fan_out_step;
+use crate::route::fan_outs::Next;
+use crate::route::outbound::hold_back;
+use crate::route::routed::{NamedWill, Routed, Source, bits};
+use crate::shard::Shard;
+
+/// Filters, groups and nodes of the trie that are looked at for what one delivery costs.
+pub(super) const LOOKED_AT_PER_WORK: usize = 4;
+/// What it costs to put a message aside until it is known who wants it, in packets or deliveries.
+const LOOK_UP_WORK: i64 = 8;
+
+impl Shard {
+    /// Looks for the filters that match a message; false if that goes on in a later turn. `goes_on`: it has begun in an
+    /// earlier one.
+    #[inline]
+    pub(crate) fn look_up(&mut self, topic: TopicName<'_>, source: Source, goes_on: bool) -> bool {
+        match self.topics.look_up(topic, source.asker(), goes_on) {
+            Step::Last => true,
+            Step::More { nodes } => {
+                self.work -= LOOK_UP_WORK + (nodes / LOOKED_AT_PER_WORK) as i64;
+                false
+            }
+        }
+    }
+
+    /// Routes a message that was published here.
+    pub(crate) fn route(
+        &mut self,
+        message: MessageRef<'_>,
+        mut publisher: Publisher,
+        source: Source,
+        will: Option<NamedWill>,
+        next: impl FnOnce() -> Next,
+    ) -> Routed {
+        publisher.rng = self.random();
+        let mut matches = self.matches.take().unwrap_or_default();
+        matches.groups_max = fan_out_step(message.size());
+        if source == Source::Removal {
+            *matches = Matches::default();
+        } else {
+            // [MQTT-4.5.0-1] [MQTT5-4.5.0-1]
+            self.topics.matches(message.topic, publisher, &mut matches);
+        }
+        if will.is_some_and(|will| will.is_known) {
+            matches.hits.clear();
+            matches.shards &= !self.config.here();
+        }
+        self.work -= (matches.looked_at / LOOKED_AT_PER_WORK) as i64;
+        let kept_away = matches.shards_persistent & !self.config.here();
+        if kept_away != 0
+            && self.keeping.records
+            && message.qos > QoS::AtMostOnce
+            && source != Source::Broker
+            && matches.groups_left.is_none()
+            && !self.outboxes_have_room(kept_away)
+        {
+            self.matches = Some(matches);
+            return Routed {
+                refused: true,
+                ..Routed::default()
+            };
+        }
+        let copies = matches.hits.len() + matches.groups.len();
+        let kept = message.retain || !matches.is_empty();
+        let shared = self.share_payload(&message, kept, source != Source::Broker);
+        let mut message = message;
+        if let Some(bytes) = &shared {
+            message.payload = Payload::shared(bytes);
+        }
+        let mut routed = Routed {
+            matched: !matches.is_empty(),
+            // nobody waits for what the broker says itself
+            strict: source == Source::Broker,
+            moves: source == Source::Broker,
+            will: will.map_or(0, |will| will.name),
+            index: match message.qos {
+                QoS::AtMostOnce => 0,
+                _ => self.applied(),
+            },
+            ..Routed::default()
+        };
+        let mut frame = std::mem::take(&mut self.frame);
+        let id = self.keeping.name(self.me);
+        let mut outgoing = Outgoing::new(message, &mut frame);
+        outgoing.set_single(copies <= 1);
+        outgoing.set_accepted(source == Source::Broker);
+        outgoing.set_id(id);
+        // [MQTT-3.3.1-5] [MQTT5-3.3.1-5] [MQTT-3.3.1-12] [MQTT5-3.3.1-8]
+        let retained = (message.retain && self.config.capabilities.retain)
+            .then(|| {
+                self.retain(
+                    &mut outgoing,
+                    publisher,
+                    will.and_then(|will| will.stamp),
+                    &mut routed,
+                )
+            })
+            .flatten();
+        routed.retained = retained;
+        if self.lanes.len() > 1 || !matches.groups.is_empty() {
+            self.route_away(&mut outgoing, &matches, publisher, retained, &mut routed);
+        }
+        if self.is_owed_here(&outgoing, &matches, publisher, &routed) {
+            let (me, of) = (self.me.0, self.config.shards);
+            hold_back(&mut outgoing, publisher, me, true, &[], &mut routed, of);
+            // they get it from there; groups that are left go on from here
+            matches.hits.clear();
+        }
+        self.deliver_all(
+            &mut outgoing,
+            &mut matches,
+            publisher,
+            source,
+            next,
+            &mut routed,
+        );
+        self.frame = frame;
+        self.matches = Some(matches);
+        routed
+    }
+
+    /// What the broker moves goes to so many here that it takes several turns. Until all of them have it this shard owes it to
+    /// them, as to another shard: it comes back on the shard's own lane, and one after the other in a commit of its own. Whether
+    /// their sessions are kept is not looked at: there may be hundreds of thousands.
+    fn is_owed_here(
+        &self,
+        outgoing: &Outgoing<'_>,
+        matches: &Matches,
+        publisher: Publisher,
+        routed: &Routed,
+    ) -> bool {
+        matches.hits.len() > fan_out_step(outgoing.message().size())
+            && routed.moves
+            && self.keeping.records
+            && self.is_recorded(outgoing.message().qos, publisher, routed)
+            && matches.hits.iter().any(|hit| hit.qos > QoS::AtMostOnce)
+    }
+
+    /// A large payload that somebody gets is put into a buffer that can be shared, and whose memory is counted for as
+    /// long as anybody has it. `is_counted`: one that can be shared already is counted.
+    #[inline]
+    pub(super) fn share_payload(
+        &self,
+        message: &MessageRef<'_>,
+        wanted: bool,
+        is_counted: bool,
+    ) -> Option<bytes::Bytes> {
+        let payload = message.payload;
+        if payload.bytes.len() < SHARED_PAYLOAD_BYTES_MIN || !wanted {
+            return None;
+        }
+        match payload.shared {
+            None => Some(self.memory.large(payload.bytes.to_vec())),
+            Some(bytes) => (!is_counted).then(|| self.memory.uncounted(bytes.clone())),
+        }
+    }
+
+    /// Groups, other shards, and nodes; all of these have what is retained.
+    fn route_away(
+        &mut self,
+        outgoing: &mut Outgoing<'_>,
+        matches: &Matches,
+        publisher: Publisher,
+        retained: Option<Stamp>,
+        routed: &mut Routed,
+    ) {
+        let copies = retained.map_or(0, |_| self.copies.linked());
+        let mut shards = matches.shards | copies;
+        if shards & !self.config.here() != 0
+            && corqtt_topics::is_system(outgoing.message().topic.as_str())
+        {
+            // each node says its own to its own clients
+            shards &= self.config.here();
+        }
+        // a node that is not there keeps a message from nobody who is
+        let there = self.there();
+        let mut elsewhere = SmallVec::<[&str; 2]>::new();
+        for group in &matches.groups {
+            match group.choice {
+                Choice::Local { client, .. } if self.has_ended(client) => {}
+                Choice::Local { client, sub, .. } => {
+                    let id = sub.id.map(std::num::NonZeroU32::get);
+                    let grant = Grant {
+                        // [MQTT5-4.8.2-3]
+                        qos: sub.qos,
+                        // [MQTT-3.3.1-9] [MQTT5-3.3.1-12] [MQTT5-3.3.1-13]
+                        retain: sub.retain_as_published && outgoing.message().retain,
+                        // [MQTT5-3.3.4-5] a copy of its own, with its own identifier
+                        ids: id.as_slice(),
+                        group: Some(&group.filter),
+                    };
+                    self.deliver(client, outgoing, grant, routed);
+                }
+                Choice::Shard { shard, .. }
+                    if there & shard.bit() == 0
+                        && (self.leave_to_shard(
+                            &group.filter,
+                            outgoing,
+                            publisher,
+                            there,
+                            routed,
+                        ) || self.deliver_to_group(
+                            &group.filter,
+                            outgoing,
+                            publisher,
+                            &[],
+                            there,
+                            routed,
+                        )) =>
+                {
+                    elsewhere.push(&*group.filter);
+                }
+                Choice::Shard { shard, .. } => shards |= shard.bit(),
+            }
+        }
+        let message = *outgoing.message();
+        for shard in bits(shards) {
+            let bit = ShardId(shard).bit();
+            let mut groups = SmallVec::<[&str; 4]>::new();
+            let mut waits = self.is_awaited(matches, ShardId(shard));
+            for group in &matches.groups {
+                if let Choice::Shard {
+                    shard: chosen,
+                    persistent,
+                    ..
+                } = group.choice
+                    && chosen.0 == shard
+                    && !elsewhere.contains(&&*group.filter)
+                {
+                    groups.push(&*group.filter);
+                    waits |= persistent;
+                }
+            }
+            let plain = matches.shards & bit != 0;
+            let is_copy = copies & bit != 0;
+            if is_copy && !waits {
+                // not where a group's message is the first that goes there
+                if routed.owed.iter().all(|(lane, _)| *lane != shard) {
+                    routed.copies |= bit;
+                }
+                waits = true;
+            }
+            if self.holds_back(&message, publisher, shard, waits, routed) {
+                hold_back(
+                    outgoing,
+                    publisher,
+                    shard,
+                    plain,
+                    &groups,
+                    routed,
+                    self.config.shards,
+                );
+                continue;
+            }
+            // a shard compares it with pages that its subscribers still get
+            let stamp = retained.filter(|_| plain || self.config.is_node(ShardId(shard)));
+            self.send_away(
+                shard,
+                &message,
+                outgoing.id(),
+                publisher,
+                plain,
+                &groups,
+                waits,
+                stamp,
+                routed,
+            );
+        }
+        // it takes a while until one with many subscriptions is out of all groups
+        for group in &matches.groups {
+            if let Choice::Local { client, .. } = group.choice
+                && self.has_ended(client)
+                && !self.deliver_to_group(
+                    &group.filter,
+                    outgoing,
+                    publisher,
+                    &[client],
+                    u64::MAX,
+                    routed,
+                )
+            {
+                self.drops.count(DropReason::SessionEnded);
+            }
+        }
+    }
+
+    /// The next of thousands of groups get a message; those that are left then.
+    pub(crate) fn route_to_more(
+        &mut self,
+        left: GroupsLeft,
+        outgoing: &mut Outgoing<'_>,
+        publisher: Publisher,
+        routed: &mut Routed,
+    ) -> Option<GroupsLeft> {
+        let mut matches = self.matches.take().unwrap_or_default();
+        let topic = outgoing.message().topic;
+        matches.groups_max = fan_out_step(outgoing.message().size());
+        self.topics
+            .choose_more(left, topic, publisher, &mut matches);
+        self.work -= (matches.groups.len() / LOOKED_AT_PER_WORK) as i64;
+        self.route_away(outgoing, &matches, publisher, None, routed);
+        let left = matches.groups_left;
+        self.matches = Some(matches);
+        if self.keeping.is_full && routed.held.take().is_some() {
+            // without room there is no such record, and it does not go
+            routed.refused = true;
+        }
+        self.move_apart(routed);
+        left
+    }
+
+    /// Publishes a will; whether the store is to have something of it.
+    pub(crate) fn publish_will(&mut self, will: Will) -> bool {
+        let (name, is_known, stamp) = (will.name, will.is_known, self.will_stamp(&will));
+        let message = will.into_message(self.now);
+        self.publish_own(
+            &message,
+            (name != 0).then_some(NamedWill {
+                name,
+                is_known,
+                stamp,
+            }),
+        )
+    }
+
+    /// Publishes a message as the broker; whether the store is to have something of it.
+    pub(crate) fn publish_own(&mut self, message: &Message, will: Option<NamedWill>) -> bool {
+        let mut routed = self.route(
+            message.as_ref(),
+            Publisher::default(),
+            Source::Broker,
+            will,
+            || Next::Nothing,
+        );
+        let is_stored = routed.stored || routed.held.is_some();
+        if let Some(serial) = routed.will_serial(routed.matched) {
+            self.say(Said::Marked(serial));
+            if is_stored {
+                self.keeping.mark(serial, self.now.wall_ms);
+            }
+        }
+        if let Some(receipt) = routed.receipt {
+            self.keeping.close_receipt(receipt);
+        }
+        if let Some(owed) = routed.held.take() {
+            let label = routed.will_serial(true).map(|serial| Label {
+                serial: Some(serial),
+                ..Label::default()
+            });
+            self.move_away(*owed, routed.retained, label.map(Arc::new));
+        }
+        is_stored
+    }
+}

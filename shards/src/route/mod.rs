@@ -1,0 +1,15 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The way of a message: match, deliver, and the streams between shards and nodes.
+
+pub(crate) mod completion;
+pub(crate) mod deliver;
+pub(crate) mod fan_out;
+pub(crate) mod fan_outs;
+pub(crate) mod groups;
+pub(crate) mod inbound;
+pub(crate) mod interest;
+pub(crate) mod matching;
+pub(crate) mod outbound;
+pub(crate) mod routed;
+pub(crate) mod stream;
+pub(crate) mod waiter;

@@ -1,0 +1,239 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Puts a message on the stream to another shard or node, behind an intent record where it needs one.
+
+use std::sync::Arc;
+
+use corqtt_codec::{MessageId, MessageRef, QoS};
+use corqtt_port::routes::Label;
+use corqtt_port::store::{Op, Owed};
+use corqtt_session::{Outgoing, QueueFull};
+use corqtt_topics::{Matches, Publisher, ShardId, Stamp};
+
+use crate::cluster::post::Away;
+use crate::persist::persistence::Forward;
+use crate::route::routed::Routed;
+use crate::route::stream::Lane;
+use crate::shard::Shard;
+
+/// The message goes to that shard when its record is kept.
+pub(crate) fn hold_back(
+    outgoing: &mut Outgoing<'_>,
+    publisher: Publisher,
+    shard: u8,
+    plain: bool,
+    groups: &[&str],
+    routed: &mut Routed,
+    of: u8,
+) {
+    let Some(id) = outgoing.id() else { return };
+    let bit = ShardId(shard).bit();
+    let (index, only) = (routed.index, routed.only().cloned());
+    let owed = routed.held.get_or_insert_with(|| {
+        Box::new(Owed {
+            id,
+            message: outgoing.keep(),
+            publisher: publisher.client_id_hash,
+            shards: 0,
+            plain: 0,
+            of,
+            groups: Vec::new(),
+            retained: None,
+            index,
+            only,
+        })
+    });
+    owed.shards |= bit;
+    if plain {
+        owed.plain |= bit;
+    }
+    let groups = groups.iter().map(|group| ((*group).into(), ShardId(shard)));
+    owed.groups.extend(groups);
+}
+
+impl Shard {
+    /// Nothing more is decoded until a shard has caught up; its mark is on its way. Who waits for another node, or for the
+    /// cluster's tables, waits for that alone.
+    pub(crate) fn lane_is_full(&self) -> bool {
+        let near = self.lanes.iter().take(usize::from(self.config.shards));
+        near.into_iter().any(Lane::is_full)
+    }
+
+    /// Its own too: on that it sends itself what takes several turns. What is to be retained goes first: who has seen a message
+    /// and asks what is retained then does not get an older one.
+    pub(crate) fn flush_lanes(&mut self) {
+        for lane in self.lanes.iter_mut().filter(|lane| lane.retains) {
+            lane.flush();
+        }
+        for lane in &mut self.lanes {
+            lane.flush();
+        }
+    }
+
+    /// What is to be kept by another shard is recorded before it goes there, where nobody would send it again after a crash:
+    /// what the broker moves, and a QoS 2 message of a publisher that is kept, whose repeat counts for nothing. Others of
+    /// such publishers do not overtake it.
+    #[inline]
+    pub(super) fn holds_back(
+        &self,
+        message: &MessageRef<'_>,
+        publisher: Publisher,
+        shard: u8,
+        waits: bool,
+        routed: &Routed,
+    ) -> bool {
+        let qos = message.qos;
+        self.keeping.records
+            && !self.config.is_node(ShardId(shard))
+            && (waits && self.is_recorded(qos, publisher, routed)
+                || qos == QoS::ExactlyOnce
+                    && (routed.passed_on > 0 || self.is_kept(publisher))
+                    && self.keeping.is_forwarding(shard))
+    }
+
+    /// Whether there is to be a record of what other shards are still to get.
+    pub(crate) fn is_recorded(&self, qos: QoS, publisher: Publisher, routed: &Routed) -> bool {
+        qos == QoS::ExactlyOnce && self.is_kept(publisher)
+            || routed.is_marked
+            // without room it would be held up for as long
+            || qos > QoS::AtMostOnce && routed.moves && !self.keeping.is_full
+    }
+
+    pub(crate) fn is_kept(&self, publisher: Publisher) -> bool {
+        publisher
+            .client
+            .is_some_and(|client| self.sessions.slots[client.0 as usize].session.is_kept())
+    }
+
+    #[allow(
+        clippy::too_many_arguments,
+        reason = "the parts of one entry of a batch"
+    )]
+    pub(crate) fn send_away(
+        &mut self,
+        shard: u8,
+        message: &MessageRef<'_>,
+        id: Option<MessageId>,
+        publisher: Publisher,
+        plain: bool,
+        groups: &[&str],
+        waits: bool,
+        retained: Option<Stamp>,
+        routed: &mut Routed,
+    ) {
+        let is_node = self.config.is_node(ShardId(shard));
+        if self.lanes[usize::from(shard)].is_due() {
+            // all of them: what this shard's messages are to be retained as must not stay behind
+            self.flush_lanes();
+        }
+        let waits = waits && message.qos > QoS::AtMostOnce;
+        if is_node && self.keeping.records && message.qos > QoS::AtMostOnce {
+            let away = Away {
+                lane: ShardId(shard),
+                message,
+                publisher,
+                plain,
+                groups,
+                waits,
+                retained,
+            };
+            if self.post(&away, routed) {
+                return;
+            }
+        }
+        let publisher = publisher.client_id_hash;
+        let is_there = self.there() & ShardId(shard).bit() != 0;
+        let lane = &mut self.lanes[usize::from(shard)];
+        let is_full = if is_node && is_there && message.qos > QoS::AtMostOnce {
+            // backpressure bounds what clients add for a live peer
+            (routed.moves || routed.passed_on > 0) && lane.is_overfull()
+        } else {
+            // what only clean sessions of a node that is gone want leaves room for what is kept for the others
+            lane.is_full() || !is_there && !waits && lane.is_half_full()
+        };
+        if is_full && (is_node || message.qos == QoS::AtMostOnce) && routed.only().is_none() {
+            self.counters.lane_full += 1;
+            if is_node && retained.is_some() {
+                self.copies.missed(ShardId(shard));
+            }
+            // a copy comes with the next comparison
+            let is_wanted = plain || !groups.is_empty();
+            let is_told = waits || is_there && message.qos > QoS::AtMostOnce;
+            routed.refused |= is_wanted && is_told;
+            return;
+        }
+        // nodes that pass messages on to each other could wait for each other for ever
+        let is_passed_on = is_node && routed.passed_on > 0;
+        let waits = waits && !is_passed_on;
+        let name = id.map(|id| (id, false));
+        let item = lane.push_publish(self.me, message, publisher, plain, groups, waits, name);
+        let label = match routed.will_serial(true) {
+            // a serial is between its sender and this node
+            None => routed
+                .label
+                .clone()
+                .filter(|label| !is_node || label.serial.is_none()),
+            serial => Some(Arc::new(Label {
+                serial,
+                ..Label::default()
+            })),
+        };
+        lane.label_last(routed.index, label);
+        if routed.passed_on > 0 {
+            lane.pass_on_last(routed.passed_on);
+        }
+        if let Some(stamp) = retained {
+            lane.retain_last(stamp);
+        }
+        if waits {
+            routed.owed.push((shard, item));
+        }
+    }
+
+    /// Whether a publisher waits for that shard or node: for its persistent sessions, and for all of a shard of this node
+    /// where a full queue is to be told to the publisher.
+    pub(super) fn is_awaited(&self, matches: &Matches, shard: ShardId) -> bool {
+        matches.shards_persistent & shard.bit() != 0 || self.hears_refusals(shard)
+    }
+
+    pub(super) fn hears_refusals(&self, shard: ShardId) -> bool {
+        let rejects = self.config.session.queue_full == QueueFull::Reject;
+        rejects && self.config.here() & shard.bit() != 0
+    }
+
+    /// This node's shards, and the nodes whose links are up.
+    pub(super) fn there(&self) -> u64 {
+        self.config.here() | self.copies.linked()
+    }
+
+    /// What other shards are still to get of a message goes there behind a record of its own. To whoever gets it, it comes
+    /// from the broker, which nobody can refuse.
+    pub(super) fn move_apart(&mut self, routed: &mut Routed) {
+        if let Some(mut owed) = routed.held.take() {
+            owed.id = self.keeping.name(self.me).unwrap_or(owed.id);
+            owed.publisher = 0;
+            self.move_away(*owed, routed.retained, None);
+            (routed.stored, routed.strict) = (true, true);
+        }
+    }
+
+    /// Something of the broker's own goes to other shards behind its record, and behind those of clients.
+    pub(super) fn move_away(
+        &mut self,
+        owed: Owed,
+        retained: Option<Stamp>,
+        label: Option<Arc<Label>>,
+    ) {
+        let recorded = !self.keeping.is_full;
+        if recorded {
+            let (publisher, owed) = (None, Box::new(owed.clone()));
+            self.keeping.push(Op::Owed { publisher, owed });
+        }
+        self.keeping.forward(Forward {
+            owed,
+            waiter: None,
+            recorded,
+            retained,
+            label,
+        });
+    }
+}

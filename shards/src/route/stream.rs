@@ -1,0 +1,524 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The numbered stream of batches to one other shard or node, and who waits for its acknowledgements.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use corqtt_codec::{Message, MessageId, MessageRef};
+use corqtt_port::lane::Sender;
+use corqtt_port::outbox::Parcel;
+use corqtt_port::routes::{Batch, Item, Label, Mark, Publish};
+use corqtt_topics::{Interest, ShardId, Stamp};
+
+use crate::route::waiter::Waiter;
+use crate::shard::message::ToShard;
+
+/// Items to one shard that it has not marked yet, or to a node that has not kept them; above this QoS 0 is shed and connections
+/// wait for the next turn.
+const OUTSTANDING_ITEMS_MAX: u64 = 64 * 1024;
+/// Bytes of those, as above.
+const OUTSTANDING_BYTES_MAX: usize = 32 << 20;
+/// The lane to a live peer takes so many times as much of QoS 1 and 2 whose source cannot be slowed, such as wills.
+const OVERFULL_TIMES: u64 = 4;
+/// A batch that holds so much is sent before the turn ends: its buffers stay small enough to be used again, where larger
+/// ones are the kernel's again each time.
+const BATCH_ITEMS_MAX: usize = 512;
+const BATCH_TEXT_BYTES_MAX: usize = 64 * 1024;
+/// Items that nobody waits for any more, among which they are not looked for.
+const AWAITED_SWEPT_MIN: usize = 1024;
+/// Emptied batches that a shard keeps for all lanes together, or one per lane where there are more lanes.
+const EMPTIED_MAX: usize = 8;
+
+/// An item that somebody waits for until it is kept.
+#[derive(Debug)]
+struct Awaited {
+    item: u64,
+    /// Nobody any more once it was refused.
+    waiter: Option<Waiter>,
+    /// Only because the receiver gets a copy of all that is retained.
+    is_copy: bool,
+}
+
+/// An amount of items.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Volume {
+    pub(crate) items: u64,
+    pub(crate) bytes: u64,
+}
+
+/// The stream to one other shard.
+#[derive(Debug)]
+pub(crate) struct Lane {
+    to: Sender<ToShard>,
+    /// Number of the next item.
+    next: u64,
+    /// The receiver is done with all items up to this one; `marked < next`.
+    pub(crate) marked: u64,
+    /// The receiver has kept what there was to keep of all items up to this one; at most `marked`.
+    kept: u64,
+    /// The last item that told an interest.
+    pub(crate) last_interest: u64,
+    /// The last item that is a will.
+    last_will: u64,
+    /// Something in the batch is to be retained.
+    pub(crate) retains: bool,
+    batch: Option<Batch>,
+    /// Came back without their items. What one shard frees and another allocates costs both of them a lock, and page faults.
+    emptied: Vec<Batch>,
+    emptied_max: usize,
+    /// The receiver is another node: what it has not kept is held here.
+    is_to_node: bool,
+    /// (item, who waits until it is done), ascending.
+    awaiting_done: VecDeque<(u64, Waiter)>,
+    /// Who waits until items are kept, ascending.
+    awaiting: VecDeque<Awaited>,
+    /// Items among them that nobody waits for any more.
+    given_up: usize,
+    /// (last item, bytes, lowest index) of batches that are not [released](Self::released), ascending.
+    held: VecDeque<(u64, usize, u64)>,
+    /// The lowest index at which a message of the batch was matched.
+    batch_floor: u64,
+    held_bytes: usize,
+    /// Bytes of all batches that are released.
+    released_bytes: u64,
+}
+
+impl Lane {
+    /// One of `lanes` that a shard has.
+    pub(crate) fn new(to: Sender<ToShard>, lanes: usize, is_to_node: bool) -> Self {
+        Self {
+            to,
+            emptied: Vec::new(),
+            emptied_max: (EMPTIED_MAX / lanes.max(1)).max(1),
+            is_to_node,
+            next: 1,
+            marked: 0,
+            kept: 0,
+            last_interest: 0,
+            last_will: 0,
+            retains: false,
+            batch: None,
+            awaiting_done: VecDeque::new(),
+            awaiting: VecDeque::new(),
+            given_up: 0,
+            held: VecDeque::new(),
+            batch_floor: u64::MAX,
+            held_bytes: 0,
+            released_bytes: 0,
+        }
+    }
+
+    /// Items up to this one take no memory any more: they are done, or kept by another node.
+    const fn released(&self) -> u64 {
+        if self.is_to_node {
+            self.kept
+        } else {
+            self.marked
+        }
+    }
+
+    /// The receiver is done with that item; a node has also passed it on to its other shards.
+    pub(crate) const fn has_released(&self, item: u64) -> bool {
+        item <= self.released()
+    }
+
+    pub(crate) const fn last_will(&self) -> u64 {
+        self.last_will
+    }
+
+    /// So much is held that what can wait does not add to it.
+    pub(crate) fn is_half_full(&self) -> bool {
+        self.next - self.released() > OUTSTANDING_ITEMS_MAX / 2
+            || self.held_bytes > OUTSTANDING_BYTES_MAX / 2
+    }
+
+    /// Too much is held.
+    #[inline]
+    pub(crate) fn is_full(&self) -> bool {
+        self.next - self.released() > OUTSTANDING_ITEMS_MAX
+            || self.held_bytes > OUTSTANDING_BYTES_MAX
+    }
+
+    /// Far too much is held.
+    pub(crate) fn is_overfull(&self) -> bool {
+        self.next - self.released() > OVERFULL_TIMES * OUTSTANDING_ITEMS_MAX
+            || self.held_bytes as u64 > OVERFULL_TIMES * OUTSTANDING_BYTES_MAX as u64
+    }
+
+    /// What is not [released](Self::released), including the batch that is not sent yet.
+    pub(crate) fn outstanding(&self) -> Volume {
+        Volume {
+            items: self.next - 1 - self.released(),
+            bytes: (self.held_bytes + self.batch.as_ref().map_or(0, bytes_of)) as u64,
+        }
+    }
+
+    /// What was released since the start.
+    pub(crate) const fn delivered(&self) -> Volume {
+        Volume {
+            items: self.released(),
+            bytes: self.released_bytes,
+        }
+    }
+
+    fn batch(&mut self, me: ShardId) -> &mut Batch {
+        let first = self.next;
+        let emptied = &mut self.emptied;
+        self.batch.get_or_insert_with(|| match emptied.pop() {
+            Some(batch) => Batch { first, ..batch },
+            None => Batch::new(me, first),
+        })
+    }
+
+    /// The receiver is done with a batch.
+    pub(crate) fn handle_emptied(&mut self, batch: Batch) {
+        if self.emptied.len() < self.emptied_max {
+            self.emptied.push(batch);
+        }
+    }
+
+    /// Gives the receiver a batch of its own back.
+    pub(crate) fn give_back(&self, me: ShardId, mut batch: Batch) {
+        batch.clear();
+        self.to.push_quietly(ToShard::Emptied(me, batch));
+    }
+
+    fn push(&mut self, me: ShardId, item: Item) -> u64 {
+        self.batch(me).items.push(item);
+        self.next += 1;
+        self.next - 1
+    }
+
+    pub(crate) fn push_interest(&mut self, me: ShardId, interest: Interest) {
+        self.batch(me).is_awaited = true;
+        self.last_interest = self.push(me, Item::Interest(interest));
+    }
+
+    pub(crate) fn push_retain(&mut self, me: ShardId, message: Arc<Message>, stamp: Stamp) -> u64 {
+        self.batch(me).is_awaited = true;
+        self.retains = true;
+        self.push(me, Item::Retain(message, stamp))
+    }
+
+    /// The batch is so large that it is sent before more is put into it.
+    #[inline]
+    pub(crate) fn is_due(&self) -> bool {
+        self.batch.as_ref().is_some_and(|batch| {
+            batch.items.len() >= BATCH_ITEMS_MAX || batch.bytes() >= BATCH_TEXT_BYTES_MAX
+        })
+    }
+
+    /// Appends a message, with its name where stores are to keep it and whether its record owes it; returns its number.
+    #[allow(
+        clippy::too_many_arguments,
+        reason = "the parts of one entry of a batch"
+    )]
+    pub(crate) fn push_publish(
+        &mut self,
+        me: ShardId,
+        message: &MessageRef<'_>,
+        publisher: u64,
+        plain: bool,
+        groups: &[&str],
+        is_awaited: bool,
+        name: Option<(MessageId, bool)>,
+    ) -> u64 {
+        if self.is_due() {
+            self.flush();
+        }
+        let batch = self.batch(me);
+        batch.is_awaited |= is_awaited;
+        let publish = Publish {
+            id: name.map(|(id, _)| id),
+            is_owed: name.is_some_and(|(_, is_owed)| is_owed),
+            ..batch.put_publish(message, publisher, plain, groups.iter().copied())
+        };
+        self.push(me, Item::Publish(publish))
+    }
+
+    /// Appends a message of an outbox; returns its number.
+    pub(crate) fn push_parcel(&mut self, me: ShardId, parcel: &Parcel, is_accepted: bool) -> u64 {
+        if self.is_due() {
+            self.flush();
+        }
+        if parcel.publisher == 0 {
+            // for a shared group alone, a will of QoS 2 has an ordinary serial
+            self.last_will = self.next;
+        }
+        self.retains |= parcel.retained.is_some();
+        let item = parcel.put(self.batch(me), is_accepted);
+        self.push(me, item)
+    }
+
+    fn last(&mut self) -> Option<&mut Publish> {
+        match self.batch.as_mut()?.items.last_mut()? {
+            Item::Publish(publish) => Some(publish),
+            Item::Interest(_) | Item::Retain(..) => None,
+        }
+    }
+
+    /// The message that was pushed last is retained with that stamp; another node is to do so too.
+    pub(crate) fn retain_last(&mut self, stamp: Stamp) {
+        if let Some(publish) = self.last() {
+            publish.retained = Some(Box::new(stamp));
+            self.retains |= self.is_to_node;
+        }
+    }
+
+    /// The message that was pushed last was matched at that index of the cluster's log, unless that is 0.
+    #[inline]
+    pub(crate) fn label_last(&mut self, index: u64, label: Option<Arc<Label>>) {
+        if index > 0 {
+            self.batch_floor = self.batch_floor.min(index);
+        } else if label.is_none() {
+            return;
+        }
+        if label.as_ref().is_some_and(|label| label.will().is_some())
+            && let Some(batch) = &mut self.batch
+        {
+            (self.last_will, batch.is_awaited) = (self.next - 1, true);
+        }
+        if let Some(publish) = self.last() {
+            (publish.index, publish.label) = (index, label);
+        }
+    }
+
+    /// The lowest index among what is not [released](Self::released).
+    pub(crate) fn floor(&self) -> u64 {
+        let held = self.held.iter().map(|(.., floor)| *floor);
+        held.fold(self.batch_floor, u64::min)
+    }
+
+    /// So many nodes have passed on the message that was pushed last.
+    pub(crate) fn pass_on_last(&mut self, passed_on: u8) {
+        if let Some(publish) = self.last() {
+            publish.passed_on = passed_on;
+        }
+    }
+
+    /// `waiter` is told when `item` is kept.
+    pub(crate) fn wait(&mut self, item: u64, waiter: Waiter) {
+        self.wait_for(item, waiter, false);
+    }
+
+    /// As above. If the item `is_copy`, only as long as the receiver's node is there, and whether it was refused does not matter.
+    pub(crate) fn wait_for(&mut self, item: u64, waiter: Waiter, is_copy: bool) {
+        debug_assert!(self.awaiting.back().is_none_or(|last| last.item < item));
+        self.awaiting.push_back(Awaited {
+            item,
+            waiter: Some(waiter),
+            is_copy,
+        });
+    }
+
+    /// The receiver's node is not there: nobody waits for its copies, which it gets when it is back.
+    pub(crate) fn give_up_copies(&mut self, resolved: &mut Vec<(Waiter, bool)>) {
+        let before = resolved.len();
+        let copies = self.awaiting.iter_mut().filter(|awaited| awaited.is_copy);
+        resolved.extend(copies.filter_map(|copy| Some((copy.waiter.take()?, false))));
+        self.given_up += resolved.len() - before;
+        self.sweep();
+    }
+
+    /// While a store is away any number of items may be refused behind one that waits for it.
+    fn sweep(&mut self) {
+        if self.given_up > AWAITED_SWEPT_MIN && self.given_up > self.awaiting.len() / 2 {
+            self.awaiting.retain(|awaited| awaited.waiter.is_some());
+            self.given_up = 0;
+        }
+    }
+
+    /// Those for which `is` holds do not wait for items to be done any longer.
+    pub(crate) fn give_up_done(&mut self, mut is: impl FnMut(Waiter) -> bool) -> Vec<Waiter> {
+        let mut given_up = Vec::new();
+        self.awaiting_done.retain(|(_, waiter)| {
+            let goes = is(*waiter);
+            given_up.extend(goes.then_some(*waiter));
+            !goes
+        });
+        given_up
+    }
+
+    /// `waiter` is told when `item` is done.
+    pub(crate) fn wait_done(&mut self, item: u64, waiter: Waiter) {
+        self.awaiting_done.push_back((item, waiter));
+    }
+
+    /// Sends what was gathered.
+    pub(crate) fn flush(&mut self) {
+        let Some(mut batch) = self.batch.take() else {
+            return;
+        };
+        self.retains = false;
+        let bytes = bytes_of(&batch);
+        let floor = std::mem::replace(&mut self.batch_floor, u64::MAX);
+        self.held.push_back((self.next - 1, bytes, floor));
+        self.held_bytes += bytes;
+        // before the lane is full, and connections wait for it
+        batch.is_awaited |= self.is_half_full();
+        self.to.push(ToShard::Batch(batch));
+    }
+
+    pub(crate) fn send(&self, message: ToShard) {
+        self.to.push(message);
+    }
+
+    /// The receiver marked items up to `upto`; who waited for them goes to `resolved`, with whether the
+    /// item was refused.
+    pub(crate) fn handle_mark(&mut self, mark: &Mark, resolved: &mut Vec<(Waiter, bool)>) {
+        let upto = mark.upto;
+        debug_assert!(upto < self.next);
+        self.marked = self.marked.max(upto);
+        self.kept = self.kept.max(mark.kept);
+        while let Some((item, waiter)) = self.awaiting_done.front()
+            && *item <= self.marked
+        {
+            resolved.push((*waiter, false));
+            self.awaiting_done.pop_front();
+        }
+        // they may be far above what is kept
+        for refused in &mark.refused {
+            if let Ok(at) = self
+                .awaiting
+                .binary_search_by_key(refused, |awaited| awaited.item)
+            {
+                let awaited = &mut self.awaiting[at];
+                let is_refused = !awaited.is_copy;
+                if let Some(waiter) = awaited.waiter.take() {
+                    resolved.push((waiter, is_refused));
+                    self.given_up += 1;
+                }
+            }
+        }
+        while let Some(Awaited { item, waiter, .. }) = self.awaiting.front()
+            && *item <= self.kept
+        {
+            match waiter {
+                Some(waiter) => resolved.push((*waiter, false)),
+                None => self.given_up -= 1,
+            }
+            self.awaiting.pop_front();
+        }
+        self.sweep();
+        while let Some((last, bytes, _)) = self.held.front() {
+            if *last > self.released() {
+                break;
+            }
+            self.held_bytes -= bytes;
+            self.released_bytes += *bytes as u64;
+            self.held.pop_front();
+        }
+    }
+}
+
+/// Bytes of a batch, with the payloads that lie apart from it.
+fn bytes_of(batch: &Batch) -> usize {
+    let apart = batch.items.iter().map(|item| match item {
+        Item::Publish(publish) => publish.large.as_ref().map_or(0, bytes::Bytes::len),
+        Item::Retain(message, _) => message.size(),
+        Item::Interest(_) => 0,
+    });
+    batch.bytes() + apart.sum::<usize>()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use corqtt_codec::{Payload, QoS, TopicName};
+    use corqtt_port::lane;
+    use corqtt_port::routes::SHARED_PAYLOAD_BYTES_MIN;
+
+    fn message(payload: &[u8]) -> MessageRef<'_> {
+        MessageRef {
+            topic: TopicName::trusted("topic"),
+            qos: QoS::AtLeastOnce,
+            retain: false,
+            properties: &[],
+            expires_at_ms: None,
+            payload: Payload::borrowed(payload),
+        }
+    }
+
+    #[test]
+    fn a_batch_is_sent_before_it_is_large() {
+        let (to, inbox) = lane::blocking();
+        let mut lane = Lane::new(to, 1, false);
+        let many = BATCH_ITEMS_MAX as u64 * 2 + 1;
+        for payload in [vec![b'x'; 2], vec![b'x'; SHARED_PAYLOAD_BYTES_MIN - 1]] {
+            let message = message(&payload);
+            let first = lane.next;
+            for number in first..first + many {
+                let pushed = lane.push_publish(ShardId(0), &message, 0, true, &[], false, None);
+                assert_eq!(pushed, number);
+            }
+            lane.flush();
+            let mut messages = Vec::new();
+            inbox.wait(&mut messages, None);
+            let mut expected = first;
+            for message in messages {
+                let ToShard::Batch(batch) = message else {
+                    panic!("a batch");
+                };
+                assert_eq!(batch.first, expected);
+                assert!(batch.items.len() <= BATCH_ITEMS_MAX);
+                assert!(batch.bytes() < BATCH_TEXT_BYTES_MAX + 2 * SHARED_PAYLOAD_BYTES_MIN);
+                expected += batch.items.len() as u64;
+            }
+            assert_eq!(expected, first + many, "none is missing");
+        }
+    }
+
+    #[test]
+    fn what_is_refused_takes_no_room_behind_what_waits() {
+        let (to, _inbox) = lane::blocking();
+        let mut lane = Lane::new(to, 1, false);
+        let waiter = Waiter::Mark(ShardId(0));
+        let mut mark = Mark {
+            from: ShardId(1),
+            upto: 0,
+            kept: 0,
+            refused: Vec::new(),
+        };
+        let mut refused = 0;
+        for number in 0..10 * AWAITED_SWEPT_MIN {
+            let item = lane.push_publish(ShardId(0), &message(b"x"), 0, true, &[], true, None);
+            lane.wait(item, waiter);
+            mark.upto = item;
+            mark.refused = if number == 0 { vec![] } else { vec![item] };
+            let mut resolved = Vec::new();
+            lane.handle_mark(&mark, &mut resolved);
+            refused += resolved.iter().filter(|(_, refused)| *refused).count();
+            assert!(lane.awaiting.len() <= 2 * AWAITED_SWEPT_MIN + 2);
+        }
+        assert_eq!(refused, 10 * AWAITED_SWEPT_MIN - 1);
+        mark.refused.clear();
+        mark.kept = mark.upto;
+        let mut resolved = Vec::new();
+        lane.handle_mark(&mark, &mut resolved);
+        assert_eq!(resolved.len(), 1, "the first one");
+        assert_eq!((lane.awaiting.len(), lane.given_up), (0, 0));
+    }
+
+    #[test]
+    fn a_lane_to_a_node_is_full_of_what_that_has_not_kept() {
+        for is_to_node in [false, true] {
+            let (to, _inbox) = lane::blocking();
+            let mut lane = Lane::new(to, 1, is_to_node);
+            let payload = vec![0; OUTSTANDING_BYTES_MAX + 1];
+            let message = message(&payload);
+            let upto = lane.push_publish(ShardId(0), &message, 0, true, &[], true, None);
+            lane.flush();
+            assert!(lane.is_full());
+            for (kept, is_full) in [(0, is_to_node), (upto, false)] {
+                let mark = Mark {
+                    from: ShardId(1),
+                    upto,
+                    kept,
+                    refused: Vec::new(),
+                };
+                lane.handle_mark(&mark, &mut Vec::new());
+                assert_eq!(lane.is_full(), is_full);
+            }
+        }
+    }
+}

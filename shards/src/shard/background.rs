@@ -1,0 +1,77 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Runs the jobs, one step each, within their share of a turn.
+
+use corqtt_port::ConnectionKey;
+use corqtt_port::auth::Verdict;
+use corqtt_port::kernel::boottime_ns;
+
+use crate::access::auth_exchange::connect_of;
+use crate::mqtt::connect::connect_work;
+use crate::mqtt::pending::Pending;
+use crate::net::connection::Stage;
+use crate::route::routed::Source;
+use crate::shard::Shard;
+use crate::shard::job::Job;
+
+/// Work that a turn spends on jobs, and the time that it should take.
+const JOBS_WORK: i64 = 2_000;
+const JOBS_NS: u64 = 200_000;
+
+impl Shard {
+    /// Goes on with jobs, a step each, as long as the turn has work and time for them; with one in any case.
+    pub(crate) fn continue_jobs(&mut self) {
+        if self.jobs.is_empty() {
+            return;
+        }
+        let end = self.work - JOBS_WORK;
+        let ends_ns = boottime_ns() + JOBS_NS;
+        for _ in 0..self.jobs.len() {
+            let Some(job) = self.jobs.pop_front() else {
+                return;
+            };
+            match job {
+                Job::Packet(key) => self.continue_packet(key),
+                Job::End(session) => self.end_subscriptions(session),
+                Job::Redispatch { left, from } => self.redispatch(left, from),
+                Job::Wills(from) => self.publish_wills(from),
+                Job::Survey(surveying) => self.continue_survey(surveying),
+            }
+            if self.work <= end || boottime_ns() >= ends_ns {
+                return;
+            }
+        }
+    }
+
+    fn continue_packet(&mut self, key: ConnectionKey) {
+        let slot = self.wires.find(key).filter(|slot| {
+            let connection = &self.wires.slots[*slot as usize];
+            matches!(connection.stage, Stage::Live | Stage::Connecting) && !connection.closing
+        });
+        let Some(slot) = slot else {
+            return self.topics.give_up(Source::Client(key).asker().id);
+        };
+        let connection = &mut self.wires.slots[slot as usize];
+        match connection.pending.take().map(|pending| *pending) {
+            Some(Pending::Subscribe(under_way)) => {
+                connection.asking = false;
+                self.continue_subscribing(slot, under_way, None);
+                self.make_ready(slot);
+            }
+            Some(Pending::LookUp { packet, topic }) => {
+                connection.asking = false;
+                self.continue_publish(slot, &packet, &topic, &Verdict::Allow, true);
+                self.make_ready(slot);
+            }
+            Some(Pending::Behind { packet, admitted }) => {
+                connection.asking = false;
+                // it is looked at in each turn until the old connection is read
+                self.work -= connect_work(packet.len());
+                if let Some(connect) = connect_of(&packet) {
+                    self.open_session(slot, &connect, &packet, admitted);
+                    self.make_ready(slot);
+                }
+            }
+            other => connection.pending = other.map(Box::new),
+        }
+    }
+}
