@@ -51,7 +51,7 @@ impl Shard {
         let method = connect.authentication_method.unwrap_or_default();
         let bytes_max = connect.maximum_packet_size.unwrap_or(u32::MAX);
         let reason = ReasonCode::CONTINUE_AUTHENTICATION;
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         connection.pending = Some(Box::new(Pending::Connect {
             packet: packet.into(),
             assigned,
@@ -85,7 +85,7 @@ impl Shard {
             reason_string: None,
             user_properties: UserProperties::EMPTY,
         };
-        let out = self.wires.output(slot).bytes_mut();
+        let out = self.connections.output(slot).bytes_mut();
         let before = out.len();
         encode(&Packet::Auth(auth), Version::V5, out);
         // [MQTT5-3.1.2-24]
@@ -115,7 +115,7 @@ impl Shard {
             }
             Err(error) => return self.malformed(slot, error),
         };
-        let pending = self.wires.slots[slot as usize].pending.take();
+        let pending = self.connections.slots[slot as usize].pending.take();
         let Some(Pending::Connect { packet, assigned }) = pending.map(|pending| *pending) else {
             let why = Why::Broker("AUTH that nobody asked for");
             return self.refuse_why(slot, None, ReasonCode::PROTOCOL_ERROR, why);
@@ -135,7 +135,7 @@ impl Shard {
         }
         let client_id = assigned.as_deref().unwrap_or(connect.client_id);
         let question = Question {
-            connection: self.wires.key(slot),
+            connection: self.connections.key(slot),
             identity: self.identity(slot, client_id, connect.username),
             wish: Wish::Continue {
                 data: auth.data.map(Into::into),
@@ -144,7 +144,7 @@ impl Shard {
         match self.access.ask(question) {
             Some(verdict) => self.connect_verdict(slot, &connect, &packet, assigned, verdict),
             None => {
-                let connection = &mut self.wires.slots[slot as usize];
+                let connection = &mut self.connections.slots[slot as usize];
                 connection.asking = true;
                 let packet = packet.clone();
                 connection.pending = Some(Box::new(Pending::Connect { packet, assigned }));
@@ -182,7 +182,7 @@ impl Shard {
         match self.access.ask(question) {
             Some(verdict) => self.auth_verdict(slot, verdict),
             None => {
-                let connection = &mut self.wires.slots[slot as usize];
+                let connection = &mut self.connections.slots[slot as usize];
                 connection.asking = true;
                 connection.pending = Some(Box::new(Pending::Auth));
             }
@@ -196,7 +196,7 @@ impl Shard {
         };
         method.under_way = matches!(verdict, Verdict::Continue { .. });
         let name = method.name.clone();
-        let session = self.wires.slots[slot as usize].session;
+        let session = self.connections.slots[slot as usize].session;
         let refused = "a proof that was not accepted";
         let (reason, data) = match verdict {
             // [MQTT5-4.12.0-2]

@@ -49,13 +49,13 @@ impl Shard {
                     return self.say(Said::Ban { client_id, banned });
                 }
                 self.change_ban(&client_id, banned);
-                if self.keeping.records {
-                    self.keeping.push(Op::Ban { client_id, banned });
+                if self.persistence.records {
+                    self.persistence.push(Op::Ban { client_id, banned });
                 }
             }
-            if self.keeping.records && self.keeping.lags() {
+            if self.persistence.records && self.persistence.lags() {
                 self.bans.waiting.push_back((id, reply));
-                return self.keeping.wait(Waiter::Ban);
+                return self.persistence.wait(Waiter::Ban);
             }
             Answer::Done
         };
@@ -87,7 +87,7 @@ impl Shard {
     }
 
     /// The first order that waited is kept.
-    pub(crate) fn ban_is_kept(&mut self) {
+    pub(crate) fn ban_is_durable(&mut self) {
         if let Some((id, reply)) = self.bans.waiting.pop_front() {
             let answer = Answer::Done;
             reply.push(Reply { id, answer });

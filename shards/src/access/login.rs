@@ -48,7 +48,7 @@ impl Admitted {
 impl Shard {
     /// A client before its CONNACK.
     pub(crate) fn identity(&self, slot: u32, client_id: &str, username: Option<&str>) -> Identity {
-        let connection = &self.wires.slots[slot as usize];
+        let connection = &self.connections.slots[slot as usize];
         Identity {
             client_id: client_id.into(),
             username: username.map(Into::into),
@@ -61,10 +61,10 @@ impl Shard {
 
     /// What to ask about a live connection.
     pub(crate) fn question(&self, slot: u32, wish: Wish) -> Question {
-        let session = self.wires.slots[slot as usize].session;
+        let session = self.connections.slots[slot as usize].session;
         let state = &self.sessions.slots[session as usize].session;
         Question {
-            connection: self.wires.key(slot),
+            connection: self.connections.key(slot),
             identity: Identity {
                 login: self.access.login(session),
                 ..self.identity(slot, state.client_id(), state.username())
@@ -83,10 +83,10 @@ impl Shard {
         if !self.access.is_on() && connect.authentication_method.is_none() {
             return None;
         }
-        let layers = self.wires.slots[slot as usize].layers.as_ref();
+        let layers = self.connections.slots[slot as usize].layers.as_ref();
         let certificate = layers.and_then(|layers| layers.transport.peer_certificate());
         Some(Question {
-            connection: self.wires.key(slot),
+            connection: self.connections.key(slot),
             identity: Identity {
                 certificate: certificate.map(Into::into),
                 ..self.identity(slot, client_id, connect.username)
@@ -159,7 +159,7 @@ impl Shard {
             login: Login {
                 key: grant.key,
                 proof: grant.proof,
-                remote: self.wires.slots[slot as usize].peer.address(),
+                remote: self.connections.slots[slot as usize].peer.address(),
             },
             username: grant.username,
             terms: Some(Terms::new(grant.lease, self.now.mono_ms)),
@@ -174,7 +174,7 @@ impl Shard {
             login: Login {
                 key: LoginKey::Username,
                 proof: Proof::Password,
-                remote: self.wires.slots[slot as usize].peer.address(),
+                remote: self.connections.slots[slot as usize].peer.address(),
             },
             username: None,
             terms: None,
@@ -205,7 +205,7 @@ impl Shard {
         cause: Box<str>,
     ) {
         let refused = Pending::Refused(connect.client_id.into());
-        self.wires.slots[slot as usize].pending = Some(Box::new(refused));
+        self.connections.slots[slot as usize].pending = Some(Box::new(refused));
         let username = username.map(Into::into);
         let why = Why::Denied(Box::new(Denial { username, cause }));
         self.refuse_why(slot, Some(connect), reason, why);

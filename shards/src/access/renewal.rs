@@ -122,7 +122,7 @@ impl Shard {
         let slot = of_session.connection;
         let username = of_session.session.username().map(Into::into);
         let why = Why::Denied(Box::new(Denial { username, cause }));
-        let connection = &self.wires.slots[slot as usize];
+        let connection = &self.connections.slots[slot as usize];
         if connection.closing {
             return;
         }

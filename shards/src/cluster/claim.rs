@@ -42,13 +42,13 @@ impl Shard {
         };
         self.say(said(Claim {
             shard: self.me,
-            connection: self.wires.key(slot),
+            connection: self.connections.key(slot),
             client_id: client_id.into(),
             username: admitted.owner(connect).key(client_id).map(Into::into),
             clean_start: connect.clean_start,
             expiry_secs: self.expiry_secs(connect).0,
         }));
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         connection.pending = Some(Box::new(Pending::Claim(Claiming {
             packet: packet.into(),
             admitted,
@@ -88,16 +88,16 @@ impl Shard {
                 }
             }
             Told::EarlierWills { connection, names } => {
-                if let Some(slot) = self.wires.find(connection)
+                if let Some(slot) = self.connections.find(connection)
                     && let Some(Pending::Claim(claiming)) =
-                        self.wires.slots[slot as usize].pending.as_deref_mut()
+                        self.connections.slots[slot as usize].pending.as_deref_mut()
                 {
                     claiming.admitted.earlier_wills = names;
                 }
             }
             Told::WillTooLate { client_id, number } => self.drop_late_will(&client_id, number),
             Told::Ask(ticket, ask) => self.handle_ask(ticket, ask),
-            Told::Fresh { client_id, epoch } => self.end_tenure(client_id, epoch, None),
+            Told::Fresh { client_id, epoch } => self.begin_forwarding(client_id, epoch, None),
             Told::Ended {
                 client_id,
                 epoch,
@@ -111,10 +111,10 @@ impl Shard {
                     self.give_up_session(session, epoch, fate);
                 }
                 self.dropping.push_back((client_id, epoch));
-                if self.keeping.records && self.keeping.lags() {
-                    self.keeping.wait(Waiter::Dropped);
+                if self.persistence.records && self.persistence.lags() {
+                    self.persistence.wait(Waiter::Dropped);
                 } else {
-                    self.drop_is_kept();
+                    self.drop_is_durable();
                 }
             }
             Told::Will {
@@ -128,7 +128,7 @@ impl Shard {
                 let mut will = will_of(&will);
                 will.is_known = is_known;
                 self.send_will(will, owner);
-                self.say_of_will(&client_id, Said::WillSent { number });
+                self.announce_behind_wills(&client_id, Said::WillSent { number });
             }
             Told::Ban { client_id, banned } => self.ban_is_agreed(&client_id, banned),
             Told::Over { number, wills } => {
@@ -150,7 +150,7 @@ impl Shard {
     }
 
     /// No store has the first of those sessions any more.
-    pub(crate) fn drop_is_kept(&mut self) {
+    pub(crate) fn drop_is_durable(&mut self) {
         if let Some((client_id, epoch)) = self.dropping.pop_front() {
             self.say(Said::Dropped { client_id, epoch });
         }
@@ -227,8 +227,8 @@ impl Shard {
     /// There is time for another claim, and somebody to answer: one of a client that has gone on would end its next connection.
     fn still_waits(&mut self, slot: u32) -> bool {
         let claim_ms = self.config.limits.connect_timeout.as_millis() as u64 / 5;
-        let has_time = self.now.mono_ms + claim_ms < self.wires.slots[slot as usize].clock_ms;
-        has_time && (self.says_more(slot) || !self.wires.has_hung_up(slot))
+        let has_time = self.now.mono_ms + claim_ms < self.connections.slots[slot as usize].clock_ms;
+        has_time && (self.says_more(slot) || !self.connections.has_hung_up(slot))
     }
 
     fn claim_granted(&mut self, slot: u32, claiming: Claiming, number: u64) -> bool {
@@ -238,7 +238,7 @@ impl Shard {
         };
         let admitted = Admitted { number, ..admitted };
         let lives = self.admit_client(slot, &connect, admitted);
-        if self.wires.slots[slot as usize].stage != Stage::Lingering {
+        if self.connections.slots[slot as usize].stage != Stage::Lingering {
             // what came behind CONNECT
             self.make_ready(slot);
         }
@@ -271,8 +271,8 @@ impl Shard {
 
     /// The connection of a claim, if it still waits.
     fn take_claim(&mut self, key: ConnectionKey) -> Option<(u32, Claiming)> {
-        let slot = self.wires.find(key)?;
-        let connection = &mut self.wires.slots[slot as usize];
+        let slot = self.connections.find(key)?;
+        let connection = &mut self.connections.slots[slot as usize];
         if connection.closing {
             return None;
         }

@@ -5,7 +5,7 @@ use corqtt_port::departure::{Departure, Directions};
 
 /// One shard's part in sending clients away.
 #[derive(Debug, Default)]
-pub(crate) struct Departing {
+pub(crate) struct Redirects {
     pub(super) directions: Directions,
     /// References given so far: the other nodes take turns.
     pub(super) referred: usize,
@@ -15,7 +15,7 @@ pub(crate) struct Departing {
     pub(super) looked_at: usize,
 }
 
-impl Departing {
+impl Redirects {
     /// Other nodes take the sessions.
     pub(crate) fn is_for_good(&self) -> bool {
         self.directions.departure == Some(Departure::Leaving)

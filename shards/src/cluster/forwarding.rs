@@ -11,7 +11,7 @@ type Key = (Arc<str>, u64);
 
 /// The tenures of a shard's clients.
 #[derive(Debug, Default)]
-pub(crate) struct Tenures {
+pub(crate) struct ForwardingRecords {
     /// Each with the slot that stands in for its session in the partition, if it has filters.
     pub(super) all: BTreeMap<Key, (Tenure, Option<u32>)>,
     pub(super) stand_ins: BTreeMap<u32, Key>,
@@ -21,7 +21,7 @@ pub(crate) struct Tenures {
     pub(crate) wound_up: Vec<(u64, u64)>,
 }
 
-impl Tenures {
+impl ForwardingRecords {
     /// What was matched below this index is not for that client's session here.
     pub(super) fn since(&self, client_id: &Arc<str>) -> u64 {
         let mut own = self

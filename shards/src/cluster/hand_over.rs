@@ -15,7 +15,7 @@ use corqtt_session::{Change, DropReason, Session};
 use corqtt_topics::{ClientKey, ShardId};
 
 use crate::cluster::moving::Moving;
-use crate::mqtt::connect::kept_will;
+use crate::mqtt::connect::stored_will;
 use crate::net::connection::NONE;
 use crate::persist::restore::will_of;
 use crate::route::waiter::Waiter;
@@ -41,7 +41,7 @@ impl Shard {
                 Reply::Done
             }
             Ask::Parcels { peer, kept, below } => self
-                .collect_parcels(peer, kept, below)
+                .collect_outbox_entries(peer, kept, below)
                 .map_or(Reply::NotYet, Reply::Parcels),
             Ask::Tidy {
                 members,
@@ -51,12 +51,12 @@ impl Shard {
                 applied,
             } => {
                 self.outboxes.set_members(&members, &full);
-                self.tenures.wound_up = wound_up;
-                self.tidy_tenures(&arrived, applied);
+                self.forwarding.wound_up = wound_up;
+                self.tidy_forwarding(&arrived, applied);
                 Reply::Left(Left {
-                    until: self.tenures.until,
+                    until: self.forwarding.until,
                     may_send: !self.outboxes.is_empty() || self.takes_publishes(),
-                    is_full: self.keeping.is_full,
+                    is_full: self.persistence.is_full,
                 })
             }
             Ask::Step {
@@ -96,8 +96,8 @@ impl Shard {
                 answers += 1;
             }
         }
-        if is_stored && self.keeping.lags() {
-            self.keeping.wait(waiter);
+        if is_stored && self.persistence.lags() {
+            self.persistence.wait(waiter);
             answers += 1;
         }
         // the will that the freeze has published arrives before the client has its CONNACK
@@ -127,7 +127,7 @@ impl Shard {
             Some(peer) => self.outboxes.floor(peer),
             None => {
                 let fan_outs = self.fan_outs.iter().map(|job| job.routed.index);
-                let all = fan_outs.chain(self.keeping.forward_indexes());
+                let all = fan_outs.chain(self.persistence.forward_indexes());
                 all.filter(|index| *index > 0).min()
             }
         };
@@ -179,13 +179,14 @@ impl Shard {
 
     /// A node that is only drained does: it may be a dead one's heir.
     fn takes_sessions(&self) -> bool {
-        let is_full =
-            self.keeping.is_full || self.keeping.is_behind() || self.session_limits.memory_full;
+        let is_full = self.persistence.is_full
+            || self.persistence.is_behind()
+            || self.session_limits.memory_full;
         !is_full && self.draining.is_none()
     }
 
     fn shadow(&mut self, client_id: &str, began: u64, filters: Vec<Filter>) -> Reply {
-        let fits = !self.keeping.records || client_id.len() <= CLIENT_ID_BYTES_MAX;
+        let fits = !self.persistence.records || client_id.len() <= CLIENT_ID_BYTES_MAX;
         if !self.takes_sessions() || !fits || self.sessions.find(client_id).is_some() {
             return Reply::Refused;
         }
@@ -218,7 +219,7 @@ impl Shard {
         };
         let gives_away = |job: &Job| matches!(job, Job::Redispatch { from, .. } if *from == member);
         // a packet id that moves makes a repeat count as kept: its message has to be so
-        let publishes = self.keeping.records && state.acks_waiting() > 0;
+        let publishes = self.persistence.records && state.acks_waiting() > 0;
         let is_owed = self
             .fan_outs
             .iter()
@@ -234,7 +235,7 @@ impl Shard {
                 expiry_secs: state.session_expiry_secs(),
             },
             left_ago_ms: state.left_ago_ms(self.now),
-            will: state.will().map(kept_will),
+            will: state.will().map(stored_will),
             messages: state
                 .carried()
                 .filter(|carried| !moving.is_from(cut, carried))
@@ -243,7 +244,7 @@ impl Shard {
         };
         if !is_whole {
             let client_id = self.sessions.slots[session as usize].client_id();
-            self.end_tenure(client_id, cut, Some(session));
+            self.begin_forwarding(client_id, cut, Some(session));
         }
         Reply::Copy(Box::new(copy))
     }
@@ -267,12 +268,12 @@ impl Shard {
         let mut state =
             Session::restored(&client_id, owner.username, terms.version, terms.expiry_secs);
         state.restore_left(will, left_ago_ms, self.now);
-        if self.keeping.records {
+        if self.persistence.records {
             state.keep();
         }
         let shadow = std::mem::replace(&mut slot.session, state);
-        if self.keep_terms(session, terms.version, terms.expiry_secs, true) {
-            self.keep_as_before(session);
+        if self.store_terms(session, terms.version, terms.expiry_secs, true) {
+            self.store_as_before(session);
         }
         let moving = self.hand_overs.moving.entry(session).or_default();
         let filters = std::mem::take(&mut moving.filters);
@@ -294,7 +295,7 @@ impl Shard {
             self.sessions.slots[session as usize]
                 .session
                 .restore_received(packet_id);
-            self.keep_change(session, Change::Received { packet_id });
+            self.store_change(session, Change::Received { packet_id });
         }
         for (filter, of) in parsed(&filters) {
             if filter.is_shared() {
@@ -315,17 +316,17 @@ impl Shard {
             );
         }
         self.spread_interest();
-        self.end_tenure(client_id, cut, None);
+        self.begin_forwarding(client_id, cut, None);
         self.declare_held(session);
         self.counters.adopted += 1;
         let inflight = self.sessions.slots[session as usize].session.inflight_len();
-        self.meter.inflight_changed(0, inflight);
+        self.metrics.inflight_changed(0, inflight);
         Reply::Done
     }
 
     fn take_carried(&mut self, session: u32, carried: Carried) {
         self.work -= 1;
-        if let Some(id) = self.keeping.name(self.me) {
+        if let Some(id) = self.persistence.name(self.me) {
             let Carried {
                 seq,
                 message,
@@ -333,7 +334,7 @@ impl Shard {
                 packet_id,
             } = carried.clone();
             let message = message.unwrap_or_else(|| Arc::new(Message::placeholder()));
-            self.keep_change(
+            self.store_change(
                 session,
                 Change::Enqueued {
                     seq,
@@ -344,7 +345,7 @@ impl Shard {
                 },
             );
             if carried.message.is_none() {
-                self.keep_change(session, Change::Released { seq });
+                self.store_change(session, Change::Released { seq });
             }
         }
         self.sessions.slots[session as usize]
@@ -352,16 +353,16 @@ impl Shard {
             .take_carried(carried);
     }
 
-    fn keep_change(&mut self, session: u32, change: Change) {
-        if self.keeping.records {
+    fn store_change(&mut self, session: u32, change: Change) {
+        if self.persistence.records {
             let client_id = self.sessions.slots[session as usize].client_id();
-            self.keeping.push(Op::Changed { client_id, change });
+            self.persistence.push(Op::Changed { client_id, change });
         }
     }
 
     fn thaw(&mut self, session: u32) -> Reply {
         self.hand_overs.forget(session);
-        self.say_will(session);
+        self.announce_will(session);
         if let Some(deadline) = self.sessions.slots[session as usize]
             .session
             .poll_deadline()
@@ -386,11 +387,11 @@ impl Shard {
                 let is_plain = |carried: &Carried| carried.delivery.group.is_none();
                 stranded.extend(slot.session.carried().filter(is_plain));
                 slot.session.keep_shared_above(0);
-                self.end_tenure(client_id.clone(), epoch, Some(session));
+                self.begin_forwarding(client_id.clone(), epoch, Some(session));
             }
         }
         let left = self.sessions.slots[session as usize].session.inflight_len();
-        self.meter.inflight_changed(inflight, left);
+        self.metrics.inflight_changed(inflight, left);
         match fate {
             Fate::Copied { .. } => self.remove_session(session),
             Fate::Ended | Fate::Stranded => self.drop_session(session),

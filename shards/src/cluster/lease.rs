@@ -68,13 +68,13 @@ impl Shard {
 
     #[cold]
     fn fence(&mut self, slot: u32) -> bool {
-        let connection = &self.wires.slots[slot as usize];
+        let connection = &self.connections.slots[slot as usize];
         let is_fenced = connection.stage == Stage::Live
             && self.sessions.slots[connection.session as usize]
                 .session
                 .is_persistent();
         if is_fenced {
-            self.fenced.insert(self.wires.key(slot));
+            self.fenced.insert(self.connections.key(slot));
         }
         is_fenced
     }
@@ -85,7 +85,7 @@ impl Shard {
         if self.is_current() {
             return true;
         }
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         if connection.stage != Stage::Live {
             return true;
         }
@@ -95,7 +95,7 @@ impl Shard {
         }
         connection.throttled = true;
         self.limited_client(Limited::Lease, slot);
-        let key = self.wires.key(slot);
+        let key = self.connections.key(slot);
         self.held.push(key);
         false
     }
@@ -109,7 +109,7 @@ impl Shard {
     }
 
     /// The lane to the cluster's tables.
-    pub(crate) fn tables_lane(&self) -> Option<usize> {
+    pub(crate) fn routes_stream(&self) -> Option<usize> {
         (self.config.nodes > 0).then_some(usize::from(self.config.shards))
     }
 
@@ -128,7 +128,7 @@ impl Shard {
 
     /// SUBACKs of clean sessions leave: nobody knows when the cluster can answer again.
     fn give_up_tables(&mut self) {
-        let Some(lane) = self.tables_lane() else {
+        let Some(lane) = self.routes_stream() else {
             return;
         };
         let sessions = &mut self.sessions;
@@ -161,10 +161,10 @@ impl Shard {
 
     fn resume_fenced(&mut self) {
         for key in std::mem::take(&mut self.fenced) {
-            if let Some(slot) = self.wires.find(key) {
+            if let Some(slot) = self.connections.find(key) {
                 // what it said meanwhile was not read
-                self.wires.slots[slot as usize].heard(self.now.mono_ms);
-                self.wires.make_dirty(slot);
+                self.connections.slots[slot as usize].heard(self.now.mono_ms);
+                self.connections.make_dirty(slot);
                 self.make_ready(slot);
             }
         }
@@ -177,14 +177,14 @@ impl Shard {
         if !self.cut_off_since_ms.is_some_and(is_over) {
             return;
         }
-        let slots = self.wires.slots.len();
+        let slots = self.connections.slots.len();
         let end = slots.min(self.swept + SWEPT_MAX);
         for slot in self.swept..end {
             self.fence(slot as u32);
         }
         self.swept = end;
         for key in std::mem::take(&mut self.fenced) {
-            if let Some(slot) = self.wires.find(key) {
+            if let Some(slot) = self.connections.find(key) {
                 let why = "this node is cut off from its cluster";
                 let close = Close {
                     reason: Some(ReasonCode::USE_ANOTHER_SERVER),
@@ -199,11 +199,11 @@ impl Shard {
     /// Those that are held go on.
     fn resume_held(&mut self) {
         for key in std::mem::take(&mut self.held) {
-            if let Some(slot) = self.wires.find(key)
-                && std::mem::take(&mut self.wires.slots[slot as usize].throttled)
+            if let Some(slot) = self.connections.find(key)
+                && std::mem::take(&mut self.connections.slots[slot as usize].throttled)
             {
                 // it was not silent: it was not read
-                self.wires.slots[slot as usize].heard(self.now.mono_ms);
+                self.connections.slots[slot as usize].heard(self.now.mono_ms);
                 self.make_ready(slot);
             }
         }

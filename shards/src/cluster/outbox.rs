@@ -17,17 +17,17 @@ use corqtt_port::store::{Op, Token};
 use corqtt_session::{Counted, DropReason, Drops, SHARED_PAYLOAD_BYTES_MIN};
 use corqtt_topics::ShardId;
 
-use crate::persist::persistence::Keeping;
-use crate::route::stream::Lane;
+use crate::persist::persistence::Persistence;
+use crate::route::stream::Stream;
 use crate::route::waiter::Waiter;
 
 /// Parcels on their way to a peer, and their bytes: a backlog leaves most of the lane to others.
-const WINDOW_PARCELS: usize = 16 * 1024;
+const WINDOW_ENTRIES: usize = 16 * 1024;
 const WINDOW_BYTES: u64 = 8 << 20;
 /// Parcels of one outbox that a turn sends, spills or drops.
-const STEP_PARCELS: usize = 1024;
+const STEP_ENTRIES: usize = 1024;
 /// What a parcel takes beside its topic, properties and payload (bytes).
-const PARCEL_BYTES: usize = 320;
+const ENTRY_BYTES: usize = 320;
 /// The log tells when an outbox is so full (per cent).
 const WARNED_AT: [u64; 2] = [50, 80];
 
@@ -169,7 +169,7 @@ impl Entry {
             0
         };
         Self {
-            _counted: Counted::new(PARCEL_BYTES + parcel.message.size() - counted_apart),
+            _counted: Counted::new(ENTRY_BYTES + parcel.message.size() - counted_apart),
             parcel,
             item: 0,
             after: Token(0),
@@ -180,12 +180,12 @@ impl Entry {
     }
 
     fn bytes(&self) -> u64 {
-        (PARCEL_BYTES + self.parcel.message.size()) as u64
+        (ENTRY_BYTES + self.parcel.message.size()) as u64
     }
 
-    pub(super) fn store(&mut self, keeping: &mut Keeping) {
+    pub(super) fn store(&mut self, persistence: &mut Persistence) {
         if !std::mem::replace(&mut self.is_stored, true) {
-            keeping.push(Op::Posted(Box::new(self.parcel.clone())));
+            persistence.push(Op::Posted(Box::new(self.parcel.clone())));
         }
     }
 }
@@ -198,7 +198,7 @@ impl Outbox {
         self.entries.push_back(entry);
     }
 
-    pub(super) fn remove(&mut self, at: usize, keeping: &mut Keeping) -> Option<Entry> {
+    pub(super) fn remove(&mut self, at: usize, persistence: &mut Persistence) -> Option<Entry> {
         let entry = self.entries.remove(at)?;
         self.bytes -= entry.bytes();
         self.indexes.remove(entry.parcel.index);
@@ -211,19 +211,25 @@ impl Outbox {
         }
         if entry.is_stored {
             let (peer, id) = (entry.parcel.peer, entry.parcel.id);
-            keeping.push(Op::Unposted { peer, id });
+            persistence.push(Op::Unposted { peer, id });
         }
         Some(entry)
     }
 
     /// Sends the next parcel; false if none may go.
-    pub(super) fn send_next(&mut self, me: ShardId, lane: &mut Lane, keeping: &Keeping) -> bool {
-        let has_room = self.sent < WINDOW_PARCELS && self.sent_bytes < WINDOW_BYTES;
+    pub(super) fn send_next(
+        &mut self,
+        me: ShardId,
+        lane: &mut Stream,
+        persistence: &Persistence,
+    ) -> bool {
+        let has_room = self.sent < WINDOW_ENTRIES && self.sent_bytes < WINDOW_BYTES;
         let next = self.entries.get_mut(self.sent);
-        let Some(entry) = next.filter(|entry| has_room && keeping.is_kept(entry.after)) else {
+        let Some(entry) = next.filter(|entry| has_room && persistence.is_durable(entry.after))
+        else {
             return false;
         };
-        entry.item = lane.push_parcel(me, &entry.parcel, entry.is_accepted);
+        entry.item = lane.push_outbox_entry(me, &entry.parcel, entry.is_accepted);
         self.sent += 1;
         self.sent_bytes += entry.bytes();
         self.unsent.remove(entry.parcel.publisher);
@@ -231,16 +237,17 @@ impl Outbox {
     }
 
     /// The publisher of the next parcel waits for the store instead of the peer; false if none was posted up to that time.
-    pub(super) fn spill_next(&mut self, upto_ms: u64, keeping: &mut Keeping) -> bool {
+    pub(super) fn spill_next(&mut self, upto_ms: u64, persistence: &mut Persistence) -> bool {
         let next = self.entries.get_mut(self.spilled);
-        let Some(entry) = next.filter(|entry| entry.parcel.at_ms <= upto_ms && !keeping.is_full)
+        let Some(entry) =
+            next.filter(|entry| entry.parcel.at_ms <= upto_ms && !persistence.is_full)
         else {
             return false;
         };
-        entry.store(keeping);
+        entry.store(persistence);
         entry.is_accepted = true;
         if let Some(waiter) = entry.waiter.take() {
-            keeping.wait(waiter);
+            persistence.wait(waiter);
         }
         self.spilled += 1;
         true
@@ -250,14 +257,14 @@ impl Outbox {
     pub(super) fn expire_next(
         &mut self,
         now_ms: u64,
-        keeping: &mut Keeping,
+        persistence: &mut Persistence,
         drops: &mut Drops,
     ) -> bool {
         let oldest = self.entries.front().filter(|_| self.spilled > 0);
         let expires_at_ms = oldest.and_then(|entry| entry.parcel.message.expires_at_ms);
         let has_expired = expires_at_ms.is_some_and(|at_ms| at_ms <= now_ms);
         if has_expired {
-            self.remove(0, keeping);
+            self.remove(0, persistence);
             drops.count(DropReason::Expired);
         }
         has_expired
@@ -286,5 +293,5 @@ impl Outbox {
 
 /// Does a step as long as there is one, and the turn has room for it; whether there may be more.
 pub(super) fn steps(mut step: impl FnMut() -> bool) -> bool {
-    (0..STEP_PARCELS).all(|_| step())
+    (0..STEP_ENTRIES).all(|_| step())
 }

@@ -59,7 +59,7 @@ impl Shard {
             routed.refused |= is_kept_there || is_there;
             return true;
         }
-        let Some(id) = self.keeping.name(self.me) else {
+        let Some(id) = self.persistence.name(self.me) else {
             return false;
         };
         let (stream, number) = (self.outboxes.stream, id.number);
@@ -81,11 +81,11 @@ impl Shard {
             at_ms: self.now.wall_ms,
         });
         entry.is_accepted = is_accepted;
-        if is_recorded && (!self.keeping.is_full || is_relayed || routed.is_let_in) {
-            entry.store(&mut self.keeping);
+        if is_recorded && (!self.persistence.is_full || is_relayed || routed.is_let_in) {
+            entry.store(&mut self.persistence);
             (routed.stored, routed.strict) = (true, true);
             if is_exactly_once {
-                entry.after = self.keeping.last_token();
+                entry.after = self.persistence.last_token();
             }
         }
         if away.waits && !is_accepted {
@@ -94,7 +94,11 @@ impl Shard {
         let outbox = self.outboxes.peers.entry(peer).or_default();
         outbox.push(entry);
         if is_there && !outbox.is_paused {
-            outbox.send_next(self.me, &mut self.lanes[usize::from(lane.0)], &self.keeping);
+            outbox.send_next(
+                self.me,
+                &mut self.lanes[usize::from(lane.0)],
+                &self.persistence,
+            );
         }
         true
     }
@@ -117,7 +121,7 @@ impl Shard {
         is_there: bool,
         is_accepted: bool,
     ) -> Result<(), DropReason> {
-        if self.keeping.is_full && !is_there && !is_accepted {
+        if self.persistence.is_full && !is_there && !is_accepted {
             return Err(DropReason::StoreFull);
         }
         let limits = &self.config.limits;
@@ -148,7 +152,7 @@ impl Shard {
             } else {
                 0
             };
-            outbox.remove(oldest, &mut self.keeping);
+            outbox.remove(oldest, &mut self.persistence);
             self.drops.count(DropReason::OutboxFull);
         }
         Ok(())
@@ -162,20 +166,20 @@ impl Shard {
             match outbox.and_then(|outbox| outbox.entries.back_mut()) {
                 Some(last) if last.waiter.is_none() => last.waiter = Some(waiter),
                 // its node was removed just now, and the lane is another one's
-                _ => self.keeping.wait(waiter),
+                _ => self.persistence.wait(waiter),
             }
         }
     }
 
     /// A node has kept parcels, or refused them: who waited for them goes to `resolved`.
-    pub(crate) fn parcels_are_marked(&mut self, mark: &Mark, resolved: &mut Vec<(Waiter, bool)>) {
+    pub(crate) fn handle_outbox_ack(&mut self, mark: &Mark, resolved: &mut Vec<(Waiter, bool)>) {
         let peer = self.copies.nodes().behind(mark.from);
         let Some(outbox) = peer.and_then(|peer| self.outboxes.peers.get_mut(&peer)) else {
             return;
         };
         while outbox.sent > 0
             && outbox.entries[0].item <= mark.kept
-            && let Some(entry) = outbox.remove(0, &mut self.keeping)
+            && let Some(entry) = outbox.remove(0, &mut self.persistence)
         {
             let is_refused = mark.refused.binary_search(&entry.item).is_ok();
             match entry.waiter {
@@ -188,7 +192,7 @@ impl Shard {
 
     /// For the heir of a dead peer, who has those up to `kept`: the next parcels that were matched below an index. `None`: there
     /// may be some that cannot go yet.
-    pub(crate) fn collect_parcels(
+    pub(crate) fn collect_outbox_entries(
         &mut self,
         peer: u64,
         kept: Option<MessageId>,
@@ -204,10 +208,10 @@ impl Shard {
             .is_some_and(|first| Some(first.parcel.id) <= kept)
         {
             if let Some(waiter) = outbox
-                .remove(0, &mut self.keeping)
+                .remove(0, &mut self.persistence)
                 .and_then(|entry| entry.waiter)
             {
-                self.keeping.wait(waiter);
+                self.persistence.wait(waiter);
             }
         }
         let mut fits = page();
@@ -216,8 +220,8 @@ impl Shard {
             .iter()
             .take_while(|entry| entry.parcel.index < below && fits(&entry.parcel));
         next.map(|entry| {
-            self.keeping
-                .is_kept(entry.after)
+            self.persistence
+                .is_durable(entry.after)
                 .then(|| entry.parcel.clone())
         })
         .collect()
@@ -225,18 +229,19 @@ impl Shard {
 
     /// Once a turn: sends what may go, and spills what has waited long enough.
     pub(crate) fn tend_outboxes(&mut self) {
-        let (now_ms, limits, keeping) = (self.now.wall_ms, &self.config.limits, &mut self.keeping);
+        let (now_ms, limits, persistence) =
+            (self.now.wall_ms, &self.config.limits, &mut self.persistence);
         let mut has_more = false;
         for (&peer, outbox) in &mut self.outboxes.peers {
             let mut linked = bits(self.copies.linked()).map(ShardId);
             if outbox.is_removed {
                 has_more |= steps(|| {
-                    let Some(entry) = outbox.remove(0, keeping) else {
+                    let Some(entry) = outbox.remove(0, persistence) else {
                         return false;
                     };
                     self.drops.count(DropReason::NodeRemoved);
                     if let Some(waiter) = entry.waiter {
-                        keeping.wait(waiter);
+                        persistence.wait(waiter);
                     }
                     true
                 });
@@ -245,12 +250,12 @@ impl Shard {
                     linked.find(|lane| self.copies.nodes().behind(*lane) == Some(peer))
             {
                 let lane = &mut self.lanes[usize::from(lane.0)];
-                has_more |= steps(|| outbox.send_next(self.me, lane, keeping));
+                has_more |= steps(|| outbox.send_next(self.me, lane, persistence));
                 let stalled_ms = now_ms.saturating_sub(limits.link_stall.as_millis() as u64);
-                has_more |= steps(|| outbox.spill_next(stalled_ms, keeping));
+                has_more |= steps(|| outbox.spill_next(stalled_ms, persistence));
             } else {
-                has_more |= steps(|| outbox.spill_next(u64::MAX, keeping));
-                has_more |= steps(|| outbox.expire_next(now_ms, keeping, &mut self.drops));
+                has_more |= steps(|| outbox.spill_next(u64::MAX, persistence));
+                has_more |= steps(|| outbox.expire_next(now_ms, persistence, &mut self.drops));
             }
             let backlog = outbox.backlog(now_ms);
             if std::mem::replace(&mut outbox.told, backlog) != backlog {

@@ -35,27 +35,27 @@ const fn points_elsewhere(reason: ReasonCode) -> bool {
 
 impl Shard {
     pub(crate) fn handle_directions(&mut self, directions: Directions) {
-        self.departing.directions = directions;
-        if self.departing.drained_since_ms.is_none() {
+        self.redirects.directions = directions;
+        if self.redirects.drained_since_ms.is_none() {
             self.send_clients_away();
         }
     }
 
     /// One tick's share of a drained node's clients goes. It keeps going round, so a CONNECT that was under way is found too.
     pub(crate) fn send_clients_away(&mut self) {
-        if self.departing.directions.departure != Some(Departure::Drained) {
-            self.departing.drained_since_ms = None;
+        if self.redirects.directions.departure != Some(Departure::Drained) {
+            self.redirects.drained_since_ms = None;
             return;
         }
         let now_ms = self.now.mono_ms;
-        let since_ms = *self.departing.drained_since_ms.get_or_insert(now_ms);
+        let since_ms = *self.redirects.drained_since_ms.get_or_insert(now_ms);
         let is_patient = now_ms < since_ms + GRACE_MS;
         let mut left = (SENT_AWAY_PER_SEC * TICK_MS / 1000 / u64::from(self.config.shards)).max(1);
-        let slots = self.wires.slots.len();
+        let slots = self.connections.slots.len();
         for _ in 0..slots.min(LOOKED_AT_MAX) {
-            self.departing.looked_at = (self.departing.looked_at + 1) % slots;
-            let slot = self.departing.looked_at as u32;
-            let connection = &self.wires.slots[slot as usize];
+            self.redirects.looked_at = (self.redirects.looked_at + 1) % slots;
+            let slot = self.redirects.looked_at as u32;
+            let connection = &self.connections.slots[slot as usize];
             if connection.stage != Stage::Live
                 || connection.closing
                 || is_patient && self.awaits_more(slot)
@@ -77,7 +77,7 @@ impl Shard {
     ///
     /// A will with a delay stays with a session that goes on; any other is deferred, if it is a row.
     pub(crate) fn farewell(&mut self, slot: u32) -> Close {
-        let connection = &self.wires.slots[slot as usize];
+        let connection = &self.connections.slots[slot as usize];
         let session = self.sessions.slots.get(connection.session as usize);
         let persistent = session
             .map(|of| &of.session)
@@ -87,7 +87,7 @@ impl Shard {
         if connection.stage == Stage::Live && !connection.closing && !will_waits {
             self.defer_will(connection.session);
         }
-        let directions = &self.departing.directions;
+        let directions = &self.redirects.directions;
         let can_follow = !is_persistent && !directions.references.is_empty();
         let (reason, why) = match directions.departure {
             Some(Departure::Drained) => (ReasonCode::USE_ANOTHER_SERVER, DRAINED),
@@ -106,7 +106,7 @@ impl Shard {
 
     /// What a CONNECT is refused with because this node departs; `None`: it does not.
     pub(crate) fn unwelcome(&self) -> Option<(ReasonCode, &'static str)> {
-        match self.departing.directions.departure {
+        match self.redirects.directions.departure {
             Some(Departure::Drained) => Some((ReasonCode::USE_ANOTHER_SERVER, DRAINED)),
             Some(Departure::Leaving) => Some((ReasonCode::SERVER_MOVED, LEAVING)),
             None if self.draining.is_none() => None,
@@ -118,13 +118,13 @@ impl Shard {
 
     /// The Server Reference for the next client that is told `reason`.
     pub(crate) fn next_reference(&mut self, reason: ReasonCode) -> Option<Arc<str>> {
-        let references = &self.departing.directions.references;
+        let references = &self.redirects.directions.references;
         if !points_elsewhere(reason) || references.is_empty() {
             return None;
         }
         // shards with one client each do not all name the same node
-        let turn = self.departing.referred + usize::from(self.me.0);
-        self.departing.referred += 1;
+        let turn = self.redirects.referred + usize::from(self.me.0);
+        self.redirects.referred += 1;
         Some(references[turn % references.len()].clone())
     }
 }

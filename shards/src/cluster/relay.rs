@@ -24,8 +24,13 @@ const ENDED_MAX: usize = 1024;
 impl Shard {
     /// From now on no session of a client here takes what was matched below `until`. What `session` would have taken of that is
     /// relayed.
-    pub(crate) fn end_tenure(&mut self, client_id: Arc<str>, until: u64, session: Option<u32>) {
-        let since = self.tenures.since(&client_id);
+    pub(crate) fn begin_forwarding(
+        &mut self,
+        client_id: Arc<str>,
+        until: u64,
+        session: Option<u32>,
+    ) {
+        let since = self.forwarding.since(&client_id);
         if since >= until {
             return;
         }
@@ -33,15 +38,15 @@ impl Shard {
             .into_iter()
             .flat_map(|session| self.topics.subscriptions(ClientKey(session)));
         let tenure = Tenure::new(client_id, since..until, subscriptions);
-        if self.keeping.records {
-            self.keeping.push(Op::Tenure(Box::new(tenure.clone())));
+        if self.persistence.records {
+            self.persistence.push(Op::Tenure(Box::new(tenure.clone())));
         }
-        self.add_tenure(tenure);
+        self.add_forwarding_record(tenure);
         self.spread_interest();
     }
 
     /// One that is new, or that the store gives back.
-    pub(crate) fn add_tenure(&mut self, tenure: Tenure) {
+    pub(crate) fn add_forwarding_record(&mut self, tenure: Tenure) {
         let key = (tenure.client_id.clone(), tenure.until);
         let stand_in = (!tenure.filters.is_empty()).then(|| self.sessions.add_retired());
         if let Some(slot) = stand_in {
@@ -60,16 +65,16 @@ impl Shard {
                 self.topics
                     .subscribe(ClientKey(slot), filter, sub, &mut self.changes);
             }
-            self.tenures.stand_ins.insert(slot, key.clone());
+            self.forwarding.stand_ins.insert(slot, key.clone());
         }
-        self.tenures.until = self.tenures.until.max(tenure.until);
-        self.tenures.all.insert(key, (tenure, stand_in));
+        self.forwarding.until = self.forwarding.until.max(tenure.until);
+        self.forwarding.all.insert(key, (tenure, stand_in));
     }
 
     /// Whether nobody can tell any more which sessions have had what came on a lane and was matched at that index.
     #[inline]
     pub(crate) fn is_stale(&self, lane: ShardId, index: u64) -> bool {
-        self.tenures.wound_up.iter().any(|&(peer, died_at)| {
+        self.forwarding.wound_up.iter().any(|&(peer, died_at)| {
             (1..died_at).contains(&index) && self.copies.nodes().behind(lane) == Some(peer)
         })
     }
@@ -83,19 +88,19 @@ impl Shard {
         routed: &mut Routed,
     ) -> bool {
         let is_for = |client_id: &str| routed.only().is_none_or(|only| **only == *client_id);
-        if let Some(key) = self.tenures.stand_ins.get(&slot) {
-            let (tenure, _) = &self.tenures.all[key];
+        if let Some(key) = self.forwarding.stand_ins.get(&slot) {
+            let (tenure, _) = &self.forwarding.all[key];
             if (tenure.since.max(1)..tenure.until).contains(&routed.index) && is_for(&key.0) {
                 let (client_id, until) = key.clone();
                 self.relay(&client_id, until, &outgoing.keep());
-                routed.stored |= self.keeping.records;
+                routed.stored |= self.persistence.records;
                 routed.strict = true;
             }
             return false;
         }
         let slot = &mut self.sessions.slots[slot as usize];
-        let is_old = (1..self.tenures.until).contains(&routed.index)
-            && routed.index < self.tenures.since(&slot.client_id());
+        let is_old = (1..self.forwarding.until).contains(&routed.index)
+            && routed.index < self.forwarding.since(&slot.client_id());
         !is_old && is_for(slot.session.client_id())
     }
 
@@ -117,7 +122,7 @@ impl Shard {
         let (mut frame, mut matches) = (Frame::default(), Matches::default());
         let mut outgoing = Outgoing::kept(message, &mut frame);
         outgoing.set_accepted(true);
-        outgoing.set_id(self.keeping.name(self.me));
+        outgoing.set_id(self.persistence.name(self.me));
         let (message, publisher) = (*outgoing.message(), Publisher::default());
         // on this node that client is this shard's
         let nodes = !self.config.here();
@@ -139,7 +144,7 @@ impl Shard {
         let own = self.sessions.find(client_id).map(ClientKey);
         let mut is_wanted = matches.shards != 0;
         for hit in &matches.hits {
-            if Some(hit.client) == own || self.tenures.is_stand_in(hit.client.0) {
+            if Some(hit.client) == own || self.forwarding.is_stand_in(hit.client.0) {
                 is_wanted |= Some(hit.client) == own;
                 let retain = message.retain && hit.retain_as_published;
                 let ids = matches.subscription_ids(hit);
@@ -161,12 +166,12 @@ impl Shard {
 
     /// Relays what a start found owed, and ends the tenures for which nothing can come: those that have arrived, and those of
     /// a former cluster, which lie beyond what this one has applied.
-    pub(crate) fn tidy_tenures(&mut self, arrived: &Range<u64>, applied: u64) {
+    pub(crate) fn tidy_forwarding(&mut self, arrived: &Range<u64>, applied: u64) {
         let (mut late, mut over) = (Vec::new(), Vec::new());
-        for (key, (tenure, _)) in &mut self.tenures.all {
+        for (key, (tenure, _)) in &mut self.forwarding.all {
             if !tenure.late.is_empty() {
                 late.push((key.clone(), std::mem::take(&mut tenure.late)));
-                self.keeping.push(Op::Tenure(Box::new(tenure.clone())));
+                self.persistence.push(Op::Tenure(Box::new(tenure.clone())));
             }
             let has_arrived = arrived.start <= tenure.since && tenure.until <= arrived.end;
             if has_arrived && over.len() < ENDED_MAX || tenure.until > applied {
@@ -179,16 +184,16 @@ impl Shard {
             }
         }
         for key in over {
-            if let Some((_, Some(slot))) = self.tenures.all.remove(&key) {
-                self.tenures.stand_ins.remove(&slot);
+            if let Some((_, Some(slot))) = self.forwarding.all.remove(&key) {
+                self.forwarding.stand_ins.remove(&slot);
                 self.end_subscriptions(slot);
             }
-            if self.keeping.records {
+            if self.persistence.records {
                 let (client_id, until) = key;
-                self.keeping.push(Op::TenureOver { client_id, until });
+                self.persistence.push(Op::TenureOver { client_id, until });
             }
         }
-        let ends = self.tenures.all.keys().map(|(_, until)| *until);
-        self.tenures.until = ends.max().unwrap_or(0);
+        let ends = self.forwarding.all.keys().map(|(_, until)| *until);
+        self.forwarding.until = ends.max().unwrap_or(0);
     }
 }

@@ -21,7 +21,7 @@ use crate::limits::limited::Limited;
 use crate::limits::paths::{Destination, Load, MESSAGE_BYTES, Needs};
 use crate::mqtt::pending::Pending;
 use crate::net::connection::Stage;
-use crate::net::connections::Wires;
+use crate::net::connections::Connections;
 use crate::persist::backlog::BROADCAST_SUBSCRIBERS_MIN;
 use crate::route::routed::bits;
 use crate::route::stream::Volume;
@@ -47,9 +47,9 @@ pub(crate) struct Held {
 }
 
 /// Whether that connection is still there, with a held PUBLISH.
-fn is_held(wires: &Wires, key: ConnectionKey) -> bool {
-    wires.find(key).is_some_and(|slot| {
-        let connection = &wires.slots[slot as usize];
+fn is_held(connections: &Connections, key: ConnectionKey) -> bool {
+    connections.find(key).is_some_and(|slot| {
+        let connection = &connections.slots[slot as usize];
         connection.stage == Stage::Live && !connection.closing && connection.is_held()
     })
 }
@@ -79,7 +79,7 @@ impl Shard {
         bytes: &[u8],
         whole: Option<&Bytes>,
     ) -> bool {
-        let key = self.wires.key(slot);
+        let key = self.connections.key(slot);
         if self.paths.take_released(key) {
             return false;
         }
@@ -92,7 +92,7 @@ impl Shard {
         }
         // the packet may have an alias in place of its topic
         let needs = self.needs(topic, bytes.len().max(topic.as_str().len()), is_retained);
-        let session = self.wires.slots[slot as usize].session;
+        let session = self.connections.slots[slot as usize].session;
         let publisher = self.sessions.slots[session as usize].publisher;
         let limit = match self.paths.offer(key, publisher, needs) {
             Ok(()) => return false,
@@ -100,7 +100,7 @@ impl Shard {
             Err(Destination::Store | Destination::Broadcasts) => Limited::StoreBehind,
         };
         self.limited_client(limit, slot);
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         connection.asking = true;
         connection.pending = Some(Box::new(Pending::Held(Held {
             packet: self.memory.keep(bytes, whole),
@@ -137,7 +137,7 @@ impl Shard {
         if self.config.nodes > 0 {
             self.observe_peers();
         }
-        if self.keeping.records {
+        if self.persistence.records {
             self.observe_store();
         }
     }
@@ -173,7 +173,7 @@ impl Shard {
     }
 
     fn observe_store(&mut self) {
-        let holds_nobody = self.keeping.is_full || !self.takes_publishes();
+        let holds_nobody = self.persistence.is_full || !self.takes_publishes();
         let shards = u64::from(self.config.shards.min(SHARING_SHARDS_MAX));
         let load = |queued: usize, limit: u64, drained: u64| {
             if holds_nobody {
@@ -186,9 +186,9 @@ impl Shard {
             }
         };
         // a batch leaves all at once, so it is never above its limit for longer than one commit
-        let batch = load(self.keeping.gathered(), STORE_OPERATIONS_MAX, 0);
+        let batch = load(self.persistence.gathered(), STORE_OPERATIONS_MAX, 0);
         self.paths.observe(Destination::Store, batch);
-        let backlog = &self.keeping.backlog;
+        let backlog = &self.persistence.backlog;
         let broadcasts = load(backlog.copies(), BROADCAST_COPIES_MAX, backlog.written());
         self.paths.observe(Destination::Broadcasts, broadcasts);
     }
@@ -205,11 +205,14 @@ impl Shard {
 
     /// Held messages go on as far as their paths have room. Each connection then gets one read's worth of messages in.
     pub(crate) fn release_publishers(&mut self) {
-        let wires = &self.wires;
-        self.paths.age(self.now.mono_ms, |key| is_held(wires, key));
+        let connections = &self.connections;
+        self.paths
+            .age(self.now.mono_ms, |key| is_held(connections, key));
         while !self.stops_serving()
             && self.may_release()
-            && let Some(key) = self.paths.poll_released(|key| is_held(&self.wires, key))
+            && let Some(key) = self
+                .paths
+                .poll_released(|key| is_held(&self.connections, key))
         {
             self.resume_publish(key.slot);
             // the other clients get the rest of the turn
@@ -220,7 +223,7 @@ impl Shard {
     }
 
     fn resume_publish(&mut self, slot: u32) {
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         let Some(Pending::Held(held)) = connection.pending.take().map(|pending| *pending) else {
             return;
         };
@@ -231,7 +234,7 @@ impl Shard {
             self.continue_publish(slot, &held.packet, &held.topic, &Verdict::Allow, false);
         } else {
             let reason = ReasonCode::SERVER_SHUTTING_DOWN.name();
-            self.meter.publishes_refused.count(reason);
+            self.metrics.publishes_refused.count(reason);
         }
         self.serve(slot);
     }

@@ -51,7 +51,7 @@ const SESSION_BYTES: usize = 640;
 impl Shard {
     /// Bytes that this shard's clients make it hold.
     pub(crate) fn held_bytes(&self) -> usize {
-        self.wires.held_bytes
+        self.connections.held_bytes
             + corqtt_session::held_bytes()
             + self.sessions.count() * SESSION_BYTES
             + self.topics.memory_bytes()
@@ -133,10 +133,12 @@ impl Shard {
         let mut left = part as usize + 1;
         let stalled = self.now.mono_ms.saturating_sub(STALLED_MS);
         for _ in 0..CLOSED_MAX {
-            let partial = reads.then(|| self.wires.largest_partial_read()).flatten();
+            let partial = reads
+                .then(|| self.connections.largest_partial_read())
+                .flatten();
             let (limit, (bytes, slot)) = if let Some(found) = partial {
                 (Limited::MemoryReads, found)
-            } else if let Some(found) = self.wires.longest_stalled(stalled) {
+            } else if let Some(found) = self.connections.longest_stalled(stalled) {
                 if self.is_fenced(found.1) || self.takes_something(found.1) {
                     // it was written to, which takes its time
                     if self.is_late() {
@@ -165,15 +167,15 @@ impl Shard {
     /// What is half sent, and what clients do not take, with large payloads wherever they wait.
     fn moving_bytes(&self) -> usize {
         let large = self.memory.large_bytes.load(Ordering::Relaxed);
-        self.wires.held_bytes + large.saturating_sub(self.retained.large_bytes())
+        self.connections.held_bytes + large.saturating_sub(self.retained.large_bytes())
     }
 
     /// The kernel says that a socket can be written to when a third of its buffer is free, which takes a slow client long.
     fn takes_something(&mut self, slot: u32) -> bool {
-        let before = self.wires.bytes_sent;
-        self.wires.slots[slot as usize].write_blocked = false;
+        let before = self.connections.bytes_sent;
+        self.connections.slots[slot as usize].write_blocked = false;
         self.flush(slot);
-        self.wires.bytes_sent > before
+        self.connections.bytes_sent > before
     }
 
     /// A new client: is there memory for it? One that comes for what waits in its session makes room.
@@ -191,7 +193,7 @@ impl Shard {
     /// A new connection: is there memory to hear it out, and tell it that there is none? Where it is not connections that fill
     /// it there is: who comes for what waits makes room.
     pub(crate) fn memory_for_connection(&self) -> Result<(), Limited> {
-        let connections = self.wires.held_bytes as u64 * u64::from(self.config.shards);
+        let connections = self.connections.held_bytes as u64 * u64::from(self.config.shards);
         if connections < self.memory.maximum / MOVING_PART as u64 {
             return Ok(());
         }

@@ -25,14 +25,14 @@ impl Shard {
     /// Serves a connection whose PUBLISH is held.
     #[cold]
     pub(crate) fn read_ahead(&mut self, slot: u32) {
-        let mut bytes = match self.wires.take_carry(slot) {
+        let mut bytes = match self.connections.take_carry(slot) {
             Carry::Empty => Vec::new(),
             Carry::Small(bytes) => bytes,
             Carry::Large {
                 bytes,
                 packet_bytes,
             } if packet_bytes < READ_AHEAD_BYTES_MAX => bytes,
-            large @ Carry::Large { .. } => return self.wires.put_carry(slot, large),
+            large @ Carry::Large { .. } => return self.connections.put_carry(slot, large),
         };
         let is_open = !self.may_read_ahead(slot, &bytes) || self.read_more(slot, &mut bytes);
         let is_searched = self.handle_overtaking(slot, &mut bytes);
@@ -40,12 +40,12 @@ impl Shard {
             self.make_ready(slot);
         }
         if !bytes.is_empty() {
-            self.wires.put_carry(slot, Carry::Small(bytes));
+            self.connections.put_carry(slot, Carry::Small(bytes));
         }
     }
 
     fn may_read_ahead(&self, slot: u32, bytes: &[u8]) -> bool {
-        let connection = &self.wires.slots[slot as usize];
+        let connection = &self.connections.slots[slot as usize];
         // the end of a connection is read when all that came before it is handled
         connection.readable && !connection.hangup && bytes.len() < READ_AHEAD_BYTES_MAX
     }
@@ -69,10 +69,10 @@ impl Shard {
         let Some(searched) = self.searched(slot).copied() else {
             return true;
         };
-        let version = self.wires.slots[slot as usize].version;
+        let version = self.connections.slots[slot as usize].version;
         let (mut kept, mut next, mut skipped) = (searched, searched, 0);
         while self.work > 0
-            && !self.wires.slots[slot as usize].closing
+            && !self.connections.slots[slot as usize].closing
             && let Ok(Some((packet, size))) =
                 frame_of(&bytes[next..], self.packet_bytes_max(), version)
         {
@@ -103,7 +103,7 @@ impl Shard {
     }
 
     fn searched(&mut self, slot: u32) -> Option<&mut usize> {
-        match self.wires.slots[slot as usize].pending.as_deref_mut() {
+        match self.connections.slots[slot as usize].pending.as_deref_mut() {
             Some(Pending::Held(held)) => Some(&mut held.searched),
             _ => None,
         }

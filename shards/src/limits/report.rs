@@ -27,14 +27,14 @@ impl Shard {
     /// As [`Shard::limited`], for a connection.
     #[cold]
     pub(crate) fn limited_client(&mut self, reason: Limited, slot: u32) {
-        let peer = self.wires.slots[slot as usize].peer;
+        let peer = self.connections.slots[slot as usize].peer;
         self.limited(reason, peer);
     }
 
     /// A PUBLISH was refused. The log names the first of several.
     #[cold]
     pub(crate) fn publish_refused(&mut self, session: u32, topic: &str, reason: ReasonCode) {
-        self.meter.publishes_refused.count(reason.name());
+        self.metrics.publishes_refused.count(reason.name());
         self.admission.lines.publishes.count();
         if let Some(times) = self.admission.lines.publishes.due(self.now.mono_ms) {
             let (client, user, remote) = self.named(session);
@@ -48,7 +48,7 @@ impl Shard {
     /// The same for a filter of a SUBSCRIBE.
     #[cold]
     pub(crate) fn subscription_refused(&mut self, session: u32, filter: &str, reason: ReasonCode) {
-        self.meter.subscriptions_refused.count(reason.name());
+        self.metrics.subscriptions_refused.count(reason.name());
         self.admission.lines.subscriptions.count();
         if let Some(times) = self.admission.lines.subscriptions.due(self.now.mono_ms) {
             let (client, user, remote) = self.named(session);
@@ -62,7 +62,7 @@ impl Shard {
     /// Client id, user name and address of a connected session.
     fn named(&self, session: u32) -> (&str, Option<&str>, Peer) {
         let slot = &self.sessions.slots[session as usize];
-        let peer = self.wires.slots[slot.connection as usize].peer;
+        let peer = self.connections.slots[slot.connection as usize].peer;
         (slot.session.client_id(), slot.session.username(), peer)
     }
 

@@ -10,7 +10,7 @@ impl Shard {
     /// Takes a token for the PUBLISH at hand. Without one the connection is not decoded until there is one again: what
     /// the client sends waits in its socket, acks and pings behind the PUBLISH too.
     pub(crate) fn may_publish(&mut self, slot: u32) -> bool {
-        let connection = &self.wires.slots[slot as usize];
+        let connection = &self.connections.slots[slot as usize];
         if connection.stage != Stage::Live {
             return true;
         }
@@ -20,10 +20,10 @@ impl Shard {
         else {
             return true;
         };
-        self.wires.slots[slot as usize].throttled = true;
+        self.connections.slots[slot as usize].throttled = true;
         self.limited_client(Limited::PublishRate, slot);
         let tick = Wheel::tick_of(self.now.mono_ms + wait_ns.div_ceil(1_000_000));
-        let key = self.wires.key(slot);
+        let key = self.connections.key(slot);
         let waiting = self.publish_rates.waiting.entry(tick).or_default();
         if waiting.is_empty() {
             self.wheel.insert(tick, Timer::Publish);
@@ -39,11 +39,11 @@ impl Shard {
             && *first.key() <= Wheel::tick_now(now)
         {
             for key in first.remove() {
-                if let Some(slot) = self.wires.find(key)
-                    && std::mem::take(&mut self.wires.slots[slot as usize].throttled)
+                if let Some(slot) = self.connections.find(key)
+                    && std::mem::take(&mut self.connections.slots[slot as usize].throttled)
                 {
                     // it was not silent: it was not read
-                    self.wires.slots[slot as usize].heard(now);
+                    self.connections.slots[slot as usize].heard(now);
                     self.make_ready(slot);
                 }
             }

@@ -11,7 +11,7 @@ use corqtt_transport::Carry;
 
 use crate::access::auth_exchange::Method;
 use crate::cluster::redirect::SHUTTING_DOWN;
-use crate::mqtt::connect::{Refused, kept_will, will_of};
+use crate::mqtt::connect::{Refused, stored_will, will_of};
 use crate::mqtt::pending::{Admitted, Pending, Terms};
 use crate::net::connection::{Connection, NONE, Stage};
 use crate::net::deadline::keep_alive_ms;
@@ -45,18 +45,18 @@ impl Shard {
     /// A client has closed its old connection, and what it sent there is not read yet: it may end with DISCONNECT.
     pub(crate) fn last_words(&mut self, client_id: &str) -> Option<LastWords> {
         let old = self.connection_of(client_id);
-        let connection = self.wires.slots.get(old as usize)?;
+        let connection = self.connections.slots.get(old as usize)?;
         if connection.closing {
             return None;
         }
         if connection.paused {
             // who takes nothing is not read to the end either
             let goes_on = connection.stage == Stage::Live && self.is_held_back(connection.session);
-            let has_more = goes_on && self.wires.has_hung_up(old);
+            let has_more = goes_on && self.connections.has_hung_up(old);
             return has_more.then_some(LastWords::BehindStore);
         }
         if matches!(connection.pending.as_deref(), Some(Pending::Open(_))) {
-            let has_more = self.wires.has_hung_up(old);
+            let has_more = self.connections.has_hung_up(old);
             return has_more.then_some(LastWords::BehindStore);
         }
         if connection.stage != Stage::Live {
@@ -64,7 +64,7 @@ impl Shard {
         }
         let goes_on = connection.fanning_out || connection.is_held();
         let is_read = !connection.decoding_waits() && !self.is_fenced(old);
-        let has_more = (is_read || goes_on) && self.wires.has_hung_up(old);
+        let has_more = (is_read || goes_on) && self.connections.has_hung_up(old);
         if has_more && is_read {
             self.make_ready(old);
         }
@@ -81,12 +81,12 @@ impl Shard {
     ) {
         // its own deadline is that much later than its beginning
         let timeout = self.config.limits.connect_timeout;
-        let deadline_ms = self.wires.slots[slot as usize].clock_ms;
+        let deadline_ms = self.connections.slots[slot as usize].clock_ms;
         let begun_ms = deadline_ms.saturating_sub(timeout.as_millis() as u64);
         let may_wait = self.now.mono_ms < begun_ms + HEARD_OUT_MS && packet.len() <= CARRY_BYTES;
         if may_wait && let Some(words) = self.last_words(connect.client_id) {
-            let key = self.wires.key(slot);
-            let connection = &mut self.wires.slots[slot as usize];
+            let key = self.connections.key(slot);
+            let connection = &mut self.connections.slots[slot as usize];
             connection.pending = Some(Box::new(Pending::Behind {
                 packet: packet.into(),
                 admitted,
@@ -95,7 +95,7 @@ impl Shard {
             connection.stage = Stage::Connecting;
             return match words {
                 LastWords::Soon => self.jobs.push_back(Job::Packet(key)),
-                LastWords::BehindStore => self.keeping.wait(Waiter::Connect(key)),
+                LastWords::BehindStore => self.persistence.wait(Waiter::Connect(key)),
             };
         }
         if self.claims.is_none() {
@@ -114,7 +114,7 @@ impl Shard {
         if self.draining.is_some() {
             return refused(ReasonCode::SERVER_UNAVAILABLE, SHUTTING_DOWN);
         }
-        if self.keeping.is_behind() && self.expiry_secs(connect).0 > 0 {
+        if self.persistence.is_behind() && self.expiry_secs(connect).0 > 0 {
             let why = "the store is far behind, and would have to keep its session";
             return refused(ReasonCode::SERVER_UNAVAILABLE, why);
         }
@@ -137,19 +137,21 @@ impl Shard {
     fn is_outdated(&mut self, slot: u32, client_id: &str) -> bool {
         let other = self.connection_of(client_id);
         let ends = |other: &Connection| other.closing || other.stage == Stage::Lingering;
-        if self.wires.slots.get(other as usize).is_none_or(ends) || self.wires.has_hung_up(other) {
+        if self.connections.slots.get(other as usize).is_none_or(ends)
+            || self.connections.has_hung_up(other)
+        {
             return false;
         }
-        let other = &self.wires.slots[other as usize];
-        let connection = &self.wires.slots[slot as usize];
+        let other = &self.connections.slots[other as usize];
+        let connection = &self.connections.slots[slot as usize];
         let ahead = other.heard.wrapping_sub(connection.heard);
         let is_late = (1..=LATE_MAX).contains(&ahead);
-        !self.says_more(slot) && (is_late || self.wires.has_hung_up(slot))
+        !self.says_more(slot) && (is_late || self.connections.has_hung_up(slot))
     }
 
     /// There is more of a connection than CONNECT, or may be below its layers: what it says counts.
     pub(crate) fn says_more(&self, slot: u32) -> bool {
-        let connection = &self.wires.slots[slot as usize];
+        let connection = &self.connections.slots[slot as usize];
         let unread = |fd| rustix::io::ioctl_fionread(fd).is_ok_and(|bytes| bytes > 0);
         connection.says_more
             || connection.layers.is_some()
@@ -176,7 +178,7 @@ impl Shard {
             self.violation(slot, ReasonCode::SESSION_TAKEN_OVER, why);
             return false;
         }
-        let forwards = self.keeping.forwards_len();
+        let forwards = self.persistence.forwards_len();
         if let Some(existing) = self.sessions.find(client_id) {
             let old = self.sessions.slots[existing as usize].connection;
             if old != NONE {
@@ -197,7 +199,7 @@ impl Shard {
             }
         }
         // the will that this published goes on before what the client says next
-        let will_waits = self.keeping.forwards_len() > forwards;
+        let will_waits = self.persistence.forwards_len() > forwards;
         let existing = self.sessions.find(client_id);
         if let Some(existing) = existing
             && connect.clean_start
@@ -206,7 +208,7 @@ impl Shard {
             self.drop_session(existing);
         }
         // by this CONNECT, an earlier one, DISCONNECT, or its expiry
-        let mut ended = self.keeping.is_ending(self.sessions.hash(client_id));
+        let mut ended = self.persistence.is_ending(self.sessions.hash(client_id));
         let existing = if connect.clean_start { None } else { existing };
         // [MQTT-3.2.2-1] [MQTT-3.2.2-2] [MQTT-3.2.2-3] [MQTT5-3.2.2-2] [MQTT5-3.2.2-3]
         let session_present = existing.is_some();
@@ -227,7 +229,7 @@ impl Shard {
         of_session.connection = slot;
         of_session.number = number;
         of_session.session.set_username(username);
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         connection.session = session;
         connection.stage = Stage::Connecting;
         if let Some(granted) = admitted.granted {
@@ -245,21 +247,21 @@ impl Shard {
         // one that goes on was held before, if only for as long as this connection
         of_session.is_held = claimed && (persistent || of_session.is_held);
         // a claim may have ended a session before this was told of it
-        ended |= claimed && connect.clean_start && self.keeping.lags();
+        ended |= claimed && connect.clean_start && self.persistence.lags();
         let state = &mut self.sessions.slots[session as usize].session;
-        let keeps = self.keeping.records && (persistent || ended || state.is_kept());
+        let keeps = self.persistence.records && (persistent || ended || state.is_kept());
         if keeps {
             if persistent {
                 state.keep();
             }
-            self.keep_session(session, &terms.opening, !session_present);
+            self.store_session(session, &terms.opening, !session_present);
         }
-        let waiter = Waiter::Connect(self.wires.key(slot));
+        let waiter = Waiter::Connect(self.connections.key(slot));
         if keeps || will_waits {
-            self.keeping.wait(waiter);
+            self.persistence.wait(waiter);
         }
         if keeps || will_waits || self.await_wills(connect.client_id, waiter) {
-            let connection = &mut self.wires.slots[slot as usize];
+            let connection = &mut self.connections.slots[slot as usize];
             connection.asking = true;
             connection.pending = Some(Box::new(Pending::Open(Box::new(terms))));
             return true;
@@ -269,22 +271,22 @@ impl Shard {
     }
 
     /// The store is to have a session with these terms, and the will that came with them.
-    fn keep_session(&mut self, session: u32, opening: &Opening, fresh: bool) {
+    fn store_session(&mut self, session: u32, opening: &Opening, fresh: bool) {
         // a client that never gets its CONNACK finds the session as it was: until that leaves it lasts as long as before
         let state = &self.sessions.slots[session as usize].session;
         let expiry_secs = opening.session_expiry_secs.max(state.session_expiry_secs());
-        if !self.keep_terms(session, opening.version, expiry_secs, fresh) {
+        if !self.store_terms(session, opening.version, expiry_secs, fresh) {
             return;
         }
-        let will = opening.will.as_deref().map(kept_will);
+        let will = opening.will.as_deref().map(stored_will);
         if will.is_some() || !fresh {
             let client_id = self.sessions.slots[session as usize].client_id();
-            self.keeping.keep_will(client_id, will);
+            self.persistence.push_will(client_id, will);
         }
     }
 
     /// The store is to have a session with these terms. False: none keeps it.
-    pub(crate) fn keep_terms(
+    pub(crate) fn store_terms(
         &mut self,
         session: u32,
         version: Version,
@@ -300,7 +302,7 @@ impl Shard {
             expiry_secs,
         };
         let client_id = self.sessions.slots[session as usize].client_id();
-        self.keeping.push(Op::Session {
+        self.persistence.push(Op::Session {
             client_id,
             terms,
             fresh,
@@ -309,15 +311,15 @@ impl Shard {
     }
 
     /// A CONNECT that got no CONNACK changes nothing: the store is to have the session as it was.
-    pub(crate) fn keep_as_before(&mut self, session: u32) {
+    pub(crate) fn store_as_before(&mut self, session: u32) {
         let state = &self.sessions.slots[session as usize].session;
         let (version, expiry_secs) = (state.version(), state.session_expiry_secs());
-        let will = state.will().map(kept_will);
+        let will = state.will().map(stored_will);
         let at_ms = self.now.wall_ms - state.left_ago_ms(self.now).min(self.now.wall_ms);
-        if self.keep_terms(session, version, expiry_secs, false) {
+        if self.store_terms(session, version, expiry_secs, false) {
             let client_id = self.sessions.slots[session as usize].client_id();
-            self.keeping.keep_will(client_id.clone(), will);
-            self.keeping.push(Op::Left { client_id, at_ms });
+            self.persistence.push_will(client_id.clone(), will);
+            self.persistence.push(Op::Left { client_id, at_ms });
         }
     }
 
@@ -381,11 +383,11 @@ impl Shard {
     }
 
     /// The store has the session: CONNACK may leave.
-    pub(crate) fn connect_is_kept(&mut self, key: ConnectionKey) {
-        let Some(slot) = self.wires.find(key) else {
+    pub(crate) fn connect_is_durable(&mut self, key: ConnectionKey) {
+        let Some(slot) = self.connections.find(key) else {
             return;
         };
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         match connection.pending.take().map(|pending| *pending) {
             Some(Pending::Open(_)) if self.draining.is_some() && !connection.closing => {
                 let why = Why::Broker(SHUTTING_DOWN);
@@ -394,7 +396,7 @@ impl Shard {
             Some(Pending::Open(terms)) if !connection.closing => {
                 let client_id = self.sessions.slots[connection.session as usize].client_id();
                 let waits = self.await_wills(&client_id, Waiter::Connect(key));
-                let connection = &mut self.wires.slots[slot as usize];
+                let connection = &mut self.connections.slots[slot as usize];
                 if waits {
                     connection.pending = Some(Box::new(Pending::Open(terms)));
                     return;
@@ -413,7 +415,7 @@ impl Shard {
     }
 
     fn finish_connect(&mut self, slot: u32, mut terms: Terms) {
-        let version = self.wires.slots[slot as usize].version;
+        let version = self.connections.slots[slot as usize].version;
         // [MQTT-3.1.4-4] [MQTT-3.2.0-1] [MQTT5-3.1.4-5] [MQTT5-3.2.0-1] before anything else
         let connack_bytes = self.write_connack(slot, version, &terms);
         // [MQTT5-3.1.2-24] a client that has no room for its CONNACK cannot be served
@@ -428,10 +430,10 @@ impl Shard {
                 },
             );
         }
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         let session = connection.session;
         connection.stage = Stage::Live;
-        self.meter.client_came();
+        self.metrics.client_came();
         connection.keep_alive_secs = terms.keep_alive_secs;
         connection.clock_ms = self.now.mono_ms;
         if let Some(span) = keep_alive_ms(terms.keep_alive_secs) {
@@ -455,13 +457,13 @@ impl Shard {
         let was_longer = state.session_expiry_secs() > expiry_secs;
         state.open(terms.opening);
         if was_longer {
-            self.keep_terms(session, version, expiry_secs, false);
+            self.store_terms(session, version, expiry_secs, false);
         }
-        self.say_will(session);
+        self.announce_will(session);
         self.declare(session, expiry_secs > 0, true);
         self.spread_interest();
         let state = &self.sessions.slots[session as usize].session;
-        let peer = self.wires.slots[slot as usize].peer;
+        let peer = self.connections.slots[slot as usize].peer;
         log::debug!(client = state.client_id(), remote:% = peer, protocol = version as u8, clean = terms.clean_start; "client connected");
         self.record_connect(slot, terms.clean_start);
         self.report_connected(slot, terms.clean_start);
@@ -507,7 +509,7 @@ impl Shard {
             reason: ReasonCode::SUCCESS,
             properties,
         };
-        let out = self.wires.output(slot).bytes_mut();
+        let out = self.connections.output(slot).bytes_mut();
         let before = out.len();
         encode(&Packet::ConnAck(ack), version, out);
         let bytes = out.len() - before;

@@ -16,7 +16,7 @@ impl Shard {
     /// PUBACK packets without a reason, which clients write many of in a row: they are handled like others, and what they
     /// make room for is sent once for all. Returns their bytes; what is left is for [`Self::handle_packet`].
     pub(crate) fn handle_pubacks(&mut self, slot: u32, bytes: &[u8]) -> usize {
-        let session = self.wires.slots[slot as usize].session;
+        let session = self.connections.slots[slot as usize].session;
         let before = self.sessions.slots[session as usize].session.inflight_len();
         let mut count = 0;
         let (packets, _) = bytes.as_chunks::<4>();
@@ -37,11 +37,11 @@ impl Shard {
             count += 1;
         }
         if count > 0 {
-            let connection = &mut self.wires.slots[slot as usize];
+            let connection = &mut self.connections.slots[slot as usize];
             connection.acked = connection.acked.saturating_add(count as u8);
             self.counters.packets_received += count as u64;
             self.work -= count as i64;
-            self.note_news(session);
+            self.record_changes(session);
             self.acks_handled(slot, session, before, true);
         }
         4 * count
@@ -69,7 +69,7 @@ impl Shard {
     #[inline]
     fn acks_handled(&mut self, slot: u32, session: u32, before: usize, may_pump: bool) {
         let state = &mut self.sessions.slots[session as usize].session;
-        self.meter.inflight_changed(before, state.inflight_len());
+        self.metrics.inflight_changed(before, state.inflight_len());
         if may_pump && state.wants_pump(&self.config.session) {
             self.pump(session);
         }
@@ -78,7 +78,7 @@ impl Shard {
 
     #[inline]
     pub(super) fn handle_ack(&mut self, slot: u32, kind: u8, id: PacketId, reason: ReasonCode) {
-        let session = self.wires.slots[slot as usize].session;
+        let session = self.connections.slots[slot as usize].session;
         let state = &mut self.sessions.slots[session as usize].session;
         let before = state.inflight_len();
         crate::crash_point(match kind {
@@ -92,31 +92,31 @@ impl Shard {
                 if let Err(broken) = self.handle_puback(session, id, reason) {
                     return self.violation(slot, broken.reason, broken.text);
                 }
-                let connection = &mut self.wires.slots[slot as usize];
+                let connection = &mut self.connections.slots[slot as usize];
                 connection.acked = connection.acked.saturating_add(1);
             }
             PUBREC => {
-                let out = self.wires.output(slot);
+                let out = self.connections.output(slot);
                 if let Err(broken) = state.handle_pubrec(id, reason, out, &mut self.drops) {
                     return self.violation(slot, broken.reason, broken.text);
                 }
             }
             PUBREL => {
-                let out = self.wires.output(slot);
+                let out = self.connections.output(slot);
                 waits = state.handle_pubrel(id, out);
             }
             _ => {
                 if let Err(broken) = state.handle_pubcomp(id) {
                     return self.violation(slot, broken.reason, broken.text);
                 }
-                let connection = &mut self.wires.slots[slot as usize];
+                let connection = &mut self.connections.slots[slot as usize];
                 connection.acked = connection.acked.saturating_add(1);
             }
         }
-        self.note_news(session);
+        self.record_changes(session);
         // behind what it waits for
         if let Some(key) = waits {
-            self.keeping.wait(self.sessions.waiter(session, key));
+            self.persistence.wait(self.sessions.waiter(session, key));
         }
         self.acks_handled(slot, session, before, kind != PUBREL);
     }

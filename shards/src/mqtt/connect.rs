@@ -36,7 +36,7 @@ pub(crate) const fn connect_work(bytes: usize) -> i64 {
     CONNECT_WORK + (bytes / CONNECT_BYTES_PER_WORK) as i64
 }
 
-pub(crate) fn kept_will(will: &Will) -> store::Will {
+pub(crate) fn stored_will(will: &Will) -> store::Will {
     store::Will {
         message: Arc::new(will.message.clone()),
         delay_secs: will.delay_secs,
@@ -83,7 +83,7 @@ impl Shard {
             return self.refuse_malformed(slot, frame, error);
         }
         self.work -= connect_work(size);
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         connection.version = connect.version;
         connection.bridge = connect.bridge;
         connection.says_more = rest.len() > size;
@@ -125,7 +125,7 @@ impl Shard {
             Some(verdict) => self.connect_verdict(slot, &connect, &rest[..size], assigned, verdict),
             None => {
                 let packet = rest[..size].into();
-                let connection = &mut self.wires.slots[slot as usize];
+                let connection = &mut self.connections.slots[slot as usize];
                 connection.pending = Some(Box::new(Pending::Connect { packet, assigned }));
                 connection.asking = true;
                 connection.stage = Stage::Connecting;
@@ -136,7 +136,7 @@ impl Shard {
     /// A CONNECT that cannot be decoded: closed, with CONNACK where the client can understand one
     /// `[MQTT-3.1.4-1] [MQTT5-3.1.4-1]`.
     fn refuse_malformed(&mut self, slot: u32, frame: Frame<'_>, error: corqtt_codec::DecodeError) {
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         let version = corqtt_codec::connect_version(frame);
         if frame.packet_type() == 1 {
             let answer = match version {
@@ -164,7 +164,7 @@ impl Shard {
                 encode(
                     &Packet::ConnAck(ack),
                     version,
-                    self.wires.output(slot).bytes_mut(),
+                    self.connections.output(slot).bytes_mut(),
                 );
             }
         }
@@ -237,7 +237,7 @@ impl Shard {
             return Ok(Some(self.assign_client_id()));
         }
         // [MQTT-3.1.3-5] [MQTT5-3.1.3-5] only ids that cannot be stored are refused; 3.1 clients exceed their 23 characters
-        if self.keeping.records
+        if self.persistence.records
             && connect.client_id.len() > CLIENT_ID_BYTES_MAX
             && self.expiry_secs(connect).0 > 0
         {
@@ -286,7 +286,7 @@ impl Shard {
         why: &'static str,
     ) {
         let refused = Pending::Refused(connect.client_id.into());
-        self.wires.slots[slot as usize].pending = Some(Box::new(refused));
+        self.connections.slots[slot as usize].pending = Some(Box::new(refused));
         self.refuse_why(slot, Some(connect), reason, Why::Broker(why));
     }
 
@@ -320,7 +320,7 @@ impl Shard {
         reason: ReasonCode,
         why: Why,
     ) {
-        let version = self.wires.slots[slot as usize].version;
+        let version = self.connections.slots[slot as usize].version;
         let is_bad_login =
             reason == ReasonCode::BAD_USER_NAME_OR_PASSWORD && matches!(why, Why::Denied(_));
         // comqtt's clients before 5.0 know a refused login by code 5
@@ -361,7 +361,7 @@ impl Shard {
                     },
                 })
             };
-            let out = self.wires.output(slot).bytes_mut();
+            let out = self.connections.output(slot).bytes_mut();
             let before = out.len();
             encode(&ack(text.as_deref(), reference), version, out);
             // [MQTT5-3.2.2-19] the words go first, then the reference

@@ -38,7 +38,7 @@ impl Shard {
         size: usize,
         whole: Option<&Bytes>,
     ) {
-        let connection = &self.wires.slots[slot as usize];
+        let connection = &self.connections.slots[slot as usize];
         let version = connection.version;
         match connection.stage {
             Stage::Live => {}
@@ -84,11 +84,11 @@ impl Shard {
             Packet::Unsubscribe(unsubscribe) => self.handle_unsubscribe(slot, &unsubscribe, whole),
             Packet::PingReq => {
                 // [MQTT-3.12.4-1] [MQTT5-3.12.4-1]
-                let version = self.wires.slots[slot as usize].version;
+                let version = self.connections.slots[slot as usize].version;
                 encode(
                     &Packet::PingResp,
                     version,
-                    self.wires.output(slot).bytes_mut(),
+                    self.connections.output(slot).bytes_mut(),
                 );
             }
             Packet::Disconnect(disconnect) => self.handle_disconnect(slot, &disconnect),
@@ -115,7 +115,7 @@ impl Shard {
     }
 
     fn handle_disconnect(&mut self, slot: u32, disconnect: &Disconnect<'_>) {
-        let session = self.wires.slots[slot as usize].session;
+        let session = self.connections.slots[slot as usize].session;
         // sections 3.14.2.1 and 3.14.2.2.5 say who sends what
         if !disconnect.reason.is_of_client_disconnect() || disconnect.server_reference.is_some() {
             let text = "a DISCONNECT that only servers send";
@@ -128,7 +128,7 @@ impl Shard {
                 return self.violation(slot, violation.reason, violation.text);
             }
             let version = state.version();
-            self.keep_terms(session, version, secs, false);
+            self.store_terms(session, version, secs, false);
         }
         // [MQTT-3.1.2-10] [MQTT5-3.1.2-10] [MQTT-3.14.4-3] [MQTT5-3.14.4-3]
         let keep_will = disconnect.reason != ReasonCode::NORMAL_DISCONNECTION;
@@ -151,10 +151,10 @@ impl Shard {
         if Access::is_renewal(answer.connection) {
             return self.renewal_answered(answer.connection, answer.verdict);
         }
-        let Some(slot) = self.wires.find(answer.connection) else {
+        let Some(slot) = self.connections.find(answer.connection) else {
             return;
         };
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         if connection.stage == Stage::Lingering || connection.closing || !connection.asking {
             return;
         }
@@ -164,7 +164,7 @@ impl Shard {
         {
             return self.held_answers.push(answer);
         }
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         let Some(pending) = connection.pending.take() else {
             return;
         };
@@ -191,8 +191,8 @@ impl Shard {
                 connection.asking = true;
             }
         }
-        if self.wires.find(answer.connection).is_some()
-            && self.wires.slots[slot as usize].stage != Stage::Lingering
+        if self.connections.find(answer.connection).is_some()
+            && self.connections.slots[slot as usize].stage != Stage::Lingering
         {
             self.make_ready(slot);
         }

@@ -40,7 +40,7 @@ impl Shard {
         received: Received<'_>,
     ) {
         self.counters.messages_received += 1;
-        self.meter.messages_received_by_qos[usize::from(publish.qos as u8)] += 1;
+        self.metrics.messages_received_by_qos[usize::from(publish.qos as u8)] += 1;
         let capabilities = &self.config.capabilities;
         if publish.qos > capabilities.maximum_qos {
             // [MQTT5-3.2.2-11]
@@ -63,14 +63,14 @@ impl Shard {
                 "RETAIN while retain-available is off",
             );
         }
-        let session = self.wires.slots[slot as usize].session;
+        let session = self.connections.slots[slot as usize].session;
         if self.session_limits.store_lags
             && self.sessions.slots[session as usize]
                 .session
                 .free_again(publish)
         {
             // before the record of the new one
-            self.note_news(session);
+            self.record_changes(session);
         }
         let inbound = self.sessions.slots[session as usize]
             .session
@@ -79,7 +79,7 @@ impl Shard {
             Ok(Inbound::Route(topic)) => topic,
             Ok(Inbound::Repeat) => {
                 if let Some(id) = publish.packet_id {
-                    let out = self.wires.output(slot);
+                    let out = self.connections.output(slot);
                     self.sessions.slots[session as usize]
                         .session
                         .acknowledge_repeat(id, out);
@@ -122,7 +122,7 @@ impl Shard {
         match self.access.ask(question) {
             Some(verdict) => self.publish_verdict(slot, publish, topic.name(), received, &verdict),
             None => {
-                let connection = &mut self.wires.slots[slot as usize];
+                let connection = &mut self.connections.slots[slot as usize];
                 connection.asking = true;
                 connection.pending = Some(Box::new(Pending::Publish {
                     packet: self.memory.keep(received.bytes, received.whole),
@@ -151,7 +151,7 @@ impl Shard {
     /// The client's rules forbid it, or have lapsed.
     #[cold]
     fn deny_publish(&mut self, slot: u32, publish: &Publish<'_>, topic: TopicName<'_>) {
-        let connection = &self.wires.slots[slot as usize];
+        let connection = &self.connections.slots[slot as usize];
         let has_lapsed = matches!(self.access.rules(connection.session), Rules::Lapsed(_));
         if has_lapsed && publish.qos > QoS::AtMostOnce && !connection.version.is_v5() {
             // an acknowledgement would lose a message that the client may well be allowed to publish
@@ -170,7 +170,7 @@ impl Shard {
         topic: TopicName<'_>,
         reason: ReasonCode,
     ) {
-        let connection = &self.wires.slots[slot as usize];
+        let connection = &self.connections.slots[slot as usize];
         let session = connection.session;
         let told = if connection.version.is_v5() {
             self.obscured(reason)
@@ -178,7 +178,7 @@ impl Shard {
             ReasonCode::SUCCESS
         };
         self.publish_refused(session, topic.as_str(), reason);
-        let out = self.wires.output(slot);
+        let out = self.connections.output(slot);
         let state = &mut self.sessions.slots[session as usize].session;
         state.acknowledge(publish.qos, publish.packet_id, told, 0, out);
     }
@@ -206,10 +206,10 @@ impl Shard {
                 "a topic with too many levels",
             );
         }
-        let key = self.wires.key(slot);
+        let key = self.connections.key(slot);
         let source = Source::Client(key);
         if !self.look_up(topic, source, received.goes_on) {
-            let connection = &mut self.wires.slots[slot as usize];
+            let connection = &mut self.connections.slots[slot as usize];
             connection.asking = true;
             connection.pending = Some(Box::new(Pending::LookUp {
                 packet: self.memory.keep(received.bytes, received.whole),
@@ -239,7 +239,7 @@ impl Shard {
                 None => Payload::borrowed(publish.payload),
             },
         };
-        let session = self.wires.slots[slot as usize].session;
+        let session = self.connections.slots[slot as usize].session;
         let client_id_hash = self.sessions.slots[session as usize].publisher;
         let publisher = Publisher {
             client: Some(ClientKey(session)),
@@ -248,7 +248,7 @@ impl Shard {
         };
         let (qos, id) = (publish.qos, publish.packet_id);
         let is_kept = self.sessions.slots[session as usize].session.is_kept();
-        if qos == QoS::ExactlyOnce && is_kept && self.keeping.is_full {
+        if qos == QoS::ExactlyOnce && is_kept && self.persistence.is_full {
             // there is no room for its packet id, which PUBREC would wait for
             self.drops.count(DropReason::StoreFull);
             let refused = Routed {
@@ -277,8 +277,8 @@ impl Shard {
             return;
         }
         if qos == QoS::AtLeastOnce && routed.is_done() {
-            let session = self.wires.slots[slot as usize].session;
-            let out = self.wires.output(slot);
+            let session = self.connections.slots[slot as usize].session;
+            let out = self.connections.output(slot);
             let state = &mut self.sessions.slots[session as usize].session;
             state.acknowledge(qos, id, routed.reason(), 0, out);
             return;
@@ -296,14 +296,14 @@ impl Shard {
         mut routed: Routed,
         more: u16,
     ) -> Option<Waiter> {
-        let connection = &self.wires.slots[slot as usize];
+        let connection = &self.connections.slots[slot as usize];
         let session = connection.session;
         let is_closed = routed.refused && !connection.version.is_v5();
         // it was opened for sessions that then did not take the message
         if (is_closed || !routed.stored)
             && let Some(receipt) = routed.receipt.take()
         {
-            self.keeping.close_receipt(receipt);
+            self.persistence.close_receipt(receipt);
         }
         if is_closed {
             // [MQTT-4.8.0-2] before 5.0 there is no way to refuse but to close without an acknowledgement
@@ -325,12 +325,12 @@ impl Shard {
             + u16::from(routed.stored)
             + u16::from(routed.continues)
             + more;
-        let out = self.wires.output(slot);
+        let out = self.connections.output(slot);
         let state = &mut self.sessions.slots[session as usize];
         let key = state
             .session
             .acknowledge(qos, id, routed.reason(), owed, out);
-        self.note_news(session);
+        self.record_changes(session);
         if let Some(key) = key {
             let waiter = self.sessions.waiter(session, key);
             if let (Some(owed), Some(packet_id)) = (held, id) {
@@ -359,12 +359,12 @@ impl Shard {
         if recorded {
             let client_id = self.sessions.slots[session as usize].client_id();
             let owed = Box::new(owed.clone());
-            self.keeping.push(Op::Owed {
+            self.persistence.push(Op::Owed {
                 publisher: Some((client_id, packet_id)),
                 owed,
             });
         }
-        self.keeping.forward(Forward {
+        self.persistence.forward(Forward {
             owed,
             waiter: Some(waiter),
             recorded,
@@ -382,7 +382,7 @@ impl Shard {
         verdict: &Verdict,
         goes_on: bool,
     ) {
-        let version = self.wires.slots[slot as usize].version;
+        let version = self.connections.slots[slot as usize].version;
         let Ok(Some((frame, _))) =
             corqtt_codec::frame_of(packet, u32::MAX, corqtt_codec::Version::V311)
         else {

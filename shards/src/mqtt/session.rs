@@ -52,7 +52,7 @@ impl Shard {
                 if let Some(deadline) = slot.session.poll_deadline() {
                     self.session_deadline(session, deadline.at_ms());
                 }
-                self.keep_as_before(session);
+                self.store_as_before(session);
             }
             return;
         }
@@ -61,17 +61,17 @@ impl Shard {
         if slot.session.is_kept() && !closed.ended {
             let client_id = slot.client_id();
             if had_will && !slot.session.has_will() {
-                self.keep_no_will(session);
+                self.unstore_will(session);
             }
             let at_ms = self.now.wall_ms;
-            self.keeping.push(Op::Left { client_id, at_ms });
+            self.persistence.push(Op::Left { client_id, at_ms });
         }
         let will = closed.will.map(|will| (will, self.will_owner(session)));
         self.access.disconnect(session);
         let slot = &mut self.sessions.slots[session as usize];
         // its row goes behind the will, not with the session
-        let said =
-            (will.is_some() && std::mem::take(&mut slot.will_is_said)).then(|| slot.client_id());
+        let said = (will.is_some() && std::mem::take(&mut slot.will_is_announced))
+            .then(|| slot.client_id());
         if closed.ended {
             self.end_session(session);
         } else {
@@ -82,7 +82,7 @@ impl Shard {
             }
             self.declare(session, persistent, false);
             self.spread_interest();
-            self.note_news(session);
+            self.record_changes(session);
             if !self.keeps_place() && !self.hand_overs.is_moving(session) {
                 let slot = &mut self.sessions.slots[session as usize];
                 let has_other = |group: &str| self.topics.is_group_online(group);
@@ -100,19 +100,19 @@ impl Shard {
             self.send_will(*will, owner);
         }
         if let Some(client_id) = said {
-            self.say_no_will(client_id);
+            self.withdraw_will(client_id);
         } else if !closed.ended {
-            self.say_will(session);
+            self.announce_will(session);
         }
     }
 
     /// The will of a session is published or dropped: the store forgets it.
-    pub(crate) fn keep_no_will(&mut self, session: u32) {
+    pub(crate) fn unstore_will(&mut self, session: u32) {
         let slot = &mut self.sessions.slots[session as usize];
         if slot.session.is_kept() {
             let client_id = slot.client_id();
             let will = None;
-            self.keeping.push(Op::Will { client_id, will });
+            self.persistence.push(Op::Will { client_id, will });
         }
     }
 
@@ -137,7 +137,7 @@ impl Shard {
     pub(crate) fn remove_session(&mut self, session: u32) {
         let slot = &mut self.sessions.slots[session as usize];
         let will = slot.session.take_will();
-        let said = slot.will_is_said.then(|| slot.client_id());
+        let said = slot.will_is_announced.then(|| slot.client_id());
         let will = will.map(|will| (will, self.will_owner(session)));
         let slot = &mut self.sessions.slots[session as usize];
         let kept = slot.session.is_kept();
@@ -146,7 +146,7 @@ impl Shard {
             generation: slot.generation,
         };
         if kept {
-            self.keeping.end(slot.client_id(), slot.hash);
+            self.persistence.end(slot.client_id(), slot.hash);
         }
         // what it was giving away when it left is in the same commit as its end
         for job in &mut self.jobs {
@@ -157,16 +157,16 @@ impl Shard {
                 let is_one_commit = kept;
                 *from = Former::Ended { is_one_commit };
                 if is_one_commit {
-                    self.keeping.begin();
+                    self.persistence.begin();
                 }
             }
         }
-        self.meter.inflight_ended(slot.session.inflight_len());
+        self.metrics.inflight_ended(slot.session.inflight_len());
         self.publish_rates.end(session, slot.hash, self.now.mono_ms);
         let unsent = slot.session.into_unsent();
         let is_one_commit = kept && unsent.is_shared();
         if is_one_commit {
-            self.keeping.begin();
+            self.persistence.begin();
         }
         self.work -= END_WORK;
         // no group chooses it any more
@@ -182,7 +182,7 @@ impl Shard {
             self.send_will(*will, owner);
         }
         if let Some(client_id) = said {
-            self.say_no_will(client_id);
+            self.withdraw_will(client_id);
         }
     }
 
@@ -225,14 +225,14 @@ impl Shard {
             Some(Deadline::Expiry(_)) => self.end_session(session),
             Some(Deadline::Will(_)) => {
                 if let Some(will) = slot.session.take_will() {
-                    self.keep_no_will(session);
+                    self.unstore_will(session);
                     let slot = &self.sessions.slots[session as usize];
                     if let Some(next) = slot.session.poll_deadline() {
                         self.session_deadline(session, next.at_ms());
                     }
                     let owner = self.will_owner(session);
                     self.send_will(*will, owner);
-                    self.say_will(session);
+                    self.announce_will(session);
                 }
             }
         }

@@ -15,7 +15,7 @@ use crate::shard::wheel::Earliest;
 
 /// A session and where its connection is.
 #[derive(Debug)]
-pub(crate) struct Slot {
+pub(crate) struct SessionEntry {
     pub(crate) session: Session,
     /// Uses of the slot before this one.
     pub(crate) generation: u32,
@@ -28,7 +28,7 @@ pub(crate) struct Slot {
     /// The cluster knows it as one that stays without its connection.
     pub(crate) is_held: bool,
     /// The cluster knows its will.
-    pub(crate) will_is_said: bool,
+    pub(crate) will_is_announced: bool,
     /// Of this slot: outlives the session.
     pub(crate) timer: Earliest,
     /// Keyed hash of its client id.
@@ -43,7 +43,7 @@ pub(crate) struct Slot {
     pub(crate) activity: Activity,
 }
 
-impl Slot {
+impl SessionEntry {
     /// The client id, as it is told to others.
     pub(crate) fn client_id(&mut self) -> Arc<str> {
         self.name
@@ -75,7 +75,7 @@ impl NameHasher {
 /// All sessions of a shard.
 #[derive(Debug)]
 pub(crate) struct Sessions {
-    pub(crate) slots: Vec<Slot>,
+    pub(crate) slots: Vec<SessionEntry>,
     free: Vec<u32>,
     /// Slots that are neither used nor free.
     retired: usize,
@@ -132,7 +132,7 @@ impl Sessions {
                 old.connection = NONE;
                 old.number = 0;
                 old.is_held = false;
-                old.will_is_said = false;
+                old.will_is_announced = false;
                 old.hash = hash;
                 old.publisher = publisher;
                 old.effects = 0;
@@ -141,14 +141,14 @@ impl Sessions {
                 old.activity = Activity::default();
             }
             None => {
-                self.slots.push(Slot {
+                self.slots.push(SessionEntry {
                     session,
                     generation: 0,
                     begun,
                     connection: NONE,
                     number: 0,
                     is_held: false,
-                    will_is_said: false,
+                    will_is_announced: false,
                     timer: Earliest::default(),
                     hash,
                     publisher,
@@ -204,7 +204,7 @@ impl Sessions {
 
     /// The session, if the slot still holds the same one.
     #[inline]
-    pub(crate) fn get(&mut self, slot: u32, generation: u32) -> Option<&mut Slot> {
+    pub(crate) fn get(&mut self, slot: u32, generation: u32) -> Option<&mut SessionEntry> {
         self.slots
             .get_mut(slot as usize)
             .filter(|slot| slot.used && slot.generation == generation)

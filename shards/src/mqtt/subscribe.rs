@@ -249,11 +249,11 @@ impl Shard {
             return;
         }
         under_way.filters = filters.keep(&self.memory);
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         connection.asking = true;
         connection.pending = Some(Box::new(Pending::Subscribe(under_way)));
         if matches!(progress, Progress::NextTurn) {
-            let key = self.wires.key(slot);
+            let key = self.connections.key(slot);
             self.jobs.push_back(Job::Packet(key));
         }
     }
@@ -267,7 +267,7 @@ impl Shard {
         verdict: Option<&Verdict>,
     ) -> Progress {
         if under_way.checked.bytes < filters.len() {
-            let version = self.wires.slots[slot as usize].version;
+            let version = self.connections.slots[slot as usize].version;
             match under_way.check(filters, version) {
                 Ok(checked) => self.work -= (checked / CHECKED_PER_WORK) as i64,
                 Err(error) => {
@@ -314,7 +314,7 @@ impl Shard {
 
     /// Whether SUBACK waits until the other shards were looked at.
     fn looks_first(&self, slot: u32, under_way: &Subscribing, filters: &[u8]) -> bool {
-        let connection = &self.wires.slots[slot as usize];
+        let connection = &self.connections.slots[slot as usize];
         under_way.retained.len() <= LOOK_FIRST_MAX
             && !connection.paging
             && wanting(&under_way.retained, filters, connection.version)
@@ -323,7 +323,7 @@ impl Shard {
 
     /// Asks about the next part.
     fn ask_subscribe(&mut self, slot: u32, rest: &[u8]) -> Option<Verdict> {
-        let version = self.wires.slots[slot as usize].version;
+        let version = self.connections.slots[slot as usize].version;
         let rest = SubscribeFilters::trusted(rest, version);
         let wanted = part(rest.iter(), |(filter, _)| filter).map(|(filter, options)| {
             let filter = TopicFilter::trusted(filter);
@@ -341,7 +341,7 @@ impl Shard {
         filters: &[u8],
         verdict: &Verdict,
     ) {
-        let connection = &self.wires.slots[slot as usize];
+        let connection = &self.connections.slots[slot as usize];
         let (session, version, bridge) =
             (connection.session, connection.version, connection.bridge);
         let mut asked = 0;
@@ -435,7 +435,7 @@ impl Shard {
 
     /// Unsubscribes from a part of the filters, which are checked.
     fn unsubscribe_part(&mut self, slot: u32, under_way: &mut Subscribing, filters: &[u8]) {
-        let session = self.wires.slots[slot as usize].session;
+        let session = self.connections.slots[slot as usize].session;
         let mut named = Vec::new();
         let rest = UnsubscribeFilters::trusted(&filters[under_way.done..]);
         // [MQTT5-3.11.3-1] a code per filter, in order; [MQTT-3.10.4-6] [MQTT5-3.10.4-6] one after the other
@@ -470,7 +470,7 @@ impl Shard {
             .unsubscribe(ClientKey(session), filter, &mut self.changes);
         let state = &self.sessions.slots[session as usize].session;
         if existed && state.is_kept() {
-            self.keeping.push(Op::Unsubscribed {
+            self.persistence.push(Op::Unsubscribed {
                 client_id: state.client_id().into(),
                 filter: filter.full().into(),
             });
@@ -481,7 +481,7 @@ impl Shard {
     /// Whether the client has room for the answer to so many filters; if not, the connection ends, since there is no
     /// shorter answer.
     fn codes_fit(&mut self, slot: u32, codes: usize) -> bool {
-        let session = self.wires.slots[slot as usize].session;
+        let session = self.connections.slots[slot as usize].session;
         let bytes_max = self.sessions.slots[session as usize]
             .session
             .packet_bytes_max();
@@ -526,14 +526,14 @@ impl Shard {
             self.limited_client(Limited::TopicLevels, slot);
             return Err(ReasonCode::TOPIC_FILTER_INVALID);
         }
-        let client = ClientKey(self.wires.slots[slot as usize].session);
+        let client = ClientKey(self.connections.slots[slot as usize].session);
         let state = &self.sessions.slots[client.0 as usize].session;
-        if state.is_kept() && self.keeping.is_behind() {
+        if state.is_kept() && self.persistence.is_behind() {
             self.subscription_refused(client.0, filter.full(), ReasonCode::QUOTA_EXCEEDED);
             return Err(ReasonCode::QUOTA_EXCEEDED);
         }
         // nobody takes what would be told to the cluster: it gathers here
-        if let Some(tables) = self.tables_lane()
+        if let Some(tables) = self.routes_stream()
             && self.lanes[tables].is_full()
             && !self.is_current()
         {
@@ -573,7 +573,7 @@ impl Shard {
             return false;
         }
         let is_due = wants_retained && self.may_be_retained(filter);
-        self.keeping.push(Op::Subscribed {
+        self.persistence.push(Op::Subscribed {
             client_id: state.client_id().into(),
             filter: filter.full().into(),
             options: SubscribeOptions {
@@ -599,13 +599,13 @@ impl Shard {
         under_way: &Subscribing,
         looks_first: bool,
     ) -> Option<AckKey> {
-        let session = self.wires.slots[slot as usize].session;
+        let session = self.connections.slots[slot as usize].session;
         let state = &self.sessions.slots[session as usize];
         // this turn's batch, or that of an earlier part
-        let stored = state.session.is_kept() && self.keeping.lags();
+        let stored = state.session.is_kept() && self.persistence.lags();
         let is_persistent = state.session.is_persistent();
         let mut interest = self.unconfirmed_interest();
-        if let Some(tables) = self.tables_lane()
+        if let Some(tables) = self.routes_stream()
             && let Some(at) = interest
                 .iter()
                 .position(|(lane, _)| usize::from(*lane) == tables)
@@ -616,7 +616,7 @@ impl Shard {
             self.limited_client(Limited::LeaseSubscribe, slot);
         }
         let owed = interest.len() as u16 + u16::from(stored) + u16::from(looks_first);
-        let out = self.wires.output(slot);
+        let out = self.connections.output(slot);
         let state = &mut self.sessions.slots[session as usize];
         let key = state.session.acknowledge_subscription(
             under_way.packet_id,
@@ -627,14 +627,14 @@ impl Shard {
         );
         if let Some(key) = key {
             let waiter = self.sessions.waiter(session, key);
-            let now_ns = self.meter.turns.now_ns();
+            let now_ns = self.metrics.turns.now_ns();
             for (shard, item) in interest {
                 let shard = usize::from(shard);
                 self.lanes[shard].wait_done(item, waiter);
-                self.meter.waits.lane(shard, item, now_ns);
+                self.metrics.waits.lane(shard, item, now_ns);
             }
             if stored {
-                self.keeping.wait(waiter);
+                self.persistence.wait(waiter);
             }
         }
         key

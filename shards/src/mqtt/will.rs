@@ -22,7 +22,7 @@ use corqtt_topics::acl::{Action, Names};
 use corqtt_topics::{ShardId, Stamp};
 
 use crate::access::{Judged, Rules, Ruling};
-use crate::mqtt::connect::kept_will;
+use crate::mqtt::connect::stored_will;
 use crate::mqtt::pending_wills::{Wills, Withheld};
 use crate::net::listener::Peer;
 use crate::route::waiter::Waiter;
@@ -139,16 +139,16 @@ impl Shard {
     fn release_will(&mut self, client_id: Arc<str>, will: Will) {
         let (is_row, index) = (will.name != 0, self.applied());
         let is_stored = !(is_row && self.is_superseded(will.name)) && self.publish_will(will);
-        if is_row && is_stored && !self.keeping.is_full {
+        if is_row && is_stored && !self.persistence.is_full {
             self.wills.unkept.push_back((client_id, index));
-            self.keeping.wait(Waiter::Will);
+            self.persistence.wait(Waiter::Will);
         } else if is_row {
             self.will_is_out(&client_id);
         }
     }
 
     /// The store has the first of those that wait for it.
-    pub(crate) fn will_is_kept(&mut self) {
+    pub(crate) fn will_is_durable(&mut self) {
         if let Some((client_id, index)) = self.wills.unkept.pop_front() {
             self.wills.kept.entry(client_id.clone()).or_insert(index);
             self.will_is_out(&client_id);
@@ -257,8 +257,8 @@ impl Shard {
                 .is_some()
         {
             self.drops.count(DropReason::WillSuperseded);
-            self.keep_no_will(session);
-            self.say_will(session);
+            self.unstore_will(session);
+            self.announce_will(session);
         }
     }
 
@@ -278,7 +278,7 @@ impl Shard {
     }
 
     /// Says something that would take the place of a row of that client, once no will needs the row.
-    pub(crate) fn say_of_will(&mut self, client_id: &str, said: Said) {
+    pub(crate) fn announce_behind_wills(&mut self, client_id: &str, said: Said) {
         let Some(Withheld { words, .. }) = self.wills.withheld.get_mut(client_id) else {
             return self.say(said);
         };
@@ -289,14 +289,14 @@ impl Shard {
     }
 
     /// Its will, or that there is none any more, is said if the cluster is to know.
-    pub(crate) fn say_will(&mut self, session: u32) {
+    pub(crate) fn announce_will(&mut self, session: u32) {
         if self.claims.is_none() {
             return;
         }
         let bytes_max = self.config.limits.will_row_bytes_max;
         let slot = &mut self.sessions.slots[session as usize];
         let will = slot.session.will();
-        let will = will.filter(|will| is_row(will, bytes_max)).map(kept_will);
+        let will = will.filter(|will| is_row(will, bytes_max)).map(stored_will);
         // [MQTT5-3.1.3-9] when the session ends, if that comes first
         let expiry_secs = slot.session.session_expiry_secs();
         let will = will.map(|will| store::Will {
@@ -307,11 +307,11 @@ impl Shard {
             let client = slot.session.client_id();
             log::warn!(client = client, will_row_max = bytes_max; "its will is larger than will-row-max: if this node dies it is not sent before this node is back");
         }
-        if will.is_some() || slot.will_is_said {
-            slot.will_is_said = will.is_some();
+        if will.is_some() || slot.will_is_announced {
+            slot.will_is_announced = will.is_some();
             let client_id = slot.client_id();
             let username = self.owner(session).encode().map(Into::into);
-            self.say_of_will(
+            self.announce_behind_wills(
                 &client_id.clone(),
                 Said::Will {
                     client_id,
@@ -323,9 +323,9 @@ impl Shard {
     }
 
     /// The row of a client's will is to go; its session may be gone.
-    pub(crate) fn say_no_will(&mut self, client_id: Arc<str>) {
+    pub(crate) fn withdraw_will(&mut self, client_id: Arc<str>) {
         let (username, will) = (None, None);
-        self.say_of_will(
+        self.announce_behind_wills(
             &client_id.clone(),
             Said::Will {
                 client_id,
@@ -343,23 +343,26 @@ impl Shard {
     /// Its client is sent away: a will that is a row is the cluster's from now on.
     pub(crate) fn defer_will(&mut self, session: u32) {
         let slot = &mut self.sessions.slots[session as usize];
-        if std::mem::take(&mut slot.will_is_said) {
+        if std::mem::take(&mut slot.will_is_announced) {
             let (client_id, number) = (slot.client_id(), slot.number);
             slot.session.take_will();
-            self.keep_no_will(session);
-            self.say_of_will(&client_id.clone(), Said::WillDeferred { client_id, number });
+            self.unstore_will(session);
+            self.announce_behind_wills(
+                &client_id.clone(),
+                Said::WillDeferred { client_id, number },
+            );
         }
     }
 
     /// Another node sends it, unless the row is that of an earlier one.
     pub(crate) fn forget_will(&mut self, client_id: &str) {
         if let Some(session) = self.sessions.find(client_id)
-            && self.sessions.slots[session as usize].will_is_said
+            && self.sessions.slots[session as usize].will_is_announced
             && !self.wills.withheld.contains_key(client_id)
         {
             self.sessions.slots[session as usize].session.take_will();
-            self.keep_no_will(session);
-            self.say_will(session);
+            self.unstore_will(session);
+            self.announce_will(session);
         }
     }
 }

@@ -135,7 +135,7 @@ impl Shard {
             .memory_for_connection()
             .and_then(|()| self.admission.admit(listener, address));
         if let Err(limit) = admitted {
-            self.meter.connection_refused(limit);
+            self.metrics.connection_refused(limit);
             self.limited(limit, peer);
         }
         admitted.is_ok()
@@ -152,12 +152,12 @@ impl Shard {
         address_counted: bool,
     ) -> Option<u32> {
         let slot = self
-            .wires
+            .connections
             .add(fd, layers, peer, listener, deadline_ms, address_counted);
-        let key = self.wires.key(slot);
+        let key = self.connections.key(slot);
         let data = EventData::new_u64(u64::from(key.slot) | u64::from(key.generation) << 32);
         let flags = EventFlags::IN | EventFlags::OUT | EventFlags::RDHUP | EventFlags::ET;
-        let fd = self.wires.slots[slot as usize].fd.as_ref();
+        let fd = self.connections.slots[slot as usize].fd.as_ref();
         let added = fd.map(|fd| epoll::add(&self.epoll, fd, data, flags));
         if let Some(Err(errno)) = added {
             log::warn!(remote:% = peer, error:% = errno; "connection refused: it cannot be watched");
@@ -170,7 +170,7 @@ impl Shard {
 
     /// Takes a socket out of the epoll set, to hand it to another shard.
     pub(crate) fn unwatch(&mut self, slot: u32) -> Option<OwnedFd> {
-        let fd = self.wires.slots[slot as usize].fd.take()?;
+        let fd = self.connections.slots[slot as usize].fd.take()?;
         let _ = epoll::delete(&self.epoll, &fd);
         Some(fd)
     }

@@ -25,13 +25,13 @@ const FREED_BYTES_PER_WORK: usize = 1024;
 impl Shard {
     /// Frees a slot; the socket closes.
     pub(crate) fn forget(&mut self, slot: u32) {
-        let connection = &self.wires.slots[slot as usize];
+        let connection = &self.connections.slots[slot as usize];
         let address = connection.peer.ip().filter(|_| connection.address_counted);
         self.admission.leave(connection.listener, address);
         if connection.stage == Stage::Lingering {
-            self.meter.lingered();
+            self.metrics.lingered();
         }
-        self.wires.remove(slot);
+        self.connections.remove(slot);
         self.access.forget_method(slot);
     }
 
@@ -48,8 +48,8 @@ impl Shard {
             };
             closed += 1;
             self.work -= CLOSE_WORK;
-            if let Some(slot) = self.wires.find(key)
-                && self.wires.slots[slot as usize].closing
+            if let Some(slot) = self.connections.find(key)
+                && self.connections.slots[slot as usize].closing
             {
                 if close.keep_will && self.has_will(slot) && self.publishes_many() {
                     return self.closing.push_front((key, close));
@@ -60,25 +60,25 @@ impl Shard {
     }
 
     fn has_will(&self, slot: u32) -> bool {
-        let session = self.wires.slots[slot as usize].session;
+        let session = self.connections.slots[slot as usize].session;
         let slot = self.sessions.slots.get(session as usize);
         slot.is_some_and(|slot| slot.session.has_will())
     }
 
     /// Ends a connection soon; until then nothing of it is handled any more. The first reason counts.
     pub(crate) fn close_soon(&mut self, slot: u32, close: Close) {
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         if connection.stage == Stage::Free || connection.closing {
             return;
         }
         connection.closing = true;
-        self.closing.push_back((self.wires.key(slot), close));
+        self.closing.push_back((self.connections.key(slot), close));
     }
 
     /// Ends a connection now; the reason of an end that is due already counts.
     pub(crate) fn close_now(&mut self, slot: u32, close: Close) {
-        let close = if self.wires.slots[slot as usize].closing {
-            let key = self.wires.key(slot);
+        let close = if self.connections.slots[slot as usize].closing {
+            let key = self.connections.key(slot);
             let due = self.closing.iter().position(|(due, _)| *due == key);
             due.and_then(|at| self.closing.remove(at))
                 .map_or(close, |(_, due)| due)
@@ -90,7 +90,7 @@ impl Shard {
 
     /// Ends a connection: the session keeps or publishes its will, expires or waits; the socket closes.
     pub(crate) fn close(&mut self, slot: u32, close: &Close) {
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         connection.closing = false;
         match connection.stage {
             Stage::Free => return,
@@ -100,8 +100,8 @@ impl Shard {
         let was_live = connection.stage == Stage::Live;
         let (session, version, peer) = (connection.session, connection.version, connection.peer);
         let held_bytes = self.held_bytes();
-        drop(self.wires.take_carry(slot));
-        self.meter.connection_ended(close, was_live);
+        drop(self.connections.take_carry(slot));
+        self.metrics.connection_ended(close, was_live);
         self.record_disconnect(slot, &close.why);
         if was_live {
             self.report_disconnected(session, close);
@@ -139,7 +139,7 @@ impl Shard {
                     ..Disconnect::new(reason)
                 })
             };
-            let out = self.wires.output(slot).bytes_mut();
+            let out = self.connections.output(slot).bytes_mut();
             let before = out.len();
             encode(&told(text.as_deref(), reference), version, out);
             for reference in [reference, None] {
@@ -150,7 +150,7 @@ impl Shard {
                 }
             }
         }
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         goodbye |= connection.out.is_some();
         if let Some(layers) = &mut connection.layers
             && !matches!(close.why, Why::Transport(_))
@@ -172,7 +172,7 @@ impl Shard {
 
     /// Whose connection it is, as soon as CONNECT was read.
     pub(crate) fn client_of(&self, slot: u32) -> Option<&str> {
-        let connection = &self.wires.slots[slot as usize];
+        let connection = &self.connections.slots[slot as usize];
         match self.sessions.slots.get(connection.session as usize) {
             Some(of_session) => Some(of_session.session.client_id()),
             None => connection.pending.as_ref()?.client_id(),
@@ -185,28 +185,28 @@ impl Shard {
         if !goodbye {
             return self.forget(slot);
         }
-        let flushed = self.wires.flush(slot);
-        let connection = &mut self.wires.slots[slot as usize];
+        let flushed = self.connections.flush(slot);
+        let connection = &mut self.connections.slots[slot as usize];
         if matches!(flushed, Flushed::Broken(_)) {
             return self.forget(slot);
         }
         connection.stage = Stage::Lingering;
-        self.meter.lingers();
+        self.metrics.lingers();
         connection.session = NONE;
         connection.pending = None;
         connection.clock_ms = self.now.mono_ms + LINGER_MS;
         let at = connection.clock_ms;
         if flushed == Flushed::All {
-            self.wires.end_output(slot);
+            self.connections.end_output(slot);
         }
         self.connection_deadline(slot, at);
-        self.wires.slots[slot as usize].readable = true;
+        self.connections.slots[slot as usize].readable = true;
         self.make_ready(slot);
     }
 
     /// One that still takes what was written for it before its goodbye.
     pub(crate) fn lingers_on(&mut self, slot: u32) {
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         if connection.stage == Stage::Lingering {
             connection.clock_ms = self.now.mono_ms + LINGER_MS;
         }

@@ -43,7 +43,7 @@ pub(crate) enum Flushed {
 
 /// All connections of a shard.
 #[derive(Debug, Default)]
-pub(crate) struct Wires {
+pub(crate) struct Connections {
     pub(crate) slots: Vec<Connection>,
     /// By slot.
     pub(crate) traffic: Vec<Traffic>,
@@ -66,7 +66,7 @@ pub(crate) struct Wires {
     stalled: BTreeSet<(u64, u32)>,
 }
 
-impl Wires {
+impl Connections {
     /// Takes a slot for a new connection.
     pub(crate) fn add(
         &mut self,
@@ -380,7 +380,7 @@ impl Wires {
         Flushed::All
     }
 
-    /// As [`Wires::flush`], through the connection's layers.
+    /// As [`Connections::flush`], through the connection's layers.
     fn flush_layered(&mut self, slot: u32) -> Flushed {
         let connection = &mut self.slots[slot as usize];
         let (Some(fd), Some(layers)) = (&connection.fd, &mut connection.layers) else {

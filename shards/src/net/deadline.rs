@@ -38,7 +38,7 @@ impl Shard {
     /// The wheel reached an entry of a connection slot.
     pub(crate) fn connection_timer(&mut self, slot: u32) {
         let now = self.now.mono_ms;
-        let Some(connection) = self.wires.slots.get_mut(slot as usize) else {
+        let Some(connection) = self.connections.slots.get_mut(slot as usize) else {
             return;
         };
         let Some(at_ms) = deadline_ms(connection) else {

@@ -54,11 +54,11 @@ impl Shard {
         // the beginning of a large packet is as good as what follows
         let begins = rest.len() >= PROGRESS_BYTES && known.is_some_and(|whole| whole > rest.len());
         if used > 0 || begins {
-            self.wires.slots[slot as usize].heard(self.now.mono_ms);
+            self.connections.slots[slot as usize].heard(self.now.mono_ms);
         }
         self.work -= (rest.len() / BYTES_PER_WORK) as i64;
-        self.wires.put_carry(slot, Carry::keep(rest, known));
-        let connection = &mut self.wires.slots[slot as usize];
+        self.connections.put_carry(slot, Carry::keep(rest, known));
+        let connection = &mut self.connections.slots[slot as usize];
         let waits = connection.decoding_waits();
         if (stopped || connection.readable) && !waits {
             self.make_ready(slot);
@@ -81,7 +81,7 @@ impl Shard {
                 }
                 look_at = self.work - WORK_PER_LOOK;
             }
-            let connection = &self.wires.slots[slot as usize];
+            let connection = &self.connections.slots[slot as usize];
             // what its layers, or the socket, ended is not handed to another shard
             if connection.closing && connection.stage == Stage::Opening {
                 return Decoded::Gone;
@@ -99,7 +99,7 @@ impl Shard {
                     }
                 }
             }
-            let connection = &self.wires.slots[slot as usize];
+            let connection = &self.connections.slots[slot as usize];
             // [MQTT-3.1.0-1] [MQTT5-3.1.0-1] what is not CONNECT need not come whole
             if connection.stage == Stage::Opening
                 && let Some(&first) = bytes.get(used)
@@ -148,7 +148,7 @@ impl Shard {
             if packet.packet_type() == PUBLISH && !self.takes_publishes() {
                 // what is behind it may be acknowledgements
                 let reason = ReasonCode::SERVER_SHUTTING_DOWN.name();
-                self.meter.publishes_refused.count(reason);
+                self.metrics.publishes_refused.count(reason);
                 self.work -= 1;
                 used += size;
                 continue;
@@ -173,7 +173,7 @@ impl Shard {
     /// What the last packet came to may end decoding behind it.
     #[inline]
     fn ends_decoding(&mut self, slot: u32, used: usize) -> Option<Decoded> {
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         match connection.stage {
             Stage::Free | Stage::Lingering => return Some(Decoded::Gone),
             Stage::Opening | Stage::Connecting | Stage::Live => {}

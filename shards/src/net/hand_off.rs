@@ -9,7 +9,7 @@ use crate::shard::message::{HandOff, ToShard};
 impl Shard {
     /// Sends a connection to the shard that owns its client id: it leaves this shard's epoll set first.
     pub(crate) fn hand_over_socket(&mut self, slot: u32, owner: u64, bytes: &[u8]) {
-        let connection = &self.wires.slots[slot as usize];
+        let connection = &self.connections.slots[slot as usize];
         let (peer, listener, deadline_ms) =
             (connection.peer, connection.listener, connection.clock_ms);
         let (address_counted, heard) = (connection.address_counted, connection.heard);
@@ -18,7 +18,7 @@ impl Shard {
         self.counters.packets_received -= 1;
         let hand_off = HandOff {
             fd,
-            layers: self.wires.take_layers(slot),
+            layers: self.connections.take_layers(slot),
             address_counted,
             peer,
             listener,
@@ -26,7 +26,7 @@ impl Shard {
             heard,
             deadline_ms,
         };
-        self.wires.remove(slot);
+        self.connections.remove(slot);
         self.lanes[owner as usize].send(ToShard::Connection(Box::new(hand_off)));
     }
 
@@ -42,15 +42,15 @@ impl Shard {
         ) else {
             return;
         };
-        self.wires.count_layers(slot);
-        self.wires.traffic[slot as usize].received = hand_off.bytes.len() as u64;
-        self.wires
+        self.connections.count_layers(slot);
+        self.connections.traffic[slot as usize].received = hand_off.bytes.len() as u64;
+        self.connections
             .put_carry(slot, Carry::Small(hand_off.bytes.to_vec()));
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         connection.heard = hand_off.heard;
         if let Some(layers) = &connection.layers {
             connection.readable = layers.wants_read();
-            self.wires.make_dirty(slot);
+            self.connections.make_dirty(slot);
         }
         self.make_ready(slot);
     }

@@ -46,7 +46,7 @@ const ACKED_MAX: u8 = 4;
 impl Shard {
     /// Reads and decodes what a connection has.
     pub(crate) fn serve(&mut self, slot: u32) {
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         match connection.stage {
             Stage::Free => return,
             Stage::Lingering => return self.discard(slot),
@@ -57,13 +57,13 @@ impl Shard {
             return;
         }
         if self.owes_too_much(slot) {
-            self.wires.slots[slot as usize].paused = true;
+            self.connections.slots[slot as usize].paused = true;
             return;
         }
         if waits {
             return self.read_ahead(slot);
         }
-        match self.wires.take_carry(slot) {
+        match self.connections.take_carry(slot) {
             Carry::Large {
                 bytes,
                 packet_bytes,
@@ -77,7 +77,7 @@ impl Shard {
     /// Acknowledgements that have no answer leave TCP nothing to carry its own on, and it would wait 40 ms for
     /// something. A client that does not set TCP_NODELAY holds its next message back as long.
     fn acknowledge_segment(&mut self, slot: u32) {
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         if (1..=ACKED_MAX).contains(&std::mem::take(&mut connection.acked))
             && !connection.dirty
             && let Some(fd) = &connection.fd
@@ -89,7 +89,7 @@ impl Shard {
 
     /// So many answers wait for this client that it is not to cause more of them.
     fn owes_too_much(&self, slot: u32) -> bool {
-        let connection = &self.wires.slots[slot as usize];
+        let connection = &self.connections.slots[slot as usize];
         let limits = &self.config.session;
         // messages stop at the limit for them, the last one above it; what is beyond are answers
         let answers_max = if self.session_limits.memory_full {
@@ -101,7 +101,7 @@ impl Shard {
             .out_buffer_bytes_max
             .saturating_add(answers_max)
             .saturating_add(self.packet_bytes_max() as usize);
-        if self.wires.output_len(slot) > output_max {
+        if self.connections.output_len(slot) > output_max {
             return true;
         }
         connection.stage == Stage::Live && self.has_enough_waiting(connection.session)
@@ -124,7 +124,7 @@ impl Shard {
     /// What a paused connection waited for may be there.
     #[inline]
     pub(crate) fn resume(&mut self, slot: u32) {
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         if connection.paused {
             connection.paused = false;
             self.make_ready(slot);
@@ -141,7 +141,7 @@ impl Shard {
         }
         scratch[..filled].copy_from_slice(carried);
         let mut alive = true;
-        let connection = &self.wires.slots[slot as usize];
+        let connection = &self.connections.slots[slot as usize];
         // an error ends a connection at once, and is read when nothing is left of what came before
         let ends_later = (connection.hangup || connection.layers.is_some())
             && any_frame_len(carried).is_some_and(|size| size <= carried.len());
@@ -156,7 +156,7 @@ impl Shard {
                 None => alive = false,
             }
             // layers may have taken all of it for themselves
-            if filled == 0 && alive && self.wires.slots[slot as usize].readable {
+            if filled == 0 && alive && self.connections.slots[slot as usize].readable {
                 self.make_ready(slot);
             }
         }
@@ -172,7 +172,7 @@ impl Shard {
     }
 
     fn read_large(&mut self, slot: u32, mut bytes: Vec<u8>, packet_bytes: usize) {
-        if self.wires.slots[slot as usize].stage == Stage::Opening
+        if self.connections.slots[slot as usize].stage == Stage::Opening
             && let Err(limit) = self.memory_for_connect(packet_bytes)
         {
             self.limited_client(limit, slot);
@@ -189,7 +189,7 @@ impl Shard {
         let mut budget = 4 * READ_BYTES;
         let mut scratch = std::mem::take(&mut self.scratch);
         while bytes.len() < packet_bytes
-            && self.wires.slots[slot as usize].readable
+            && self.connections.slots[slot as usize].readable
             && budget > 0
             && self.work > 0
         {
@@ -218,9 +218,9 @@ impl Shard {
         }
         self.scratch = scratch;
         if bytes.len() / PROGRESS_BYTES > begun / PROGRESS_BYTES {
-            self.wires.slots[slot as usize].heard(self.now.mono_ms);
+            self.connections.slots[slot as usize].heard(self.now.mono_ms);
         }
-        let opening = self.wires.slots[slot as usize].stage == Stage::Opening;
+        let opening = self.connections.slots[slot as usize].stage == Stage::Opening;
         let work_min = if opening { BULK_WORK } else { 1 };
         if bytes.len() == packet_bytes && self.work < work_min {
             // it waits as it is: what decoding leaves over is copied. A CONNECT of so many bytes takes a turn of its own
@@ -228,14 +228,14 @@ impl Shard {
                 bytes,
                 packet_bytes,
             };
-            self.wires.put_carry(slot, carry);
+            self.connections.put_carry(slot, carry);
             self.make_next(slot);
         } else if bytes.len() == packet_bytes {
             let whole = self.memory.large(bytes);
             self.decode_and_carry(slot, &whole, Some(&whole));
             // unless it moved to another shard
-            if self.wires.slots[slot as usize].stage != Stage::Free
-                && self.wires.slots[slot as usize].readable
+            if self.connections.slots[slot as usize].stage != Stage::Free
+                && self.connections.slots[slot as usize].readable
             {
                 self.make_ready(slot);
             }
@@ -244,8 +244,8 @@ impl Shard {
                 bytes,
                 packet_bytes,
             };
-            self.wires.put_carry(slot, carry);
-            let connection = &mut self.wires.slots[slot as usize];
+            self.connections.put_carry(slot, carry);
+            let connection = &mut self.connections.slots[slot as usize];
             if connection.readable && alive {
                 self.make_ready(slot);
             }
@@ -257,7 +257,7 @@ impl Shard {
 
     /// One read. `None`: the stream has ended (or broke: then it is closing already).
     pub(crate) fn read(&mut self, slot: u32, into: &mut [u8]) -> Option<usize> {
-        let connection = &self.wires.slots[slot as usize];
+        let connection = &self.connections.slots[slot as usize];
         if connection.layers.is_some() && connection.stage != Stage::Lingering {
             return self.read_layered(slot, into);
         }
@@ -266,7 +266,7 @@ impl Shard {
 
     /// One read of the socket itself.
     fn read_socket(&mut self, slot: u32, into: &mut [u8]) -> Option<usize> {
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         let fd = connection.fd.as_ref()?;
         loop {
             match rustix::io::read(fd, &mut *into) {
@@ -275,7 +275,7 @@ impl Shard {
                     // a short read means that the socket is empty, unless the peer has closed: then the end comes next
                     connection.readable = count == into.len() || connection.hangup;
                     self.counters.bytes_received += count as u64;
-                    self.wires.traffic[slot as usize].received += count as u64;
+                    self.connections.traffic[slot as usize].received += count as u64;
                     return Some(count);
                 }
                 Err(Errno::INTR) => {}
@@ -300,10 +300,10 @@ impl Shard {
 
     /// One read through the connection's layers, which may leave nothing of it.
     fn read_layered(&mut self, slot: u32, into: &mut [u8]) -> Option<usize> {
-        let layers = self.wires.slots[slot as usize].layers.as_mut()?;
+        let layers = self.connections.slots[slot as usize].layers.as_mut()?;
         let mut count = layers.take_ready(into);
         if count > 0 && !layers.has_ready() {
-            self.wires.count_layers(slot);
+            self.connections.count_layers(slot);
         } else if count == 0 {
             if layers.is_ended {
                 return None;
@@ -321,7 +321,7 @@ impl Shard {
             };
             self.layer_scratch = scratch;
         }
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         if connection.closing {
             return Some(0);
         }
@@ -334,7 +334,7 @@ impl Shard {
 
     /// The socket has ended below the layers, whatever they said.
     fn end_of_socket(&mut self, slot: u32) -> Option<usize> {
-        if let Some(layers) = &mut self.wires.slots[slot as usize].layers {
+        if let Some(layers) = &mut self.connections.slots[slot as usize].layers {
             layers.is_ended = true;
         }
         None
@@ -350,7 +350,7 @@ impl Shard {
     ) -> usize {
         // frames and records may hold nothing, and take their time all the same
         self.work -= (taken / LAYERED_BYTES_PER_WORK) as i64;
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         let Some(layers) = &mut connection.layers else {
             return 0;
         };
@@ -380,18 +380,18 @@ impl Shard {
         let is_deaf = layers.unsent().len() > ANSWERS_BYTES_MAX;
         let source = layers.transport.poll_source();
         if layers.transport.is_transparent() && !layers.has_ready() {
-            self.wires.take_layers(slot);
+            self.connections.take_layers(slot);
         }
-        self.wires.count_layers(slot);
+        self.connections.count_layers(slot);
         if answers {
-            self.wires.make_dirty(slot);
+            self.connections.make_dirty(slot);
         }
         if let Some(source) = source {
             self.told_source(slot, source);
         }
         let why = match handled {
             Err(error) if count > 0 => {
-                if let Some(layers) = &mut self.wires.slots[slot as usize].layers {
+                if let Some(layers) = &mut self.connections.slots[slot as usize].layers {
                     layers.end_with(error);
                 }
                 None
@@ -413,7 +413,7 @@ impl Shard {
 
     /// A load balancer said for whom it speaks.
     fn told_source(&mut self, slot: u32, source: SocketAddr) {
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         let source = SocketAddr::new(source.ip().to_canonical(), source.port());
         connection.peer = Peer::Ip(source);
         match self.admission.admit_address(source.ip()) {
@@ -432,7 +432,7 @@ impl Shard {
 
     /// The client has closed. `stopped`: something that it sent before is still to be handled.
     pub(crate) fn end_of_stream(&mut self, slot: u32, stopped: bool) {
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         connection.readable = false;
         let why = match connection.stage {
             Stage::Free => return,
@@ -461,7 +461,7 @@ impl Shard {
         let mut scratch = std::mem::take(&mut self.scratch);
         let mut ended = false;
         for _ in 0..DISCARD_READS_MAX {
-            if ended || !self.wires.slots[slot as usize].readable {
+            if ended || !self.connections.slots[slot as usize].readable {
                 break;
             }
             let read = self.read(slot, &mut scratch);
@@ -477,7 +477,7 @@ impl Shard {
         if ended {
             self.work -= CLOSE_WORK;
             self.forget(slot);
-        } else if self.wires.slots[slot as usize].readable {
+        } else if self.connections.slots[slot as usize].readable {
             self.make_ready(slot);
         }
     }

@@ -50,7 +50,7 @@ impl Shard {
                 }
             }
             Relayed::Limited(limit) => {
-                self.meter.connection_refused(limit);
+                self.metrics.connection_refused(limit);
                 self.limited(limit, peer);
             }
             Relayed::Failed(error) => {
@@ -59,7 +59,7 @@ impl Shard {
                     why: Why::Layers(error),
                     keep_will: false,
                 };
-                self.meter.connection_ended(&close, false);
+                self.metrics.connection_ended(&close, false);
                 self.connection_refused(None, peer, &close.why);
             }
         }

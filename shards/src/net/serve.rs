@@ -13,7 +13,7 @@ impl Shard {
     /// Puts a connection on the ready list.
     #[inline]
     pub(crate) fn make_ready(&mut self, slot: u32) {
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         if !connection.ready {
             connection.ready = true;
             // the costly half of its handshake is done, and is not to be for nothing
@@ -29,7 +29,7 @@ impl Shard {
 
     /// A large packet is there as a whole: it is the first of its kind in the next turn.
     pub(crate) fn make_next(&mut self, slot: u32) {
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         if !connection.ready {
             connection.ready = true;
             self.bulk.push_front(slot);
@@ -45,7 +45,7 @@ impl Shard {
             let Some(slot) = self.ready.pop_front() else {
                 break;
             };
-            self.wires.slots[slot as usize].ready = false;
+            self.connections.slots[slot as usize].ready = false;
             self.serve(slot);
             if self.is_late() {
                 break;
@@ -63,7 +63,7 @@ impl Shard {
             let Some(slot) = self.handshaking.pop_front() else {
                 break;
             };
-            self.wires.slots[slot as usize].ready = false;
+            self.connections.slots[slot as usize].ready = false;
             self.serve(slot);
         }
     }
@@ -84,7 +84,7 @@ impl Shard {
             let Some(slot) = self.bulk.pop_front() else {
                 break;
             };
-            self.wires.slots[slot as usize].ready = false;
+            self.connections.slots[slot as usize].ready = false;
             self.serve(slot);
             // one packet may have two hundred thousand properties
             if boottime_ns() >= ends_ns {
@@ -95,6 +95,6 @@ impl Shard {
     }
 
     pub(crate) fn stops_serving(&self) -> bool {
-        self.work <= 0 || self.lane_is_full() || self.fan_outs.len() >= FAN_OUTS_MAX
+        self.work <= 0 || self.is_stream_full() || self.fan_outs.len() >= FAN_OUTS_MAX
     }
 }

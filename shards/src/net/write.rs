@@ -23,53 +23,53 @@ impl Shard {
         // what queues refill is work of its own, or a busy shard would never come to it
         self.work = WORK_MAX / 2;
         let mut list = std::mem::take(&mut self.flush_list);
-        let count = self.wires.dirty.len().min(FLUSHES_MAX);
+        let count = self.connections.dirty.len().min(FLUSHES_MAX);
         if count > 0 {
             self.half_ends_ns = boottime_ns() + HALF_TURN_NS;
         }
-        list.extend(self.wires.dirty.drain(..count));
+        list.extend(self.connections.dirty.drain(..count));
         let mut flushed = 0;
         for slot in &list {
-            let before = self.wires.bytes_sent;
-            self.wires.slots[*slot as usize].dirty = false;
+            let before = self.connections.bytes_sent;
+            self.connections.slots[*slot as usize].dirty = false;
             self.flush(*slot);
             flushed += 1;
-            let is_large = self.wires.bytes_sent - before >= LARGE_FLUSH_BYTES;
+            let is_large = self.connections.bytes_sent - before >= LARGE_FLUSH_BYTES;
             if (is_large || flushed % STEPS_PER_LOOK == 0) && self.is_late() {
                 break;
             }
         }
         // the others are the first of the next turn
         let left = list.drain(..).skip(flushed);
-        self.wires.dirty.splice(..0, left);
+        self.connections.dirty.splice(..0, left);
         self.flush_list = list;
     }
 
     /// Offers a connection's output to the kernel, and refills it from the session's queue.
     pub(crate) fn flush(&mut self, slot: u32) {
-        let connection = &self.wires.slots[slot as usize];
+        let connection = &self.connections.slots[slot as usize];
         // who is refused gets its CONNACK with the goodbye
         let is_refused = connection.closing && connection.stage != Stage::Live;
         if is_refused || self.is_fenced(slot) {
             return;
         }
-        let before = self.wires.bytes_sent;
-        let flushed = self.wires.flush(slot);
-        let is_moving = self.wires.bytes_sent > before;
+        let before = self.connections.bytes_sent;
+        let flushed = self.connections.flush(slot);
+        let is_moving = self.connections.bytes_sent > before;
         if self.draining.is_some() && is_moving {
             self.lingers_on(slot);
         }
         match flushed {
             Flushed::All => {
                 self.resume(slot);
-                let connection = &self.wires.slots[slot as usize];
+                let connection = &self.connections.slots[slot as usize];
                 if connection.stage == Stage::Lingering {
-                    self.wires.end_output(slot);
+                    self.connections.end_output(slot);
                 }
-                if self.wires.slots[slot as usize].paging {
+                if self.connections.slots[slot as usize].paging {
                     self.wake_pages(slot);
                 }
-                let connection = &self.wires.slots[slot as usize];
+                let connection = &self.connections.slots[slot as usize];
                 if connection.stage == Stage::Live
                     && self.sessions.slots[connection.session as usize]
                         .session
@@ -79,21 +79,23 @@ impl Shard {
                     if self.work > 0 {
                         self.pump(session);
                     } else {
-                        self.wires.output(slot);
+                        self.connections.output(slot);
                     }
                 }
             }
-            Flushed::Blocked => self.wires.count_output(slot, is_moving, self.now.mono_ms),
+            Flushed::Blocked => self
+                .connections
+                .count_output(slot, is_moving, self.now.mono_ms),
             Flushed::Broken(why) => {
-                let stage = self.wires.slots[slot as usize].stage;
+                let stage = self.connections.slots[slot as usize].stage;
                 if stage == Stage::Lingering {
                     self.forget(slot);
                 } else if stage == Stage::Live
                     && matches!(why, Why::Transport(_))
-                    && self.wires.has_hung_up(slot)
+                    && self.connections.has_hung_up(slot)
                 {
                     // what it sent before may end with DISCONNECT
-                    self.wires.drop_output(slot);
+                    self.connections.drop_output(slot);
                     self.make_ready(slot);
                 } else {
                     let close = Close {
@@ -130,7 +132,7 @@ impl Shard {
             Rules::Lapsed(_) => return,
         };
         let slot = &mut self.sessions.slots[session as usize];
-        let out = self.wires.output(connection);
+        let out = self.connections.output(connection);
         let limits = &self.session_limits;
         let before = slot.session.inflight_len();
         let sent = slot.session.pump_allowed(
@@ -145,9 +147,9 @@ impl Shard {
             self.now,
         );
         let after = slot.session.inflight_len();
-        self.meter.inflight_changed(before, after);
+        self.metrics.inflight_changed(before, after);
         self.counters.messages_sent += sent as u64;
         self.work -= sent as i64;
-        self.note_news(session);
+        self.record_changes(session);
     }
 }

@@ -14,7 +14,7 @@ impl Shard {
     /// An operator asks or orders something.
     pub(crate) fn handle_admin(&mut self, query: Query) {
         let answer = match query.ask {
-            Ask::Numbers => Answer::Numbers(Box::new(self.numbers())),
+            Ask::Numbers => Answer::Numbers(Box::new(self.snapshot_metrics())),
             Ask::Client(client_id) => Answer::Client(
                 self.sessions
                     .find(&client_id)
@@ -66,7 +66,7 @@ impl Shard {
         let slot = &self.sessions.slots[at as usize];
         let session = &slot.session;
         let connection =
-            (slot.connection != NONE).then(|| &self.wires.slots[slot.connection as usize]);
+            (slot.connection != NONE).then(|| &self.connections.slots[slot.connection as usize]);
         Client {
             client_id: session.client_id().into(),
             username: session.username().map(Into::into),
@@ -84,48 +84,49 @@ impl Shard {
     }
 
     /// A copy of all counters.
-    pub(crate) fn numbers(&self) -> Numbers {
+    pub(crate) fn snapshot_metrics(&self) -> Numbers {
         let mut dropped: Vec<_> = corqtt_session::Drops::REASONS
             .iter()
             .map(|(reason, name)| (*name, self.drops.of(*reason)))
             .collect();
         dropped.push(("lane-full", self.counters.lane_full));
-        let meter = &self.meter;
-        let connections = self.wires.count() as u64;
+        let metrics = &self.metrics;
+        let connections = self.connections.count() as u64;
         Numbers {
             bytes_received: self.counters.bytes_received,
-            bytes_sent: self.wires.bytes_sent,
+            bytes_sent: self.connections.bytes_sent,
             packets_received: self.counters.packets_received,
-            packets_sent: self.wires.packets_sent,
+            packets_sent: self.connections.packets_sent,
             messages_received: self.counters.messages_received,
-            messages_received_by_qos: meter.messages_received_by_qos,
+            messages_received_by_qos: metrics.messages_received_by_qos,
             messages_sent: self.counters.messages_sent,
             messages_relayed: self.counters.relayed,
             sessions_adopted: self.counters.adopted,
             dropped,
             limited: self.counters.limited.all().collect(),
-            refused: meter.refused.0.clone(),
-            closed: meter.closed.0.clone(),
-            publishes_refused: meter.publishes_refused.0.clone(),
-            subscriptions_refused: meter.subscriptions_refused.0.clone(),
+            refused: metrics.refused.0.clone(),
+            closed: metrics.closed.0.clone(),
+            publishes_refused: metrics.publishes_refused.0.clone(),
+            subscriptions_refused: metrics.subscriptions_refused.0.clone(),
             acl_allowed: self.access.decisions(true),
             acl_denied: self.access.decisions(false),
-            connections_opening: connections - meter.connected - meter.lingering,
-            connections_lingering: meter.lingering,
-            clients_connected: meter.connected,
+            connections_opening: connections - metrics.connected - metrics.lingering,
+            connections_lingering: metrics.lingering,
+            clients_connected: metrics.connected,
             clients_total: self.sessions.count() as u64,
             subscriptions: self.topics.len() as u64,
             retained: self.retained.of_clients() as u64,
             retained_bytes: self.retained.bytes_of_clients() as u64,
             retained_digest: self.retained.digest(),
             held_bytes: self.held_bytes() as u64,
-            inflight: meter.inflight,
-            inflight_dropped: meter.inflight_dropped,
-            store_gathered: (self.keeping.gathered() + self.keeping.backlog.copies()) as u64,
-            turn_cpu: meter.turns.cpu.clone(),
-            turn_wall: meter.turns.wall.clone(),
-            waited_for_shards: meter.waits.for_shards.clone(),
-            waited_for_store: meter.waits.for_store.clone(),
+            inflight: metrics.inflight,
+            inflight_dropped: metrics.inflight_dropped,
+            store_gathered: (self.persistence.gathered() + self.persistence.backlog.copies())
+                as u64,
+            turn_cpu: metrics.turns.cpu.clone(),
+            turn_wall: metrics.turns.wall.clone(),
+            waited_for_shards: metrics.waits.for_shards.clone(),
+            waited_for_store: metrics.waits.for_store.clone(),
         }
     }
 }

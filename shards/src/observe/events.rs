@@ -63,7 +63,7 @@ impl Shard {
         publisher: Publisher,
     ) {
         let (qos, id) = (publish.qos, publish.packet_id);
-        let session = self.wires.slots[slot as usize].session;
+        let session = self.connections.slots[slot as usize].session;
         let client = Client::from(&self.sessions.slots[session as usize].session);
         let room = feed(&mut self.events)
             .filter(|feed| feed.takes_topic(message.topic.as_str()))
@@ -74,7 +74,7 @@ impl Shard {
                 ..Routed::default()
             }
         } else {
-            let source = Source::Client(self.wires.key(slot));
+            let source = Source::Client(self.connections.key(slot));
             self.route(message, publisher, source, None, || Next::Nothing)
         };
         // QoS 0 has no refusal: a subscriber's full queue loses its own copy only
@@ -103,7 +103,7 @@ impl Shard {
         routed: Routed,
     ) {
         let (qos, id) = (publish.qos, publish.packet_id);
-        let session = self.wires.slots[slot as usize].session;
+        let session = self.connections.slots[slot as usize].session;
         let acks_wait = feed(&mut self.events).is_some_and(|feed| feed.acks_wait());
         let asks_others = !routed.owed.is_empty() || routed.posted != 0 || routed.held.is_some();
         let may_be_refused = id.is_some() && (asks_others || routed.continues);
@@ -178,7 +178,7 @@ impl Shard {
         if self.events.is_none() {
             return;
         }
-        let connection = &self.wires.slots[slot as usize];
+        let connection = &self.connections.slots[slot as usize];
         let (session, version) = (connection.session, connection.version);
         let remote = connection.peer.to_string();
         let config = self.config.clone();

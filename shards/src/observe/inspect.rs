@@ -126,7 +126,7 @@ impl Shard {
         let slot = &self.sessions.slots[session as usize];
         let (state, activity) = (&slot.session, &slot.activity);
         let traffic = self
-            .wires
+            .connections
             .traffic
             .get(slot.connection as usize)
             .unwrap_or(&activity.traffic);
@@ -170,7 +170,7 @@ impl Shard {
 
     /// The connection in `slot` has got its CONNACK.
     pub(crate) fn record_connect(&mut self, slot: u32, is_clean: bool) {
-        let connection = &self.wires.slots[slot as usize];
+        let connection = &self.connections.slots[slot as usize];
         let activity = &mut self.sessions.slots[connection.session as usize].activity;
         *activity = Activity {
             peer: Some(connection.peer),
@@ -186,11 +186,11 @@ impl Shard {
         let Some(id) = self.client_of(slot).map(shortened) else {
             return;
         };
-        let connection = &self.wires.slots[slot as usize];
+        let connection = &self.connections.slots[slot as usize];
         let mut username = Box::default();
         if let Some(owner) = self.sessions.slots.get_mut(connection.session as usize) {
             username = shortened(owner.session.username().unwrap_or_default());
-            owner.activity.traffic = self.wires.traffic[slot as usize];
+            owner.activity.traffic = self.connections.traffic[slot as usize];
         }
         self.sessions
             .disconnects
@@ -226,7 +226,7 @@ impl Shard {
         };
         let connection = self.sessions.slots[session as usize].connection;
         let is_connecting =
-            connection != NONE && self.wires.slots[connection as usize].stage != Stage::Live;
+            connection != NONE && self.connections.slots[connection as usize].stage != Stage::Live;
         if is_connecting || self.hand_overs.is_moving(session) || self.refusal_to_wait().is_some() {
             return caller.respond(Response::Refused(Refusal::Busy));
         }
@@ -245,7 +245,7 @@ impl Shard {
         if let Some(session) = self.sessions.find(client_id) {
             self.end_session(session);
         }
-        let stored = self.keeping.records && self.keeping.lags();
+        let stored = self.persistence.records && self.persistence.lags();
         let ticket = self.begin_order(caller, None);
         self.await_order(
             ticket,

@@ -85,7 +85,7 @@ impl Tally {
 
 /// What no other part of the shard counts.
 #[derive(Debug)]
-pub(crate) struct Meter {
+pub(crate) struct Metrics {
     pub(crate) turns: Turns,
     pub(crate) waits: Waits,
     /// Connections that ended before their client was connected.
@@ -103,7 +103,7 @@ pub(crate) struct Meter {
     pub(crate) messages_received_by_qos: [u64; 3],
 }
 
-impl Meter {
+impl Metrics {
     pub(crate) fn new(shards: usize, clients: Arc<Clients>) -> Self {
         Self {
             turns: Turns::default(),
@@ -352,7 +352,7 @@ mod tests {
 
     #[test]
     fn one_wait_of_a_lane_is_followed_at_a_time() {
-        let mut waits = Meter::new(2, Arc::default()).waits;
+        let mut waits = Metrics::new(2, Arc::default()).waits;
         waits.lane(1, 5, 100);
         waits.lane(1, 6, 150);
         waits.marked(1, 4, 200);
@@ -376,8 +376,8 @@ mod tests {
     fn the_peak_of_clients_stays_when_they_go() {
         let clients = Arc::new(Clients::default());
         let mut meters = [
-            Meter::new(1, clients.clone()),
-            Meter::new(1, clients.clone()),
+            Metrics::new(1, clients.clone()),
+            Metrics::new(1, clients.clone()),
         ];
         meters[0].client_came();
         meters[1].client_came();

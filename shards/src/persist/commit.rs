@@ -20,33 +20,33 @@ const BACKLOG_STEP: usize = 1024;
 impl Shard {
     /// Takes what a session has for the store.
     #[inline]
-    pub(crate) fn note_news(&mut self, session: u32) {
-        if self.keeping.records && self.sessions.slots[session as usize].session.has_news() {
-            self.take_news(session);
+    pub(crate) fn record_changes(&mut self, session: u32) {
+        if self.persistence.records && self.sessions.slots[session as usize].session.has_news() {
+            self.take_changes(session);
         }
     }
 
     // apart, so that the check before it costs nothing where nothing is kept
     #[inline(never)]
-    fn take_news(&mut self, session: u32) {
+    fn take_changes(&mut self, session: u32) {
         let slot = &mut self.sessions.slots[session as usize];
         let (changes, effects, unreceived) = slot.session.take_news();
         let generation = slot.generation;
         let now_ms = self.now.mono_ms;
         for change in changes {
             let client_id = || slot.client_id();
-            self.keeping.note(session, client_id, change, now_ms);
+            self.persistence.note(session, client_id, change, now_ms);
         }
         if !effects.is_empty() {
-            self.keeping.hurry();
-            self.keeping.look_at_length(now_ms);
+            self.persistence.hurry();
+            self.persistence.look_at_length(now_ms);
         }
-        let token = self.keeping.last_token();
+        let token = self.persistence.last_token();
         slot.effects += effects.len() as u32;
         let effects = effects
             .into_iter()
             .map(|effect| (token, session, generation, effect));
-        self.keeping.effects.extend(effects);
+        self.persistence.effects.extend(effects);
         for receipt in unreceived {
             self.receipt_done(receipt);
         }
@@ -57,22 +57,22 @@ impl Shard {
     pub(crate) fn continue_backlog(&mut self) {
         let mut done = 0;
         while done < BACKLOG_STEP
-            && let Some(entry) = self.keeping.backlog.poll()
+            && let Some(entry) = self.persistence.backlog.poll()
         {
-            let before = self.keeping.ops.places();
+            let before = self.persistence.ops.places();
             match entry {
-                Entry::Session(session) => self.note_news(session),
-                Entry::Waiter(waiter) => self.keeping.wait_behind_backlog(waiter),
+                Entry::Session(session) => self.record_changes(session),
+                Entry::Waiter(waiter) => self.persistence.wait_behind_backlog(waiter),
             }
-            let added = self.keeping.ops.places() - before;
-            self.keeping.backlog.add_to_slice(added);
+            let added = self.persistence.ops.places() - before;
+            self.persistence.backlog.add_to_slice(added);
             done += added.max(1);
         }
     }
 
     /// A session has done with a message that it was sent.
     pub(crate) fn receipt_done(&mut self, receipt: Receipt) {
-        if let Some(waiter) = self.keeping.receipts.done(receipt) {
+        if let Some(waiter) = self.persistence.receipts.done(receipt) {
             let mut resolved = std::mem::take(&mut self.resolved);
             resolved.push((waiter, false));
             self.resolve(&mut resolved);
@@ -82,35 +82,35 @@ impl Shard {
 
     /// Hands what has gathered to the store, if that has answered the batch before. True: something went on at once.
     pub(crate) fn commit(&mut self) -> bool {
-        let kept = match self.keeping.next_batch(self.now.mono_ms) {
+        let kept = match self.persistence.next_batch(self.now.mono_ms) {
             None => None,
             Some(Err(token)) => Some(token),
             Some(Ok(batch)) => self
                 .commit_behind_bridge(batch)
-                .and_then(|batch| self.keeping.store.put(batch)),
+                .and_then(|batch| self.persistence.store.put(batch)),
         };
-        if self.now.mono_ms >= self.keeping.long_ends_ms {
+        if self.now.mono_ms >= self.persistence.long_ends_ms {
             self.end_long();
         }
         if let Some(token) = kept {
-            self.handle_kept(token);
+            self.handle_durable(token);
         }
         kept.is_some()
     }
 
     /// Hands the store a batch that had to wait for the bridge.
     pub(crate) fn put_commit(&mut self, batch: store::Batch) {
-        if let Some(token) = self.keeping.store.put(batch) {
-            self.handle_kept(token);
+        if let Some(token) = self.persistence.store.put(batch) {
+            self.handle_durable(token);
         }
     }
 
     /// The store says something.
     pub(crate) fn handle_store(&mut self, answer: Answer) {
         match answer {
-            Answer::Kept(token) => self.handle_kept(token),
+            Answer::Kept(token) => self.handle_durable(token),
             Answer::Full(is_full) => {
-                self.keeping.is_full = is_full;
+                self.persistence.is_full = is_full;
                 if is_full {
                     self.end_long();
                 }
@@ -118,35 +118,35 @@ impl Shard {
         }
     }
 
-    fn handle_kept(&mut self, token: Token) {
-        let keeping = &mut self.keeping;
-        keeping.kept = keeping.kept.max(token);
-        if keeping.kept.0 + 1 == keeping.next_token.0 {
-            keeping.outstanding = false;
-            keeping.ending[1] = HashSet::default();
+    fn handle_durable(&mut self, token: Token) {
+        let persistence = &mut self.persistence;
+        persistence.kept = persistence.kept.max(token);
+        if persistence.kept.0 + 1 == persistence.next_token.0 {
+            persistence.outstanding = false;
+            persistence.ending[1] = HashSet::default();
         }
         crate::crash_point("commit");
-        let now_ns = self.meter.turns.now_ns();
-        self.meter.waits.kept(self.keeping.kept, now_ns);
-        self.continue_kept();
+        let now_ns = self.metrics.turns.now_ns();
+        self.metrics.waits.kept(self.persistence.kept, now_ns);
+        self.continue_durable();
     }
 
     /// What waited for the store goes on, as far as the turn has work for it.
-    pub(crate) fn continue_kept(&mut self) {
-        if !self.keeping.has_due() {
+    pub(crate) fn continue_durable(&mut self) {
+        if !self.persistence.has_due() {
             return;
         }
-        let kept = self.keeping.kept;
+        let kept = self.persistence.kept;
         loop {
             let mut resolved = std::mem::take(&mut self.resolved);
             while self.work > 0
                 && resolved.len() < SMALL_STEPS_PER_LOOK
-                && let Some((token, waiter)) = self.keeping.waiters.front()
+                && let Some((token, waiter)) = self.persistence.waiters.front()
                 && *token <= kept
             {
                 self.work -= 1;
                 resolved.push((*waiter, false));
-                self.keeping.waiters.pop_front();
+                self.persistence.waiters.pop_front();
             }
             let is_last = resolved.len() < SMALL_STEPS_PER_LOOK;
             self.resolve(&mut resolved);
@@ -160,19 +160,19 @@ impl Shard {
             }
         }
         while self.work > 0
-            && let Some((token, ..)) = self.keeping.forwards.front()
+            && let Some((token, ..)) = self.persistence.forwards.front()
             && *token <= kept
-            && let Some((_, forward)) = self.keeping.forwards.pop_front()
+            && let Some((_, forward)) = self.persistence.forwards.pop_front()
         {
             self.work -= 1;
-            self.forward_kept(forward);
+            self.send_forward(forward);
         }
         while self.work > 0
-            && let Some((token, session, generation, effect)) = self.keeping.effects.front()
+            && let Some((token, session, generation, effect)) = self.persistence.effects.front()
             && *token <= kept
         {
             let (session, generation, effect) = (*session, *generation, *effect);
-            self.keeping.effects.pop_front();
+            self.persistence.effects.pop_front();
             self.work -= 1;
             self.apply_effect(session, generation, effect);
         }
@@ -181,22 +181,22 @@ impl Shard {
     /// The session waits for a commit, and what gathers for the next one is long: it is not read, nor sent what is queued.
     #[inline]
     pub(crate) fn is_held_back(&self, session: u32) -> bool {
-        self.keeping.is_long && self.sessions.slots[session as usize].effects > 0
+        self.persistence.is_long && self.sessions.slots[session as usize].effects > 0
     }
 
     /// Nobody is held back any more.
     fn end_long(&mut self) {
-        if !std::mem::take(&mut self.keeping.is_long) {
+        if !std::mem::take(&mut self.persistence.is_long) {
             return;
         }
-        for at in 0..self.keeping.effects.len() {
-            let session = self.keeping.effects[at].1;
+        for at in 0..self.persistence.effects.len() {
+            let session = self.persistence.effects[at].1;
             let slot = &mut self.sessions.slots[session as usize];
             let connection = slot.connection;
             if connection != NONE {
                 if slot.session.wants_pump(&self.config.session) {
                     // whose next flush sends it
-                    self.wires.output(connection);
+                    self.connections.output(connection);
                 }
                 self.resume(connection);
             }
@@ -217,12 +217,12 @@ impl Shard {
                 Effect::Release(_) => "pubrec-kept",
                 Effect::Free(_) => "freed",
             });
-            Some(self.wires.output(connection))
+            Some(self.connections.output(connection))
         };
         let before = slot.session.inflight_len();
         slot.session.apply(effect, out);
         let after = slot.session.inflight_len();
-        self.meter.inflight_changed(before, after);
+        self.metrics.inflight_changed(before, after);
         if connection != NONE {
             self.pump(session);
             if !self.is_held_back(session) {
@@ -232,7 +232,7 @@ impl Shard {
     }
 
     /// The record of a message is kept: the shards that are owed it get it.
-    fn forward_kept(&mut self, forward: Forward) {
+    fn send_forward(&mut self, forward: Forward) {
         let Forward {
             owed,
             waiter,
@@ -246,7 +246,7 @@ impl Shard {
         for shard in bits(owed.shards) {
             // another one hears of the record behind what it retains, and nobody waits for that
             let is_receiver = receivers & ShardId(shard).bit() != 0;
-            self.keeping.forwarding[usize::from(shard)] -= u32::from(is_receiver);
+            self.persistence.forwarding[usize::from(shard)] -= u32::from(is_receiver);
             let groups: smallvec::SmallVec<[&str; 4]> = owed
                 .groups
                 .iter()
@@ -270,8 +270,8 @@ impl Shard {
             }
             if let Some(waiter) = waiter.filter(|_| is_receiver) {
                 lane.wait(item, waiter);
-                let now_ns = self.meter.turns.now_ns();
-                self.meter.waits.lane(usize::from(shard), item, now_ns);
+                let now_ns = self.metrics.turns.now_ns();
+                self.metrics.waits.lane(usize::from(shard), item, now_ns);
             }
         }
     }

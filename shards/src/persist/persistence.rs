@@ -45,7 +45,7 @@ const RETAINED_GATHERED_MAX: usize = 100_000;
 const BEHIND_BACKLOG: Token = Token(u64::MAX);
 
 /// The shard's side of its store.
-pub(crate) struct Keeping {
+pub(crate) struct Persistence {
     /// False: sessions end with the process, and nothing here is used.
     pub(crate) records: bool,
     pub(super) store: Box<dyn Store>,
@@ -87,11 +87,11 @@ pub(crate) struct Keeping {
     pub(super) forwarding: Vec<u32>,
     pub(super) receipts: Receipts,
     /// (when, name) of the wills whose marks the store has.
-    marked_wills: BTreeSet<(u64, u64)>,
+    deduplicated_wills: BTreeSet<(u64, u64)>,
     /// Per node: the token that the last mark of its stream waits for.
-    mark_tokens: Vec<Token>,
+    peer_ack_tokens: Vec<Token>,
     /// Per shard: what its stream waits for, ascending.
-    marks: Vec<VecDeque<MarkDue>>,
+    marks: Vec<VecDeque<AckDue>>,
     /// The store has no room: what would take more is refused.
     pub(crate) is_full: bool,
     /// Starts of the broker on this store before this one, and messages named in this one.
@@ -115,7 +115,7 @@ pub(crate) struct Forward {
 
 /// What the store is to have of a batch of another shard, as far as that is done.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Unkept {
+pub(crate) struct BatchWrites {
     /// Something.
     pub(crate) stored: bool,
     /// Not only messages of sessions that count for the receipt.
@@ -125,7 +125,7 @@ pub(crate) struct Unkept {
     pub(crate) is_deferred: bool,
 }
 
-impl Unkept {
+impl BatchWrites {
     /// One more message of the batch went where it should.
     pub(crate) fn add(&mut self, routed: &Routed, is_owed: bool) {
         // of what goes on nobody tells it
@@ -144,28 +144,28 @@ impl Unkept {
 
 /// Up to `upto` a stream is kept with that token, or when all sessions of the receipt have done with their messages.
 #[derive(Clone, Debug)]
-struct MarkDue {
+struct AckDue {
     token: Token,
     receipt: Option<Receipt>,
     upto: u64,
 }
 
-impl std::fmt::Debug for Keeping {
+impl std::fmt::Debug for Persistence {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Keeping")
+        f.debug_struct("Persistence")
             .field("next_token", &self.next_token)
             .field("kept", &self.kept)
             .finish_non_exhaustive()
     }
 }
 
-impl MarkDue {
+impl AckDue {
     fn waits_for(&self, token: Token) -> bool {
         self.receipt.is_none() && self.token == token
     }
 }
 
-impl Keeping {
+impl Persistence {
     pub(crate) fn new(store: Box<dyn Store>, config: &Config) -> Self {
         let (shards, start) = (config.lanes(), config.start);
         Self {
@@ -190,8 +190,8 @@ impl Keeping {
             forwards: VecDeque::new(),
             forwarding: vec![0; usize::from(shards)],
             receipts: Receipts::default(),
-            marked_wills: BTreeSet::new(),
-            mark_tokens: vec![Token(0); usize::from(shards)],
+            deduplicated_wills: BTreeSet::new(),
+            peer_ack_tokens: vec![Token(0); usize::from(shards)],
             marks: vec![VecDeque::new(); usize::from(shards)],
             is_full: false,
             start,
@@ -199,7 +199,7 @@ impl Keeping {
         }
     }
 
-    /// The batch that gathers is not handed over before as many [`Keeping::complete`] follow.
+    /// The batch that gathers is not handed over before as many [`Persistence::complete`] follow.
     pub(crate) fn begin(&mut self) {
         self.incomplete += 1;
     }
@@ -235,23 +235,23 @@ impl Keeping {
     }
 
     /// The will of a session for the batch that gathers.
-    pub(crate) fn keep_will(&mut self, client_id: Arc<str>, will: Option<store::Will>) {
+    pub(crate) fn push_will(&mut self, client_id: Arc<str>, will: Option<store::Will>) {
         self.gathered_bytes += will.as_ref().map_or(0, |will| will.message.size());
         self.push(Op::Will { client_id, will });
     }
 
     /// The batch that gathers has all effects of the message with that serial.
-    pub(crate) fn mark(&mut self, serial: Serial, at_ms: u64) {
+    pub(crate) fn push_watermark(&mut self, serial: Serial, at_ms: u64) {
         self.push(Op::Marked { serial, at_ms });
-        self.note_mark(serial, at_ms);
+        self.note_watermark(serial, at_ms);
     }
 
     /// The store has a mark; of wills it has the newest ones only.
-    pub(crate) fn note_mark(&mut self, serial: Serial, at_ms: u64) {
+    pub(crate) fn note_watermark(&mut self, serial: Serial, at_ms: u64) {
         if serial.is_of_will()
-            && self.marked_wills.insert((at_ms, serial.stream))
-            && self.marked_wills.len() > WILLS_MARKED_MAX
-            && let Some((_, oldest)) = self.marked_wills.pop_first()
+            && self.deduplicated_wills.insert((at_ms, serial.stream))
+            && self.deduplicated_wills.len() > WILLS_MARKED_MAX
+            && let Some((_, oldest)) = self.deduplicated_wills.pop_first()
         {
             self.push(Op::Unmarked(Serial::of_will(oldest)));
         }
@@ -286,7 +286,7 @@ impl Keeping {
     }
 
     /// That batch is kept.
-    pub(crate) fn is_kept(&self, token: Token) -> bool {
+    pub(crate) fn is_durable(&self, token: Token) -> bool {
         token <= self.kept
     }
 
@@ -340,9 +340,9 @@ impl Keeping {
     }
 
     /// What was done for items of a node's stream is kept in order: a mark waits for those before it.
-    pub(crate) fn mark_waits(&mut self, from: ShardId, stored: bool) -> bool {
+    pub(crate) fn peer_ack_waits(&mut self, from: ShardId, stored: bool) -> bool {
         let last = self.last_token();
-        let token = &mut self.mark_tokens[usize::from(from.0)];
+        let token = &mut self.peer_ack_tokens[usize::from(from.0)];
         if last <= self.kept || (!stored && *token <= self.kept) {
             return false;
         }
@@ -352,12 +352,12 @@ impl Keeping {
 
     /// That shard's stream is done up to `upto`, with a batch of which the store is to have so much. False: it is told when that
     /// is kept; once for all of its batches that wait for the same: while a store is away there may be any number.
-    pub(crate) fn is_marked(&mut self, from: ShardId, upto: u64, batch: Unkept) -> bool {
+    pub(crate) fn may_ack(&mut self, from: ShardId, upto: u64, batch: BatchWrites) -> bool {
         if batch.is_deferred {
             if let Some(unused) = batch.receipt {
                 self.receipts.close(unused);
             }
-            self.marks[usize::from(from.0)].push_back(MarkDue {
+            self.marks[usize::from(from.0)].push_back(AckDue {
                 token: BEHIND_BACKLOG,
                 receipt: None,
                 upto,
@@ -380,7 +380,7 @@ impl Keeping {
             None if !waits => return true,
             Some(last) if !waits || receipt.is_none() && last.waits_for(token) => last.upto = upto,
             _ => {
-                marks.push_back(MarkDue {
+                marks.push_back(AckDue {
                     token,
                     receipt,
                     upto,
@@ -395,9 +395,9 @@ impl Keeping {
     }
 
     /// Up to where that shard's stream is kept, if it is to be told.
-    pub(crate) fn take_mark(&mut self, to: ShardId) -> Option<u64> {
+    pub(crate) fn take_ack(&mut self, to: ShardId) -> Option<u64> {
         let (kept, receipts) = (self.kept, &self.receipts);
-        let is_kept = |due: &mut MarkDue| {
+        let is_kept = |due: &mut AckDue| {
             let is_received = |receipt| !receipts.is_open(receipt);
             due.token <= kept || due.receipt.is_some_and(is_received)
         };

@@ -25,7 +25,7 @@ type Bodies = HashMap<MessageId, Held, foldhash::fast::RandomState>;
 
 /// The session that is coming back.
 #[derive(Default)]
-struct Reviving {
+struct Restoring {
     session: Option<u32>,
     will: Option<Box<Will>>,
     left_at_ms: Option<u64>,
@@ -42,7 +42,7 @@ pub(crate) fn will_of(will: &store::Will) -> Will {
 impl Shard {
     /// Takes everything back that the store has for this shard; waits for it.
     pub(crate) fn restore(&mut self, restored: &Restored) {
-        let mut reviving = Reviving::default();
+        let mut restoring = Restoring::default();
         let mut bodies = Bodies::default();
         let mut retained = Vec::new();
         while let Ok(ops) = restored.recv() {
@@ -52,11 +52,11 @@ impl Shard {
                     Op::Retained { message, stamp } => {
                         retained.push((self.restored_message(message), stamp));
                     }
-                    op => self.restore_op(op, &mut reviving, &mut bodies),
+                    op => self.restore_op(op, &mut restoring, &mut bodies),
                 }
             }
         }
-        self.finish_reviving(&mut reviving);
+        self.finish_restoring(&mut restoring);
         if !retained.is_empty() {
             self.retained.restore(retained);
             self.share_retained();
@@ -65,12 +65,12 @@ impl Shard {
         self.spread_interest();
     }
 
-    fn restore_op(&mut self, op: Op, reviving: &mut Reviving, bodies: &mut Bodies) {
+    fn restore_op(&mut self, op: Op, restoring: &mut Restoring, bodies: &mut Bodies) {
         match op {
             Op::Session {
                 client_id, terms, ..
             } => {
-                self.finish_reviving(reviving);
+                self.finish_restoring(restoring);
                 let owner = Owner::decode(terms.username.as_deref());
                 let mut session =
                     Session::restored(&client_id, owner.username, terms.version, terms.expiry_secs);
@@ -78,12 +78,12 @@ impl Shard {
                 let session = self.add_absent(session);
                 self.access.set_login(session, owner.login);
                 self.declare_held(session);
-                reviving.session = Some(session);
+                restoring.session = Some(session);
             }
-            Op::Left { at_ms, .. } => reviving.left_at_ms = Some(at_ms),
+            Op::Left { at_ms, .. } => restoring.left_at_ms = Some(at_ms),
             Op::Will { will, .. } => {
                 let will = will.map(|will| Box::new(will_of(&will)));
-                reviving.will = will.filter(|will| !self.is_wills_row(will));
+                restoring.will = will.filter(|will| !self.is_wills_row(will));
             }
             Op::Subscribed {
                 filter,
@@ -91,7 +91,8 @@ impl Shard {
                 subscription_id,
                 ..
             } => {
-                if let (Some(session), Ok(filter)) = (reviving.session, TopicFilter::parse(&filter))
+                if let (Some(session), Ok(filter)) =
+                    (restoring.session, TopicFilter::parse(&filter))
                 {
                     let sub = Subscription {
                         qos: options.qos,
@@ -107,7 +108,7 @@ impl Shard {
                     }
                 }
             }
-            Op::Changed { change, .. } => self.restore_change(change, reviving, bodies),
+            Op::Changed { change, .. } => self.restore_change(change, restoring, bodies),
             Op::Ban { client_id, .. } => self.restore_ban(client_id),
             // they stay in the store until this node is in a cluster again
             Op::Posted(_) | Op::Tenure(_) if self.claims.is_none() => {}
@@ -115,9 +116,9 @@ impl Shard {
                 parcel.message = self.restored_message(parcel.message);
                 self.outboxes.restore(*parcel);
             }
-            Op::Tenure(tenure) => self.add_tenure(*tenure),
+            Op::Tenure(tenure) => self.add_forwarding_record(*tenure),
             Op::Marked { serial, at_ms } => {
-                self.keeping.note_mark(serial, at_ms);
+                self.persistence.note_watermark(serial, at_ms);
                 self.say(Said::Marked(serial));
             }
             // a store gives none of these back
@@ -150,8 +151,8 @@ impl Shard {
         message
     }
 
-    fn restore_change(&mut self, change: Change, reviving: &mut Reviving, bodies: &mut Bodies) {
-        let Some(at) = reviving.session else { return };
+    fn restore_change(&mut self, change: Change, restoring: &mut Restoring, bodies: &mut Bodies) {
+        let Some(at) = restoring.session else { return };
         let session = &mut self.sessions.slots[at as usize].session;
         match change {
             Change::Enqueued {
@@ -161,7 +162,7 @@ impl Shard {
                 delivery,
                 packet_id,
             } => {
-                reviving.packet_id = packet_id;
+                restoring.packet_id = packet_id;
                 // the store, or the next operation with it, has it too as long as another session is to get it
                 let is_small = message.payload.len() < SHARED_PAYLOAD_BYTES_MIN;
                 let held = if is_small && Arc::strong_count(&message) == 1 {
@@ -175,7 +176,7 @@ impl Shard {
             }
             // it follows its message
             Change::Released { .. } => {
-                if let Some(id) = reviving.packet_id {
+                if let Some(id) = restoring.packet_id {
                     session.restore_released(id);
                 }
             }
@@ -187,13 +188,13 @@ impl Shard {
     }
 
     /// All of a session is there: it expires, and its will is due, as if it had been there all the time.
-    fn finish_reviving(&mut self, reviving: &mut Reviving) {
-        let Reviving {
+    fn finish_restoring(&mut self, restoring: &mut Restoring) {
+        let Restoring {
             session: Some(session),
             will,
             left_at_ms,
             ..
-        } = std::mem::take(reviving)
+        } = std::mem::take(restoring)
         else {
             return;
         };
@@ -206,7 +207,8 @@ impl Shard {
             let elsewhere = (now.wall_ms as u16).wrapping_mul(PACKET_ID_STRIDE);
             slot.session.go_on_with_packet_id(elsewhere);
         }
-        self.meter.inflight_changed(0, slot.session.inflight_len());
+        self.metrics
+            .inflight_changed(0, slot.session.inflight_len());
         if let Some(deadline) = slot.session.poll_deadline() {
             self.session_deadline(session, deadline.at_ms());
         }

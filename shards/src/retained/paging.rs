@@ -59,7 +59,7 @@ impl Shard {
         places: Wanting,
         after: Option<AckKey>,
     ) {
-        let version = self.wires.slots[slot as usize].version;
+        let version = self.connections.slots[slot as usize].version;
         let number = self.paging_number + 1;
         self.paging_number += places.len() as u64;
         let has_room = |pages: &Pages| pages.rest.is_empty() && pages.queue.len() < QUEUE_MAX;
@@ -92,14 +92,14 @@ impl Shard {
                 number,
                 after,
             };
-            let client = ClientKey(self.wires.slots[slot as usize].session);
+            let client = ClientKey(self.connections.slots[slot as usize].session);
             let max = self.waiting_max(client);
             let pages = self.pages.entry(slot).or_default();
             pages.waiting += left;
             pages.waiting_bytes += rest.filters.len();
             pages.rest.push_back(rest);
             let is_beyond = pages.is_beyond(max);
-            self.wires.slots[slot as usize].paging = true;
+            self.connections.slots[slot as usize].paging = true;
             self.wake_pages(slot);
             if is_beyond {
                 let what = "it subscribes again and again, and does not take what is retained";
@@ -123,7 +123,7 @@ impl Shard {
     ) {
         let paging = self.paging(filter, wanted.sub, wanted.is_noted, number, after);
         self.pages.entry(slot).or_default().push(paging);
-        self.wires.slots[slot as usize].paging = true;
+        self.connections.slots[slot as usize].paging = true;
         self.wake_pages(slot);
     }
 
@@ -172,7 +172,7 @@ impl Shard {
         let goes_on = self.has_room(slot, rest.after) && self.work > 0;
         let before = rest.done;
         if goes_on {
-            let client = ClientKey(self.wires.slots[slot as usize].session);
+            let client = ClientKey(self.connections.slots[slot as usize].session);
             let places = &rest.places[rest.done..];
             let filters = wanting(places, &rest.filters, rest.version);
             for (filter, wanted) in part(filters, |(filter, _)| filter) {
@@ -205,7 +205,7 @@ impl Shard {
 
     /// Pages for a filter that is no longer subscribed to end `[MQTT-3.10.4-2] [MQTT5-3.10.4-2]`.
     pub(crate) fn stop_retained(&mut self, slot: u32, filter: &str) {
-        if self.wires.slots[slot as usize].paging
+        if self.connections.slots[slot as usize].paging
             && let Some(pages) = self.pages.get_mut(&slot)
         {
             pages.counting.remove(filter);
@@ -216,7 +216,7 @@ impl Shard {
     /// specifications). What this returns is to be resolved: a SUBACK waited for pages.
     #[must_use]
     pub(crate) fn leave_pages(&mut self, slot: u32, session: u32) -> Option<Waiter> {
-        if !std::mem::take(&mut self.wires.slots[slot as usize].paging) {
+        if !std::mem::take(&mut self.connections.slots[slot as usize].paging) {
             return None;
         }
         let mut pages = self.pages.remove(&slot)?;
@@ -233,7 +233,7 @@ impl Shard {
     pub(crate) fn take_up_pages(&mut self, slot: u32, session: u32) {
         if let Some(pages) = self.left_pages.remove(&session) {
             self.pages.insert(slot, pages);
-            self.wires.slots[slot as usize].paging = true;
+            self.connections.slots[slot as usize].paging = true;
             self.wake_pages(slot);
         }
     }
@@ -279,7 +279,7 @@ impl Shard {
 
     /// A SUBACK waits for the first pages of the subscriptions that are in the queue.
     pub(crate) fn look_before(&mut self, slot: u32, ack: AckKey) {
-        let session = self.wires.slots[slot as usize].session;
+        let session = self.connections.slots[slot as usize].session;
         let generation = self.sessions.slots[session as usize].generation;
         let first = First {
             ack,
@@ -319,7 +319,7 @@ impl Shard {
     /// Something that a connection's pages may have waited for has happened.
     #[inline]
     pub(crate) fn wake_pages(&mut self, slot: u32) {
-        if self.wires.slots[slot as usize].paging {
+        if self.connections.slots[slot as usize].paging {
             self.list_pages(slot);
         }
     }
@@ -375,10 +375,10 @@ impl Shard {
 
     /// The client has room: neither its socket nor its session holds much.
     fn has_room(&self, slot: u32, after: Option<AckKey>) -> bool {
-        let connection = &self.wires.slots[slot as usize];
+        let connection = &self.connections.slots[slot as usize];
         let out = connection.out.as_ref();
         if connection.stage != Stage::Live
-            || self.wires.output_len(slot) > self.config.session.out_buffer_bytes_max / 4
+            || self.connections.output_len(slot) > self.config.session.out_buffer_bytes_max / 4
             || out.is_some_and(|out| !out.has_room(&self.session_limits))
         {
             return false;
@@ -400,7 +400,7 @@ impl Shard {
             if let Some(rest) = pages.rest.pop_front() {
                 return self.queue_rest(slot, rest);
             }
-            self.wires.slots[slot as usize].paging = false;
+            self.connections.slots[slot as usize].paging = false;
             self.pages.remove(&slot);
             return false;
         };
@@ -447,7 +447,7 @@ impl Shard {
     /// A client has all that was retained for one of its subscriptions, of which the store has taken down that it had not. Also
     /// if nothing is retained any more: what is from now on comes live, and not once more after a start.
     fn retained_is_sent(&mut self, slot: u32, filter: TopicFilter<'_>) {
-        let session = self.wires.slots[slot as usize].session;
+        let session = self.connections.slots[slot as usize].session;
         if let Some(sub) = self.topics.subscription(ClientKey(session), filter) {
             self.record_subscription(session, filter, sub, false);
         }
@@ -518,7 +518,7 @@ impl Shard {
             return true;
         }
         let subscription = RetainedKey {
-            connection: self.wires.key(slot),
+            connection: self.connections.key(slot),
             number: paging.number,
         };
         let ask = RetainedAsk {
@@ -533,15 +533,15 @@ impl Shard {
         }
         // [MQTT-3.3.1-5] [MQTT5-3.3.1-5] behind what this client, or another, has retained before; the page comes behind what
         // went live to others then
-        self.flush_lanes();
+        self.flush_streams();
         self.lanes[shard].send(ToShard::RetainedAsk(ask));
         false
     }
 
     fn send_retained_message(&mut self, slot: u32, message: &Arc<Message>, sub: Subscription) {
-        let session = self.wires.slots[slot as usize].session;
+        let session = self.connections.slots[slot as usize].session;
         let mut frame = std::mem::take(&mut self.frame);
-        let name = self.keeping.name(self.me);
+        let name = self.persistence.name(self.me);
         let mut outgoing = Outgoing::kept(message, &mut frame);
         outgoing.set_single(true);
         outgoing.set_id(name);

@@ -88,7 +88,7 @@ impl Shard {
             self.take_page(page);
         } else {
             // what is on its way there comes live before the page that has it too, which skips it then
-            self.flush_lanes();
+            self.flush_streams();
             self.lanes[usize::from(reply_to.0)].send(ToShard::RetainedPage(page));
         }
     }
@@ -103,7 +103,7 @@ impl Shard {
     }
 
     fn take_page(&mut self, page: RetainedPage) {
-        let Some(slot) = self.wires.find(page.subscription.connection) else {
+        let Some(slot) = self.connections.find(page.subscription.connection) else {
             return;
         };
         if let Some(pages) = self.pages.get_mut(&slot)

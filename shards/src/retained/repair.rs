@@ -7,7 +7,7 @@ use corqtt_port::copies::Difference;
 use corqtt_topics::{ShardId, Stamped, Survey};
 
 use crate::shard::Shard;
-use crate::shard::job::{Job, Surveying};
+use crate::shard::job::{Job, Repair};
 
 /// Topics looked at in one step.
 const LOOKED_AT_MAX: usize = 1024;
@@ -18,25 +18,25 @@ const COPY_WORK: i64 = 4;
 impl Shard {
     /// Another node has others than this one in some parts of all topics: it is sent what is here.
     pub(crate) fn survey(&mut self, difference: Difference) {
-        self.jobs.push_back(Job::Survey(Surveying {
+        self.jobs.push_back(Job::Survey(Repair {
             survey: Survey::new(difference.tells_removals),
             difference,
         }));
     }
 
-    pub(crate) fn continue_survey(&mut self, mut surveying: Surveying) {
-        let lane = surveying.difference.lane;
+    pub(crate) fn continue_repair(&mut self, mut repair: Repair) {
+        let lane = repair.difference.lane;
         let is_linked = self.copies.linked() & lane.bit() != 0;
         if !is_linked || self.draining.is_some() {
             return;
         }
         if self.lanes[usize::from(lane.0)].is_half_full() {
-            return self.surveys.push(surveying);
+            return self.repairs.push(repair);
         }
         let mut found = Vec::new();
         let is_over = self.retained.survey(
-            &surveying.difference.parts,
-            &mut surveying.survey,
+            &repair.difference.parts,
+            &mut repair.survey,
             LOOKED_AT_MAX,
             self.now.wall_ms,
             &mut found,
@@ -46,7 +46,7 @@ impl Shard {
             self.send_copy(lane, copy);
         }
         if !is_over {
-            self.jobs.push_back(Job::Survey(surveying));
+            self.jobs.push_back(Job::Survey(repair));
         }
     }
 
@@ -66,18 +66,17 @@ impl Shard {
     }
 
     /// A node has marked something: there may be room in its lane.
-    pub(crate) fn resume_surveys(&mut self, lane: ShardId) {
-        if self.surveys.is_empty() || self.lanes[usize::from(lane.0)].is_half_full() {
+    pub(crate) fn resume_repairs(&mut self, lane: ShardId) {
+        if self.repairs.is_empty() || self.lanes[usize::from(lane.0)].is_half_full() {
             return;
         }
-        let resumed = (self.surveys).extract_if(.., |surveying| surveying.difference.lane == lane);
+        let resumed = (self.repairs).extract_if(.., |repair| repair.difference.lane == lane);
         self.jobs.extend(resumed.map(Job::Survey));
     }
 
     /// A node is not there: what it misses it gets when it is back.
     pub(crate) fn handle_unlinked(&mut self, lane: ShardId) {
-        self.surveys
-            .retain(|surveying| surveying.difference.lane != lane);
+        self.repairs.retain(|repair| repair.difference.lane != lane);
         let mut resolved = std::mem::take(&mut self.resolved);
         self.lanes[usize::from(lane.0)].give_up_copies(&mut resolved);
         self.resolve(&mut resolved);

@@ -55,8 +55,8 @@ impl Shard {
         }
         if shard == usize::from(self.me.0) {
             if self.retain_here(message, stamp) {
-                routed.stored |= self.keeping.records;
-                routed.strict |= self.keeping.records;
+                routed.stored |= self.persistence.records;
+                routed.strict |= self.persistence.records;
             } else {
                 routed.refused = true;
                 return None;
@@ -71,8 +71,8 @@ impl Shard {
             // it goes at once, so that who subscribes now gets it. But a repeat after a crash is not retained again, so the
             // record says that it is to be, until that shard has heard of the record: behind what it retains. A will is no more
             // in the store from now on, whatever its QoS
-            let is_moved = routed.moves && !is_system && !self.keeping.is_full;
-            if self.keeping.records && (is_moved || self.is_recorded(qos, publisher, routed)) {
+            let is_moved = routed.moves && !is_system && !self.persistence.is_full;
+            if self.persistence.records && (is_moved || self.is_recorded(qos, publisher, routed)) {
                 let (shard, of) = (shard as u8, self.config.shards);
                 hold_back(outgoing, publisher, shard, false, &[], routed, of);
                 if let Some(owed) = &mut routed.held {
@@ -102,7 +102,7 @@ impl Shard {
         self.admission.shares.will_retain(shard);
         if shard == usize::from(self.me.0) {
             let is_kept = self.retain_here(message, stamp);
-            routed.stored |= is_kept && self.keeping.records;
+            routed.stored |= is_kept && self.persistence.records;
         } else {
             let item = self.lanes[shard].push_retain(self.me, message, stamp);
             routed.owed.push((shard as u8, item));
@@ -120,15 +120,15 @@ impl Shard {
             return false;
         }
         // what the broker says of itself is said anew after a restart
-        let is_stored = self.keeping.records && !is_system;
-        if is_stored && !message.payload.is_empty() && !self.keeping.may_retain() {
+        let is_stored = self.persistence.records && !is_system;
+        if is_stored && !message.payload.is_empty() && !self.persistence.may_retain() {
             self.drops.count(DropReason::StoreFull);
             return false;
         }
         // a removal takes less than what it removes; of nothing there may be any number
         if is_stored
             && message.payload.is_empty()
-            && self.keeping.is_behind()
+            && self.persistence.is_behind()
             && self
                 .retained
                 .get(TopicName::trusted(&message.topic), self.now.wall_ms)
@@ -139,7 +139,7 @@ impl Shard {
         }
         // the store takes what it is told, and is told only of what is newer than what was here
         if self.retained.set(message.clone(), stamp) && is_stored {
-            self.keeping.retain(message, stamp);
+            self.persistence.retain(message, stamp);
         }
         self.share_retained();
         true
@@ -160,8 +160,8 @@ impl Shard {
 
     /// A retained message has expired: the store has it no longer than this shard.
     pub(crate) fn forget_stored(&mut self, message: Arc<Message>, stamp: Stamp) {
-        if self.keeping.records && !corqtt_topics::is_system(&message.topic) {
-            self.keeping.retain(cleared(message), stamp);
+        if self.persistence.records && !corqtt_topics::is_system(&message.topic) {
+            self.persistence.retain(cleared(message), stamp);
         }
     }
 

@@ -19,7 +19,7 @@ pub(crate) const REFUSED: &str =
 impl Shard {
     /// Registers an acknowledgement with everything that it waits for.
     pub(crate) fn await_answers(&mut self, routed: &Routed, waiter: Waiter) {
-        let now_ns = self.meter.turns.now_ns();
+        let now_ns = self.metrics.turns.now_ns();
         let mut copies = routed.copies;
         for (shard, item) in &routed.owed {
             let bit = ShardId(*shard).bit();
@@ -27,23 +27,27 @@ impl Shard {
             copies &= !bit;
             let shard = usize::from(*shard);
             self.lanes[shard].wait_for(*item, waiter, is_copy);
-            self.meter.waits.lane(shard, *item, now_ns);
+            self.metrics.waits.lane(shard, *item, now_ns);
         }
         self.await_posted(routed.posted, waiter);
         match routed.receipt {
             Some(receipt) if !routed.strict => {
-                if self.keeping.is_hurried() {
-                    self.meter.waits.store(self.keeping.last_token(), now_ns);
+                if self.persistence.is_hurried() {
+                    self.metrics
+                        .waits
+                        .store(self.persistence.last_token(), now_ns);
                 }
-                self.keeping.wait_for_receipt(receipt, waiter);
+                self.persistence.wait_for_receipt(receipt, waiter);
             }
             receipt => {
                 if let Some(receipt) = receipt {
-                    self.keeping.close_receipt(receipt);
+                    self.persistence.close_receipt(receipt);
                 }
                 if routed.stored {
-                    self.meter.waits.store(self.keeping.last_token(), now_ns);
-                    self.keeping.wait_for(routed, waiter);
+                    self.metrics
+                        .waits
+                        .store(self.persistence.last_token(), now_ns);
+                    self.persistence.wait_for(routed, waiter);
                 }
             }
         }
@@ -76,11 +80,11 @@ impl Shard {
                 .owe_more(key, owed.len() as u16 + posted.count_ones() as u16)
         {
             self.await_posted(posted, waiter);
-            let now_ns = self.meter.turns.now_ns();
+            let now_ns = self.metrics.turns.now_ns();
             for (shard, item) in owed {
                 let shard = usize::from(shard);
                 self.lanes[shard].wait(item, waiter);
-                self.meter.waits.lane(shard, item, now_ns);
+                self.metrics.waits.lane(shard, item, now_ns);
             }
         }
     }
@@ -89,7 +93,7 @@ impl Shard {
     pub(crate) fn resolve(&mut self, waiters: &mut Vec<(Waiter, bool)>) {
         for (waiter, refused) in waiters.drain(..) {
             let waiter = match waiter {
-                Waiter::Receipt(receipt) => match self.keeping.take_receipt(receipt) {
+                Waiter::Receipt(receipt) => match self.persistence.take_receipt(receipt) {
                     Some(waiter) => waiter,
                     // all its sessions have done with the message
                     None => continue,
@@ -122,7 +126,7 @@ impl Shard {
                     let out = if connection == NONE {
                         None
                     } else {
-                        Some(self.wires.output(connection))
+                        Some(self.connections.output(connection))
                     };
                     let error = refused.then_some(ReasonCode::QUOTA_EXCEEDED);
                     crate::crash_point(match slot.session.awaited(key) {
@@ -139,14 +143,14 @@ impl Shard {
                         self.wake_pages(connection);
                     }
                 }
-                Waiter::Connect(key) => self.connect_is_kept(key),
+                Waiter::Connect(key) => self.connect_is_durable(key),
                 Waiter::Mark(to) => {
-                    if let Some(upto) = self.keeping.take_mark(to) {
+                    if let Some(upto) = self.persistence.take_ack(to) {
                         crate::crash_point("settled");
-                        self.send_mark(to, upto, upto, true);
+                        self.send_ack(to, upto, upto, true);
                     }
                 }
-                Waiter::Item { from, item } => self.item_is_kept(from, item, refused),
+                Waiter::Item { from, item } => self.item_is_durable(from, item, refused),
                 Waiter::Given {
                     session,
                     generation,
@@ -162,9 +166,9 @@ impl Shard {
                     }
                 }
                 Waiter::Operator(ticket) => self.confirm_order(ticket, refused),
-                Waiter::Ban => self.ban_is_kept(),
-                Waiter::Dropped => self.drop_is_kept(),
-                Waiter::Will => self.will_is_kept(),
+                Waiter::Ban => self.ban_is_durable(),
+                Waiter::Dropped => self.drop_is_durable(),
+                Waiter::Will => self.will_is_durable(),
                 Waiter::Reply(ticket) => self.reply_may_go(ticket),
                 Waiter::Receipt(_) => {}
             }
@@ -173,24 +177,24 @@ impl Shard {
 
     /// Notes what became of a session's acknowledgement; one that frees a packet id waits until that is kept.
     fn freed_by_refusal(&mut self, session: u32, frees: bool, waiter: Waiter) {
-        self.note_news(session);
+        self.record_changes(session);
         if frees {
-            self.keeping.wait(waiter);
+            self.persistence.wait(waiter);
         }
     }
 
     /// This shard has all that it was owed of a message.
     pub(super) fn settled(&mut self, id: MessageId) {
         let shard = self.me;
-        self.keeping.push(Op::Settled { id, shard });
+        self.persistence.push(Op::Settled { id, shard });
     }
 
     /// What a session that is not kept says when it has done with a message that has another place until then.
     /// The first to say so is who gives it away: [`Self::receipt_done`].
     pub(super) fn lend(&mut self, waiter: Waiter) -> Receipt {
-        let receipt = self.keeping.open_receipt();
-        self.keeping.set_waiter(receipt, waiter);
-        self.keeping.expect(receipt);
+        let receipt = self.persistence.open_receipt();
+        self.persistence.set_waiter(receipt, waiter);
+        self.persistence.expect(receipt);
         receipt
     }
 }

@@ -70,7 +70,7 @@ impl Shard {
             }
             return;
         }
-        if (self.tenures.until > 0 || routed.only().is_some())
+        if (self.forwarding.until > 0 || routed.only().is_some())
             && grant.group.is_none()
             && !self.takes(session, outgoing, routed)
         {
@@ -85,7 +85,7 @@ impl Shard {
                 Reading::Postponed => is_postponed = true,
             }
         }
-        let keeps = self.keeping.records
+        let keeps = self.persistence.records
             && qos > QoS::AtMostOnce
             && self.sessions.slots[session as usize].session.is_kept();
         if !keeps {
@@ -102,7 +102,7 @@ impl Shard {
         {
             None
         } else {
-            Some(self.wires.output(connection))
+            Some(self.connections.output(connection))
         };
         let slot = &mut self.sessions.slots[session as usize];
         let before = slot.session.inflight_len();
@@ -119,7 +119,7 @@ impl Shard {
             slot.activity.dropped += self.drops.total() - dropped;
         }
         // what is queued may have its packet id already, and wait for the store
-        self.meter
+        self.metrics
             .inflight_changed(before, slot.session.inflight_len());
         let reached = matches!(delivered, Delivered::Sent | Delivered::Queued);
         if delivered != Delivered::Sent
@@ -132,7 +132,7 @@ impl Shard {
             Delivered::Sent => {
                 self.counters.messages_sent += 1;
                 if self
-                    .wires
+                    .connections
                     .is_early(connection, self.config.session.writes_pending_max)
                 {
                     self.flush(connection);
@@ -153,7 +153,8 @@ impl Shard {
                     keep_will: true,
                 };
                 // who is still connecting comes to take what waits
-                if connection != NONE && self.wires.slots[connection as usize].stage == Stage::Live
+                if connection != NONE
+                    && self.connections.slots[connection as usize].stage == Stage::Live
                 {
                     self.close_soon(connection, close);
                 }
@@ -164,24 +165,24 @@ impl Shard {
                 routed.stored = true;
                 match routed.receipt {
                     Some(receipt) if outgoing.message().qos == QoS::AtLeastOnce => {
-                        self.keeping.expect(receipt);
+                        self.persistence.expect(receipt);
                     }
                     _ => routed.strict = true,
                 }
             }
-            if routed.is_broadcast && connection == NONE && self.keeping.defer(session) {
+            if routed.is_broadcast && connection == NONE && self.persistence.defer(session) {
                 (routed.is_deferred, routed.strict) = (true, true);
                 return;
             }
         } else if reached && qos == QoS::AtLeastOnce && routed.lent != Receipt::default() {
-            self.keeping.expect(routed.lent);
+            self.persistence.expect(routed.lent);
             routed.is_lent = true;
         }
-        self.note_news(session);
+        self.record_changes(session);
         // [MQTT5-3.3.4-5] a group's copy is one beside those of other filters, and does not stand for them
         if let Some(stamp) = routed.retained
             && connection != NONE
-            && self.wires.slots[connection as usize].paging
+            && self.connections.slots[connection as usize].paging
             && reached
             && grant.group.is_none()
         {
@@ -192,8 +193,8 @@ impl Shard {
     /// Before a session is given a message that its store is to keep. False: there is no room in the store.
     fn may_keep(&mut self, qos: QoS, outgoing: &mut Outgoing<'_>, routed: &mut Routed) -> bool {
         // what was accepted before only changes its place
-        let is_let_in = routed.is_let_in || outgoing.is_accepted() && !self.keeping.is_behind();
-        if self.keeping.is_full && !is_let_in {
+        let is_let_in = routed.is_let_in || outgoing.is_accepted() && !self.persistence.is_behind();
+        if self.persistence.is_full && !is_let_in {
             self.drops.count(DropReason::StoreFull);
             routed.refused = true;
             return false;
@@ -202,7 +203,7 @@ impl Shard {
         if qos == QoS::AtLeastOnce && outgoing.message().qos == qos && !routed.strict {
             receipt = *routed
                 .receipt
-                .get_or_insert_with(|| self.keeping.open_receipt());
+                .get_or_insert_with(|| self.persistence.open_receipt());
         }
         outgoing.set_receipt(receipt);
         true

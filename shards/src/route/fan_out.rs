@@ -48,9 +48,9 @@ impl Shard {
         routed.continues = true;
         let mut is_kept = false;
         if let Source::Client(key) = source
-            && let Some(slot) = self.wires.find(key)
+            && let Some(slot) = self.connections.find(key)
         {
-            let connection = &mut self.wires.slots[slot as usize];
+            let connection = &mut self.connections.slots[slot as usize];
             connection.fanning_out = true;
             let session = &self.sessions.slots[connection.session as usize].session;
             is_kept = session.is_kept();
@@ -59,9 +59,9 @@ impl Shard {
         let is_exactly_once = outgoing.message().qos == QoS::ExactlyOnce;
         let has_record = is_kept || matches!(source, Source::Shard(_));
         let is_one_commit =
-            self.keeping.records && (routed.is_owed || has_record && is_exactly_once);
+            self.persistence.records && (routed.is_owed || has_record && is_exactly_once);
         if is_one_commit {
-            self.keeping.begin();
+            self.persistence.begin();
         }
         self.fan_outs.push_back(FanOut {
             message: outgoing.keep(),
@@ -98,7 +98,7 @@ impl Shard {
         if let Some(job) = self.fan_outs.pop_front() {
             self.continue_fan_out(job);
         }
-        if !self.fanned_out.is_empty() && !self.keeping.is_held_up() {
+        if !self.fanned_out.is_empty() && !self.persistence.is_held_up() {
             // before they begin the next
             self.commit();
             for job in std::mem::take(&mut self.fanned_out) {
@@ -118,7 +118,7 @@ impl Shard {
             let end = hits.len().min(job.position + step);
             for hit in &hits[job.position..end] {
                 if !self.sessions.is_since(hit.client.0, job.begun)
-                    && !self.tenures.is_stand_in(hit.client.0)
+                    && !self.forwarding.is_stand_in(hit.client.0)
                     && self.sessions.operators.tap(hit.client.0).is_none()
                 {
                     continue;
@@ -148,7 +148,7 @@ impl Shard {
             self.matches = Some(Box::new(matches));
         }
         if job.is_one_commit {
-            self.keeping.complete();
+            self.persistence.complete();
             self.fanned_out.push(job);
         } else {
             self.end_fan_out(&job);
@@ -158,14 +158,14 @@ impl Shard {
     /// A client comes back while a message of its old connection still goes to others: what it says next waits for that, too
     /// `[MQTT-4.6.0-6] [MQTT5-4.6.0-5]`.
     pub(crate) fn follow_fan_out(&mut self, old: u32, new: u32) {
-        if !self.wires.slots[old as usize].fanning_out {
+        if !self.connections.slots[old as usize].fanning_out {
             return;
         }
-        let (old, key) = (self.wires.key(old), self.wires.key(new));
+        let (old, key) = (self.connections.key(old), self.connections.key(new));
         for job in self.fan_outs.iter_mut().chain(&mut self.fanned_out) {
             if matches!(job.source, Source::Client(from) if from == old) {
                 job.source = Source::Client(key);
-                self.wires.slots[new as usize].fanning_out = true;
+                self.connections.slots[new as usize].fanning_out = true;
             }
         }
     }
@@ -173,16 +173,16 @@ impl Shard {
     /// The message went to everybody: its source goes on.
     fn end_fan_out(&mut self, job: &FanOut) {
         if let Source::Client(key) = job.source
-            && let Some(slot) = self.wires.find(key)
+            && let Some(slot) = self.connections.find(key)
         {
-            self.wires.slots[slot as usize].fanning_out = false;
+            self.connections.slots[slot as usize].fanning_out = false;
             self.make_ready(slot);
         }
         match job.next {
             Next::Release(waiter) => {
-                let lags = job.routed.is_deferred || self.keeping.lags();
+                let lags = job.routed.is_deferred || self.persistence.lags();
                 if job.routed.stored && !job.routed.refused && lags {
-                    self.keeping.wait_for(&job.routed, waiter);
+                    self.persistence.wait_for(&job.routed, waiter);
                 } else {
                     let mut resolved = std::mem::take(&mut self.resolved);
                     resolved.push((waiter, job.routed.refused));

@@ -229,7 +229,7 @@ impl Shard {
                 client_id_hash: 0,
                 rng: self.random(),
             };
-            let id = self.keeping.name(self.me);
+            let id = self.persistence.name(self.me);
             let mut outgoing = Outgoing::held(&unsent.message, &mut frame);
             outgoing.set_accepted(true);
             outgoing.set_id(id);
@@ -237,7 +237,7 @@ impl Shard {
                 Former::Member {
                     session,
                     generation,
-                } if self.keeping.records => self.lend(Waiter::Given {
+                } if self.persistence.records => self.lend(Waiter::Given {
                     session,
                     generation,
                     seq: unsent.seq,
@@ -269,7 +269,7 @@ impl Shard {
                 self.move_away(*owed, None, None);
             }
             if has_place && (!is_taken || routed.refused) {
-                self.keeping.close_receipt(lent);
+                self.persistence.close_receipt(lent);
                 left.put_back(unsent);
                 continue;
             }
@@ -277,7 +277,7 @@ impl Shard {
                 self.drops.count(DropReason::SessionEnded);
             } else if routed.refused {
                 // where it was lent from it still is, for the next start
-                self.keeping.close_receipt(lent);
+                self.persistence.close_receipt(lent);
             }
             match routed.owed.first() {
                 Some((shard, item)) if !routed.is_lent && lent != Receipt::default() => {
@@ -294,7 +294,7 @@ impl Shard {
             } => self.take_back(session, generation, left),
             Former::Ended {
                 is_one_commit: true,
-            } => self.keeping.complete(),
+            } => self.persistence.complete(),
             Former::Ended { .. } => {}
         }
     }
@@ -303,7 +303,7 @@ impl Shard {
     /// broker ends the others go too.
     pub(crate) fn keeps_place(&self) -> bool {
         self.session_limits.memory_full
-            || self.keeping.records && (self.keeping.is_full || self.draining.is_some())
+            || self.persistence.records && (self.persistence.is_full || self.draining.is_some())
     }
 
     /// What nobody has taken of a session's messages for shared groups is its own again.
@@ -320,7 +320,7 @@ impl Shard {
     pub(super) fn give_up(&mut self, session: u32, generation: u32, seq: u64) {
         if let Some(slot) = self.sessions.get(session, generation) {
             slot.session.give_up(seq);
-            self.note_news(session);
+            self.record_changes(session);
         }
     }
 }

@@ -16,11 +16,11 @@ use crate::route::outbound::hold_back;
 use crate::route::routed::{Routed, Source, bits};
 use crate::route::waiter::Waiter;
 use crate::shard::budget::{NAME_BYTES_PER_WORK, SMALL_STEPS_PER_LOOK, WORK_MAX};
-use crate::shard::{Owing, Shard};
+use crate::shard::{PendingItem, Shard};
 
 impl Shard {
     /// Items up to `upto` are done, those up to `kept` are kept.
-    pub(crate) fn send_mark(&mut self, to: ShardId, upto: u64, kept: u64, is_awaited: bool) {
+    pub(crate) fn send_ack(&mut self, to: ShardId, upto: u64, kept: u64, is_awaited: bool) {
         let marked = &mut self.marked[usize::from(to.0)];
         marked.upto = marked.upto.max(upto);
         marked.kept = marked.kept.max(kept);
@@ -159,29 +159,29 @@ impl Shard {
         let is_awaited = batch.is_awaited || is_node || self.draining.is_some();
         if heard {
             // what was matched without it, or is retained, is sent before they hear that it counts
-            self.flush_lanes();
+            self.flush_streams();
         }
         if !is_node {
             self.lanes[usize::from(from.0)].give_back(self.me, batch);
         }
         let unkept = std::mem::take(&mut self.unkept[usize::from(from.0)]);
         if is_node {
-            if self.keeping.records && self.keeping.mark_waits(from, unkept.stored) {
+            if self.persistence.records && self.persistence.peer_ack_waits(from, unkept.stored) {
                 // any of them may be in what the store is still to have
                 self.owe(from, first);
-                self.keeping.wait(Waiter::Item { from, item: first });
+                self.persistence.wait(Waiter::Item { from, item: first });
             }
             if unkept.is_deferred {
                 self.owe(from, first);
                 let waiter = Waiter::Item { from, item: first };
-                self.keeping.backlog.wait(waiter);
+                self.persistence.backlog.wait(waiter);
             }
             let kept = self.kept_of(from, upto);
-            self.send_mark(from, upto, kept, is_awaited);
+            self.send_ack(from, upto, kept, is_awaited);
         } else {
-            let is_kept = !self.keeping.records || self.keeping.is_marked(from, upto, unkept);
+            let is_kept = !self.persistence.records || self.persistence.may_ack(from, upto, unkept);
             let kept = if is_kept { upto } else { 0 };
-            self.send_mark(from, upto, kept, is_awaited);
+            self.send_ack(from, upto, kept, is_awaited);
         }
         true
     }
@@ -198,7 +198,7 @@ impl Shard {
         }
     }
 
-    fn owing(&mut self, from: ShardId) -> &mut VecDeque<Owing> {
+    fn owing(&mut self, from: ShardId) -> &mut VecDeque<PendingItem> {
         &mut self.owing[usize::from(from.0 - self.config.shards - 1)]
     }
 
@@ -207,7 +207,7 @@ impl Shard {
         let at = owing.partition_point(|owing| owing.item < item);
         match owing.get_mut(at) {
             Some(owing) if owing.item == item => owing.left += 1,
-            _ => owing.insert(at, Owing { item, left: 1 }),
+            _ => owing.insert(at, PendingItem { item, left: 1 }),
         }
     }
 
@@ -218,7 +218,7 @@ impl Shard {
     }
 
     /// A shard, or the store, has kept an item of another node, or refused it.
-    pub(super) fn item_is_kept(&mut self, from: ShardId, item: u64, is_refused: bool) {
+    pub(super) fn item_is_durable(&mut self, from: ShardId, item: u64, is_refused: bool) {
         let owing = self.owing(from);
         let at = owing.partition_point(|owing| owing.item < item);
         if let Some(found) = owing.get_mut(at).filter(|owing| owing.item == item) {
@@ -237,7 +237,7 @@ impl Shard {
         let upto = self.marked[usize::from(from.0)].upto;
         let kept = self.kept_of(from, upto);
         if kept > self.marked[usize::from(from.0)].kept {
-            self.send_mark(from, upto, kept, true);
+            self.send_ack(from, upto, kept, true);
         }
     }
 
@@ -291,7 +291,7 @@ impl Shard {
             .set_accepted(publish.publisher == 0 || label.is_some_and(|label| label.is_accepted));
         outgoing.set_id(match publish.id {
             // a name of another node means nothing here
-            None if is_node => self.keeping.name(self.me),
+            None if is_node => self.persistence.name(self.me),
             id => id,
         });
         // its mark waits for the store, or until the sessions of its batch have done with their messages
@@ -313,11 +313,11 @@ impl Shard {
             ..Routed::default()
         };
         if is_node
-            && self.keeping.records
+            && self.persistence.records
             && message.qos > QoS::AtMostOnce
             && let Some(serial) = publish.dedup_serial()
         {
-            self.keeping.mark(serial, self.now.wall_ms);
+            self.persistence.push_watermark(serial, self.now.wall_ms);
             (routed.is_marked, routed.stored) = (true, true);
         }
         if is_node && let Some(stamp) = routed.retained {
@@ -338,7 +338,7 @@ impl Shard {
         if routed.is_lent {
             self.receipt_done(routed.lent);
         } else {
-            self.keeping.close_receipt(routed.lent);
+            self.persistence.close_receipt(routed.lent);
         }
         if is_node {
             self.forward_here(&mut outgoing, &matches, publisher, &mut routed);
@@ -346,7 +346,7 @@ impl Shard {
         } else {
             self.move_apart(&mut routed);
             // without room there is no such record
-            routed.refused |= self.keeping.is_full && !routed.owed.is_empty();
+            routed.refused |= self.persistence.is_full && !routed.owed.is_empty();
         }
         self.deliver_all(
             &mut outgoing,
@@ -358,8 +358,9 @@ impl Shard {
         );
         // what is refused is owed until its publisher knows: after a crash its repeat would count as kept. The broker itself
         // has heard already, and another node frees no packet id here
-        let is_over =
-            !routed.refused || label.is_some() || publish.publisher == 0 && !self.keeping.is_full;
+        let is_over = !routed.refused
+            || label.is_some()
+            || publish.publisher == 0 && !self.persistence.is_full;
         if let (Some(id), true, true) = (publish.id, publish.is_owed, is_over && !routed.is_lent) {
             self.settled(id);
         }
@@ -378,9 +379,9 @@ impl Shard {
         }
         if routed.is_marked {
             let (publisher, owed) = (None, owed.clone());
-            self.keeping.push(Op::Owed { publisher, owed });
+            self.persistence.push(Op::Owed { publisher, owed });
         }
-        self.keeping.forward(Forward {
+        self.persistence.forward(Forward {
             owed: *owed,
             waiter: Some(Waiter::Item { from, item }),
             recorded: routed.is_marked,

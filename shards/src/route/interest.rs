@@ -29,7 +29,7 @@ impl Shard {
 
     /// The other shards that have not confirmed the interest told so far.
     pub(crate) fn unconfirmed_interest(&self) -> SmallVec<[(u8, u64); 2]> {
-        let behind = |(shard, lane): (usize, &crate::route::stream::Lane)| {
+        let behind = |(shard, lane): (usize, &crate::route::stream::Stream)| {
             (lane.last_interest > lane.marked).then_some((shard as u8, lane.last_interest))
         };
         self.lanes.iter().enumerate().filter_map(behind).collect()

@@ -60,7 +60,7 @@ impl Shard {
         self.work -= (matches.looked_at / LOOKED_AT_PER_WORK) as i64;
         let kept_away = matches.shards_persistent & !self.config.here();
         if kept_away != 0
-            && self.keeping.records
+            && self.persistence.records
             && message.qos > QoS::AtMostOnce
             && source != Source::Broker
             && matches.groups_left.is_none()
@@ -92,7 +92,7 @@ impl Shard {
             ..Routed::default()
         };
         let mut frame = std::mem::take(&mut self.frame);
-        let id = self.keeping.name(self.me);
+        let id = self.persistence.name(self.me);
         let mut outgoing = Outgoing::new(message, &mut frame);
         outgoing.set_single(copies <= 1);
         outgoing.set_accepted(source == Source::Broker);
@@ -143,7 +143,7 @@ impl Shard {
     ) -> bool {
         matches.hits.len() > fan_out_step(outgoing.message().size())
             && routed.moves
-            && self.keeping.records
+            && self.persistence.records
             && self.is_recorded(outgoing.message().qos, publisher, routed)
             && matches.hits.iter().any(|hit| hit.qos > QoS::AtMostOnce)
     }
@@ -313,7 +313,7 @@ impl Shard {
         self.route_away(outgoing, &matches, publisher, None, routed);
         let left = matches.groups_left;
         self.matches = Some(matches);
-        if self.keeping.is_full && routed.held.take().is_some() {
+        if self.persistence.is_full && routed.held.take().is_some() {
             // without room there is no such record, and it does not go
             routed.refused = true;
         }
@@ -348,11 +348,11 @@ impl Shard {
         if let Some(serial) = routed.will_serial(routed.matched) {
             self.say(Said::Marked(serial));
             if is_stored {
-                self.keeping.mark(serial, self.now.wall_ms);
+                self.persistence.push_watermark(serial, self.now.wall_ms);
             }
         }
         if let Some(receipt) = routed.receipt {
-            self.keeping.close_receipt(receipt);
+            self.persistence.close_receipt(receipt);
         }
         if let Some(owed) = routed.held.take() {
             let label = routed.will_serial(true).map(|serial| Label {

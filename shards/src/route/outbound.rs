@@ -12,7 +12,7 @@ use corqtt_topics::{Matches, Publisher, ShardId, Stamp};
 use crate::cluster::post::Away;
 use crate::persist::persistence::Forward;
 use crate::route::routed::Routed;
-use crate::route::stream::Lane;
+use crate::route::stream::Stream;
 use crate::shard::Shard;
 
 /// The message goes to that shard when its record is kept.
@@ -53,14 +53,14 @@ pub(crate) fn hold_back(
 impl Shard {
     /// Nothing more is decoded until a shard has caught up; its mark is on its way. Who waits for another node, or for the
     /// cluster's tables, waits for that alone.
-    pub(crate) fn lane_is_full(&self) -> bool {
+    pub(crate) fn is_stream_full(&self) -> bool {
         let near = self.lanes.iter().take(usize::from(self.config.shards));
-        near.into_iter().any(Lane::is_full)
+        near.into_iter().any(Stream::is_full)
     }
 
     /// Its own too: on that it sends itself what takes several turns. What is to be retained goes first: who has seen a message
     /// and asks what is retained then does not get an older one.
-    pub(crate) fn flush_lanes(&mut self) {
+    pub(crate) fn flush_streams(&mut self) {
         for lane in self.lanes.iter_mut().filter(|lane| lane.retains) {
             lane.flush();
         }
@@ -82,12 +82,12 @@ impl Shard {
         routed: &Routed,
     ) -> bool {
         let qos = message.qos;
-        self.keeping.records
+        self.persistence.records
             && !self.config.is_node(ShardId(shard))
             && (waits && self.is_recorded(qos, publisher, routed)
                 || qos == QoS::ExactlyOnce
                     && (routed.passed_on > 0 || self.is_kept(publisher))
-                    && self.keeping.is_forwarding(shard))
+                    && self.persistence.is_forwarding(shard))
     }
 
     /// Whether there is to be a record of what other shards are still to get.
@@ -95,7 +95,7 @@ impl Shard {
         qos == QoS::ExactlyOnce && self.is_kept(publisher)
             || routed.is_marked
             // without room it would be held up for as long
-            || qos > QoS::AtMostOnce && routed.moves && !self.keeping.is_full
+            || qos > QoS::AtMostOnce && routed.moves && !self.persistence.is_full
     }
 
     pub(crate) fn is_kept(&self, publisher: Publisher) -> bool {
@@ -123,10 +123,10 @@ impl Shard {
         let is_node = self.config.is_node(ShardId(shard));
         if self.lanes[usize::from(shard)].is_due() {
             // all of them: what this shard's messages are to be retained as must not stay behind
-            self.flush_lanes();
+            self.flush_streams();
         }
         let waits = waits && message.qos > QoS::AtMostOnce;
-        if is_node && self.keeping.records && message.qos > QoS::AtMostOnce {
+        if is_node && self.persistence.records && message.qos > QoS::AtMostOnce {
             let away = Away {
                 lane: ShardId(shard),
                 message,
@@ -209,7 +209,7 @@ impl Shard {
     /// from the broker, which nobody can refuse.
     pub(super) fn move_apart(&mut self, routed: &mut Routed) {
         if let Some(mut owed) = routed.held.take() {
-            owed.id = self.keeping.name(self.me).unwrap_or(owed.id);
+            owed.id = self.persistence.name(self.me).unwrap_or(owed.id);
             owed.publisher = 0;
             self.move_away(*owed, routed.retained, None);
             (routed.stored, routed.strict) = (true, true);
@@ -223,12 +223,12 @@ impl Shard {
         retained: Option<Stamp>,
         label: Option<Arc<Label>>,
     ) {
-        let recorded = !self.keeping.is_full;
+        let recorded = !self.persistence.is_full;
         if recorded {
             let (publisher, owed) = (None, Box::new(owed.clone()));
-            self.keeping.push(Op::Owed { publisher, owed });
+            self.persistence.push(Op::Owed { publisher, owed });
         }
-        self.keeping.forward(Forward {
+        self.persistence.forward(Forward {
             owed,
             waiter: None,
             recorded,

@@ -48,7 +48,7 @@ pub(crate) struct Volume {
 
 /// The stream to one other shard.
 #[derive(Debug)]
-pub(crate) struct Lane {
+pub(crate) struct Stream {
     to: Sender<ToShard>,
     /// Number of the next item.
     next: u64,
@@ -83,7 +83,7 @@ pub(crate) struct Lane {
     released_bytes: u64,
 }
 
-impl Lane {
+impl Stream {
     /// One of `lanes` that a shard has.
     pub(crate) fn new(to: Sender<ToShard>, lanes: usize, is_to_node: bool) -> Self {
         Self {
@@ -237,7 +237,12 @@ impl Lane {
     }
 
     /// Appends a message of an outbox; returns its number.
-    pub(crate) fn push_parcel(&mut self, me: ShardId, parcel: &Parcel, is_accepted: bool) -> u64 {
+    pub(crate) fn push_outbox_entry(
+        &mut self,
+        me: ShardId,
+        parcel: &Parcel,
+        is_accepted: bool,
+    ) -> u64 {
         if self.is_due() {
             self.flush();
         }
@@ -365,7 +370,7 @@ impl Lane {
 
     /// The receiver marked items up to `upto`; who waited for them goes to `resolved`, with whether the
     /// item was refused.
-    pub(crate) fn handle_mark(&mut self, mark: &Mark, resolved: &mut Vec<(Waiter, bool)>) {
+    pub(crate) fn handle_ack(&mut self, mark: &Mark, resolved: &mut Vec<(Waiter, bool)>) {
         let upto = mark.upto;
         debug_assert!(upto < self.next);
         self.marked = self.marked.max(upto);
@@ -442,7 +447,7 @@ mod tests {
     #[test]
     fn a_batch_is_sent_before_it_is_large() {
         let (to, inbox) = lane::blocking();
-        let mut lane = Lane::new(to, 1, false);
+        let mut lane = Stream::new(to, 1, false);
         let many = BATCH_ITEMS_MAX as u64 * 2 + 1;
         for payload in [vec![b'x'; 2], vec![b'x'; SHARED_PAYLOAD_BYTES_MIN - 1]] {
             let message = message(&payload);
@@ -471,7 +476,7 @@ mod tests {
     #[test]
     fn what_is_refused_takes_no_room_behind_what_waits() {
         let (to, _inbox) = lane::blocking();
-        let mut lane = Lane::new(to, 1, false);
+        let mut lane = Stream::new(to, 1, false);
         let waiter = Waiter::Mark(ShardId(0));
         let mut mark = Mark {
             from: ShardId(1),
@@ -486,7 +491,7 @@ mod tests {
             mark.upto = item;
             mark.refused = if number == 0 { vec![] } else { vec![item] };
             let mut resolved = Vec::new();
-            lane.handle_mark(&mark, &mut resolved);
+            lane.handle_ack(&mark, &mut resolved);
             refused += resolved.iter().filter(|(_, refused)| *refused).count();
             assert!(lane.awaiting.len() <= 2 * AWAITED_SWEPT_MIN + 2);
         }
@@ -494,7 +499,7 @@ mod tests {
         mark.refused.clear();
         mark.kept = mark.upto;
         let mut resolved = Vec::new();
-        lane.handle_mark(&mark, &mut resolved);
+        lane.handle_ack(&mark, &mut resolved);
         assert_eq!(resolved.len(), 1, "the first one");
         assert_eq!((lane.awaiting.len(), lane.given_up), (0, 0));
     }
@@ -503,7 +508,7 @@ mod tests {
     fn a_lane_to_a_node_is_full_of_what_that_has_not_kept() {
         for is_to_node in [false, true] {
             let (to, _inbox) = lane::blocking();
-            let mut lane = Lane::new(to, 1, is_to_node);
+            let mut lane = Stream::new(to, 1, is_to_node);
             let payload = vec![0; OUTSTANDING_BYTES_MAX + 1];
             let message = message(&payload);
             let upto = lane.push_publish(ShardId(0), &message, 0, true, &[], true, None);
@@ -516,7 +521,7 @@ mod tests {
                     kept,
                     refused: Vec::new(),
                 };
-                lane.handle_mark(&mark, &mut Vec::new());
+                lane.handle_ack(&mark, &mut Vec::new());
                 assert_eq!(lane.is_full(), is_full);
             }
         }

@@ -34,7 +34,7 @@ impl Shard {
                 Job::End(session) => self.end_subscriptions(session),
                 Job::Redispatch { left, from } => self.redispatch(left, from),
                 Job::Wills(from) => self.publish_wills(from),
-                Job::Survey(surveying) => self.continue_survey(surveying),
+                Job::Survey(repair) => self.continue_repair(repair),
             }
             if self.work <= end || boottime_ns() >= ends_ns {
                 return;
@@ -43,14 +43,14 @@ impl Shard {
     }
 
     fn continue_packet(&mut self, key: ConnectionKey) {
-        let slot = self.wires.find(key).filter(|slot| {
-            let connection = &self.wires.slots[*slot as usize];
+        let slot = self.connections.find(key).filter(|slot| {
+            let connection = &self.connections.slots[*slot as usize];
             matches!(connection.stage, Stage::Live | Stage::Connecting) && !connection.closing
         });
         let Some(slot) = slot else {
             return self.topics.give_up(Source::Client(key).asker().id);
         };
-        let connection = &mut self.wires.slots[slot as usize];
+        let connection = &mut self.connections.slots[slot as usize];
         match connection.pending.take().map(|pending| *pending) {
             Some(Pending::Subscribe(under_way)) => {
                 connection.asking = false;

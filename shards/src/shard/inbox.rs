@@ -23,15 +23,15 @@ impl Shard {
                 ToShard::Mark(mark) => {
                     let mut resolved = std::mem::take(&mut self.resolved);
                     let from = usize::from(mark.from.0);
-                    self.lanes[from].handle_mark(&mark, &mut resolved);
-                    self.parcels_are_marked(&mark, &mut resolved);
-                    let now_ns = self.meter.turns.now_ns();
-                    self.meter.waits.marked(from, mark.upto, now_ns);
+                    self.lanes[from].handle_ack(&mark, &mut resolved);
+                    self.handle_outbox_ack(&mark, &mut resolved);
+                    let now_ns = self.metrics.turns.now_ns();
+                    self.metrics.waits.marked(from, mark.upto, now_ns);
                     // after a slow commit there may be hundreds of thousands
                     self.work -= (resolved.len() / RESOLVED_PER_WORK) as i64;
                     self.resolve(&mut resolved);
                     self.resolved = resolved;
-                    self.resume_surveys(mark.from);
+                    self.resume_repairs(mark.from);
                 }
                 ToShard::Emptied(from, batch) => {
                     self.lanes[usize::from(from.0)].handle_emptied(batch);

@@ -37,12 +37,12 @@ pub(crate) enum Job {
     /// Wills of the sessions from this slot on, while the broker goes down.
     Wills(u32),
     /// What another node may lack of the retained messages.
-    Survey(Surveying),
+    Survey(Repair),
 }
 
 /// What a node may lack, as far as it was sent.
 #[derive(Debug)]
-pub(crate) struct Surveying {
+pub(crate) struct Repair {
     pub(crate) difference: Difference,
     pub(crate) survey: Survey,
 }

@@ -32,8 +32,8 @@ use rustix::time::{TimerfdClockId, TimerfdFlags, timerfd_create};
 
 use crate::access::Access;
 use crate::access::ban_list::Bans;
-use crate::cluster::departure::Departing;
-use crate::cluster::forwarding::Tenures;
+use crate::cluster::departure::Redirects;
+use crate::cluster::forwarding::ForwardingRecords;
 use crate::cluster::moving::HandOvers;
 use crate::cluster::outbox::Outboxes;
 use crate::config::Config;
@@ -44,19 +44,19 @@ use crate::limits::paths::Paths;
 use crate::limits::publish_rates::PublishRates;
 use crate::mqtt::pending_wills::Wills;
 use crate::mqtt::sessions::Sessions;
-use crate::net::connections::Wires;
+use crate::net::connections::Connections;
 use crate::net::layers::LayerScratch;
 use crate::net::read::{CARRY_BYTES, READ_BYTES};
 use crate::net::reason::Close;
-use crate::observe::metrics::{Clients, Meter};
+use crate::observe::metrics::{Clients, Metrics};
 use crate::observe::observers::Observers;
-use crate::persist::persistence::{Keeping, Unkept};
+use crate::persist::persistence::{BatchWrites, Persistence};
 use crate::persist::restore::Restored;
 use crate::retained::pages::{Late, Pages};
 use crate::route::fan_outs::FanOut;
-use crate::route::stream::Lane;
+use crate::route::stream::Stream;
 use crate::route::waiter::Waiter;
-use crate::shard::job::{Job, Surveying};
+use crate::shard::job::{Job, Repair};
 use crate::shard::message::{DrainStep, ToShard};
 use crate::shard::poller::{EVENTS_MAX, KEY_INBOX, KEY_TIMER};
 use crate::shard::sweep::SWEEP_MS;
@@ -122,7 +122,7 @@ pub(crate) struct Marked {
 
 /// An item of another node that is not kept yet.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Owing {
+pub(crate) struct PendingItem {
     pub(crate) item: u64,
     /// Shards, and the store, that have not kept it.
     pub(crate) left: u32,
@@ -145,11 +145,11 @@ pub struct Shard {
     pub(crate) me: ShardId,
     pub(crate) config: Arc<Config>,
     pub(crate) now: Now,
-    pub(crate) wires: Wires,
+    pub(crate) connections: Connections,
     pub(crate) sessions: Sessions,
     pub(crate) topics: Partition,
     pub(crate) retained: Retained,
-    pub(crate) lanes: Vec<Lane>,
+    pub(crate) lanes: Vec<Stream>,
     pub(crate) marks: Vec<Sender<ToShard>>,
     pub(crate) wheel: Wheel,
     /// Serves one publish after the other.
@@ -158,19 +158,19 @@ pub struct Shard {
     pub(crate) frame: Frame,
     pub(crate) drops: Drops,
     pub(crate) counters: Counters,
-    pub(crate) meter: Meter,
+    pub(crate) metrics: Metrics,
     pub(crate) access: Access,
-    pub(crate) keeping: Keeping,
+    pub(crate) persistence: Persistence,
     pub(crate) bans: Bans,
     pub(crate) outboxes: Outboxes,
     pub(crate) paths: Paths,
     pub(crate) hand_overs: HandOvers,
-    pub(crate) tenures: Tenures,
+    pub(crate) forwarding: ForwardingRecords,
     pub(crate) claims: Option<Sender<Said>>,
     pub(crate) lease: Option<Arc<Lease>>,
     pub(crate) copies: Arc<Copies>,
     /// What other nodes may lack of the retained messages and is not sent yet; it goes on when their lanes have room.
-    pub(crate) surveys: Vec<Surveying>,
+    pub(crate) repairs: Vec<Repair>,
     /// Sessions that were ended elsewhere, by which claim, and that a store may still have.
     pub(crate) dropping: VecDeque<(Arc<str>, u64)>,
     /// Connections that are not decoded before the lease is there again.
@@ -201,9 +201,9 @@ pub struct Shard {
     /// Per shard: items of its stream that a full queue or a limit refused and that are not marked yet, ascending.
     pub(crate) refused: Vec<Vec<u64>>,
     /// Per lane: what the store is still to have of the batch that is handled.
-    pub(crate) unkept: Vec<Unkept>,
+    pub(crate) unkept: Vec<BatchWrites>,
     /// Per node: items of its stream that other shards or the store still owe something for, ascending.
-    pub(crate) owing: Vec<VecDeque<Owing>>,
+    pub(crate) owing: Vec<VecDeque<PendingItem>>,
     /// Connections with something to read or decode.
     pub(crate) ready: VecDeque<u32>,
     /// The same in the middle of a TLS handshake.
@@ -242,7 +242,7 @@ pub struct Shard {
     pub(crate) scratch: Vec<u8>,
     pub(crate) layer_scratch: LayerScratch,
     pub(crate) rng: u64,
-    pub(crate) departing: Departing,
+    pub(crate) redirects: Redirects,
     pub(crate) draining: Option<DrainStep>,
     /// Monotonic ms.
     draining_since_ms: u64,
@@ -317,12 +317,12 @@ impl Shard {
         let lane_count = ports.shards.len();
         let lanes = (0..).map(ShardId).zip(ports.shards);
         let lanes = lanes
-            .map(|(lane, to)| Lane::new(to, lane_count, config.is_node(lane)))
+            .map(|(lane, to)| Stream::new(to, lane_count, config.is_node(lane)))
             .collect();
         let mut shard = Self {
             me,
             now,
-            wires: Wires::default(),
+            connections: Connections::default(),
             sessions: Sessions::new(config.hash_seed),
             topics,
             retained: match ports.copies.digests() {
@@ -330,7 +330,7 @@ impl Shard {
                 None => Retained::new(),
             },
             copies: ports.copies,
-            surveys: Vec::new(),
+            repairs: Vec::new(),
             lanes,
             marks: ports.marks,
             wheel: Wheel::new(now.mono_ms),
@@ -339,14 +339,14 @@ impl Shard {
             frame: Frame::default(),
             drops: Drops::default(),
             counters: Counters::default(),
-            meter: Meter::new(usize::from(config.lanes()), ports.clients),
+            metrics: Metrics::new(usize::from(config.lanes()), ports.clients),
             access: Access::new(ports.auth),
             bans: Bans::default(),
             outboxes: Outboxes::new(seed),
             paths: Paths::default(),
             hand_overs: HandOvers::default(),
-            tenures: Tenures::default(),
-            keeping: Keeping::new(ports.store, &config),
+            forwarding: ForwardingRecords::default(),
+            persistence: Persistence::new(ports.store, &config),
             claims: ports.claims,
             lease: ports.lease,
             cut_off_since_ms: None,
@@ -366,7 +366,7 @@ impl Shard {
             resolved: Vec::new(),
             marked: vec![Marked::default(); usize::from(config.lanes())],
             refused: (0..config.lanes()).map(|_| Vec::new()).collect(),
-            unkept: vec![Unkept::default(); usize::from(config.lanes())],
+            unkept: vec![BatchWrites::default(); usize::from(config.lanes())],
             owing: (0..config.nodes).map(|_| VecDeque::new()).collect(),
             ready: VecDeque::new(),
             handshaking: VecDeque::new(),
@@ -391,7 +391,7 @@ impl Shard {
             rng: seed | 1,
             late: Vec::new(),
             expired_at: 0,
-            departing: Departing::default(),
+            redirects: Redirects::default(),
             draining: None,
             draining_since_ms: 0,
             drain_reply: None,

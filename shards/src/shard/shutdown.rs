@@ -49,19 +49,19 @@ impl Shard {
             || !self.jobs.is_empty()
             || !self.wills.is_empty()
             || !self.messages.is_empty()
-            || self.keeping.forwards()
-            || self.outboxes.holds_back() && !self.keeping.is_full
+            || self.persistence.forwards()
+            || self.outboxes.holds_back() && !self.persistence.is_full
             || self.deferred.iter().any(|batches| !batches.is_empty())
     }
 
     /// Whether a client still gets what ends with this process: what a store has comes after the next start.
     pub(crate) fn awaits_more(&self, slot: u32) -> bool {
-        let connection = &self.wires.slots[slot as usize];
+        let connection = &self.connections.slots[slot as usize];
         if connection.stage != Stage::Live || connection.closing {
             return false;
         }
         let session = &self.sessions.slots[connection.session as usize].session;
-        !session.is_kept() && (session.queue_len() > 0 || self.wires.output_len(slot) > 0)
+        !session.is_kept() && (session.queue_len() > 0 || self.connections.output_len(slot) > 0)
     }
 
     /// Goodbye to all who have what waited for them; to the others later, or when nobody takes anything any more.
@@ -70,20 +70,20 @@ impl Shard {
         let left = match self.farewells.take() {
             Some(left) => left,
             None => {
-                self.farewell_progress = (self.wires.bytes_sent, now_ms);
-                self.wires
+                self.farewell_progress = (self.connections.bytes_sent, now_ms);
+                self.connections
                     .in_use()
-                    .map(|slot| self.wires.key(slot))
+                    .map(|slot| self.connections.key(slot))
                     .collect()
             }
         };
-        if self.wires.bytes_sent > self.farewell_progress.0 {
-            self.farewell_progress = (self.wires.bytes_sent, now_ms);
+        if self.connections.bytes_sent > self.farewell_progress.0 {
+            self.farewell_progress = (self.connections.bytes_sent, now_ms);
         }
         let is_over = now_ms >= self.farewell_progress.1 + FAREWELL_SILENCE_MS;
         let (mut later, mut missed) = (Vec::new(), (0, 0));
         for key in left {
-            let Some(slot) = self.wires.find(key) else {
+            let Some(slot) = self.connections.find(key) else {
                 continue;
             };
             if self.awaits_more(slot) {
@@ -91,7 +91,7 @@ impl Shard {
                     later.push(key);
                     continue;
                 }
-                let session = self.wires.slots[slot as usize].session;
+                let session = self.connections.slots[slot as usize].session;
                 missed.0 += 1;
                 missed.1 += self.sessions.slots[session as usize].session.queue_len();
             }
@@ -109,7 +109,7 @@ impl Shard {
     }
 
     fn say_goodbye(&mut self, slot: u32) {
-        if self.wires.slots[slot as usize].stage == Stage::Lingering {
+        if self.connections.slots[slot as usize].stage == Stage::Lingering {
             return;
         }
         let close = self.farewell(slot);
@@ -130,9 +130,9 @@ impl Shard {
                 if !self.has_said_goodbye() && !self.delivers() {
                     self.say_goodbyes();
                 }
-                if self.wires.count() == 0
+                if self.connections.count() == 0
                     && self.has_said_goodbye()
-                    && self.keeping.is_settled()
+                    && self.persistence.is_settled()
                     && let Some(reply) = self.drain_reply.take()
                 {
                     reply.push(self.me);
@@ -147,7 +147,7 @@ impl Shard {
     pub(crate) fn publish_wills(&mut self, from: u32) {
         let (has_cluster, leaves) = (
             self.is_current() && self.copies.linked() != 0,
-            self.departing.is_for_good(),
+            self.redirects.is_for_good(),
         );
         let end = self
             .sessions
@@ -160,19 +160,19 @@ impl Shard {
             }
             let slot = &mut self.sessions.slots[session as usize];
             let stays = if slot.session.is_persistent() && slot.session.will_waits() {
-                let follows = slot.connection != NONE && slot.will_is_said;
+                let follows = slot.connection != NONE && slot.will_is_announced;
                 slot.session.is_kept() || has_cluster && (leaves || follows)
             } else {
-                has_cluster && slot.will_is_said
+                has_cluster && slot.will_is_announced
             };
             if slot.used
                 && !stays
                 && let Some(will) = slot.session.take_will()
             {
-                self.keep_no_will(session);
+                self.unstore_will(session);
                 let owner = self.will_owner(session);
                 self.send_will(*will, owner);
-                self.say_will(session);
+                self.announce_will(session);
             }
         }
         if (end as usize) < self.sessions.slots.len() {

@@ -49,7 +49,7 @@ impl Shard {
             }
             let dropped = slot.session.drop_expired(left, &mut self.drops, self.now);
             if dropped > 0 {
-                self.note_news(self.expired_at as u32);
+                self.record_changes(self.expired_at as u32);
             }
             left -= dropped;
             if left == 0 {

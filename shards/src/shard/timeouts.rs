@@ -35,7 +35,7 @@ impl Shard {
             self.work -= 1;
             match *timer {
                 Timer::Connection(slot) => {
-                    let connection = self.wires.slots.get_mut(slot as usize);
+                    let connection = self.connections.slots.get_mut(slot as usize);
                     if connection.is_some_and(|connection| connection.timer.fires(now)) {
                         self.connection_timer(slot);
                     }
@@ -69,7 +69,7 @@ impl Shard {
     /// Makes sure that the wheel looks at a connection not later than `at_ms`.
     pub(crate) fn connection_deadline(&mut self, slot: u32, at_ms: u64) {
         let tick = Wheel::tick_of(at_ms.min(self.now.mono_ms + LOOK_AGAIN_MS));
-        if self.wires.slots[slot as usize].timer.needs(tick) {
+        if self.connections.slots[slot as usize].timer.needs(tick) {
             self.wheel.insert(tick, Timer::Connection(slot));
         }
     }

@@ -64,10 +64,10 @@ impl Shard {
 
     fn has_work(&self) -> bool {
         let ready = !self.ready.is_empty() || !self.handshaking.is_empty() || !self.bulk.is_empty();
-        ((ready || self.has_due_publishers()) && !self.lane_is_full())
+        ((ready || self.has_due_publishers()) && !self.is_stream_full())
             || !self.messages.is_empty()
             || self.runnable_batches | self.looking_up != 0
-            || !self.wires.dirty.is_empty()
+            || !self.connections.dirty.is_empty()
             || !self.fan_outs.is_empty()
             || !self.fanned_out.is_empty()
             || !self.jobs.is_empty()
@@ -75,16 +75,16 @@ impl Shard {
             || !self.closing.is_empty()
             || !self.page_ready.is_empty()
             || !self.late.is_empty()
-            || self.keeping.has_due()
-            || self.keeping.wants_commit()
-            || self.keeping.backlog.has_due()
+            || self.persistence.has_due()
+            || self.persistence.wants_commit()
+            || self.persistence.backlog.has_due()
             || self.outboxes.has_more
             || self.access.has_renewals()
             || self.finished
     }
 
     fn set_timer(&mut self) {
-        let next = [self.wheel.next_ms(), self.keeping.looks_at_ms()];
+        let next = [self.wheel.next_ms(), self.persistence.looks_at_ms()];
         let Some(next_ms) = next.into_iter().flatten().min().filter(|_| self.opened) else {
             return;
         };
@@ -145,7 +145,7 @@ impl Shard {
         };
         let now_ns;
         (self.now, now_ns) = clocks(self.config.calendar);
-        self.meter.turns.begin(now_ns, metrics::thread_cpu_ns);
+        self.metrics.turns.begin(now_ns, metrics::thread_cpu_ns);
         self.half_ends_ns = now_ns + HALF_TURN_NS;
         self.work = WORK_MAX;
         if self.now.mono_ms > due_ms.saturating_add(STOPPED_MS) {
@@ -161,7 +161,7 @@ impl Shard {
         }
         self.events_buffer = events;
         self.take_messages();
-        self.continue_kept();
+        self.continue_durable();
         self.fire_timers();
         self.continue_fan_outs();
         self.handle_late();
@@ -181,12 +181,12 @@ impl Shard {
         let busy = woken || self.work < WORK_MAX;
         self.tend_outboxes();
         self.tend_wills_in_transit();
-        self.flush_lanes();
+        self.flush_streams();
         self.flush_dirty();
         self.close_connections();
         self.commit();
         // what came of connections that ended only now
-        self.flush_lanes();
+        self.flush_streams();
         self.flush_events();
         if self.paths.is_active() {
             // a batch that has left for the store makes room
@@ -195,7 +195,7 @@ impl Shard {
         self.watch_memory();
         self.check_restored();
         self.check_drained();
-        let turns = &mut self.meter.turns;
+        let turns = &mut self.metrics.turns;
         turns.end(boottime_ns(), busy, metrics::thread_cpu_ns);
     }
 
@@ -207,7 +207,7 @@ impl Shard {
             key if key >= KEY_LISTENER => self.accept((key - KEY_LISTENER) as usize),
             key => {
                 let (slot, generation) = (key as u32, (key >> 32) as u32);
-                let Some(connection) = self.wires.slots.get_mut(slot as usize) else {
+                let Some(connection) = self.connections.slots.get_mut(slot as usize) else {
                     return;
                 };
                 if connection.generation != generation || connection.stage == Stage::Free {
@@ -222,12 +222,12 @@ impl Shard {
                     self.make_ready(slot);
                 }
                 if flags.contains(EventFlags::OUT) {
-                    let connection = &mut self.wires.slots[slot as usize];
+                    let connection = &mut self.connections.slots[slot as usize];
                     if connection.write_blocked {
                         connection.write_blocked = false;
                         if !connection.dirty {
                             connection.dirty = true;
-                            self.wires.dirty.push(slot);
+                            self.connections.dirty.push(slot);
                         }
                     }
                 }
