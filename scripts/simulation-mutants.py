@@ -22,7 +22,7 @@ MUTANTS = {
     "lease-ignored": (
         "shards/src/cluster/lease.rs",
         "        if self.is_current() {\n            return true;\n        }\n",
-        "        if self.is_current() || slot < u32::MAX {\n            return true;\n        }\n",
+        "        if self.is_current() || slot != ConnectionSlot::NONE {\n            return true;\n        }\n",
     ),
     "delta-repeated": (
         "cluster/src/machine/mod.rs",
@@ -55,7 +55,7 @@ KEEPING = {
     "fence-ignored": (
         "shards/src/cluster/lease.rs",
         "self.cut_off_since_ms.is_some() && self.fence(slot)",
-        "self.cut_off_since_ms.is_some() && slot == u32::MAX",
+        "self.cut_off_since_ms.is_some() && slot == ConnectionSlot::NONE",
     ),
     "relay-doubled": (
         "shards/src/cluster/relay.rs",

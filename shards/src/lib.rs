@@ -25,6 +25,7 @@ mod persist;
 mod retained;
 mod route;
 mod shard;
+mod slot;
 
 pub use config::{
     Capabilities, Certificates, Compatibilities, Config, Limits, Listener, Network, Runtime,

@@ -9,6 +9,7 @@ use corqtt_port::auth::{Question, Verdict, Wish};
 use crate::mqtt::pending::Pending;
 use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
+use crate::slot::ConnectionSlot;
 
 const TOO_SMALL: &str = "its Maximum Packet Size is below that of the next AUTH";
 
@@ -42,7 +43,7 @@ impl Shard {
     /// The authority wants more: AUTH 0x18, and the client's AUTH is awaited `[MQTT5-4.12.0-2]`.
     pub(crate) fn challenge(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         connect: &Connect<'_>,
         packet: &[u8],
         assigned: Option<Box<str>>,
@@ -51,7 +52,7 @@ impl Shard {
         let method = connect.authentication_method.unwrap_or_default();
         let bytes_max = connect.maximum_packet_size.unwrap_or(u32::MAX);
         let reason = ReasonCode::CONTINUE_AUTHENTICATION;
-        let connection = &mut self.connections.slots[slot as usize];
+        let connection = &mut self.connections[slot];
         connection.pending = Some(Box::new(Pending::Connect {
             packet: packet.into(),
             assigned,
@@ -71,7 +72,7 @@ impl Shard {
     /// False: the client has no room for it.
     fn write_auth(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         reason: ReasonCode,
         method: &str,
         data: &[u8],
@@ -97,7 +98,7 @@ impl Shard {
     }
 
     /// A packet between CONNECT and CONNACK: the client's next step, or its goodbye `[MQTT5-3.1.2-30]`.
-    pub(crate) fn handle_exchange(&mut self, slot: u32, frame: Frame<'_>) {
+    pub(crate) fn handle_exchange(&mut self, slot: ConnectionSlot, frame: Frame<'_>) {
         let auth = match decode(frame, Version::V5) {
             Ok(Packet::Auth(auth)) => auth,
             Ok(Packet::Disconnect(_)) => {
@@ -115,7 +116,7 @@ impl Shard {
             }
             Err(error) => return self.malformed(slot, error),
         };
-        let pending = self.connections.slots[slot as usize].pending.take();
+        let pending = self.connections[slot].pending.take();
         let Some(Pending::Connect { packet, assigned }) = pending.map(|pending| *pending) else {
             let why = Why::Broker("AUTH that nobody asked for");
             return self.refuse_why(slot, None, ReasonCode::PROTOCOL_ERROR, why);
@@ -144,7 +145,7 @@ impl Shard {
         match self.access.ask(question) {
             Some(verdict) => self.connect_verdict(slot, &connect, &packet, assigned, verdict),
             None => {
-                let connection = &mut self.connections.slots[slot as usize];
+                let connection = &mut self.connections[slot];
                 connection.asking = true;
                 let packet = packet.clone();
                 connection.pending = Some(Box::new(Pending::Connect { packet, assigned }));
@@ -153,7 +154,7 @@ impl Shard {
     }
 
     /// AUTH on a live connection: the client authenticates anew.
-    pub(crate) fn handle_auth(&mut self, slot: u32, auth: &Auth<'_>) {
+    pub(crate) fn handle_auth(&mut self, slot: ConnectionSlot, auth: &Auth<'_>) {
         // [MQTT5-4.12.0-7] a CONNECT without a method leaves none here
         let Some(method) = self.access.method(slot) else {
             let what = "AUTH after a CONNECT without an authentication method";
@@ -182,7 +183,7 @@ impl Shard {
         match self.access.ask(question) {
             Some(verdict) => self.auth_verdict(slot, verdict),
             None => {
-                let connection = &mut self.connections.slots[slot as usize];
+                let connection = &mut self.connections[slot];
                 connection.asking = true;
                 connection.pending = Some(Box::new(Pending::Auth));
             }
@@ -190,13 +191,13 @@ impl Shard {
     }
 
     /// The authority's answer to AUTH on a live connection.
-    pub(crate) fn auth_verdict(&mut self, slot: u32, verdict: Verdict) {
+    pub(crate) fn auth_verdict(&mut self, slot: ConnectionSlot, verdict: Verdict) {
         let Some(method) = self.access.method(slot) else {
             return;
         };
         method.under_way = matches!(verdict, Verdict::Continue { .. });
         let name = method.name.clone();
-        let session = self.connections.slots[slot as usize].session;
+        let session = self.connections[slot].session;
         let refused = "a proof that was not accepted";
         let (reason, data) = match verdict {
             // [MQTT5-4.12.0-2]
@@ -225,7 +226,7 @@ impl Shard {
                 return self.end_access(session, reason, cause, true);
             }
         };
-        let state = &self.sessions.slots[session as usize].session;
+        let state = &self.sessions[session].session;
         let bytes_max = state.packet_bytes_max();
         if !self.write_auth(slot, reason, &name, &data, bytes_max) {
             self.violation(slot, ReasonCode::PACKET_TOO_LARGE, TOO_SMALL);

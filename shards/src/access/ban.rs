@@ -10,10 +10,10 @@ use corqtt_port::lane::Sender;
 use corqtt_port::store::Op;
 
 use crate::access::ban_list::Order;
-use crate::net::connection::NONE;
 use crate::net::reason::{Close, Why};
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
+use crate::slot::ConnectionSlot;
 
 /// Bans of one shard at most.
 const BANS_MAX: usize = 100_000;
@@ -99,8 +99,8 @@ impl Shard {
         let Some(session) = self.sessions.find(client_id) else {
             return false;
         };
-        let connection = self.sessions.slots[session as usize].connection;
-        if connection != NONE {
+        let connection = self.sessions[session].connection;
+        if connection != ConnectionSlot::NONE {
             let close = Close {
                 reason: Some(ReasonCode::ADMINISTRATIVE_ACTION),
                 why: Why::Broker(why),

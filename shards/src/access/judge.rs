@@ -5,11 +5,11 @@ use std::fmt;
 
 use corqtt_codec::{QoS, ReasonCode, TopicFilter};
 use corqtt_session::{DropReason, Session};
-use corqtt_topics::ClientKey;
 use corqtt_topics::acl::{Action, Decision, Names};
 
 use crate::access::table::{Judged, Reading, Rules};
 use crate::shard::Shard;
+use crate::slot::SessionSlot;
 
 /// Rules that are looked at for what a packet or delivery costs.
 const RULES_PER_WORK: usize = 4;
@@ -47,18 +47,18 @@ pub(crate) fn names_of(session: &Session) -> Names<'_> {
 
 impl Shard {
     #[inline]
-    pub(crate) fn rules_allow_publish(&mut self, session: u32, topic: &str) -> bool {
-        let names = || names_of(&self.sessions.slots[session as usize].session);
+    pub(crate) fn rules_allow_publish(&mut self, session: SessionSlot, topic: &str) -> bool {
+        let names = || names_of(&self.sessions[session].session);
         self.access.may_publish(session, topic, names)
     }
 
     /// Judges a filter of a SUBSCRIBE, and notes whether its deliveries have to be judged too.
     pub(crate) fn rules_allow_subscription(
         &mut self,
-        session: u32,
+        session: SessionSlot,
         filter: TopicFilter<'_>,
     ) -> bool {
-        let names = names_of(&self.sessions.slots[session as usize].session);
+        let names = names_of(&self.sessions[session].session);
         let acl = match self.access.rules(session) {
             Rules::Unknown | Rules::Unrestricted => return true,
             Rules::Lapsed(_) => return self.access.count(Judged::Subscribe, false),
@@ -74,8 +74,13 @@ impl Shard {
 
     /// Judges a delivery; one that is denied is counted as dropped.
     #[inline(never)]
-    pub(crate) fn judge_delivery(&mut self, session: u32, topic: &str, qos: QoS) -> Reading {
-        let names = names_of(&self.sessions.slots[session as usize].session);
+    pub(crate) fn judge_delivery(
+        &mut self,
+        session: SessionSlot,
+        topic: &str,
+        qos: QoS,
+    ) -> Reading {
+        let names = names_of(&self.sessions[session].session);
         let is_allowed = match self.access.rules(session) {
             Rules::Unknown | Rules::Unrestricted => return Reading::Allowed,
             Rules::Lapsed(_) if qos > QoS::AtMostOnce => return Reading::Postponed,
@@ -91,12 +96,12 @@ impl Shard {
 
     /// A session has other rules: its subscriptions are judged anew. A plain one that is forbidden now stays and gets nothing, so
     /// it works again if the rules change back. A shared one ends, or its share of the group's messages would be lost.
-    pub(super) fn judge_subscriptions_anew(&mut self, session: u32) {
+    pub(super) fn judge_subscriptions_anew(&mut self, session: SessionSlot) {
         let Rules::Acl(acl) = self.access.rules(session) else {
             return;
         };
-        let client = ClientKey(session);
-        let names = names_of(&self.sessions.slots[session as usize].session);
+        let client = session.key();
+        let names = names_of(&self.sessions[session].session);
         let comparisons = self.topics.subscription_count(client) * acl.rule_count().max(1);
         let filters = || {
             let subscriptions = self.topics.subscriptions(client);
@@ -120,8 +125,13 @@ impl Shard {
     }
 
     /// What forbids a session to publish to a topic, or to subscribe to a filter; `None`: its rules do not.
-    pub(crate) fn ruling(&self, session: u32, action: Action, subject: &str) -> Option<Ruling<'_>> {
-        let names = names_of(&self.sessions.slots[session as usize].session);
+    pub(crate) fn ruling(
+        &self,
+        session: SessionSlot,
+        action: Action,
+        subject: &str,
+    ) -> Option<Ruling<'_>> {
+        let names = names_of(&self.sessions[session].session);
         let decision = match (self.access.rules(session), action) {
             (Rules::Unknown | Rules::Unrestricted, _) => return None,
             (Rules::Lapsed(_), _) => return Some(Ruling::Lapsed),

@@ -13,6 +13,7 @@ use crate::mqtt::connect::will_of;
 use crate::mqtt::pending::{Admitted, Pending};
 use crate::net::reason::Why;
 use crate::shard::Shard;
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// A login that was accepted, on its way to its session.
 #[derive(Debug)]
@@ -47,8 +48,13 @@ impl Admitted {
 
 impl Shard {
     /// A client before its CONNACK.
-    pub(crate) fn identity(&self, slot: u32, client_id: &str, username: Option<&str>) -> Identity {
-        let connection = &self.connections.slots[slot as usize];
+    pub(crate) fn identity(
+        &self,
+        slot: ConnectionSlot,
+        client_id: &str,
+        username: Option<&str>,
+    ) -> Identity {
+        let connection = &self.connections[slot];
         Identity {
             client_id: client_id.into(),
             username: username.map(Into::into),
@@ -60,9 +66,9 @@ impl Shard {
     }
 
     /// What to ask about a live connection.
-    pub(crate) fn question(&self, slot: u32, wish: Wish) -> Question {
-        let session = self.connections.slots[slot as usize].session;
-        let state = &self.sessions.slots[session as usize].session;
+    pub(crate) fn question(&self, slot: ConnectionSlot, wish: Wish) -> Question {
+        let session = self.connections[slot].session;
+        let state = &self.sessions[session].session;
         Question {
             connection: self.connections.key(slot),
             identity: Identity {
@@ -76,14 +82,14 @@ impl Shard {
     /// `None`: nobody has to be asked.
     pub(crate) fn connect_question(
         &self,
-        slot: u32,
+        slot: ConnectionSlot,
         connect: &Connect<'_>,
         client_id: &str,
     ) -> Option<Question> {
         if !self.access.is_on() && connect.authentication_method.is_none() {
             return None;
         }
-        let layers = self.connections.slots[slot as usize].layers.as_ref();
+        let layers = self.connections[slot].layers.as_ref();
         let certificate = layers.and_then(|layers| layers.transport.peer_certificate());
         Some(Question {
             connection: self.connections.key(slot),
@@ -104,7 +110,7 @@ impl Shard {
     /// The authority's answer to CONNECT, or to the last step of an exchange; `packet` holds the CONNECT.
     pub(crate) fn connect_verdict(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         connect: &Connect<'_>,
         packet: &[u8],
         assigned: Option<Box<str>>,
@@ -154,12 +160,12 @@ impl Shard {
     }
 
     /// A grant by this shard's clock, and its Authentication Data.
-    pub(crate) fn granted(&self, slot: u32, grant: Grant) -> (Granted, Box<[u8]>) {
+    pub(crate) fn granted(&self, slot: ConnectionSlot, grant: Grant) -> (Granted, Box<[u8]>) {
         let granted = Granted {
             login: Login {
                 key: grant.key,
                 proof: grant.proof,
-                remote: self.connections.slots[slot as usize].peer.address(),
+                remote: self.connections[slot].peer.address(),
             },
             username: grant.username,
             terms: Some(Terms::new(grant.lease, self.now.mono_ms)),
@@ -169,12 +175,12 @@ impl Shard {
     }
 
     /// The plain yes of an authority that gives no rules.
-    fn allowed(&self, slot: u32) -> Granted {
+    fn allowed(&self, slot: ConnectionSlot) -> Granted {
         Granted {
             login: Login {
                 key: LoginKey::Username,
                 proof: Proof::Password,
-                remote: self.connections.slots[slot as usize].peer.address(),
+                remote: self.connections[slot].peer.address(),
             },
             username: None,
             terms: None,
@@ -198,35 +204,35 @@ impl Shard {
 
     fn deny(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         connect: &Connect<'_>,
         username: Option<&str>,
         reason: ReasonCode,
         cause: Box<str>,
     ) {
         let refused = Pending::Refused(connect.client_id.into());
-        self.connections.slots[slot as usize].pending = Some(Box::new(refused));
+        self.connections[slot].pending = Some(Box::new(refused));
         let username = username.map(Into::into);
         let why = Why::Denied(Box::new(Denial { username, cause }));
         self.refuse_why(slot, Some(connect), reason, why);
     }
 
     /// Whose a session is.
-    pub(crate) fn owner(&self, session: u32) -> Owner<'_> {
+    pub(crate) fn owner(&self, session: SessionSlot) -> Owner<'_> {
         Owner {
-            username: self.sessions.slots[session as usize].session.username(),
+            username: self.sessions[session].session.username(),
             login: self.access.login(session),
         }
     }
 
     /// The login key that a session belongs to; `None`: whoever comes with its client id gets it.
-    pub(crate) fn login_key(&self, session: u32) -> Option<&str> {
-        let client_id = self.sessions.slots[session as usize].session.client_id();
+    pub(crate) fn login_key(&self, session: SessionSlot) -> Option<&str> {
+        let client_id = self.sessions[session].session.client_id();
         self.owner(session).key(client_id)
     }
 
     /// A session has a new connection, or its connection has authenticated again: login and rules are the new ones.
-    pub(crate) fn log_in(&mut self, session: u32, granted: Granted) {
+    pub(crate) fn log_in(&mut self, session: SessionSlot, granted: Granted) {
         self.access.set_login(session, Some(granted.login));
         let Some(terms) = granted.terms else {
             return;
@@ -242,7 +248,7 @@ impl Shard {
     }
 
     /// A live connection has authenticated again. False: as another user, which changes nothing.
-    pub(crate) fn log_in_again(&mut self, session: u32, granted: Granted) -> bool {
+    pub(crate) fn log_in_again(&mut self, session: SessionSlot, granted: Granted) -> bool {
         let owner = self.owner(session);
         let username = granted.username.as_deref().or(owner.username);
         let key = owner.login.map(|login| login.key);

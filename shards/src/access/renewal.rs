@@ -12,6 +12,7 @@ use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
 use crate::shard::timeouts::LOOK_AGAIN_MS;
 use crate::shard::wheel::{Timer, Wheel};
+use crate::slot::SessionSlot;
 
 /// Sessions that a turn looks at for renewals.
 const RENEWALS_PER_TURN: usize = 128;
@@ -22,7 +23,7 @@ const RETRY_MS: u64 = 1000;
 
 impl Shard {
     /// A connected session has these terms from now on.
-    pub(super) fn apply_terms(&mut self, session: u32, terms: Terms) {
+    pub(super) fn apply_terms(&mut self, session: SessionSlot, terms: Terms) {
         let had_lapsed = matches!(self.access.rules(session), Rules::Lapsed(_));
         if self.access.set_terms(session, terms) {
             self.judge_subscriptions_anew(session);
@@ -33,13 +34,13 @@ impl Shard {
         }
     }
 
-    pub(super) fn renew_by(&mut self, session: u32, at_ms: u64) {
+    pub(super) fn renew_by(&mut self, session: SessionSlot, at_ms: u64) {
         self.access.renew_by(session, at_ms);
         self.access_deadline(session);
     }
 
     /// Makes sure that the wheel looks at a session when something of its access is due.
-    fn access_deadline(&mut self, session: u32) {
+    fn access_deadline(&mut self, session: SessionSlot) {
         if let Some((at_ms, timer)) = self.access.deadline(session) {
             let tick = Wheel::tick_of(at_ms.min(self.now.mono_ms + LOOK_AGAIN_MS));
             if timer.needs(tick) {
@@ -49,7 +50,7 @@ impl Shard {
     }
 
     /// The wheel reached such an entry.
-    pub(crate) fn access_timer(&mut self, session: u32) {
+    pub(crate) fn access_timer(&mut self, session: SessionSlot) {
         let now_ms = self.now.mono_ms;
         let tick = Wheel::tick_now(now_ms);
         if self.access.handle_timeout(session, tick, now_ms) {
@@ -73,7 +74,7 @@ impl Shard {
                 Rules::Acl(acl) | Rules::Lapsed(acl) => Some(acl.clone()),
                 Rules::Unknown | Rules::Unrestricted => None,
             };
-            let slot = self.sessions.slots[session as usize].connection;
+            let slot = self.sessions[session].connection;
             let question = Question {
                 connection: key,
                 ..self.question(slot, Wish::Renew { acl })
@@ -113,16 +114,16 @@ impl Shard {
     /// Closes the connection of a session.
     pub(crate) fn end_access(
         &mut self,
-        session: u32,
+        session: SessionSlot,
         reason: ReasonCode,
         cause: Box<str>,
         keep_will: bool,
     ) {
-        let of_session = &self.sessions.slots[session as usize];
+        let of_session = &self.sessions[session];
         let slot = of_session.connection;
         let username = of_session.session.username().map(Into::into);
         let why = Why::Denied(Box::new(Denial { username, cause }));
-        let connection = &self.connections.slots[slot as usize];
+        let connection = &self.connections[slot];
         if connection.closing {
             return;
         }

@@ -12,6 +12,7 @@ use corqtt_topics::acl::{Acl, Action, Names};
 
 use crate::access::auth_exchange::Method;
 use crate::shard::wheel::Earliest;
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// Renewals that a shard has asked for and that are not answered yet.
 const RENEWALS_MAX: usize = 256;
@@ -95,13 +96,13 @@ struct Client {
 /// Sessions whose rules are to be asked for again.
 #[derive(Debug, Default)]
 struct Renewals {
-    due: VecDeque<u32>,
+    due: VecDeque<SessionSlot>,
     /// The next session of a pass over all.
-    pass: Option<u32>,
+    pass: Option<usize>,
     /// When the last pass began (monotonic ms).
     pass_at_ms: Option<u64>,
     /// Sessions by the number of their question.
-    asked: HashMap<u32, u32>,
+    asked: HashMap<u32, SessionSlot>,
     number: u32,
 }
 
@@ -112,13 +113,13 @@ pub(crate) struct Access {
     checks_publish: bool,
     checks_subscribe: bool,
     /// Authentication methods of the connections that used one, by connection slot.
-    methods: HashMap<u32, Method>,
+    methods: HashMap<ConnectionSlot, Method>,
     clients: Vec<Client>,
     /// Beside `clients`, and small enough for a fan-out: some delivery to this session may be forbidden.
     judges_deliveries: Vec<bool>,
     renewals: Renewals,
     /// The last publish that rules allowed, since a client mostly sends many in a row to one topic.
-    last_publisher: Option<u32>,
+    last_publisher: Option<SessionSlot>,
     last_topic: String,
     /// By [`Judged`]: denied, allowed.
     decisions: [[u64; 2]; JUDGED_NAMES.len()],
@@ -167,69 +168,69 @@ impl Access {
         self.auth.ask(question)
     }
 
-    pub(crate) fn method(&mut self, connection: u32) -> Option<&mut Method> {
+    pub(crate) fn method(&mut self, connection: ConnectionSlot) -> Option<&mut Method> {
         self.methods.get_mut(&connection)
     }
 
-    pub(crate) fn set_method(&mut self, connection: u32, method: Method) {
+    pub(crate) fn set_method(&mut self, connection: ConnectionSlot, method: Method) {
         self.methods.insert(connection, method);
     }
 
-    pub(crate) fn forget_method(&mut self, connection: u32) {
+    pub(crate) fn forget_method(&mut self, connection: ConnectionSlot) {
         if !self.methods.is_empty() {
             self.methods.remove(&connection);
         }
     }
 
-    pub(crate) fn login(&self, session: u32) -> Option<Login> {
-        self.clients.get(session as usize)?.login
+    pub(crate) fn login(&self, session: SessionSlot) -> Option<Login> {
+        self.clients.get(session.index())?.login
     }
 
     /// A session has this login from now on; `None` also when it has ended.
-    pub(crate) fn set_login(&mut self, session: u32, login: Option<Login>) {
+    pub(crate) fn set_login(&mut self, session: SessionSlot, login: Option<Login>) {
         if !self.checks_connect {
             return;
         }
-        if self.clients.len() <= session as usize {
+        if self.clients.len() <= session.index() {
             self.clients
-                .resize_with(session as usize + 1, Client::default);
+                .resize_with(session.index() + 1, Client::default);
             self.judges_deliveries.resize(self.clients.len(), false);
         }
-        self.clients[session as usize].login = login;
+        self.clients[session.index()].login = login;
     }
 
-    pub(crate) fn rules(&self, session: u32) -> &Rules {
-        let client = self.clients.get(session as usize);
+    pub(crate) fn rules(&self, session: SessionSlot) -> &Rules {
+        let client = self.clients.get(session.index());
         client.map_or(&Rules::Unknown, |client| &client.rules)
     }
 
     /// A session with a login gets rules. True: they are others than it had, and all its deliveries are judged until
     /// [`Access::set_judges_deliveries`].
-    pub(super) fn set_terms(&mut self, session: u32, terms: Terms) -> bool {
-        let client = &mut self.clients[session as usize];
+    pub(super) fn set_terms(&mut self, session: SessionSlot, terms: Terms) -> bool {
+        let client = &mut self.clients[session.index()];
         client.renew_at_ms = terms.renew_at_ms;
         client.lapses_at_ms = terms.lapses_at_ms;
         client.renewal = 0;
         self.set_rules(session, terms.acl.map_or(Rules::Unrestricted, Rules::Acl))
     }
 
-    pub(super) fn set_expiry(&mut self, session: u32, at_ms: u64) {
-        self.clients[session as usize].expires_at_ms = at_ms;
+    pub(super) fn set_expiry(&mut self, session: SessionSlot, at_ms: u64) {
+        self.clients[session.index()].expires_at_ms = at_ms;
     }
 
     /// The connection of a session has ended.
-    pub(crate) fn disconnect(&mut self, session: u32) {
-        if let Some(client) = self.clients.get_mut(session as usize) {
+    pub(crate) fn disconnect(&mut self, session: SessionSlot) {
+        if let Some(client) = self.clients.get_mut(session.index()) {
             client.renewal = 0;
             self.set_rules(session, Rules::Unknown);
         }
     }
 
-    fn set_rules(&mut self, session: u32, rules: Rules) -> bool {
-        let client = &mut self.clients[session as usize];
+    fn set_rules(&mut self, session: SessionSlot, rules: Rules) -> bool {
+        let client = &mut self.clients[session.index()];
         let has_changed = client.rules != rules;
         if has_changed {
-            self.judges_deliveries[session as usize] =
+            self.judges_deliveries[session.index()] =
                 matches!(rules, Rules::Acl(_) | Rules::Lapsed(_));
             self.last_publisher = None;
         }
@@ -240,19 +241,19 @@ impl Access {
 
     /// Some delivery to this session may be forbidden.
     #[inline]
-    pub(crate) fn judges_deliveries(&self, session: u32) -> bool {
-        self.judges_deliveries.get(session as usize) == Some(&true)
+    pub(crate) fn judges_deliveries(&self, session: SessionSlot) -> bool {
+        self.judges_deliveries.get(session.index()) == Some(&true)
     }
 
-    pub(super) fn set_judges_deliveries(&mut self, session: u32, judges: bool) {
-        self.judges_deliveries[session as usize] = judges;
+    pub(super) fn set_judges_deliveries(&mut self, session: SessionSlot, judges: bool) {
+        self.judges_deliveries[session.index()] = judges;
     }
 
     /// Whether the rules of a session let it publish to `topic`; without rules it may.
     #[inline]
     pub(super) fn may_publish<'a>(
         &mut self,
-        session: u32,
+        session: SessionSlot,
         topic: &str,
         names: impl FnOnce() -> Names<'a>,
     ) -> bool {
@@ -286,8 +287,8 @@ impl Access {
     }
 
     /// When a session is to be looked at next (monotonic ms), and its entry in the timer wheel.
-    pub(super) fn deadline(&mut self, session: u32) -> Option<(u64, &mut Earliest)> {
-        let client = self.clients.get_mut(session as usize)?;
+    pub(super) fn deadline(&mut self, session: SessionSlot) -> Option<(u64, &mut Earliest)> {
+        let client = self.clients.get_mut(session.index())?;
         let lapses_at_ms = match client.rules {
             Rules::Unknown => return None,
             Rules::Acl(_) => client.lapses_at_ms,
@@ -300,8 +301,8 @@ impl Access {
     }
 
     /// The timer of a session has fired by the tick `tick`; true: its credentials have expired.
-    pub(super) fn handle_timeout(&mut self, session: u32, tick: u64, now_ms: u64) -> bool {
-        let client = &mut self.clients[session as usize];
+    pub(super) fn handle_timeout(&mut self, session: SessionSlot, tick: u64, now_ms: u64) -> bool {
+        let client = &mut self.clients[session.index()];
         if !client.timer.fires(tick) || client.rules == Rules::Unknown {
             return false;
         }
@@ -322,8 +323,8 @@ impl Access {
     }
 
     /// The rules of a session are asked for again by `at_ms`.
-    pub(super) fn renew_by(&mut self, session: u32, at_ms: u64) {
-        let client = &mut self.clients[session as usize];
+    pub(super) fn renew_by(&mut self, session: SessionSlot, at_ms: u64) {
+        let client = &mut self.clients[session.index()];
         client.renew_at_ms = client.renew_at_ms.min(at_ms);
     }
 
@@ -346,21 +347,20 @@ impl Access {
     }
 
     /// Takes the next session that is due, and gives its question a key. `None` also for one that needs no renewal.
-    pub(super) fn poll_renewal(&mut self) -> Option<(u32, ConnectionKey)> {
+    pub(super) fn poll_renewal(&mut self) -> Option<(SessionSlot, ConnectionKey)> {
         let renewals = &mut self.renewals;
         let session = match renewals.due.pop_front() {
             Some(session) => {
-                self.clients[session as usize].is_due = false;
+                self.clients[session.index()].is_due = false;
                 session
             }
             None => {
-                let session = renewals.pass.take()?;
-                renewals.pass =
-                    Some(session + 1).filter(|next| (*next as usize) < self.clients.len());
-                session
+                let index = renewals.pass.take()?;
+                renewals.pass = Some(index + 1).filter(|next| *next < self.clients.len());
+                SessionSlot::new(index)
             }
         };
-        let client = self.clients.get_mut(session as usize)?;
+        let client = self.clients.get_mut(session.index())?;
         if client.rules == Rules::Unknown {
             return None;
         }
@@ -380,9 +380,9 @@ impl Access {
     }
 
     /// A renewal is answered: its session, unless that has another connection or a later renewal by now.
-    pub(super) fn renewed(&mut self, key: ConnectionKey) -> Option<u32> {
+    pub(super) fn renewed(&mut self, key: ConnectionKey) -> Option<SessionSlot> {
         let session = self.renewals.asked.remove(&key.generation)?;
-        (self.clients[session as usize].renewal == key.generation).then_some(session)
+        (self.clients[session.index()].renewal == key.generation).then_some(session)
     }
 }
 
@@ -392,6 +392,8 @@ mod tests {
     use corqtt_topics::acl::{self, Matching, Permission, Rule};
 
     use super::*;
+
+    const FIRST: SessionSlot = SessionSlot::new(0);
 
     struct Silent;
 
@@ -434,9 +436,9 @@ mod tests {
         Terms::new(lease, 0)
     }
 
-    fn connected(sessions: u32) -> Access {
+    fn connected(sessions: usize) -> Access {
         let mut access = Access::new(Box::new(Silent));
-        for session in 0..sessions {
+        for session in (0..sessions).map(SessionSlot::new) {
             access.set_login(session, Some(LOGIN));
             access.set_terms(session, terms("a"));
             access.set_expiry(session, NEVER);
@@ -446,7 +448,7 @@ mod tests {
 
     fn may_publish(access: &mut Access, topic: &str) -> bool {
         let (client_id, username) = ("c", "u");
-        access.may_publish(0, topic, || Names {
+        access.may_publish(FIRST, topic, || Names {
             client_id,
             username,
         })
@@ -456,8 +458,8 @@ mod tests {
     fn the_last_publish_is_judged_anew_by_other_rules() {
         let mut access = connected(1);
         assert!(may_publish(&mut access, "a"));
-        assert!(!access.set_terms(0, terms("a")));
-        assert!(access.set_terms(0, terms("b")));
+        assert!(!access.set_terms(FIRST, terms("a")));
+        assert!(access.set_terms(FIRST, terms("b")));
         assert!(!may_publish(&mut access, "a"));
         assert!(may_publish(&mut access, "b"));
     }
@@ -465,10 +467,10 @@ mod tests {
     #[test]
     fn rules_that_are_not_renewed_lapse() {
         let mut access = connected(1);
-        assert!(!access.handle_timeout(0, 10, 1000));
+        assert!(!access.handle_timeout(FIRST, 10, 1000));
         assert!(access.has_renewals());
         assert!(may_publish(&mut access, "a"));
-        assert!(!access.handle_timeout(0, 20, 2000));
+        assert!(!access.handle_timeout(FIRST, 20, 2000));
         assert!(!may_publish(&mut access, "a"));
     }
 
@@ -477,8 +479,8 @@ mod tests {
         let mut access = connected(1);
         access.renew_all(0);
         let (_, key) = access.poll_renewal().expect("its only session");
-        access.disconnect(0);
-        access.set_terms(0, terms("b"));
+        access.disconnect(FIRST);
+        access.set_terms(FIRST, terms("b"));
         assert_eq!(access.renewed(key), None);
     }
 
@@ -495,6 +497,6 @@ mod tests {
             assert!(keys.len() <= RENEWALS_MAX);
             renewed.extend(keys.into_iter().filter_map(|key| access.renewed(key)));
         }
-        assert!(renewed.into_iter().eq(0..1000));
+        assert!(renewed.into_iter().eq((0..1000).map(SessionSlot::new)));
     }
 }

@@ -13,11 +13,12 @@ use crate::limits::limited::Limited;
 use crate::mqtt::accept::OTHER_USER;
 use crate::mqtt::pending::{Admitted, Claiming, Pending};
 use crate::mqtt::will::WillOwner;
-use crate::net::connection::{NONE, Stage};
+use crate::net::connection::Stage;
 use crate::net::reason::{Close, Why};
 use crate::persist::restore::will_of;
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 impl Shard {
     pub(crate) fn say(&self, said: Said) {
@@ -29,7 +30,7 @@ impl Shard {
     /// Asks the cluster for the client id of a CONNECT.
     pub(crate) fn claim(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         connect: &Connect<'_>,
         packet: &[u8],
         admitted: Admitted,
@@ -48,7 +49,7 @@ impl Shard {
             clean_start: connect.clean_start,
             expiry_secs: self.expiry_secs(connect).0,
         }));
-        let connection = &mut self.connections.slots[slot as usize];
+        let connection = &mut self.connections[slot];
         connection.pending = Some(Box::new(Pending::Claim(Claiming {
             packet: packet.into(),
             admitted,
@@ -58,10 +59,10 @@ impl Shard {
     }
 
     /// The store has given a session back: the cluster is to know who holds it.
-    pub(crate) fn declare_held(&mut self, session: u32) {
+    pub(crate) fn declare_held(&mut self, session: SessionSlot) {
         if self.claims.is_some() {
             let username = self.login_key(session).map(Into::into);
-            let slot = &mut self.sessions.slots[session as usize];
+            let slot = &mut self.sessions[session];
             slot.is_held = true;
             let said = Said::Held {
                 client_id: slot.client_id(),
@@ -82,7 +83,7 @@ impl Shard {
             } => self.claim_answered(connection, client_id, verdict),
             Told::Taken { client_id, number } => {
                 if let Some(session) = self.sessions.find(&client_id)
-                    && self.sessions.slots[session as usize].number <= number
+                    && self.sessions[session].number <= number
                 {
                     self.close_taken(session);
                 }
@@ -90,7 +91,7 @@ impl Shard {
             Told::EarlierWills { connection, names } => {
                 if let Some(slot) = self.connections.find(connection)
                     && let Some(Pending::Claim(claiming)) =
-                        self.connections.slots[slot as usize].pending.as_deref_mut()
+                        self.connections[slot].pending.as_deref_mut()
                 {
                     claiming.admitted.earlier_wills = names;
                 }
@@ -135,9 +136,9 @@ impl Shard {
                 for client_id in wills {
                     self.forget_will(&client_id);
                 }
-                let slots = (0..).zip(&self.sessions.slots);
-                let over: Vec<u32> = slots
-                    .filter(|(_, slot)| slot.used && slot.connection != NONE)
+                let slots = self.sessions.iter_from(0);
+                let over: Vec<SessionSlot> = slots
+                    .filter(|(_, slot)| slot.used && slot.connection != ConnectionSlot::NONE)
                     .filter(|(_, slot)| slot.number <= number)
                     .map(|(session, _)| session)
                     .collect();
@@ -157,14 +158,14 @@ impl Shard {
     }
 
     /// `[MQTT-3.1.4-2] [MQTT5-3.1.4-3]` on another node.
-    pub(crate) fn close_taken(&mut self, session: u32) {
+    pub(crate) fn close_taken(&mut self, session: SessionSlot) {
         let why = "its client id is connected to another node";
         self.close_lost(session, ReasonCode::SESSION_TAKEN_OVER, why);
     }
 
-    fn close_lost(&mut self, session: u32, reason: ReasonCode, why: &'static str) {
-        let connection = self.sessions.slots[session as usize].connection;
-        if connection != NONE {
+    fn close_lost(&mut self, session: SessionSlot, reason: ReasonCode, why: &'static str) {
+        let connection = self.sessions[session].connection;
+        if connection != ConnectionSlot::NONE {
             let close = Close {
                 reason: Some(reason),
                 why: Why::Broker(why),
@@ -225,20 +226,20 @@ impl Shard {
     }
 
     /// There is time for another claim, and somebody to answer: one of a client that has gone on would end its next connection.
-    fn still_waits(&mut self, slot: u32) -> bool {
+    fn still_waits(&mut self, slot: ConnectionSlot) -> bool {
         let claim_ms = self.config.limits.connect_timeout.as_millis() as u64 / 5;
-        let has_time = self.now.mono_ms + claim_ms < self.connections.slots[slot as usize].clock_ms;
+        let has_time = self.now.mono_ms + claim_ms < self.connections[slot].clock_ms;
         has_time && (self.says_more(slot) || !self.connections.has_hung_up(slot))
     }
 
-    fn claim_granted(&mut self, slot: u32, claiming: Claiming, number: u64) -> bool {
+    fn claim_granted(&mut self, slot: ConnectionSlot, claiming: Claiming, number: u64) -> bool {
         let Claiming { packet, admitted } = claiming;
         let Some(connect) = connect_of(&packet) else {
             return false;
         };
         let admitted = Admitted { number, ..admitted };
         let lives = self.admit_client(slot, &connect, admitted);
-        if self.connections.slots[slot as usize].stage != Stage::Lingering {
+        if self.connections[slot].stage != Stage::Lingering {
             // what came behind CONNECT
             self.make_ready(slot);
         }
@@ -249,7 +250,7 @@ impl Shard {
     /// those before it are over.
     fn give_back(&mut self, client_id: Arc<str>, number: u64, clean_start: bool) {
         let before = self.sessions.find(&client_id);
-        let before = before.filter(|at| self.sessions.slots[*at as usize].number < number);
+        let before = before.filter(|at| self.sessions[*at].number < number);
         if let Some(session) = before {
             self.close_taken(session);
         }
@@ -259,7 +260,7 @@ impl Shard {
             if clean_start {
                 self.drop_session(session);
             } else {
-                self.sessions.slots[session as usize].number = number;
+                self.sessions[session].number = number;
             }
         }
         if self.sessions.find(&client_id).is_none() {
@@ -270,9 +271,9 @@ impl Shard {
     }
 
     /// The connection of a claim, if it still waits.
-    fn take_claim(&mut self, key: ConnectionKey) -> Option<(u32, Claiming)> {
+    fn take_claim(&mut self, key: ConnectionKey) -> Option<(ConnectionSlot, Claiming)> {
         let slot = self.connections.find(key)?;
-        let connection = &mut self.connections.slots[slot as usize];
+        let connection = &mut self.connections[slot];
         if connection.closing {
             return None;
         }

@@ -6,6 +6,8 @@ use std::sync::Arc;
 
 use corqtt_port::handover::Tenure;
 
+use crate::slot::SessionSlot;
+
 /// Client id and [`Tenure::until`].
 type Key = (Arc<str>, u64);
 
@@ -13,8 +15,8 @@ type Key = (Arc<str>, u64);
 #[derive(Debug, Default)]
 pub(crate) struct ForwardingRecords {
     /// Each with the slot that stands in for its session in the partition, if it has filters.
-    pub(super) all: BTreeMap<Key, (Tenure, Option<u32>)>,
-    pub(super) stand_ins: BTreeMap<u32, Key>,
+    pub(super) all: BTreeMap<Key, (Tenure, Option<SessionSlot>)>,
+    pub(super) stand_ins: BTreeMap<SessionSlot, Key>,
     /// The highest `until` among them; 0: there is none.
     pub(crate) until: u64,
     /// Peers whose messages from below an index have outlived the tenures: (raft id, that index).
@@ -30,7 +32,7 @@ impl ForwardingRecords {
         own.next_back().map_or(0, |((_, until), _)| *until)
     }
 
-    pub(crate) fn is_stand_in(&self, slot: u32) -> bool {
+    pub(crate) fn is_stand_in(&self, slot: SessionSlot) -> bool {
         self.stand_ins.contains_key(&slot)
     }
 }

@@ -12,15 +12,15 @@ use corqtt_port::claims::Said;
 use corqtt_port::handover::{Ask, Carried, Fate, Filter, Left, Reply, SessionCopy, Step};
 use corqtt_port::store::{CLIENT_ID_BYTES_MAX, Op, Terms};
 use corqtt_session::{Change, DropReason, Session};
-use corqtt_topics::{ClientKey, ShardId};
+use corqtt_topics::ShardId;
 
 use crate::cluster::moving::Moving;
 use crate::mqtt::connect::stored_will;
-use crate::net::connection::NONE;
 use crate::persist::restore::will_of;
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
 use crate::shard::job::{Former, Job};
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 fn parsed(filters: &[Filter]) -> impl Iterator<Item = (TopicFilter<'_>, &Filter)> {
     filters
@@ -69,7 +69,7 @@ impl Shard {
     }
 
     fn step(&mut self, ticket: u64, client_id: Arc<str>, began: u64, step: Step) {
-        let is_in_it = |session: &u32| {
+        let is_in_it = |session: &SessionSlot| {
             self.hand_overs
                 .moving
                 .get(session)
@@ -152,9 +152,9 @@ impl Shard {
                 ..Moving::default()
             };
             self.hand_overs.moving.insert(session, moving);
-            match self.sessions.slots[session as usize].connection {
+            match self.sessions[session].connection {
                 // this node stops, and has asked for it
-                slot if slot != NONE && self.draining.is_some() => {
+                slot if slot != ConnectionSlot::NONE && self.draining.is_some() => {
                     let close = self.farewell(slot);
                     self.close_now(slot, close);
                 }
@@ -166,14 +166,14 @@ impl Shard {
             return Reply::Missing;
         };
         let pages = self.left_pages.get(&session);
-        let filters =
-            self.topics
-                .subscriptions(ClientKey(session))
-                .map(|(filter, subscription)| Filter {
-                    filter: filter.into(),
-                    subscription,
-                    wants_retained: pages.is_some_and(|pages| pages.may_have(filter)),
-                });
+        let filters = self
+            .topics
+            .subscriptions(session.key())
+            .map(|(filter, subscription)| Filter {
+                filter: filter.into(),
+                subscription,
+                wants_retained: pages.is_some_and(|pages| pages.may_have(filter)),
+            });
         Reply::Filters(filters.collect())
     }
 
@@ -193,12 +193,8 @@ impl Shard {
         let session = self.add_absent(Session::new(client_id, None));
         // a shared group's message goes to one node only, and a shadow is in no store
         for (filter, of) in parsed(&filters).filter(|(filter, _)| !filter.is_shared()) {
-            self.topics.subscribe(
-                ClientKey(session),
-                filter,
-                of.subscription,
-                &mut self.changes,
-            );
+            self.topics
+                .subscribe(session.key(), filter, of.subscription, &mut self.changes);
         }
         self.spread_interest();
         let moving = Moving {
@@ -210,8 +206,8 @@ impl Shard {
         Reply::Done
     }
 
-    fn copy(&mut self, session: u32, cut: u64, is_whole: bool) -> Reply {
-        let slot = &self.sessions.slots[session as usize];
+    fn copy(&mut self, session: SessionSlot, cut: u64, is_whole: bool) -> Reply {
+        let slot = &self.sessions[session];
         let (state, generation) = (&slot.session, slot.generation);
         let member = Former::Member {
             session,
@@ -243,14 +239,14 @@ impl Shard {
             received: state.received().collect(),
         };
         if !is_whole {
-            let client_id = self.sessions.slots[session as usize].client_id();
+            let client_id = self.sessions[session].client_id();
             self.begin_forwarding(client_id, cut, Some(session));
         }
         Reply::Copy(Box::new(copy))
     }
 
     /// The shadow becomes the session, in one commit.
-    fn adopt_copy(&mut self, session: u32, cut: u64, copy: SessionCopy) -> Reply {
+    fn adopt_copy(&mut self, session: SessionSlot, cut: u64, copy: SessionCopy) -> Reply {
         let SessionCopy {
             terms,
             left_ago_ms,
@@ -261,7 +257,7 @@ impl Shard {
         // one without a name is from a dead node's store; where it was a row it is due already
         let will = will.map(|will| Box::new(will_of(&will)));
         let will = will.filter(|will| will.name != 0 || !self.is_wills_row(will));
-        let slot = &mut self.sessions.slots[session as usize];
+        let slot = &mut self.sessions[session];
         let client_id = slot.client_id();
         let owner = Owner::decode(terms.username.as_deref());
         self.access.set_login(session, owner.login);
@@ -288,23 +284,17 @@ impl Shard {
             self.take_carried(session, carried);
         }
         for carried in own {
-            let seq = self.sessions.slots[session as usize].session.last_seq() + 1;
+            let seq = self.sessions[session].session.last_seq() + 1;
             self.take_carried(session, Carried { seq, ..carried });
         }
         for packet_id in received {
-            self.sessions.slots[session as usize]
-                .session
-                .restore_received(packet_id);
+            self.sessions[session].session.restore_received(packet_id);
             self.store_change(session, Change::Received { packet_id });
         }
         for (filter, of) in parsed(&filters) {
             if filter.is_shared() {
-                self.topics.subscribe(
-                    ClientKey(session),
-                    filter,
-                    of.subscription,
-                    &mut self.changes,
-                );
+                self.topics
+                    .subscribe(session.key(), filter, of.subscription, &mut self.changes);
             } else if of.wants_retained {
                 self.restore_paging(session, filter, of.subscription);
             }
@@ -319,12 +309,12 @@ impl Shard {
         self.begin_forwarding(client_id, cut, None);
         self.declare_held(session);
         self.counters.adopted += 1;
-        let inflight = self.sessions.slots[session as usize].session.inflight_len();
+        let inflight = self.sessions[session].session.inflight_len();
         self.metrics.inflight_changed(0, inflight);
         Reply::Done
     }
 
-    fn take_carried(&mut self, session: u32, carried: Carried) {
+    fn take_carried(&mut self, session: SessionSlot, carried: Carried) {
         self.work -= 1;
         if let Some(id) = self.persistence.name(self.me) {
             let Carried {
@@ -348,33 +338,28 @@ impl Shard {
                 self.store_change(session, Change::Released { seq });
             }
         }
-        self.sessions.slots[session as usize]
-            .session
-            .take_carried(carried);
+        self.sessions[session].session.take_carried(carried);
     }
 
-    fn store_change(&mut self, session: u32, change: Change) {
+    fn store_change(&mut self, session: SessionSlot, change: Change) {
         if self.persistence.records {
-            let client_id = self.sessions.slots[session as usize].client_id();
+            let client_id = self.sessions[session].client_id();
             self.persistence.push(Op::Changed { client_id, change });
         }
     }
 
-    fn thaw(&mut self, session: u32) -> Reply {
+    fn thaw(&mut self, session: SessionSlot) -> Reply {
         self.hand_overs.forget(session);
         self.announce_will(session);
-        if let Some(deadline) = self.sessions.slots[session as usize]
-            .session
-            .poll_deadline()
-        {
+        if let Some(deadline) = self.sessions[session].session.poll_deadline() {
             self.session_deadline(session, deadline.at_ms());
         }
         Reply::Done
     }
 
     /// A session without a connection is over on this node, by the entry at `epoch`.
-    pub(crate) fn give_up_session(&mut self, session: u32, epoch: u64, fate: Fate) {
-        let slot = &mut self.sessions.slots[session as usize];
+    pub(crate) fn give_up_session(&mut self, session: SessionSlot, epoch: u64, fate: Fate) {
+        let slot = &mut self.sessions[session];
         let (client_id, inflight) = (slot.client_id(), slot.session.inflight_len());
         let mut stranded = Vec::new();
         match fate {
@@ -390,7 +375,7 @@ impl Shard {
                 self.begin_forwarding(client_id.clone(), epoch, Some(session));
             }
         }
-        let left = self.sessions.slots[session as usize].session.inflight_len();
+        let left = self.sessions[session].session.inflight_len();
         self.metrics.inflight_changed(inflight, left);
         match fate {
             Fate::Copied { .. } => self.remove_session(session),

@@ -7,12 +7,13 @@ use corqtt_codec::ReasonCode;
 use corqtt_session::Deadline;
 
 use crate::limits::limited::Limited;
-use crate::net::connection::{NONE, Stage};
+use crate::net::connection::Stage;
 use crate::net::reason::{Close, Why};
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
 use crate::shard::message::ToShard;
 use crate::shard::wheel::{Timer, Wheel};
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// How often a shard looks whether the lease is there (ms).
 const LOOK_MS: u64 = 20;
@@ -49,8 +50,8 @@ impl Shard {
     }
 
     /// Whether a session outlasts its expiry for now: if its client came to another node in time, it has messages to hand on.
-    pub(crate) fn puts_off_expiry(&mut self, session: u32) -> bool {
-        let slot = &self.sessions.slots[session as usize];
+    pub(crate) fn puts_off_expiry(&mut self, session: SessionSlot) -> bool {
+        let slot = &self.sessions[session];
         let is_put_off = self.now.mono_ms < self.expires_from_ms
             && slot.used
             && matches!(slot.session.poll_deadline(), Some(Deadline::Expiry(_)));
@@ -62,17 +63,15 @@ impl Shard {
 
     /// Whether a connection is neither to be read nor written now.
     #[inline]
-    pub(crate) fn is_fenced(&mut self, slot: u32) -> bool {
+    pub(crate) fn is_fenced(&mut self, slot: ConnectionSlot) -> bool {
         self.cut_off_since_ms.is_some() && self.fence(slot)
     }
 
     #[cold]
-    fn fence(&mut self, slot: u32) -> bool {
-        let connection = &self.connections.slots[slot as usize];
+    fn fence(&mut self, slot: ConnectionSlot) -> bool {
+        let connection = &self.connections[slot];
         let is_fenced = connection.stage == Stage::Live
-            && self.sessions.slots[connection.session as usize]
-                .session
-                .is_persistent();
+            && self.sessions[connection.session].session.is_persistent();
         if is_fenced {
             self.fenced.insert(self.connections.key(slot));
         }
@@ -81,11 +80,11 @@ impl Shard {
 
     /// Whether the PUBLISH at hand, with a QoS above 0, may be matched. If not, its connection is not decoded before it may:
     /// it is one that its client sends again, and nothing behind it overtakes it.
-    pub(crate) fn may_match(&mut self, slot: u32) -> bool {
+    pub(crate) fn may_match(&mut self, slot: ConnectionSlot) -> bool {
         if self.is_current() {
             return true;
         }
-        let connection = &mut self.connections.slots[slot as usize];
+        let connection = &mut self.connections[slot];
         if connection.stage != Stage::Live {
             return true;
         }
@@ -138,7 +137,7 @@ impl Shard {
                 generation,
                 ..
             } => sessions
-                .get(session, generation)
+                .find_mut(session, generation)
                 .is_none_or(|slot| !slot.session.is_persistent()),
             _ => false,
         });
@@ -148,8 +147,8 @@ impl Shard {
                 generation,
                 ..
             } = *waiter
-                && let Some(slot) = self.sessions.get(session, generation)
-                && slot.connection != NONE
+                && let Some(slot) = self.sessions.find_mut(session, generation)
+                && slot.connection != ConnectionSlot::NONE
             {
                 let connection = slot.connection;
                 self.limited_client(Limited::LeaseSubscribe, connection);
@@ -163,7 +162,7 @@ impl Shard {
         for key in std::mem::take(&mut self.fenced) {
             if let Some(slot) = self.connections.find(key) {
                 // what it said meanwhile was not read
-                self.connections.slots[slot as usize].heard(self.now.mono_ms);
+                self.connections[slot].heard(self.now.mono_ms);
                 self.connections.make_dirty(slot);
                 self.make_ready(slot);
             }
@@ -177,10 +176,10 @@ impl Shard {
         if !self.cut_off_since_ms.is_some_and(is_over) {
             return;
         }
-        let slots = self.connections.slots.len();
+        let slots = self.connections.slot_count();
         let end = slots.min(self.swept + SWEPT_MAX);
         for slot in self.swept..end {
-            self.fence(slot as u32);
+            self.fence(ConnectionSlot::new(slot));
         }
         self.swept = end;
         for key in std::mem::take(&mut self.fenced) {
@@ -200,10 +199,10 @@ impl Shard {
     fn resume_held(&mut self) {
         for key in std::mem::take(&mut self.held) {
             if let Some(slot) = self.connections.find(key)
-                && std::mem::take(&mut self.connections.slots[slot as usize].throttled)
+                && std::mem::take(&mut self.connections[slot].throttled)
             {
                 // it was not silent: it was not read
-                self.connections.slots[slot as usize].heard(self.now.mono_ms);
+                self.connections[slot].heard(self.now.mono_ms);
                 self.make_ready(slot);
             }
         }

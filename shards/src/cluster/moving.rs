@@ -5,11 +5,13 @@ use std::collections::BTreeMap;
 
 use corqtt_port::handover::{Carried, Filter, Reply};
 
+use crate::slot::SessionSlot;
+
 /// The hand-overs that a shard takes part in.
 #[derive(Debug, Default)]
 pub(crate) struct HandOvers {
     /// By slot of the session.
-    pub(super) moving: BTreeMap<u32, Moving>,
+    pub(super) moving: BTreeMap<SessionSlot, Moving>,
     /// By ticket: what is replied after so many answers of the store, other shards and the tables.
     pub(super) replies: BTreeMap<u64, (usize, Reply)>,
 }
@@ -36,19 +38,19 @@ impl Moving {
 
 impl HandOvers {
     /// Nothing of that session expires or goes to other members now.
-    pub(crate) fn is_moving(&self, session: u32) -> bool {
+    pub(crate) fn is_moving(&self, session: SessionSlot) -> bool {
         self.moving.contains_key(&session)
     }
 
     /// A plain subscription has queued a message that was matched at that index.
-    pub(crate) fn note_queued(&mut self, session: u32, seq: u64, index: u64) {
+    pub(crate) fn note_queued(&mut self, session: SessionSlot, seq: u64, index: u64) {
         if let Some(moving) = self.moving.get_mut(&session) {
             moving.taken.push((seq, index));
         }
     }
 
     /// The session has a connection again, or is over.
-    pub(crate) fn forget(&mut self, session: u32) {
+    pub(crate) fn forget(&mut self, session: SessionSlot) {
         self.moving.remove(&session);
     }
 }

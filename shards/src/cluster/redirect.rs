@@ -10,6 +10,7 @@ use crate::net::connection::Stage;
 use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
 use crate::shard::wheel::{TICK_MS, Timer, Wheel};
+use crate::slot::ConnectionSlot;
 
 pub(crate) const SHUTTING_DOWN: &str = "the broker is shutting down";
 const LEAVING: &str = "this node leaves its cluster";
@@ -51,11 +52,11 @@ impl Shard {
         let since_ms = *self.redirects.drained_since_ms.get_or_insert(now_ms);
         let is_patient = now_ms < since_ms + GRACE_MS;
         let mut left = (SENT_AWAY_PER_SEC * TICK_MS / 1000 / u64::from(self.config.shards)).max(1);
-        let slots = self.connections.slots.len();
+        let slots = self.connections.slot_count();
         for _ in 0..slots.min(LOOKED_AT_MAX) {
             self.redirects.looked_at = (self.redirects.looked_at + 1) % slots;
-            let slot = self.redirects.looked_at as u32;
-            let connection = &self.connections.slots[slot as usize];
+            let slot = ConnectionSlot::new(self.redirects.looked_at);
+            let connection = &self.connections[slot];
             if connection.stage != Stage::Live
                 || connection.closing
                 || is_patient && self.awaits_more(slot)
@@ -76,9 +77,9 @@ impl Shard {
     /// How a connection ends because this node departs; [`Shard::close`] adds the Server Reference.
     ///
     /// A will with a delay stays with a session that goes on; any other is deferred, if it is a row.
-    pub(crate) fn farewell(&mut self, slot: u32) -> Close {
-        let connection = &self.connections.slots[slot as usize];
-        let session = self.sessions.slots.get(connection.session as usize);
+    pub(crate) fn farewell(&mut self, slot: ConnectionSlot) -> Close {
+        let connection = &self.connections[slot];
+        let session = self.sessions.get(connection.session);
         let persistent = session
             .map(|of| &of.session)
             .filter(|of| of.is_persistent());

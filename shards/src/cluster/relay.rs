@@ -13,10 +13,11 @@ use corqtt_port::handover::Tenure;
 use corqtt_port::routes::Label;
 use corqtt_port::store::Op;
 use corqtt_session::{DropReason, Frame, Grant, Outgoing};
-use corqtt_topics::{ClientKey, Matches, Publisher, ShardId, Subscription};
+use corqtt_topics::{Matches, Publisher, ShardId, Subscription};
 
 use crate::route::routed::{Routed, bits};
 use crate::shard::Shard;
+use crate::slot::SessionSlot;
 
 /// Tenures that end at a time.
 const ENDED_MAX: usize = 1024;
@@ -28,7 +29,7 @@ impl Shard {
         &mut self,
         client_id: Arc<str>,
         until: u64,
-        session: Option<u32>,
+        session: Option<SessionSlot>,
     ) {
         let since = self.forwarding.since(&client_id);
         if since >= until {
@@ -36,7 +37,7 @@ impl Shard {
         }
         let subscriptions = session
             .into_iter()
-            .flat_map(|session| self.topics.subscriptions(ClientKey(session)));
+            .flat_map(|session| self.topics.subscriptions(session.key()));
         let tenure = Tenure::new(client_id, since..until, subscriptions);
         if self.persistence.records {
             self.persistence.push(Op::Tenure(Box::new(tenure.clone())));
@@ -63,7 +64,7 @@ impl Shard {
                 .flat_map(|filter| TopicFilter::parse(filter))
             {
                 self.topics
-                    .subscribe(ClientKey(slot), filter, sub, &mut self.changes);
+                    .subscribe(slot.key(), filter, sub, &mut self.changes);
             }
             self.forwarding.stand_ins.insert(slot, key.clone());
         }
@@ -83,7 +84,7 @@ impl Shard {
     #[cold]
     pub(crate) fn takes(
         &mut self,
-        slot: u32,
+        slot: SessionSlot,
         outgoing: &mut Outgoing<'_>,
         routed: &mut Routed,
     ) -> bool {
@@ -98,7 +99,7 @@ impl Shard {
             }
             return false;
         }
-        let slot = &mut self.sessions.slots[slot as usize];
+        let slot = &mut self.sessions[slot];
         let is_old = (1..self.forwarding.until).contains(&routed.index)
             && routed.index < self.forwarding.since(&slot.client_id());
         !is_old && is_for(slot.session.client_id())
@@ -141,10 +142,10 @@ impl Shard {
                 &mut routed,
             );
         }
-        let own = self.sessions.find(client_id).map(ClientKey);
+        let own = self.sessions.find(client_id).map(SessionSlot::key);
         let mut is_wanted = matches.shards != 0;
         for hit in &matches.hits {
-            if Some(hit.client) == own || self.forwarding.is_stand_in(hit.client.0) {
+            if Some(hit.client) == own || self.forwarding.is_stand_in(SessionSlot::of(hit.client)) {
                 is_wanted |= Some(hit.client) == own;
                 let retain = message.retain && hit.retain_as_published;
                 let ids = matches.subscription_ids(hit);

@@ -26,6 +26,7 @@ use crate::persist::backlog::BROADCAST_SUBSCRIBERS_MIN;
 use crate::route::routed::bits;
 use crate::route::stream::Volume;
 use crate::shard::Shard;
+use crate::slot::ConnectionSlot;
 
 /// What a shard queues for a peer before it holds publishers (bytes). It keeps the outbox's window full. With the reserve and a
 /// message of 16 MiB on top the lane is still not full, so QoS 0 is not shed.
@@ -49,7 +50,7 @@ pub(crate) struct Held {
 /// Whether that connection is still there, with a held PUBLISH.
 fn is_held(connections: &Connections, key: ConnectionKey) -> bool {
     connections.find(key).is_some_and(|slot| {
-        let connection = &connections.slots[slot as usize];
+        let connection = &connections[slot];
         connection.stage == Stage::Live && !connection.closing && connection.is_held()
     })
 }
@@ -60,7 +61,7 @@ impl Shard {
     #[inline]
     pub(crate) fn holds_publish(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         publish: &Publish<'_>,
         topic: TopicName<'_>,
         (bytes, whole): (&[u8], Option<&Bytes>),
@@ -73,7 +74,7 @@ impl Shard {
     #[cold]
     fn offer_publish(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         is_retained: bool,
         topic: TopicName<'_>,
         bytes: &[u8],
@@ -92,15 +93,15 @@ impl Shard {
         }
         // the packet may have an alias in place of its topic
         let needs = self.needs(topic, bytes.len().max(topic.as_str().len()), is_retained);
-        let session = self.connections.slots[slot as usize].session;
-        let publisher = self.sessions.slots[session as usize].publisher;
+        let session = self.connections[slot].session;
+        let publisher = self.sessions[session].publisher;
         let limit = match self.paths.offer(key, publisher, needs) {
             Ok(()) => return false,
             Err(Destination::Peer(_)) => Limited::PeerBehind,
             Err(Destination::Store | Destination::Broadcasts) => Limited::StoreBehind,
         };
         self.limited_client(limit, slot);
-        let connection = &mut self.connections.slots[slot as usize];
+        let connection = &mut self.connections[slot];
         connection.asking = true;
         connection.pending = Some(Box::new(Pending::Held(Held {
             packet: self.memory.keep(bytes, whole),
@@ -214,7 +215,7 @@ impl Shard {
                 .paths
                 .poll_released(|key| is_held(&self.connections, key))
         {
-            self.resume_publish(key.slot);
+            self.resume_publish(ConnectionSlot::of(key));
             // the other clients get the rest of the turn
             if self.is_late_for_shards() {
                 break;
@@ -222,8 +223,8 @@ impl Shard {
         }
     }
 
-    fn resume_publish(&mut self, slot: u32) {
-        let connection = &mut self.connections.slots[slot as usize];
+    fn resume_publish(&mut self, slot: ConnectionSlot) {
+        let connection = &mut self.connections[slot];
         let Some(Pending::Held(held)) = connection.pending.take().map(|pending| *pending) else {
             return;
         };

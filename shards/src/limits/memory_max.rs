@@ -18,6 +18,7 @@ use crate::limits::limited::Limited;
 use crate::limits::memory::PROCESS_BYTES;
 use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// A CONNECT of this size (bytes) is read only below this part of memory-max, in per cent: clients that have not logged in must
 /// not fill memory for all others.
@@ -171,17 +172,17 @@ impl Shard {
     }
 
     /// The kernel says that a socket can be written to when a third of its buffer is free, which takes a slow client long.
-    fn takes_something(&mut self, slot: u32) -> bool {
+    fn takes_something(&mut self, slot: ConnectionSlot) -> bool {
         let before = self.connections.bytes_sent;
-        self.connections.slots[slot as usize].write_blocked = false;
+        self.connections[slot].write_blocked = false;
         self.flush(slot);
         self.connections.bytes_sent > before
     }
 
     /// A new client: is there memory for it? One that comes for what waits in its session makes room.
     pub(crate) fn memory_for_client(&self, client_id: &str) -> Result<(), Limited> {
-        let waits = |session: u32| {
-            let session = &self.sessions.slots[session as usize].session;
+        let waits = |session: SessionSlot| {
+            let session = &self.sessions[session].session;
             session.queue_len() + session.inflight_len() > 0
         };
         match self.memory_below(100) {

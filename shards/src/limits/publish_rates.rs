@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, HashMap};
 use corqtt_port::ConnectionKey;
 
 use crate::limits::rate::Rate;
+use crate::slot::SessionSlot;
 
 /// Clients without a session whose rate is known before those are looked through for which it makes no difference any more.
 const LEFT_MIN: usize = 1024;
@@ -39,8 +40,8 @@ impl PublishRates {
     }
 
     /// A slot holds a new session of that client (hash of its id) from now on.
-    pub(crate) fn begin(&mut self, session: u32, client: u64) {
-        if let Some(due_ns) = self.due_ns.get_mut(session as usize) {
+    pub(crate) fn begin(&mut self, session: SessionSlot, client: u64) {
+        if let Some(due_ns) = self.due_ns.get_mut(session.index()) {
             *due_ns = 0;
         }
         if let Some(due_ns) = self.left.remove(&client) {
@@ -49,9 +50,9 @@ impl PublishRates {
     }
 
     /// The session of a client (hash of its id) is over.
-    pub(crate) fn end(&mut self, session: u32, client: u64, now_ms: u64) {
+    pub(crate) fn end(&mut self, session: SessionSlot, client: u64, now_ms: u64) {
         let now_ns = now_ms * 1_000_000;
-        if let Some(due_ns) = self.due_ns.get(session as usize)
+        if let Some(due_ns) = self.due_ns.get(session.index())
             && *due_ns > now_ns
         {
             self.left.insert(client, *due_ns);
@@ -62,8 +63,8 @@ impl PublishRates {
         }
     }
 
-    fn due_ns_of(&mut self, session: u32) -> &mut u64 {
-        let at = session as usize;
+    fn due_ns_of(&mut self, session: SessionSlot) -> &mut u64 {
+        let at = session.index();
         if self.due_ns.len() <= at {
             self.due_ns.resize(at + 1, 0);
         }
@@ -71,7 +72,7 @@ impl PublishRates {
     }
 
     /// One more publish of a session, or how many nanoseconds it must wait.
-    pub(super) fn take(&mut self, session: u32, now_ms: u64) -> Result<(), u64> {
+    pub(super) fn take(&mut self, session: SessionSlot, now_ms: u64) -> Result<(), u64> {
         let Some(rate) = self.rate else {
             return Ok(());
         };

@@ -10,6 +10,7 @@ use corqtt_transport::Carry;
 use crate::mqtt::pending::Pending;
 use crate::net::read::{CARRY_BYTES, READ_BYTES};
 use crate::shard::Shard;
+use crate::slot::ConnectionSlot;
 
 /// What is read behind a held PUBLISH and has to wait (bytes). The rest stays in the socket, where TCP slows the client down.
 const READ_AHEAD_BYTES_MAX: usize = CARRY_BYTES + READ_BYTES;
@@ -24,7 +25,7 @@ const DISCONNECT: u8 = 14;
 impl Shard {
     /// Serves a connection whose PUBLISH is held.
     #[cold]
-    pub(crate) fn read_ahead(&mut self, slot: u32) {
+    pub(crate) fn read_ahead(&mut self, slot: ConnectionSlot) {
         let mut bytes = match self.connections.take_carry(slot) {
             Carry::Empty => Vec::new(),
             Carry::Small(bytes) => bytes,
@@ -44,14 +45,14 @@ impl Shard {
         }
     }
 
-    fn may_read_ahead(&self, slot: u32, bytes: &[u8]) -> bool {
-        let connection = &self.connections.slots[slot as usize];
+    fn may_read_ahead(&self, slot: ConnectionSlot, bytes: &[u8]) -> bool {
+        let connection = &self.connections[slot];
         // the end of a connection is read when all that came before it is handled
         connection.readable && !connection.hangup && bytes.len() < READ_AHEAD_BYTES_MAX
     }
 
     /// One read; false at the end of the stream.
-    fn read_more(&mut self, slot: u32, bytes: &mut Vec<u8>) -> bool {
+    fn read_more(&mut self, slot: ConnectionSlot, bytes: &mut Vec<u8>) -> bool {
         let mut scratch = std::mem::take(&mut self.scratch);
         let count = self.read(slot, &mut scratch[..READ_AHEAD_BYTES_MAX - bytes.len()]);
         let read = &scratch[..count.unwrap_or(0)];
@@ -65,14 +66,14 @@ impl Shard {
     }
 
     /// Handles the packets that may overtake the held one, and takes them out of `bytes`. False: the turn ended before.
-    fn handle_overtaking(&mut self, slot: u32, bytes: &mut Vec<u8>) -> bool {
+    fn handle_overtaking(&mut self, slot: ConnectionSlot, bytes: &mut Vec<u8>) -> bool {
         let Some(searched) = self.searched(slot).copied() else {
             return true;
         };
-        let version = self.connections.slots[slot as usize].version;
+        let version = self.connections[slot].version;
         let (mut kept, mut next, mut skipped) = (searched, searched, 0);
         while self.work > 0
-            && !self.connections.slots[slot as usize].closing
+            && !self.connections[slot].closing
             && let Ok(Some((packet, size))) =
                 frame_of(&bytes[next..], self.packet_bytes_max(), version)
         {
@@ -102,8 +103,8 @@ impl Shard {
         is_searched
     }
 
-    fn searched(&mut self, slot: u32) -> Option<&mut usize> {
-        match self.connections.slots[slot as usize].pending.as_deref_mut() {
+    fn searched(&mut self, slot: ConnectionSlot) -> Option<&mut usize> {
+        match self.connections[slot].pending.as_deref_mut() {
             Some(Pending::Held(held)) => Some(&mut held.searched),
             _ => None,
         }

@@ -12,6 +12,7 @@ use crate::net::decode::MISDIRECTED;
 use crate::net::listener::Peer;
 use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 impl Shard {
     /// A limit was reached. `whom` goes to the log with the first of several.
@@ -26,14 +27,19 @@ impl Shard {
 
     /// As [`Shard::limited`], for a connection.
     #[cold]
-    pub(crate) fn limited_client(&mut self, reason: Limited, slot: u32) {
-        let peer = self.connections.slots[slot as usize].peer;
+    pub(crate) fn limited_client(&mut self, reason: Limited, slot: ConnectionSlot) {
+        let peer = self.connections[slot].peer;
         self.limited(reason, peer);
     }
 
     /// A PUBLISH was refused. The log names the first of several.
     #[cold]
-    pub(crate) fn publish_refused(&mut self, session: u32, topic: &str, reason: ReasonCode) {
+    pub(crate) fn publish_refused(
+        &mut self,
+        session: SessionSlot,
+        topic: &str,
+        reason: ReasonCode,
+    ) {
         self.metrics.publishes_refused.count(reason.name());
         self.admission.lines.publishes.count();
         if let Some(times) = self.admission.lines.publishes.due(self.now.mono_ms) {
@@ -47,7 +53,12 @@ impl Shard {
 
     /// The same for a filter of a SUBSCRIBE.
     #[cold]
-    pub(crate) fn subscription_refused(&mut self, session: u32, filter: &str, reason: ReasonCode) {
+    pub(crate) fn subscription_refused(
+        &mut self,
+        session: SessionSlot,
+        filter: &str,
+        reason: ReasonCode,
+    ) {
         self.metrics.subscriptions_refused.count(reason.name());
         self.admission.lines.subscriptions.count();
         if let Some(times) = self.admission.lines.subscriptions.due(self.now.mono_ms) {
@@ -60,9 +71,9 @@ impl Shard {
     }
 
     /// Client id, user name and address of a connected session.
-    fn named(&self, session: u32) -> (&str, Option<&str>, Peer) {
-        let slot = &self.sessions.slots[session as usize];
-        let peer = self.connections.slots[slot.connection as usize].peer;
+    fn named(&self, session: SessionSlot) -> (&str, Option<&str>, Peer) {
+        let slot = &self.sessions[session];
+        let peer = self.connections[slot.connection].peer;
         (slot.session.client_id(), slot.session.username(), peer)
     }
 

@@ -5,12 +5,13 @@ use crate::limits::limited::Limited;
 use crate::net::connection::Stage;
 use crate::shard::Shard;
 use crate::shard::wheel::{Timer, Wheel};
+use crate::slot::ConnectionSlot;
 
 impl Shard {
     /// Takes a token for the PUBLISH at hand. Without one the connection is not decoded until there is one again: what
     /// the client sends waits in its socket, acks and pings behind the PUBLISH too.
-    pub(crate) fn may_publish(&mut self, slot: u32) -> bool {
-        let connection = &self.connections.slots[slot as usize];
+    pub(crate) fn may_publish(&mut self, slot: ConnectionSlot) -> bool {
+        let connection = &self.connections[slot];
         if connection.stage != Stage::Live {
             return true;
         }
@@ -20,7 +21,7 @@ impl Shard {
         else {
             return true;
         };
-        self.connections.slots[slot as usize].throttled = true;
+        self.connections[slot].throttled = true;
         self.limited_client(Limited::PublishRate, slot);
         let tick = Wheel::tick_of(self.now.mono_ms + wait_ns.div_ceil(1_000_000));
         let key = self.connections.key(slot);
@@ -40,10 +41,10 @@ impl Shard {
         {
             for key in first.remove() {
                 if let Some(slot) = self.connections.find(key)
-                    && std::mem::take(&mut self.connections.slots[slot as usize].throttled)
+                    && std::mem::take(&mut self.connections[slot].throttled)
                 {
                     // it was not silent: it was not read
-                    self.connections.slots[slot as usize].heard(now);
+                    self.connections[slot].heard(now);
                     self.make_ready(slot);
                 }
             }

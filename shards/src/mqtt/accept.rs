@@ -13,13 +13,14 @@ use crate::access::auth_exchange::Method;
 use crate::cluster::redirect::SHUTTING_DOWN;
 use crate::mqtt::connect::{Refused, stored_will, will_of};
 use crate::mqtt::pending::{Admitted, Pending, Terms};
-use crate::net::connection::{Connection, NONE, Stage};
+use crate::net::connection::{Connection, Stage};
 use crate::net::deadline::keep_alive_ms;
 use crate::net::read::CARRY_BYTES;
 use crate::net::reason::{Close, Why};
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
 use crate::shard::job::Job;
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// A CONNECT is late if so many others, or fewer, were read after it. Numbers wrap, and connections live for years.
 const LATE_MAX: u32 = 1 << 20;
@@ -36,16 +37,16 @@ pub(crate) enum LastWords {
 }
 
 impl Shard {
-    /// The slot of a client's connection, [`NONE`] without one.
-    fn connection_of(&self, client_id: &str) -> u32 {
+    /// The slot of a client's connection, [`ConnectionSlot::NONE`] without one.
+    fn connection_of(&self, client_id: &str) -> ConnectionSlot {
         let session = self.sessions.find(client_id);
-        session.map_or(NONE, |at| self.sessions.slots[at as usize].connection)
+        session.map_or(ConnectionSlot::NONE, |at| self.sessions[at].connection)
     }
 
     /// A client has closed its old connection, and what it sent there is not read yet: it may end with DISCONNECT.
     pub(crate) fn last_words(&mut self, client_id: &str) -> Option<LastWords> {
         let old = self.connection_of(client_id);
-        let connection = self.connections.slots.get(old as usize)?;
+        let connection = self.connections.get(old)?;
         if connection.closing {
             return None;
         }
@@ -74,19 +75,19 @@ impl Shard {
     /// The client may connect, as soon as its client id is its own.
     pub(crate) fn open_session(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         connect: &Connect<'_>,
         packet: &[u8],
         admitted: Admitted,
     ) {
         // its own deadline is that much later than its beginning
         let timeout = self.config.limits.connect_timeout;
-        let deadline_ms = self.connections.slots[slot as usize].clock_ms;
+        let deadline_ms = self.connections[slot].clock_ms;
         let begun_ms = deadline_ms.saturating_sub(timeout.as_millis() as u64);
         let may_wait = self.now.mono_ms < begun_ms + HEARD_OUT_MS && packet.len() <= CARRY_BYTES;
         if may_wait && let Some(words) = self.last_words(connect.client_id) {
             let key = self.connections.key(slot);
-            let connection = &mut self.connections.slots[slot as usize];
+            let connection = &mut self.connections[slot];
             connection.pending = Some(Box::new(Pending::Behind {
                 packet: packet.into(),
                 admitted,
@@ -134,24 +135,22 @@ impl Shard {
 
     /// The client has another connection that must not end for this one: its CONNECT came later and was faster, as this one was
     /// read by another shard or had to wait; or this one is closed already, with nothing behind CONNECT.
-    fn is_outdated(&mut self, slot: u32, client_id: &str) -> bool {
+    fn is_outdated(&mut self, slot: ConnectionSlot, client_id: &str) -> bool {
         let other = self.connection_of(client_id);
         let ends = |other: &Connection| other.closing || other.stage == Stage::Lingering;
-        if self.connections.slots.get(other as usize).is_none_or(ends)
-            || self.connections.has_hung_up(other)
-        {
+        if self.connections.get(other).is_none_or(ends) || self.connections.has_hung_up(other) {
             return false;
         }
-        let other = &self.connections.slots[other as usize];
-        let connection = &self.connections.slots[slot as usize];
+        let other = &self.connections[other];
+        let connection = &self.connections[slot];
         let ahead = other.heard.wrapping_sub(connection.heard);
         let is_late = (1..=LATE_MAX).contains(&ahead);
         !self.says_more(slot) && (is_late || self.connections.has_hung_up(slot))
     }
 
     /// There is more of a connection than CONNECT, or may be below its layers: what it says counts.
-    pub(crate) fn says_more(&self, slot: u32) -> bool {
-        let connection = &self.connections.slots[slot as usize];
+    pub(crate) fn says_more(&self, slot: ConnectionSlot) -> bool {
+        let connection = &self.connections[slot];
         let unread = |fd| rustix::io::ioctl_fionread(fd).is_ok_and(|bytes| bytes > 0);
         connection.says_more
             || connection.layers.is_some()
@@ -162,7 +161,7 @@ impl Shard {
     /// An older connection of a client's id ends, its session is found, ended or made. False: it is refused.
     pub(crate) fn admit_client(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         connect: &Connect<'_>,
         admitted: Admitted,
     ) -> bool {
@@ -180,8 +179,8 @@ impl Shard {
         }
         let forwards = self.persistence.forwards_len();
         if let Some(existing) = self.sessions.find(client_id) {
-            let old = self.sessions.slots[existing as usize].connection;
-            if old != NONE {
+            let old = self.sessions[existing].connection;
+            if old != ConnectionSlot::NONE {
                 self.follow_fan_out(old, slot);
                 // [MQTT-3.1.4-2] [MQTT5-3.1.4-3]
                 let why = Why::Broker("another connection took its client id over");
@@ -219,17 +218,17 @@ impl Shard {
             None => {
                 let session = Session::new(client_id, username);
                 let session = self.sessions.add(session);
-                let hash = self.sessions.slots[session as usize].hash;
+                let hash = self.sessions[session].hash;
                 self.publish_rates.begin(session, hash);
                 session
             }
         };
         let claimed = number > 0;
-        let of_session = &mut self.sessions.slots[session as usize];
+        let of_session = &mut self.sessions[session];
         of_session.connection = slot;
         of_session.number = number;
         of_session.session.set_username(username);
-        let connection = &mut self.connections.slots[slot as usize];
+        let connection = &mut self.connections[slot];
         connection.session = session;
         connection.stage = Stage::Connecting;
         if let Some(granted) = admitted.granted {
@@ -243,12 +242,12 @@ impl Shard {
         );
         terms.earlier_wills = admitted.earlier_wills;
         let persistent = terms.opening.session_expiry_secs > 0;
-        let of_session = &mut self.sessions.slots[session as usize];
+        let of_session = &mut self.sessions[session];
         // one that goes on was held before, if only for as long as this connection
         of_session.is_held = claimed && (persistent || of_session.is_held);
         // a claim may have ended a session before this was told of it
         ended |= claimed && connect.clean_start && self.persistence.lags();
-        let state = &mut self.sessions.slots[session as usize].session;
+        let state = &mut self.sessions[session].session;
         let keeps = self.persistence.records && (persistent || ended || state.is_kept());
         if keeps {
             if persistent {
@@ -261,7 +260,7 @@ impl Shard {
             self.persistence.wait(waiter);
         }
         if keeps || will_waits || self.await_wills(connect.client_id, waiter) {
-            let connection = &mut self.connections.slots[slot as usize];
+            let connection = &mut self.connections[slot];
             connection.asking = true;
             connection.pending = Some(Box::new(Pending::Open(Box::new(terms))));
             return true;
@@ -271,16 +270,16 @@ impl Shard {
     }
 
     /// The store is to have a session with these terms, and the will that came with them.
-    fn store_session(&mut self, session: u32, opening: &Opening, fresh: bool) {
+    fn store_session(&mut self, session: SessionSlot, opening: &Opening, fresh: bool) {
         // a client that never gets its CONNACK finds the session as it was: until that leaves it lasts as long as before
-        let state = &self.sessions.slots[session as usize].session;
+        let state = &self.sessions[session].session;
         let expiry_secs = opening.session_expiry_secs.max(state.session_expiry_secs());
         if !self.store_terms(session, opening.version, expiry_secs, fresh) {
             return;
         }
         let will = opening.will.as_deref().map(stored_will);
         if will.is_some() || !fresh {
-            let client_id = self.sessions.slots[session as usize].client_id();
+            let client_id = self.sessions[session].client_id();
             self.persistence.push_will(client_id, will);
         }
     }
@@ -288,12 +287,12 @@ impl Shard {
     /// The store is to have a session with these terms. False: none keeps it.
     pub(crate) fn store_terms(
         &mut self,
-        session: u32,
+        session: SessionSlot,
         version: Version,
         expiry_secs: u32,
         fresh: bool,
     ) -> bool {
-        if !self.sessions.slots[session as usize].session.is_kept() {
+        if !self.sessions[session].session.is_kept() {
             return false;
         }
         let terms = store::Terms {
@@ -301,7 +300,7 @@ impl Shard {
             version,
             expiry_secs,
         };
-        let client_id = self.sessions.slots[session as usize].client_id();
+        let client_id = self.sessions[session].client_id();
         self.persistence.push(Op::Session {
             client_id,
             terms,
@@ -311,13 +310,13 @@ impl Shard {
     }
 
     /// A CONNECT that got no CONNACK changes nothing: the store is to have the session as it was.
-    pub(crate) fn store_as_before(&mut self, session: u32) {
-        let state = &self.sessions.slots[session as usize].session;
+    pub(crate) fn store_as_before(&mut self, session: SessionSlot) {
+        let state = &self.sessions[session].session;
         let (version, expiry_secs) = (state.version(), state.session_expiry_secs());
         let will = state.will().map(stored_will);
         let at_ms = self.now.wall_ms - state.left_ago_ms(self.now).min(self.now.wall_ms);
         if self.store_terms(session, version, expiry_secs, false) {
-            let client_id = self.sessions.slots[session as usize].client_id();
+            let client_id = self.sessions[session].client_id();
             self.persistence.push_will(client_id.clone(), will);
             self.persistence.push(Op::Left { client_id, at_ms });
         }
@@ -387,16 +386,16 @@ impl Shard {
         let Some(slot) = self.connections.find(key) else {
             return;
         };
-        let connection = &mut self.connections.slots[slot as usize];
+        let connection = &mut self.connections[slot];
         match connection.pending.take().map(|pending| *pending) {
             Some(Pending::Open(_)) if self.draining.is_some() && !connection.closing => {
                 let why = Why::Broker(SHUTTING_DOWN);
                 self.refuse_why(slot, None, ReasonCode::SERVER_UNAVAILABLE, why);
             }
             Some(Pending::Open(terms)) if !connection.closing => {
-                let client_id = self.sessions.slots[connection.session as usize].client_id();
+                let client_id = self.sessions[connection.session].client_id();
                 let waits = self.await_wills(&client_id, Waiter::Connect(key));
-                let connection = &mut self.connections.slots[slot as usize];
+                let connection = &mut self.connections[slot];
                 if waits {
                     connection.pending = Some(Box::new(Pending::Open(terms)));
                     return;
@@ -414,8 +413,8 @@ impl Shard {
         }
     }
 
-    fn finish_connect(&mut self, slot: u32, mut terms: Terms) {
-        let version = self.connections.slots[slot as usize].version;
+    fn finish_connect(&mut self, slot: ConnectionSlot, mut terms: Terms) {
+        let version = self.connections[slot].version;
         // [MQTT-3.1.4-4] [MQTT-3.2.0-1] [MQTT5-3.1.4-5] [MQTT5-3.2.0-1] before anything else
         let connack_bytes = self.write_connack(slot, version, &terms);
         // [MQTT5-3.1.2-24] a client that has no room for its CONNACK cannot be served
@@ -430,7 +429,7 @@ impl Shard {
                 },
             );
         }
-        let connection = &mut self.connections.slots[slot as usize];
+        let connection = &mut self.connections[slot];
         let session = connection.session;
         connection.stage = Stage::Live;
         self.metrics.client_came();
@@ -453,7 +452,7 @@ impl Shard {
             self.supersede_wills(session, std::mem::take(&mut terms.earlier_wills));
         }
         let expiry_secs = terms.opening.session_expiry_secs;
-        let state = &mut self.sessions.slots[session as usize].session;
+        let state = &mut self.sessions[session].session;
         let was_longer = state.session_expiry_secs() > expiry_secs;
         state.open(terms.opening);
         if was_longer {
@@ -462,8 +461,8 @@ impl Shard {
         self.announce_will(session);
         self.declare(session, expiry_secs > 0, true);
         self.spread_interest();
-        let state = &self.sessions.slots[session as usize].session;
-        let peer = self.connections.slots[slot as usize].peer;
+        let state = &self.sessions[session].session;
+        let peer = self.connections[slot].peer;
         log::debug!(client = state.client_id(), remote:% = peer, protocol = version as u8, clean = terms.clean_start; "client connected");
         self.record_connect(slot, terms.clean_start);
         self.report_connected(slot, terms.clean_start);
@@ -473,7 +472,7 @@ impl Shard {
     }
 
     /// Bytes of the CONNACK; it is written if the client takes as many.
-    fn write_connack(&mut self, slot: u32, version: Version, terms: &Terms) -> usize {
+    fn write_connack(&mut self, slot: ConnectionSlot, version: Version, terms: &Terms) -> usize {
         let capabilities = &self.config.capabilities;
         let limits = &self.config.session;
         let properties = if version.is_v5() {

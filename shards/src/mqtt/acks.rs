@@ -6,6 +6,7 @@ use corqtt_session::{Receipt, Violation};
 
 use crate::mqtt::packets::{PUBACK, PUBREC, PUBREL};
 use crate::shard::Shard;
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// The first byte of a PUBACK.
 pub(crate) const PUBACK_FIRST: u8 = PUBACK << 4;
@@ -15,9 +16,9 @@ const PUBACKS_MAX: usize = 64;
 impl Shard {
     /// PUBACK packets without a reason, which clients write many of in a row: they are handled like others, and what they
     /// make room for is sent once for all. Returns their bytes; what is left is for [`Self::handle_packet`].
-    pub(crate) fn handle_pubacks(&mut self, slot: u32, bytes: &[u8]) -> usize {
-        let session = self.connections.slots[slot as usize].session;
-        let before = self.sessions.slots[session as usize].session.inflight_len();
+    pub(crate) fn handle_pubacks(&mut self, slot: ConnectionSlot, bytes: &[u8]) -> usize {
+        let session = self.connections[slot].session;
+        let before = self.sessions[session].session.inflight_len();
         let mut count = 0;
         let (packets, _) = bytes.as_chunks::<4>();
         for packet in &packets[..packets.len().min(PUBACKS_MAX)] {
@@ -37,7 +38,7 @@ impl Shard {
             count += 1;
         }
         if count > 0 {
-            let connection = &mut self.connections.slots[slot as usize];
+            let connection = &mut self.connections[slot];
             connection.acked = connection.acked.saturating_add(count as u8);
             self.counters.packets_received += count as u64;
             self.work -= count as i64;
@@ -51,11 +52,11 @@ impl Shard {
     #[inline]
     fn handle_puback(
         &mut self,
-        session: u32,
+        session: SessionSlot,
         id: PacketId,
         reason: ReasonCode,
     ) -> Result<(), Violation> {
-        let state = &mut self.sessions.slots[session as usize].session;
+        let state = &mut self.sessions[session].session;
         let receipt = state.handle_puback(id, reason, &mut self.drops)?;
         if let Some(receipt) = receipt
             && receipt != Receipt::default()
@@ -67,8 +68,14 @@ impl Shard {
 
     /// Packet ids may be free again: what waits for them is sent.
     #[inline]
-    fn acks_handled(&mut self, slot: u32, session: u32, before: usize, may_pump: bool) {
-        let state = &mut self.sessions.slots[session as usize].session;
+    fn acks_handled(
+        &mut self,
+        slot: ConnectionSlot,
+        session: SessionSlot,
+        before: usize,
+        may_pump: bool,
+    ) {
+        let state = &mut self.sessions[session].session;
         self.metrics.inflight_changed(before, state.inflight_len());
         if may_pump && state.wants_pump(&self.config.session) {
             self.pump(session);
@@ -77,9 +84,15 @@ impl Shard {
     }
 
     #[inline]
-    pub(super) fn handle_ack(&mut self, slot: u32, kind: u8, id: PacketId, reason: ReasonCode) {
-        let session = self.connections.slots[slot as usize].session;
-        let state = &mut self.sessions.slots[session as usize].session;
+    pub(super) fn handle_ack(
+        &mut self,
+        slot: ConnectionSlot,
+        kind: u8,
+        id: PacketId,
+        reason: ReasonCode,
+    ) {
+        let session = self.connections[slot].session;
+        let state = &mut self.sessions[session].session;
         let before = state.inflight_len();
         crate::crash_point(match kind {
             PUBACK | PUBREC => "publish-sent",
@@ -92,7 +105,7 @@ impl Shard {
                 if let Err(broken) = self.handle_puback(session, id, reason) {
                     return self.violation(slot, broken.reason, broken.text);
                 }
-                let connection = &mut self.connections.slots[slot as usize];
+                let connection = &mut self.connections[slot];
                 connection.acked = connection.acked.saturating_add(1);
             }
             PUBREC => {
@@ -109,7 +122,7 @@ impl Shard {
                 if let Err(broken) = state.handle_pubcomp(id) {
                     return self.violation(slot, broken.reason, broken.text);
                 }
-                let connection = &mut self.connections.slots[slot as usize];
+                let connection = &mut self.connections[slot];
                 connection.acked = connection.acked.saturating_add(1);
             }
         }

@@ -19,6 +19,7 @@ use crate::net::deadline::ANSWER_MS;
 use crate::net::decode::NOT_CONNECT;
 use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
+use crate::slot::ConnectionSlot;
 
 /// What a CONNECT costs, in packets or deliveries.
 const CONNECT_WORK: i64 = 32;
@@ -59,7 +60,13 @@ pub(crate) fn will_of<'a, 'b>(connect: &'a Connect<'b>) -> Option<&'a corqtt_cod
 
 impl Shard {
     /// The first packet of a connection. `rest` begins with it.
-    pub(crate) fn handle_connect(&mut self, slot: u32, frame: Frame<'_>, size: usize, rest: &[u8]) {
+    pub(crate) fn handle_connect(
+        &mut self,
+        slot: ConnectionSlot,
+        frame: Frame<'_>,
+        size: usize,
+        rest: &[u8],
+    ) {
         // what is no CONNECT was closed before it came whole
         let connect = match decode(frame, Version::V5) {
             Ok(Packet::Connect(connect)) => connect,
@@ -83,7 +90,7 @@ impl Shard {
             return self.refuse_malformed(slot, frame, error);
         }
         self.work -= connect_work(size);
-        let connection = &mut self.connections.slots[slot as usize];
+        let connection = &mut self.connections[slot];
         connection.version = connect.version;
         connection.bridge = connect.bridge;
         connection.says_more = rest.len() > size;
@@ -125,7 +132,7 @@ impl Shard {
             Some(verdict) => self.connect_verdict(slot, &connect, &rest[..size], assigned, verdict),
             None => {
                 let packet = rest[..size].into();
-                let connection = &mut self.connections.slots[slot as usize];
+                let connection = &mut self.connections[slot];
                 connection.pending = Some(Box::new(Pending::Connect { packet, assigned }));
                 connection.asking = true;
                 connection.stage = Stage::Connecting;
@@ -135,8 +142,13 @@ impl Shard {
 
     /// A CONNECT that cannot be decoded: closed, with CONNACK where the client can understand one
     /// `[MQTT-3.1.4-1] [MQTT5-3.1.4-1]`.
-    fn refuse_malformed(&mut self, slot: u32, frame: Frame<'_>, error: corqtt_codec::DecodeError) {
-        let connection = &mut self.connections.slots[slot as usize];
+    fn refuse_malformed(
+        &mut self,
+        slot: ConnectionSlot,
+        frame: Frame<'_>,
+        error: corqtt_codec::DecodeError,
+    ) {
+        let connection = &mut self.connections[slot];
         let version = corqtt_codec::connect_version(frame);
         if frame.packet_type() == 1 {
             let answer = match version {
@@ -267,7 +279,7 @@ impl Shard {
     /// Auth answered a CONNECT late.
     pub(crate) fn connect_answered(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         packet: &[u8],
         assigned: Option<Box<str>>,
         verdict: Verdict,
@@ -280,20 +292,20 @@ impl Shard {
     /// CONNACK with an error, then the connection closes `[MQTT-3.2.2-5] [MQTT5-3.2.2-7]`.
     pub(crate) fn refuse(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         connect: &Connect<'_>,
         reason: ReasonCode,
         why: &'static str,
     ) {
         let refused = Pending::Refused(connect.client_id.into());
-        self.connections.slots[slot as usize].pending = Some(Box::new(refused));
+        self.connections[slot].pending = Some(Box::new(refused));
         self.refuse_why(slot, Some(connect), reason, Why::Broker(why));
     }
 
     /// As [`Shard::refuse`], by a limit.
     fn refuse_limited(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         connect: &Connect<'_>,
         limit: Limited,
         reason: ReasonCode,
@@ -315,12 +327,12 @@ impl Shard {
     /// As [`Shard::refuse`]; `connect` says whether the client is told why in words.
     pub(crate) fn refuse_why(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         connect: Option<&Connect<'_>>,
         reason: ReasonCode,
         why: Why,
     ) {
-        let version = self.connections.slots[slot as usize].version;
+        let version = self.connections[slot].version;
         let is_bad_login =
             reason == ReasonCode::BAD_USER_NAME_OR_PASSWORD && matches!(why, Why::Denied(_));
         // comqtt's clients before 5.0 know a refused login by code 5

@@ -15,6 +15,7 @@ use crate::net::connection::Stage;
 use crate::net::decode::QOS_BITS;
 use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
+use crate::slot::ConnectionSlot;
 
 const CONNECT: u8 = 1;
 const CONNACK: u8 = 2;
@@ -32,13 +33,13 @@ impl Shard {
     #[inline]
     pub(crate) fn handle_packet(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         frame: Frame<'_>,
         rest: &[u8],
         size: usize,
         whole: Option<&Bytes>,
     ) {
-        let connection = &self.connections.slots[slot as usize];
+        let connection = &self.connections[slot];
         let version = connection.version;
         match connection.stage {
             Stage::Live => {}
@@ -78,13 +79,13 @@ impl Shard {
         }
     }
 
-    fn handle_other(&mut self, slot: u32, packet: Packet<'_>, whole: Option<&Bytes>) {
+    fn handle_other(&mut self, slot: ConnectionSlot, packet: Packet<'_>, whole: Option<&Bytes>) {
         match packet {
             Packet::Subscribe(subscribe) => self.handle_subscribe(slot, &subscribe, whole),
             Packet::Unsubscribe(unsubscribe) => self.handle_unsubscribe(slot, &unsubscribe, whole),
             Packet::PingReq => {
                 // [MQTT-3.12.4-1] [MQTT5-3.12.4-1]
-                let version = self.connections.slots[slot as usize].version;
+                let version = self.connections[slot].version;
                 encode(
                     &Packet::PingResp,
                     version,
@@ -103,7 +104,12 @@ impl Shard {
 
     /// The client broke a rule: DISCONNECT with the reason in 5.0, then the connection closes
     /// `[MQTT-4.8.0-1] [MQTT5-4.13.1-1]`.
-    pub(crate) fn violation(&mut self, slot: u32, reason: ReasonCode, what: &'static str) {
+    pub(crate) fn violation(
+        &mut self,
+        slot: ConnectionSlot,
+        reason: ReasonCode,
+        what: &'static str,
+    ) {
         self.close_soon(
             slot,
             Close {
@@ -114,8 +120,8 @@ impl Shard {
         );
     }
 
-    fn handle_disconnect(&mut self, slot: u32, disconnect: &Disconnect<'_>) {
-        let session = self.connections.slots[slot as usize].session;
+    fn handle_disconnect(&mut self, slot: ConnectionSlot, disconnect: &Disconnect<'_>) {
+        let session = self.connections[slot].session;
         // sections 3.14.2.1 and 3.14.2.2.5 say who sends what
         if !disconnect.reason.is_of_client_disconnect() || disconnect.server_reference.is_some() {
             let text = "a DISCONNECT that only servers send";
@@ -123,7 +129,7 @@ impl Shard {
         }
         if let Some(secs) = disconnect.session_expiry_secs {
             let secs = secs.min(self.config.capabilities.session_expiry_max_secs);
-            let state = &mut self.sessions.slots[session as usize].session;
+            let state = &mut self.sessions[session].session;
             if let Err(violation) = state.set_session_expiry(secs) {
                 return self.violation(slot, violation.reason, violation.text);
             }
@@ -154,7 +160,7 @@ impl Shard {
         let Some(slot) = self.connections.find(answer.connection) else {
             return;
         };
-        let connection = &mut self.connections.slots[slot as usize];
+        let connection = &mut self.connections[slot];
         if connection.stage == Stage::Lingering || connection.closing || !connection.asking {
             return;
         }
@@ -164,7 +170,7 @@ impl Shard {
         {
             return self.held_answers.push(answer);
         }
-        let connection = &mut self.connections.slots[slot as usize];
+        let connection = &mut self.connections[slot];
         let Some(pending) = connection.pending.take() else {
             return;
         };
@@ -192,7 +198,7 @@ impl Shard {
             }
         }
         if self.connections.find(answer.connection).is_some()
-            && self.connections.slots[slot as usize].stage != Stage::Lingering
+            && self.connections[slot].stage != Stage::Lingering
         {
             self.make_ready(slot);
         }

@@ -10,7 +10,7 @@ use corqtt_port::claims::Said;
 use corqtt_session::Will;
 
 use crate::mqtt::wills_in_transit::WillsInTransit;
-use crate::net::connection::NONE;
+use crate::slot::ConnectionSlot;
 
 /// A shard's wills between their sessions and their subscribers.
 #[derive(Debug, Default)]
@@ -47,13 +47,10 @@ impl Wills {
 
     /// What stands for a will in a question. No connection has this slot.
     pub(super) const fn key(number: u32) -> ConnectionKey {
-        ConnectionKey {
-            slot: NONE,
-            generation: number,
-        }
+        ConnectionSlot::NONE.key(number)
     }
 
-    pub(crate) const fn is_key(key: ConnectionKey) -> bool {
-        key.slot == NONE
+    pub(crate) fn is_key(key: ConnectionKey) -> bool {
+        ConnectionSlot::of(key) == ConnectionSlot::NONE
     }
 }

@@ -8,7 +8,7 @@ use corqtt_codec::{
 use corqtt_port::auth::{Verdict, Wish};
 use corqtt_port::store::{Op, Owed};
 use corqtt_session::{DropReason, FEWER_RECEIVED, Inbound, PublishTopic, SHARED_PAYLOAD_BYTES_MIN};
-use corqtt_topics::{ClientKey, Publisher, Stamp};
+use corqtt_topics::{Publisher, Stamp};
 
 use crate::access::Rules;
 use crate::limits::limited::Limited;
@@ -21,6 +21,7 @@ use crate::route::waiter::Waiter;
 use crate::shard::Shard;
 use crate::shard::budget::NAME_BYTES_PER_WORK;
 use crate::shard::job::Job;
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// A PUBLISH as it came.
 #[derive(Clone, Copy)]
@@ -35,7 +36,7 @@ pub(super) struct Received<'a> {
 impl Shard {
     pub(super) fn handle_publish(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         publish: &Publish<'_>,
         received: Received<'_>,
     ) {
@@ -63,16 +64,12 @@ impl Shard {
                 "RETAIN while retain-available is off",
             );
         }
-        let session = self.connections.slots[slot as usize].session;
-        if self.session_limits.store_lags
-            && self.sessions.slots[session as usize]
-                .session
-                .free_again(publish)
-        {
+        let session = self.connections[slot].session;
+        if self.session_limits.store_lags && self.sessions[session].session.free_again(publish) {
             // before the record of the new one
             self.record_changes(session);
         }
-        let inbound = self.sessions.slots[session as usize]
+        let inbound = self.sessions[session]
             .session
             .handle_publish(publish, &self.session_limits);
         let topic = match inbound {
@@ -80,9 +77,7 @@ impl Shard {
             Ok(Inbound::Repeat) => {
                 if let Some(id) = publish.packet_id {
                     let out = self.connections.output(slot);
-                    self.sessions.slots[session as usize]
-                        .session
-                        .acknowledge_repeat(id, out);
+                    self.sessions[session].session.acknowledge_repeat(id, out);
                 }
                 return;
             }
@@ -113,7 +108,7 @@ impl Shard {
 
     fn ask_publish(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         publish: &Publish<'_>,
         topic: &PublishTopic<'_>,
         received: Received<'_>,
@@ -122,7 +117,7 @@ impl Shard {
         match self.access.ask(question) {
             Some(verdict) => self.publish_verdict(slot, publish, topic.name(), received, &verdict),
             None => {
-                let connection = &mut self.connections.slots[slot as usize];
+                let connection = &mut self.connections[slot];
                 connection.asking = true;
                 connection.pending = Some(Box::new(Pending::Publish {
                     packet: self.memory.keep(received.bytes, received.whole),
@@ -134,7 +129,7 @@ impl Shard {
 
     fn publish_verdict(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         publish: &Publish<'_>,
         topic: TopicName<'_>,
         received: Received<'_>,
@@ -150,8 +145,8 @@ impl Shard {
 
     /// The client's rules forbid it, or have lapsed.
     #[cold]
-    fn deny_publish(&mut self, slot: u32, publish: &Publish<'_>, topic: TopicName<'_>) {
-        let connection = &self.connections.slots[slot as usize];
+    fn deny_publish(&mut self, slot: ConnectionSlot, publish: &Publish<'_>, topic: TopicName<'_>) {
+        let connection = &self.connections[slot];
         let has_lapsed = matches!(self.access.rules(connection.session), Rules::Lapsed(_));
         if has_lapsed && publish.qos > QoS::AtMostOnce && !connection.version.is_v5() {
             // an acknowledgement would lose a message that the client may well be allowed to publish
@@ -165,12 +160,12 @@ impl Shard {
     /// `[MQTT-3.3.5-2]`; in 5.0 the reason is one of PUBACK and PUBREC `[MQTT5-3.4.2-1] [MQTT5-3.5.2-1]`.
     fn refuse_publish(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         publish: &Publish<'_>,
         topic: TopicName<'_>,
         reason: ReasonCode,
     ) {
-        let connection = &self.connections.slots[slot as usize];
+        let connection = &self.connections[slot];
         let session = connection.session;
         let told = if connection.version.is_v5() {
             self.obscured(reason)
@@ -179,13 +174,13 @@ impl Shard {
         };
         self.publish_refused(session, topic.as_str(), reason);
         let out = self.connections.output(slot);
-        let state = &mut self.sessions.slots[session as usize].session;
+        let state = &mut self.sessions[session].session;
         state.acknowledge(publish.qos, publish.packet_id, told, 0, out);
     }
 
     fn accept_publish(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         publish: &Publish<'_>,
         topic: TopicName<'_>,
         received: Received<'_>,
@@ -209,7 +204,7 @@ impl Shard {
         let key = self.connections.key(slot);
         let source = Source::Client(key);
         if !self.look_up(topic, source, received.goes_on) {
-            let connection = &mut self.connections.slots[slot as usize];
+            let connection = &mut self.connections[slot];
             connection.asking = true;
             connection.pending = Some(Box::new(Pending::LookUp {
                 packet: self.memory.keep(received.bytes, received.whole),
@@ -239,15 +234,15 @@ impl Shard {
                 None => Payload::borrowed(publish.payload),
             },
         };
-        let session = self.connections.slots[slot as usize].session;
-        let client_id_hash = self.sessions.slots[session as usize].publisher;
+        let session = self.connections[slot].session;
+        let client_id_hash = self.sessions[session].publisher;
         let publisher = Publisher {
-            client: Some(ClientKey(session)),
+            client: Some(session.key()),
             client_id_hash,
             rng: 0,
         };
         let (qos, id) = (publish.qos, publish.packet_id);
-        let is_kept = self.sessions.slots[session as usize].session.is_kept();
+        let is_kept = self.sessions[session].session.is_kept();
         if qos == QoS::ExactlyOnce && is_kept && self.persistence.is_full {
             // there is no room for its packet id, which PUBREC would wait for
             self.drops.count(DropReason::StoreFull);
@@ -268,7 +263,7 @@ impl Shard {
     #[inline]
     pub(crate) fn acknowledge(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         qos: QoS,
         id: Option<PacketId>,
         routed: Routed,
@@ -277,9 +272,9 @@ impl Shard {
             return;
         }
         if qos == QoS::AtLeastOnce && routed.is_done() {
-            let session = self.connections.slots[slot as usize].session;
+            let session = self.connections[slot].session;
             let out = self.connections.output(slot);
-            let state = &mut self.sessions.slots[session as usize].session;
+            let state = &mut self.sessions[session].session;
             state.acknowledge(qos, id, routed.reason(), 0, out);
             return;
         }
@@ -290,13 +285,13 @@ impl Shard {
     /// returned waiter.
     pub(crate) fn acknowledge_later(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         qos: QoS,
         id: Option<PacketId>,
         mut routed: Routed,
         more: u16,
     ) -> Option<Waiter> {
-        let connection = &self.connections.slots[slot as usize];
+        let connection = &self.connections[slot];
         let session = connection.session;
         let is_closed = routed.refused && !connection.version.is_v5();
         // it was opened for sessions that then did not take the message
@@ -311,7 +306,7 @@ impl Shard {
             return None;
         }
         // a QoS 2 publisher that is kept: PUBREC waits until the store has the packet id
-        let is_kept = self.sessions.slots[session as usize].session.is_kept();
+        let is_kept = self.sessions[session].session.is_kept();
         // [MQTT5-4.3.3-9] one that is refused is over, and its packet id stands for the next message
         let recorded = is_kept && qos == QoS::ExactlyOnce && !routed.refused;
         routed.stored |= recorded;
@@ -326,7 +321,7 @@ impl Shard {
             + u16::from(routed.continues)
             + more;
         let out = self.connections.output(slot);
-        let state = &mut self.sessions.slots[session as usize];
+        let state = &mut self.sessions[session];
         let key = state
             .session
             .acknowledge(qos, id, routed.reason(), owed, out);
@@ -349,7 +344,7 @@ impl Shard {
     /// The record of a QoS 2 message says which shards are still to get it, and they do once that is kept.
     fn hold(
         &mut self,
-        session: u32,
+        session: SessionSlot,
         packet_id: PacketId,
         owed: Owed,
         waiter: Waiter,
@@ -357,7 +352,7 @@ impl Shard {
         retained: Option<Stamp>,
     ) {
         if recorded {
-            let client_id = self.sessions.slots[session as usize].client_id();
+            let client_id = self.sessions[session].client_id();
             let owed = Box::new(owed.clone());
             self.persistence.push(Op::Owed {
                 publisher: Some((client_id, packet_id)),
@@ -376,13 +371,13 @@ impl Shard {
     /// A PUBLISH that had to wait; `goes_on`: for the filters that match it.
     pub(crate) fn continue_publish(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         packet: &Bytes,
         topic: &str,
         verdict: &Verdict,
         goes_on: bool,
     ) {
-        let version = self.connections.slots[slot as usize].version;
+        let version = self.connections[slot].version;
         let Ok(Some((frame, _))) =
             corqtt_codec::frame_of(packet, u32::MAX, corqtt_codec::Version::V311)
         else {

@@ -4,11 +4,10 @@
 use corqtt_port::claims::Said;
 use corqtt_port::store::Op;
 use corqtt_session::Deadline;
-use corqtt_topics::ClientKey;
 
-use crate::net::connection::NONE;
 use crate::shard::Shard;
 use crate::shard::job::{Former, Job};
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// The same for filters: they are found, told to other shards and freed.
 const FILTER_BYTES_PER_WORK: usize = 256;
@@ -24,31 +23,31 @@ const SUBSCRIPTION_WORK: i64 = 4;
 impl Shard {
     pub(crate) fn leave_session(
         &mut self,
-        session: u32,
-        connection: u32,
+        session: SessionSlot,
+        connection: ConnectionSlot,
         was_live: bool,
         keep_will: bool,
     ) {
         let unlooked = self.leave_pages(connection, session);
-        let slot = &mut self.sessions.slots[session as usize];
+        let slot = &mut self.sessions[session];
         debug_assert_eq!(slot.connection, connection);
-        slot.connection = NONE;
+        slot.connection = ConnectionSlot::NONE;
         if let Some(waiter) = unlooked {
             self.resolve(&mut vec![(waiter, false)]);
         }
-        let slot = &mut self.sessions.slots[session as usize];
+        let slot = &mut self.sessions[session];
         if slot.number > 0 {
             let (client_id, number) = (slot.client_id(), slot.number);
             self.say(Said::Disconnected { client_id, number });
         }
-        let slot = &mut self.sessions.slots[session as usize];
+        let slot = &mut self.sessions[session];
         if !was_live {
             self.access.disconnect(session);
             // its CONNACK never left: as if it had not come, but for what that CONNECT ended
             if slot.session.poll_deadline().is_none() && !slot.session.is_persistent() {
                 self.end_session(session);
             } else {
-                let slot = &self.sessions.slots[session as usize];
+                let slot = &self.sessions[session];
                 if let Some(deadline) = slot.session.poll_deadline() {
                     self.session_deadline(session, deadline.at_ms());
                 }
@@ -68,14 +67,14 @@ impl Shard {
         }
         let will = closed.will.map(|will| (will, self.will_owner(session)));
         self.access.disconnect(session);
-        let slot = &mut self.sessions.slots[session as usize];
+        let slot = &mut self.sessions[session];
         // its row goes behind the will, not with the session
         let said = (will.is_some() && std::mem::take(&mut slot.will_is_announced))
             .then(|| slot.client_id());
         if closed.ended {
             self.end_session(session);
         } else {
-            let slot = &self.sessions.slots[session as usize];
+            let slot = &self.sessions[session];
             let persistent = slot.session.is_persistent();
             if let Some(deadline) = slot.session.poll_deadline() {
                 self.session_deadline(session, deadline.at_ms());
@@ -84,7 +83,7 @@ impl Shard {
             self.spread_interest();
             self.record_changes(session);
             if !self.keeps_place() && !self.hand_overs.is_moving(session) {
-                let slot = &mut self.sessions.slots[session as usize];
+                let slot = &mut self.sessions[session];
                 let has_other = |group: &str| self.topics.is_group_online(group);
                 let unsent = slot.session.take_unsent_shared(has_other);
                 let from = Former::Member {
@@ -107,8 +106,8 @@ impl Shard {
     }
 
     /// The will of a session is published or dropped: the store forgets it.
-    pub(crate) fn unstore_will(&mut self, session: u32) {
-        let slot = &mut self.sessions.slots[session as usize];
+    pub(crate) fn unstore_will(&mut self, session: SessionSlot) {
+        let slot = &mut self.sessions[session];
         if slot.session.is_kept() {
             let client_id = slot.client_id();
             let will = None;
@@ -118,8 +117,8 @@ impl Shard {
 
     /// A session is over: its subscriptions, queue and will with it; retained messages are no part of it
     /// `[MQTT-3.1.2-7]`.
-    pub(crate) fn end_session(&mut self, session: u32) {
-        let slot = &mut self.sessions.slots[session as usize];
+    pub(crate) fn end_session(&mut self, session: SessionSlot) {
+        let slot = &mut self.sessions[session];
         if slot.is_held || slot.number > 0 {
             let (client_id, number) = (slot.client_id(), slot.number);
             self.say(Said::Ended { client_id, number });
@@ -128,18 +127,18 @@ impl Shard {
     }
 
     /// As [`Shard::end_session`], without a word to the cluster.
-    pub(crate) fn drop_session(&mut self, session: u32) {
+    pub(crate) fn drop_session(&mut self, session: SessionSlot) {
         self.report_session_ended(session);
         self.remove_session(session);
     }
 
     /// As [`Shard::drop_session`], without an event: for a session that goes on at another node.
-    pub(crate) fn remove_session(&mut self, session: u32) {
-        let slot = &mut self.sessions.slots[session as usize];
+    pub(crate) fn remove_session(&mut self, session: SessionSlot) {
+        let slot = &mut self.sessions[session];
         let will = slot.session.take_will();
         let said = slot.will_is_announced.then(|| slot.client_id());
         let will = will.map(|will| (will, self.will_owner(session)));
-        let slot = &mut self.sessions.slots[session as usize];
+        let slot = &mut self.sessions[session];
         let kept = slot.session.is_kept();
         let former = Former::Member {
             session,
@@ -171,7 +170,7 @@ impl Shard {
         self.work -= END_WORK;
         // no group chooses it any more
         self.topics
-            .leave_groups_step(ClientKey(session), MEMBERSHIPS_MAX, &mut self.changes);
+            .leave_groups_step(session.key(), MEMBERSHIPS_MAX, &mut self.changes);
         self.left_pages.remove(&session);
         self.hand_overs.forget(session);
         self.access.set_login(session, None);
@@ -187,8 +186,8 @@ impl Shard {
     }
 
     /// Ends subscriptions of a session that is over, some in each turn.
-    pub(crate) fn end_subscriptions(&mut self, session: u32) {
-        let client = ClientKey(session);
+    pub(crate) fn end_subscriptions(&mut self, session: SessionSlot) {
+        let client = session.key();
         let ended = self
             .topics
             .subscription_count(client)
@@ -208,12 +207,15 @@ impl Shard {
     }
 
     /// The wheel reached an entry of a session slot.
-    pub(crate) fn session_timer(&mut self, session: u32) {
+    pub(crate) fn session_timer(&mut self, session: SessionSlot) {
         let now = self.now.mono_ms;
-        let Some(slot) = self.sessions.slots.get_mut(session as usize) else {
+        let Some(slot) = self.sessions.get_mut(session) else {
             return;
         };
-        if !slot.used || slot.connection != NONE || self.hand_overs.is_moving(session) {
+        if !slot.used
+            || slot.connection != ConnectionSlot::NONE
+            || self.hand_overs.is_moving(session)
+        {
             return;
         }
         match slot.session.poll_deadline() {
@@ -226,7 +228,7 @@ impl Shard {
             Some(Deadline::Will(_)) => {
                 if let Some(will) = slot.session.take_will() {
                     self.unstore_will(session);
-                    let slot = &self.sessions.slots[session as usize];
+                    let slot = &self.sessions[session];
                     if let Some(next) = slot.session.poll_deadline() {
                         self.session_deadline(session, next.at_ms());
                     }
@@ -240,9 +242,9 @@ impl Shard {
 
     /// What is due of a session happens before its client is back: its will, then its end. The wheel may be behind, after a
     /// start above all.
-    pub(crate) fn catch_up(&mut self, session: u32) {
+    pub(crate) fn catch_up(&mut self, session: SessionSlot) {
         for _ in 0..2 {
-            let slot = &self.sessions.slots[session as usize];
+            let slot = &self.sessions[session];
             let deadline = slot.session.poll_deadline();
             let is_due = deadline.is_some_and(|deadline| deadline.at_ms() <= self.now.mono_ms);
             if slot.used && is_due {

@@ -2,16 +2,17 @@
 //! The shard's table of sessions, found by client id.
 
 use std::hash::BuildHasher;
+use std::ops;
 use std::sync::Arc;
 
 use corqtt_session::{AckKey, Session};
 use corqtt_topics::{Index, Publisher};
 
-use crate::net::connection::NONE;
 use crate::observe::activity::{Activity, Disconnects};
 use crate::observe::operators::Operators;
 use crate::route::waiter::Waiter;
 use crate::shard::wheel::Earliest;
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// A session and where its connection is.
 #[derive(Debug)]
@@ -22,7 +23,7 @@ pub(crate) struct SessionEntry {
     /// Sessions that had begun on this shard by then, with this one.
     begun: u64,
     /// Slot of its connection, or `NONE`.
-    pub(crate) connection: u32,
+    pub(crate) connection: ConnectionSlot,
     /// Of its last connection, among all of this node in a cluster; 0: there was none.
     pub(crate) number: u64,
     /// The cluster knows it as one that stays without its connection.
@@ -75,8 +76,8 @@ impl NameHasher {
 /// All sessions of a shard.
 #[derive(Debug)]
 pub(crate) struct Sessions {
-    pub(crate) slots: Vec<SessionEntry>,
-    free: Vec<u32>,
+    slots: Vec<SessionEntry>,
+    free: Vec<SessionSlot>,
     /// Slots that are neither used nor free.
     retired: usize,
     /// Sessions that have begun on this shard.
@@ -109,27 +110,30 @@ impl Sessions {
     }
 
     /// The session of a client.
-    pub(crate) fn find(&self, client_id: &str) -> Option<u32> {
+    pub(crate) fn find(&self, client_id: &str) -> Option<SessionSlot> {
         // [MQTT-3.1.3-2] [MQTT5-3.1.3-2] its id alone says which
         let hash = self.hash(client_id);
-        self.by_client.find(hash, |slot| {
-            self.slots[slot as usize].session.client_id() == client_id
-        })
+        let is_match = |index| self.slots[index as usize].session.client_id() == client_id;
+        let index = self.by_client.find(hash, is_match)?;
+        Some(SessionSlot::new(index as usize))
     }
 
     /// Adds a session; its client id must not be there.
-    pub(crate) fn add(&mut self, session: Session) -> u32 {
+    pub(crate) fn add(&mut self, session: Session) -> SessionSlot {
         let hash = self.hash(session.client_id());
         let publisher = Publisher::hash(session.client_id());
-        let slot = self.free.pop().unwrap_or(self.slots.len() as u32);
+        let slot = self
+            .free
+            .pop()
+            .unwrap_or(SessionSlot::new(self.slots.len()));
         self.begun += 1;
         let begun = self.begun;
-        match self.slots.get_mut(slot as usize) {
+        match self.slots.get_mut(slot.index()) {
             Some(old) => {
                 old.session = session;
                 old.generation = old.generation.wrapping_add(1);
                 old.begun = begun;
-                old.connection = NONE;
+                old.connection = ConnectionSlot::NONE;
                 old.number = 0;
                 old.is_held = false;
                 old.will_is_announced = false;
@@ -145,7 +149,7 @@ impl Sessions {
                     session,
                     generation: 0,
                     begun,
-                    connection: NONE,
+                    connection: ConnectionSlot::NONE,
                     number: 0,
                     is_held: false,
                     will_is_announced: false,
@@ -161,64 +165,109 @@ impl Sessions {
         }
         let slots = &self.slots;
         self.by_client
-            .insert(hash, slot, |slot| slots[slot as usize].hash);
+            .insert(hash, slot.key().0, |index| slots[index as usize].hash);
         slot
     }
 
     /// A slot for subscriptions without a session, until [`Sessions::release`].
-    pub(crate) fn add_retired(&mut self) -> u32 {
+    pub(crate) fn add_retired(&mut self) -> SessionSlot {
         let slot = self.add(Session::over());
         self.retire(slot);
         slot
     }
 
     /// A session has ended and is found no more; its slot is not used again before [`Sessions::release`].
-    pub(crate) fn retire(&mut self, slot: u32) {
+    pub(crate) fn retire(&mut self, slot: SessionSlot) {
         let slots = &self.slots;
         self.by_client
-            .remove(slots[slot as usize].hash, slot, |slot| {
-                slots[slot as usize].hash
+            .remove(slots[slot.index()].hash, slot.key().0, |index| {
+                slots[index as usize].hash
             });
-        let old = &mut self.slots[slot as usize];
+        let old = &mut self.slots[slot.index()];
         old.session = Session::over();
         old.used = false;
-        old.connection = NONE;
+        old.connection = ConnectionSlot::NONE;
         self.retired += 1;
     }
 
     /// Nothing refers to a retired session's slot any more.
-    pub(crate) fn release(&mut self, slot: u32) {
-        debug_assert!(!self.slots[slot as usize].used);
+    pub(crate) fn release(&mut self, slot: SessionSlot) {
+        debug_assert!(!self.slots[slot.index()].used);
         self.retired -= 1;
         self.free.push(slot);
     }
 
     /// Stands for an acknowledgement of a session that waits.
-    pub(crate) fn waiter(&self, session: u32, key: AckKey) -> Waiter {
+    pub(crate) fn waiter(&self, session: SessionSlot, key: AckKey) -> Waiter {
         Waiter::Ack {
             session,
-            generation: self.slots[session as usize].generation,
+            generation: self.slots[session.index()].generation,
             key,
         }
     }
 
     /// The session, if the slot still holds the same one.
     #[inline]
-    pub(crate) fn get(&mut self, slot: u32, generation: u32) -> Option<&mut SessionEntry> {
+    pub(crate) fn find_mut(
+        &mut self,
+        slot: SessionSlot,
+        generation: u32,
+    ) -> Option<&mut SessionEntry> {
         self.slots
-            .get_mut(slot as usize)
+            .get_mut(slot.index())
             .filter(|slot| slot.used && slot.generation == generation)
     }
 
     /// Whether the slot still holds the session that it held when so many had [begun](Self::begun).
     #[inline]
-    pub(crate) fn is_since(&self, slot: u32, begun: u64) -> bool {
-        let slot = &self.slots[slot as usize];
+    pub(crate) fn is_since(&self, slot: SessionSlot, begun: u64) -> bool {
+        let slot = &self.slots[slot.index()];
         slot.used && slot.begun <= begun
     }
 
     pub(crate) fn count(&self) -> usize {
         self.slots.len() - self.free.len() - self.retired
+    }
+
+    /// Slots that exist, whether in use or free.
+    pub(crate) const fn slot_count(&self) -> usize {
+        self.slots.len()
+    }
+
+    /// `None` for [`SessionSlot::NONE`].
+    #[inline]
+    pub(crate) fn get(&self, slot: SessionSlot) -> Option<&SessionEntry> {
+        self.slots.get(slot.index())
+    }
+
+    #[inline]
+    pub(crate) fn get_mut(&mut self, slot: SessionSlot) -> Option<&mut SessionEntry> {
+        self.slots.get_mut(slot.index())
+    }
+
+    /// All slots from `first` on, whether in use or free.
+    pub(crate) fn iter_from(
+        &self,
+        first: usize,
+    ) -> impl Iterator<Item = (SessionSlot, &SessionEntry)> {
+        let entries = self.slots.iter().enumerate().skip(first);
+        entries.map(|(index, entry)| (SessionSlot::new(index), entry))
+    }
+}
+
+impl ops::Index<SessionSlot> for Sessions {
+    type Output = SessionEntry;
+
+    #[inline]
+    fn index(&self, slot: SessionSlot) -> &SessionEntry {
+        &self.slots[slot.index()]
+    }
+}
+
+impl ops::IndexMut<SessionSlot> for Sessions {
+    #[inline]
+    fn index_mut(&mut self, slot: SessionSlot) -> &mut SessionEntry {
+        &mut self.slots[slot.index()]
     }
 }
 
@@ -231,7 +280,7 @@ mod tests {
         let publisher = |seed| {
             let mut sessions = Sessions::new(seed);
             let slot = sessions.add(Session::new("c", None));
-            sessions.slots[slot as usize].publisher
+            sessions[slot].publisher
         };
         assert_eq!(publisher(1), publisher(2));
     }

@@ -16,7 +16,7 @@ use corqtt_codec::{
 use corqtt_port::auth::{Verdict, Wish};
 use corqtt_port::store::{NAMES_BYTES_MAX, Op};
 use corqtt_session::AckKey;
-use corqtt_topics::{ClientKey, Subscription};
+use corqtt_topics::Subscription;
 use smallvec::SmallVec;
 
 use crate::limits::limited::Limited;
@@ -24,6 +24,7 @@ use crate::limits::memory::Memory;
 use crate::mqtt::pending::Pending;
 use crate::shard::Shard;
 use crate::shard::job::Job;
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// Filters of one part, which is what one turn handles of a packet and what auth is asked at once.
 const PART_FILTERS: usize = 256;
@@ -180,7 +181,7 @@ enum Progress {
 impl Shard {
     pub(crate) fn handle_subscribe(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         subscribe: &Subscribe<'_>,
         whole: Option<&Bytes>,
     ) {
@@ -198,7 +199,7 @@ impl Shard {
 
     pub(crate) fn handle_unsubscribe(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         unsubscribe: &Unsubscribe<'_>,
         whole: Option<&Bytes>,
     ) {
@@ -208,7 +209,7 @@ impl Shard {
 
     fn begin_subscribing(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         mut under_way: Subscribing,
         filters: &[u8],
         whole: Option<&Bytes>,
@@ -221,7 +222,7 @@ impl Shard {
     /// Goes on with a SUBSCRIBE or UNSUBSCRIBE that had to wait; `verdict`: what auth says of its next part.
     pub(crate) fn continue_subscribing(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         mut under_way: Subscribing,
         verdict: Option<&Verdict>,
     ) {
@@ -233,7 +234,7 @@ impl Shard {
     /// What is retained follows the acknowledgement. Until then nothing more of the connection is decoded.
     fn after_subscribing(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         mut under_way: Subscribing,
         filters: Filters<'_>,
         progress: &Progress,
@@ -249,7 +250,7 @@ impl Shard {
             return;
         }
         under_way.filters = filters.keep(&self.memory);
-        let connection = &mut self.connections.slots[slot as usize];
+        let connection = &mut self.connections[slot];
         connection.asking = true;
         connection.pending = Some(Box::new(Pending::Subscribe(under_way)));
         if matches!(progress, Progress::NextTurn) {
@@ -261,13 +262,13 @@ impl Shard {
     /// One part of the filters, and behind the last one the acknowledgement; what is retained for them follows.
     fn subscribe_step(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         under_way: &mut Subscribing,
         filters: &[u8],
         verdict: Option<&Verdict>,
     ) -> Progress {
         if under_way.checked.bytes < filters.len() {
-            let version = self.connections.slots[slot as usize].version;
+            let version = self.connections[slot].version;
             match under_way.check(filters, version) {
                 Ok(checked) => self.work -= (checked / CHECKED_PER_WORK) as i64,
                 Err(error) => {
@@ -313,8 +314,8 @@ impl Shard {
     }
 
     /// Whether SUBACK waits until the other shards were looked at.
-    fn looks_first(&self, slot: u32, under_way: &Subscribing, filters: &[u8]) -> bool {
-        let connection = &self.connections.slots[slot as usize];
+    fn looks_first(&self, slot: ConnectionSlot, under_way: &Subscribing, filters: &[u8]) -> bool {
+        let connection = &self.connections[slot];
         under_way.retained.len() <= LOOK_FIRST_MAX
             && !connection.paging
             && wanting(&under_way.retained, filters, connection.version)
@@ -322,8 +323,8 @@ impl Shard {
     }
 
     /// Asks about the next part.
-    fn ask_subscribe(&mut self, slot: u32, rest: &[u8]) -> Option<Verdict> {
-        let version = self.connections.slots[slot as usize].version;
+    fn ask_subscribe(&mut self, slot: ConnectionSlot, rest: &[u8]) -> Option<Verdict> {
+        let version = self.connections[slot].version;
         let rest = SubscribeFilters::trusted(rest, version);
         let wanted = part(rest.iter(), |(filter, _)| filter).map(|(filter, options)| {
             let filter = TopicFilter::trusted(filter);
@@ -336,12 +337,12 @@ impl Shard {
     /// Subscribes to a part of the filters, which are checked.
     fn subscribe_part(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         under_way: &mut Subscribing,
         filters: &[u8],
         verdict: &Verdict,
     ) {
-        let connection = &self.connections.slots[slot as usize];
+        let connection = &self.connections[slot];
         let (session, version, bridge) =
             (connection.session, connection.version, connection.bridge);
         let mut asked = 0;
@@ -405,7 +406,7 @@ impl Shard {
             };
             let is_new = self
                 .topics
-                .subscribe(ClientKey(session), filter, sub, &mut self.changes);
+                .subscribe(session.key(), filter, sub, &mut self.changes);
             let wants_retained = match options.retain_handling {
                 // [MQTT-3.3.1-6] [MQTT-3.8.4-3] [MQTT5-3.3.1-9] [MQTT5-3.8.4-4]
                 RetainHandling::Send => true,
@@ -434,8 +435,13 @@ impl Shard {
     }
 
     /// Unsubscribes from a part of the filters, which are checked.
-    fn unsubscribe_part(&mut self, slot: u32, under_way: &mut Subscribing, filters: &[u8]) {
-        let session = self.connections.slots[slot as usize].session;
+    fn unsubscribe_part(
+        &mut self,
+        slot: ConnectionSlot,
+        under_way: &mut Subscribing,
+        filters: &[u8],
+    ) {
+        let session = self.connections[slot].session;
         let mut named = Vec::new();
         let rest = UnsubscribeFilters::trusted(&filters[under_way.done..]);
         // [MQTT5-3.11.3-1] a code per filter, in order; [MQTT-3.10.4-6] [MQTT5-3.10.4-6] one after the other
@@ -464,11 +470,15 @@ impl Shard {
     }
 
     /// Ends a subscription, in the store too; whether there was one.
-    pub(crate) fn end_subscription(&mut self, session: u32, filter: TopicFilter<'_>) -> bool {
+    pub(crate) fn end_subscription(
+        &mut self,
+        session: SessionSlot,
+        filter: TopicFilter<'_>,
+    ) -> bool {
         let existed = self
             .topics
-            .unsubscribe(ClientKey(session), filter, &mut self.changes);
-        let state = &self.sessions.slots[session as usize].session;
+            .unsubscribe(session.key(), filter, &mut self.changes);
+        let state = &self.sessions[session].session;
         if existed && state.is_kept() {
             self.persistence.push(Op::Unsubscribed {
                 client_id: state.client_id().into(),
@@ -480,11 +490,9 @@ impl Shard {
 
     /// Whether the client has room for the answer to so many filters; if not, the connection ends, since there is no
     /// shorter answer.
-    fn codes_fit(&mut self, slot: u32, codes: usize) -> bool {
-        let session = self.connections.slots[slot as usize].session;
-        let bytes_max = self.sessions.slots[session as usize]
-            .session
-            .packet_bytes_max();
+    fn codes_fit(&mut self, slot: ConnectionSlot, codes: usize) -> bool {
+        let session = self.connections[slot].session;
+        let bytes_max = self.sessions[session].session.packet_bytes_max();
         // packet id, property length, a code per filter
         let remaining = 2 + 1 + codes;
         let header = match remaining {
@@ -507,7 +515,7 @@ impl Shard {
 
     fn check_filter<'a>(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         filter: TopicFilter<'a>,
     ) -> Result<TopicFilter<'a>, ReasonCode> {
         let capabilities = &self.config.capabilities;
@@ -526,10 +534,14 @@ impl Shard {
             self.limited_client(Limited::TopicLevels, slot);
             return Err(ReasonCode::TOPIC_FILTER_INVALID);
         }
-        let client = ClientKey(self.connections.slots[slot as usize].session);
-        let state = &self.sessions.slots[client.0 as usize].session;
+        let client = self.connections[slot].session.key();
+        let state = &self.sessions[SessionSlot::of(client)].session;
         if state.is_kept() && self.persistence.is_behind() {
-            self.subscription_refused(client.0, filter.full(), ReasonCode::QUOTA_EXCEEDED);
+            self.subscription_refused(
+                SessionSlot::of(client),
+                filter.full(),
+                ReasonCode::QUOTA_EXCEEDED,
+            );
             return Err(ReasonCode::QUOTA_EXCEEDED);
         }
         // nobody takes what would be told to the cluster: it gathers here
@@ -537,7 +549,11 @@ impl Shard {
             && self.lanes[tables].is_full()
             && !self.is_current()
         {
-            self.subscription_refused(client.0, filter.full(), ReasonCode::QUOTA_EXCEEDED);
+            self.subscription_refused(
+                SessionSlot::of(client),
+                filter.full(),
+                ReasonCode::QUOTA_EXCEEDED,
+            );
             return Err(ReasonCode::QUOTA_EXCEEDED);
         }
         // no store could keep it
@@ -563,12 +579,12 @@ impl Shard {
     /// got that yet.
     pub(crate) fn record_subscription(
         &mut self,
-        session: u32,
+        session: SessionSlot,
         filter: TopicFilter<'_>,
         sub: Subscription,
         wants_retained: bool,
     ) -> bool {
-        let state = &self.sessions.slots[session as usize].session;
+        let state = &self.sessions[session].session;
         if !state.is_kept() {
             return false;
         }
@@ -595,12 +611,12 @@ impl Shard {
     /// when the other shards were looked at for what is retained.
     fn acknowledge_subscription(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         under_way: &Subscribing,
         looks_first: bool,
     ) -> Option<AckKey> {
-        let session = self.connections.slots[slot as usize].session;
-        let state = &self.sessions.slots[session as usize];
+        let session = self.connections[slot].session;
+        let state = &self.sessions[session];
         // this turn's batch, or that of an earlier part
         let stored = state.session.is_kept() && self.persistence.lags();
         let is_persistent = state.session.is_persistent();
@@ -617,7 +633,7 @@ impl Shard {
         }
         let owed = interest.len() as u16 + u16::from(stored) + u16::from(looks_first);
         let out = self.connections.output(slot);
-        let state = &mut self.sessions.slots[session as usize];
+        let state = &mut self.sessions[session];
         let key = state.session.acknowledge_subscription(
             under_way.packet_id,
             under_way.unsubscribe,

@@ -27,6 +27,7 @@ use crate::mqtt::pending_wills::{Wills, Withheld};
 use crate::net::listener::Peer;
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
+use crate::slot::SessionSlot;
 
 /// As whom a will is sent.
 #[derive(Debug)]
@@ -62,8 +63,8 @@ fn is_row(will: &Will, bytes_max: usize) -> bool {
 
 impl Shard {
     /// As whom a session's will is sent.
-    pub(crate) fn will_owner(&self, session: u32) -> WillOwner {
-        let client_id = self.sessions.slots[session as usize].session.client_id();
+    pub(crate) fn will_owner(&self, session: SessionSlot) -> WillOwner {
+        let client_id = self.sessions[session].session.client_id();
         WillOwner {
             rules: self.access.rules(session).clone(),
             ..WillOwner::new(client_id.into(), self.owner(session))
@@ -214,7 +215,7 @@ impl Shard {
 
     /// A client gets its CONNACK: no shard or peer delivers these wills any more. The notice to a peer travels ahead of the
     /// client's messages, on the same stream.
-    pub(crate) fn supersede_wills(&mut self, session: u32, names: Vec<u64>) {
+    pub(crate) fn supersede_wills(&mut self, session: SessionSlot, names: Vec<u64>) {
         let notice = Message {
             topic: SUPERSEDED_WILL_TOPIC.into(),
             qos: QoS::AtMostOnce,
@@ -234,7 +235,7 @@ impl Shard {
                 }
             }
         }
-        let client_id = self.sessions.slots[session as usize].client_id();
+        let client_id = self.sessions[session].client_id();
         self.say(Said::WillsSuperseded { client_id, names });
     }
 
@@ -250,11 +251,8 @@ impl Shard {
     /// The client is connected elsewhere and may have published there: the will of its connection up to `number` is dropped.
     pub(crate) fn drop_late_will(&mut self, client_id: &str, number: u64) {
         if let Some(session) = self.sessions.find(client_id)
-            && self.sessions.slots[session as usize].number <= number
-            && self.sessions.slots[session as usize]
-                .session
-                .take_will()
-                .is_some()
+            && self.sessions[session].number <= number
+            && self.sessions[session].session.take_will().is_some()
         {
             self.drops.count(DropReason::WillSuperseded);
             self.unstore_will(session);
@@ -289,12 +287,12 @@ impl Shard {
     }
 
     /// Its will, or that there is none any more, is said if the cluster is to know.
-    pub(crate) fn announce_will(&mut self, session: u32) {
+    pub(crate) fn announce_will(&mut self, session: SessionSlot) {
         if self.claims.is_none() {
             return;
         }
         let bytes_max = self.config.limits.will_row_bytes_max;
-        let slot = &mut self.sessions.slots[session as usize];
+        let slot = &mut self.sessions[session];
         let will = slot.session.will();
         let will = will.filter(|will| is_row(will, bytes_max)).map(stored_will);
         // [MQTT5-3.1.3-9] when the session ends, if that comes first
@@ -341,8 +339,8 @@ impl Shard {
     }
 
     /// Its client is sent away: a will that is a row is the cluster's from now on.
-    pub(crate) fn defer_will(&mut self, session: u32) {
-        let slot = &mut self.sessions.slots[session as usize];
+    pub(crate) fn defer_will(&mut self, session: SessionSlot) {
+        let slot = &mut self.sessions[session];
         if std::mem::take(&mut slot.will_is_announced) {
             let (client_id, number) = (slot.client_id(), slot.number);
             slot.session.take_will();
@@ -357,10 +355,10 @@ impl Shard {
     /// Another node sends it, unless the row is that of an earlier one.
     pub(crate) fn forget_will(&mut self, client_id: &str) {
         if let Some(session) = self.sessions.find(client_id)
-            && self.sessions.slots[session as usize].will_is_announced
+            && self.sessions[session].will_is_announced
             && !self.wills.withheld.contains_key(client_id)
         {
-            self.sessions.slots[session as usize].session.take_will();
+            self.sessions[session].session.take_will();
             self.unstore_will(session);
             self.announce_will(session);
         }

@@ -17,6 +17,7 @@ use crate::shard::budget::STEPS_PER_LOOK;
 use crate::shard::poller::KEY_LISTENER;
 use crate::shard::wheel::{TICK_MS, Timer, Wheel};
 use crate::shard::{Listening, Shard};
+use crate::slot::ConnectionSlot;
 
 /// Sockets accepted in a turn; at some ten microseconds each this is below a millisecond.
 pub(crate) const ACCEPTS_MAX: usize = 64;
@@ -150,14 +151,14 @@ impl Shard {
         listener: u16,
         deadline_ms: u64,
         address_counted: bool,
-    ) -> Option<u32> {
+    ) -> Option<ConnectionSlot> {
         let slot = self
             .connections
             .add(fd, layers, peer, listener, deadline_ms, address_counted);
         let key = self.connections.key(slot);
         let data = EventData::new_u64(u64::from(key.slot) | u64::from(key.generation) << 32);
         let flags = EventFlags::IN | EventFlags::OUT | EventFlags::RDHUP | EventFlags::ET;
-        let fd = self.connections.slots[slot as usize].fd.as_ref();
+        let fd = self.connections[slot].fd.as_ref();
         let added = fd.map(|fd| epoll::add(&self.epoll, fd, data, flags));
         if let Some(Err(errno)) = added {
             log::warn!(remote:% = peer, error:% = errno; "connection refused: it cannot be watched");
@@ -169,8 +170,8 @@ impl Shard {
     }
 
     /// Takes a socket out of the epoll set, to hand it to another shard.
-    pub(crate) fn unwatch(&mut self, slot: u32) -> Option<OwnedFd> {
-        let fd = self.connections.slots[slot as usize].fd.take()?;
+    pub(crate) fn unwatch(&mut self, slot: ConnectionSlot) -> Option<OwnedFd> {
+        let fd = self.connections[slot].fd.take()?;
         let _ = epoll::delete(&self.epoll, &fd);
         Some(fd)
     }

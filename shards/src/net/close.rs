@@ -6,11 +6,12 @@ use corqtt_port::kernel::boottime_ns;
 
 use crate::cluster::redirect::is_going_away;
 use crate::limits::limited::Limited;
-use crate::net::connection::{NONE, Stage};
+use crate::net::connection::Stage;
 use crate::net::connections::Flushed;
 use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
 use crate::shard::budget::CLOSE_WORK;
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// Connections closed in each half of a turn even if it has lasted long enough.
 const CLOSES_MIN: usize = 2;
@@ -24,8 +25,8 @@ const FREED_BYTES_PER_WORK: usize = 1024;
 
 impl Shard {
     /// Frees a slot; the socket closes.
-    pub(crate) fn forget(&mut self, slot: u32) {
-        let connection = &self.connections.slots[slot as usize];
+    pub(crate) fn forget(&mut self, slot: ConnectionSlot) {
+        let connection = &self.connections[slot];
         let address = connection.peer.ip().filter(|_| connection.address_counted);
         self.admission.leave(connection.listener, address);
         if connection.stage == Stage::Lingering {
@@ -49,7 +50,7 @@ impl Shard {
             closed += 1;
             self.work -= CLOSE_WORK;
             if let Some(slot) = self.connections.find(key)
-                && self.connections.slots[slot as usize].closing
+                && self.connections[slot].closing
             {
                 if close.keep_will && self.has_will(slot) && self.publishes_many() {
                     return self.closing.push_front((key, close));
@@ -59,15 +60,15 @@ impl Shard {
         }
     }
 
-    fn has_will(&self, slot: u32) -> bool {
-        let session = self.connections.slots[slot as usize].session;
-        let slot = self.sessions.slots.get(session as usize);
+    fn has_will(&self, slot: ConnectionSlot) -> bool {
+        let session = self.connections[slot].session;
+        let slot = self.sessions.get(session);
         slot.is_some_and(|slot| slot.session.has_will())
     }
 
     /// Ends a connection soon; until then nothing of it is handled any more. The first reason counts.
-    pub(crate) fn close_soon(&mut self, slot: u32, close: Close) {
-        let connection = &mut self.connections.slots[slot as usize];
+    pub(crate) fn close_soon(&mut self, slot: ConnectionSlot, close: Close) {
+        let connection = &mut self.connections[slot];
         if connection.stage == Stage::Free || connection.closing {
             return;
         }
@@ -76,8 +77,8 @@ impl Shard {
     }
 
     /// Ends a connection now; the reason of an end that is due already counts.
-    pub(crate) fn close_now(&mut self, slot: u32, close: Close) {
-        let close = if self.connections.slots[slot as usize].closing {
+    pub(crate) fn close_now(&mut self, slot: ConnectionSlot, close: Close) {
+        let close = if self.connections[slot].closing {
             let key = self.connections.key(slot);
             let due = self.closing.iter().position(|(due, _)| *due == key);
             due.and_then(|at| self.closing.remove(at))
@@ -89,8 +90,8 @@ impl Shard {
     }
 
     /// Ends a connection: the session keeps or publishes its will, expires or waits; the socket closes.
-    pub(crate) fn close(&mut self, slot: u32, close: &Close) {
-        let connection = &mut self.connections.slots[slot as usize];
+    pub(crate) fn close(&mut self, slot: ConnectionSlot, close: &Close) {
+        let connection = &mut self.connections[slot];
         connection.closing = false;
         match connection.stage {
             Stage::Free => return,
@@ -124,7 +125,7 @@ impl Shard {
             && was_live
             && version.is_v5()
         {
-            let state = &self.sessions.slots[session as usize].session;
+            let state = &self.sessions[session].session;
             let bytes_max = state.packet_bytes_max() as usize;
             // [MQTT5-3.1.2-29] it could have one all the same
             let asked = state.problem_information();
@@ -150,7 +151,7 @@ impl Shard {
                 }
             }
         }
-        let connection = &mut self.connections.slots[slot as usize];
+        let connection = &mut self.connections[slot];
         goodbye |= connection.out.is_some();
         if let Some(layers) = &mut connection.layers
             && !matches!(close.why, Why::Transport(_))
@@ -162,7 +163,7 @@ impl Shard {
         // who takes nothing gets no goodbye either, and what waits for it is to be free at once
         goodbye &= !matches!(close.why, Why::Limit(Limited::MemoryWrites));
         self.linger_or_forget(slot, goodbye);
-        if session != NONE {
+        if session != SessionSlot::NONE {
             self.leave_session(session, slot, was_live, close.keep_will);
         }
         // a large packet that had half come, a large will
@@ -171,9 +172,9 @@ impl Shard {
     }
 
     /// Whose connection it is, as soon as CONNECT was read.
-    pub(crate) fn client_of(&self, slot: u32) -> Option<&str> {
-        let connection = &self.connections.slots[slot as usize];
-        match self.sessions.slots.get(connection.session as usize) {
+    pub(crate) fn client_of(&self, slot: ConnectionSlot) -> Option<&str> {
+        let connection = &self.connections[slot];
+        match self.sessions.get(connection.session) {
             Some(of_session) => Some(of_session.session.client_id()),
             None => connection.pending.as_ref()?.client_id(),
         }
@@ -181,18 +182,18 @@ impl Shard {
 
     /// After a goodbye nothing is written and the connection ends
     /// `[MQTT-3.2.2-5] [MQTT5-3.2.2-7] [MQTT5-3.14.4-1] [MQTT5-3.14.4-2] [MQTT5-4.13.2-1]`.
-    fn linger_or_forget(&mut self, slot: u32, goodbye: bool) {
+    fn linger_or_forget(&mut self, slot: ConnectionSlot, goodbye: bool) {
         if !goodbye {
             return self.forget(slot);
         }
         let flushed = self.connections.flush(slot);
-        let connection = &mut self.connections.slots[slot as usize];
+        let connection = &mut self.connections[slot];
         if matches!(flushed, Flushed::Broken(_)) {
             return self.forget(slot);
         }
         connection.stage = Stage::Lingering;
         self.metrics.lingers();
-        connection.session = NONE;
+        connection.session = SessionSlot::NONE;
         connection.pending = None;
         connection.clock_ms = self.now.mono_ms + LINGER_MS;
         let at = connection.clock_ms;
@@ -200,13 +201,13 @@ impl Shard {
             self.connections.end_output(slot);
         }
         self.connection_deadline(slot, at);
-        self.connections.slots[slot as usize].readable = true;
+        self.connections[slot].readable = true;
         self.make_ready(slot);
     }
 
     /// One that still takes what was written for it before its goodbye.
-    pub(crate) fn lingers_on(&mut self, slot: u32) {
-        let connection = &mut self.connections.slots[slot as usize];
+    pub(crate) fn lingers_on(&mut self, slot: ConnectionSlot) {
+        let connection = &mut self.connections[slot];
         if connection.stage == Stage::Lingering {
             connection.clock_ms = self.now.mono_ms + LINGER_MS;
         }

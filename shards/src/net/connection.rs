@@ -11,10 +11,9 @@ use crate::mqtt::pending::Pending;
 use crate::net::layers::Layered;
 use crate::net::listener::Peer;
 use crate::shard::wheel::Earliest;
+use crate::slot::SessionSlot;
 
 const _: () = assert!(size_of::<Connection>() <= 144);
-/// No slot.
-pub(crate) const NONE: u32 = u32::MAX;
 
 /// Where a connection stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,7 +35,7 @@ pub(crate) enum Stage {
 pub(crate) struct Connection {
     pub(crate) fd: Option<OwnedFd>,
     pub(crate) generation: u32,
-    pub(crate) session: u32,
+    pub(crate) session: SessionSlot,
     pub(crate) stage: Stage,
     pub(crate) version: Version,
     /// Level bit 0x80 in CONNECT.

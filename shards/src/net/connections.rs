@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 use std::io::IoSlice;
+use std::ops;
 use std::os::fd::OwnedFd;
 
 use corqtt_codec::Version;
@@ -13,11 +14,12 @@ use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use rustix::time::Timespec;
 
-use crate::net::connection::{Connection, NONE, Stage};
+use crate::net::connection::{Connection, Stage};
 use crate::net::layers::Layered;
 use crate::net::listener::Peer;
 use crate::net::reason::Why;
 use crate::observe::activity::Traffic;
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// Output buffers kept for the next busy connections.
 const POOLED_MAX: usize = 1024;
@@ -44,14 +46,14 @@ pub(crate) enum Flushed {
 /// All connections of a shard.
 #[derive(Debug, Default)]
 pub(crate) struct Connections {
-    pub(crate) slots: Vec<Connection>,
+    slots: Vec<Connection>,
     /// By slot.
     pub(crate) traffic: Vec<Traffic>,
-    free: Vec<u32>,
+    free: Vec<ConnectionSlot>,
     #[expect(clippy::vec_box, reason = "the boxes themselves are used again")]
     pool: Vec<Box<Output>>,
     /// Slots with output that was not offered to the kernel yet.
-    pub(crate) dirty: Vec<u32>,
+    pub(crate) dirty: Vec<ConnectionSlot>,
     pub(crate) bytes_sent: u64,
     /// Encoded, and offered to the kernel at least once.
     pub(crate) packets_sent: u64,
@@ -61,9 +63,9 @@ pub(crate) struct Connections {
     /// Bytes of memory in read buffers, and in out-buffers that the kernel did not take at once.
     pub(crate) held_bytes: usize,
     /// Connections whose half-sent packet or record is worth taking away: (bytes, slot).
-    partial_reads: BTreeSet<(usize, u32)>,
+    partial_reads: BTreeSet<(usize, ConnectionSlot)>,
     /// Connections whose client takes nothing of much that waits for it: (since when, monotonic ms, slot).
-    stalled: BTreeSet<(u64, u32)>,
+    stalled: BTreeSet<(u64, ConnectionSlot)>,
 }
 
 impl Connections {
@@ -76,16 +78,19 @@ impl Connections {
         listener: u16,
         deadline_ms: u64,
         address_counted: bool,
-    ) -> u32 {
-        let slot = self.free.pop().unwrap_or(self.slots.len() as u32);
-        let old = self.slots.get(slot as usize);
+    ) -> ConnectionSlot {
+        let slot = self
+            .free
+            .pop()
+            .unwrap_or(ConnectionSlot::new(self.slots.len()));
+        let old = self.slots.get(slot.index());
         let (generation, timer) = old.map_or_else(Default::default, |old| {
             (old.generation.wrapping_add(1), old.timer)
         });
         let connection = Connection {
             fd: Some(fd),
             generation,
-            session: NONE,
+            session: SessionSlot::NONE,
             stage: Stage::Opening,
             version: Version::V311,
             bridge: false,
@@ -114,26 +119,26 @@ impl Connections {
             layers,
             peer,
         };
-        match self.slots.get_mut(slot as usize) {
+        match self.slots.get_mut(slot.index()) {
             Some(old) => *old = connection,
             None => self.slots.push(connection),
         }
         self.traffic.resize(self.slots.len(), Traffic::default());
-        self.traffic[slot as usize] = Traffic::default();
+        self.traffic[slot.index()] = Traffic::default();
         slot
     }
 
     /// Frees a slot; the socket closes. Entries of it in `dirty` and the ready list find a free slot.
-    pub(crate) fn remove(&mut self, slot: u32) {
+    pub(crate) fn remove(&mut self, slot: ConnectionSlot) {
         drop(self.take_carry(slot));
-        let connection = &mut self.slots[slot as usize];
+        let connection = &mut self.slots[slot.index()];
         debug_assert!(connection.stage != Stage::Free);
         connection.stage = Stage::Free;
         connection.fd = None;
         connection.pending = None;
         self.take_layers(slot);
-        let connection = &mut self.slots[slot as usize];
-        connection.session = NONE;
+        let connection = &mut self.slots[slot.index()];
+        connection.session = SessionSlot::NONE;
         if let Some(out) = connection.out.take() {
             self.give_back(slot, out);
         }
@@ -141,34 +146,31 @@ impl Connections {
     }
 
     #[inline]
-    pub(crate) fn key(&self, slot: u32) -> ConnectionKey {
-        ConnectionKey {
-            slot,
-            generation: self.slots[slot as usize].generation,
-        }
+    pub(crate) fn key(&self, slot: ConnectionSlot) -> ConnectionKey {
+        slot.key(self[slot].generation)
     }
 
     /// The slot, if it is still the same connection.
     #[inline]
-    pub(crate) fn find(&self, key: ConnectionKey) -> Option<u32> {
-        let connection = self.slots.get(key.slot as usize)?;
-        (connection.generation == key.generation && connection.stage != Stage::Free)
-            .then_some(key.slot)
+    pub(crate) fn find(&self, key: ConnectionKey) -> Option<ConnectionSlot> {
+        let slot = ConnectionSlot::of(key);
+        let connection = self.get(slot)?;
+        (connection.generation == key.generation && connection.stage != Stage::Free).then_some(slot)
     }
 
     /// Where to write packets for a connection; it is flushed at the end of the turn.
     #[inline]
-    pub(crate) fn output(&mut self, slot: u32) -> &mut Output {
+    pub(crate) fn output(&mut self, slot: ConnectionSlot) -> &mut Output {
         self.make_dirty(slot);
-        self.slots[slot as usize]
+        self.slots[slot.index()]
             .out
             .get_or_insert_with(|| self.pool.pop().unwrap_or_default())
     }
 
     /// A connection is flushed at the end of the turn.
     #[inline]
-    pub(crate) fn make_dirty(&mut self, slot: u32) {
-        let connection = &mut self.slots[slot as usize];
+    pub(crate) fn make_dirty(&mut self, slot: ConnectionSlot) {
+        let connection = &mut self.slots[slot.index()];
         if !connection.dirty {
             connection.dirty = true;
             self.dirty.push(slot);
@@ -177,8 +179,8 @@ impl Connections {
 
     /// Bytes that wait for the socket.
     #[inline]
-    pub(crate) fn output_len(&self, slot: u32) -> usize {
-        let connection = &self.slots[slot as usize];
+    pub(crate) fn output_len(&self, slot: ConnectionSlot) -> usize {
+        let connection = &self.slots[slot.index()];
         connection.out.as_ref().map_or(0, |out| out.len())
             + connection
                 .layers
@@ -188,8 +190,8 @@ impl Connections {
 
     /// So much waits that it is offered to the kernel at once: what is shed must be what the socket would not take.
     #[inline]
-    pub(crate) fn is_early(&self, slot: u32, messages_max: usize) -> bool {
-        self.slots[slot as usize]
+    pub(crate) fn is_early(&self, slot: ConnectionSlot, messages_max: usize) -> bool {
+        self.slots[slot.index()]
             .out
             .as_ref()
             .is_some_and(|out| out.len() >= EARLY_FLUSH_BYTES || out.messages() >= messages_max)
@@ -197,8 +199,8 @@ impl Connections {
 
     /// Takes what an earlier read left over.
     #[inline]
-    pub(crate) fn take_carry(&mut self, slot: u32) -> Carry {
-        let carry = std::mem::take(&mut self.slots[slot as usize].carry);
+    pub(crate) fn take_carry(&mut self, slot: ConnectionSlot) -> Carry {
+        let carry = std::mem::take(&mut self.slots[slot.index()].carry);
         let bytes = carry.memory_bytes();
         if bytes > 0 {
             self.held_bytes -= bytes;
@@ -210,26 +212,26 @@ impl Connections {
 
     /// Keeps what a read left over, in place of nothing.
     #[inline]
-    pub(crate) fn put_carry(&mut self, slot: u32, carry: Carry) {
+    pub(crate) fn put_carry(&mut self, slot: ConnectionSlot, carry: Carry) {
         let bytes = carry.memory_bytes();
         if bytes > 0 {
             self.held_bytes += bytes;
             let below = self.partial_below(slot);
             self.partial_changed(slot, below, bytes + below);
         }
-        let connection = &mut self.slots[slot as usize];
+        let connection = &mut self.slots[slot.index()];
         debug_assert!(connection.carry.is_empty());
         connection.carry = carry;
     }
 
     /// What a connection has half sent below MQTT.
-    fn partial_below(&self, slot: u32) -> usize {
-        let layers = &self.slots[slot as usize].layers;
+    fn partial_below(&self, slot: ConnectionSlot) -> usize {
+        let layers = &self.slots[slot.index()].layers;
         layers.as_ref().map_or(0, |each| each.counted().partial)
     }
 
     /// What a connection has half sent, in its carry and below, takes `now` bytes instead of `before`.
-    fn partial_changed(&mut self, slot: u32, before: usize, now: usize) {
+    fn partial_changed(&mut self, slot: ConnectionSlot, before: usize, now: usize) {
         if before == now {
             return;
         }
@@ -242,13 +244,13 @@ impl Connections {
     }
 
     /// The largest that was not taken by this before, and its slot.
-    pub(crate) fn largest_partial_read(&mut self) -> Option<(usize, u32)> {
+    pub(crate) fn largest_partial_read(&mut self) -> Option<(usize, ConnectionSlot)> {
         self.partial_reads.pop_last()
     }
 
     /// The kernel did not take a connection's output, or only a part of it (`is_moving`): its memory counts.
-    pub(crate) fn count_output(&mut self, slot: u32, is_moving: bool, mono_ms: u64) {
-        let Some(out) = &mut self.slots[slot as usize].out else {
+    pub(crate) fn count_output(&mut self, slot: ConnectionSlot, is_moving: bool, mono_ms: u64) {
+        let Some(out) = &mut self.slots[slot.index()].out else {
             return;
         };
         let (now, before) = out.count_memory();
@@ -264,7 +266,7 @@ impl Connections {
 
     /// Whose client has taken nothing for longest, since `mono_ms` at least, and was not taken by this before: how much
     /// waits for it (bytes), and its slot.
-    pub(crate) fn longest_stalled(&mut self, mono_ms: u64) -> Option<(usize, u32)> {
+    pub(crate) fn longest_stalled(&mut self, mono_ms: u64) -> Option<(usize, ConnectionSlot)> {
         self.stalled
             .first()
             .filter(|(since, _)| *since <= mono_ms)?;
@@ -273,8 +275,8 @@ impl Connections {
     }
 
     /// What a connection's layers hold has changed.
-    pub(crate) fn count_layers(&mut self, slot: u32) {
-        let connection = &mut self.slots[slot as usize];
+    pub(crate) fn count_layers(&mut self, slot: ConnectionSlot) {
+        let connection = &mut self.slots[slot.index()];
         if let Some(layers) = &mut connection.layers {
             let (now, before) = layers.count_memory();
             let carried = connection.carry.memory_bytes();
@@ -284,8 +286,8 @@ impl Connections {
     }
 
     /// Takes the layers off a connection.
-    pub(crate) fn take_layers(&mut self, slot: u32) -> Option<Box<Layered>> {
-        let connection = &mut self.slots[slot as usize];
+    pub(crate) fn take_layers(&mut self, slot: ConnectionSlot) -> Option<Box<Layered>> {
+        let connection = &mut self.slots[slot.index()];
         let mut layers = connection.layers.take()?;
         let before = layers.uncount_memory();
         let carried = connection.carry.memory_bytes();
@@ -294,7 +296,7 @@ impl Connections {
         Some(layers)
     }
 
-    fn give_back(&mut self, slot: u32, mut out: Box<Output>) {
+    fn give_back(&mut self, slot: ConnectionSlot, mut out: Box<Output>) {
         self.held_bytes -= out.uncount_memory();
         if let Some(since) = out.stalled_since_ms.take() {
             self.stalled.remove(&(since, slot));
@@ -306,8 +308,8 @@ impl Connections {
     }
 
     /// The other end has closed: what it sent before is still to be read, and then its end. The event may still be on its way.
-    pub(crate) fn has_hung_up(&mut self, slot: u32) -> bool {
-        let connection = &mut self.slots[slot as usize];
+    pub(crate) fn has_hung_up(&mut self, slot: ConnectionSlot) -> bool {
+        let connection = &mut self.slots[slot.index()];
         if let Some(fd) = connection.fd.as_ref().filter(|_| !connection.hangup) {
             let mut asked = [PollFd::new(fd, PollFlags::RDHUP)];
             let found = poll(&mut asked, Some(&Timespec::default()));
@@ -318,8 +320,8 @@ impl Connections {
     }
 
     /// Nobody takes it any more.
-    pub(crate) fn drop_output(&mut self, slot: u32) {
-        let connection = &mut self.slots[slot as usize];
+    pub(crate) fn drop_output(&mut self, slot: ConnectionSlot) {
+        let connection = &mut self.slots[slot.index()];
         if let Some(layers) = &mut connection.layers {
             layers.drop_unsent();
         }
@@ -330,8 +332,8 @@ impl Connections {
     }
 
     /// Offers a connection's output to the kernel.
-    pub(crate) fn flush(&mut self, slot: u32) -> Flushed {
-        let connection = &mut self.slots[slot as usize];
+    pub(crate) fn flush(&mut self, slot: ConnectionSlot) -> Flushed {
+        let connection = &mut self.slots[slot.index()];
         if let Some(out) = &mut connection.out {
             self.packets_sent += out.take_packets();
         }
@@ -359,7 +361,7 @@ impl Connections {
             match written {
                 Ok(written) => {
                     self.bytes_sent += written as u64;
-                    self.traffic[slot as usize].sent += written as u64;
+                    self.traffic[slot.index()].sent += written as u64;
                     out.advance(written);
                     if written < offered {
                         connection.write_blocked = true;
@@ -381,8 +383,8 @@ impl Connections {
     }
 
     /// As [`Connections::flush`], through the connection's layers.
-    fn flush_layered(&mut self, slot: u32) -> Flushed {
-        let connection = &mut self.slots[slot as usize];
+    fn flush_layered(&mut self, slot: ConnectionSlot) -> Flushed {
+        let connection = &mut self.slots[slot.index()];
         let (Some(fd), Some(layers)) = (&connection.fd, &mut connection.layers) else {
             return Flushed::All;
         };
@@ -397,7 +399,7 @@ impl Connections {
                 match rustix::io::write(fd, layers.unsent()) {
                     Ok(written) => {
                         self.bytes_sent += written as u64;
-                        self.traffic[slot as usize].sent += written as u64;
+                        self.traffic[slot.index()].sent += written as u64;
                         let offered = layers.unsent().len();
                         layers.advance(written);
                         if written < offered {
@@ -436,22 +438,54 @@ impl Connections {
 
     /// Nothing more will be written. Bytes that still come are read and thrown away, below the layers: closing now could
     /// take the goodbye back (RST).
-    pub(crate) fn end_output(&mut self, slot: u32) {
+    pub(crate) fn end_output(&mut self, slot: ConnectionSlot) {
         self.take_layers(slot);
-        if let Some(fd) = &self.slots[slot as usize].fd {
+        if let Some(fd) = &self.slots[slot.index()].fd {
             let _ = rustix::net::shutdown(fd, rustix::net::Shutdown::Write);
         }
     }
 
     /// All slots in use.
-    pub(crate) fn in_use(&self) -> impl Iterator<Item = u32> {
+    pub(crate) fn in_use(&self) -> impl Iterator<Item = ConnectionSlot> {
         let used = |(slot, connection): (usize, &Connection)| {
-            (connection.stage != Stage::Free).then_some(slot as u32)
+            (connection.stage != Stage::Free).then_some(ConnectionSlot::new(slot))
         };
         self.slots.iter().enumerate().filter_map(used)
     }
 
     pub(crate) fn count(&self) -> usize {
         self.slots.len() - self.free.len()
+    }
+
+    /// Slots that exist, whether in use or free.
+    pub(crate) const fn slot_count(&self) -> usize {
+        self.slots.len()
+    }
+
+    /// `None` for [`ConnectionSlot::NONE`].
+    #[inline]
+    pub(crate) fn get(&self, slot: ConnectionSlot) -> Option<&Connection> {
+        self.slots.get(slot.index())
+    }
+
+    #[inline]
+    pub(crate) fn get_mut(&mut self, slot: ConnectionSlot) -> Option<&mut Connection> {
+        self.slots.get_mut(slot.index())
+    }
+}
+
+impl ops::Index<ConnectionSlot> for Connections {
+    type Output = Connection;
+
+    #[inline]
+    fn index(&self, slot: ConnectionSlot) -> &Connection {
+        &self.slots[slot.index()]
+    }
+}
+
+impl ops::IndexMut<ConnectionSlot> for Connections {
+    #[inline]
+    fn index_mut(&mut self, slot: ConnectionSlot) -> &mut Connection {
+        &mut self.slots[slot.index()]
     }
 }

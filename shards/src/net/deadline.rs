@@ -9,6 +9,7 @@ use crate::net::connection::{Connection, Stage};
 use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
 use crate::shard::timeouts::STOPPED_MS;
+use crate::slot::ConnectionSlot;
 
 /// A client whose CONNECT is late while bytes of it wait to be read has so much more time: whoever sends without end must not
 /// have all (ms).
@@ -36,9 +37,9 @@ pub(crate) fn keep_alive_ms(secs: u16) -> Option<u64> {
 
 impl Shard {
     /// The wheel reached an entry of a connection slot.
-    pub(crate) fn connection_timer(&mut self, slot: u32) {
+    pub(crate) fn connection_timer(&mut self, slot: ConnectionSlot) {
         let now = self.now.mono_ms;
-        let Some(connection) = self.connections.slots.get_mut(slot as usize) else {
+        let Some(connection) = self.connections.get_mut(slot) else {
             return;
         };
         let Some(at_ms) = deadline_ms(connection) else {

@@ -12,6 +12,7 @@ use crate::net::read::{BYTES_PER_WORK, PROGRESS_BYTES};
 use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
 use crate::shard::budget::WORK_PER_LOOK;
+use crate::slot::ConnectionSlot;
 
 /// How TLS begins. As a CONNECT it would be too short.
 const TLS_HANDSHAKE: &[u8] = &[0x16, 0x03];
@@ -40,7 +41,7 @@ impl Shard {
     /// Handles what is whole and keeps the rest; true if there may be whole packets in that.
     pub(super) fn decode_and_carry(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         bytes: &[u8],
         whole: Option<&Bytes>,
     ) -> bool {
@@ -54,11 +55,11 @@ impl Shard {
         // the beginning of a large packet is as good as what follows
         let begins = rest.len() >= PROGRESS_BYTES && known.is_some_and(|whole| whole > rest.len());
         if used > 0 || begins {
-            self.connections.slots[slot as usize].heard(self.now.mono_ms);
+            self.connections[slot].heard(self.now.mono_ms);
         }
         self.work -= (rest.len() / BYTES_PER_WORK) as i64;
         self.connections.put_carry(slot, Carry::keep(rest, known));
-        let connection = &mut self.connections.slots[slot as usize];
+        let connection = &mut self.connections[slot];
         let waits = connection.decoding_waits();
         if (stopped || connection.readable) && !waits {
             self.make_ready(slot);
@@ -66,7 +67,7 @@ impl Shard {
         stopped
     }
 
-    fn decode_all(&mut self, slot: u32, bytes: &[u8], whole: Option<&Bytes>) -> Decoded {
+    fn decode_all(&mut self, slot: ConnectionSlot, bytes: &[u8], whole: Option<&Bytes>) -> Decoded {
         let limit = self.packet_bytes_max();
         let limit_before_login = limit.min(self.admission.packet_bytes_max_before_login);
         let mut used = 0;
@@ -81,7 +82,7 @@ impl Shard {
                 }
                 look_at = self.work - WORK_PER_LOOK;
             }
-            let connection = &self.connections.slots[slot as usize];
+            let connection = &self.connections[slot];
             // what its layers, or the socket, ended is not handed to another shard
             if connection.closing && connection.stage == Stage::Opening {
                 return Decoded::Gone;
@@ -99,7 +100,7 @@ impl Shard {
                     }
                 }
             }
-            let connection = &self.connections.slots[slot as usize];
+            let connection = &self.connections[slot];
             // [MQTT-3.1.0-1] [MQTT5-3.1.0-1] what is not CONNECT need not come whole
             if connection.stage == Stage::Opening
                 && let Some(&first) = bytes.get(used)
@@ -172,8 +173,8 @@ impl Shard {
 
     /// What the last packet came to may end decoding behind it.
     #[inline]
-    fn ends_decoding(&mut self, slot: u32, used: usize) -> Option<Decoded> {
-        let connection = &mut self.connections.slots[slot as usize];
+    fn ends_decoding(&mut self, slot: ConnectionSlot, used: usize) -> Option<Decoded> {
+        let connection = &mut self.connections[slot];
         match connection.stage {
             Stage::Free | Stage::Lingering => return Some(Decoded::Gone),
             Stage::Opening | Stage::Connecting | Stage::Live => {}
@@ -189,7 +190,7 @@ impl Shard {
     }
 
     /// Bytes that are no packet: the connection ends, with the reason where the version has one.
-    pub(crate) fn malformed(&mut self, slot: u32, error: DecodeError) {
+    pub(crate) fn malformed(&mut self, slot: ConnectionSlot, error: DecodeError) {
         if error.reason() == ReasonCode::PACKET_TOO_LARGE {
             self.limited_client(Limited::PacketSize, slot);
         }

@@ -5,11 +5,12 @@ use corqtt_transport::Carry;
 
 use crate::shard::Shard;
 use crate::shard::message::{HandOff, ToShard};
+use crate::slot::ConnectionSlot;
 
 impl Shard {
     /// Sends a connection to the shard that owns its client id: it leaves this shard's epoll set first.
-    pub(crate) fn hand_over_socket(&mut self, slot: u32, owner: u64, bytes: &[u8]) {
-        let connection = &self.connections.slots[slot as usize];
+    pub(crate) fn hand_over_socket(&mut self, slot: ConnectionSlot, owner: u64, bytes: &[u8]) {
+        let connection = &self.connections[slot];
         let (peer, listener, deadline_ms) =
             (connection.peer, connection.listener, connection.clock_ms);
         let (address_counted, heard) = (connection.address_counted, connection.heard);
@@ -43,10 +44,10 @@ impl Shard {
             return;
         };
         self.connections.count_layers(slot);
-        self.connections.traffic[slot as usize].received = hand_off.bytes.len() as u64;
+        self.connections.traffic[slot.index()].received = hand_off.bytes.len() as u64;
         self.connections
             .put_carry(slot, Carry::Small(hand_off.bytes.to_vec()));
-        let connection = &mut self.connections.slots[slot as usize];
+        let connection = &mut self.connections[slot];
         connection.heard = hand_off.heard;
         if let Some(layers) = &connection.layers {
             connection.readable = layers.wants_read();

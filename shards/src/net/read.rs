@@ -17,6 +17,7 @@ use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
 use crate::shard::budget::{BULK_NS, BULK_WORK, CLOSE_WORK};
 use crate::shard::shutdown::FAREWELL_SILENCE_MS;
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// Bytes of one read, behind the room for what an earlier read left over.
 pub(crate) const READ_BYTES: usize = 64 * 1024;
@@ -45,8 +46,8 @@ const ACKED_MAX: u8 = 4;
 
 impl Shard {
     /// Reads and decodes what a connection has.
-    pub(crate) fn serve(&mut self, slot: u32) {
-        let connection = &mut self.connections.slots[slot as usize];
+    pub(crate) fn serve(&mut self, slot: ConnectionSlot) {
+        let connection = &mut self.connections[slot];
         match connection.stage {
             Stage::Free => return,
             Stage::Lingering => return self.discard(slot),
@@ -57,7 +58,7 @@ impl Shard {
             return;
         }
         if self.owes_too_much(slot) {
-            self.connections.slots[slot as usize].paused = true;
+            self.connections[slot].paused = true;
             return;
         }
         if waits {
@@ -76,8 +77,8 @@ impl Shard {
 
     /// Acknowledgements that have no answer leave TCP nothing to carry its own on, and it would wait 40 ms for
     /// something. A client that does not set TCP_NODELAY holds its next message back as long.
-    fn acknowledge_segment(&mut self, slot: u32) {
-        let connection = &mut self.connections.slots[slot as usize];
+    fn acknowledge_segment(&mut self, slot: ConnectionSlot) {
+        let connection = &mut self.connections[slot];
         if (1..=ACKED_MAX).contains(&std::mem::take(&mut connection.acked))
             && !connection.dirty
             && let Some(fd) = &connection.fd
@@ -88,8 +89,8 @@ impl Shard {
     }
 
     /// So many answers wait for this client that it is not to cause more of them.
-    fn owes_too_much(&self, slot: u32) -> bool {
-        let connection = &self.connections.slots[slot as usize];
+    fn owes_too_much(&self, slot: ConnectionSlot) -> bool {
+        let connection = &self.connections[slot];
         let limits = &self.config.session;
         // messages stop at the limit for them, the last one above it; what is beyond are answers
         let answers_max = if self.session_limits.memory_full {
@@ -109,8 +110,8 @@ impl Shard {
 
     /// More acknowledgements wait for somebody else than a session is to have, or some wait for a long commit already.
     #[inline]
-    pub(super) fn has_enough_waiting(&self, session: u32) -> bool {
-        let slot = &self.sessions.slots[session as usize];
+    pub(super) fn has_enough_waiting(&self, session: SessionSlot) -> bool {
+        let slot = &self.sessions[session];
         slot.session.acks_waiting() > ACKS_WAITING_MAX || self.is_held_back(session)
     }
 
@@ -123,15 +124,15 @@ impl Shard {
 
     /// What a paused connection waited for may be there.
     #[inline]
-    pub(crate) fn resume(&mut self, slot: u32) {
-        let connection = &mut self.connections.slots[slot as usize];
+    pub(crate) fn resume(&mut self, slot: ConnectionSlot) {
+        let connection = &mut self.connections[slot];
         if connection.paused {
             connection.paused = false;
             self.make_ready(slot);
         }
     }
 
-    fn read_small(&mut self, slot: u32, carried: &[u8]) {
+    fn read_small(&mut self, slot: ConnectionSlot, carried: &[u8]) {
         let mut scratch = std::mem::take(&mut self.scratch);
         // whole packets that had to wait are handled before more is read
         let mut filled = carried.len().min(scratch.len());
@@ -141,7 +142,7 @@ impl Shard {
         }
         scratch[..filled].copy_from_slice(carried);
         let mut alive = true;
-        let connection = &self.connections.slots[slot as usize];
+        let connection = &self.connections[slot];
         // an error ends a connection at once, and is read when nothing is left of what came before
         let ends_later = (connection.hangup || connection.layers.is_some())
             && any_frame_len(carried).is_some_and(|size| size <= carried.len());
@@ -156,7 +157,7 @@ impl Shard {
                 None => alive = false,
             }
             // layers may have taken all of it for themselves
-            if filled == 0 && alive && self.connections.slots[slot as usize].readable {
+            if filled == 0 && alive && self.connections[slot].readable {
                 self.make_ready(slot);
             }
         }
@@ -171,8 +172,8 @@ impl Shard {
         }
     }
 
-    fn read_large(&mut self, slot: u32, mut bytes: Vec<u8>, packet_bytes: usize) {
-        if self.connections.slots[slot as usize].stage == Stage::Opening
+    fn read_large(&mut self, slot: ConnectionSlot, mut bytes: Vec<u8>, packet_bytes: usize) {
+        if self.connections[slot].stage == Stage::Opening
             && let Err(limit) = self.memory_for_connect(packet_bytes)
         {
             self.limited_client(limit, slot);
@@ -189,7 +190,7 @@ impl Shard {
         let mut budget = 4 * READ_BYTES;
         let mut scratch = std::mem::take(&mut self.scratch);
         while bytes.len() < packet_bytes
-            && self.connections.slots[slot as usize].readable
+            && self.connections[slot].readable
             && budget > 0
             && self.work > 0
         {
@@ -218,9 +219,9 @@ impl Shard {
         }
         self.scratch = scratch;
         if bytes.len() / PROGRESS_BYTES > begun / PROGRESS_BYTES {
-            self.connections.slots[slot as usize].heard(self.now.mono_ms);
+            self.connections[slot].heard(self.now.mono_ms);
         }
-        let opening = self.connections.slots[slot as usize].stage == Stage::Opening;
+        let opening = self.connections[slot].stage == Stage::Opening;
         let work_min = if opening { BULK_WORK } else { 1 };
         if bytes.len() == packet_bytes && self.work < work_min {
             // it waits as it is: what decoding leaves over is copied. A CONNECT of so many bytes takes a turn of its own
@@ -234,9 +235,7 @@ impl Shard {
             let whole = self.memory.large(bytes);
             self.decode_and_carry(slot, &whole, Some(&whole));
             // unless it moved to another shard
-            if self.connections.slots[slot as usize].stage != Stage::Free
-                && self.connections.slots[slot as usize].readable
-            {
+            if self.connections[slot].stage != Stage::Free && self.connections[slot].readable {
                 self.make_ready(slot);
             }
         } else {
@@ -245,7 +244,7 @@ impl Shard {
                 packet_bytes,
             };
             self.connections.put_carry(slot, carry);
-            let connection = &mut self.connections.slots[slot as usize];
+            let connection = &mut self.connections[slot];
             if connection.readable && alive {
                 self.make_ready(slot);
             }
@@ -256,8 +255,8 @@ impl Shard {
     }
 
     /// One read. `None`: the stream has ended (or broke: then it is closing already).
-    pub(crate) fn read(&mut self, slot: u32, into: &mut [u8]) -> Option<usize> {
-        let connection = &self.connections.slots[slot as usize];
+    pub(crate) fn read(&mut self, slot: ConnectionSlot, into: &mut [u8]) -> Option<usize> {
+        let connection = &self.connections[slot];
         if connection.layers.is_some() && connection.stage != Stage::Lingering {
             return self.read_layered(slot, into);
         }
@@ -265,8 +264,8 @@ impl Shard {
     }
 
     /// One read of the socket itself.
-    fn read_socket(&mut self, slot: u32, into: &mut [u8]) -> Option<usize> {
-        let connection = &mut self.connections.slots[slot as usize];
+    fn read_socket(&mut self, slot: ConnectionSlot, into: &mut [u8]) -> Option<usize> {
+        let connection = &mut self.connections[slot];
         let fd = connection.fd.as_ref()?;
         loop {
             match rustix::io::read(fd, &mut *into) {
@@ -275,7 +274,7 @@ impl Shard {
                     // a short read means that the socket is empty, unless the peer has closed: then the end comes next
                     connection.readable = count == into.len() || connection.hangup;
                     self.counters.bytes_received += count as u64;
-                    self.connections.traffic[slot as usize].received += count as u64;
+                    self.connections.traffic[slot.index()].received += count as u64;
                     return Some(count);
                 }
                 Err(Errno::INTR) => {}
@@ -299,8 +298,8 @@ impl Shard {
     }
 
     /// One read through the connection's layers, which may leave nothing of it.
-    fn read_layered(&mut self, slot: u32, into: &mut [u8]) -> Option<usize> {
-        let layers = self.connections.slots[slot as usize].layers.as_mut()?;
+    fn read_layered(&mut self, slot: ConnectionSlot, into: &mut [u8]) -> Option<usize> {
+        let layers = self.connections[slot].layers.as_mut()?;
         let mut count = layers.take_ready(into);
         if count > 0 && !layers.has_ready() {
             self.connections.count_layers(slot);
@@ -321,7 +320,7 @@ impl Shard {
             };
             self.layer_scratch = scratch;
         }
-        let connection = &mut self.connections.slots[slot as usize];
+        let connection = &mut self.connections[slot];
         if connection.closing {
             return Some(0);
         }
@@ -333,8 +332,8 @@ impl Shard {
     }
 
     /// The socket has ended below the layers, whatever they said.
-    fn end_of_socket(&mut self, slot: u32) -> Option<usize> {
-        if let Some(layers) = &mut self.connections.slots[slot as usize].layers {
+    fn end_of_socket(&mut self, slot: ConnectionSlot) -> Option<usize> {
+        if let Some(layers) = &mut self.connections[slot].layers {
             layers.is_ended = true;
         }
         None
@@ -343,14 +342,14 @@ impl Shard {
     /// Lets the layers have the first `taken` bytes of the scratch; returns how many MQTT bytes went to `into`.
     fn handle_layers(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         taken: usize,
         scratch: &mut LayerScratch,
         into: &mut [u8],
     ) -> usize {
         // frames and records may hold nothing, and take their time all the same
         self.work -= (taken / LAYERED_BYTES_PER_WORK) as i64;
-        let connection = &mut self.connections.slots[slot as usize];
+        let connection = &mut self.connections[slot];
         let Some(layers) = &mut connection.layers else {
             return 0;
         };
@@ -391,7 +390,7 @@ impl Shard {
         }
         let why = match handled {
             Err(error) if count > 0 => {
-                if let Some(layers) = &mut self.connections.slots[slot as usize].layers {
+                if let Some(layers) = &mut self.connections[slot].layers {
                     layers.end_with(error);
                 }
                 None
@@ -412,8 +411,8 @@ impl Shard {
     }
 
     /// A load balancer said for whom it speaks.
-    fn told_source(&mut self, slot: u32, source: SocketAddr) {
-        let connection = &mut self.connections.slots[slot as usize];
+    fn told_source(&mut self, slot: ConnectionSlot, source: SocketAddr) {
+        let connection = &mut self.connections[slot];
         let source = SocketAddr::new(source.ip().to_canonical(), source.port());
         connection.peer = Peer::Ip(source);
         match self.admission.admit_address(source.ip()) {
@@ -431,8 +430,8 @@ impl Shard {
     }
 
     /// The client has closed. `stopped`: something that it sent before is still to be handled.
-    pub(crate) fn end_of_stream(&mut self, slot: u32, stopped: bool) {
-        let connection = &mut self.connections.slots[slot as usize];
+    pub(crate) fn end_of_stream(&mut self, slot: ConnectionSlot, stopped: bool) {
+        let connection = &mut self.connections[slot];
         connection.readable = false;
         let why = match connection.stage {
             Stage::Free => return,
@@ -457,11 +456,11 @@ impl Shard {
         self.close_soon(slot, close);
     }
 
-    fn discard(&mut self, slot: u32) {
+    fn discard(&mut self, slot: ConnectionSlot) {
         let mut scratch = std::mem::take(&mut self.scratch);
         let mut ended = false;
         for _ in 0..DISCARD_READS_MAX {
-            if ended || !self.connections.slots[slot as usize].readable {
+            if ended || !self.connections[slot].readable {
                 break;
             }
             let read = self.read(slot, &mut scratch);
@@ -477,7 +476,7 @@ impl Shard {
         if ended {
             self.work -= CLOSE_WORK;
             self.forget(slot);
-        } else if self.connections.slots[slot as usize].readable {
+        } else if self.connections[slot].readable {
             self.make_ready(slot);
         }
     }

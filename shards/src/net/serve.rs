@@ -8,12 +8,13 @@ use crate::net::layers::HANDSHAKES_PART;
 use crate::route::fan_out::FAN_OUTS_MAX;
 use crate::shard::Shard;
 use crate::shard::budget::{BULK_NS, BULK_WORK};
+use crate::slot::ConnectionSlot;
 
 impl Shard {
     /// Puts a connection on the ready list.
     #[inline]
-    pub(crate) fn make_ready(&mut self, slot: u32) {
-        let connection = &mut self.connections.slots[slot as usize];
+    pub(crate) fn make_ready(&mut self, slot: ConnectionSlot) {
+        let connection = &mut self.connections[slot];
         if !connection.ready {
             connection.ready = true;
             // the costly half of its handshake is done, and is not to be for nothing
@@ -28,8 +29,8 @@ impl Shard {
     }
 
     /// A large packet is there as a whole: it is the first of its kind in the next turn.
-    pub(crate) fn make_next(&mut self, slot: u32) {
-        let connection = &mut self.connections.slots[slot as usize];
+    pub(crate) fn make_next(&mut self, slot: ConnectionSlot) {
+        let connection = &mut self.connections[slot];
         if !connection.ready {
             connection.ready = true;
             self.bulk.push_front(slot);
@@ -45,7 +46,7 @@ impl Shard {
             let Some(slot) = self.ready.pop_front() else {
                 break;
             };
-            self.connections.slots[slot as usize].ready = false;
+            self.connections[slot].ready = false;
             self.serve(slot);
             if self.is_late() {
                 break;
@@ -63,7 +64,7 @@ impl Shard {
             let Some(slot) = self.handshaking.pop_front() else {
                 break;
             };
-            self.connections.slots[slot as usize].ready = false;
+            self.connections[slot].ready = false;
             self.serve(slot);
         }
     }
@@ -84,7 +85,7 @@ impl Shard {
             let Some(slot) = self.bulk.pop_front() else {
                 break;
             };
-            self.connections.slots[slot as usize].ready = false;
+            self.connections[slot].ready = false;
             self.serve(slot);
             // one packet may have two hundred thousand properties
             if boottime_ns() >= ends_ns {

@@ -5,11 +5,12 @@ use corqtt_port::kernel::boottime_ns;
 use corqtt_topics::acl::Action;
 
 use crate::access::{Rules, names_of};
-use crate::net::connection::{NONE, Stage};
+use crate::net::connection::Stage;
 use crate::net::connections::Flushed;
 use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
 use crate::shard::budget::{HALF_TURN_NS, STEPS_PER_LOOK, WORK_MAX};
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// Sockets written to in a turn; at one to two microseconds each this is well below a millisecond.
 const FLUSHES_MAX: usize = 512;
@@ -31,7 +32,7 @@ impl Shard {
         let mut flushed = 0;
         for slot in &list {
             let before = self.connections.bytes_sent;
-            self.connections.slots[*slot as usize].dirty = false;
+            self.connections[*slot].dirty = false;
             self.flush(*slot);
             flushed += 1;
             let is_large = self.connections.bytes_sent - before >= LARGE_FLUSH_BYTES;
@@ -46,8 +47,8 @@ impl Shard {
     }
 
     /// Offers a connection's output to the kernel, and refills it from the session's queue.
-    pub(crate) fn flush(&mut self, slot: u32) {
-        let connection = &self.connections.slots[slot as usize];
+    pub(crate) fn flush(&mut self, slot: ConnectionSlot) {
+        let connection = &self.connections[slot];
         // who is refused gets its CONNACK with the goodbye
         let is_refused = connection.closing && connection.stage != Stage::Live;
         if is_refused || self.is_fenced(slot) {
@@ -62,16 +63,16 @@ impl Shard {
         match flushed {
             Flushed::All => {
                 self.resume(slot);
-                let connection = &self.connections.slots[slot as usize];
+                let connection = &self.connections[slot];
                 if connection.stage == Stage::Lingering {
                     self.connections.end_output(slot);
                 }
-                if self.connections.slots[slot as usize].paging {
+                if self.connections[slot].paging {
                     self.wake_pages(slot);
                 }
-                let connection = &self.connections.slots[slot as usize];
+                let connection = &self.connections[slot];
                 if connection.stage == Stage::Live
-                    && self.sessions.slots[connection.session as usize]
+                    && self.sessions[connection.session]
                         .session
                         .wants_pump(&self.config.session)
                 {
@@ -87,7 +88,7 @@ impl Shard {
                 .connections
                 .count_output(slot, is_moving, self.now.mono_ms),
             Flushed::Broken(why) => {
-                let stage = self.connections.slots[slot as usize].stage;
+                let stage = self.connections[slot].stage;
                 if stage == Stage::Lingering {
                     self.forget(slot);
                 } else if stage == Stage::Live
@@ -110,16 +111,17 @@ impl Shard {
     }
 
     /// Sends what a session has waiting, as far as its client can take it.
-    pub(crate) fn pump(&mut self, session: u32) {
+    pub(crate) fn pump(&mut self, session: SessionSlot) {
         if !self.is_held_back(session) {
             self.send_queued(session);
         }
     }
 
     /// The same for a session that may have to wait: who comes back gets what was begun before anything that follows from it.
-    pub(crate) fn send_queued(&mut self, session: u32) {
-        let slot = &mut self.sessions.slots[session as usize];
-        if slot.connection == NONE || !slot.session.wants_pump(&self.config.session) {
+    pub(crate) fn send_queued(&mut self, session: SessionSlot) {
+        let slot = &mut self.sessions[session];
+        if slot.connection == ConnectionSlot::NONE || !slot.session.wants_pump(&self.config.session)
+        {
             return;
         }
         let connection = slot.connection;
@@ -131,7 +133,7 @@ impl Shard {
             Rules::Acl(acl) => Some(&**acl),
             Rules::Lapsed(_) => return,
         };
-        let slot = &mut self.sessions.slots[session as usize];
+        let slot = &mut self.sessions[session];
         let out = self.connections.output(connection);
         let limits = &self.session_limits;
         let before = slot.session.inflight_len();

@@ -2,13 +2,12 @@
 //! Answers an operator's queries.
 
 use corqtt_port::admin::{Answer, Ask, Client, Numbers, Query, Reply};
-use corqtt_topics::ClientKey;
 
-use crate::net::connection::NONE;
 use crate::observe::operators::Caller;
 use crate::shard::Shard;
 use crate::shard::budget::WORK_MAX;
 use crate::shard::message::ToShard;
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 impl Shard {
     /// An operator asks or orders something.
@@ -62,11 +61,11 @@ impl Shard {
         });
     }
 
-    fn client(&self, at: u32) -> Client {
-        let slot = &self.sessions.slots[at as usize];
+    fn client(&self, at: SessionSlot) -> Client {
+        let slot = &self.sessions[at];
         let session = &slot.session;
         let connection =
-            (slot.connection != NONE).then(|| &self.connections.slots[slot.connection as usize]);
+            (slot.connection != ConnectionSlot::NONE).then(|| &self.connections[slot.connection]);
         Client {
             client_id: session.client_id().into(),
             username: session.username().map(Into::into),
@@ -74,7 +73,7 @@ impl Shard {
             remote: connection.map(|connection| connection.peer.to_string().into()),
             filters: self
                 .topics
-                .subscriptions(ClientKey(at))
+                .subscriptions(at.key())
                 .map(|(filter, _)| filter.into())
                 .collect(),
             queued: session.queue_len(),

@@ -10,7 +10,7 @@ use corqtt_port::bridge::{self, Action, FromBridge};
 use corqtt_port::events::Event;
 use corqtt_port::inspect::Refusal;
 use corqtt_port::store;
-use corqtt_topics::{ClientKey, Publisher};
+use corqtt_topics::Publisher;
 
 use crate::mqtt::subscribe::part;
 use crate::net::reason::{Close, Why};
@@ -20,6 +20,7 @@ use crate::route::fan_outs::Next;
 use crate::route::routed::{Routed, Source};
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// The publisher of a message that an operator sends, as comqtt names it.
 const INLINE: Client<'static> = Client {
@@ -57,14 +58,14 @@ impl Shard {
     #[inline(never)]
     pub(crate) fn route_observed(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         publish: &Publish<'_>,
         message: MessageRef<'_>,
         publisher: Publisher,
     ) {
         let (qos, id) = (publish.qos, publish.packet_id);
-        let session = self.connections.slots[slot as usize].session;
-        let client = Client::from(&self.sessions.slots[session as usize].session);
+        let session = self.connections[slot].session;
+        let client = Client::from(&self.sessions[session].session);
         let room = feed(&mut self.events)
             .filter(|feed| feed.takes_topic(message.topic.as_str()))
             .map(|feed| feed.admit(client, message.size(), id.is_some()));
@@ -97,13 +98,13 @@ impl Shard {
 
     fn bridge_and_acknowledge(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         publish: &Publish<'_>,
         action: Action<'_>,
         routed: Routed,
     ) {
         let (qos, id) = (publish.qos, publish.packet_id);
-        let session = self.connections.slots[slot as usize].session;
+        let session = self.connections[slot].session;
         let acks_wait = feed(&mut self.events).is_some_and(|feed| feed.acks_wait());
         let asks_others = !routed.owed.is_empty() || routed.posted != 0 || routed.held.is_some();
         let may_be_refused = id.is_some() && (asks_others || routed.continues);
@@ -116,7 +117,7 @@ impl Shard {
         let Some(feed) = feed(&mut self.events) else {
             return;
         };
-        let state = &self.sessions.slots[session as usize].session;
+        let state = &self.sessions[session].session;
         if acks_wait && qos == QoS::ExactlyOnce && state.is_kept() {
             // Once the store has the packet id, a repeat after a crash is acknowledged without being routed, so the
             // entry must be durable first. It cannot also wait for answers that follow that commit.
@@ -132,11 +133,11 @@ impl Shard {
 
     /// An acknowledgement of the session got one of its answers.
     #[inline]
-    pub(crate) fn report_answer(&mut self, session: u32) {
+    pub(crate) fn report_answer(&mut self, session: SessionSlot) {
         if let Some(feed) = feed(&mut self.events)
             && feed.has_undecided(session)
         {
-            let state = &self.sessions.slots[session as usize].session;
+            let state = &self.sessions[session].session;
             feed.decide(session, state, false);
         }
     }
@@ -174,16 +175,16 @@ impl Shard {
     }
 
     /// CONNACK with success was written to the connection in `slot`.
-    pub(crate) fn report_connected(&mut self, slot: u32, clean: bool) {
+    pub(crate) fn report_connected(&mut self, slot: ConnectionSlot, clean: bool) {
         if self.events.is_none() {
             return;
         }
-        let connection = &self.connections.slots[slot as usize];
+        let connection = &self.connections[slot];
         let (session, version) = (connection.session, connection.version);
         let remote = connection.peer.to_string();
         let config = self.config.clone();
         let listener = &config.listeners[usize::from(connection.listener)].id;
-        let username = self.sessions.slots[session as usize].session.username();
+        let username = self.sessions[session].session.username();
         self.tell_lane(session, |client_id| Event::Connected {
             client_id,
             username: username.map(Into::into),
@@ -201,7 +202,7 @@ impl Shard {
     }
 
     /// The connection of a connected client ends.
-    pub(crate) fn report_disconnected(&mut self, session: u32, close: &Close) {
+    pub(crate) fn report_disconnected(&mut self, session: SessionSlot, close: &Close) {
         if self.events.is_none() {
             return;
         }
@@ -222,7 +223,12 @@ impl Shard {
     }
 
     /// These filters of a SUBSCRIBE were granted.
-    pub(crate) fn report_subscribed(&mut self, session: u32, id: PacketId, filters: Vec<Box<str>>) {
+    pub(crate) fn report_subscribed(
+        &mut self,
+        session: SessionSlot,
+        id: PacketId,
+        filters: Vec<Box<str>>,
+    ) {
         if filters.is_empty() {
             return;
         }
@@ -243,7 +249,7 @@ impl Shard {
     /// An UNSUBSCRIBE named these filters.
     pub(crate) fn report_unsubscribed(
         &mut self,
-        session: u32,
+        session: SessionSlot,
         id: PacketId,
         filters: Vec<Box<str>>,
     ) {
@@ -262,12 +268,12 @@ impl Shard {
     }
 
     /// A session ends, and its subscriptions with it. Many filters make several entries, as in a long UNSUBSCRIBE.
-    pub(crate) fn report_session_ended(&mut self, session: u32) {
+    pub(crate) fn report_session_ended(&mut self, session: SessionSlot) {
         let Some(feed) = feed(&mut self.events) else {
             return;
         };
-        let client = Client::from(&self.sessions.slots[session as usize].session);
-        let all = self.topics.subscriptions(ClientKey(session));
+        let client = Client::from(&self.sessions[session].session);
+        let all = self.topics.subscriptions(session.key());
         let mut all: Vec<&str> = all.map(|(filter, _)| filter).collect();
         self.work -= all.len() as i64;
         all.retain(|filter| feed.takes_filter(filter));
@@ -338,20 +344,20 @@ impl Shard {
     }
 
     /// Adds an entry that is no publish, behind all publishes of the session; `bytes` are those of its texts.
-    fn tell_bridge(&mut self, session: u32, bytes: usize, action: Action<'_>) {
+    fn tell_bridge(&mut self, session: SessionSlot, bytes: usize, action: Action<'_>) {
         let Some(feed) = feed(&mut self.events) else {
             return;
         };
-        let state = &self.sessions.slots[session as usize].session;
+        let state = &self.sessions[session].session;
         feed.decide(session, state, true);
         if feed.admit(state.into(), bytes, false) == Room::Available {
             feed.push(state.into(), action, None);
         }
     }
 
-    fn tell_lane(&self, session: u32, event: impl FnOnce(Arc<str>) -> Event) {
+    fn tell_lane(&self, session: SessionSlot, event: impl FnOnce(Arc<str>) -> Event) {
         if let Some(lane) = self.events.as_ref().and_then(|all| all.lane.as_ref()) {
-            let client_id = self.sessions.slots[session as usize].session.client_id();
+            let client_id = self.sessions[session].session.client_id();
             lane.push(event(client_id.into()));
         }
     }

@@ -15,6 +15,7 @@ use corqtt_session::Session;
 use foldhash::HashMap;
 
 use crate::route::waiter::Waiter;
+use crate::slot::SessionSlot;
 
 /// Bytes of undecided entries. Above this, entries no longer wait for a node that does not answer.
 const UNDECIDED_BYTES_MAX: usize = 8 << 20;
@@ -73,7 +74,7 @@ pub(super) struct Feed {
     /// Acknowledgements that the feed no longer holds up.
     released: Vec<(Waiter, bool)>,
     /// By session slot; no queue is empty.
-    undecided: HashMap<u32, VecDeque<Undecided>>,
+    undecided: HashMap<SessionSlot, VecDeque<Undecided>>,
     undecided_bytes: usize,
     /// The store's next commit waits until this batch is durable.
     commit_follows: u64,
@@ -140,7 +141,7 @@ impl Feed {
     /// Keeps an admitted entry out of the batch until [`Self::decide`] lets it in.
     pub(super) fn push_undecided(
         &mut self,
-        slot: u32,
+        slot: SessionSlot,
         session: &Session,
         action: Action<'_>,
         waiter: Option<Waiter>,
@@ -157,13 +158,13 @@ impl Feed {
 
     /// Whether entries of the session in `slot` wait outside the batch.
     #[inline]
-    pub(super) fn has_undecided(&self, slot: u32) -> bool {
+    pub(super) fn has_undecided(&self, slot: SessionSlot) -> bool {
         !self.undecided.is_empty() && self.undecided.contains_key(&slot)
     }
 
     /// Moves the session's entries into the batch as far as their answers are in, and drops those that were refused.
     /// With `at_once`, a publish that nobody has refused yet counts as accepted.
-    pub(super) fn decide(&mut self, slot: u32, session: &Session, at_once: bool) {
+    pub(super) fn decide(&mut self, slot: SessionSlot, session: &Session, at_once: bool) {
         let Some(mut queue) = self.undecided.remove(&slot) else {
             return;
         };

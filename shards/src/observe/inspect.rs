@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use corqtt_codec::{Message, MessageRef, Payload, QoS, ReasonCode, TopicFilter};
 use corqtt_port::inspect::{ClientDetails, Refusal, Request, Response, Scan, Scanned, TreeCursor};
-use corqtt_topics::{ClientKey, Publisher, Subscription};
+use corqtt_topics::{Publisher, Subscription};
 
-use crate::net::connection::{NONE, Stage};
+use crate::net::connection::Stage;
 use crate::net::reason::{Close, Why};
 use crate::observe::activity::{Activity, shortened};
 use crate::observe::listing::{self, COPY_COST, Cost, TreeStep, is_wanted};
@@ -16,6 +16,7 @@ use crate::route::fan_outs::Next;
 use crate::route::routed::{Routed, Source};
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// Subscriptions, and bytes of their filters, that the description of one client has.
 const SUBSCRIPTIONS_MAX: usize = 1000;
@@ -94,15 +95,9 @@ impl Shard {
             next: None,
         };
         let mut scratch = String::new();
-        for (at, slot) in self
-            .sessions
-            .slots
-            .iter()
-            .enumerate()
-            .skip(scan.from as usize)
-        {
+        for (at, slot) in self.sessions.iter_from(scan.from as usize) {
             if cost.is_spent() {
-                scanned.next = Some(at as u64);
+                scanned.next = Some(at.index() as u64);
                 break;
             }
             let names = [
@@ -116,24 +111,24 @@ impl Shard {
                     .any(|name| scan.search.finds(name, &mut scratch))
                 && is_wanted(&mut scanned, scan)
             {
-                scanned.rows.push(self.describe_client(at as u32, cost));
+                scanned.rows.push(self.describe_client(at, cost));
             }
         }
         scanned
     }
 
-    fn describe_client(&self, session: u32, cost: &mut Cost) -> ClientDetails {
-        let slot = &self.sessions.slots[session as usize];
+    fn describe_client(&self, session: SessionSlot, cost: &mut Cost) -> ClientDetails {
+        let slot = &self.sessions[session];
         let (state, activity) = (&slot.session, &slot.activity);
         let traffic = self
             .connections
             .traffic
-            .get(slot.connection as usize)
+            .get(slot.connection.index())
             .unwrap_or(&activity.traffic);
         let mut bytes = 0;
         let subscriptions = self
             .topics
-            .subscriptions(ClientKey(session))
+            .subscriptions(session.key())
             .take(SUBSCRIPTIONS_MAX);
         let subscriptions = subscriptions.take_while(|(filter, _)| {
             bytes += filter.len();
@@ -153,7 +148,7 @@ impl Shard {
                 .map(|peer| peer.to_string())
                 .unwrap_or_default(),
             subscriptions,
-            subscription_count: self.topics.subscription_count(ClientKey(session)),
+            subscription_count: self.topics.subscription_count(session.key()),
             protocol_version: state.version() as u8,
             is_clean: activity.is_clean,
             will: state.will().map(|will| will.message.clone()),
@@ -169,9 +164,9 @@ impl Shard {
     }
 
     /// The connection in `slot` has got its CONNACK.
-    pub(crate) fn record_connect(&mut self, slot: u32, is_clean: bool) {
-        let connection = &self.connections.slots[slot as usize];
-        let activity = &mut self.sessions.slots[connection.session as usize].activity;
+    pub(crate) fn record_connect(&mut self, slot: ConnectionSlot, is_clean: bool) {
+        let connection = &self.connections[slot];
+        let activity = &mut self.sessions[connection.session].activity;
         *activity = Activity {
             peer: Some(connection.peer),
             connected_at_ms: self.now.wall_ms,
@@ -182,15 +177,15 @@ impl Shard {
     }
 
     /// The connection in `slot` ends. One that has not named its client, such as a port check, is not recorded.
-    pub(crate) fn record_disconnect(&mut self, slot: u32, why: &Why) {
+    pub(crate) fn record_disconnect(&mut self, slot: ConnectionSlot, why: &Why) {
         let Some(id) = self.client_of(slot).map(shortened) else {
             return;
         };
-        let connection = &self.connections.slots[slot as usize];
+        let connection = &self.connections[slot];
         let mut username = Box::default();
-        if let Some(owner) = self.sessions.slots.get_mut(connection.session as usize) {
+        if let Some(owner) = self.sessions.get_mut(connection.session) {
             username = shortened(owner.session.username().unwrap_or_default());
-            owner.activity.traffic = self.connections.traffic[slot as usize];
+            owner.activity.traffic = self.connections.traffic[slot.index()];
         }
         self.sessions
             .disconnects
@@ -206,7 +201,7 @@ impl Shard {
         self.declare(slot, false, true);
         let options = Subscription::new(QoS::AtMostOnce);
         self.topics.subscribe(
-            ClientKey(slot),
+            slot.key(),
             TopicFilter::trusted(filter),
             options,
             &mut self.changes,
@@ -224,13 +219,13 @@ impl Shard {
         let Some(session) = self.sessions.find(client_id) else {
             return caller.respond(Response::NotHere);
         };
-        let connection = self.sessions.slots[session as usize].connection;
+        let connection = self.sessions[session].connection;
         let is_connecting =
-            connection != NONE && self.connections.slots[connection as usize].stage != Stage::Live;
+            connection != ConnectionSlot::NONE && self.connections[connection].stage != Stage::Live;
         if is_connecting || self.hand_overs.is_moving(session) || self.refusal_to_wait().is_some() {
             return caller.respond(Response::Refused(Refusal::Busy));
         }
-        if connection != NONE {
+        if connection != ConnectionSlot::NONE {
             let why = Why::Broker("an operator ended its session");
             self.close(
                 connection,

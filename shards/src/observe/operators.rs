@@ -10,6 +10,7 @@ use corqtt_port::lane::Sender;
 use foldhash::HashMap;
 
 use crate::route::waiter::Waiter;
+use crate::slot::SessionSlot;
 
 /// Requests that may wait at a time.
 const WAITING_MAX: usize = 1024;
@@ -46,7 +47,7 @@ pub(crate) struct Waiting {
 #[derive(Debug)]
 pub(crate) struct Tap {
     id: u64,
-    slot: u32,
+    slot: SessionSlot,
     messages: Vec<(Arc<Message>, u64)>,
     bytes: usize,
     dropped: u64,
@@ -103,7 +104,7 @@ impl Operators {
         self.waiting.remove(&ticket).map(|(waiting, _)| waiting)
     }
 
-    pub(crate) fn open_tap(&mut self, id: u64, slot: u32) {
+    pub(crate) fn open_tap(&mut self, id: u64, slot: SessionSlot) {
         self.taps.push(Tap {
             id,
             slot,
@@ -115,7 +116,7 @@ impl Operators {
 
     /// The tap that a session slot stands for.
     #[inline]
-    pub(crate) fn tap(&mut self, slot: u32) -> Option<&mut Tap> {
+    pub(crate) fn tap(&mut self, slot: SessionSlot) -> Option<&mut Tap> {
         self.taps.iter_mut().find(|tap| tap.slot == slot)
     }
 
@@ -131,7 +132,7 @@ impl Operators {
     }
 
     /// Returns the tap's session slot.
-    pub(crate) fn close_tap(&mut self, id: u64) -> Option<u32> {
+    pub(crate) fn close_tap(&mut self, id: u64) -> Option<SessionSlot> {
         let at = self.taps.iter().position(|tap| tap.id == id)?;
         Some(self.taps.swap_remove(at).slot)
     }

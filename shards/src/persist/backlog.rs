@@ -11,6 +11,7 @@
 use std::collections::VecDeque;
 
 use crate::route::waiter::Waiter;
+use crate::slot::SessionSlot;
 
 /// A message for so many subscribers of one shard is a broadcast.
 pub(crate) const BROADCAST_SUBSCRIBERS_MIN: usize = 64;
@@ -23,7 +24,7 @@ const SLICE_OPERATIONS_MIN: usize = 1024;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Entry {
     /// The slot of a session whose journal is to be written.
-    Session(u32),
+    Session(SessionSlot),
     /// Waits for the commit that holds everything before it.
     Waiter(Waiter),
 }
@@ -72,8 +73,8 @@ impl StoreBacklog {
 
     /// A session got a copy of a broadcast, and the batch that gathers has so many operations. False: the copy goes into that
     /// batch, which is still small.
-    pub(crate) fn defer(&mut self, session: u32, gathered: usize) -> bool {
-        let at = session as usize;
+    pub(crate) fn defer(&mut self, session: SessionSlot, gathered: usize) -> bool {
+        let at = session.index();
         if self.by_session.get(at).is_none_or(|copies| *copies == 0) {
             if gathered.saturating_sub(self.slice) < self.slice_max {
                 return false;
@@ -107,7 +108,7 @@ impl StoreBacklog {
         }
         let entry = self.queue.pop_front()?;
         if let Entry::Session(session) = entry {
-            let copies = std::mem::take(&mut self.by_session[session as usize]);
+            let copies = std::mem::take(&mut self.by_session[session.index()]);
             self.copies -= copies as usize;
             self.written += u64::from(copies);
         }
@@ -132,12 +133,12 @@ impl StoreBacklog {
 mod tests {
     use super::*;
 
-    fn sessions_of_slice(backlog: &mut StoreBacklog) -> Vec<Option<u32>> {
+    fn sessions_of_slice(backlog: &mut StoreBacklog) -> Vec<Option<usize>> {
         backlog.begin_slice();
         let next = || match backlog.poll()? {
             Entry::Session(session) => {
                 backlog.add_to_slice(SLICE_OPERATIONS / 2);
-                Some(Some(session))
+                Some(Some(session.index()))
             }
             Entry::Waiter(_) => Some(None),
         };
@@ -147,25 +148,25 @@ mod tests {
     #[test]
     fn a_copy_is_deferred_if_the_batch_is_large_or_its_session_waits_already() {
         let mut backlog = StoreBacklog::new(1);
-        assert!(!backlog.defer(7, SLICE_OPERATIONS - 1));
-        assert!(backlog.defer(7, SLICE_OPERATIONS));
-        assert!(backlog.defer(7, 0));
-        assert!(!backlog.defer(3, 0));
+        assert!(!backlog.defer(SessionSlot::new(7), SLICE_OPERATIONS - 1));
+        assert!(backlog.defer(SessionSlot::new(7), SLICE_OPERATIONS));
+        assert!(backlog.defer(SessionSlot::new(7), 0));
+        assert!(!backlog.defer(SessionSlot::new(3), 0));
         assert_eq!(backlog.copies(), 2);
         assert_eq!(sessions_of_slice(&mut backlog), [Some(7)]);
         assert_eq!((backlog.copies(), backlog.written()), (0, 2));
         // what the backlog itself has added does not count
-        assert!(!backlog.defer(7, SLICE_OPERATIONS));
+        assert!(!backlog.defer(SessionSlot::new(7), SLICE_OPERATIONS));
     }
 
     #[test]
     fn a_waiter_leaves_with_the_slice_that_has_the_last_session_before_it() {
         let mut backlog = StoreBacklog::new(1);
         for session in 0..4 {
-            backlog.defer(session, usize::MAX);
+            backlog.defer(SessionSlot::new(session), usize::MAX);
         }
         backlog.wait(Waiter::Ban);
-        backlog.defer(4, usize::MAX);
+        backlog.defer(SessionSlot::new(4), usize::MAX);
         assert_eq!(sessions_of_slice(&mut backlog), [Some(0), Some(1)]);
         assert_eq!(sessions_of_slice(&mut backlog), [Some(2), Some(3), None]);
         assert_eq!(sessions_of_slice(&mut backlog), [Some(4)]);

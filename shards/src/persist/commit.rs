@@ -7,12 +7,12 @@ use corqtt_session::{Effect, Receipt};
 use corqtt_topics::ShardId;
 use hashbrown::HashSet;
 
-use crate::net::connection::NONE;
 use crate::persist::backlog::Entry;
 use crate::persist::persistence::Forward;
 use crate::route::routed::bits;
 use crate::shard::Shard;
 use crate::shard::budget::SMALL_STEPS_PER_LOOK;
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// Operations that a turn takes from the backlog.
 const BACKLOG_STEP: usize = 1024;
@@ -20,16 +20,16 @@ const BACKLOG_STEP: usize = 1024;
 impl Shard {
     /// Takes what a session has for the store.
     #[inline]
-    pub(crate) fn record_changes(&mut self, session: u32) {
-        if self.persistence.records && self.sessions.slots[session as usize].session.has_news() {
+    pub(crate) fn record_changes(&mut self, session: SessionSlot) {
+        if self.persistence.records && self.sessions[session].session.has_news() {
             self.take_changes(session);
         }
     }
 
     // apart, so that the check before it costs nothing where nothing is kept
     #[inline(never)]
-    fn take_changes(&mut self, session: u32) {
-        let slot = &mut self.sessions.slots[session as usize];
+    fn take_changes(&mut self, session: SessionSlot) {
+        let slot = &mut self.sessions[session];
         let (changes, effects, unreceived) = slot.session.take_news();
         let generation = slot.generation;
         let now_ms = self.now.mono_ms;
@@ -180,8 +180,8 @@ impl Shard {
 
     /// The session waits for a commit, and what gathers for the next one is long: it is not read, nor sent what is queued.
     #[inline]
-    pub(crate) fn is_held_back(&self, session: u32) -> bool {
-        self.persistence.is_long && self.sessions.slots[session as usize].effects > 0
+    pub(crate) fn is_held_back(&self, session: SessionSlot) -> bool {
+        self.persistence.is_long && self.sessions[session].effects > 0
     }
 
     /// Nobody is held back any more.
@@ -191,9 +191,9 @@ impl Shard {
         }
         for at in 0..self.persistence.effects.len() {
             let session = self.persistence.effects[at].1;
-            let slot = &mut self.sessions.slots[session as usize];
+            let slot = &mut self.sessions[session];
             let connection = slot.connection;
-            if connection != NONE {
+            if connection != ConnectionSlot::NONE {
                 if slot.session.wants_pump(&self.config.session) {
                     // whose next flush sends it
                     self.connections.output(connection);
@@ -203,13 +203,13 @@ impl Shard {
         }
     }
 
-    fn apply_effect(&mut self, session: u32, generation: u32, effect: Effect) {
-        let Some(slot) = self.sessions.get(session, generation) else {
+    fn apply_effect(&mut self, session: SessionSlot, generation: u32, effect: Effect) {
+        let Some(slot) = self.sessions.find_mut(session, generation) else {
             return;
         };
         slot.effects -= 1;
         let connection = slot.connection;
-        let out = if connection == NONE {
+        let out = if connection == ConnectionSlot::NONE {
             None
         } else {
             crate::crash_point(match effect {
@@ -223,7 +223,7 @@ impl Shard {
         slot.session.apply(effect, out);
         let after = slot.session.inflight_len();
         self.metrics.inflight_changed(before, after);
-        if connection != NONE {
+        if connection != ConnectionSlot::NONE {
             self.pump(session);
             if !self.is_held_back(session) {
                 self.resume(connection);

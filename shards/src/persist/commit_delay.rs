@@ -13,6 +13,8 @@
 
 use hashbrown::{HashMap, HashSet};
 
+use crate::slot::SessionSlot;
+
 /// Between two looks at the messages of a batch (ms): clients that are near acknowledge in less, and a commit takes up to as
 /// long on an ordinary disk.
 const INTERVAL_MS: u64 = 16;
@@ -40,7 +42,7 @@ pub(crate) struct CommitDelay {
     old: usize,
     old_left: usize,
     /// Session slots of slow clients, and until when.
-    slow: HashMap<u32, u64, foldhash::fast::RandomState>,
+    slow: HashMap<SessionSlot, u64, foldhash::fast::RandomState>,
 }
 
 impl CommitDelay {
@@ -83,7 +85,7 @@ impl CommitDelay {
         &mut self,
         now_ms: u64,
         places: usize,
-        recent: impl ExactSizeIterator<Item = (u32, usize)> + Clone,
+        recent: impl ExactSizeIterator<Item = (SessionSlot, usize)> + Clone,
     ) {
         if self.is_over || now_ms < self.looks_at_ms {
             return;
@@ -109,16 +111,16 @@ impl CommitDelay {
     }
 
     /// The client of a session did not acknowledge in time a while ago.
-    pub(crate) fn is_slow(&self, session: u32, now_ms: u64) -> bool {
+    pub(crate) fn is_slow(&self, session: SessionSlot, now_ms: u64) -> bool {
         !self.slow.is_empty() && self.slow.get(&session).is_some_and(|until| *until > now_ms)
     }
 }
 
 /// On average.
-fn has_several_of_each(late: impl Iterator<Item = u32>) -> bool {
+fn has_several_of_each(late: impl Iterator<Item = SessionSlot>) -> bool {
     let mut count = 0;
     let looked_at = late.take(LOOKED_AT).inspect(|_| count += 1);
-    let clients: HashSet<u32, foldhash::fast::RandomState> = looked_at.collect();
+    let clients: HashSet<SessionSlot, foldhash::fast::RandomState> = looked_at.collect();
     count >= LATE_PER_CLIENT * clients.len()
 }
 
@@ -126,25 +128,29 @@ fn has_several_of_each(late: impl Iterator<Item = u32>) -> bool {
 mod tests {
     use super::*;
 
+    const fn slot(index: usize) -> SessionSlot {
+        SessionSlot::new(index)
+    }
+
     #[test]
     fn a_batch_waits_for_the_oldest_acknowledgement_and_no_longer() {
         let mut delay = CommitDelay::default();
-        delay.look(100, 2, [(7, 0), (8, 1)].into_iter());
+        delay.look(100, 2, [(slot(7), 0), (slot(8), 1)].into_iter());
         assert_eq!(delay.looks_at_ms(false), Some(100 + INTERVAL_MS));
         // both are acknowledged, and another one has come
         delay.removed(0);
         delay.removed(1);
-        delay.look(100 + INTERVAL_MS, 3, [(9, 2)].into_iter());
+        delay.look(100 + INTERVAL_MS, 3, [(slot(9), 2)].into_iter());
         assert!(!delay.is_over());
         // before its time nothing is looked at
         let now_ms = 100 + 2 * INTERVAL_MS;
-        delay.look(now_ms - 1, 4, [(9, 2), (7, 3)].into_iter());
+        delay.look(now_ms - 1, 4, [(slot(9), 2), (slot(7), 3)].into_iter());
         assert!(!delay.is_over());
-        delay.look(now_ms, 4, [(9, 2), (7, 3)].into_iter());
+        delay.look(now_ms, 4, [(slot(9), 2), (slot(7), 3)].into_iter());
         assert!(delay.is_over());
         assert_eq!(delay.looks_at_ms(false), None);
-        assert!(delay.is_slow(9, now_ms) && !delay.is_slow(7, now_ms));
-        assert!(!delay.is_slow(9, now_ms + SLOW_MS));
+        assert!(delay.is_slow(slot(9), now_ms) && !delay.is_slow(slot(7), now_ms));
+        assert!(!delay.is_slow(slot(9), now_ms + SLOW_MS));
         delay.begin();
         assert!(!delay.is_over());
     }
@@ -157,14 +163,14 @@ mod tests {
             (LATE_MAX, 1, true),
         ] {
             let mut delay = CommitDelay::default();
-            let late = || (0..count).map(|place| ((place % clients) as u32, place));
+            let late = || (0..count).map(|place| (slot(place % clients), place));
             let mut now_ms = 100;
             delay.look(now_ms, count, late());
             while !delay.is_over() {
                 now_ms = delay.looks_at_ms(false).expect("it looks again");
                 delay.look(now_ms, count, late());
             }
-            assert_eq!(delay.is_slow(0, now_ms), is_slow);
+            assert_eq!(delay.is_slow(slot(0), now_ms), is_slow);
             let waits_ms = if is_slow {
                 INTERVAL_MS
             } else {

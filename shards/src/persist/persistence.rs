@@ -27,6 +27,7 @@ use crate::persist::commit_delay::CommitDelay;
 use crate::persist::receipts::Receipts;
 use crate::route::routed::{Routed, bits};
 use crate::route::waiter::Waiter;
+use crate::slot::SessionSlot;
 
 /// Operations that gather for one commit before clients whose sessions would add more are refused: a store that does its work
 /// has far fewer.
@@ -52,7 +53,7 @@ pub(crate) struct Persistence {
     /// Of the batch that gathers.
     pub(super) ops: Ops,
     /// Messages in `ops` that were sent and may still go: (session slot, sequence number) to place.
-    recent: HashMap<(u32, u64), u32, foldhash::fast::RandomState>,
+    recent: HashMap<(SessionSlot, u64), u32, foldhash::fast::RandomState>,
     delay: CommitDelay,
     /// What later batches are to hold.
     pub(crate) backlog: StoreBacklog,
@@ -80,7 +81,7 @@ pub(crate) struct Persistence {
     /// When there are so many, those of acknowledgements that have left already are taken out.
     waiters_swept: usize,
     /// (token, session slot, its generation, what), ascending.
-    pub(super) effects: VecDeque<(Token, u32, u32, Effect)>,
+    pub(super) effects: VecDeque<(Token, SessionSlot, u32, Effect)>,
     /// Messages for other shards, (token of their record, what), ascending.
     pub(super) forwards: VecDeque<(Token, Forward)>,
     /// How many of them are for each shard.
@@ -316,7 +317,7 @@ impl Persistence {
     }
 
     /// An offline session got a copy of a broadcast. True: its journal is taken later, by way of the backlog.
-    pub(crate) fn defer(&mut self, session: u32) -> bool {
+    pub(crate) fn defer(&mut self, session: SessionSlot) -> bool {
         self.backlog.defer(session, self.ops.len())
     }
 
@@ -584,7 +585,7 @@ impl Persistence {
     /// Notes what a session changed; `client_id` is counted, so that it is asked for only where it is needed.
     pub(super) fn note(
         &mut self,
-        session: u32,
+        session: SessionSlot,
         client_id: impl FnOnce() -> Arc<str>,
         change: Change,
         now_ms: u64,

@@ -10,9 +10,10 @@ use corqtt_port::auth::Owner;
 use corqtt_port::claims::Said;
 use corqtt_port::store::{self, Op};
 use corqtt_session::{Change, Held, SHARED_PAYLOAD_BYTES_MIN, Session, Will};
-use corqtt_topics::{ClientKey, Subscription};
+use corqtt_topics::Subscription;
 
 use crate::shard::Shard;
+use crate::slot::SessionSlot;
 
 /// Spreads starts a moment apart over all packet ids (Fibonacci hashing: 2^16 divided by the golden ratio).
 const PACKET_ID_STRIDE: u16 = 40_503;
@@ -26,7 +27,7 @@ type Bodies = HashMap<MessageId, Held, foldhash::fast::RandomState>;
 /// The session that is coming back.
 #[derive(Default)]
 struct Restoring {
-    session: Option<u32>,
+    session: Option<SessionSlot>,
     will: Option<Box<Will>>,
     left_at_ms: Option<u64>,
     /// Of its last message in flight.
@@ -100,7 +101,7 @@ impl Shard {
                         retain_as_published: options.retain_as_published,
                         id: NonZeroU32::new(subscription_id),
                     };
-                    let client = ClientKey(session);
+                    let client = session.key();
                     self.topics
                         .subscribe(client, filter, sub, &mut self.changes);
                     if options.retain_handling == RetainHandling::Send {
@@ -134,9 +135,9 @@ impl Shard {
     }
 
     /// Adds a persistent session whose client is not connected.
-    pub(crate) fn add_absent(&mut self, session: Session) -> u32 {
+    pub(crate) fn add_absent(&mut self, session: Session) -> SessionSlot {
         let session = self.sessions.add(session);
-        let hash = self.sessions.slots[session as usize].hash;
+        let hash = self.sessions[session].hash;
         self.publish_rates.begin(session, hash);
         self.declare(session, true, false);
         session
@@ -153,7 +154,7 @@ impl Shard {
 
     fn restore_change(&mut self, change: Change, restoring: &mut Restoring, bodies: &mut Bodies) {
         let Some(at) = restoring.session else { return };
-        let session = &mut self.sessions.slots[at as usize].session;
+        let session = &mut self.sessions[at].session;
         match change {
             Change::Enqueued {
                 seq,
@@ -171,7 +172,7 @@ impl Shard {
                     let held = || Held::shared(self.restored_message(message));
                     bodies.entry(id).or_insert_with(held).clone()
                 };
-                let session = &mut self.sessions.slots[at as usize].session;
+                let session = &mut self.sessions[at].session;
                 session.restore_message(seq, held, delivery, packet_id);
             }
             // it follows its message
@@ -200,7 +201,7 @@ impl Shard {
         };
         let now = self.now;
         let ago_ms = left_at_ms.map_or(0, |at_ms| now.wall_ms.saturating_sub(at_ms));
-        let slot = &mut self.sessions.slots[session as usize];
+        let slot = &mut self.sessions[session];
         slot.session.restore_left(will, ago_ms, now);
         if self.session_limits.store_lags {
             // the client may have others half done of which the store knows nothing: it would take new ones for them

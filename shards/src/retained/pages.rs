@@ -12,6 +12,7 @@ use corqtt_topics::{Cursor, Stamp, Stamped, Subscription};
 
 use crate::mqtt::subscribe::Wanting;
 use crate::route::waiter::Waiter;
+use crate::slot::SessionSlot;
 
 /// Bytes of their SUBSCRIBEs for each of these, but for the last one.
 const WAITING_BYTES: usize = 64;
@@ -60,7 +61,7 @@ pub(super) struct Counting {
 pub(super) struct First {
     /// Owed one answer by this.
     pub(super) ack: AckKey,
-    pub(super) session: u32,
+    pub(super) session: SessionSlot,
     pub(super) generation: u32,
     /// Number of its last paging.
     pub(super) upto: u64,

@@ -21,6 +21,7 @@ use crate::route::waiter::Waiter;
 use crate::shard::Shard;
 use crate::shard::budget::SMALL_STEPS_PER_LOOK;
 use crate::shard::message::ToShard;
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// Topics looked at for one page.
 pub(super) const PAGE_ENTRIES: usize = 256;
@@ -54,12 +55,12 @@ impl Shard {
     /// `filters`: as on the wire; `places`: those that want it; `after`: its SUBACK, unless that has left.
     pub(crate) fn send_retained(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         filters: Filters<'_>,
         places: Wanting,
         after: Option<AckKey>,
     ) {
-        let version = self.connections.slots[slot as usize].version;
+        let version = self.connections[slot].version;
         let number = self.paging_number + 1;
         self.paging_number += places.len() as u64;
         let has_room = |pages: &Pages| pages.rest.is_empty() && pages.queue.len() < QUEUE_MAX;
@@ -92,14 +93,14 @@ impl Shard {
                 number,
                 after,
             };
-            let client = ClientKey(self.connections.slots[slot as usize].session);
+            let client = self.connections[slot].session.key();
             let max = self.waiting_max(client);
             let pages = self.pages.entry(slot).or_default();
             pages.waiting += left;
             pages.waiting_bytes += rest.filters.len();
             pages.rest.push_back(rest);
             let is_beyond = pages.is_beyond(max);
-            self.connections.slots[slot as usize].paging = true;
+            self.connections[slot].paging = true;
             self.wake_pages(slot);
             if is_beyond {
                 let what = "it subscribes again and again, and does not take what is retained";
@@ -115,7 +116,7 @@ impl Shard {
     /// One more subscription of a connection gets what is retained.
     fn queue_paging(
         &mut self,
-        slot: u32,
+        slot: ConnectionSlot,
         filter: TopicFilter<'_>,
         wanted: Wanted,
         number: u64,
@@ -123,7 +124,7 @@ impl Shard {
     ) {
         let paging = self.paging(filter, wanted.sub, wanted.is_noted, number, after);
         self.pages.entry(slot).or_default().push(paging);
-        self.connections.slots[slot as usize].paging = true;
+        self.connections[slot].paging = true;
         self.wake_pages(slot);
     }
 
@@ -158,7 +159,7 @@ impl Shard {
     /// the beginning.
     pub(crate) fn restore_paging(
         &mut self,
-        session: u32,
+        session: SessionSlot,
         filter: TopicFilter<'_>,
         sub: Subscription,
     ) {
@@ -168,11 +169,11 @@ impl Shard {
     }
 
     /// The next part of what waits behind an empty queue joins it. False: it waits for its SUBACK, or for room.
-    fn queue_rest(&mut self, slot: u32, mut rest: Rest) -> bool {
+    fn queue_rest(&mut self, slot: ConnectionSlot, mut rest: Rest) -> bool {
         let goes_on = self.has_room(slot, rest.after) && self.work > 0;
         let before = rest.done;
         if goes_on {
-            let client = ClientKey(self.connections.slots[slot as usize].session);
+            let client = self.connections[slot].session.key();
             let places = &rest.places[rest.done..];
             let filters = wanting(places, &rest.filters, rest.version);
             for (filter, wanted) in part(filters, |(filter, _)| filter) {
@@ -204,8 +205,8 @@ impl Shard {
     }
 
     /// Pages for a filter that is no longer subscribed to end `[MQTT-3.10.4-2] [MQTT5-3.10.4-2]`.
-    pub(crate) fn stop_retained(&mut self, slot: u32, filter: &str) {
-        if self.connections.slots[slot as usize].paging
+    pub(crate) fn stop_retained(&mut self, slot: ConnectionSlot, filter: &str) {
+        if self.connections[slot].paging
             && let Some(pages) = self.pages.get_mut(&slot)
         {
             pages.counting.remove(filter);
@@ -215,14 +216,18 @@ impl Shard {
     /// The connection is over: its session keeps what is left, as long as there is one (sections 4.1 of both
     /// specifications). What this returns is to be resolved: a SUBACK waited for pages.
     #[must_use]
-    pub(crate) fn leave_pages(&mut self, slot: u32, session: u32) -> Option<Waiter> {
-        if !std::mem::take(&mut self.connections.slots[slot as usize].paging) {
+    pub(crate) fn leave_pages(
+        &mut self,
+        slot: ConnectionSlot,
+        session: SessionSlot,
+    ) -> Option<Waiter> {
+        if !std::mem::take(&mut self.connections[slot].paging) {
             return None;
         }
         let mut pages = self.pages.remove(&slot)?;
         let first = pages.first.take();
         // who subscribes again and again is closed for it
-        if !pages.is_beyond(self.waiting_max(ClientKey(session))) {
+        if !pages.is_beyond(self.waiting_max(session.key())) {
             pages.rewind(|topic| self.retained_shard(topic));
             self.left_pages.insert(session, pages);
         }
@@ -230,10 +235,10 @@ impl Shard {
     }
 
     /// A session's next connection gets what the last one had no room for.
-    pub(crate) fn take_up_pages(&mut self, slot: u32, session: u32) {
+    pub(crate) fn take_up_pages(&mut self, slot: ConnectionSlot, session: SessionSlot) {
         if let Some(pages) = self.left_pages.remove(&session) {
             self.pages.insert(slot, pages);
-            self.connections.slots[slot as usize].paging = true;
+            self.connections[slot].paging = true;
             self.wake_pages(slot);
         }
     }
@@ -278,9 +283,9 @@ impl Shard {
     }
 
     /// A SUBACK waits for the first pages of the subscriptions that are in the queue.
-    pub(crate) fn look_before(&mut self, slot: u32, ack: AckKey) {
-        let session = self.connections.slots[slot as usize].session;
-        let generation = self.sessions.slots[session as usize].generation;
+    pub(crate) fn look_before(&mut self, slot: ConnectionSlot, ack: AckKey) {
+        let session = self.connections[slot].session;
+        let generation = self.sessions[session].generation;
         let first = First {
             ack,
             session,
@@ -294,7 +299,12 @@ impl Shard {
     }
 
     /// A live retained message went to a connection that still gets pages.
-    pub(crate) fn remember_live(&mut self, slot: u32, topic: TopicName<'_>, stamp: Stamp) {
+    pub(crate) fn remember_live(
+        &mut self,
+        slot: ConnectionSlot,
+        topic: TopicName<'_>,
+        stamp: Stamp,
+    ) {
         let Some(pages) = self.pages.get_mut(&slot) else {
             return;
         };
@@ -318,13 +328,13 @@ impl Shard {
 
     /// Something that a connection's pages may have waited for has happened.
     #[inline]
-    pub(crate) fn wake_pages(&mut self, slot: u32) {
-        if self.connections.slots[slot as usize].paging {
+    pub(crate) fn wake_pages(&mut self, slot: ConnectionSlot) {
+        if self.connections[slot].paging {
             self.list_pages(slot);
         }
     }
 
-    fn list_pages(&mut self, slot: u32) {
+    fn list_pages(&mut self, slot: ConnectionSlot) {
         if let Some(pages) = self.pages.get_mut(&slot)
             && !pages.listed
         {
@@ -367,15 +377,15 @@ impl Shard {
     }
 
     /// Messages of a page are at hand for a connection, and may be sent.
-    fn has_page(&self, slot: u32) -> bool {
+    fn has_page(&self, slot: ConnectionSlot) -> bool {
         let pages = self.pages.get(&slot).filter(|pages| pages.first.is_none());
         let first = pages.and_then(|pages| pages.queue.front());
         first.is_some_and(|paging| !paging.messages.is_empty())
     }
 
     /// The client has room: neither its socket nor its session holds much.
-    fn has_room(&self, slot: u32, after: Option<AckKey>) -> bool {
-        let connection = &self.connections.slots[slot as usize];
+    fn has_room(&self, slot: ConnectionSlot, after: Option<AckKey>) -> bool {
+        let connection = &self.connections[slot];
         let out = connection.out.as_ref();
         if connection.stage != Stage::Live
             || self.connections.output_len(slot) > self.config.session.out_buffer_bytes_max / 4
@@ -383,12 +393,12 @@ impl Shard {
         {
             return false;
         }
-        let session = &self.sessions.slots[connection.session as usize].session;
+        let session = &self.sessions[connection.session].session;
         session.queue_len() < PAGE_ENTRIES && after.is_none_or(|ack| session.has_left(ack))
     }
 
     /// One step for the first subscription of a connection: a message, a page, or its end. False: it waits.
-    fn page_step(&mut self, slot: u32) -> bool {
+    fn page_step(&mut self, slot: ConnectionSlot) -> bool {
         let Some(pages) = self.pages.get_mut(&slot) else {
             return false;
         };
@@ -400,7 +410,7 @@ impl Shard {
             if let Some(rest) = pages.rest.pop_front() {
                 return self.queue_rest(slot, rest);
             }
-            self.connections.slots[slot as usize].paging = false;
+            self.connections[slot].paging = false;
             self.pages.remove(&slot);
             return false;
         };
@@ -446,21 +456,17 @@ impl Shard {
 
     /// A client has all that was retained for one of its subscriptions, of which the store has taken down that it had not. Also
     /// if nothing is retained any more: what is from now on comes live, and not once more after a start.
-    fn retained_is_sent(&mut self, slot: u32, filter: TopicFilter<'_>) {
-        let session = self.connections.slots[slot as usize].session;
-        if let Some(sub) = self.topics.subscription(ClientKey(session), filter) {
+    fn retained_is_sent(&mut self, slot: ConnectionSlot, filter: TopicFilter<'_>) {
+        let session = self.connections[slot].session;
+        if let Some(sub) = self.topics.subscription(session.key(), filter) {
             self.record_subscription(session, filter, sub, false);
         }
     }
 
     /// A step towards a SUBACK that waits for first pages. False: it waits.
-    fn look_step(&mut self, slot: u32, session: u32, ack: AckKey) -> bool {
+    fn look_step(&mut self, slot: ConnectionSlot, session: SessionSlot, ack: AckKey) -> bool {
         // the shards' interest first: what is retained behind a page comes live
-        if self.sessions.slots[session as usize]
-            .session
-            .answers_owed(ack)
-            > 1
-        {
+        if self.sessions[session].session.answers_owed(ack) > 1 {
             return false;
         }
         if self.work <= 0 {
@@ -491,7 +497,7 @@ impl Shard {
     }
 
     /// Asks the next shard of a subscription for a page. False: that is under way.
-    fn ask_page(&mut self, slot: u32, at: usize) -> bool {
+    fn ask_page(&mut self, slot: ConnectionSlot, at: usize) -> bool {
         let is_behind = self.is_behind();
         let Some(pages) = self.pages.get_mut(&slot) else {
             return false;
@@ -538,8 +544,13 @@ impl Shard {
         false
     }
 
-    fn send_retained_message(&mut self, slot: u32, message: &Arc<Message>, sub: Subscription) {
-        let session = self.connections.slots[slot as usize].session;
+    fn send_retained_message(
+        &mut self,
+        slot: ConnectionSlot,
+        message: &Arc<Message>,
+        sub: Subscription,
+    ) {
+        let session = self.connections[slot].session;
         let mut frame = std::mem::take(&mut self.frame);
         let name = self.persistence.name(self.me);
         let mut outgoing = Outgoing::kept(message, &mut frame);
@@ -558,7 +569,7 @@ impl Shard {
             strict: true,
             ..Routed::default()
         };
-        self.deliver(ClientKey(session), &mut outgoing, grant, &mut routed);
+        self.deliver(session.key(), &mut outgoing, grant, &mut routed);
         self.frame = frame;
     }
 }

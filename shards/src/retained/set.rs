@@ -12,6 +12,7 @@ use crate::limits::shares::Retainable;
 use crate::route::outbound::hold_back;
 use crate::route::routed::Routed;
 use crate::shard::Shard;
+use crate::slot::SessionSlot;
 
 /// What keeping a retained message costs, in packets or deliveries.
 const RETAIN_WORK: i64 = 16;
@@ -43,7 +44,7 @@ impl Shard {
         let stamp = stamp.unwrap_or_else(|| self.copies.stamp());
         let message = outgoing.keep();
         if let Some(client) = publisher.client {
-            self.sessions.slots[client.0 as usize]
+            self.sessions[SessionSlot::of(client)]
                 .session
                 .note_retained(message.topic.as_str(), stamp.time);
         }

@@ -6,11 +6,11 @@ use corqtt_port::store::Op;
 use corqtt_session::Receipt;
 use corqtt_topics::ShardId;
 
-use crate::net::connection::NONE;
 use crate::route::fan_outs::Next;
 use crate::route::routed::Routed;
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// Why a client before 5.0 is closed instead of acknowledged.
 pub(crate) const REFUSED: &str =
@@ -74,7 +74,7 @@ impl Shard {
                 generation,
                 key,
             } = waiter
-            && let Some(slot) = self.sessions.get(session, generation)
+            && let Some(slot) = self.sessions.find_mut(session, generation)
             && slot
                 .session
                 .owe_more(key, owed.len() as u16 + posted.count_ones() as u16)
@@ -106,7 +106,7 @@ impl Shard {
                     generation,
                     key,
                 } => {
-                    let Some(slot) = self.sessions.get(session, generation) else {
+                    let Some(slot) = self.sessions.find_mut(session, generation) else {
                         continue;
                     };
                     let mut connection = slot.connection;
@@ -114,16 +114,16 @@ impl Shard {
                     // is closed already, and what waits behind its message is told
                     if refused
                         && !slot.session.version().is_v5()
-                        && connection != NONE
+                        && connection != ConnectionSlot::NONE
                         && !slot.session.is_muted(key)
                     {
                         self.violation(connection, ReasonCode::QUOTA_EXCEEDED, REFUSED);
-                        connection = NONE;
+                        connection = ConnectionSlot::NONE;
                     }
-                    let Some(slot) = self.sessions.get(session, generation) else {
+                    let Some(slot) = self.sessions.find_mut(session, generation) else {
                         continue;
                     };
-                    let out = if connection == NONE {
+                    let out = if connection == ConnectionSlot::NONE {
                         None
                     } else {
                         Some(self.connections.output(connection))
@@ -138,7 +138,7 @@ impl Shard {
                     let frees = slot.session.release(key, error, out);
                     self.freed_by_refusal(session, frees, waiter);
                     self.report_answer(session);
-                    if connection != NONE {
+                    if connection != ConnectionSlot::NONE {
                         self.resume(connection);
                         self.wake_pages(connection);
                     }
@@ -176,7 +176,7 @@ impl Shard {
     }
 
     /// Notes what became of a session's acknowledgement; one that frees a packet id waits until that is kept.
-    fn freed_by_refusal(&mut self, session: u32, frees: bool, waiter: Waiter) {
+    fn freed_by_refusal(&mut self, session: SessionSlot, frees: bool, waiter: Waiter) {
         self.record_changes(session);
         if frees {
             self.persistence.wait(waiter);

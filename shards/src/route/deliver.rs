@@ -6,13 +6,14 @@ use corqtt_session::{Delivered, DropReason, Grant, Outgoing, Receipt};
 use corqtt_topics::{ClientKey, Matches, Publisher};
 
 use crate::access::Reading;
-use crate::net::connection::{NONE, Stage};
+use crate::net::connection::Stage;
 use crate::net::reason::{Close, Why};
 use crate::persist::backlog::BROADCAST_SUBSCRIBERS_MIN;
 use crate::route::fan_out::fan_out_step;
 use crate::route::fan_outs::Next;
 use crate::route::routed::{Routed, Source};
 use crate::shard::Shard;
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// So many bytes to one client are as much work as another delivery: the kernel copies them.
 const BYTES_PER_WORK: usize = 1024;
@@ -62,7 +63,7 @@ impl Shard {
         routed: &mut Routed,
     ) {
         self.work -= 1 + (outgoing.message().size() / BYTES_PER_WORK) as i64;
-        let session = client.0;
+        let session = SessionSlot::of(client);
         if let Some(tap) = self.sessions.operators.tap(session) {
             // A relayed message is a second copy for one client.
             if routed.only().is_none() {
@@ -87,7 +88,7 @@ impl Shard {
         }
         let keeps = self.persistence.records
             && qos > QoS::AtMostOnce
-            && self.sessions.slots[session as usize].session.is_kept();
+            && self.sessions[session].session.is_kept();
         if !keeps {
             // its acknowledgement is not that of a session before it, which the store does not have yet
             let lent = Some(routed.lent).filter(|_| qos == QoS::AtLeastOnce);
@@ -95,16 +96,16 @@ impl Shard {
         } else if !self.may_keep(qos, outgoing, routed) {
             return;
         }
-        let connection = self.sessions.slots[session as usize].connection;
+        let connection = self.sessions[session].connection;
         // what counts as sent with QoS 2 is lost if the session turns out to be stranded
-        let out = if connection == NONE
+        let out = if connection == ConnectionSlot::NONE
             || qos > QoS::AtMostOnce && (is_postponed || self.is_fenced(connection))
         {
             None
         } else {
             Some(self.connections.output(connection))
         };
-        let slot = &mut self.sessions.slots[session as usize];
+        let slot = &mut self.sessions[session];
         let before = slot.session.inflight_len();
         let dropped = self.drops.total();
         let delivered = slot.session.deliver(
@@ -153,8 +154,8 @@ impl Shard {
                     keep_will: true,
                 };
                 // who is still connecting comes to take what waits
-                if connection != NONE
-                    && self.connections.slots[connection as usize].stage == Stage::Live
+                if connection != ConnectionSlot::NONE
+                    && self.connections[connection].stage == Stage::Live
                 {
                     self.close_soon(connection, close);
                 }
@@ -170,7 +171,10 @@ impl Shard {
                     _ => routed.strict = true,
                 }
             }
-            if routed.is_broadcast && connection == NONE && self.persistence.defer(session) {
+            if routed.is_broadcast
+                && connection == ConnectionSlot::NONE
+                && self.persistence.defer(session)
+            {
                 (routed.is_deferred, routed.strict) = (true, true);
                 return;
             }
@@ -181,8 +185,8 @@ impl Shard {
         self.record_changes(session);
         // [MQTT5-3.3.4-5] a group's copy is one beside those of other filters, and does not stand for them
         if let Some(stamp) = routed.retained
-            && connection != NONE
-            && self.connections.slots[connection as usize].paging
+            && connection != ConnectionSlot::NONE
+            && self.connections[connection].paging
             && reached
             && grant.group.is_none()
         {

@@ -8,6 +8,7 @@ use corqtt_topics::{GROUPS_AT_ONCE, Matches, Publisher};
 use crate::route::fan_outs::{FanOut, Next};
 use crate::route::routed::{Routed, Source};
 use crate::shard::Shard;
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// Large fan-outs under way; above this no more publishes are decoded.
 pub(crate) const FAN_OUTS_MAX: usize = 16;
@@ -50,9 +51,9 @@ impl Shard {
         if let Source::Client(key) = source
             && let Some(slot) = self.connections.find(key)
         {
-            let connection = &mut self.connections.slots[slot as usize];
+            let connection = &mut self.connections[slot];
             connection.fanning_out = true;
-            let session = &self.sessions.slots[connection.session as usize].session;
+            let session = &self.sessions[connection.session].session;
             is_kept = session.is_kept();
         }
         // what tells a repeat is kept with all that it stands for, and a record lasts until all have the message
@@ -117,9 +118,15 @@ impl Shard {
             let step = fan_out_step(job.message.size());
             let end = hits.len().min(job.position + step);
             for hit in &hits[job.position..end] {
-                if !self.sessions.is_since(hit.client.0, job.begun)
-                    && !self.forwarding.is_stand_in(hit.client.0)
-                    && self.sessions.operators.tap(hit.client.0).is_none()
+                if !self
+                    .sessions
+                    .is_since(SessionSlot::of(hit.client), job.begun)
+                    && !self.forwarding.is_stand_in(SessionSlot::of(hit.client))
+                    && self
+                        .sessions
+                        .operators
+                        .tap(SessionSlot::of(hit.client))
+                        .is_none()
                 {
                     continue;
                 }
@@ -157,15 +164,15 @@ impl Shard {
 
     /// A client comes back while a message of its old connection still goes to others: what it says next waits for that, too
     /// `[MQTT-4.6.0-6] [MQTT5-4.6.0-5]`.
-    pub(crate) fn follow_fan_out(&mut self, old: u32, new: u32) {
-        if !self.connections.slots[old as usize].fanning_out {
+    pub(crate) fn follow_fan_out(&mut self, old: ConnectionSlot, new: ConnectionSlot) {
+        if !self.connections[old].fanning_out {
             return;
         }
         let (old, key) = (self.connections.key(old), self.connections.key(new));
         for job in self.fan_outs.iter_mut().chain(&mut self.fanned_out) {
             if matches!(job.source, Source::Client(from) if from == old) {
                 job.source = Source::Client(key);
-                self.connections.slots[new as usize].fanning_out = true;
+                self.connections[new].fanning_out = true;
             }
         }
     }
@@ -175,7 +182,7 @@ impl Shard {
         if let Source::Client(key) = job.source
             && let Some(slot) = self.connections.find(key)
         {
-            self.connections.slots[slot as usize].fanning_out = false;
+            self.connections[slot].fanning_out = false;
             self.make_ready(slot);
         }
         match job.next {

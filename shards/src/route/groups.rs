@@ -8,12 +8,12 @@ use corqtt_session::{DropReason, Frame, Grant, Leftover, Outgoing, Receipt};
 use corqtt_topics::{Choice, ClientKey, Publisher, ShardId};
 use smallvec::SmallVec;
 
-use crate::net::connection::NONE;
 use crate::route::outbound::hold_back;
 use crate::route::routed::Routed;
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
 use crate::shard::job::{Former, Job};
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// So many members of a group are passed over for one message, because they have just ended or have no room.
 const PASSED_OVER_MAX: usize = 64;
@@ -64,11 +64,11 @@ impl Shard {
 
     /// The session is over, and its subscriptions go one after the other.
     pub(super) fn has_ended(&self, client: ClientKey) -> bool {
-        !self.sessions.slots[client.0 as usize].used
+        !self.sessions[SessionSlot::of(client)].used
     }
 
     fn queue_takes(&self, client: ClientKey, outgoing: &Outgoing<'_>) -> bool {
-        let session = &self.sessions.slots[client.0 as usize].session;
+        let session = &self.sessions[SessionSlot::of(client)].session;
         session.has_room(outgoing.message(), &self.session_limits)
     }
 
@@ -307,18 +307,18 @@ impl Shard {
     }
 
     /// What nobody has taken of a session's messages for shared groups is its own again.
-    fn take_back(&mut self, session: u32, generation: u32, left: Leftover) {
-        if let Some(slot) = self.sessions.get(session, generation) {
+    fn take_back(&mut self, session: SessionSlot, generation: u32, left: Leftover) {
+        if let Some(slot) = self.sessions.find_mut(session, generation) {
             slot.session.take_back(left);
-            if slot.connection != NONE {
+            if slot.connection != ConnectionSlot::NONE {
                 self.pump(session);
             }
         }
     }
 
     /// Another member has a message of that session.
-    pub(super) fn give_up(&mut self, session: u32, generation: u32, seq: u64) {
-        if let Some(slot) = self.sessions.get(session, generation) {
+    pub(super) fn give_up(&mut self, session: SessionSlot, generation: u32, seq: u64) {
+        if let Some(slot) = self.sessions.find_mut(session, generation) {
             slot.session.give_up(seq);
             self.record_changes(session);
         }

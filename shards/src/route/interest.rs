@@ -1,15 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tells other shards and the cluster which filters this shard's clients want.
 
-use corqtt_topics::ClientKey;
 use smallvec::SmallVec;
 
 use crate::shard::Shard;
+use crate::slot::SessionSlot;
 
 impl Shard {
     /// Tells the partition what became of a client. Publishers on other shards and nodes wait for persistent sessions.
-    pub(crate) fn declare(&mut self, session: u32, persistent: bool, online: bool) {
-        let client = ClientKey(session);
+    pub(crate) fn declare(&mut self, session: SessionSlot, persistent: bool, online: bool) {
+        let client = session.key();
         self.topics
             .client_changed(client, persistent, online, &mut self.changes);
     }

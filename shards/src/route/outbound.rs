@@ -14,6 +14,7 @@ use crate::persist::persistence::Forward;
 use crate::route::routed::Routed;
 use crate::route::stream::Stream;
 use crate::shard::Shard;
+use crate::slot::SessionSlot;
 
 /// The message goes to that shard when its record is kept.
 pub(crate) fn hold_back(
@@ -101,7 +102,7 @@ impl Shard {
     pub(crate) fn is_kept(&self, publisher: Publisher) -> bool {
         publisher
             .client
-            .is_some_and(|client| self.sessions.slots[client.0 as usize].session.is_kept())
+            .is_some_and(|client| self.sessions[SessionSlot::of(client)].session.is_kept())
     }
 
     #[allow(

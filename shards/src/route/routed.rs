@@ -11,8 +11,6 @@ use corqtt_session::Receipt;
 use corqtt_topics::{Asker, ShardId, Stamp};
 use smallvec::SmallVec;
 
-use crate::net::connection::NONE;
-
 /// Where a message comes from, for going on with its source after a large fan-out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
@@ -34,8 +32,8 @@ impl Source {
         let (slot, generation) = match self {
             Self::Client(key) => (key.slot, key.generation),
             // no connection has this slot
-            Self::Shard(shard) => (NONE, u32::from(shard.0)),
-            Self::Broker | Self::Operator | Self::Removal => (NONE, NONE),
+            Self::Shard(shard) => (u32::MAX, u32::from(shard.0)),
+            Self::Broker | Self::Operator | Self::Removal => (u32::MAX, u32::MAX),
         };
         Asker {
             id: u64::from(generation) << 32 | u64::from(slot),

@@ -6,12 +6,14 @@ use corqtt_port::ConnectionKey;
 use corqtt_session::{AckKey, Receipt};
 use corqtt_topics::ShardId;
 
+use crate::slot::SessionSlot;
+
 /// Something of this shard that waits for another one, or for the store.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Waiter {
     /// An acknowledgement of a session.
     Ack {
-        session: u32,
+        session: SessionSlot,
         generation: u32,
         key: AckKey,
     },
@@ -26,7 +28,7 @@ pub(crate) enum Waiter {
     /// A message of a shared group goes to another member; when that one is kept too, or its client has it, the store has it no
     /// longer in this session.
     Given {
-        session: u32,
+        session: SessionSlot,
         generation: u32,
         seq: u64,
     },

@@ -44,13 +44,13 @@ impl Shard {
 
     fn continue_packet(&mut self, key: ConnectionKey) {
         let slot = self.connections.find(key).filter(|slot| {
-            let connection = &self.connections.slots[*slot as usize];
+            let connection = &self.connections[*slot];
             matches!(connection.stage, Stage::Live | Stage::Connecting) && !connection.closing
         });
         let Some(slot) = slot else {
             return self.topics.give_up(Source::Client(key).asker().id);
         };
-        let connection = &mut self.connections.slots[slot as usize];
+        let connection = &mut self.connections[slot];
         match connection.pending.take().map(|pending| *pending) {
             Some(Pending::Subscribe(under_way)) => {
                 connection.asking = false;

@@ -6,11 +6,16 @@ use corqtt_port::copies::Difference;
 use corqtt_session::Leftover;
 use corqtt_topics::{ClientKey, Survey};
 
+use crate::slot::SessionSlot;
+
 /// Whose messages go to others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Former {
     /// A session that its client has left.
-    Member { session: u32, generation: u32 },
+    Member {
+        session: SessionSlot,
+        generation: u32,
+    },
     /// One that is over; `is_one_commit`: the batch that tells the store so waits for the last of them.
     Ended { is_one_commit: bool },
 }
@@ -18,7 +23,7 @@ pub(crate) enum Former {
 impl Former {
     pub(crate) fn member(self) -> Option<ClientKey> {
         match self {
-            Self::Member { session, .. } => Some(ClientKey(session)),
+            Self::Member { session, .. } => Some(session.key()),
             Self::Ended { .. } => None,
         }
     }
@@ -31,11 +36,11 @@ pub(crate) enum Job {
     /// out; its connection is not decoded meanwhile.
     Packet(ConnectionKey),
     /// Subscriptions of a session that is over; its slot is not used again before.
-    End(u32),
+    End(SessionSlot),
     /// Messages that a session left over.
     Redispatch { left: Leftover, from: Former },
     /// Wills of the sessions from this slot on, while the broker goes down.
-    Wills(u32),
+    Wills(usize),
     /// What another node may lack of the retained messages.
     Survey(Repair),
 }

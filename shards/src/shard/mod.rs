@@ -62,6 +62,7 @@ use crate::shard::poller::{EVENTS_MAX, KEY_INBOX, KEY_TIMER};
 use crate::shard::sweep::SWEEP_MS;
 use crate::shard::turn::clocks;
 use crate::shard::wheel::{Timer, Wheel};
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// A shard's edges.
 pub struct Ports {
@@ -205,11 +206,11 @@ pub struct Shard {
     /// Per node: items of its stream that other shards or the store still owe something for, ascending.
     pub(crate) owing: Vec<VecDeque<PendingItem>>,
     /// Connections with something to read or decode.
-    pub(crate) ready: VecDeque<u32>,
+    pub(crate) ready: VecDeque<ConnectionSlot>,
     /// The same in the middle of a TLS handshake.
-    pub(crate) handshaking: VecDeque<u32>,
+    pub(crate) handshaking: VecDeque<ConnectionSlot>,
     /// The same in the middle of a large packet: they come after the others, and thousands of them delay nobody else.
-    pub(crate) bulk: VecDeque<u32>,
+    pub(crate) bulk: VecDeque<ConnectionSlot>,
     /// Connections that end with this turn, and why.
     pub(crate) closing: VecDeque<(ConnectionKey, Close)>,
     pub(crate) fan_outs: VecDeque<FanOut>,
@@ -218,11 +219,11 @@ pub struct Shard {
     pub(crate) jobs: VecDeque<Job>,
     pub(crate) wills: Wills,
     /// Connections with subscriptions that still get retained messages, by slot.
-    pub(crate) pages: HashMap<u32, Pages>,
+    pub(crate) pages: HashMap<ConnectionSlot, Pages>,
     /// Those of sessions without a connection, by session.
-    pub(crate) left_pages: HashMap<u32, Pages>,
+    pub(crate) left_pages: HashMap<SessionSlot, Pages>,
     /// Those of them that may go on.
-    pub(crate) page_ready: VecDeque<u32>,
+    pub(crate) page_ready: VecDeque<ConnectionSlot>,
     pub(crate) paging_number: u64,
     pub(crate) deferred: Vec<VecDeque<(corqtt_port::routes::Batch, usize)>>,
     /// Who asks for retained messages behind those, and what was answered to this one's clients.
@@ -271,7 +272,7 @@ pub struct Shard {
     due: Vec<Timer>,
     /// When the half of the turn under way is to end ([`boottime_ns`]).
     pub(crate) half_ends_ns: u64,
-    pub(crate) flush_list: Vec<u32>,
+    pub(crate) flush_list: Vec<ConnectionSlot>,
 }
 
 impl std::fmt::Debug for Shard {

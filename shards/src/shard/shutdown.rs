@@ -5,17 +5,18 @@ use corqtt_port::lane::Sender;
 use corqtt_topics::ShardId;
 use rustix::event::epoll;
 
-use crate::net::connection::{NONE, Stage};
+use crate::net::connection::Stage;
 use crate::shard::Shard;
 use crate::shard::job::Job;
 use crate::shard::message::DrainStep;
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// While the broker goes down, messages are taken for so long. Those that come later are not acknowledged.
 const LAST_PUBLISHES_MS: u64 = 1000;
 /// While the broker goes down: when nobody has taken a byte for so long, those who have more to get are told goodbye.
 pub(crate) const FAREWELL_SILENCE_MS: u64 = 10_000;
 /// Sessions looked at for wills in one step.
-const WILLS_LOOKED_AT: u32 = 1024;
+const WILLS_LOOKED_AT: usize = 1024;
 
 impl Shard {
     pub(crate) fn drain(&mut self, step: DrainStep, reply: Sender<ShardId>) {
@@ -55,12 +56,12 @@ impl Shard {
     }
 
     /// Whether a client still gets what ends with this process: what a store has comes after the next start.
-    pub(crate) fn awaits_more(&self, slot: u32) -> bool {
-        let connection = &self.connections.slots[slot as usize];
+    pub(crate) fn awaits_more(&self, slot: ConnectionSlot) -> bool {
+        let connection = &self.connections[slot];
         if connection.stage != Stage::Live || connection.closing {
             return false;
         }
-        let session = &self.sessions.slots[connection.session as usize].session;
+        let session = &self.sessions[connection.session].session;
         !session.is_kept() && (session.queue_len() > 0 || self.connections.output_len(slot) > 0)
     }
 
@@ -91,9 +92,9 @@ impl Shard {
                     later.push(key);
                     continue;
                 }
-                let session = self.connections.slots[slot as usize].session;
+                let session = self.connections[slot].session;
                 missed.0 += 1;
-                missed.1 += self.sessions.slots[session as usize].session.queue_len();
+                missed.1 += self.sessions[session].session.queue_len();
             }
             self.say_goodbye(slot);
         }
@@ -108,8 +109,8 @@ impl Shard {
         self.farewells.as_ref().is_some_and(Vec::is_empty)
     }
 
-    fn say_goodbye(&mut self, slot: u32) {
-        if self.connections.slots[slot as usize].stage == Stage::Lingering {
+    fn say_goodbye(&mut self, slot: ConnectionSlot) {
+        if self.connections[slot].stage == Stage::Lingering {
             return;
         }
         let close = self.farewell(slot);
@@ -144,23 +145,20 @@ impl Shard {
 
     /// Publishes wills of all sessions. A will that waits for its delay cannot outlive the process either, unless a store or a
     /// cluster has it.
-    pub(crate) fn publish_wills(&mut self, from: u32) {
+    pub(crate) fn publish_wills(&mut self, from: usize) {
         let (has_cluster, leaves) = (
             self.is_current() && self.copies.linked() != 0,
             self.redirects.is_for_good(),
         );
-        let end = self
-            .sessions
-            .slots
-            .len()
-            .min((from + WILLS_LOOKED_AT) as usize) as u32;
-        for session in from..end {
-            if self.work <= 0 && session > from || self.publishes_many() {
-                return self.jobs.push_back(Job::Wills(session));
+        let end = self.sessions.slot_count().min(from + WILLS_LOOKED_AT);
+        for index in from..end {
+            let session = SessionSlot::new(index);
+            if self.work <= 0 && index > from || self.publishes_many() {
+                return self.jobs.push_back(Job::Wills(index));
             }
-            let slot = &mut self.sessions.slots[session as usize];
+            let slot = &mut self.sessions[session];
             let stays = if slot.session.is_persistent() && slot.session.will_waits() {
-                let follows = slot.connection != NONE && slot.will_is_announced;
+                let follows = slot.connection != ConnectionSlot::NONE && slot.will_is_announced;
                 slot.session.is_kept() || has_cluster && (leaves || follows)
             } else {
                 has_cluster && slot.will_is_announced
@@ -175,7 +173,7 @@ impl Shard {
                 self.announce_will(session);
             }
         }
-        if (end as usize) < self.sessions.slots.len() {
+        if end < self.sessions.slot_count() {
             self.jobs.push_back(Job::Wills(end));
         }
     }

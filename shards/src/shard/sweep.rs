@@ -3,6 +3,7 @@
 
 use crate::shard::Shard;
 use crate::shard::wheel::{TICK_MS, Timer, Wheel};
+use crate::slot::SessionSlot;
 
 /// How often retained messages are looked through for expired ones (ms).
 pub(super) const SWEEP_MS: u64 = 1000;
@@ -41,15 +42,16 @@ impl Shard {
     /// Messages that have expired do not fill queues of clients that are away. Some sessions each time.
     fn drop_expired(&mut self) {
         let mut left = EXPIRED_MAX;
-        for _ in 0..self.sessions.slots.len().min(SWEEP_ENTRIES) {
-            self.expired_at = (self.expired_at + 1) % self.sessions.slots.len();
-            let slot = &mut self.sessions.slots[self.expired_at];
+        for _ in 0..self.sessions.slot_count().min(SWEEP_ENTRIES) {
+            self.expired_at = (self.expired_at + 1) % self.sessions.slot_count();
+            let session = SessionSlot::new(self.expired_at);
+            let slot = &mut self.sessions[session];
             if !slot.used {
                 continue;
             }
             let dropped = slot.session.drop_expired(left, &mut self.drops, self.now);
             if dropped > 0 {
-                self.record_changes(self.expired_at as u32);
+                self.record_changes(session);
             }
             left -= dropped;
             if left == 0 {

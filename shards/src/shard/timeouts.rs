@@ -4,6 +4,7 @@
 use crate::shard::Shard;
 use crate::shard::budget::STEPS_PER_LOOK;
 use crate::shard::wheel::{Timer, Wheel};
+use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// Timers that fire in a turn even if it has no work or time left.
 const TIMERS_MIN: usize = 64;
@@ -35,13 +36,13 @@ impl Shard {
             self.work -= 1;
             match *timer {
                 Timer::Connection(slot) => {
-                    let connection = self.connections.slots.get_mut(slot as usize);
+                    let connection = self.connections.get_mut(slot);
                     if connection.is_some_and(|connection| connection.timer.fires(now)) {
                         self.connection_timer(slot);
                     }
                 }
                 Timer::Session(slot) => {
-                    let session = self.sessions.slots.get_mut(slot as usize);
+                    let session = self.sessions.get_mut(slot);
                     if session.is_some_and(|session| session.timer.fires(now)) {
                         // it may have a will, or end with hundreds of subscriptions
                         if self.publishes_many() || sessions > 0 && self.is_late() {
@@ -67,17 +68,17 @@ impl Shard {
     }
 
     /// Makes sure that the wheel looks at a connection not later than `at_ms`.
-    pub(crate) fn connection_deadline(&mut self, slot: u32, at_ms: u64) {
+    pub(crate) fn connection_deadline(&mut self, slot: ConnectionSlot, at_ms: u64) {
         let tick = Wheel::tick_of(at_ms.min(self.now.mono_ms + LOOK_AGAIN_MS));
-        if self.connections.slots[slot as usize].timer.needs(tick) {
+        if self.connections[slot].timer.needs(tick) {
             self.wheel.insert(tick, Timer::Connection(slot));
         }
     }
 
     /// Makes sure that the wheel looks at a session not later than `at_ms`.
-    pub(crate) fn session_deadline(&mut self, session: u32, at_ms: u64) {
+    pub(crate) fn session_deadline(&mut self, session: SessionSlot, at_ms: u64) {
         let tick = Wheel::tick_of(at_ms.min(self.now.mono_ms + LOOK_AGAIN_MS));
-        if self.sessions.slots[session as usize].timer.needs(tick) {
+        if self.sessions[session].timer.needs(tick) {
             self.wheel.insert(tick, Timer::Session(session));
         }
     }

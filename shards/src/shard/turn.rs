@@ -18,6 +18,7 @@ use crate::shard::Shard;
 use crate::shard::budget::{HALF_TURN_NS, WORK_MAX};
 use crate::shard::poller::{KEY_INBOX, KEY_LISTENER, KEY_TIMER};
 use crate::shard::timeouts::STOPPED_MS;
+use crate::slot::ConnectionSlot;
 
 /// What clients that are connected get of a turn in any case, and what is retained for them.
 const SERVED_WORK: i64 = 500;
@@ -206,8 +207,9 @@ impl Shard {
             KEY_TIMER => self.timer_ms = u64::MAX,
             key if key >= KEY_LISTENER => self.accept((key - KEY_LISTENER) as usize),
             key => {
-                let (slot, generation) = (key as u32, (key >> 32) as u32);
-                let Some(connection) = self.connections.slots.get_mut(slot as usize) else {
+                let (slot, generation) =
+                    (ConnectionSlot::new(key as u32 as usize), (key >> 32) as u32);
+                let Some(connection) = self.connections.get_mut(slot) else {
                     return;
                 };
                 if connection.generation != generation || connection.stage == Stage::Free {
@@ -222,7 +224,7 @@ impl Shard {
                     self.make_ready(slot);
                 }
                 if flags.contains(EventFlags::OUT) {
-                    let connection = &mut self.connections.slots[slot as usize];
+                    let connection = &mut self.connections[slot];
                     if connection.write_blocked {
                         connection.write_blocked = false;
                         if !connection.dirty {

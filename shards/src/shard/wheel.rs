@@ -6,6 +6,8 @@
 //! deadline when the entry fires, and puts a new one in if it is not due yet. An owner remembers the earliest entry it
 //! has ([`Earliest`]), and is not asked when a later one fires: so entries of former owners of a slot come to an end.
 
+use crate::slot::{ConnectionSlot, SessionSlot};
+
 /// Milliseconds of a tick.
 pub(crate) const TICK_MS: u64 = 100;
 const SLOTS: u64 = 64;
@@ -15,11 +17,11 @@ const LEVELS: usize = 4;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Timer {
     /// Connection slot: CONNECT deadline, keep-alive, lingering close.
-    Connection(u32),
+    Connection(ConnectionSlot),
     /// Session slot: expiry, will delay.
-    Session(u32),
+    Session(SessionSlot),
     /// Session slot: renewal of its rules, expiry of its credentials.
-    Access(u32),
+    Access(SessionSlot),
     /// Listeners that rest.
     Accept,
     /// The next clients of a drained node.
@@ -193,7 +195,7 @@ mod tests {
         let mut wheel = Wheel::new(12_345);
         let mut seed = 1u64;
         let mut expected = Vec::new();
-        for n in 0..5000u32 {
+        for n in 0..5000 {
             seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
             let delay = match n % 4 {
                 0 => seed >> 50,
@@ -202,7 +204,7 @@ mod tests {
                 _ => seed >> 36,
             };
             let tick = Wheel::tick_of(12_345 + delay);
-            wheel.insert(tick, Timer::Connection(n));
+            wheel.insert(tick, Timer::Connection(ConnectionSlot::new(n)));
             expected.push((tick.max(124), n));
         }
         expected.sort_unstable();
@@ -213,7 +215,7 @@ mod tests {
             let mut now: Vec<_> = due
                 .into_iter()
                 .map(|timer| match timer {
-                    Timer::Connection(n) => (at / TICK_MS, n),
+                    Timer::Connection(n) => (at / TICK_MS, n.index()),
                     other => panic!("{other:?} was never put in"),
                 })
                 .collect();
@@ -238,7 +240,7 @@ mod tests {
                 }
             }
             if earliest.needs(now + soon) {
-                wheel.insert(now + soon, Timer::Connection(0));
+                wheel.insert(now + soon, Timer::Connection(ConnectionSlot::new(0)));
             }
         }
         let entries: usize = wheel.levels.iter().flatten().map(Vec::len).sum();
@@ -250,12 +252,16 @@ mod tests {
         for start in (0..200).chain(4_000..4_200).chain(262_080..262_208) {
             for ahead in [62, 63, 64, 65, 4_031, 4_032, 4_095, 4_096, 262_143, 262_144] {
                 let mut wheel = Wheel::new(start * TICK_MS);
-                wheel.insert(start + ahead, Timer::Session(1));
+                wheel.insert(start + ahead, Timer::Session(SessionSlot::new(1)));
                 let mut due = Vec::new();
                 wheel.advance((start + ahead - 1) * TICK_MS, &mut due);
                 assert_eq!(due, [], "{start} {ahead}");
                 wheel.advance((start + ahead) * TICK_MS, &mut due);
-                assert_eq!(due, [Timer::Session(1)], "{start} {ahead}");
+                assert_eq!(
+                    due,
+                    [Timer::Session(SessionSlot::new(1))],
+                    "{start} {ahead}"
+                );
             }
         }
     }
@@ -264,7 +270,7 @@ mod tests {
     fn a_long_pause_fires_everything_that_was_missed() {
         let mut wheel = Wheel::new(0);
         for n in 1..1000 {
-            wheel.insert(u64::from(n) * 7, Timer::Session(n));
+            wheel.insert(n as u64 * 7, Timer::Session(SessionSlot::new(n)));
         }
         let mut due = Vec::new();
         wheel.advance(10_000_000, &mut due);

@@ -1,0 +1,67 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Typed indexes into a shard's tables of connections and sessions.
+//!
+//! A slot is used again. Whatever keeps one beyond the current call also keeps its generation, or is removed with its owner.
+
+use corqtt_port::ConnectionKey;
+use corqtt_topics::ClientKey;
+
+macro_rules! slot {
+    ($(#[$doc:meta])* $name:ident) => {
+        $(#[$doc])*
+        #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub(crate) struct $name(u32);
+
+        impl $name {
+            /// No slot. It takes less room than an `Option`, in tables with a million rows.
+            pub(crate) const NONE: Self = Self(u32::MAX);
+
+            #[inline]
+            pub(crate) const fn new(index: usize) -> Self {
+                Self(index as u32)
+            }
+
+            #[inline]
+            pub(crate) const fn index(self) -> usize {
+                self.0 as usize
+            }
+        }
+    };
+}
+
+slot! {
+    /// A row of the connection table.
+    ConnectionSlot
+}
+
+slot! {
+    /// A row of the session table, and the session's key in the subscription trie.
+    SessionSlot
+}
+
+impl ConnectionSlot {
+    #[inline]
+    pub(crate) const fn of(key: ConnectionKey) -> Self {
+        Self(key.slot)
+    }
+
+    #[inline]
+    pub(crate) const fn key(self, generation: u32) -> ConnectionKey {
+        ConnectionKey {
+            slot: self.0,
+            generation,
+        }
+    }
+}
+
+impl SessionSlot {
+    #[inline]
+    pub(crate) const fn of(client: ClientKey) -> Self {
+        Self(client.0)
+    }
+
+    #[inline]
+    pub(crate) const fn key(self) -> ClientKey {
+        ClientKey(self.0)
+    }
+}
