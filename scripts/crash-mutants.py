@@ -25,8 +25,8 @@ SESSION = "shards/session/src/"
 MUTANTS = {
     "acknowledged-before-kept": (
         "shards/src/persist/commit.rs",
-        "                .and_then(|batch| self.persistence.store.put(batch)),",
-        "                .map(|batch| {\n                    let token = batch.token;\n                    self.persistence.store.put(batch);\n                    token\n                }),",
+        "                .and_then(|batch| self.persistence.put(batch)),",
+        "                .map(|batch| {\n                    let token = batch.token;\n                    self.persistence.put(batch);\n                    token\n                }),",
         "",
         "lost",
     ),
@@ -103,8 +103,8 @@ MUTANTS = {
     ),
     "marked-before-kept": (
         "shards/src/route/inbound.rs",
-        "let is_kept = !self.persistence.records || self.persistence.may_ack(from, upto, unkept);",
-        "let is_kept = true || self.persistence.may_ack(from, upto, unkept);",
+        "!self.persistence.has_store() || self.persistence.may_ack(from, upto, writes);",
+        "true || self.persistence.may_ack(from, upto, writes);",
         "--crash-at=commit",
         "lost",
     ),

@@ -120,7 +120,7 @@ MUTANTS = {
     ),
     "MQTT5-4.13.1-1": (
         "shards/src/net/decode.rs",
-        "            why: Why::Malformed(error),\n            keep_will: true,\n        };\n        self.close_soon(slot, close);",
+        "            why: Why::Malformed(error),\n            keep_will: true,\n        };\n        self.connections.close_soon(slot, close);",
         "            why: Why::Malformed(error),\n            keep_will: true,\n        };\n        drop(close);",
         FORBIDDEN + "::test_forbidden_packet_ends_the_connection",
     ),

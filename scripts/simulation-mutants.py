@@ -21,8 +21,8 @@ from mutants import NotJudged, broken, build, judge_all
 MUTANTS = {
     "lease-ignored": (
         "shards/src/cluster/lease.rs",
-        "        if self.is_current() {\n            return true;\n        }\n",
-        "        if self.is_current() || slot != ConnectionSlot::NONE {\n            return true;\n        }\n",
+        "        if self.fence.is_current() {\n            return true;\n        }\n",
+        "        if self.fence.is_current() || slot != ConnectionSlot::NONE {\n            return true;\n        }\n",
     ),
     "delta-repeated": (
         "cluster/src/machine/mod.rs",
@@ -54,8 +54,8 @@ KEEPING = {
     ),
     "fence-ignored": (
         "shards/src/cluster/lease.rs",
-        "self.cut_off_since_ms.is_some() && self.fence(slot)",
-        "self.cut_off_since_ms.is_some() && slot == ConnectionSlot::NONE",
+        "self.fence.is_cut_off() && self.fence_if_persistent(slot)",
+        "self.fence.is_cut_off() && slot == ConnectionSlot::NONE",
     ),
     "relay-doubled": (
         "shards/src/cluster/relay.rs",

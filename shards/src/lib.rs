@@ -36,13 +36,13 @@ pub use mqtt::sessions::NameHasher;
 pub use net::listener::{
     BindError, Bound, Place, bind, bind_udp, bind_unix, listen_alone, open_each,
 };
-pub use net::relayed::Relayed;
+
 pub use observe::metrics::Clients;
 pub use persist::restore::Restored;
 pub use shard::driver::{
     Driven, StartError, Starting, glommio_available, locked_memory_kib, start,
 };
-pub use shard::message::{DrainStep, HandOff, ToShard};
+pub use shard::message::{DrainStep, HandOff, Relayed, ToShard};
 pub use shard::{Ports, Shard};
 
 /// A step of the order in which things are kept and sent; `CORQTT_CRASH_AT=NAME:N` ends a process of the doubles' build

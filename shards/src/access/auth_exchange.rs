@@ -6,38 +6,12 @@ use corqtt_codec::{
 };
 use corqtt_port::auth::{Question, Verdict, Wish};
 
-use crate::mqtt::pending::Pending;
+use crate::mqtt::pending::{Pending, connect_of};
 use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
 use crate::slot::ConnectionSlot;
 
 const TOO_SMALL: &str = "its Maximum Packet Size is below that of the next AUTH";
-
-/// The authentication method of a live connection.
-#[derive(Debug)]
-pub(crate) struct Method {
-    name: Box<str>,
-    /// The authority has answered an AUTH by AUTH 0x18: the client's next step is awaited.
-    under_way: bool,
-}
-
-impl Method {
-    pub(crate) const fn new(name: Box<str>) -> Self {
-        Self {
-            name,
-            under_way: false,
-        }
-    }
-}
-
-/// A CONNECT that was decoded before.
-pub(crate) fn connect_of(packet: &[u8]) -> Option<Connect<'_>> {
-    let (frame, _) = corqtt_codec::frame_of(packet, u32::MAX, Version::V311).ok()??;
-    match decode(frame, Version::V5) {
-        Ok(Packet::Connect(connect)) => Some(connect),
-        _ => None,
-    }
-}
 
 impl Shard {
     /// The authority wants more: AUTH 0x18, and the client's AUTH is awaited `[MQTT5-4.12.0-2]`.
@@ -65,7 +39,7 @@ impl Shard {
                 why,
                 keep_will: true,
             };
-            self.close_soon(slot, close);
+            self.connections.close_soon(slot, close);
         }
     }
 
@@ -108,7 +82,7 @@ impl Shard {
                     why,
                     keep_will: true,
                 };
-                return self.close_soon(slot, close);
+                return self.connections.close_soon(slot, close);
             }
             Ok(_) => {
                 let why = Why::Broker("a packet before CONNACK");

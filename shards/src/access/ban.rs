@@ -9,52 +9,44 @@ use corqtt_port::claims::Said;
 use corqtt_port::lane::Sender;
 use corqtt_port::store::Op;
 
-use crate::access::ban_list::Order;
 use crate::net::reason::{Close, Why};
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
 use crate::slot::ConnectionSlot;
 
-/// Bans of one shard at most.
-const BANS_MAX: usize = 100_000;
-
 impl Shard {
     /// As the store gives it back. In a cluster it may have been lifted meanwhile: the tables tell which there are.
     pub(crate) fn restore_ban(&mut self, client_id: Arc<str>) {
-        if self.claims.is_none() {
-            self.bans.client_ids.insert(client_id);
+        if !self.cluster.is_on() {
+            self.access.bans_mut().set(&client_id, true);
         }
     }
 
     /// A client id is banned from now on, or no more. Answered when that is kept.
     pub(crate) fn ban(&mut self, client_id: &str, banned: bool, id: u64, reply: Sender<Reply>) {
         let owner = self.sessions.hash(client_id) % u64::from(self.config.shards);
-        let is_there = self.bans.client_ids.contains(client_id);
+        let is_there = self.access.bans().contains(client_id);
         let is_one = (1..=usize::from(u16::MAX)).contains(&client_id.len());
         let answer = if !is_one || owner != u64::from(self.me.0) || (!banned && !is_there) {
             Answer::NotHere
-        } else if banned && !is_there && self.bans.client_ids.len() >= BANS_MAX {
+        } else if banned && !is_there && self.access.bans().is_full() {
             Answer::NoRoom
         } else {
             if banned != is_there {
                 let client_id: Arc<str> = client_id.into();
-                if self.claims.is_some() {
-                    let order = Order {
-                        client_id: client_id.clone(),
-                        banned,
-                        id,
-                        reply,
-                    };
-                    self.bans.agreeing.push(order);
-                    return self.say(Said::Ban { client_id, banned });
+                if self.cluster.is_on() {
+                    self.access
+                        .bans_mut()
+                        .await_cluster(client_id.clone(), banned, id, reply);
+                    return self.cluster.send(Said::Ban { client_id, banned });
                 }
                 self.change_ban(&client_id, banned);
-                if self.persistence.records {
+                if self.persistence.has_store() {
                     self.persistence.push(Op::Ban { client_id, banned });
                 }
             }
-            if self.persistence.records && self.persistence.lags() {
-                self.bans.waiting.push_back((id, reply));
+            if self.persistence.has_store() && self.persistence.lags() {
+                self.access.bans_mut().await_store(id, reply);
                 return self.persistence.wait(Waiter::Ban);
             }
             Answer::Done
@@ -63,35 +55,18 @@ impl Shard {
     }
 
     fn change_ban(&mut self, client_id: &Arc<str>, banned: bool) {
+        self.access.bans_mut().set(client_id, banned);
         if banned {
-            self.bans.client_ids.insert(client_id.clone());
             self.disconnect(client_id, "its client id was banned");
-        } else {
-            self.bans.client_ids.remove(client_id);
         }
     }
 
     /// What the cluster has agreed on: its log keeps it.
     pub(crate) fn ban_is_agreed(&mut self, client_id: &Arc<str>, banned: bool) {
-        if banned != self.bans.client_ids.contains(client_id) {
+        if banned != self.access.bans().contains(client_id) {
             self.change_ban(client_id, banned);
         }
-        let is_due = |order: &mut Order| order.client_id == *client_id;
-        for order in self.bans.agreeing.extract_if(.., is_due) {
-            // else the asker hears nothing
-            if order.banned == banned {
-                let (id, answer) = (order.id, Answer::Done);
-                order.reply.push(Reply { id, answer });
-            }
-        }
-    }
-
-    /// The first order that waited is kept.
-    pub(crate) fn ban_is_durable(&mut self) {
-        if let Some((id, reply)) = self.bans.waiting.pop_front() {
-            let answer = Answer::Done;
-            reply.push(Reply { id, answer });
-        }
+        self.access.bans_mut().handle_agreed(client_id, banned);
     }
 
     /// Closes a client's connection as an operator's act (0x98); false: there is no such client here.
@@ -106,7 +81,7 @@ impl Shard {
                 why: Why::Broker(why),
                 keep_will: true,
             };
-            self.close_soon(connection, close);
+            self.connections.close_soon(connection, close);
         }
         true
     }

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Client ids that operators have banned: each on the shard that its sessions belong to, kept by the store.
 
+use corqtt_port::admin::Answer;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -8,25 +9,81 @@ use corqtt_port::admin::Reply;
 use corqtt_port::lane::Sender;
 use hashbrown::HashSet;
 
+/// Bans of one shard at most.
+const BANS_MAX: usize = 100_000;
+
 #[derive(Debug, Default)]
 pub(crate) struct Bans {
-    pub(super) client_ids: HashSet<Arc<str>, foldhash::fast::RandomState>,
+    client_ids: HashSet<Arc<str>, foldhash::fast::RandomState>,
     /// Operators whose order waits for the store, in the order of their waiters there.
-    pub(super) waiting: VecDeque<(u64, Sender<Reply>)>,
+    waiting: VecDeque<(u64, Sender<Reply>)>,
     /// Those whose order waits for the cluster.
-    pub(super) agreeing: Vec<Order>,
+    agreeing: Vec<Order>,
 }
 
 /// An operator's, as the cluster is to agree on it.
 #[derive(Debug)]
-pub(super) struct Order {
-    pub(super) client_id: Arc<str>,
-    pub(super) banned: bool,
-    pub(super) id: u64,
-    pub(super) reply: Sender<Reply>,
+struct Order {
+    client_id: Arc<str>,
+    banned: bool,
+    id: u64,
+    reply: Sender<Reply>,
 }
 
 impl Bans {
+    pub(crate) fn is_full(&self) -> bool {
+        self.client_ids.len() >= BANS_MAX
+    }
+
+    pub(crate) fn set(&mut self, client_id: &Arc<str>, is_banned: bool) {
+        if is_banned {
+            self.client_ids.insert(client_id.clone());
+        } else {
+            self.client_ids.remove(client_id);
+        }
+    }
+
+    /// An operator's request is answered by [`Bans::handle_durable`].
+    pub(crate) fn await_store(&mut self, id: u64, reply: Sender<Reply>) {
+        self.waiting.push_back((id, reply));
+    }
+
+    /// The store has the oldest change that an operator waits for.
+    pub(crate) fn handle_durable(&mut self) {
+        if let Some((id, reply)) = self.waiting.pop_front() {
+            let answer = Answer::Done;
+            reply.push(Reply { id, answer });
+        }
+    }
+
+    /// An operator's request is answered by [`Bans::handle_agreed`].
+    pub(crate) fn await_cluster(
+        &mut self,
+        client_id: Arc<str>,
+        banned: bool,
+        id: u64,
+        reply: Sender<Reply>,
+    ) {
+        self.agreeing.push(Order {
+            client_id,
+            banned,
+            id,
+            reply,
+        });
+    }
+
+    /// The cluster has decided about a client id.
+    pub(crate) fn handle_agreed(&mut self, client_id: &Arc<str>, banned: bool) {
+        let is_due = |order: &mut Order| order.client_id == *client_id;
+        for order in self.agreeing.extract_if(.., is_due) {
+            // else the asker hears nothing
+            if order.banned == banned {
+                let (id, answer) = (order.id, Answer::Done);
+                order.reply.push(Reply { id, answer });
+            }
+        }
+    }
+
     pub(crate) fn contains(&self, client_id: &str) -> bool {
         !self.client_ids.is_empty() && self.client_ids.contains(client_id)
     }

@@ -64,7 +64,8 @@ impl Shard {
             Rules::Lapsed(_) => return self.access.count(Judged::Subscribe, false),
             Rules::Acl(acl) => acl,
         };
-        self.work -= (acl.rule_count() / RULES_PER_WORK) as i64;
+        self.budget
+            .spend((acl.rule_count() / RULES_PER_WORK) as i64);
         let is_allowed = acl.judge_subscription(filter.filter(), names).allowed;
         if is_allowed && !acl.reads_all_of(filter.filter(), names) {
             self.access.set_judges_deliveries(session, true);
@@ -90,7 +91,7 @@ impl Shard {
         if self.access.count(Judged::Deliver, is_allowed) {
             return Reading::Allowed;
         }
-        self.drops.count(DropReason::NotAuthorized);
+        self.metrics.count_drop(DropReason::NotAuthorized);
         Reading::Denied
     }
 
@@ -102,9 +103,9 @@ impl Shard {
         };
         let client = session.key();
         let names = names_of(&self.sessions[session].session);
-        let comparisons = self.topics.subscription_count(client) * acl.rule_count().max(1);
+        let comparisons = self.router.topics().subscription_count(client) * acl.rule_count().max(1);
         let filters = || {
-            let subscriptions = self.topics.subscriptions(client);
+            let subscriptions = self.router.topics().subscriptions(client);
             subscriptions.map(|(filter, _)| TopicFilter::trusted(filter))
         };
         let reads_all = comparisons <= COMPARISONS_MAX
@@ -114,7 +115,8 @@ impl Shard {
             .filter(|filter| !acl.judge_subscription(filter.filter(), names).allowed)
             .map(|filter| filter.full().into())
             .collect();
-        self.work -= (comparisons.min(COMPARISONS_MAX) / RULES_PER_WORK) as i64;
+        self.budget
+            .spend((comparisons.min(COMPARISONS_MAX) / RULES_PER_WORK) as i64);
         self.access.set_judges_deliveries(session, !reads_all);
         for filter in &forbidden {
             self.access.count(Judged::Subscribe, false);

@@ -1,50 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Logins: what the authority is asked at CONNECT, what comes of its verdict, and who owns a session.
 
-use std::sync::Arc;
-
 use corqtt_codec::{Connect, ReasonCode};
 use corqtt_port::auth::{Grant, Identity, Login, LoginKey, Owner, Proof, Question, Verdict, Wish};
 use corqtt_topics::acl::{Action, Names};
 
 use crate::access::judge::Ruling;
-use crate::access::table::{Judged, Terms, at_ms};
+use crate::access::table::{Granted, Judged, Terms, at_ms};
 use crate::mqtt::connect::will_of;
 use crate::mqtt::pending::{Admitted, Pending};
-use crate::net::reason::Why;
+use crate::net::reason::{Denial, Why};
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
-
-/// A login that was accepted, on its way to its session.
-#[derive(Debug)]
-pub(crate) struct Granted {
-    login: Login,
-    /// Replaces the user name of CONNECT.
-    username: Option<Arc<str>>,
-    /// `None`: the authority is asked about each packet.
-    terms: Option<Terms>,
-    /// Monotonic ms.
-    expires_at_ms: u64,
-}
-
-/// Why the authority or a rule refuses a client, for the log alone.
-#[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Denial {
-    pub(crate) username: Option<Box<str>>,
-    pub(crate) cause: Box<str>,
-}
-
-impl Admitted {
-    /// As whom the client of `connect` comes.
-    pub(crate) fn owner<'a>(&'a self, connect: &Connect<'a>) -> Owner<'a> {
-        let granted = self.granted.as_deref();
-        let username = granted.and_then(|granted| granted.username.as_deref());
-        Owner {
-            username: username.or(connect.username),
-            login: granted.map(|granted| granted.login),
-        }
-    }
-}
 
 impl Shard {
     /// A client before its CONNACK.

@@ -6,13 +6,9 @@
 //! * Without authentication no table here has an entry.
 
 pub(crate) mod auth_exchange;
-mod ban;
+pub(crate) mod ban;
 pub(crate) mod ban_list;
-mod judge;
-mod login;
-mod renewal;
-mod table;
-
-pub(crate) use judge::{Ruling, names_of};
-pub(crate) use login::{Denial, Granted};
-pub(crate) use table::{Access, Judged, Reading, Rules};
+pub(crate) mod judge;
+pub(crate) mod login;
+pub(crate) mod renewal;
+pub(crate) mod table;

@@ -5,12 +5,10 @@ use corqtt_codec::ReasonCode;
 use corqtt_port::ConnectionKey;
 use corqtt_port::auth::{Question, Verdict, Wish};
 
-use crate::access::login::Denial;
 use crate::access::table::{Rules, Terms};
 use crate::net::connection::Stage;
-use crate::net::reason::{Close, Why};
+use crate::net::reason::{Close, Denial, Why};
 use crate::shard::Shard;
-use crate::shard::timeouts::LOOK_AGAIN_MS;
 use crate::shard::wheel::{Timer, Wheel};
 use crate::slot::SessionSlot;
 
@@ -42,10 +40,8 @@ impl Shard {
     /// Makes sure that the wheel looks at a session when something of its access is due.
     fn access_deadline(&mut self, session: SessionSlot) {
         if let Some((at_ms, timer)) = self.access.deadline(session) {
-            let tick = Wheel::tick_of(at_ms.min(self.now.mono_ms + LOOK_AGAIN_MS));
-            if timer.needs(tick) {
-                self.wheel.insert(tick, Timer::Access(session));
-            }
+            self.timers
+                .schedule_by(timer, at_ms, self.now.mono_ms, Timer::Access(session));
         }
     }
 
@@ -69,7 +65,7 @@ impl Shard {
             let Some((session, key)) = self.access.poll_renewal() else {
                 continue;
             };
-            self.work -= RENEWAL_WORK;
+            self.budget.spend(RENEWAL_WORK);
             let acl = match self.access.rules(session) {
                 Rules::Acl(acl) | Rules::Lapsed(acl) => Some(acl.clone()),
                 Rules::Unknown | Rules::Unrestricted => None,
@@ -89,7 +85,7 @@ impl Shard {
         let Some(session) = self.access.renewed(key) else {
             return;
         };
-        self.work -= RENEWAL_WORK;
+        self.budget.spend(RENEWAL_WORK);
         let (reason, cause) = match verdict {
             Verdict::Renew(lease) => {
                 return self.apply_terms(session, Terms::new(lease, self.now.mono_ms));
@@ -103,7 +99,7 @@ impl Shard {
             reason,
             ReasonCode::SERVER_UNAVAILABLE | ReasonCode::SERVER_BUSY
         ) {
-            let pause_ms = RETRY_MS + self.random() % RETRY_MS;
+            let pause_ms = RETRY_MS + self.router.random() % RETRY_MS;
             self.renew_by(session, self.now.mono_ms + pause_ms);
         } else {
             // a client that may no longer publish has no will either
@@ -135,6 +131,6 @@ impl Shard {
             why,
             keep_will,
         };
-        self.close_soon(slot, close);
+        self.connections.close_soon(slot, close);
     }
 }

@@ -10,7 +10,7 @@ use corqtt_port::admin::ByReason;
 use corqtt_port::auth::{Auth, Lease, Login, Question, Verdict};
 use corqtt_topics::acl::{Acl, Action, Names};
 
-use crate::access::auth_exchange::Method;
+use crate::access::ban_list::Bans;
 use crate::shard::wheel::Earliest;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
@@ -118,6 +118,7 @@ pub(crate) struct Access {
     /// Beside `clients`, and small enough for a fan-out: some delivery to this session may be forbidden.
     judges_deliveries: Vec<bool>,
     renewals: Renewals,
+    bans: Bans,
     /// The last publish that rules allowed, since a client mostly sends many in a row to one topic.
     last_publisher: Option<SessionSlot>,
     last_topic: String,
@@ -136,6 +137,7 @@ impl Access {
             clients: Vec::new(),
             judges_deliveries: Vec::new(),
             renewals: Renewals::default(),
+            bans: Bans::default(),
             last_publisher: None,
             last_topic: String::new(),
             decisions: Default::default(),
@@ -383,6 +385,43 @@ impl Access {
     pub(super) fn renewed(&mut self, key: ConnectionKey) -> Option<SessionSlot> {
         let session = self.renewals.asked.remove(&key.generation)?;
         (self.clients[session.index()].renewal == key.generation).then_some(session)
+    }
+
+    pub(crate) const fn bans(&self) -> &Bans {
+        &self.bans
+    }
+
+    pub(crate) const fn bans_mut(&mut self) -> &mut Bans {
+        &mut self.bans
+    }
+}
+
+/// A login that was accepted, on its way to its session.
+#[derive(Debug)]
+pub(crate) struct Granted {
+    pub(crate) login: Login,
+    /// Replaces the user name of CONNECT.
+    pub(crate) username: Option<Arc<str>>,
+    /// `None`: the authority is asked about each packet.
+    pub(crate) terms: Option<Terms>,
+    /// Monotonic ms.
+    pub(crate) expires_at_ms: u64,
+}
+
+/// The authentication method of a live connection.
+#[derive(Debug)]
+pub(crate) struct Method {
+    pub(super) name: Box<str>,
+    /// The authority has answered an AUTH by AUTH 0x18: the client's next step is awaited.
+    pub(super) under_way: bool,
+}
+
+impl Method {
+    pub(crate) const fn new(name: Box<str>) -> Self {
+        Self {
+            name,
+            under_way: false,
+        }
     }
 }
 

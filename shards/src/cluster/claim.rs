@@ -8,10 +8,9 @@ use corqtt_port::ConnectionKey;
 use corqtt_port::auth::Owner;
 use corqtt_port::claims::{Claim, Said, Told, Verdict};
 
-use crate::access::auth_exchange::connect_of;
 use crate::limits::limited::Limited;
 use crate::mqtt::accept::OTHER_USER;
-use crate::mqtt::pending::{Admitted, Claiming, Pending};
+use crate::mqtt::pending::{Admitted, Claiming, Pending, connect_of};
 use crate::mqtt::will::WillOwner;
 use crate::net::connection::Stage;
 use crate::net::reason::{Close, Why};
@@ -21,12 +20,6 @@ use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
 impl Shard {
-    pub(crate) fn say(&self, said: Said) {
-        if let Some(claims) = &self.claims {
-            claims.push(said);
-        }
-    }
-
     /// Asks the cluster for the client id of a CONNECT.
     pub(crate) fn claim(
         &mut self,
@@ -41,7 +34,7 @@ impl Shard {
         } else {
             Said::Claim
         };
-        self.say(said(Claim {
+        self.cluster.send(said(Claim {
             shard: self.me,
             connection: self.connections.key(slot),
             client_id: client_id.into(),
@@ -60,7 +53,7 @@ impl Shard {
 
     /// The store has given a session back: the cluster is to know who holds it.
     pub(crate) fn declare_held(&mut self, session: SessionSlot) {
-        if self.claims.is_some() {
+        if self.cluster.is_on() {
             let username = self.login_key(session).map(Into::into);
             let slot = &mut self.sessions[session];
             slot.is_held = true;
@@ -69,7 +62,7 @@ impl Shard {
                 username,
                 expiry_secs: slot.session.session_expiry_secs(),
             };
-            self.say(said);
+            self.cluster.send(said);
         }
     }
 
@@ -111,11 +104,11 @@ impl Shard {
                 if let Some(session) = self.sessions.find(&client_id) {
                     self.give_up_session(session, epoch, fate);
                 }
-                self.dropping.push_back((client_id, epoch));
-                if self.persistence.records && self.persistence.lags() {
+                self.cluster.await_dropped(client_id, epoch);
+                if self.persistence.has_store() && self.persistence.lags() {
                     self.persistence.wait(Waiter::Dropped);
                 } else {
-                    self.drop_is_durable();
+                    self.cluster.handle_dropped();
                 }
             }
             Told::Will {
@@ -147,13 +140,6 @@ impl Shard {
                     self.close_lost(session, ReasonCode::USE_ANOTHER_SERVER, why);
                 }
             }
-        }
-    }
-
-    /// No store has the first of those sessions any more.
-    pub(crate) fn drop_is_durable(&mut self) {
-        if let Some((client_id, epoch)) = self.dropping.pop_front() {
-            self.say(Said::Dropped { client_id, epoch });
         }
     }
 
@@ -241,7 +227,7 @@ impl Shard {
         let lives = self.admit_client(slot, &connect, admitted);
         if self.connections[slot].stage != Stage::Lingering {
             // what came behind CONNECT
-            self.make_ready(slot);
+            self.connections.make_ready(slot);
         }
         lives
     }
@@ -265,9 +251,9 @@ impl Shard {
         }
         if self.sessions.find(&client_id).is_none() {
             let client_id = client_id.clone();
-            self.say(Said::Ended { client_id, number });
+            self.cluster.send(Said::Ended { client_id, number });
         }
-        self.say(Said::Disconnected { client_id, number });
+        self.cluster.send(Said::Disconnected { client_id, number });
     }
 
     /// The connection of a claim, if it still waits.

@@ -1,23 +1,66 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Whether this node sends its clients elsewhere, and how far that has come.
 
+use std::sync::Arc;
+
 use corqtt_port::departure::{Departure, Directions};
+use corqtt_topics::ShardId;
+
+use crate::slot::ConnectionSlot;
 
 /// One shard's part in sending clients away.
 #[derive(Debug, Default)]
 pub(crate) struct Redirects {
-    pub(super) directions: Directions,
+    directions: Directions,
     /// References given so far: the other nodes take turns.
-    pub(super) referred: usize,
+    referred: usize,
     /// Since when the node is drained (monotonic ms); the wheel has an entry as long as this is set.
-    pub(super) drained_since_ms: Option<u64>,
+    drained_since_ms: Option<u64>,
     /// The connection slot that was looked at last.
-    pub(super) looked_at: usize,
+    looked_at: usize,
 }
 
 impl Redirects {
     /// Other nodes take the sessions.
     pub(crate) fn is_for_good(&self) -> bool {
         self.directions.departure == Some(Departure::Leaving)
+    }
+
+    pub(super) const fn departure(&self) -> Option<Departure> {
+        self.directions.departure
+    }
+
+    pub(super) fn set_directions(&mut self, directions: Directions) {
+        self.directions = directions;
+    }
+
+    /// Whether clients are being sent away, a few with each tick.
+    pub(super) const fn is_sending_away(&self) -> bool {
+        self.drained_since_ms.is_some()
+    }
+
+    /// Since when the node is drained, beginning now if it is newly so. `None`: it is not.
+    pub(super) fn drained_since_ms(&mut self, now_ms: u64) -> Option<u64> {
+        let is_drained = self.departure() == Some(Departure::Drained);
+        self.drained_since_ms = is_drained.then(|| self.drained_since_ms.unwrap_or(now_ms));
+        self.drained_since_ms
+    }
+
+    /// The connection slots in turn, round and round.
+    pub(super) const fn next_slot(&mut self, slot_count: usize) -> ConnectionSlot {
+        self.looked_at = (self.looked_at + 1) % slot_count;
+        ConnectionSlot::new(self.looked_at)
+    }
+
+    pub(super) fn has_references(&self) -> bool {
+        !self.directions.references.is_empty()
+    }
+
+    /// The other nodes in turn. Each shard begins with another one, so that shards with one client each name different nodes.
+    pub(super) fn next_reference(&mut self, me: ShardId) -> Option<Arc<str>> {
+        let references = &self.directions.references;
+        let turn = (self.referred + usize::from(me.0)).checked_rem(references.len())?;
+        self.referred += 1;
+        Some(references[turn].clone())
     }
 }

@@ -2,25 +2,30 @@
 //! The forwarding records of sessions that have moved.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
+use corqtt_codec::Message;
 use corqtt_port::handover::Tenure;
 
 use crate::slot::SessionSlot;
 
-/// Client id and [`Tenure::until`].
-type Key = (Arc<str>, u64);
+/// Records that end at a time.
+const ENDED_MAX: usize = 1024;
 
-/// The tenures of a shard's clients.
+/// Client id and [`Tenure::until`].
+pub(super) type Key = (Arc<str>, u64);
+
+/// The forwarding records of a shard's clients.
 #[derive(Debug, Default)]
 pub(crate) struct ForwardingRecords {
     /// Each with the slot that stands in for its session in the partition, if it has filters.
-    pub(super) all: BTreeMap<Key, (Tenure, Option<SessionSlot>)>,
-    pub(super) stand_ins: BTreeMap<SessionSlot, Key>,
+    all: BTreeMap<Key, (Tenure, Option<SessionSlot>)>,
+    stand_ins: BTreeMap<SessionSlot, Key>,
     /// The highest `until` among them; 0: there is none.
-    pub(crate) until: u64,
+    until: u64,
     /// Peers whose messages from below an index have outlived the tenures: (raft id, that index).
-    pub(crate) wound_up: Vec<(u64, u64)>,
+    wound_up: Vec<(u64, u64)>,
 }
 
 impl ForwardingRecords {
@@ -34,5 +39,75 @@ impl ForwardingRecords {
 
     pub(crate) fn is_stand_in(&self, slot: SessionSlot) -> bool {
         self.stand_ins.contains_key(&slot)
+    }
+
+    /// The highest `until` of all records; 0: there is none.
+    #[inline]
+    pub(crate) const fn until(&self) -> u64 {
+        self.until
+    }
+
+    pub(super) fn insert(&mut self, record: Tenure, stand_in: Option<SessionSlot>) {
+        let key = (record.client_id.clone(), record.until);
+        if let Some(slot) = stand_in {
+            self.stand_ins.insert(slot, key.clone());
+        }
+        self.until = self.until.max(record.until);
+        self.all.insert(key, (record, stand_in));
+    }
+
+    /// The record that a session slot stands in for.
+    pub(super) fn of_stand_in(&self, slot: SessionSlot) -> Option<&Tenure> {
+        self.stand_ins.get(&slot).map(|key| &self.all[key].0)
+    }
+
+    pub(super) fn set_wound_up(&mut self, wound_up: Vec<(u64, u64)>) {
+        self.wound_up = wound_up;
+    }
+
+    /// The peers whose messages of that index have outlived the records.
+    #[inline]
+    pub(super) fn wound_up_peers(&self, index: u64) -> impl Iterator<Item = u64> {
+        let later = self
+            .wound_up
+            .iter()
+            .filter(move |(_, died_at)| (1..*died_at).contains(&index));
+        later.map(|(peer, _)| *peer)
+    }
+
+    /// Takes the messages that a start found still to be relayed, each list with its record as it is afterwards.
+    pub(super) fn take_late(&mut self) -> Vec<(Tenure, Vec<Arc<Message>>)> {
+        let records = self.all.values_mut().map(|(record, _)| record);
+        let take = |record: &mut Tenure| {
+            let late = std::mem::take(&mut record.late);
+            (record.clone(), late)
+        };
+        records
+            .filter(|record| !record.late.is_empty())
+            .map(take)
+            .collect()
+    }
+
+    /// Removes the records for which nothing can come: those whose indexes have all `arrived`, and those of a former
+    /// cluster, which lie beyond what this one has `applied`. Returns them with their stand-ins.
+    pub(super) fn remove_finished(
+        &mut self,
+        arrived: &Range<u64>,
+        applied: u64,
+    ) -> Vec<(Key, Option<SessionSlot>)> {
+        let mut finished = Vec::new();
+        self.all.retain(|key, (record, stand_in)| {
+            let has_arrived = arrived.start <= record.since && record.until <= arrived.end;
+            let is_finished = has_arrived && finished.len() < ENDED_MAX || record.until > applied;
+            if is_finished {
+                finished.push((key.clone(), *stand_in));
+            }
+            !is_finished
+        });
+        for slot in finished.iter().filter_map(|(_, stand_in)| *stand_in) {
+            self.stand_ins.remove(&slot);
+        }
+        self.until = self.all.keys().map(|(_, until)| *until).max().unwrap_or(0);
+        finished
     }
 }

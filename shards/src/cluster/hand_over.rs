@@ -14,12 +14,11 @@ use corqtt_port::store::{CLIENT_ID_BYTES_MAX, Op, Terms};
 use corqtt_session::{Change, DropReason, Session};
 use corqtt_topics::ShardId;
 
-use crate::cluster::moving::Moving;
 use crate::mqtt::connect::stored_will;
 use crate::persist::restore::will_of;
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
-use crate::shard::job::{Former, Job};
+use crate::shard::job::Former;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
 fn parsed(filters: &[Filter]) -> impl Iterator<Item = (TopicFilter<'_>, &Filter)> {
@@ -34,9 +33,8 @@ impl Shard {
         let reply = match ask {
             Ask::Floor { peer } => Reply::Floor(self.floor(peer)),
             Ask::Wills { client_id } => {
-                if self.await_wills(&client_id, Waiter::Reply(ticket)) {
-                    self.hand_overs.replies.insert(ticket, (1, Reply::Done));
-                    return;
+                if self.wills.await_arrival(&client_id, Waiter::Reply(ticket)) {
+                    return self.hand_overs.defer_reply(ticket, 1, Reply::Done);
                 }
                 Reply::Done
             }
@@ -51,12 +49,12 @@ impl Shard {
                 applied,
             } => {
                 self.outboxes.set_members(&members, &full);
-                self.forwarding.wound_up = wound_up;
+                self.forwarding.set_wound_up(wound_up);
                 self.tidy_forwarding(&arrived, applied);
                 Reply::Left(Left {
-                    until: self.forwarding.until,
+                    until: self.forwarding.until(),
                     may_send: !self.outboxes.is_empty() || self.takes_publishes(),
-                    is_full: self.persistence.is_full,
+                    is_full: self.persistence.is_full(),
                 })
             }
             Ask::Step {
@@ -65,16 +63,11 @@ impl Shard {
                 step,
             } => return self.step(ticket, client_id, began, step),
         };
-        self.say(Said::Reply(ticket, reply));
+        self.cluster.send(Said::Reply(ticket, reply));
     }
 
     fn step(&mut self, ticket: u64, client_id: Arc<str>, began: u64, step: Step) {
-        let is_in_it = |session: &SessionSlot| {
-            self.hand_overs
-                .moving
-                .get(session)
-                .is_some_and(|moving| moving.began == began)
-        };
+        let is_in_it = |session: &SessionSlot| self.hand_overs.takes_part(*session, began);
         let session = self.sessions.find(&client_id).filter(is_in_it);
         let tells_routes = matches!(step, Step::Shadow(_) | Step::Adopt { .. });
         let is_stored = matches!(step, Step::Copy { .. } | Step::Adopt { .. });
@@ -91,8 +84,8 @@ impl Shard {
         let waiter = Waiter::Reply(ticket);
         let mut answers = 1;
         if tells_routes {
-            for (lane, item) in self.unconfirmed_interest() {
-                self.lanes[usize::from(lane)].wait_done(item, waiter);
+            for (lane, item) in self.outbound.unconfirmed_interest() {
+                self.outbound[ShardId(lane)].wait_done(item, waiter);
                 answers += 1;
             }
         }
@@ -101,32 +94,28 @@ impl Shard {
             answers += 1;
         }
         // the will that the freeze has published arrives before the client has its CONNACK
-        if matches!(reply, Reply::Copy(_)) && self.await_wills(&client_id, waiter) {
+        if matches!(reply, Reply::Copy(_)) && self.wills.await_arrival(&client_id, waiter) {
             answers += 1;
         }
-        self.hand_overs.replies.insert(ticket, (answers, reply));
+        self.hand_overs.defer_reply(ticket, answers, reply);
         self.reply_may_go(ticket);
     }
 
     /// One of the answers is in that a reply waits for.
     pub(crate) fn reply_may_go(&mut self, ticket: u64) {
-        match self.hand_overs.replies.remove(&ticket) {
-            Some((1, reply)) => self.say(Said::Reply(ticket, reply)),
-            Some((answers, reply)) => {
-                drop(self.hand_overs.replies.insert(ticket, (answers - 1, reply)))
-            }
-            None => {}
+        if let Some(reply) = self.hand_overs.confirm(ticket) {
+            self.cluster.send(Said::Reply(ticket, reply));
         }
     }
 
     /// See [`Ask::Floor`].
     fn floor(&self, peer: Option<u64>) -> u64 {
-        let lanes = (0..).map(ShardId).zip(&self.lanes);
-        let lanes = lanes.filter(|(lane, _)| self.copies.nodes().behind(*lane) == peer);
+        let lanes = self.outbound.iter();
+        let lanes = lanes.filter(|(lane, _)| self.cluster.replica().nodes().behind(*lane) == peer);
         let waiting = match peer {
             Some(peer) => self.outboxes.floor(peer),
             None => {
-                let fan_outs = self.fan_outs.iter().map(|job| job.routed.index);
+                let fan_outs = self.fan_outs.indexes();
                 let all = fan_outs.chain(self.persistence.forward_indexes());
                 all.filter(|index| *index > 0).min()
             }
@@ -135,7 +124,7 @@ impl Shard {
             .map(|(_, lane)| lane.floor())
             .chain(waiting)
             .chain(self.wills.floor())
-            .fold(self.applied(), u64::min)
+            .fold(self.fence.applied(), u64::min)
     }
 
     fn freeze(&mut self, client_id: &str, began: u64) -> Reply {
@@ -147,14 +136,10 @@ impl Shard {
             self.catch_up(session);
         }
         if let Some(session) = self.sessions.find(client_id) {
-            let moving = Moving {
-                began,
-                ..Moving::default()
-            };
-            self.hand_overs.moving.insert(session, moving);
+            self.hand_overs.begin(session, began, Vec::new());
             match self.sessions[session].connection {
                 // this node stops, and has asked for it
-                slot if slot != ConnectionSlot::NONE && self.draining.is_some() => {
+                slot if slot != ConnectionSlot::NONE && self.lifecycle.is_draining() => {
                     let close = self.farewell(slot);
                     self.close_now(slot, close);
                 }
@@ -165,44 +150,39 @@ impl Shard {
         let Some(session) = self.sessions.find(client_id) else {
             return Reply::Missing;
         };
-        let pages = self.left_pages.get(&session);
-        let filters = self
-            .topics
-            .subscriptions(session.key())
-            .map(|(filter, subscription)| Filter {
-                filter: filter.into(),
-                subscription,
-                wants_retained: pages.is_some_and(|pages| pages.may_have(filter)),
-            });
+        let pages = self.pages.parked(session);
+        let filters =
+            self.router
+                .topics()
+                .subscriptions(session.key())
+                .map(|(filter, subscription)| Filter {
+                    filter: filter.into(),
+                    subscription,
+                    wants_retained: pages.is_some_and(|pages| pages.may_have(filter)),
+                });
         Reply::Filters(filters.collect())
     }
 
     /// A node that is only drained does: it may be a dead one's heir.
     fn takes_sessions(&self) -> bool {
-        let is_full = self.persistence.is_full
+        let is_full = self.persistence.is_full()
             || self.persistence.is_behind()
-            || self.session_limits.memory_full;
-        !is_full && self.draining.is_none()
+            || self.limits.is_memory_full();
+        !is_full && !self.lifecycle.is_draining()
     }
 
     fn shadow(&mut self, client_id: &str, began: u64, filters: Vec<Filter>) -> Reply {
-        let fits = !self.persistence.records || client_id.len() <= CLIENT_ID_BYTES_MAX;
+        let fits = !self.persistence.has_store() || client_id.len() <= CLIENT_ID_BYTES_MAX;
         if !self.takes_sessions() || !fits || self.sessions.find(client_id).is_some() {
             return Reply::Refused;
         }
         let session = self.add_absent(Session::new(client_id, None));
         // a shared group's message goes to one node only, and a shadow is in no store
         for (filter, of) in parsed(&filters).filter(|(filter, _)| !filter.is_shared()) {
-            self.topics
-                .subscribe(session.key(), filter, of.subscription, &mut self.changes);
+            self.router.subscribe(session, filter, of.subscription);
         }
         self.spread_interest();
-        let moving = Moving {
-            began,
-            filters,
-            taken: Vec::new(),
-        };
-        self.hand_overs.moving.insert(session, moving);
+        self.hand_overs.begin(session, began, filters);
         Reply::Done
     }
 
@@ -213,17 +193,17 @@ impl Shard {
             session,
             generation,
         };
-        let gives_away = |job: &Job| matches!(job, Job::Redispatch { from, .. } if *from == member);
+
         // a packet id that moves makes a repeat count as kept: its message has to be so
-        let publishes = self.persistence.records && state.acks_waiting() > 0;
+        let publishes = self.persistence.has_store() && state.acks_waiting() > 0;
         let is_owed = self
             .fan_outs
-            .iter()
-            .any(|job| (1..cut).contains(&job.routed.index));
-        if slot.effects > 0 || publishes || is_owed || self.jobs.iter().any(gives_away) {
+            .indexes()
+            .any(|index| (1..cut).contains(&index));
+        if slot.effects > 0 || publishes || is_owed || self.jobs.is_redispatching(member) {
             return Reply::NotYet;
         }
-        let moving = &self.hand_overs.moving[&session];
+
         let copy = SessionCopy {
             terms: Terms {
                 username: self.owner(session).encode(),
@@ -234,7 +214,7 @@ impl Shard {
             will: state.will().map(stored_will),
             messages: state
                 .carried()
-                .filter(|carried| !moving.is_from(cut, carried))
+                .filter(|carried| !self.hand_overs.is_from(session, cut, carried))
                 .collect(),
             received: state.received().collect(),
         };
@@ -264,18 +244,17 @@ impl Shard {
         let mut state =
             Session::restored(&client_id, owner.username, terms.version, terms.expiry_secs);
         state.restore_left(will, left_ago_ms, self.now);
-        if self.persistence.records {
+        if self.persistence.has_store() {
             state.keep();
         }
         let shadow = std::mem::replace(&mut slot.session, state);
         if self.store_terms(session, terms.version, terms.expiry_secs, true) {
             self.store_as_before(session);
         }
-        let moving = self.hand_overs.moving.entry(session).or_default();
-        let filters = std::mem::take(&mut moving.filters);
+        let filters = self.hand_overs.take_filters(session);
         let own: Vec<Carried> = shadow
             .carried()
-            .filter(|carried| moving.is_from(cut, carried))
+            .filter(|carried| self.hand_overs.is_from(session, cut, carried))
             .collect();
         for mut carried in messages {
             carried.message = carried
@@ -293,8 +272,7 @@ impl Shard {
         }
         for (filter, of) in parsed(&filters) {
             if filter.is_shared() {
-                self.topics
-                    .subscribe(session.key(), filter, of.subscription, &mut self.changes);
+                self.router.subscribe(session, filter, of.subscription);
             } else if of.wants_retained {
                 self.restore_paging(session, filter, of.subscription);
             }
@@ -308,14 +286,14 @@ impl Shard {
         self.spread_interest();
         self.begin_forwarding(client_id, cut, None);
         self.declare_held(session);
-        self.counters.adopted += 1;
+        self.metrics.count_adopted();
         let inflight = self.sessions[session].session.inflight_len();
         self.metrics.inflight_changed(0, inflight);
         Reply::Done
     }
 
     fn take_carried(&mut self, session: SessionSlot, carried: Carried) {
-        self.work -= 1;
+        self.budget.spend(1);
         if let Some(id) = self.persistence.name(self.me) {
             let Carried {
                 seq,
@@ -342,7 +320,7 @@ impl Shard {
     }
 
     fn store_change(&mut self, session: SessionSlot, change: Change) {
-        if self.persistence.records {
+        if self.persistence.has_store() {
             let client_id = self.sessions[session].client_id();
             self.persistence.push(Op::Changed { client_id, change });
         }
@@ -386,7 +364,7 @@ impl Shard {
                 Some(message) if carried.may_go_elsewhere() => {
                     self.relay(&client_id, epoch, message)
                 }
-                Some(_) => self.drops.count(DropReason::Stranded),
+                Some(_) => self.metrics.count_drop(DropReason::Stranded),
                 None => {}
             }
         }

@@ -5,6 +5,7 @@
 
 use corqtt_codec::ReasonCode;
 use corqtt_session::Deadline;
+use corqtt_topics::ShardId;
 
 use crate::limits::limited::Limited;
 use crate::net::connection::Stage;
@@ -12,51 +13,30 @@ use crate::net::reason::{Close, Why};
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
 use crate::shard::message::ToShard;
-use crate::shard::wheel::{Timer, Wheel};
+use crate::shard::wheel::Timer;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// How often a shard looks whether the lease is there (ms).
 const LOOK_MS: u64 = 20;
-/// So long after its lease is back a shard has heard which of its sessions are stranded (ms).
-const INFORMED_MS: u64 = 1000;
-/// Connections that one look after `fence-timeout` goes through.
-const SWEPT_MAX: usize = 4096;
 
 impl Shard {
-    /// What the tables say may be trusted now; the clock is read here.
-    pub(crate) fn is_current(&self) -> bool {
-        self.lease.as_ref().is_none_or(|lease| lease.is_current())
-    }
-
-    /// This shard has applied the cluster's log at least up to here; 0: there is no cluster.
-    #[inline]
-    pub(crate) fn applied(&self) -> u64 {
-        self.lease.as_ref().map_or(0, |lease| lease.applied())
-    }
-
     /// Whether this turn leaves persistent sessions alone.
     pub(crate) fn look_at_fence(&mut self) {
-        if self.lease.is_none() {
+        if !self.fence.has_lease() {
             return;
         }
         self.look_at_lease();
-        if self.is_current() {
-            self.cut_off_since_ms = None;
-            self.swept = 0;
-        } else {
-            self.cut_off_since_ms.get_or_insert(self.now.mono_ms);
-            self.expires_from_ms = self.now.mono_ms + INFORMED_MS;
-        }
+        self.fence.begin_turn(self.now.mono_ms);
     }
 
     /// Whether a session outlasts its expiry for now: if its client came to another node in time, it has messages to hand on.
     pub(crate) fn puts_off_expiry(&mut self, session: SessionSlot) -> bool {
         let slot = &self.sessions[session];
-        let is_put_off = self.now.mono_ms < self.expires_from_ms
+        let is_put_off = self.now.mono_ms < self.fence.expires_from_ms()
             && slot.used
             && matches!(slot.session.poll_deadline(), Some(Deadline::Expiry(_)));
         if is_put_off {
-            self.session_deadline(session, self.expires_from_ms);
+            self.session_deadline(session, self.fence.expires_from_ms());
         }
         is_put_off
     }
@@ -64,16 +44,16 @@ impl Shard {
     /// Whether a connection is neither to be read nor written now.
     #[inline]
     pub(crate) fn is_fenced(&mut self, slot: ConnectionSlot) -> bool {
-        self.cut_off_since_ms.is_some() && self.fence(slot)
+        self.fence.is_cut_off() && self.fence_if_persistent(slot)
     }
 
     #[cold]
-    fn fence(&mut self, slot: ConnectionSlot) -> bool {
+    fn fence_if_persistent(&mut self, slot: ConnectionSlot) -> bool {
         let connection = &self.connections[slot];
         let is_fenced = connection.stage == Stage::Live
             && self.sessions[connection.session].session.is_persistent();
         if is_fenced {
-            self.fenced.insert(self.connections.key(slot));
+            self.fence.add_fenced(self.connections.key(slot));
         }
         is_fenced
     }
@@ -81,7 +61,7 @@ impl Shard {
     /// Whether the PUBLISH at hand, with a QoS above 0, may be matched. If not, its connection is not decoded before it may:
     /// it is one that its client sends again, and nothing behind it overtakes it.
     pub(crate) fn may_match(&mut self, slot: ConnectionSlot) -> bool {
-        if self.is_current() {
+        if self.fence.is_current() {
             return true;
         }
         let connection = &mut self.connections[slot];
@@ -95,27 +75,27 @@ impl Shard {
         connection.throttled = true;
         self.limited_client(Limited::Lease, slot);
         let key = self.connections.key(slot);
-        self.held.push(key);
+        self.fence.hold(key);
         false
     }
 
     /// The next look is due soon.
     fn look_at_lease(&mut self) {
-        if !std::mem::replace(&mut self.looks_at_lease, true) {
-            let tick = Wheel::tick_of(self.now.mono_ms + LOOK_MS);
-            self.wheel.insert(tick, Timer::Lease);
+        if !self.fence.replace_timer(true) {
+            self.timers
+                .schedule(self.now.mono_ms + LOOK_MS, Timer::Lease);
         }
     }
 
     /// The lane to the cluster's tables.
-    pub(crate) fn routes_stream(&self) -> Option<usize> {
-        (self.config.nodes > 0).then_some(usize::from(self.config.shards))
+    pub(crate) fn routes_stream(&self) -> Option<ShardId> {
+        (self.config.nodes > 0).then_some(ShardId(self.config.shards))
     }
 
     /// Time for a look.
     pub(crate) fn lease_timer(&mut self) {
-        self.looks_at_lease = false;
-        if self.is_current() {
+        self.fence.replace_timer(false);
+        if self.fence.is_current() {
             self.resume_held();
             self.resume_fenced();
         } else {
@@ -131,7 +111,7 @@ impl Shard {
             return;
         };
         let sessions = &mut self.sessions;
-        let given_up = self.lanes[lane].give_up_done(|waiter| match waiter {
+        let given_up = self.outbound[lane].give_up_done(|waiter| match waiter {
             Waiter::Ack {
                 session,
                 generation,
@@ -159,12 +139,12 @@ impl Shard {
     }
 
     fn resume_fenced(&mut self) {
-        for key in std::mem::take(&mut self.fenced) {
+        for key in self.fence.take_fenced() {
             if let Some(slot) = self.connections.find(key) {
                 // what it said meanwhile was not read
                 self.connections[slot].heard(self.now.mono_ms);
                 self.connections.make_dirty(slot);
-                self.make_ready(slot);
+                self.connections.make_ready(slot);
             }
         }
     }
@@ -172,17 +152,13 @@ impl Shard {
     /// After `fence-timeout` the clients of persistent sessions are to try other nodes, also those that say nothing.
     fn close_fenced(&mut self) {
         let timeout_ms = self.config.limits.fence_timeout.as_millis() as u64;
-        let is_over = |since_ms| since_ms + timeout_ms <= self.now.mono_ms;
-        if !self.cut_off_since_ms.is_some_and(is_over) {
+        if !self.fence.is_cut_off_for(timeout_ms, self.now.mono_ms) {
             return;
         }
-        let slots = self.connections.slot_count();
-        let end = slots.min(self.swept + SWEPT_MAX);
-        for slot in self.swept..end {
-            self.fence(ConnectionSlot::new(slot));
+        for slot in self.fence.next_to_sweep(self.connections.slot_count()) {
+            self.fence_if_persistent(ConnectionSlot::new(slot));
         }
-        self.swept = end;
-        for key in std::mem::take(&mut self.fenced) {
+        for key in self.fence.take_fenced() {
             if let Some(slot) = self.connections.find(key) {
                 let why = "this node is cut off from its cluster";
                 let close = Close {
@@ -190,23 +166,23 @@ impl Shard {
                     why: Why::Broker(why),
                     keep_will: true,
                 };
-                self.close_soon(slot, close);
+                self.connections.close_soon(slot, close);
             }
         }
     }
 
     /// Those that are held go on.
     fn resume_held(&mut self) {
-        for key in std::mem::take(&mut self.held) {
+        let (held, answers) = self.fence.take_held();
+        for key in held {
             if let Some(slot) = self.connections.find(key)
                 && std::mem::take(&mut self.connections[slot].throttled)
             {
                 // it was not silent: it was not read
                 self.connections[slot].heard(self.now.mono_ms);
-                self.make_ready(slot);
+                self.connections.make_ready(slot);
             }
         }
-        let answers = self.held_answers.drain(..);
-        self.messages.extend(answers.map(ToShard::Auth));
+        self.inbox.requeue(answers.into_iter().map(ToShard::Auth));
     }
 }

@@ -3,11 +3,13 @@
 
 pub(crate) mod claim;
 pub(crate) mod departure;
+pub(crate) mod fence;
 pub(crate) mod forwarding;
 pub(crate) mod hand_over;
 pub(crate) mod lease;
 pub(crate) mod moving;
 pub(crate) mod outbox;
+pub(crate) mod port;
 pub(crate) mod post;
 pub(crate) mod redirect;
 pub(crate) mod relay;

@@ -11,24 +11,24 @@ use crate::slot::SessionSlot;
 #[derive(Debug, Default)]
 pub(crate) struct HandOvers {
     /// By slot of the session.
-    pub(super) moving: BTreeMap<SessionSlot, Moving>,
+    moving: BTreeMap<SessionSlot, Moving>,
     /// By ticket: what is replied after so many answers of the store, other shards and the tables.
-    pub(super) replies: BTreeMap<u64, (usize, Reply)>,
+    replies: BTreeMap<u64, (usize, Reply)>,
 }
 
 /// A session that is frozen, or the shadow of one.
 #[derive(Debug, Default)]
-pub(super) struct Moving {
-    pub(super) began: u64,
+struct Moving {
+    began: u64,
     /// (sequence number, index) of what its plain subscriptions have taken since, ascending.
-    pub(super) taken: Vec<(u64, u64)>,
+    taken: Vec<(u64, u64)>,
     /// Of a shadow: all subscriptions of the session.
-    pub(super) filters: Vec<Filter>,
+    filters: Vec<Filter>,
 }
 
 impl Moving {
     /// Whether a message is the new holder's.
-    pub(super) fn is_from(&self, cut: u64, carried: &Carried) -> bool {
+    fn is_from(&self, cut: u64, carried: &Carried) -> bool {
         let found = self
             .taken
             .binary_search_by_key(&carried.seq, |(seq, _)| *seq);
@@ -52,5 +52,47 @@ impl HandOvers {
     /// The session has a connection again, or is over.
     pub(crate) fn forget(&mut self, session: SessionSlot) {
         self.moving.remove(&session);
+    }
+
+    /// A session takes part in the hand-over that `began` at that index. A shadow brings all `filters` of its session.
+    pub(super) fn begin(&mut self, session: SessionSlot, began: u64, filters: Vec<Filter>) {
+        self.moving.insert(
+            session,
+            Moving {
+                began,
+                taken: Vec::new(),
+                filters,
+            },
+        );
+    }
+
+    pub(super) fn takes_part(&self, session: SessionSlot, began: u64) -> bool {
+        self.moving
+            .get(&session)
+            .is_some_and(|moving| moving.began == began)
+    }
+
+    pub(super) fn take_filters(&mut self, session: SessionSlot) -> Vec<Filter> {
+        std::mem::take(&mut self.moving.entry(session).or_default().filters)
+    }
+
+    /// Whether a queued message was matched at or after the cut, and so belongs to the new holder.
+    pub(super) fn is_from(&self, session: SessionSlot, cut: u64, carried: &Carried) -> bool {
+        self.moving[&session].is_from(cut, carried)
+    }
+
+    /// A reply is sent after so many [`HandOvers::confirm`].
+    pub(super) fn defer_reply(&mut self, ticket: u64, confirmations: usize, reply: Reply) {
+        self.replies.insert(ticket, (confirmations, reply));
+    }
+
+    /// Counts a confirmation, and returns the reply after its last one.
+    pub(super) fn confirm(&mut self, ticket: u64) -> Option<Reply> {
+        let (left, _) = self.replies.get_mut(&ticket)?;
+        *left -= 1;
+        if *left > 0 {
+            return None;
+        }
+        self.replies.remove(&ticket).map(|(_, reply)| reply)
     }
 }

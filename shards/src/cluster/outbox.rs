@@ -12,12 +12,18 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use corqtt_port::outbox::{Backlog, Parcel};
+use corqtt_codec::MessageId;
+use corqtt_port::copies::Copies;
+use corqtt_port::outbox::{Backlog, Parcel, page};
+use corqtt_port::routes::{Mark, Serial};
 use corqtt_port::store::{Op, Token};
 use corqtt_session::{Counted, DropReason, Drops, SHARED_PAYLOAD_BYTES_MIN};
 use corqtt_topics::ShardId;
 
+use crate::config::Limits;
 use crate::persist::persistence::Persistence;
+use crate::route::outbound_streams::OutboundStreams;
+use crate::route::routed::bits;
 use crate::route::stream::Stream;
 use crate::route::waiter::Waiter;
 
@@ -35,62 +41,70 @@ const WARNED_AT: [u64; 2] = [50, 80];
 #[derive(Debug)]
 pub(crate) struct Outboxes {
     /// Of the serials that this process gives.
-    pub(super) stream: u64,
+    stream: u64,
     /// By raft id.
-    pub(super) peers: BTreeMap<u64, Outbox>,
+    peers: BTreeMap<u64, Outbox>,
     /// The last turn left something that the next one can do.
-    pub(crate) has_more: bool,
+    has_more: bool,
+}
+
+/// The other parts of the shard that the outboxes work with.
+pub(super) struct Surroundings<'a> {
+    pub(super) limits: &'a Limits,
+    pub(super) replica: &'a Copies,
+    pub(super) persistence: &'a mut Persistence,
+    pub(super) drops: &'a mut Drops,
 }
 
 /// `sent <= entries.len()`, `spilled <= entries.len()`.
 #[derive(Debug, Default)]
-pub(super) struct Outbox {
-    pub(super) entries: VecDeque<Entry>,
+struct Outbox {
+    entries: VecDeque<Entry>,
     /// So many of the first are on the lane,
-    pub(super) sent: usize,
+    sent: usize,
     /// and so many are the store's to answer for.
-    pub(super) spilled: usize,
-    pub(super) bytes: u64,
+    spilled: usize,
+    bytes: u64,
     sent_bytes: u64,
     /// The publishers of those that are not sent.
-    pub(super) unsent: Tally,
+    unsent: Tally,
     /// The indexes at which they were matched.
     indexes: Tally,
     /// What the other shards were told last, and the bytes that they had then.
-    pub(super) told: Backlog,
-    pub(super) others_bytes: u64,
+    told: Backlog,
+    others_bytes: u64,
     /// How many of [`WARNED_AT`] it has reached.
     warned: usize,
     /// Its node is no member any more.
-    pub(super) is_removed: bool,
+    is_removed: bool,
     /// Its node's store has no room: it counts as down.
-    pub(super) is_paused: bool,
+    is_paused: bool,
 }
 
 #[derive(Debug)]
 pub(super) struct Entry {
-    pub(super) parcel: Parcel,
+    parcel: Parcel,
     _counted: Counted,
     /// Its number on the lane, once it is sent.
-    pub(super) item: u64,
+    item: u64,
     /// It is not sent before this batch is kept.
     pub(super) after: Token,
     is_stored: bool,
     /// Nobody can be told any more that it is refused.
     pub(super) is_accepted: bool,
-    pub(super) waiter: Option<Waiter>,
+    waiter: Option<Waiter>,
 }
 
 /// How often each number is there.
 #[derive(Debug, Default)]
-pub(super) struct Tally(pub(super) BTreeMap<u64, usize>);
+struct Tally(BTreeMap<u64, usize>);
 
 impl Tally {
     fn add(&mut self, number: u64) {
         *self.0.entry(number).or_default() += 1;
     }
 
-    pub(super) fn remove(&mut self, number: u64) {
+    fn remove(&mut self, number: u64) {
         match self.0.get_mut(&number) {
             Some(count) if *count > 1 => *count -= 1,
             _ => drop(self.0.remove(&number)),
@@ -158,6 +172,211 @@ impl Outboxes {
         self.peers
             .retain(|_, outbox| !outbox.is_removed || outbox.bytes + outbox.told.bytes > 0);
     }
+
+    /// The last turn left something that the next one can do.
+    pub(crate) const fn has_more(&self) -> bool {
+        self.has_more
+    }
+
+    /// The serial by which a peer recognizes a repeat of that message.
+    pub(super) const fn serial(&self, id: MessageId) -> Serial {
+        Serial {
+            stream: self.stream,
+            number: id.number,
+        }
+    }
+
+    /// Whether a message of that publisher waits to be sent, which later ones must not overtake.
+    pub(super) fn has_unsent_of(&self, peer: u64, publisher: u64) -> bool {
+        self.peers
+            .get(&peer)
+            .is_some_and(|outbox| outbox.unsent.0.contains_key(&publisher))
+    }
+
+    /// Before one more entry, which may take an outbox beyond its limit. What nobody can be refused has twice the room.
+    pub(super) fn make_room(
+        &mut self,
+        peer: u64,
+        is_there: bool,
+        is_accepted: bool,
+        around: Surroundings<'_>,
+    ) -> Result<(), DropReason> {
+        let Surroundings {
+            limits,
+            replica,
+            persistence,
+            drops,
+        } = around;
+        if persistence.is_full() && !is_there && !is_accepted {
+            return Err(DropReason::StoreFull);
+        }
+        let bytes_max = limits
+            .outbox_bytes()
+            .saturating_mul(1 + u64::from(is_accepted));
+        let outbox = self.peers.entry(peer).or_default();
+        if is_there && !outbox.is_paused && !is_accepted {
+            // backpressure bounds what clients add for a live peer
+            return Ok(());
+        }
+        if !is_there && outbox.entries.is_empty() {
+            outbox.others_bytes = replica.backlogs().of(peer).bytes;
+        } else if is_there && outbox.spilled == 0 {
+            outbox.others_bytes = 0;
+        }
+        while outbox.bytes + outbox.others_bytes >= bytes_max {
+            if !limits.outbox_drops_oldest || outbox.bytes >= bytes_max && outbox.spilled == 0 {
+                return Err(DropReason::OutboxFull);
+            }
+            if outbox.spilled == 0 {
+                // the oldest ones are other shards'
+                break;
+            }
+            // what is on the lane arrives all the same, unless this process ends
+            let oldest = if outbox.sent < outbox.spilled {
+                outbox.sent
+            } else {
+                0
+            };
+            outbox.remove(oldest, persistence);
+            drops.count(DropReason::OutboxFull);
+        }
+        Ok(())
+    }
+
+    /// Adds an entry, and sends the next one if there is a `stream` to the peer.
+    pub(super) fn push(
+        &mut self,
+        entry: Entry,
+        me: ShardId,
+        stream: Option<&mut Stream>,
+        persistence: &Persistence,
+    ) {
+        let outbox = self.peers.entry(entry.parcel.peer).or_default();
+        outbox.push(entry);
+        if let Some(stream) = stream.filter(|_| !outbox.is_paused) {
+            outbox.send_next(me, stream, persistence);
+        }
+    }
+
+    /// `waiter` is told when the peer or the store has the newest entry. False: there is none without a waiter.
+    pub(super) fn await_last(&mut self, peer: u64, waiter: Waiter) -> bool {
+        let last = self
+            .peers
+            .get_mut(&peer)
+            .and_then(|outbox| outbox.entries.back_mut());
+        last.filter(|last| last.waiter.is_none())
+            .map(|last| last.waiter = Some(waiter))
+            .is_some()
+    }
+
+    /// A peer has made entries durable, or refused them: who waited for them goes to `resolved`.
+    pub(super) fn handle_ack(
+        &mut self,
+        peer: u64,
+        mark: &Mark,
+        resolved: &mut Vec<(Waiter, bool)>,
+        around: Surroundings<'_>,
+    ) {
+        let Surroundings {
+            persistence, drops, ..
+        } = around;
+        let Some(outbox) = self.peers.get_mut(&peer) else {
+            return;
+        };
+        while outbox.sent > 0
+            && outbox.entries[0].item <= mark.kept
+            && let Some(entry) = outbox.remove(0, persistence)
+        {
+            let is_refused = mark.refused.binary_search(&entry.item).is_ok();
+            match entry.waiter {
+                Some(waiter) => resolved.push((waiter, is_refused)),
+                None if is_refused => drops.count(DropReason::OutboxRefused),
+                None => {}
+            }
+        }
+    }
+
+    /// For the adopter of a dead peer, which has the entries up to `kept`: the next ones that were matched below an index.
+    /// `None`: there may be some that cannot go yet.
+    pub(super) fn collect(
+        &mut self,
+        peer: u64,
+        kept: Option<MessageId>,
+        below: u64,
+        persistence: &mut Persistence,
+    ) -> Option<Vec<Parcel>> {
+        let outbox = self.peers.entry(peer).or_default();
+        while outbox
+            .entries
+            .front()
+            .is_some_and(|first| Some(first.parcel.id) <= kept)
+        {
+            if let Some(waiter) = outbox.remove(0, persistence).and_then(|entry| entry.waiter) {
+                persistence.wait(waiter);
+            }
+        }
+        let mut fits = page();
+        let next = outbox
+            .entries
+            .iter()
+            .take_while(|entry| entry.parcel.index < below && fits(&entry.parcel));
+        next.map(|entry| {
+            persistence
+                .is_durable(entry.after)
+                .then(|| entry.parcel.clone())
+        })
+        .collect()
+    }
+
+    /// Once a turn: sends what may go, and spills what has waited long enough.
+    pub(super) fn tend(
+        &mut self,
+        me: ShardId,
+        outbound: &mut OutboundStreams,
+        now_ms: u64,
+        around: Surroundings<'_>,
+    ) {
+        let Surroundings {
+            limits,
+            replica,
+            persistence,
+            drops,
+        } = around;
+        let mut has_more = false;
+        for (&peer, outbox) in &mut self.peers {
+            let mut linked = bits(replica.linked()).map(ShardId);
+            if outbox.is_removed {
+                has_more |= steps(|| {
+                    let Some(entry) = outbox.remove(0, persistence) else {
+                        return false;
+                    };
+                    drops.count(DropReason::NodeRemoved);
+                    if let Some(waiter) = entry.waiter {
+                        persistence.wait(waiter);
+                    }
+                    true
+                });
+            } else if !outbox.is_paused
+                && let Some(lane) = linked.find(|lane| replica.nodes().behind(*lane) == Some(peer))
+            {
+                let lane = &mut outbound[lane];
+                has_more |= steps(|| outbox.send_next(me, lane, persistence));
+                let stalled_ms = now_ms.saturating_sub(limits.link_stall.as_millis() as u64);
+                has_more |= steps(|| outbox.spill_next(stalled_ms, persistence));
+            } else {
+                has_more |= steps(|| outbox.spill_next(u64::MAX, persistence));
+                has_more |= steps(|| outbox.expire_next(now_ms, persistence, drops));
+            }
+            let backlog = outbox.backlog(now_ms);
+            if std::mem::replace(&mut outbox.told, backlog) != backlog {
+                let backlogs = replica.backlogs();
+                backlogs.set(peer, me, backlog);
+                outbox.others_bytes = backlogs.of(peer).bytes - backlog.bytes;
+                outbox.warn(peer, limits.outbox_bytes());
+            }
+        }
+        self.has_more = has_more;
+    }
 }
 
 impl Entry {
@@ -191,14 +410,14 @@ impl Entry {
 }
 
 impl Outbox {
-    pub(super) fn push(&mut self, entry: Entry) {
+    fn push(&mut self, entry: Entry) {
         self.bytes += entry.bytes();
         self.indexes.add(entry.parcel.index);
         self.unsent.add(entry.parcel.publisher);
         self.entries.push_back(entry);
     }
 
-    pub(super) fn remove(&mut self, at: usize, persistence: &mut Persistence) -> Option<Entry> {
+    fn remove(&mut self, at: usize, persistence: &mut Persistence) -> Option<Entry> {
         let entry = self.entries.remove(at)?;
         self.bytes -= entry.bytes();
         self.indexes.remove(entry.parcel.index);
@@ -217,12 +436,7 @@ impl Outbox {
     }
 
     /// Sends the next parcel; false if none may go.
-    pub(super) fn send_next(
-        &mut self,
-        me: ShardId,
-        lane: &mut Stream,
-        persistence: &Persistence,
-    ) -> bool {
+    fn send_next(&mut self, me: ShardId, lane: &mut Stream, persistence: &Persistence) -> bool {
         let has_room = self.sent < WINDOW_ENTRIES && self.sent_bytes < WINDOW_BYTES;
         let next = self.entries.get_mut(self.sent);
         let Some(entry) = next.filter(|entry| has_room && persistence.is_durable(entry.after))
@@ -237,10 +451,10 @@ impl Outbox {
     }
 
     /// The publisher of the next parcel waits for the store instead of the peer; false if none was posted up to that time.
-    pub(super) fn spill_next(&mut self, upto_ms: u64, persistence: &mut Persistence) -> bool {
+    fn spill_next(&mut self, upto_ms: u64, persistence: &mut Persistence) -> bool {
         let next = self.entries.get_mut(self.spilled);
         let Some(entry) =
-            next.filter(|entry| entry.parcel.at_ms <= upto_ms && !persistence.is_full)
+            next.filter(|entry| entry.parcel.at_ms <= upto_ms && !persistence.is_full())
         else {
             return false;
         };
@@ -254,7 +468,7 @@ impl Outbox {
     }
 
     /// Drops the oldest parcel if it has expired and nobody waits for it `[MQTT5-3.3.2-5]`.
-    pub(super) fn expire_next(
+    fn expire_next(
         &mut self,
         now_ms: u64,
         persistence: &mut Persistence,
@@ -270,7 +484,7 @@ impl Outbox {
         has_expired
     }
 
-    pub(super) fn backlog(&self, now_ms: u64) -> Backlog {
+    fn backlog(&self, now_ms: u64) -> Backlog {
         let oldest = self.entries.front().filter(|_| self.spilled > 0);
         oldest.map_or_else(Backlog::default, |oldest| Backlog {
             messages: self.entries.len() as u64,
@@ -279,7 +493,7 @@ impl Outbox {
         })
     }
 
-    pub(super) fn warn(&mut self, peer: u64, bytes_max: u64) {
+    fn warn(&mut self, peer: u64, bytes_max: u64) {
         let percent = (self.told.bytes + self.others_bytes) * 100 / bytes_max.max(1);
         let reached = WARNED_AT.iter().filter(|at| percent >= **at).count();
         if self.told.messages == 0 {
@@ -292,6 +506,6 @@ impl Outbox {
 }
 
 /// Does a step as long as there is one, and the turn has room for it; whether there may be more.
-pub(super) fn steps(mut step: impl FnMut() -> bool) -> bool {
+fn steps(mut step: impl FnMut() -> bool) -> bool {
     (0..STEP_ENTRIES).all(|_| step())
 }

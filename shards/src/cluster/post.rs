@@ -4,12 +4,13 @@
 use std::sync::Arc;
 
 use corqtt_codec::{MessageId, MessageRef, QoS};
-use corqtt_port::outbox::{Parcel, page};
-use corqtt_port::routes::{Mark, Serial};
+use corqtt_port::outbox::Parcel;
+use corqtt_port::routes::Mark;
 use corqtt_session::DropReason;
 use corqtt_topics::{Publisher, ShardId, Stamp};
 
-use crate::cluster::outbox::{Entry, steps};
+use crate::cluster::outbox::{Entry, Outboxes, Surroundings};
+use crate::route::outbound_streams::OutboundStreams;
 use crate::route::routed::{Routed, bits};
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
@@ -37,17 +38,22 @@ impl Shard {
             ..
         } = *away;
         let is_wanted = away.plain || !away.groups.is_empty();
-        let Some(peer) = self.copies.nodes().behind(lane).filter(|_| is_wanted) else {
+        let Some(peer) = self
+            .cluster
+            .replica()
+            .nodes()
+            .behind(lane)
+            .filter(|_| is_wanted)
+        else {
             return false;
         };
-        let is_there = self.copies.linked() & lane.bit() != 0;
+        let is_there = self.cluster.replica().linked() & lane.bit() != 0;
         let is_exactly_once = message.qos == QoS::ExactlyOnce;
         // it only changes its place: whoever had it before gives it up
         let is_accepted = routed.moves || routed.passed_on > 0;
         let is_recorded = is_accepted || is_exactly_once && self.is_kept(publisher);
-        let outbox = self.outboxes.peers.entry(peer).or_default();
         let is_kept_there = away.waits && routed.copies & lane.bit() == 0;
-        let follows = || outbox.unsent.0.contains_key(&publisher.client_id_hash);
+        let follows = || self.outboxes.has_unsent_of(peer, publisher.client_id_hash);
         if !(is_kept_there || is_there && is_exactly_once && is_recorded || follows()) {
             return false;
         }
@@ -55,15 +61,14 @@ impl Shard {
         // it takes the room that it had in a queue, or in the outbox of another node
         let is_relayed = routed.only().is_some();
         if !is_relayed && let Err(reason) = self.make_outbox_room(peer, is_there, is_accepted) {
-            self.drops.count(reason);
+            self.metrics.count_drop(reason);
             routed.refused |= is_kept_there || is_there;
             return true;
         }
         let Some(id) = self.persistence.name(self.me) else {
             return false;
         };
-        let (stream, number) = (self.outboxes.stream, id.number);
-        let serial = is_exactly_once.then_some(Serial { stream, number });
+        let serial = is_exactly_once.then(|| self.outboxes.serial(id));
         let mut entry = Entry::new(Parcel {
             peer,
             id,
@@ -81,7 +86,7 @@ impl Shard {
             at_ms: self.now.wall_ms,
         });
         entry.is_accepted = is_accepted;
-        if is_recorded && (!self.persistence.is_full || is_relayed || routed.is_let_in) {
+        if is_recorded && (!self.persistence.is_full() || is_relayed || routed.is_let_in) {
             entry.store(&mut self.persistence);
             (routed.stored, routed.strict) = (true, true);
             if is_exactly_once {
@@ -91,15 +96,9 @@ impl Shard {
         if away.waits && !is_accepted {
             routed.posted |= lane.bit();
         }
-        let outbox = self.outboxes.peers.entry(peer).or_default();
-        outbox.push(entry);
-        if is_there && !outbox.is_paused {
-            outbox.send_next(
-                self.me,
-                &mut self.lanes[usize::from(lane.0)],
-                &self.persistence,
-            );
-        }
+        let stream = is_there.then(|| &mut self.outbound[lane]);
+        self.outboxes
+            .push(entry, self.me, stream, &self.persistence);
         true
     }
 
@@ -107,164 +106,71 @@ impl Shard {
     /// refused sends it again and again.
     pub(crate) fn outboxes_have_room(&mut self, lanes: u64) -> bool {
         let room = bits(lanes).map(ShardId).try_for_each(|lane| {
-            let is_there = self.copies.linked() & lane.bit() != 0;
-            let peer = self.copies.nodes().behind(lane);
+            let is_there = self.cluster.replica().linked() & lane.bit() != 0;
+            let peer = self.cluster.replica().nodes().behind(lane);
             peer.map_or(Ok(()), |peer| self.make_outbox_room(peer, is_there, false))
         });
-        room.map_err(|reason| self.drops.count(reason)).is_ok()
+        room.map_err(|reason| self.metrics.count_drop(reason))
+            .is_ok()
     }
 
-    /// Before one more parcel, which may take an outbox beyond its limit. What nobody can be refused has twice the room.
+    /// `waiter` is told once for each of these lanes: when what was just posted for it is kept by its node or by the store.
+    pub(crate) fn await_posted(&mut self, lanes: u64, waiter: Waiter) {
+        for lane in bits(lanes) {
+            let peer = self.cluster.replica().nodes().behind(ShardId(lane));
+            if !peer.is_some_and(|peer| self.outboxes.await_last(peer, waiter)) {
+                // its node was removed just now, and the lane is another one's
+                self.persistence.wait(waiter);
+            }
+        }
+    }
+
     fn make_outbox_room(
         &mut self,
         peer: u64,
         is_there: bool,
         is_accepted: bool,
     ) -> Result<(), DropReason> {
-        if self.persistence.is_full && !is_there && !is_accepted {
-            return Err(DropReason::StoreFull);
-        }
-        let limits = &self.config.limits;
-        let bytes_max = limits
-            .outbox_bytes()
-            .saturating_mul(1 + u64::from(is_accepted));
-        let outbox = self.outboxes.peers.entry(peer).or_default();
-        if is_there && !outbox.is_paused && !is_accepted {
-            // backpressure bounds what clients add for a live peer
-            return Ok(());
-        }
-        if !is_there && outbox.entries.is_empty() {
-            outbox.others_bytes = self.copies.backlogs().of(peer).bytes;
-        } else if is_there && outbox.spilled == 0 {
-            outbox.others_bytes = 0;
-        }
-        while outbox.bytes + outbox.others_bytes >= bytes_max {
-            if !limits.outbox_drops_oldest || outbox.bytes >= bytes_max && outbox.spilled == 0 {
-                return Err(DropReason::OutboxFull);
-            }
-            if outbox.spilled == 0 {
-                // the oldest ones are other shards'
-                break;
-            }
-            // what is on the lane arrives all the same, unless this process ends
-            let oldest = if outbox.sent < outbox.spilled {
-                outbox.sent
-            } else {
-                0
-            };
-            outbox.remove(oldest, &mut self.persistence);
-            self.drops.count(DropReason::OutboxFull);
-        }
-        Ok(())
+        let (outboxes, _, around) = self.outbox_parts();
+        outboxes.make_room(peer, is_there, is_accepted, around)
     }
 
-    /// `waiter` is told once for each of these lanes: when what was just posted for it is kept by its node or by the store.
-    pub(crate) fn await_posted(&mut self, lanes: u64, waiter: Waiter) {
-        for lane in bits(lanes) {
-            let peer = self.copies.nodes().behind(ShardId(lane));
-            let outbox = peer.and_then(|peer| self.outboxes.peers.get_mut(&peer));
-            match outbox.and_then(|outbox| outbox.entries.back_mut()) {
-                Some(last) if last.waiter.is_none() => last.waiter = Some(waiter),
-                // its node was removed just now, and the lane is another one's
-                _ => self.persistence.wait(waiter),
-            }
+    /// See [`Outboxes::handle_ack`].
+    pub(crate) fn handle_outbox_ack(&mut self, ack: &Mark, resolved: &mut Vec<(Waiter, bool)>) {
+        if let Some(peer) = self.cluster.replica().nodes().behind(ack.from) {
+            let (outboxes, _, around) = self.outbox_parts();
+            outboxes.handle_ack(peer, ack, resolved, around);
         }
     }
 
-    /// A node has kept parcels, or refused them: who waited for them goes to `resolved`.
-    pub(crate) fn handle_outbox_ack(&mut self, mark: &Mark, resolved: &mut Vec<(Waiter, bool)>) {
-        let peer = self.copies.nodes().behind(mark.from);
-        let Some(outbox) = peer.and_then(|peer| self.outboxes.peers.get_mut(&peer)) else {
-            return;
-        };
-        while outbox.sent > 0
-            && outbox.entries[0].item <= mark.kept
-            && let Some(entry) = outbox.remove(0, &mut self.persistence)
-        {
-            let is_refused = mark.refused.binary_search(&entry.item).is_ok();
-            match entry.waiter {
-                Some(waiter) => resolved.push((waiter, is_refused)),
-                None if is_refused => self.drops.count(DropReason::OutboxRefused),
-                None => {}
-            }
-        }
-    }
-
-    /// For the heir of a dead peer, who has those up to `kept`: the next parcels that were matched below an index. `None`: there
-    /// may be some that cannot go yet.
+    /// See [`Outboxes::collect`].
     pub(crate) fn collect_outbox_entries(
         &mut self,
         peer: u64,
         kept: Option<MessageId>,
         below: u64,
     ) -> Option<Vec<Parcel>> {
-        if self.applied() < below {
+        if self.fence.applied() < below {
             return None;
         }
-        let outbox = self.outboxes.peers.entry(peer).or_default();
-        while outbox
-            .entries
-            .front()
-            .is_some_and(|first| Some(first.parcel.id) <= kept)
-        {
-            if let Some(waiter) = outbox
-                .remove(0, &mut self.persistence)
-                .and_then(|entry| entry.waiter)
-            {
-                self.persistence.wait(waiter);
-            }
-        }
-        let mut fits = page();
-        let next = outbox
-            .entries
-            .iter()
-            .take_while(|entry| entry.parcel.index < below && fits(&entry.parcel));
-        next.map(|entry| {
-            self.persistence
-                .is_durable(entry.after)
-                .then(|| entry.parcel.clone())
-        })
-        .collect()
+        self.outboxes
+            .collect(peer, kept, below, &mut self.persistence)
     }
 
-    /// Once a turn: sends what may go, and spills what has waited long enough.
+    /// See [`Outboxes::tend`].
     pub(crate) fn tend_outboxes(&mut self) {
-        let (now_ms, limits, persistence) =
-            (self.now.wall_ms, &self.config.limits, &mut self.persistence);
-        let mut has_more = false;
-        for (&peer, outbox) in &mut self.outboxes.peers {
-            let mut linked = bits(self.copies.linked()).map(ShardId);
-            if outbox.is_removed {
-                has_more |= steps(|| {
-                    let Some(entry) = outbox.remove(0, persistence) else {
-                        return false;
-                    };
-                    self.drops.count(DropReason::NodeRemoved);
-                    if let Some(waiter) = entry.waiter {
-                        persistence.wait(waiter);
-                    }
-                    true
-                });
-            } else if !outbox.is_paused
-                && let Some(lane) =
-                    linked.find(|lane| self.copies.nodes().behind(*lane) == Some(peer))
-            {
-                let lane = &mut self.lanes[usize::from(lane.0)];
-                has_more |= steps(|| outbox.send_next(self.me, lane, persistence));
-                let stalled_ms = now_ms.saturating_sub(limits.link_stall.as_millis() as u64);
-                has_more |= steps(|| outbox.spill_next(stalled_ms, persistence));
-            } else {
-                has_more |= steps(|| outbox.spill_next(u64::MAX, persistence));
-                has_more |= steps(|| outbox.expire_next(now_ms, persistence, &mut self.drops));
-            }
-            let backlog = outbox.backlog(now_ms);
-            if std::mem::replace(&mut outbox.told, backlog) != backlog {
-                let backlogs = self.copies.backlogs();
-                backlogs.set(peer, self.me, backlog);
-                outbox.others_bytes = backlogs.of(peer).bytes - backlog.bytes;
-                outbox.warn(peer, limits.outbox_bytes());
-            }
-        }
-        self.outboxes.has_more = has_more;
+        let (me, now_ms) = (self.me, self.now.wall_ms);
+        let (outboxes, outbound, around) = self.outbox_parts();
+        outboxes.tend(me, outbound, now_ms, around);
+    }
+
+    fn outbox_parts(&mut self) -> (&mut Outboxes, &mut OutboundStreams, Surroundings<'_>) {
+        let around = Surroundings {
+            limits: &self.config.limits,
+            replica: self.cluster.replica(),
+            persistence: &mut self.persistence,
+            drops: self.metrics.drops_mut(),
+        };
+        (&mut self.outboxes, &mut self.outbound, around)
     }
 }

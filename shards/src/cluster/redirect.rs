@@ -9,7 +9,7 @@ use corqtt_port::departure::{Departure, Directions};
 use crate::net::connection::Stage;
 use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
-use crate::shard::wheel::{TICK_MS, Timer, Wheel};
+use crate::shard::wheel::{TICK_MS, Timer};
 use crate::slot::ConnectionSlot;
 
 pub(crate) const SHUTTING_DOWN: &str = "the broker is shutting down";
@@ -36,26 +36,23 @@ const fn points_elsewhere(reason: ReasonCode) -> bool {
 
 impl Shard {
     pub(crate) fn handle_directions(&mut self, directions: Directions) {
-        self.redirects.directions = directions;
-        if self.redirects.drained_since_ms.is_none() {
+        self.redirects.set_directions(directions);
+        if !self.redirects.is_sending_away() {
             self.send_clients_away();
         }
     }
 
     /// One tick's share of a drained node's clients goes. It keeps going round, so a CONNECT that was under way is found too.
     pub(crate) fn send_clients_away(&mut self) {
-        if self.redirects.directions.departure != Some(Departure::Drained) {
-            self.redirects.drained_since_ms = None;
-            return;
-        }
         let now_ms = self.now.mono_ms;
-        let since_ms = *self.redirects.drained_since_ms.get_or_insert(now_ms);
+        let Some(since_ms) = self.redirects.drained_since_ms(now_ms) else {
+            return;
+        };
         let is_patient = now_ms < since_ms + GRACE_MS;
         let mut left = (SENT_AWAY_PER_SEC * TICK_MS / 1000 / u64::from(self.config.shards)).max(1);
         let slots = self.connections.slot_count();
         for _ in 0..slots.min(LOOKED_AT_MAX) {
-            self.redirects.looked_at = (self.redirects.looked_at + 1) % slots;
-            let slot = ConnectionSlot::new(self.redirects.looked_at);
+            let slot = self.redirects.next_slot(slots);
             let connection = &self.connections[slot];
             if connection.stage != Stage::Live
                 || connection.closing
@@ -64,14 +61,13 @@ impl Shard {
                 continue;
             }
             let close = self.farewell(slot);
-            self.close_soon(slot, close);
+            self.connections.close_soon(slot, close);
             left -= 1;
             if left == 0 {
                 break;
             }
         }
-        self.wheel
-            .insert(Wheel::tick_now(now_ms) + 1, Timer::SendAway);
+        self.timers.schedule(now_ms + 1, Timer::SendAway);
     }
 
     /// How a connection ends because this node departs; [`Shard::close`] adds the Server Reference.
@@ -88,9 +84,9 @@ impl Shard {
         if connection.stage == Stage::Live && !connection.closing && !will_waits {
             self.defer_will(connection.session);
         }
-        let directions = &self.redirects.directions;
-        let can_follow = !is_persistent && !directions.references.is_empty();
-        let (reason, why) = match directions.departure {
+
+        let can_follow = !is_persistent && self.redirects.has_references();
+        let (reason, why) = match self.redirects.departure() {
             Some(Departure::Drained) => (ReasonCode::USE_ANOTHER_SERVER, DRAINED),
             Some(Departure::Leaving) => (ReasonCode::SERVER_MOVED, LEAVING),
             Some(Departure::Stopping) if can_follow => {
@@ -107,10 +103,10 @@ impl Shard {
 
     /// What a CONNECT is refused with because this node departs; `None`: it does not.
     pub(crate) fn unwelcome(&self) -> Option<(ReasonCode, &'static str)> {
-        match self.redirects.directions.departure {
+        match self.redirects.departure() {
             Some(Departure::Drained) => Some((ReasonCode::USE_ANOTHER_SERVER, DRAINED)),
             Some(Departure::Leaving) => Some((ReasonCode::SERVER_MOVED, LEAVING)),
-            None if self.draining.is_none() => None,
+            None if !self.lifecycle.is_draining() => None,
             Some(Departure::Stopping) | None => {
                 Some((ReasonCode::SERVER_UNAVAILABLE, SHUTTING_DOWN))
             }
@@ -119,13 +115,9 @@ impl Shard {
 
     /// The Server Reference for the next client that is told `reason`.
     pub(crate) fn next_reference(&mut self, reason: ReasonCode) -> Option<Arc<str>> {
-        let references = &self.redirects.directions.references;
-        if !points_elsewhere(reason) || references.is_empty() {
+        if !points_elsewhere(reason) {
             return None;
         }
-        // shards with one client each do not all name the same node
-        let turn = self.redirects.referred + usize::from(self.me.0);
-        self.redirects.referred += 1;
-        Some(references[turn % references.len()].clone())
+        self.redirects.next_reference(self.me)
     }
 }

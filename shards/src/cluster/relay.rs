@@ -19,9 +19,6 @@ use crate::route::routed::{Routed, bits};
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
 
-/// Tenures that end at a time.
-const ENDED_MAX: usize = 1024;
-
 impl Shard {
     /// From now on no session of a client here takes what was matched below `until`. What `session` would have taken of that is
     /// relayed.
@@ -37,9 +34,9 @@ impl Shard {
         }
         let subscriptions = session
             .into_iter()
-            .flat_map(|session| self.topics.subscriptions(session.key()));
+            .flat_map(|session| self.router.topics().subscriptions(session.key()));
         let tenure = Tenure::new(client_id, since..until, subscriptions);
-        if self.persistence.records {
+        if self.persistence.has_store() {
             self.persistence.push(Op::Tenure(Box::new(tenure.clone())));
         }
         self.add_forwarding_record(tenure);
@@ -48,10 +45,9 @@ impl Shard {
 
     /// One that is new, or that the store gives back.
     pub(crate) fn add_forwarding_record(&mut self, tenure: Tenure) {
-        let key = (tenure.client_id.clone(), tenure.until);
         let stand_in = (!tenure.filters.is_empty()).then(|| self.sessions.add_retired());
         if let Some(slot) = stand_in {
-            self.declare(slot, true, false);
+            self.router.declare(slot, true, false);
             let sub = Subscription {
                 qos: QoS::ExactlyOnce,
                 no_local: false,
@@ -63,21 +59,18 @@ impl Shard {
                 .iter()
                 .flat_map(|filter| TopicFilter::parse(filter))
             {
-                self.topics
-                    .subscribe(slot.key(), filter, sub, &mut self.changes);
+                self.router.subscribe(slot, filter, sub);
             }
-            self.forwarding.stand_ins.insert(slot, key.clone());
         }
-        self.forwarding.until = self.forwarding.until.max(tenure.until);
-        self.forwarding.all.insert(key, (tenure, stand_in));
+        self.forwarding.insert(tenure, stand_in);
     }
 
     /// Whether nobody can tell any more which sessions have had what came on a lane and was matched at that index.
     #[inline]
     pub(crate) fn is_stale(&self, lane: ShardId, index: u64) -> bool {
-        self.forwarding.wound_up.iter().any(|&(peer, died_at)| {
-            (1..died_at).contains(&index) && self.copies.nodes().behind(lane) == Some(peer)
-        })
+        self.forwarding
+            .wound_up_peers(index)
+            .any(|peer| self.cluster.replica().nodes().behind(lane) == Some(peer))
     }
 
     /// Whether a plain subscription of that slot takes a message; a stand-in relays it instead.
@@ -89,18 +82,19 @@ impl Shard {
         routed: &mut Routed,
     ) -> bool {
         let is_for = |client_id: &str| routed.only().is_none_or(|only| **only == *client_id);
-        if let Some(key) = self.forwarding.stand_ins.get(&slot) {
-            let (tenure, _) = &self.forwarding.all[key];
-            if (tenure.since.max(1)..tenure.until).contains(&routed.index) && is_for(&key.0) {
-                let (client_id, until) = key.clone();
+        if let Some(tenure) = self.forwarding.of_stand_in(slot) {
+            if (tenure.since.max(1)..tenure.until).contains(&routed.index)
+                && is_for(&tenure.client_id)
+            {
+                let (client_id, until) = (tenure.client_id.clone(), tenure.until);
                 self.relay(&client_id, until, &outgoing.keep());
-                routed.stored |= self.persistence.records;
+                routed.stored |= self.persistence.has_store();
                 routed.strict = true;
             }
             return false;
         }
         let slot = &mut self.sessions[slot];
-        let is_old = (1..self.forwarding.until).contains(&routed.index)
+        let is_old = (1..self.forwarding.until()).contains(&routed.index)
             && routed.index < self.forwarding.since(&slot.client_id());
         !is_old && is_for(slot.session.client_id())
     }
@@ -116,7 +110,7 @@ impl Shard {
         let mut routed = Routed {
             strict: true,
             moves: true,
-            index: self.applied().max(until),
+            index: self.fence.applied().max(until),
             label: Some(Arc::new(label)),
             ..Routed::default()
         };
@@ -127,7 +121,8 @@ impl Shard {
         let (message, publisher) = (*outgoing.message(), Publisher::default());
         // on this node that client is this shard's
         let nodes = !self.config.here();
-        self.topics
+        self.router
+            .topics_mut()
             .matches_plain(message.topic, publisher, nodes, &mut matches);
         for lane in bits(matches.shards) {
             self.send_away(
@@ -159,42 +154,31 @@ impl Shard {
             }
         }
         if is_wanted {
-            self.counters.relayed += 1;
+            self.metrics.count_relayed();
         } else {
-            self.drops.count(DropReason::Stranded);
+            self.metrics.count_drop(DropReason::Stranded);
         }
     }
 
     /// Relays what a start found owed, and ends the tenures for which nothing can come: those that have arrived, and those of
     /// a former cluster, which lie beyond what this one has applied.
     pub(crate) fn tidy_forwarding(&mut self, arrived: &Range<u64>, applied: u64) {
-        let (mut late, mut over) = (Vec::new(), Vec::new());
-        for (key, (tenure, _)) in &mut self.forwarding.all {
-            if !tenure.late.is_empty() {
-                late.push((key.clone(), std::mem::take(&mut tenure.late)));
-                self.persistence.push(Op::Tenure(Box::new(tenure.clone())));
-            }
-            let has_arrived = arrived.start <= tenure.since && tenure.until <= arrived.end;
-            if has_arrived && over.len() < ENDED_MAX || tenure.until > applied {
-                over.push(key.clone());
-            }
+        let late = self.forwarding.take_late();
+        for (record, _) in &late {
+            self.persistence.push(Op::Tenure(Box::new(record.clone())));
         }
-        for ((client_id, until), messages) in late {
+        for (record, messages) in late {
             for message in &messages {
-                self.relay(&client_id, until, message);
+                self.relay(&record.client_id, record.until, message);
             }
         }
-        for key in over {
-            if let Some((_, Some(slot))) = self.forwarding.all.remove(&key) {
-                self.forwarding.stand_ins.remove(&slot);
+        for ((client_id, until), stand_in) in self.forwarding.remove_finished(arrived, applied) {
+            if let Some(slot) = stand_in {
                 self.end_subscriptions(slot);
             }
-            if self.persistence.records {
-                let (client_id, until) = key;
+            if self.persistence.has_store() {
                 self.persistence.push(Op::TenureOver { client_id, until });
             }
         }
-        let ends = self.forwarding.all.keys().map(|(_, until)| *until);
-        self.forwarding.until = ends.max().unwrap_or(0);
     }
 }

@@ -19,7 +19,7 @@ use corqtt_transport::LARGE_PACKET_BYTES_MIN;
 
 use crate::limits::limited::Limited;
 use crate::limits::paths::{Destination, Load, MESSAGE_BYTES, Needs};
-use crate::mqtt::pending::Pending;
+use crate::mqtt::pending::{Held, Pending};
 use crate::net::connection::Stage;
 use crate::net::connections::Connections;
 use crate::persist::backlog::BROADCAST_SUBSCRIBERS_MIN;
@@ -37,15 +37,6 @@ const STORE_OPERATIONS_MAX: u64 = 1 << 16;
 const BROADCAST_COPIES_MAX: u64 = 1 << 19;
 /// With more shards than this, each has as much of those two limits as with so many.
 const SHARING_SHARDS_MAX: u8 = 8;
-
-/// A PUBLISH that waits for room. It has passed all checks, and its topic alias is resolved.
-#[derive(Debug)]
-pub(crate) struct Held {
-    packet: Bytes,
-    topic: Box<str>,
-    /// So many bytes behind it were searched for acknowledgements and pings.
-    pub(super) searched: usize,
-}
 
 /// Whether that connection is still there, with a held PUBLISH.
 fn is_held(connections: &Connections, key: ConnectionKey) -> bool {
@@ -66,7 +57,7 @@ impl Shard {
         topic: TopicName<'_>,
         (bytes, whole): (&[u8], Option<&Bytes>),
     ) -> bool {
-        (self.paths.is_active() || bytes.len() >= LARGE_PACKET_BYTES_MIN)
+        (self.limits.paths().is_active() || bytes.len() >= LARGE_PACKET_BYTES_MIN)
             && publish.qos > QoS::AtMostOnce
             && self.offer_publish(slot, publish.retain, topic, bytes, whole)
     }
@@ -81,21 +72,21 @@ impl Shard {
         whole: Option<&Bytes>,
     ) -> bool {
         let key = self.connections.key(slot);
-        if self.paths.take_released(key) {
+        if self.limits.paths_mut().take_released(key) {
             return false;
         }
         if bytes.len() >= LARGE_PACKET_BYTES_MIN {
             // a few of them fill a path within one turn
             self.observe_paths();
         }
-        if !self.paths.is_active() {
+        if !self.limits.paths().is_active() {
             return false;
         }
         // the packet may have an alias in place of its topic
         let needs = self.needs(topic, bytes.len().max(topic.as_str().len()), is_retained);
         let session = self.connections[slot].session;
         let publisher = self.sessions[session].publisher;
-        let limit = match self.paths.offer(key, publisher, needs) {
+        let limit = match self.limits.paths_mut().offer(key, publisher, needs) {
             Ok(()) => return false,
             Err(Destination::Peer(_)) => Limited::PeerBehind,
             Err(Destination::Store | Destination::Broadcasts) => Limited::StoreBehind,
@@ -104,19 +95,22 @@ impl Shard {
         let connection = &mut self.connections[slot];
         connection.asking = true;
         connection.pending = Some(Box::new(Pending::Held(Held {
-            packet: self.memory.keep(bytes, whole),
+            packet: self.limits.memory().keep(bytes, whole),
             topic: topic.as_str().into(),
             searched: 0,
         })));
         // for what has come behind it
-        self.make_ready(slot);
+        self.connections.make_ready(slot);
         true
     }
 
     /// What a message of that size would add to the paths that it may take.
     fn needs(&mut self, topic: TopicName<'_>, bytes: usize, is_retained: bool) -> Needs {
-        let reach = self.topics.reach(topic);
-        let (linked, weight) = (self.copies.linked(), bytes as u64 + MESSAGE_BYTES);
+        let reach = self.router.topics_mut().reach(topic);
+        let (linked, weight) = (
+            self.cluster.replica().linked(),
+            bytes as u64 + MESSAGE_BYTES,
+        );
         // every peer gets a copy of what is retained
         let peers = linked & if is_retained { u64::MAX } else { reach.lanes };
         let peers = bits(peers).map(|lane| (Destination::Peer(ShardId(lane)), weight));
@@ -138,15 +132,15 @@ impl Shard {
         if self.config.nodes > 0 {
             self.observe_peers();
         }
-        if self.persistence.records {
+        if self.persistence.has_store() {
             self.observe_store();
         }
     }
 
     fn observe_peers(&mut self) {
-        let linked = self.copies.linked();
+        let linked = self.cluster.replica().linked();
         // a lane whose peer has gone may still have connections that wait
-        let lanes = if self.paths.is_active() {
+        let lanes = if self.limits.paths().is_active() {
             (self.config.shards + 1..self.config.lanes()).fold(0, |all, lane| all | 1 << lane)
         } else {
             linked
@@ -157,15 +151,17 @@ impl Shard {
             } else {
                 self.peer_load(lane)
             };
-            self.paths.observe(Destination::Peer(lane), load);
+            self.limits
+                .paths_mut()
+                .observe(Destination::Peer(lane), load);
         }
     }
 
     fn peer_load(&self, lane: ShardId) -> Load {
         let weigh = |volume: Volume| volume.bytes + volume.items * MESSAGE_BYTES;
-        let peer = self.copies.nodes().behind(lane);
+        let peer = self.cluster.replica().nodes().behind(lane);
         let unsent = peer.map_or(0, |peer| self.outboxes.unsent_bytes(peer));
-        let lane = &self.lanes[usize::from(lane.0)];
+        let lane = &self.outbound[lane];
         Load {
             queued: weigh(lane.outstanding()) + unsent,
             limit: PEER_BYTES_MAX.min(self.config.limits.outbox_bytes()),
@@ -174,7 +170,7 @@ impl Shard {
     }
 
     fn observe_store(&mut self) {
-        let holds_nobody = self.persistence.is_full || !self.takes_publishes();
+        let holds_nobody = self.persistence.is_full() || !self.takes_publishes();
         let shards = u64::from(self.config.shards.min(SHARING_SHARDS_MAX));
         let load = |queued: usize, limit: u64, drained: u64| {
             if holds_nobody {
@@ -188,36 +184,40 @@ impl Shard {
         };
         // a batch leaves all at once, so it is never above its limit for longer than one commit
         let batch = load(self.persistence.gathered(), STORE_OPERATIONS_MAX, 0);
-        self.paths.observe(Destination::Store, batch);
-        let backlog = &self.persistence.backlog;
+        self.limits.paths_mut().observe(Destination::Store, batch);
+        let backlog = self.persistence.backlog();
         let broadcasts = load(backlog.copies(), BROADCAST_COPIES_MAX, backlog.written());
-        self.paths.observe(Destination::Broadcasts, broadcasts);
+        self.limits
+            .paths_mut()
+            .observe(Destination::Broadcasts, broadcasts);
     }
 
     /// Whether [`Self::release_publishers`] has something to do.
     pub(crate) fn has_due_publishers(&self) -> bool {
-        self.paths.is_active() && self.paths.has_due() && self.may_release()
+        self.limits.paths().is_active() && self.limits.paths().has_due() && self.may_release()
     }
 
     /// Without a lease nothing is matched that would be acknowledged.
     fn may_release(&self) -> bool {
-        self.is_current() || self.config.limits.publishes_without_lease
+        self.fence.is_current() || self.config.limits.publishes_without_lease
     }
 
     /// Held messages go on as far as their paths have room. Each connection then gets one read's worth of messages in.
     pub(crate) fn release_publishers(&mut self) {
         let connections = &self.connections;
-        self.paths
+        self.limits
+            .paths_mut()
             .age(self.now.mono_ms, |key| is_held(connections, key));
         while !self.stops_serving()
             && self.may_release()
             && let Some(key) = self
-                .paths
+                .limits
+                .paths_mut()
                 .poll_released(|key| is_held(&self.connections, key))
         {
             self.resume_publish(ConnectionSlot::of(key));
             // the other clients get the rest of the turn
-            if self.is_late_for_shards() {
+            if self.budget.is_late_for_shards() {
                 break;
             }
         }
@@ -235,7 +235,7 @@ impl Shard {
             self.continue_publish(slot, &held.packet, &held.topic, &Verdict::Allow, false);
         } else {
             let reason = ReasonCode::SERVER_SHUTTING_DOWN.name();
-            self.metrics.publishes_refused.count(reason);
+            self.metrics.publish_refused(reason);
         }
         self.serve(slot);
     }

@@ -11,6 +11,9 @@ use corqtt_topics::LARGE_PAYLOAD_BYTES_MIN;
 /// A change of a shard's share that is not worth telling (bytes), and the part of memory-max that it is at most.
 const GRAIN_BYTES: usize = 64 * 1024;
 const GRAIN_PART: usize = 256;
+/// How often the kernel is asked what the process takes (milliseconds); and where it seems to be too much.
+const LOOK_MS: u64 = 100;
+const LOOK_FULL_MS: u64 = 10;
 /// The part of memory-max that is left free.
 const MARGIN_PART: u64 = 16;
 /// What the process takes without clients (bytes), and the part of memory-max that is kept for it at most.
@@ -27,14 +30,14 @@ const _: () = assert!(LARGE_PAYLOAD_BYTES_MIN == SHARED_PAYLOAD_BYTES_MIN);
 #[derive(Debug)]
 pub(crate) struct Memory {
     /// `u64::MAX`: no limit.
-    pub(super) maximum: u64,
-    pub(super) grain_bytes: usize,
-    pub(super) large_bytes: Arc<AtomicUsize>,
+    maximum: u64,
+    grain_bytes: usize,
+    large_bytes: Arc<AtomicUsize>,
     /// What the other shards know of this one.
-    pub(super) told_bytes: usize,
-    pub(super) full: bool,
+    told_bytes: usize,
+
     /// When the kernel was asked what the process takes.
-    pub(super) looked_ms: u64,
+    looked_ms: u64,
 }
 
 /// The buffer of a large payload.
@@ -73,7 +76,7 @@ impl Memory {
             grain_bytes: part.clamp(1, GRAIN_BYTES),
             large_bytes: Arc::default(),
             told_bytes: 0,
-            full: false,
+
             looked_ms: 0,
         }
     }
@@ -102,12 +105,50 @@ impl Memory {
         )
     }
 
-    pub(super) fn count(&self, bytes: impl AsRef<[u8]> + Send + 'static, counted: usize) -> Bytes {
+    fn count(&self, bytes: impl AsRef<[u8]> + Send + 'static, counted: usize) -> Bytes {
         self.large_bytes.fetch_add(counted, Ordering::Relaxed);
         Bytes::from_owner(Large {
             bytes,
             counted,
             total: self.large_bytes.clone(),
         })
+    }
+
+    /// The node's total at which memory is full; `u64::MAX`: no limit.
+    pub(super) const fn maximum(&self) -> u64 {
+        self.maximum
+    }
+
+    /// Bytes in the large buffers that this shard has made and that anybody still has.
+    pub(super) fn large_bytes(&self) -> usize {
+        self.large_bytes.load(Ordering::Relaxed)
+    }
+
+    /// What the other shards know that this one holds.
+    pub(super) const fn told_bytes(&self) -> usize {
+        self.told_bytes
+    }
+
+    /// Whether `held_bytes` differs enough to tell the other shards. If so, it counts as told.
+    pub(super) const fn should_tell(&mut self, held_bytes: usize) -> bool {
+        let differs = held_bytes.abs_diff(self.told_bytes) >= self.grain_bytes;
+        if differs {
+            self.told_bytes = held_bytes;
+        }
+        differs
+    }
+
+    /// Whether it is time to ask the kernel what the process takes, with the node at `total` bytes. If so, that counts as done.
+    pub(super) const fn should_look(&mut self, total: u64, now_ms: u64) -> bool {
+        let pause_ms = if total >= self.maximum {
+            LOOK_FULL_MS
+        } else {
+            LOOK_MS
+        };
+        let is_due = now_ms >= self.looked_ms + pause_ms;
+        if is_due {
+            self.looked_ms = now_ms;
+        }
+        is_due
     }
 }

@@ -9,8 +9,6 @@
 //! An allocator keeps some of what it gets back: one small block in use holds 64 MiB of its neighbours. So the kernel is
 //! asked now and then what the process takes, and what is more than was counted counts too.
 
-use std::sync::atomic::Ordering;
-
 use corqtt_codec::{Message, ReasonCode, TopicFilter};
 use corqtt_topics::{ClientKey, LARGE_PAYLOAD_BYTES_MIN};
 
@@ -24,9 +22,6 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 /// not fill memory for all others.
 const LARGE_CONNECT_BYTES: usize = 128 * 1024;
 const LARGE_CONNECT_PERCENT: u64 = 75;
-/// How often the kernel is asked what the process takes (milliseconds); and where it seems to be too much.
-const LOOK_MS: u64 = 100;
-const LOOK_FULL_MS: u64 = 10;
 /// What was not counted is this part of memory-max at most, and three quarters of what retained messages leave: neither goes by
 /// itself, and clients need the rest.
 const UNCOUNTED_PART: u64 = 2;
@@ -52,49 +47,47 @@ const SESSION_BYTES: usize = 640;
 impl Shard {
     /// Bytes that this shard's clients make it hold.
     pub(crate) fn held_bytes(&self) -> usize {
-        self.connections.held_bytes
+        self.connections.held_bytes()
             + corqtt_session::held_bytes()
             + self.sessions.count() * SESSION_BYTES
-            + self.topics.memory_bytes()
+            + self.router.topics().memory_bytes()
             + self.retained.memory_bytes()
             - self.retained.large_bytes()
-            + self.memory.large_bytes.load(Ordering::Relaxed)
+            + self.limits.memory().large_bytes()
     }
 
     /// Once per turn: tells the other shards what is held here, and acts where the node holds too much.
     pub(crate) fn watch_memory(&mut self) {
-        if self.memory.maximum == u64::MAX {
+        if !self.limits.memory().is_limited() {
             return;
         }
         let held = self.held_bytes();
-        let grown = held > self.memory.told_bytes;
-        if held.abs_diff(self.memory.told_bytes) >= self.memory.grain_bytes {
-            self.memory.told_bytes = held;
+        let grown = held > self.limits.memory().told_bytes();
+        if self.limits.memory_mut().should_tell(held) {
             let me = usize::from(self.me.0);
-            self.admission.shares.set_memory(me, held as u64);
-            if grown || self.memory.full {
+            self.limits.shares().set_memory(me, held as u64);
+            if grown || self.limits.is_memory_full() {
                 self.judge_memory();
             }
-        } else if self.memory.full {
+        } else if self.limits.is_memory_full() {
             self.judge_memory();
         }
     }
 
     /// Looks at what all shards hold.
     pub(crate) fn judge_memory(&mut self) {
-        let maximum = self.memory.maximum;
+        let maximum = self.limits.memory().maximum();
         if maximum == u64::MAX {
             return;
         }
         self.look_at_process();
-        let total = self.admission.shares.memory();
+        let total = self.limits.shares().memory();
         let full = total >= maximum;
-        if full && !self.memory.full {
+        if full && !self.limits.is_memory_full() {
             let text = format_args!("{total} of {maximum} bytes");
             self.limited(Limited::MemoryMax, text);
         }
-        self.memory.full = full;
-        self.session_limits.memory_full = full;
+        self.limits.set_memory_full(full);
         if full {
             self.make_room(total);
         }
@@ -105,18 +98,20 @@ impl Shard {
         let Some(taken_bytes) = self.config.taken_bytes else {
             return;
         };
-        let shares = &self.admission.shares;
-        let seems_full = shares.memory() >= self.memory.maximum;
-        let pause_ms = if seems_full { LOOK_FULL_MS } else { LOOK_MS };
-        if self.now.mono_ms < self.memory.looked_ms + pause_ms {
+        let total = self.limits.shares().memory();
+        if !self
+            .limits
+            .memory_mut()
+            .should_look(total, self.now.mono_ms)
+        {
             return;
         }
-        self.memory.looked_ms = self.now.mono_ms;
+        let shares = self.limits.shares();
         // the process itself is as large where memory-max is small
         let known = shares.counted() + PROCESS_BYTES;
         let uncounted = taken_bytes().saturating_sub(known);
         let retained = shares.retained().memory_bytes;
-        let left = self.memory.maximum.saturating_sub(retained);
+        let left = self.limits.memory().maximum().saturating_sub(retained);
         let most = self.config.limits.memory_bytes_max / UNCOUNTED_PART;
         shares.set_uncounted(uncounted.min(most).min(left - left / 4));
     }
@@ -125,11 +120,14 @@ impl Shard {
     /// much is gone. What is in queues and other out-buffers goes by their own rules.
     fn make_room(&mut self, total: u64) {
         // those that end already have not given back theirs
-        if !self.closing.is_empty() {
+        if self.connections.has_closing() {
             return;
         }
-        let reads = self.moving_bytes() >= self.memory.told_bytes / MOVING_PART;
-        let (over, own) = (total - self.memory.maximum, self.memory.told_bytes);
+        let reads = self.moving_bytes() >= self.limits.memory().told_bytes() / MOVING_PART;
+        let (over, own) = (
+            total - self.limits.memory().maximum(),
+            self.limits.memory().told_bytes(),
+        );
         let part = u128::from(over) * own as u128 / u128::from(total.max(1));
         let mut left = part as usize + 1;
         let stalled = self.now.mono_ms.saturating_sub(STALLED_MS);
@@ -142,7 +140,7 @@ impl Shard {
             } else if let Some(found) = self.connections.longest_stalled(stalled) {
                 if self.is_fenced(found.1) || self.takes_something(found.1) {
                     // it was written to, which takes its time
-                    if self.is_late() {
+                    if self.budget.is_late() {
                         return;
                     }
                     continue;
@@ -157,7 +155,7 @@ impl Shard {
                 why: Why::Limit(limit),
                 keep_will: true,
             };
-            self.close_soon(slot, close);
+            self.connections.close_soon(slot, close);
             left = left.saturating_sub(bytes);
             if left == 0 {
                 return;
@@ -167,16 +165,16 @@ impl Shard {
 
     /// What is half sent, and what clients do not take, with large payloads wherever they wait.
     fn moving_bytes(&self) -> usize {
-        let large = self.memory.large_bytes.load(Ordering::Relaxed);
-        self.connections.held_bytes + large.saturating_sub(self.retained.large_bytes())
+        let large = self.limits.memory().large_bytes();
+        self.connections.held_bytes() + large.saturating_sub(self.retained.large_bytes())
     }
 
     /// The kernel says that a socket can be written to when a third of its buffer is free, which takes a slow client long.
     fn takes_something(&mut self, slot: ConnectionSlot) -> bool {
-        let before = self.connections.bytes_sent;
+        let before = self.connections.bytes_sent();
         self.connections[slot].write_blocked = false;
         self.flush(slot);
-        self.connections.bytes_sent > before
+        self.connections.bytes_sent() > before
     }
 
     /// A new client: is there memory for it? One that comes for what waits in its session makes room.
@@ -194,8 +192,8 @@ impl Shard {
     /// A new connection: is there memory to hear it out, and tell it that there is none? Where it is not connections that fill
     /// it there is: who comes for what waits makes room.
     pub(crate) fn memory_for_connection(&self) -> Result<(), Limited> {
-        let connections = self.connections.held_bytes as u64 * u64::from(self.config.shards);
-        if connections < self.memory.maximum / MOVING_PART as u64 {
+        let connections = self.connections.held_bytes() as u64 * u64::from(self.config.shards);
+        if connections < self.limits.memory().maximum() / MOVING_PART as u64 {
             return Ok(());
         }
         self.memory_below(ACCEPT_PERCENT)
@@ -223,7 +221,7 @@ impl Shard {
         } else {
             RETAINED_PERCENT
         };
-        let is_there = held + more as u64 <= self.memory.maximum / 100 * percent
+        let is_there = held + more as u64 <= self.limits.memory().maximum() / 100 * percent
             && (!is_large || self.memory_below(100).is_ok());
         is_there.then_some(()).ok_or(Limited::MemoryRetained)
     }
@@ -235,18 +233,19 @@ impl Shard {
         filter: TopicFilter<'_>,
     ) -> Result<(), Limited> {
         let asks_for_little = || {
-            self.topics.subscription_count(client) < FEW_SUBSCRIPTIONS
+            self.router.topics().subscription_count(client) < FEW_SUBSCRIPTIONS
                 && filter.full().len() <= SHORT_FILTER_BYTES
         };
-        let is_there =
-            !self.memory.full || asks_for_little() || self.topics.is_subscribed(client, filter);
+        let is_there = !self.limits.is_memory_full()
+            || asks_for_little()
+            || self.router.topics().is_subscribed(client, filter);
         is_there.then_some(()).ok_or(Limited::MemorySubscriptions)
     }
 
     fn memory_below(&self, percent: u64) -> Result<(), Limited> {
-        let maximum = self.memory.maximum;
+        let maximum = self.limits.memory().maximum();
         let is_below = maximum == u64::MAX
-            || u128::from(self.admission.shares.memory()) * 100
+            || u128::from(self.limits.shares().memory()) * 100
                 < u128::from(maximum) * u128::from(percent);
         is_below.then_some(()).ok_or(Limited::MemoryConnections)
     }

@@ -4,6 +4,7 @@
 pub(crate) mod admission;
 pub(crate) mod backpressure;
 pub(crate) mod limited;
+pub(crate) mod limiters;
 pub(crate) mod log_rate;
 pub(crate) mod memory;
 pub(crate) mod memory_max;

@@ -22,7 +22,7 @@ pub(crate) struct PublishRates {
     /// So many of those, and the ones without effect are thrown away.
     left_max: usize,
     /// Connections that are not decoded, by the tick at which they go on.
-    pub(super) waiting: BTreeMap<u64, Vec<ConnectionKey>>,
+    waiting: BTreeMap<u64, Vec<ConnectionKey>>,
 }
 
 impl PublishRates {
@@ -79,5 +79,21 @@ impl PublishRates {
         let due_ns = self.due_ns_of(session);
         *due_ns = rate.take(*due_ns, now_ms * 1_000_000)?;
         Ok(())
+    }
+
+    /// A connection is not decoded before `tick`. True: it is the first that waits for that tick.
+    pub(super) fn pause(&mut self, connection: ConnectionKey, tick: u64) -> bool {
+        let waiting = self.waiting.entry(tick).or_default();
+        waiting.push(connection);
+        waiting.len() == 1
+    }
+
+    /// The connections of the earliest tick, if that is not after `tick`.
+    pub(super) fn pop_due(&mut self, tick: u64) -> Option<Vec<ConnectionKey>> {
+        let first = self
+            .waiting
+            .first_entry()
+            .filter(|first| *first.key() <= tick)?;
+        Some(first.remove())
     }
 }

@@ -8,7 +8,7 @@ use corqtt_codec::frame_of;
 use corqtt_transport::Carry;
 
 use crate::mqtt::pending::Pending;
-use crate::net::read::{CARRY_BYTES, READ_BYTES};
+use crate::net::connections::{CARRY_BYTES, READ_BYTES};
 use crate::shard::Shard;
 use crate::slot::ConnectionSlot;
 
@@ -38,7 +38,7 @@ impl Shard {
         let is_open = !self.may_read_ahead(slot, &bytes) || self.read_more(slot, &mut bytes);
         let is_searched = self.handle_overtaking(slot, &mut bytes);
         if !is_searched || is_open && self.may_read_ahead(slot, &bytes) {
-            self.make_ready(slot);
+            self.connections.make_ready(slot);
         }
         if !bytes.is_empty() {
             self.connections.put_carry(slot, Carry::Small(bytes));
@@ -53,12 +53,12 @@ impl Shard {
 
     /// One read; false at the end of the stream.
     fn read_more(&mut self, slot: ConnectionSlot, bytes: &mut Vec<u8>) -> bool {
-        let mut scratch = std::mem::take(&mut self.scratch);
+        let mut scratch = self.connections.take_scratch();
         let count = self.read(slot, &mut scratch[..READ_AHEAD_BYTES_MAX - bytes.len()]);
         let read = &scratch[..count.unwrap_or(0)];
         bytes.reserve_exact(read.len());
         bytes.extend_from_slice(read);
-        self.scratch = scratch;
+        self.connections.put_scratch(scratch);
         if count.is_none() {
             self.end_of_stream(slot, true);
         }
@@ -72,7 +72,7 @@ impl Shard {
         };
         let version = self.connections[slot].version;
         let (mut kept, mut next, mut skipped) = (searched, searched, 0);
-        while self.work > 0
+        while !self.budget.is_spent()
             && !self.connections[slot].closing
             && let Ok(Some((packet, size))) =
                 frame_of(&bytes[next..], self.packet_bytes_max(), version)
@@ -80,8 +80,8 @@ impl Shard {
             match packet.packet_type() {
                 DISCONNECT => break,
                 PUBACK | PUBREC | PUBCOMP | PINGREQ => {
-                    self.counters.packets_received += 1;
-                    self.work -= 1;
+                    self.metrics.count_packets(1);
+                    self.budget.spend(1);
                     self.handle_packet(slot, packet, &bytes[next..], size, None);
                 }
                 _ => {
@@ -98,8 +98,8 @@ impl Shard {
         if let Some(searched) = self.searched(slot) {
             *searched = kept;
         }
-        let is_searched = self.work > 0;
-        self.work -= skipped / SKIPPED_PER_WORK;
+        let is_searched = !self.budget.is_spent();
+        self.budget.spend(skipped / SKIPPED_PER_WORK);
         is_searched
     }
 

@@ -18,9 +18,9 @@ impl Shard {
     /// A limit was reached. `whom` goes to the log with the first of several.
     #[cold]
     pub(crate) fn limited(&mut self, reason: Limited, whom: impl Display) {
-        self.counters.limited.count(reason);
-        self.admission.lines.count(reason);
-        if let Some(times) = self.admission.lines.due(reason, self.now.mono_ms) {
+        self.metrics.count_limited(reason);
+        self.limits.admission().lines.count(reason);
+        if let Some(times) = self.limits.admission().lines.due(reason, self.now.mono_ms) {
             log::warn!(limit = reason.name(), times = times, last:% = whom; "limit reached");
         }
     }
@@ -40,9 +40,15 @@ impl Shard {
         topic: &str,
         reason: ReasonCode,
     ) {
-        self.metrics.publishes_refused.count(reason.name());
-        self.admission.lines.publishes.count();
-        if let Some(times) = self.admission.lines.publishes.due(self.now.mono_ms) {
+        self.metrics.publish_refused(reason.name());
+        self.limits.admission().lines.publishes.count();
+        if let Some(times) = self
+            .limits
+            .admission()
+            .lines
+            .publishes
+            .due(self.now.mono_ms)
+        {
             let (client, user, remote) = self.named(session);
             let rule = self
                 .ruling(session, Action::Write, topic)
@@ -59,9 +65,15 @@ impl Shard {
         filter: &str,
         reason: ReasonCode,
     ) {
-        self.metrics.subscriptions_refused.count(reason.name());
-        self.admission.lines.subscriptions.count();
-        if let Some(times) = self.admission.lines.subscriptions.due(self.now.mono_ms) {
+        self.metrics.subscription_refused(reason.name());
+        self.limits.admission().lines.subscriptions.count();
+        if let Some(times) = self
+            .limits
+            .admission()
+            .lines
+            .subscriptions
+            .due(self.now.mono_ms)
+        {
             let (client, user, remote) = self.named(session);
             let rule = self
                 .ruling(session, Action::Read, filter)
@@ -80,8 +92,8 @@ impl Shard {
     /// A will was not published; `rule` says why.
     #[cold]
     pub(crate) fn will_refused(&self, owner: &Identity, topic: &str, rule: &dyn Display) {
-        self.admission.lines.wills.count();
-        if let Some(times) = self.admission.lines.wills.due(self.now.mono_ms) {
+        self.limits.admission().lines.wills.count();
+        if let Some(times) = self.limits.admission().lines.wills.due(self.now.mono_ms) {
             let (client, user) = (&*owner.client_id, owner.username.as_deref());
             log::info!(client = client, user = user, remote = &*owner.remote, topic = topic, rule:% = rule, times = times; "will refused");
         }
@@ -94,8 +106,15 @@ impl Shard {
             Why::Disconnected(_) | Why::Client(_) | Why::Transport(_)
         );
         // a drain has a line of its own
-        let is_news = by_broker && self.draining.is_none();
-        let level = match is_news && self.admission.lines.disconnects.may_tell(self.now.mono_ms) {
+        let is_news = by_broker && !self.lifecycle.is_draining();
+        let level = match is_news
+            && self
+                .limits
+                .admission()
+                .lines
+                .disconnects
+                .may_tell(self.now.mono_ms)
+        {
             true => log::Level::Info,
             false => log::Level::Debug,
         };
@@ -116,7 +135,13 @@ impl Shard {
             _ => log::Level::Info,
         };
         // anybody who reaches the port can be refused as often as they like
-        if level == log::Level::Info && !self.admission.lines.connections.may_tell(self.now.mono_ms)
+        if level == log::Level::Info
+            && !self
+                .limits
+                .admission()
+                .lines
+                .connections
+                .may_tell(self.now.mono_ms)
         {
             return;
         }
@@ -130,25 +155,37 @@ impl Shard {
 
     /// Tells what came since the last line, where a second has passed.
     pub(crate) fn tell_limits(&self) {
-        let left_out = &self.admission.lines.connections.left_out;
+        let left_out = &self.limits.admission().lines.connections.left_out;
         if let Some(times) = left_out.due(self.now.mono_ms) {
             log::info!(times = times; "more connections refused");
         }
-        let left_out = &self.admission.lines.disconnects.left_out;
+        let left_out = &self.limits.admission().lines.disconnects.left_out;
         if let Some(times) = left_out.due(self.now.mono_ms) {
             log::info!(times = times; "more clients disconnected");
         }
-        if let Some(times) = self.admission.lines.publishes.due(self.now.mono_ms) {
+        if let Some(times) = self
+            .limits
+            .admission()
+            .lines
+            .publishes
+            .due(self.now.mono_ms)
+        {
             log::info!(times = times; "publish refused");
         }
-        if let Some(times) = self.admission.lines.subscriptions.due(self.now.mono_ms) {
+        if let Some(times) = self
+            .limits
+            .admission()
+            .lines
+            .subscriptions
+            .due(self.now.mono_ms)
+        {
             log::info!(times = times; "subscription refused");
         }
-        if let Some(times) = self.admission.lines.wills.due(self.now.mono_ms) {
+        if let Some(times) = self.limits.admission().lines.wills.due(self.now.mono_ms) {
             log::info!(times = times; "will refused");
         }
         for (reason, name) in Limited::REASONS {
-            if let Some(times) = self.admission.lines.due(reason, self.now.mono_ms) {
+            if let Some(times) = self.limits.admission().lines.due(reason, self.now.mono_ms) {
                 log::warn!(limit = name, times = times; "limit reached");
             }
         }

@@ -16,36 +16,33 @@ impl Shard {
             return true;
         }
         let Err(wait_ns) = self
-            .publish_rates
+            .limits
+            .rates_mut()
             .take(connection.session, self.now.mono_ms)
         else {
             return true;
         };
         self.connections[slot].throttled = true;
         self.limited_client(Limited::PublishRate, slot);
-        let tick = Wheel::tick_of(self.now.mono_ms + wait_ns.div_ceil(1_000_000));
+        let at_ms = self.now.mono_ms + wait_ns.div_ceil(1_000_000);
         let key = self.connections.key(slot);
-        let waiting = self.publish_rates.waiting.entry(tick).or_default();
-        if waiting.is_empty() {
-            self.wheel.insert(tick, Timer::Publish);
+        if self.limits.rates_mut().pause(key, Wheel::tick_of(at_ms)) {
+            self.timers.schedule(at_ms, Timer::Publish);
         }
-        waiting.push(key);
         false
     }
 
     /// Those whose tokens are back are decoded again.
     pub(crate) fn resume_publishers(&mut self) {
         let now = self.now.mono_ms;
-        while let Some(first) = self.publish_rates.waiting.first_entry()
-            && *first.key() <= Wheel::tick_now(now)
-        {
-            for key in first.remove() {
+        while let Some(due) = self.limits.rates_mut().pop_due(Wheel::tick_now(now)) {
+            for key in due {
                 if let Some(slot) = self.connections.find(key)
                     && std::mem::take(&mut self.connections[slot].throttled)
                 {
                     // it was not silent: it was not read
                     self.connections[slot].heard(now);
-                    self.make_ready(slot);
+                    self.connections.make_ready(slot);
                 }
             }
         }

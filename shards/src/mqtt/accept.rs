@@ -9,13 +9,13 @@ use corqtt_port::store::{self, Op};
 use corqtt_session::{Opening, Session, Will};
 use corqtt_transport::Carry;
 
-use crate::access::auth_exchange::Method;
+use crate::access::table::Method;
 use crate::cluster::redirect::SHUTTING_DOWN;
 use crate::mqtt::connect::{Refused, stored_will, will_of};
 use crate::mqtt::pending::{Admitted, Pending, Terms};
 use crate::net::connection::{Connection, Stage};
+use crate::net::connections::CARRY_BYTES;
 use crate::net::deadline::keep_alive_ms;
-use crate::net::read::CARRY_BYTES;
 use crate::net::reason::{Close, Why};
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
@@ -67,7 +67,7 @@ impl Shard {
         let is_read = !connection.decoding_waits() && !self.is_fenced(old);
         let has_more = (is_read || goes_on) && self.connections.has_hung_up(old);
         if has_more && is_read {
-            self.make_ready(old);
+            self.connections.make_ready(old);
         }
         has_more.then_some(LastWords::Soon)
     }
@@ -95,11 +95,11 @@ impl Shard {
             connection.asking = true;
             connection.stage = Stage::Connecting;
             return match words {
-                LastWords::Soon => self.jobs.push_back(Job::Packet(key)),
+                LastWords::Soon => self.jobs.push(Job::Packet(key)),
                 LastWords::BehindStore => self.persistence.wait(Waiter::Connect(key)),
             };
         }
-        if self.claims.is_none() {
+        if !self.cluster.is_on() {
             self.admit_client(slot, connect, admitted);
         } else if let Some(refused) = self.refusal(connect, &admitted) {
             self.refuse(slot, connect, refused.reason, refused.why);
@@ -112,7 +112,7 @@ impl Shard {
     fn refusal(&self, connect: &Connect<'_>, admitted: &Admitted) -> Option<Refused> {
         let refused = |reason, why| Some(Refused { reason, why });
         // wills are published already: its own would never be
-        if self.draining.is_some() {
+        if self.lifecycle.is_draining() {
             return refused(ReasonCode::SERVER_UNAVAILABLE, SHUTTING_DOWN);
         }
         if self.persistence.is_behind() && self.expiry_secs(connect).0 > 0 {
@@ -120,7 +120,7 @@ impl Shard {
             return refused(ReasonCode::SERVER_UNAVAILABLE, why);
         }
         let client_id = admitted.client_id(connect);
-        if self.bans.contains(client_id) {
+        if self.access.bans().contains(client_id) {
             return refused(ReasonCode::BANNED, "its client id is banned");
         }
         if self.access.is_on()
@@ -219,7 +219,7 @@ impl Shard {
                 let session = Session::new(client_id, username);
                 let session = self.sessions.add(session);
                 let hash = self.sessions[session].hash;
-                self.publish_rates.begin(session, hash);
+                self.limits.rates_mut().begin(session, hash);
                 session
             }
         };
@@ -248,7 +248,7 @@ impl Shard {
         // a claim may have ended a session before this was told of it
         ended |= claimed && connect.clean_start && self.persistence.lags();
         let state = &mut self.sessions[session].session;
-        let keeps = self.persistence.records && (persistent || ended || state.is_kept());
+        let keeps = self.persistence.has_store() && (persistent || ended || state.is_kept());
         if keeps {
             if persistent {
                 state.keep();
@@ -259,7 +259,7 @@ impl Shard {
         if keeps || will_waits {
             self.persistence.wait(waiter);
         }
-        if keeps || will_waits || self.await_wills(connect.client_id, waiter) {
+        if keeps || will_waits || self.wills.await_arrival(connect.client_id, waiter) {
             let connection = &mut self.connections[slot];
             connection.asking = true;
             connection.pending = Some(Box::new(Pending::Open(Box::new(terms))));
@@ -388,13 +388,13 @@ impl Shard {
         };
         let connection = &mut self.connections[slot];
         match connection.pending.take().map(|pending| *pending) {
-            Some(Pending::Open(_)) if self.draining.is_some() && !connection.closing => {
+            Some(Pending::Open(_)) if self.lifecycle.is_draining() && !connection.closing => {
                 let why = Why::Broker(SHUTTING_DOWN);
                 self.refuse_why(slot, None, ReasonCode::SERVER_UNAVAILABLE, why);
             }
             Some(Pending::Open(terms)) if !connection.closing => {
                 let client_id = self.sessions[connection.session].client_id();
-                let waits = self.await_wills(&client_id, Waiter::Connect(key));
+                let waits = self.wills.await_arrival(&client_id, Waiter::Connect(key));
                 let connection = &mut self.connections[slot];
                 if waits {
                     connection.pending = Some(Box::new(Pending::Open(terms)));
@@ -403,11 +403,11 @@ impl Shard {
                 connection.asking = false;
                 crate::crash_point("connack");
                 self.finish_connect(slot, *terms);
-                self.make_ready(slot);
+                self.connections.make_ready(slot);
             }
             Some(behind @ Pending::Behind { .. }) => {
                 connection.pending = Some(Box::new(behind));
-                self.jobs.push_back(Job::Packet(key));
+                self.jobs.push(Job::Packet(key));
             }
             other => connection.pending = other.map(Box::new),
         }
@@ -420,7 +420,7 @@ impl Shard {
         // [MQTT5-3.1.2-24] a client that has no room for its CONNACK cannot be served
         if connack_bytes > terms.opening.packet_bytes_max as usize {
             let why = "its Maximum Packet Size is below that of its CONNACK";
-            return self.close_soon(
+            return self.connections.close_soon(
                 slot,
                 Close {
                     reason: Some(ReasonCode::PACKET_TOO_LARGE),
@@ -445,8 +445,8 @@ impl Shard {
         if let Some(will) = &mut terms.opening.will
             && self.is_wills_row(will)
         {
-            will.name = self.random();
-            will.retained_after_ns = self.copies.stamp().time;
+            will.name = self.router.random();
+            will.retained_after_ns = self.cluster.replica().stamp().time;
         }
         if !terms.earlier_wills.is_empty() {
             self.supersede_wills(session, std::mem::take(&mut terms.earlier_wills));
@@ -459,7 +459,7 @@ impl Shard {
             self.store_terms(session, version, expiry_secs, false);
         }
         self.announce_will(session);
-        self.declare(session, expiry_secs > 0, true);
+        self.router.declare(session, expiry_secs > 0, true);
         self.spread_interest();
         let state = &self.sessions[session].session;
         let peer = self.connections[slot].peer;

@@ -40,8 +40,8 @@ impl Shard {
         if count > 0 {
             let connection = &mut self.connections[slot];
             connection.acked = connection.acked.saturating_add(count as u8);
-            self.counters.packets_received += count as u64;
-            self.work -= count as i64;
+            self.metrics.count_packets(count);
+            self.budget.spend(count as i64);
             self.record_changes(session);
             self.acks_handled(slot, session, before, true);
         }
@@ -57,7 +57,7 @@ impl Shard {
         reason: ReasonCode,
     ) -> Result<(), Violation> {
         let state = &mut self.sessions[session].session;
-        let receipt = state.handle_puback(id, reason, &mut self.drops)?;
+        let receipt = state.handle_puback(id, reason, self.metrics.drops_mut())?;
         if let Some(receipt) = receipt
             && receipt != Receipt::default()
         {
@@ -110,7 +110,8 @@ impl Shard {
             }
             PUBREC => {
                 let out = self.connections.output(slot);
-                if let Err(broken) = state.handle_pubrec(id, reason, out, &mut self.drops) {
+                if let Err(broken) = state.handle_pubrec(id, reason, out, self.metrics.drops_mut())
+                {
                     return self.violation(slot, broken.reason, broken.text);
                 }
             }

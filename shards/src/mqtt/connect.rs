@@ -11,9 +11,8 @@ use corqtt_port::kernel;
 use corqtt_port::store::{self, CLIENT_ID_BYTES_MAX};
 use corqtt_session::Will;
 
-use crate::access::auth_exchange::connect_of;
 use crate::limits::limited::Limited;
-use crate::mqtt::pending::{Admitted, Pending};
+use crate::mqtt::pending::{Admitted, Pending, connect_of};
 use crate::net::connection::Stage;
 use crate::net::deadline::ANSWER_MS;
 use crate::net::decode::NOT_CONNECT;
@@ -72,7 +71,7 @@ impl Shard {
             Ok(Packet::Connect(connect)) => connect,
             Ok(_) => {
                 let why = Why::Client(NOT_CONNECT);
-                return self.close_soon(
+                return self.connections.close_soon(
                     slot,
                     Close {
                         reason: None,
@@ -89,16 +88,16 @@ impl Shard {
         {
             return self.refuse_malformed(slot, frame, error);
         }
-        self.work -= connect_work(size);
+        self.budget.spend(connect_work(size));
         let connection = &mut self.connections[slot];
         connection.version = connect.version;
         connection.bridge = connect.bridge;
         connection.says_more = rest.len() > size;
         if connection.heard == 0 {
-            connection.heard = self.admission.hear();
+            connection.heard = self.limits.admission().hear();
             connection.clock_ms = connection.clock_ms.max(self.now.mono_ms + ANSWER_MS);
             // once, and before anything that could refuse it for less
-            if let Err(limit) = self.admission.connect(self.now.mono_ms) {
+            if let Err(limit) = self.limits.admission().connect(self.now.mono_ms) {
                 let reason = ReasonCode::CONNECTION_RATE_EXCEEDED;
                 return self.refuse_limited(slot, &connect, limit, reason);
             }
@@ -249,7 +248,7 @@ impl Shard {
             return Ok(Some(self.assign_client_id()));
         }
         // [MQTT-3.1.3-5] [MQTT5-3.1.3-5] only ids that cannot be stored are refused; 3.1 clients exceed their 23 characters
-        if self.persistence.records
+        if self.persistence.has_store()
             && connect.client_id.len() > CLIENT_ID_BYTES_MAX
             && self.expiry_secs(connect).0 > 0
         {
@@ -265,10 +264,10 @@ impl Shard {
     /// A client id that nobody has and that belongs to this shard.
     fn assign_client_id(&mut self) -> Box<str> {
         // an id is as good as a password to who knows it: one must not tell what the next will be
-        let secret = kernel::random().unwrap_or_else(|_| self.random());
+        let secret = kernel::random().unwrap_or_else(|_| self.router.random());
         loop {
             // [MQTT5-3.2.2-16]
-            let id = format!("auto-{secret:016X}{:08X}", self.random() as u32);
+            let id = format!("auto-{secret:016X}{:08X}", self.router.random() as u32);
             let owner = self.sessions.hash(&id) % u64::from(self.config.shards);
             if owner == u64::from(self.me.0) && self.sessions.find(&id).is_none() {
                 return id.into();
@@ -384,7 +383,7 @@ impl Shard {
                 }
             }
         }
-        self.close_soon(
+        self.connections.close_soon(
             slot,
             Close {
                 // told in CONNACK; no DISCONNECT follows

@@ -4,6 +4,7 @@
 pub(crate) mod accept;
 pub(crate) mod acks;
 pub(crate) mod connect;
+pub(crate) mod filters;
 pub(crate) mod packets;
 pub(crate) mod pending;
 pub(crate) mod pending_wills;

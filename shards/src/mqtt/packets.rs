@@ -7,7 +7,7 @@ use corqtt_codec::{
 };
 use corqtt_port::auth::Answer;
 
-use crate::access::Access;
+use crate::access::table::Access;
 use crate::mqtt::pending::Pending;
 use crate::mqtt::pending_wills::Wills;
 use crate::mqtt::publish::Received;
@@ -110,7 +110,7 @@ impl Shard {
         reason: ReasonCode,
         what: &'static str,
     ) {
-        self.close_soon(
+        self.connections.close_soon(
             slot,
             Close {
                 reason: Some(reason),
@@ -139,7 +139,7 @@ impl Shard {
         // [MQTT-3.1.2-10] [MQTT5-3.1.2-10] [MQTT-3.14.4-3] [MQTT5-3.14.4-3]
         let keep_will = disconnect.reason != ReasonCode::NORMAL_DISCONNECTION;
         // [MQTT-3.14.4-1] [MQTT5-3.14.4-2] [MQTT5-4.13.2-1]
-        self.close_soon(
+        self.connections.close_soon(
             slot,
             Close {
                 reason: None,
@@ -168,7 +168,7 @@ impl Shard {
             && packet.first().is_some_and(|first| first & QOS_BITS != 0)
             && !self.may_match(slot)
         {
-            return self.held_answers.push(answer);
+            return self.fence.hold_answer(answer);
         }
         let connection = &mut self.connections[slot];
         let Some(pending) = connection.pending.take() else {
@@ -200,7 +200,7 @@ impl Shard {
         if self.connections.find(answer.connection).is_some()
             && self.connections[slot].stage != Stage::Lingering
         {
-            self.make_ready(slot);
+            self.connections.make_ready(slot);
         }
     }
 }

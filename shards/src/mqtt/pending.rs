@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What a connection waits for before its next packet is decoded.
 
-use corqtt_codec::Connect;
+use bytes::Bytes;
+use corqtt_codec::{Connect, Packet, Version, decode};
+use corqtt_port::auth::Owner;
 use corqtt_session::Opening;
 
-use crate::access::Granted;
-use crate::access::auth_exchange::connect_of;
-use crate::limits::backpressure::Held;
-use crate::mqtt::subscribe::Subscribing;
+use crate::access::table::Granted;
+use crate::mqtt::filters::Subscribing;
 
 /// What a connection does once an answer is in.
 #[derive(Debug)]
@@ -31,15 +31,9 @@ pub(crate) enum Pending {
     /// SUBSCRIBE or UNSUBSCRIBE waits for auth, or for the next turn.
     Subscribe(Subscribing),
     /// PUBLISH waits for auth; its alias is resolved already.
-    Publish {
-        packet: bytes::Bytes,
-        topic: Box<str>,
-    },
+    Publish { packet: Bytes, topic: Box<str> },
     /// PUBLISH waits until the filters that match it are looked up.
-    LookUp {
-        packet: bytes::Bytes,
-        topic: Box<str>,
-    },
+    LookUp { packet: Bytes, topic: Box<str> },
     /// PUBLISH waits for room on its way to a peer or to the store.
     Held(Held),
     /// CONNECT is refused, and the connection is about to close: whose it was, for the log.
@@ -97,6 +91,16 @@ impl Admitted {
     pub(crate) fn client_id<'a>(&'a self, connect: &Connect<'a>) -> &'a str {
         self.assigned.as_deref().unwrap_or(connect.client_id)
     }
+
+    /// As whom the client of `connect` comes.
+    pub(crate) fn owner<'a>(&'a self, connect: &Connect<'a>) -> Owner<'a> {
+        let granted = self.granted.as_deref();
+        let username = granted.and_then(|granted| granted.username.as_deref());
+        Owner {
+            username: username.or(connect.username),
+            login: granted.map(|granted| granted.login),
+        }
+    }
 }
 
 /// A CONNECT that waits for its client id.
@@ -110,5 +114,23 @@ impl Claiming {
     /// The CONNECT.
     pub(crate) const fn packet(&self) -> &[u8] {
         &self.packet
+    }
+}
+
+/// A PUBLISH that waits for room. It has passed all checks, and its topic alias is resolved.
+#[derive(Debug)]
+pub(crate) struct Held {
+    pub(crate) packet: Bytes,
+    pub(crate) topic: Box<str>,
+    /// So many bytes behind it were searched for acknowledgements and pings.
+    pub(crate) searched: usize,
+}
+
+/// A CONNECT that was decoded before.
+pub(crate) fn connect_of(packet: &[u8]) -> Option<Connect<'_>> {
+    let (frame, _) = corqtt_codec::frame_of(packet, u32::MAX, Version::V311).ok()??;
+    match decode(frame, Version::V5) {
+        Ok(Packet::Connect(connect)) => Some(connect),
+        _ => None,
     }
 }

@@ -1,5 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Wills that wait for the authority or for a commit.
+//! Wills between the end of their connections and their subscribers.
+//!
+//! A will that has a row in the cluster state keeps that row until the will is refused, or published and durable. Until then,
+//! whatever would replace the row is withheld from the cluster.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
@@ -9,29 +12,30 @@ use corqtt_port::auth::Identity;
 use corqtt_port::claims::Said;
 use corqtt_session::Will;
 
-use crate::mqtt::wills_in_transit::WillsInTransit;
+use crate::mqtt::wills_in_transit::{Unconfirmed, WillsInTransit};
+use crate::route::waiter::Waiter;
 use crate::slot::ConnectionSlot;
 
 /// A shard's wills between their sessions and their subscribers.
 #[derive(Debug, Default)]
 pub(crate) struct Wills {
     /// For auth, with their clients; at most one per session.
-    pub(super) waiting: HashMap<u32, (Identity, Will)>,
-    pub(super) next: u32,
+    waiting: HashMap<u32, (Identity, Will)>,
+    next: u32,
     /// Whose wait for a commit, in its order, and the index at which each was matched.
-    pub(super) unkept: VecDeque<(Arc<str>, u64)>,
+    undurable: VecDeque<(Arc<str>, u64)>,
     /// By client, for those of both that are rows.
-    pub(super) withheld: BTreeMap<Arc<str>, Withheld>,
+    withheld: BTreeMap<Arc<str>, Withheld>,
     /// By client: the index of one that is committed, and whose row waits for a later one.
-    pub(super) kept: BTreeMap<Arc<str>, u64>,
-    pub(super) in_transit: WillsInTransit,
+    durable: BTreeMap<Arc<str>, u64>,
+    in_transit: WillsInTransit,
 }
 
 /// What the cluster hears of a client's wills when none of them is on its way any more.
 #[derive(Debug, Default)]
-pub(super) struct Withheld {
-    pub(super) on_their_way: usize,
-    pub(super) words: Vec<Said>,
+struct Withheld {
+    pending: usize,
+    messages: Vec<Said>,
 }
 
 impl Wills {
@@ -41,16 +45,106 @@ impl Wills {
 
     /// The lowest index at which one was matched whose row this shard has not given up.
     pub(crate) fn floor(&self) -> Option<u64> {
-        let unkept = self.unkept.front().map(|(_, index)| index);
-        self.kept.values().chain(unkept).min().copied()
-    }
-
-    /// What stands for a will in a question. No connection has this slot.
-    pub(super) const fn key(number: u32) -> ConnectionKey {
-        ConnectionSlot::NONE.key(number)
+        let undurable = self.undurable.front().map(|(_, index)| index);
+        self.durable.values().chain(undurable).min().copied()
     }
 
     pub(crate) fn is_key(key: ConnectionKey) -> bool {
         ConnectionSlot::of(key) == ConnectionSlot::NONE
+    }
+
+    /// A will with a row is pending until [`Wills::finish`].
+    pub(super) fn begin(&mut self, client_id: Arc<str>) {
+        self.withheld.entry(client_id).or_default().pending += 1;
+    }
+
+    pub(super) fn is_pending(&self, client_id: &str) -> bool {
+        self.withheld.contains_key(client_id)
+    }
+
+    /// Stands for a will in a question to the authority. No connection has this slot.
+    pub(super) const fn next_key(&mut self) -> ConnectionKey {
+        let number = self.next;
+        self.next = number.wrapping_add(1);
+        ConnectionSlot::NONE.key(number)
+    }
+
+    pub(super) fn await_verdict(&mut self, key: ConnectionKey, owner: Identity, will: Will) {
+        self.waiting.insert(key.generation, (owner, will));
+    }
+
+    pub(super) fn take_answered(&mut self, key: ConnectionKey) -> Option<(Identity, Will)> {
+        self.waiting.remove(&key.generation)
+    }
+
+    /// A will that was matched at that index of the Raft log waits for the next commit.
+    pub(super) fn await_store(&mut self, client_id: Arc<str>, index: u64) {
+        self.undurable.push_back((client_id, index));
+    }
+
+    /// The oldest will that waited for the store is durable. Returns its client, for [`Wills::finish`].
+    pub(super) fn handle_durable(&mut self) -> Option<Arc<str>> {
+        let (client_id, index) = self.undurable.pop_front()?;
+        self.durable.entry(client_id.clone()).or_insert(index);
+        Some(client_id)
+    }
+
+    /// A will needs its row no longer. Returns what the cluster is to hear now.
+    pub(super) fn finish(&mut self, client_id: &str, now_ms: u64) -> Vec<Said> {
+        self.in_transit.push(client_id.into(), now_ms);
+        if let Some(withheld) = self.withheld.get_mut(client_id)
+            && withheld.pending > 1
+        {
+            withheld.pending -= 1;
+            return Vec::new();
+        }
+        let mut messages = self.withheld.remove(client_id).unwrap_or_default().messages;
+        messages.extend(
+            self.durable
+                .remove(client_id)
+                .map(|index| Said::WillKept { index }),
+        );
+        messages
+    }
+
+    /// Withholds a message that would replace a row which a pending will needs. Otherwise returns it.
+    pub(super) fn withhold(&mut self, client_id: &str, message: Said) -> Option<Said> {
+        let Some(Withheld { messages, .. }) = self.withheld.get_mut(client_id) else {
+            return Some(message);
+        };
+        if matches!(message, Said::Will { .. }) {
+            messages.retain(|earlier| matches!(earlier, Said::WillSent { .. }));
+        }
+        messages.push(message);
+        None
+    }
+
+    /// Whether a will of that client has yet to reach a shard or peer. If so, `waiter` is told when it has.
+    pub(crate) fn await_arrival(&mut self, client_id: &str, waiter: Waiter) -> bool {
+        let waits = self.is_pending(client_id) || self.in_transit.has(client_id);
+        if waits {
+            self.in_transit.wait(client_id, waiter);
+        }
+        waits
+    }
+
+    pub(super) fn are_in_transit(&self) -> bool {
+        !self.in_transit.is_empty()
+    }
+
+    /// See [`WillsInTransit::handle_sent`].
+    pub(super) fn handle_sent(&mut self, items: &Unconfirmed) {
+        self.in_transit.handle_sent(items);
+    }
+
+    /// See [`WillsInTransit::poll_arrived`].
+    pub(super) fn poll_arrived(
+        &mut self,
+        now_ms: u64,
+        has_arrived: impl Fn(u8, u64) -> bool,
+    ) -> Vec<(Waiter, bool)> {
+        let is_pending = |client_id: &str| self.withheld.contains_key(client_id);
+        self.in_transit
+            .poll_arrived(now_ms, has_arrived, is_pending)
     }
 }

@@ -10,7 +10,7 @@ use corqtt_port::store::{Op, Owed};
 use corqtt_session::{DropReason, FEWER_RECEIVED, Inbound, PublishTopic, SHARED_PAYLOAD_BYTES_MIN};
 use corqtt_topics::{Publisher, Stamp};
 
-use crate::access::Rules;
+use crate::access::table::Rules;
 use crate::limits::limited::Limited;
 use crate::mqtt::pending::Pending;
 use crate::persist::persistence::Forward;
@@ -40,8 +40,7 @@ impl Shard {
         publish: &Publish<'_>,
         received: Received<'_>,
     ) {
-        self.counters.messages_received += 1;
-        self.metrics.messages_received_by_qos[usize::from(publish.qos as u8)] += 1;
+        self.metrics.count_received(publish.qos);
         let capabilities = &self.config.capabilities;
         if publish.qos > capabilities.maximum_qos {
             // [MQTT5-3.2.2-11]
@@ -65,13 +64,13 @@ impl Shard {
             );
         }
         let session = self.connections[slot].session;
-        if self.session_limits.store_lags && self.sessions[session].session.free_again(publish) {
+        if self.limits.session().store_lags && self.sessions[session].session.free_again(publish) {
             // before the record of the new one
             self.record_changes(session);
         }
         let inbound = self.sessions[session]
             .session
-            .handle_publish(publish, &self.session_limits);
+            .handle_publish(publish, self.limits.session());
         let topic = match inbound {
             Ok(Inbound::Route(topic)) => topic,
             Ok(Inbound::Repeat) => {
@@ -120,7 +119,7 @@ impl Shard {
                 let connection = &mut self.connections[slot];
                 connection.asking = true;
                 connection.pending = Some(Box::new(Pending::Publish {
-                    packet: self.memory.keep(received.bytes, received.whole),
+                    packet: self.limits.memory().keep(received.bytes, received.whole),
                     topic: topic.name().as_str().into(),
                 }));
             }
@@ -187,7 +186,7 @@ impl Shard {
     ) {
         let name = topic.as_str();
         // an alias stands for many bytes
-        self.work -= (name.len() / NAME_BYTES_PER_WORK) as i64;
+        self.budget.spend((name.len() / NAME_BYTES_PER_WORK) as i64);
         if corqtt_topics::is_system(name) {
             return self.refuse_publish(slot, publish, topic, ReasonCode::NOT_AUTHORIZED);
         }
@@ -207,10 +206,10 @@ impl Shard {
             let connection = &mut self.connections[slot];
             connection.asking = true;
             connection.pending = Some(Box::new(Pending::LookUp {
-                packet: self.memory.keep(received.bytes, received.whole),
+                packet: self.limits.memory().keep(received.bytes, received.whole),
                 topic: name.into(),
             }));
-            return self.jobs.push_back(Job::Packet(key));
+            return self.jobs.push(Job::Packet(key));
         }
         if self.holds_publish(slot, publish, topic, (received.bytes, received.whole)) {
             return;
@@ -243,16 +242,16 @@ impl Shard {
         };
         let (qos, id) = (publish.qos, publish.packet_id);
         let is_kept = self.sessions[session].session.is_kept();
-        if qos == QoS::ExactlyOnce && is_kept && self.persistence.is_full {
+        if qos == QoS::ExactlyOnce && is_kept && self.persistence.is_full() {
             // there is no room for its packet id, which PUBREC would wait for
-            self.drops.count(DropReason::StoreFull);
+            self.metrics.count_drop(DropReason::StoreFull);
             let refused = Routed {
                 refused: true,
                 ..Routed::default()
             };
             return self.acknowledge(slot, qos, id, refused);
         }
-        if self.events.as_ref().is_some_and(|all| all.want(name)) {
+        if self.observers.want(name) {
             return self.route_observed(slot, publish, message, publisher);
         }
         let routed = self.route(message, publisher, source, None, || Next::Nothing);
@@ -332,10 +331,8 @@ impl Shard {
                 self.hold(session, packet_id, *owed, waiter, recorded, routed.retained);
             }
             self.await_answers(&routed, waiter);
-            if routed.continues
-                && let Some(fan_out) = self.fan_outs.back_mut()
-            {
-                fan_out.next = Next::Release(waiter);
+            if routed.continues {
+                self.fan_outs.set_next(Next::Release(waiter));
             }
         }
         key.map(|key| self.sessions.waiter(session, key))

@@ -38,7 +38,7 @@ impl Shard {
         let slot = &mut self.sessions[session];
         if slot.number > 0 {
             let (client_id, number) = (slot.client_id(), slot.number);
-            self.say(Said::Disconnected { client_id, number });
+            self.cluster.send(Said::Disconnected { client_id, number });
         }
         let slot = &mut self.sessions[session];
         if !was_live {
@@ -79,12 +79,12 @@ impl Shard {
             if let Some(deadline) = slot.session.poll_deadline() {
                 self.session_deadline(session, deadline.at_ms());
             }
-            self.declare(session, persistent, false);
+            self.router.declare(session, persistent, false);
             self.spread_interest();
             self.record_changes(session);
             if !self.keeps_place() && !self.hand_overs.is_moving(session) {
                 let slot = &mut self.sessions[session];
-                let has_other = |group: &str| self.topics.is_group_online(group);
+                let has_other = |group: &str| self.router.topics().is_group_online(group);
                 let unsent = slot.session.take_unsent_shared(has_other);
                 let from = Former::Member {
                     session,
@@ -121,7 +121,7 @@ impl Shard {
         let slot = &mut self.sessions[session];
         if slot.is_held || slot.number > 0 {
             let (client_id, number) = (slot.client_id(), slot.number);
-            self.say(Said::Ended { client_id, number });
+            self.cluster.send(Said::Ended { client_id, number });
         }
         self.drop_session(session);
     }
@@ -148,30 +148,26 @@ impl Shard {
             self.persistence.end(slot.client_id(), slot.hash);
         }
         // what it was giving away when it left is in the same commit as its end
-        for job in &mut self.jobs {
-            if let Job::Redispatch { from, left } = job
-                && *from == former
-            {
-                left.begin_again();
-                let is_one_commit = kept;
-                *from = Former::Ended { is_one_commit };
-                if is_one_commit {
-                    self.persistence.begin();
-                }
-            }
+        let ended = Former::Ended {
+            is_one_commit: kept,
+        };
+        let restarted = self.jobs.restart_redispatch(former, ended);
+        if kept {
+            (0..restarted).for_each(|_| self.persistence.begin());
         }
         self.metrics.inflight_ended(slot.session.inflight_len());
-        self.publish_rates.end(session, slot.hash, self.now.mono_ms);
+        self.limits
+            .rates_mut()
+            .end(session, slot.hash, self.now.mono_ms);
         let unsent = slot.session.into_unsent();
         let is_one_commit = kept && unsent.is_shared();
         if is_one_commit {
             self.persistence.begin();
         }
-        self.work -= END_WORK;
+        self.budget.spend(END_WORK);
         // no group chooses it any more
-        self.topics
-            .leave_groups_step(session.key(), MEMBERSHIPS_MAX, &mut self.changes);
-        self.left_pages.remove(&session);
+        self.router.leave_groups(session, MEMBERSHIPS_MAX);
+        self.pages.remove_parked(session);
         self.hand_overs.forget(session);
         self.access.set_login(session, None);
         self.sessions.retire(session);
@@ -189,20 +185,22 @@ impl Shard {
     pub(crate) fn end_subscriptions(&mut self, session: SessionSlot) {
         let client = session.key();
         let ended = self
-            .topics
+            .router
+            .topics()
             .subscription_count(client)
             .min(SUBSCRIPTIONS_ENDED_MAX);
-        let before = self.topics.memory_bytes();
-        let done =
-            self.topics
-                .remove_client_step(client, SUBSCRIPTIONS_ENDED_MAX, &mut self.changes);
-        let freed = before.saturating_sub(self.topics.memory_bytes());
-        self.work -= ended as i64 * SUBSCRIPTION_WORK + (freed / FILTER_BYTES_PER_WORK) as i64;
+        let before = self.router.topics().memory_bytes();
+        let done = self
+            .router
+            .unsubscribe_some(session, SUBSCRIPTIONS_ENDED_MAX);
+        let freed = before.saturating_sub(self.router.topics().memory_bytes());
+        self.budget
+            .spend(ended as i64 * SUBSCRIPTION_WORK + (freed / FILTER_BYTES_PER_WORK) as i64);
         self.spread_interest();
         if done {
             self.sessions.release(session);
         } else {
-            self.jobs.push_back(Job::End(session));
+            self.jobs.push(Job::End(session));
         }
     }
 

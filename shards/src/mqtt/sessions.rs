@@ -8,8 +8,7 @@ use std::sync::Arc;
 use corqtt_session::{AckKey, Session};
 use corqtt_topics::{Index, Publisher};
 
-use crate::observe::activity::{Activity, Disconnects};
-use crate::observe::operators::Operators;
+use crate::observe::activity::Activity;
 use crate::route::waiter::Waiter;
 use crate::shard::wheel::Earliest;
 use crate::slot::{ConnectionSlot, SessionSlot};
@@ -81,12 +80,11 @@ pub(crate) struct Sessions {
     /// Slots that are neither used nor free.
     retired: usize,
     /// Sessions that have begun on this shard.
-    pub(crate) begun: u64,
+    begun: u64,
     by_client: Index,
     hasher: NameHasher,
-    pub(crate) disconnects: Disconnects,
-    /// Operators publish and subscribe without a session.
-    pub(crate) operators: Operators,
+    /// The slot that the sweep for expired messages looked at last.
+    swept: usize,
 }
 
 impl Sessions {
@@ -98,8 +96,7 @@ impl Sessions {
             begun: 0,
             by_client: Index::default(),
             hasher: NameHasher::new(hash_seed),
-            disconnects: Disconnects::default(),
-            operators: Operators::default(),
+            swept: 0,
         }
     }
 
@@ -252,6 +249,17 @@ impl Sessions {
     ) -> impl Iterator<Item = (SessionSlot, &SessionEntry)> {
         let entries = self.slots.iter().enumerate().skip(first);
         entries.map(|(index, entry)| (SessionSlot::new(index), entry))
+    }
+
+    /// How many sessions have begun on this shard.
+    pub(crate) const fn begun(&self) -> u64 {
+        self.begun
+    }
+
+    /// The slots in turn, round and round. There must be one.
+    pub(crate) const fn next_to_sweep(&mut self) -> SessionSlot {
+        self.swept = (self.swept + 1) % self.slots.len();
+        SessionSlot::new(self.swept)
     }
 }
 

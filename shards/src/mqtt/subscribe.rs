@@ -6,162 +6,33 @@
 //! the client sees is as if it had all been done at once.
 
 use std::num::NonZeroU32;
-use std::ops::Deref;
 
 use bytes::Bytes;
 use corqtt_codec::{
-    Checked, DecodeError, PacketId, QoS, ReasonCode, RetainHandling, Subscribe, SubscribeFilters,
-    SubscribeOptions, TopicFilter, Unsubscribe, UnsubscribeFilters, Version,
+    QoS, ReasonCode, RetainHandling, Subscribe, SubscribeFilters, SubscribeOptions, TopicFilter,
+    Unsubscribe, UnsubscribeFilters, Version,
 };
 use corqtt_port::auth::{Verdict, Wish};
 use corqtt_port::store::{NAMES_BYTES_MAX, Op};
 use corqtt_session::AckKey;
-use corqtt_topics::Subscription;
-use smallvec::SmallVec;
+use corqtt_topics::{ShardId, Subscription};
 
 use crate::limits::limited::Limited;
-use crate::limits::memory::Memory;
+use crate::mqtt::filters::{Filters, Subscribing, Wanted, filter_work, part, wanting};
 use crate::mqtt::pending::Pending;
 use crate::shard::Shard;
 use crate::shard::job::Job;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// Filters of one part, which is what one turn handles of a packet and what auth is asked at once.
-const PART_FILTERS: usize = 256;
-/// A part ends with the filter that brings it to so many bytes.
-const PART_BYTES: usize = 16 << 10;
 /// Filters that are checked, as far as their bytes go, for what a packet or delivery costs.
 const CHECKED_PER_WORK: usize = 4;
 /// A SUBACK of more filters that want what is retained does not wait for the first look at it.
 const LOOK_FIRST_MAX: usize = 16;
-/// What a filter costs, in packets or deliveries.
-const FILTER_WORK: i64 = 16;
-/// Long ones cost more.
-const FILTER_BYTES_PER_WORK: usize = 16;
 /// On the wire, before a filter and behind it.
 const FILTER_LENGTH_BYTES: usize = 2;
 const OPTIONS_BYTES: usize = 1;
 /// The granted QoS is also the reason code `[MQTT-3.9.3-2]`.
 const _: () = assert!(QoS::ExactlyOnce.bits() == ReasonCode::GRANTED_QOS_2.0);
-
-type Codes = SmallVec<[u8; 16]>;
-
-/// A SUBSCRIBE or UNSUBSCRIBE that is being handled.
-#[derive(Debug)]
-pub(crate) struct Subscribing {
-    packet_id: PacketId,
-    unsubscribe: bool,
-    subscription_id: Option<u32>,
-    /// As on the wire, all of them; empty until it has to wait.
-    filters: Bytes,
-    /// How far they are known to be well formed; none is looked at before all of them are.
-    checked: Checked,
-    /// Bytes of them that are done.
-    done: usize,
-    /// [MQTT-3.8.4-5] [MQTT5-3.8.4-6] [MQTT5-3.11.3-2] a code per filter, in order.
-    codes: Codes,
-    /// Where the filters are that want retained messages.
-    retained: Wanting,
-}
-
-/// Filters of a SUBSCRIBE that want what is retained.
-pub(crate) type Wanting = SmallVec<[Wanted; 4]>;
-
-/// One of them.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Wanted {
-    /// Its place, in bytes of the filters as on the wire: no packet has more.
-    at: u32,
-    pub(crate) sub: Subscription,
-    /// The store is to hear when the client has all of it.
-    pub(crate) is_noted: bool,
-}
-
-impl Subscribing {
-    fn new(packet_id: PacketId, unsubscribe: bool, subscription_id: Option<u32>) -> Self {
-        Self {
-            packet_id,
-            unsubscribe,
-            subscription_id,
-            filters: Bytes::new(),
-            checked: Checked::default(),
-            done: 0,
-            codes: Codes::new(),
-            retained: SmallVec::new(),
-        }
-    }
-
-    /// Checks some of the filters; how many.
-    fn check(&mut self, filters: &[u8], version: Version) -> Result<usize, DecodeError> {
-        let rest = &filters[self.checked.bytes..];
-        let now = if self.unsubscribe {
-            UnsubscribeFilters::check(rest, PART_BYTES)
-        } else {
-            SubscribeFilters::check(rest, version, PART_BYTES)
-        }?;
-        self.checked.bytes += now.bytes;
-        self.checked.filters += now.filters;
-        Ok(now.filters)
-    }
-}
-
-/// Filters as on the wire.
-pub(crate) enum Filters<'a> {
-    /// Of a packet that is being decoded; a large one is in a buffer of its own.
-    Passing(&'a [u8], Option<&'a Bytes>),
-    /// Of one that had to wait.
-    Kept(Bytes),
-}
-
-impl Deref for Filters<'_> {
-    type Target = [u8];
-
-    fn deref(&self) -> &[u8] {
-        match self {
-            Self::Passing(filters, _) => filters,
-            Self::Kept(filters) => filters,
-        }
-    }
-}
-
-impl Filters<'_> {
-    pub(crate) fn keep(self, memory: &Memory) -> Bytes {
-        match self {
-            Self::Passing(filters, whole) => memory.keep(filters, whole),
-            Self::Kept(filters) => filters,
-        }
-    }
-}
-
-/// The items at the start of `rest` that one part has; `filter_of` names the filter of each.
-pub(crate) fn part<'a, T>(
-    rest: impl Iterator<Item = T>,
-    filter_of: impl Fn(&T) -> &'a str,
-) -> impl Iterator<Item = T> {
-    let mut bytes = 0;
-    rest.take(PART_FILTERS).take_while(move |item| {
-        let goes_on = bytes < PART_BYTES;
-        bytes += filter_of(item).len();
-        goes_on
-    })
-}
-
-/// The filters of a SUBSCRIBE that want what is retained, where `places` says that they stand.
-pub(crate) fn wanting<'a>(
-    places: &'a [Wanted],
-    filters: &'a [u8],
-    version: Version,
-) -> impl Iterator<Item = (&'a str, Wanted)> {
-    places.iter().filter_map(move |wanted| {
-        let rest = SubscribeFilters::trusted(&filters[wanted.at as usize..], version);
-        let (filter, _) = rest.iter().next()?;
-        Some((filter, *wanted))
-    })
-}
-
-pub(crate) fn filter_work(filter: &str) -> i64 {
-    FILTER_WORK + (filter.len() / FILTER_BYTES_PER_WORK) as i64
-}
 
 /// How far a SUBSCRIBE or UNSUBSCRIBE has come.
 enum Progress {
@@ -249,13 +120,13 @@ impl Shard {
         if matches!(progress, Progress::Ended) {
             return;
         }
-        under_way.filters = filters.keep(&self.memory);
+        under_way.filters = filters.keep(self.limits.memory());
         let connection = &mut self.connections[slot];
         connection.asking = true;
         connection.pending = Some(Box::new(Pending::Subscribe(under_way)));
         if matches!(progress, Progress::NextTurn) {
             let key = self.connections.key(slot);
-            self.jobs.push_back(Job::Packet(key));
+            self.jobs.push(Job::Packet(key));
         }
     }
 
@@ -270,7 +141,7 @@ impl Shard {
         if under_way.checked.bytes < filters.len() {
             let version = self.connections[slot].version;
             match under_way.check(filters, version) {
-                Ok(checked) => self.work -= (checked / CHECKED_PER_WORK) as i64,
+                Ok(checked) => self.budget.spend((checked / CHECKED_PER_WORK) as i64),
                 Err(error) => {
                     self.malformed(slot, error);
                     return Progress::Ended;
@@ -351,7 +222,7 @@ impl Shard {
         // [MQTT-3.8.4-4] [MQTT5-3.8.4-5] one after the other; [MQTT-3.8.4-5] [MQTT-3.9.3-1] [MQTT5-3.8.4-6]
         // [MQTT5-3.9.3-1] a code per filter, in order
         for (filter, options) in part(rest.iter(), |(filter, _)| filter) {
-            self.work -= filter_work(filter);
+            self.budget.spend(filter_work(filter));
             let at = under_way.done;
             under_way.done += FILTER_LENGTH_BYTES + filter.len() + OPTIONS_BYTES;
             let parsed = TopicFilter::trusted(filter);
@@ -404,9 +275,7 @@ impl Shard {
                 retain_as_published: options.retain_as_published,
                 id: under_way.subscription_id.and_then(NonZeroU32::new),
             };
-            let is_new = self
-                .topics
-                .subscribe(session.key(), filter, sub, &mut self.changes);
+            let is_new = self.router.subscribe(session, filter, sub);
             let wants_retained = match options.retain_handling {
                 // [MQTT-3.3.1-6] [MQTT-3.8.4-3] [MQTT5-3.3.1-9] [MQTT5-3.8.4-4]
                 RetainHandling::Send => true,
@@ -425,7 +294,7 @@ impl Shard {
                     is_noted,
                 });
             }
-            if self.events.is_some() {
+            if !self.observers.is_empty() {
                 granted.push(filter.full().into());
             }
             // [MQTT-3.8.4-5] [MQTT5-3.8.4-7]
@@ -446,9 +315,9 @@ impl Shard {
         let rest = UnsubscribeFilters::trusted(&filters[under_way.done..]);
         // [MQTT5-3.11.3-1] a code per filter, in order; [MQTT-3.10.4-6] [MQTT5-3.10.4-6] one after the other
         for filter in part(rest.iter(), |filter| filter) {
-            self.work -= filter_work(filter);
+            self.budget.spend(filter_work(filter));
             under_way.done += FILTER_LENGTH_BYTES + filter.len();
-            if self.events.is_some() {
+            if !self.observers.is_empty() {
                 named.push(filter.into());
             }
             let filter = TopicFilter::trusted(filter);
@@ -475,9 +344,7 @@ impl Shard {
         session: SessionSlot,
         filter: TopicFilter<'_>,
     ) -> bool {
-        let existed = self
-            .topics
-            .unsubscribe(session.key(), filter, &mut self.changes);
+        let existed = self.router.unsubscribe(session, filter);
         let state = &self.sessions[session].session;
         if existed && state.is_kept() {
             self.persistence.push(Op::Unsubscribed {
@@ -546,8 +413,8 @@ impl Shard {
         }
         // nobody takes what would be told to the cluster: it gathers here
         if let Some(tables) = self.routes_stream()
-            && self.lanes[tables].is_full()
-            && !self.is_current()
+            && self.outbound[tables].is_full()
+            && !self.fence.is_current()
         {
             self.subscription_refused(
                 SessionSlot::of(client),
@@ -562,8 +429,8 @@ impl Shard {
         }
         let subscriptions_max = self.config.limits.subscriptions_max;
         if subscriptions_max > 0
-            && self.topics.subscription_count(client) >= subscriptions_max
-            && !self.topics.is_subscribed(client, filter)
+            && self.router.topics().subscription_count(client) >= subscriptions_max
+            && !self.router.topics().is_subscribed(client, filter)
         {
             self.limited_client(Limited::Subscriptions, slot);
             return Err(ReasonCode::QUOTA_EXCEEDED);
@@ -620,13 +487,11 @@ impl Shard {
         // this turn's batch, or that of an earlier part
         let stored = state.session.is_kept() && self.persistence.lags();
         let is_persistent = state.session.is_persistent();
-        let mut interest = self.unconfirmed_interest();
+        let mut interest = self.outbound.unconfirmed_interest();
         if let Some(tables) = self.routes_stream()
-            && let Some(at) = interest
-                .iter()
-                .position(|(lane, _)| usize::from(*lane) == tables)
+            && let Some(at) = interest.iter().position(|(lane, _)| *lane == tables.0)
             && !is_persistent
-            && !self.is_current()
+            && !self.fence.is_current()
         {
             interest.remove(at);
             self.limited_client(Limited::LeaseSubscribe, slot);
@@ -643,11 +508,10 @@ impl Shard {
         );
         if let Some(key) = key {
             let waiter = self.sessions.waiter(session, key);
-            let now_ns = self.metrics.turns.now_ns();
             for (shard, item) in interest {
-                let shard = usize::from(shard);
-                self.lanes[shard].wait_done(item, waiter);
-                self.metrics.waits.lane(shard, item, now_ns);
+                let shard = ShardId(shard);
+                self.outbound[shard].wait_done(item, waiter);
+                self.metrics.waits_for_stream(shard, item);
             }
             if stored {
                 self.persistence.wait(waiter);

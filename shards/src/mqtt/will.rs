@@ -21,9 +21,9 @@ use corqtt_session::{DropReason, Will};
 use corqtt_topics::acl::{Action, Names};
 use corqtt_topics::{ShardId, Stamp};
 
-use crate::access::{Judged, Rules, Ruling};
+use crate::access::judge::Ruling;
+use crate::access::table::{Judged, Rules};
 use crate::mqtt::connect::stored_will;
-use crate::mqtt::pending_wills::{Wills, Withheld};
 use crate::net::listener::Peer;
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
@@ -75,11 +75,7 @@ impl Shard {
     pub(crate) fn send_will(&mut self, will: Will, owner: WillOwner) {
         let WillOwner { identity, rules } = owner;
         if will.name != 0 {
-            self.wills
-                .withheld
-                .entry(identity.client_id.clone())
-                .or_default()
-                .on_their_way += 1;
+            self.wills.begin(identity.client_id.clone());
         }
         if !self.access.is_on() || rules == Rules::Unrestricted {
             return self.release_will(identity.client_id, will);
@@ -94,24 +90,21 @@ impl Shard {
             let ruling = Ruling::Of(decision);
             return self.decide_will(identity, will, (!decision.allowed).then_some(&ruling));
         }
-        let number = self.wills.next;
-        self.wills.next = number.wrapping_add(1);
+        let key = self.wills.next_key();
         let question = Question {
-            connection: Wills::key(number),
+            connection: key,
             identity: identity.clone(),
             wish: Wish::Publish(topic.into()),
         };
         match self.access.ask(question) {
             Some(verdict) => self.will_verdict(identity, will, &verdict),
-            None => {
-                self.wills.waiting.insert(number, (identity, will));
-            }
+            None => self.wills.await_verdict(key, identity, will),
         }
     }
 
     /// Auth answered late.
     pub(crate) fn will_answered(&mut self, answer: &Answer) {
-        if let Some((owner, will)) = self.wills.waiting.remove(&answer.connection.generation) {
+        if let Some((owner, will)) = self.wills.take_answered(answer.connection) {
             self.will_verdict(owner, will, &answer.verdict);
         }
     }
@@ -138,10 +131,10 @@ impl Shard {
 
     /// Publishes a will that is allowed.
     fn release_will(&mut self, client_id: Arc<str>, will: Will) {
-        let (is_row, index) = (will.name != 0, self.applied());
+        let (is_row, index) = (will.name != 0, self.fence.applied());
         let is_stored = !(is_row && self.is_superseded(will.name)) && self.publish_will(will);
-        if is_row && is_stored && !self.persistence.is_full {
-            self.wills.unkept.push_back((client_id, index));
+        if is_row && is_stored && !self.persistence.is_full() {
+            self.wills.await_store(client_id, index);
             self.persistence.wait(Waiter::Will);
         } else if is_row {
             self.will_is_out(&client_id);
@@ -150,66 +143,30 @@ impl Shard {
 
     /// The store has the first of those that wait for it.
     pub(crate) fn will_is_durable(&mut self) {
-        if let Some((client_id, index)) = self.wills.unkept.pop_front() {
-            self.wills.kept.entry(client_id.clone()).or_insert(index);
+        if let Some(client_id) = self.wills.handle_durable() {
             self.will_is_out(&client_id);
         }
     }
 
     fn will_is_out(&mut self, client_id: &str) {
-        self.wills
-            .in_transit
-            .push(client_id.into(), self.now.mono_ms);
-        match self.wills.withheld.get_mut(client_id) {
-            Some(withheld) if withheld.on_their_way > 1 => withheld.on_their_way -= 1,
-            _ => {
-                let withheld = self.wills.withheld.remove(client_id).unwrap_or_default();
-                let kept = self.wills.kept.remove(client_id);
-                let kept = kept.map(|index| Said::WillKept { index });
-                for said in withheld.words.into_iter().chain(kept) {
-                    self.say(said);
-                }
-            }
+        for message in self.wills.finish(client_id, self.now.mono_ms) {
+            self.cluster.send(message);
         }
-    }
-
-    /// Whether a will of that client has yet to reach a shard or peer. If so, `waiter` is told when it has.
-    pub(crate) fn await_wills(&mut self, client_id: &str, waiter: Waiter) -> bool {
-        let waits =
-            self.wills.withheld.contains_key(client_id) || self.wills.in_transit.has(client_id);
-        if waits {
-            self.wills.in_transit.wait(client_id, waiter);
-        }
-        waits
     }
 
     /// Once a turn, when what waited for a commit is on its lanes.
     pub(crate) fn tend_wills_in_transit(&mut self) {
-        if self.wills.in_transit.is_empty() {
+        if !self.wills.are_in_transit() {
             return;
         }
-        let (lanes, there) = (&self.lanes, self.config.here() | self.copies.linked());
-        let Wills {
-            in_transit,
-            withheld,
-            ..
-        } = &mut self.wills;
         if self.fan_outs.is_empty() {
-            let unconfirmed = (0..)
-                .zip(lanes)
-                .filter(|(_, lane)| !lane.has_released(lane.last_will()));
-            in_transit.handle_sent(
-                &unconfirmed
-                    .map(|(at, lane)| (at, lane.last_will()))
-                    .collect(),
-            );
+            self.wills.handle_sent(&self.outbound.unconfirmed_wills());
         }
+        let there = self.config.here() | self.cluster.replica().linked();
         let has_arrived = |lane: u8, item| {
-            there & ShardId(lane).bit() == 0 || lanes[usize::from(lane)].has_released(item)
+            there & ShardId(lane).bit() == 0 || self.outbound[ShardId(lane)].has_released(item)
         };
-        let mut resolved = in_transit.poll_arrived(self.now.mono_ms, has_arrived, |client_id| {
-            withheld.contains_key(client_id)
-        });
+        let mut resolved = self.wills.poll_arrived(self.now.mono_ms, has_arrived);
         self.resolve(&mut resolved);
     }
 
@@ -222,28 +179,33 @@ impl Shard {
             ..Message::placeholder()
         };
         for &name in &names {
-            self.copies.superseded_wills().insert(name);
+            self.cluster.replica().superseded_wills().insert(name);
             let label = Arc::new(Label {
                 serial: Some(Serial::of_will(name)),
                 ..Label::default()
             });
-            for (at, lane) in (0..).map(ShardId).zip(&mut self.lanes) {
-                let has_room = self.copies.linked() & at.bit() != 0 || !lane.is_half_full();
-                if self.config.is_node(at) && self.copies.nodes().behind(at).is_some() && has_room {
+            for (at, lane) in self.outbound.iter_mut() {
+                let has_room =
+                    self.cluster.replica().linked() & at.bit() != 0 || !lane.is_half_full();
+                if self.config.is_node(at)
+                    && self.cluster.replica().nodes().behind(at).is_some()
+                    && has_room
+                {
                     lane.push_publish(self.me, &notice.as_ref(), 0, false, &[], false, None);
                     lane.label_last(0, Some(label.clone()));
                 }
             }
         }
         let client_id = self.sessions[session].client_id();
-        self.say(Said::WillsSuperseded { client_id, names });
+        self.cluster
+            .send(Said::WillsSuperseded { client_id, names });
     }
 
     /// Whether a will comes too late, which is counted.
     pub(crate) fn is_superseded(&mut self, name: u64) -> bool {
-        let is_superseded = self.copies.superseded_wills().contains(name);
+        let is_superseded = self.cluster.replica().superseded_wills().contains(name);
         if is_superseded {
-            self.drops.count(DropReason::WillSuperseded);
+            self.metrics.count_drop(DropReason::WillSuperseded);
         }
         is_superseded
     }
@@ -254,7 +216,7 @@ impl Shard {
             && self.sessions[session].number <= number
             && self.sessions[session].session.take_will().is_some()
         {
-            self.drops.count(DropReason::WillSuperseded);
+            self.metrics.count_drop(DropReason::WillSuperseded);
             self.unstore_will(session);
             self.announce_will(session);
         }
@@ -263,32 +225,32 @@ impl Shard {
     /// Without a lease, a will's client may be connected elsewhere since the lease ended. The will is then retained as of that
     /// time, so that it loses to what the new connection has retained. `None`: it is retained as of now.
     pub(crate) fn will_stamp(&self, will: &Will) -> Option<Stamp> {
-        let lease = self.lease.as_ref().filter(|_| will.retained_after_ns > 0)?;
-        let lapsed_ns = boottime_ns().checked_sub(lease.until_ns())?;
-        let ended_ns = match lease.until_ns() {
+        let until_ns = self
+            .fence
+            .lease_until_ns()
+            .filter(|_| will.retained_after_ns > 0)?;
+        let lapsed_ns = boottime_ns().checked_sub(until_ns)?;
+        let ended_ns = match until_ns {
             0 => 0,
             _ => wall_ns().saturating_sub(lapsed_ns),
         };
         Some(
-            self.copies
+            self.cluster
+                .replica()
                 .stamp_at(ended_ns.max(will.retained_after_ns + 1)),
         )
     }
 
     /// Says something that would take the place of a row of that client, once no will needs the row.
     pub(crate) fn announce_behind_wills(&mut self, client_id: &str, said: Said) {
-        let Some(Withheld { words, .. }) = self.wills.withheld.get_mut(client_id) else {
-            return self.say(said);
-        };
-        if matches!(said, Said::Will { .. }) {
-            words.retain(|earlier| matches!(earlier, Said::WillSent { .. }));
+        if let Some(said) = self.wills.withhold(client_id, said) {
+            self.cluster.send(said);
         }
-        words.push(said);
     }
 
     /// Its will, or that there is none any more, is said if the cluster is to know.
     pub(crate) fn announce_will(&mut self, session: SessionSlot) {
-        if self.claims.is_none() {
+        if !self.cluster.is_on() {
             return;
         }
         let bytes_max = self.config.limits.will_row_bytes_max;
@@ -335,7 +297,7 @@ impl Shard {
 
     /// Whether a restored will is the cluster's: another node has sent it, or will.
     pub(crate) fn is_wills_row(&self, will: &Will) -> bool {
-        self.claims.is_some() && is_row(will, self.config.limits.will_row_bytes_max)
+        self.cluster.is_on() && is_row(will, self.config.limits.will_row_bytes_max)
     }
 
     /// Its client is sent away: a will that is a row is the cluster's from now on.
@@ -356,7 +318,7 @@ impl Shard {
     pub(crate) fn forget_will(&mut self, client_id: &str) {
         if let Some(session) = self.sessions.find(client_id)
             && self.sessions[session].will_is_announced
-            && !self.wills.withheld.contains_key(client_id)
+            && !self.wills.is_pending(client_id)
         {
             self.sessions[session].session.take_will();
             self.unstore_will(session);

@@ -28,7 +28,7 @@ impl Shard {
     pub(crate) fn forget(&mut self, slot: ConnectionSlot) {
         let connection = &self.connections[slot];
         let address = connection.peer.ip().filter(|_| connection.address_counted);
-        self.admission.leave(connection.listener, address);
+        self.limits.admission().leave(connection.listener, address);
         if connection.stage == Stage::Lingering {
             self.metrics.lingered();
         }
@@ -37,23 +37,23 @@ impl Shard {
     }
 
     pub(crate) fn close_connections(&mut self) {
-        if self.closing.is_empty() {
+        if !self.connections.has_closing() {
             return;
         }
-        let ends_ns = self.half_ends_ns.min(boottime_ns() + CLOSES_NS);
+        let ends_ns = self.budget.half_ends_ns().min(boottime_ns() + CLOSES_NS);
         let has_time = |closed| closed < CLOSES_MIN || boottime_ns() < ends_ns;
         let mut closed = 0;
-        while closed == 0 || (self.work > 0 && has_time(closed)) {
-            let Some((key, close)) = self.closing.pop_front() else {
+        while closed == 0 || (!self.budget.is_spent() && has_time(closed)) {
+            let Some((key, close)) = self.connections.pop_closing() else {
                 return;
             };
             closed += 1;
-            self.work -= CLOSE_WORK;
+            self.budget.spend(CLOSE_WORK);
             if let Some(slot) = self.connections.find(key)
                 && self.connections[slot].closing
             {
-                if close.keep_will && self.has_will(slot) && self.publishes_many() {
-                    return self.closing.push_front((key, close));
+                if close.keep_will && self.has_will(slot) && self.fan_outs.is_full_for_broker() {
+                    return self.connections.put_back_closing(key, close);
                 }
                 self.close(slot, &close);
             }
@@ -66,26 +66,9 @@ impl Shard {
         slot.is_some_and(|slot| slot.session.has_will())
     }
 
-    /// Ends a connection soon; until then nothing of it is handled any more. The first reason counts.
-    pub(crate) fn close_soon(&mut self, slot: ConnectionSlot, close: Close) {
-        let connection = &mut self.connections[slot];
-        if connection.stage == Stage::Free || connection.closing {
-            return;
-        }
-        connection.closing = true;
-        self.closing.push_back((self.connections.key(slot), close));
-    }
-
     /// Ends a connection now; the reason of an end that is due already counts.
     pub(crate) fn close_now(&mut self, slot: ConnectionSlot, close: Close) {
-        let close = if self.connections[slot].closing {
-            let key = self.connections.key(slot);
-            let due = self.closing.iter().position(|(due, _)| *due == key);
-            due.and_then(|at| self.closing.remove(at))
-                .map_or(close, |(_, due)| due)
-        } else {
-            close
-        };
+        let close = self.connections.take_closing(slot).unwrap_or(close);
         self.close(slot, &close);
     }
 
@@ -168,7 +151,7 @@ impl Shard {
         }
         // a large packet that had half come, a large will
         let freed = held_bytes.saturating_sub(self.held_bytes());
-        self.work -= (freed / FREED_BYTES_PER_WORK) as i64;
+        self.budget.spend((freed / FREED_BYTES_PER_WORK) as i64);
     }
 
     /// Whose connection it is, as soon as CONNECT was read.
@@ -202,7 +185,7 @@ impl Shard {
         }
         self.connection_deadline(slot, at);
         self.connections[slot].readable = true;
-        self.make_ready(slot);
+        self.connections.make_ready(slot);
     }
 
     /// One that still takes what was written for it before its goodbye.

@@ -1,26 +1,35 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The shard's table of connections, and the output buffers that busy ones borrow.
+//! The shard's table of connections, their buffers, and the lists of those that a turn has to read, write or close.
+//!
+//! * A connection's `ready`, `dirty` and `closing` flags say that it is on that list. An entry may outlive its connection.
+//! * An idle connection has no buffer: output buffers are pooled, and all reads go through one scratch buffer.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::io::IoSlice;
 use std::ops;
 use std::os::fd::OwnedFd;
+use std::time::Duration;
 
 use corqtt_codec::Version;
 use corqtt_port::ConnectionKey;
 use corqtt_session::Output;
 use corqtt_transport::{Carry, Workspace};
+use rustix::event::epoll::EventFlags;
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::io::Errno;
 use rustix::time::Timespec;
 
 use crate::net::connection::{Connection, Stage};
-use crate::net::layers::Layered;
+use crate::net::layers::{LayerScratch, Layered};
 use crate::net::listener::Peer;
-use crate::net::reason::Why;
+use crate::net::reason::{Close, Why};
 use crate::observe::activity::Traffic;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
+/// Bytes of one read, behind the room for what an earlier read left over.
+pub(crate) const READ_BYTES: usize = 64 * 1024;
+/// Room in front of a read for what an earlier one left over.
+pub(crate) const CARRY_BYTES: usize = 16 * 1024;
 /// Output buffers kept for the next busy connections.
 const POOLED_MAX: usize = 1024;
 /// Memory that a pooled buffer keeps, bytes.
@@ -43,32 +52,59 @@ pub(crate) enum Flushed {
     Broken(Why),
 }
 
+/// The lists of connections that are ready to be read. Each has its own share of a turn.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Queue {
+    Ordinary,
+    /// In the middle of a TLS handshake.
+    Handshakes,
+    /// In the middle of a large packet. Thousands of these delay nobody else.
+    Bulk,
+}
+
 /// All connections of a shard.
 #[derive(Debug, Default)]
 pub(crate) struct Connections {
     slots: Vec<Connection>,
     /// By slot.
-    pub(crate) traffic: Vec<Traffic>,
+    traffic: Vec<Traffic>,
     free: Vec<ConnectionSlot>,
     #[expect(clippy::vec_box, reason = "the boxes themselves are used again")]
     pool: Vec<Box<Output>>,
     /// Slots with output that was not offered to the kernel yet.
-    pub(crate) dirty: Vec<ConnectionSlot>,
-    pub(crate) bytes_sent: u64,
+    dirty: Vec<ConnectionSlot>,
+    bytes_received: u64,
+    bytes_sent: u64,
     /// Encoded, and offered to the kernel at least once.
-    pub(crate) packets_sent: u64,
+    packets_sent: u64,
     workspace: Workspace,
     /// Lent to a layered connection while it is flushed.
     spare: Vec<u8>,
     /// Bytes of memory in read buffers, and in out-buffers that the kernel did not take at once.
-    pub(crate) held_bytes: usize,
+    held_bytes: usize,
     /// Connections whose half-sent packet or record is worth taking away: (bytes, slot).
     partial_reads: BTreeSet<(usize, ConnectionSlot)>,
     /// Connections whose client takes nothing of much that waits for it: (since when, monotonic ms, slot).
     stalled: BTreeSet<(u64, ConnectionSlot)>,
+    /// Slots with something to read or decode, by [`Queue`].
+    ready: [VecDeque<ConnectionSlot>; 3],
+    /// Connections that end with this turn, and why.
+    closing: VecDeque<(ConnectionKey, Close)>,
+    /// The buffer of [`Connections::take_dirty`].
+    flushing: Vec<ConnectionSlot>,
+    scratch: Vec<u8>,
+    layer_scratch: LayerScratch,
 }
 
 impl Connections {
+    pub(crate) fn new() -> Self {
+        Self {
+            scratch: vec![0; CARRY_BYTES + READ_BYTES],
+            layer_scratch: LayerScratch::new(),
+            ..Self::default()
+        }
+    }
+
     /// Takes a slot for a new connection.
     pub(crate) fn add(
         &mut self,
@@ -471,6 +507,211 @@ impl Connections {
     #[inline]
     pub(crate) fn get_mut(&mut self, slot: ConnectionSlot) -> Option<&mut Connection> {
         self.slots.get_mut(slot.index())
+    }
+
+    pub(crate) const fn bytes_received(&self) -> u64 {
+        self.bytes_received
+    }
+
+    pub(crate) const fn bytes_sent(&self) -> u64 {
+        self.bytes_sent
+    }
+
+    pub(crate) const fn packets_sent(&self) -> u64 {
+        self.packets_sent
+    }
+
+    pub(crate) const fn held_bytes(&self) -> usize {
+        self.held_bytes
+    }
+
+    /// `None` for [`ConnectionSlot::NONE`].
+    pub(crate) fn traffic(&self, slot: ConnectionSlot) -> Option<Traffic> {
+        self.traffic.get(slot.index()).copied()
+    }
+
+    /// Gives a connection the bytes that another shard has read from it.
+    pub(crate) fn put_handed_off(&mut self, slot: ConnectionSlot, bytes: &[u8]) {
+        self.traffic[slot.index()].received = bytes.len() as u64;
+        self.put_carry(slot, Carry::Small(bytes.to_vec()));
+    }
+
+    pub(crate) const fn begin_turn(&mut self) {
+        self.layer_scratch.handshakes = Duration::ZERO;
+    }
+
+    /// The time that TLS handshakes have taken in this turn.
+    pub(crate) const fn handshake_time(&self) -> Duration {
+        self.layer_scratch.handshakes
+    }
+
+    /// The kernel reports that a socket can be read or written.
+    #[inline]
+    pub(crate) fn handle_event(&mut self, key: ConnectionKey, flags: EventFlags) {
+        let Some(slot) = self.find(key) else { return };
+        let hangup = flags.intersects(EventFlags::RDHUP | EventFlags::HUP | EventFlags::ERR);
+        if hangup || flags.contains(EventFlags::IN) {
+            let connection = &mut self[slot];
+            connection.readable = true;
+            connection.hangup |= hangup;
+            self.make_ready(slot);
+        }
+        if flags.contains(EventFlags::OUT) && std::mem::take(&mut self[slot].write_blocked) {
+            self.make_dirty(slot);
+        }
+    }
+
+    /// Puts a connection on its ready list.
+    #[inline]
+    pub(crate) fn make_ready(&mut self, slot: ConnectionSlot) {
+        let connection = &mut self.slots[slot.index()];
+        if !connection.ready {
+            connection.ready = true;
+            let [ordinary, handshakes, bulk] = &mut self.ready;
+            // the costly half of its handshake is done, and is not to be for nothing
+            let is_answered = connection.take_answered();
+            match connection.carry {
+                Carry::Large { .. } => bulk.push_back(slot),
+                _ if is_answered => handshakes.push_front(slot),
+                _ if connection.is_handshaking() => handshakes.push_back(slot),
+                _ => ordinary.push_back(slot),
+            }
+        }
+    }
+
+    /// A large packet is there as a whole: it is the first of its kind in the next turn.
+    pub(crate) fn make_next(&mut self, slot: ConnectionSlot) {
+        if !std::mem::replace(&mut self[slot].ready, true) {
+            self.ready[Queue::Bulk as usize].push_front(slot);
+        }
+    }
+
+    pub(crate) fn has_ready(&self) -> bool {
+        self.ready.iter().any(|queue| !queue.is_empty())
+    }
+
+    pub(crate) fn ready_count(&self, queue: Queue) -> usize {
+        self.ready[queue as usize].len()
+    }
+
+    #[inline]
+    pub(crate) fn pop_ready(&mut self, queue: Queue) -> Option<ConnectionSlot> {
+        let slot = self.ready[queue as usize].pop_front()?;
+        self[slot].ready = false;
+        Some(slot)
+    }
+
+    /// The buffer for a read, until [`Connections::put_scratch`].
+    #[inline]
+    pub(crate) fn take_scratch(&mut self) -> Vec<u8> {
+        std::mem::take(&mut self.scratch)
+    }
+
+    #[inline]
+    pub(crate) fn put_scratch(&mut self, scratch: Vec<u8>) {
+        self.scratch = scratch;
+    }
+
+    /// The buffers for a read below the layers, until [`Connections::put_layer_scratch`].
+    pub(crate) fn take_layer_scratch(&mut self) -> LayerScratch {
+        std::mem::take(&mut self.layer_scratch)
+    }
+
+    pub(crate) fn put_layer_scratch(&mut self, scratch: LayerScratch) {
+        self.layer_scratch = scratch;
+    }
+
+    /// One read of the socket itself. `None`: the stream has ended. An error closes the connection, and reads as 0 bytes.
+    pub(crate) fn read_socket(&mut self, slot: ConnectionSlot, into: &mut [u8]) -> Option<usize> {
+        let connection = &mut self.slots[slot.index()];
+        let fd = connection.fd.as_ref()?;
+        loop {
+            match rustix::io::read(fd, &mut *into) {
+                Ok(0) => return None,
+                Ok(count) => {
+                    // a short read means that the socket is empty, unless the peer has closed: then the end comes next
+                    connection.readable = count == into.len() || connection.hangup;
+                    self.bytes_received += count as u64;
+                    self.traffic[slot.index()].received += count as u64;
+                    return Some(count);
+                }
+                Err(Errno::INTR) => {}
+                Err(Errno::AGAIN) => {
+                    connection.readable = false;
+                    connection.hangup = false;
+                    return Some(0);
+                }
+                Err(errno) => {
+                    connection.readable = false;
+                    let close = Close {
+                        reason: None,
+                        why: Why::Transport(errno),
+                        keep_will: true,
+                    };
+                    self.close_soon(slot, close);
+                    return Some(0);
+                }
+            }
+        }
+    }
+
+    pub(crate) const fn has_dirty(&self) -> bool {
+        !self.dirty.is_empty()
+    }
+
+    /// The first `count_max` connections with output, until [`Connections::put_back_dirty`].
+    #[inline]
+    pub(crate) fn take_dirty(&mut self, count_max: usize) -> Vec<ConnectionSlot> {
+        let mut list = std::mem::take(&mut self.flushing);
+        list.extend(self.dirty.drain(..self.dirty.len().min(count_max)));
+        list
+    }
+
+    /// The first `flushed` of the list were written. The others are the first of the next turn.
+    #[inline]
+    pub(crate) fn put_back_dirty(&mut self, mut list: Vec<ConnectionSlot>, flushed: usize) {
+        self.dirty.splice(..0, list.drain(..).skip(flushed));
+        self.flushing = list;
+    }
+
+    /// Ends a connection soon; until then nothing of it is handled any more. The first reason counts.
+    pub(crate) fn close_soon(&mut self, slot: ConnectionSlot, close: Close) {
+        let connection = &mut self[slot];
+        if connection.stage != Stage::Free && !connection.closing {
+            connection.closing = true;
+            self.closing.push_back((self.key(slot), close));
+        }
+    }
+
+    pub(crate) fn has_closing(&self) -> bool {
+        !self.closing.is_empty()
+    }
+
+    pub(crate) fn pop_closing(&mut self) -> Option<(ConnectionKey, Close)> {
+        self.closing.pop_front()
+    }
+
+    /// Undoes [`Connections::pop_closing`].
+    pub(crate) fn put_back_closing(&mut self, key: ConnectionKey, close: Close) {
+        self.closing.push_front((key, close));
+    }
+
+    /// Takes a connection off the list of those that are to be closed, and returns why it was there.
+    pub(crate) fn take_closing(&mut self, slot: ConnectionSlot) -> Option<Close> {
+        if !self[slot].closing {
+            return None;
+        }
+        let key = self.key(slot);
+        let at = self.closing.iter().position(|(due, _)| *due == key)?;
+        self.closing.remove(at).map(|(_, close)| close)
+    }
+
+    /// What a paused connection waited for may be there.
+    #[inline]
+    pub(crate) fn resume(&mut self, slot: ConnectionSlot) {
+        if std::mem::take(&mut self[slot].paused) {
+            self.make_ready(slot);
+        }
     }
 }
 

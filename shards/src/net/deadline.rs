@@ -8,7 +8,6 @@ use crate::mqtt::pending::Pending;
 use crate::net::connection::{Connection, Stage};
 use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
-use crate::shard::timeouts::STOPPED_MS;
 use crate::slot::ConnectionSlot;
 
 /// A client whose CONNECT is late while bytes of it wait to be read has so much more time: whoever sends without end must not
@@ -48,9 +47,8 @@ impl Shard {
         if at_ms > now {
             return self.connection_deadline(slot, at_ms);
         }
-        // what clients sent while the process was stopped is still to be read
-        if self.went_on_ms > 0 && now < self.went_on_ms + STOPPED_MS {
-            return self.connection_deadline(slot, self.went_on_ms + STOPPED_MS);
+        if let Some(ends_ms) = self.timers.grace_ends_ms(now) {
+            return self.connection_deadline(slot, ends_ms);
         }
         match connection.stage {
             Stage::Free => {}
@@ -61,7 +59,7 @@ impl Shard {
                     why: Why::Broker("it did not close its side"),
                     keep_will: true,
                 };
-                self.close_soon(slot, close);
+                self.connections.close_soon(slot, close);
             }
             // its CONNECT came in time
             Stage::Connecting
@@ -94,7 +92,7 @@ impl Shard {
                     why: Why::Limit(Limited::ConnectTimeout),
                     keep_will: true,
                 };
-                self.close_soon(slot, close);
+                self.connections.close_soon(slot, close);
             }
             // bytes of it wait for us to be done with earlier ones: what they are shows when they are decoded
             Stage::Live
@@ -112,7 +110,7 @@ impl Shard {
                     why,
                     keep_will: true,
                 };
-                self.close_soon(slot, close);
+                self.connections.close_soon(slot, close);
             }
         }
     }

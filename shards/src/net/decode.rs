@@ -57,30 +57,30 @@ impl Shard {
         if used > 0 || begins {
             self.connections[slot].heard(self.now.mono_ms);
         }
-        self.work -= (rest.len() / BYTES_PER_WORK) as i64;
+        self.budget.spend((rest.len() / BYTES_PER_WORK) as i64);
         self.connections.put_carry(slot, Carry::keep(rest, known));
         let connection = &mut self.connections[slot];
         let waits = connection.decoding_waits();
         if (stopped || connection.readable) && !waits {
-            self.make_ready(slot);
+            self.connections.make_ready(slot);
         }
         stopped
     }
 
     fn decode_all(&mut self, slot: ConnectionSlot, bytes: &[u8], whole: Option<&Bytes>) -> Decoded {
         let limit = self.packet_bytes_max();
-        let limit_before_login = limit.min(self.admission.packet_bytes_max_before_login);
+        let limit_before_login = limit.min(self.limits.admission().packet_bytes_max_before_login);
         let mut used = 0;
-        let mut look_at = self.work - WORK_PER_LOOK;
+        let mut look_at = self.budget.left() - WORK_PER_LOOK;
         loop {
-            if self.work <= 0 {
+            if self.budget.is_spent() {
                 return Decoded::Stopped(used);
             }
-            if self.work < look_at {
-                if self.is_late() {
+            if self.budget.left() < look_at {
+                if self.budget.is_late() {
                     return Decoded::Stopped(used);
                 }
-                look_at = self.work - WORK_PER_LOOK;
+                look_at = self.budget.left() - WORK_PER_LOOK;
             }
             let connection = &self.connections[slot];
             // what its layers, or the socket, ended is not handed to another shard
@@ -119,7 +119,7 @@ impl Shard {
                     why,
                     keep_will: true,
                 };
-                self.close_soon(slot, close);
+                self.connections.close_soon(slot, close);
                 return Decoded::Gone;
             }
             // the version is not known before CONNECT, which checks the form of its own length
@@ -149,19 +149,19 @@ impl Shard {
             if packet.packet_type() == PUBLISH && !self.takes_publishes() {
                 // what is behind it may be acknowledgements
                 let reason = ReasonCode::SERVER_SHUTTING_DOWN.name();
-                self.metrics.publishes_refused.count(reason);
-                self.work -= 1;
+                self.metrics.publish_refused(reason);
+                self.budget.spend(1);
                 used += size;
                 continue;
             }
             if packet.packet_type() == PUBLISH
                 && (packet.flags() & QOS_BITS != 0 && !self.may_match(slot)
-                    || self.publish_rates.are_limited() && !self.may_publish(slot))
+                    || self.limits.rates().are_limited() && !self.may_publish(slot))
             {
                 return Decoded::Stopped(used);
             }
-            self.counters.packets_received += 1;
-            self.work -= 1;
+            self.metrics.count_packets(1);
+            self.budget.spend(1);
             let rest = &bytes[used..];
             used += size;
             self.handle_packet(slot, packet, rest, size, whole);
@@ -199,6 +199,6 @@ impl Shard {
             why: Why::Malformed(error),
             keep_will: true,
         };
-        self.close_soon(slot, close);
+        self.connections.close_soon(slot, close);
     }
 }

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Moves a new connection to the shard that owns its client id.
 
-use corqtt_transport::Carry;
+use corqtt_topics::ShardId;
 
 use crate::shard::Shard;
 use crate::shard::message::{HandOff, ToShard};
@@ -15,20 +15,19 @@ impl Shard {
             (connection.peer, connection.listener, connection.clock_ms);
         let (address_counted, heard) = (connection.address_counted, connection.heard);
         let Some(fd) = self.unwatch(slot) else { return };
-        // the owner decodes CONNECT once more, and counts it
-        self.counters.packets_received -= 1;
+        self.metrics.uncount_packet();
         let hand_off = HandOff {
             fd,
             layers: self.connections.take_layers(slot),
             address_counted,
             peer,
             listener,
-            bytes: self.memory.large(bytes.to_vec()),
+            bytes: self.limits.memory().large(bytes.to_vec()),
             heard,
             deadline_ms,
         };
         self.connections.remove(slot);
-        self.lanes[owner as usize].send(ToShard::Connection(Box::new(hand_off)));
+        self.outbound[ShardId(owner as u8)].send(ToShard::Connection(Box::new(hand_off)));
     }
 
     /// A connection whose client id belongs here: carried bytes first, then the socket.
@@ -44,15 +43,13 @@ impl Shard {
             return;
         };
         self.connections.count_layers(slot);
-        self.connections.traffic[slot.index()].received = hand_off.bytes.len() as u64;
-        self.connections
-            .put_carry(slot, Carry::Small(hand_off.bytes.to_vec()));
+        self.connections.put_handed_off(slot, &hand_off.bytes);
         let connection = &mut self.connections[slot];
         connection.heard = hand_off.heard;
         if let Some(layers) = &connection.layers {
             connection.readable = layers.wants_read();
             self.connections.make_dirty(slot);
         }
-        self.make_ready(slot);
+        self.connections.make_ready(slot);
     }
 }

@@ -7,22 +7,17 @@ use std::time::Instant;
 use corqtt_codec::{ReasonCode, any_frame_len};
 use corqtt_port::kernel::{boottime_ns, wall_ms};
 use corqtt_transport::{Carry, reserve_for_read};
-use rustix::io::Errno;
 
 use crate::net::connection::Stage;
+use crate::net::connections::{CARRY_BYTES, READ_BYTES};
 use crate::net::deadline::ANSWER_MS;
 use crate::net::layers::{ANSWERS_BYTES_MAX, LayerScratch};
 use crate::net::listener::Peer;
 use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
 use crate::shard::budget::{BULK_NS, BULK_WORK, CLOSE_WORK};
-use crate::shard::shutdown::FAREWELL_SILENCE_MS;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// Bytes of one read, behind the room for what an earlier read left over.
-pub(crate) const READ_BYTES: usize = 64 * 1024;
-/// Room in front of a read for what an earlier one left over.
-pub(crate) const CARRY_BYTES: usize = 16 * 1024;
 /// Acknowledgements that may wait in a session before its connection is no longer read; clients of 5.0 are held to
 /// Receive Maximum anyway.
 const ACKS_WAITING_MAX: usize = 16 * 1024;
@@ -93,7 +88,7 @@ impl Shard {
         let connection = &self.connections[slot];
         let limits = &self.config.session;
         // messages stop at the limit for them, the last one above it; what is beyond are answers
-        let answers_max = if self.session_limits.memory_full {
+        let answers_max = if self.limits.is_memory_full() {
             0
         } else {
             limits.out_buffer_bytes_max
@@ -122,18 +117,8 @@ impl Shard {
         }
     }
 
-    /// What a paused connection waited for may be there.
-    #[inline]
-    pub(crate) fn resume(&mut self, slot: ConnectionSlot) {
-        let connection = &mut self.connections[slot];
-        if connection.paused {
-            connection.paused = false;
-            self.make_ready(slot);
-        }
-    }
-
     fn read_small(&mut self, slot: ConnectionSlot, carried: &[u8]) {
-        let mut scratch = std::mem::take(&mut self.scratch);
+        let mut scratch = self.connections.take_scratch();
         // whole packets that had to wait are handled before more is read
         let mut filled = carried.len().min(scratch.len());
         if carried.len() > scratch.len() {
@@ -152,13 +137,13 @@ impl Shard {
                 Some(count) => {
                     filled += count;
                     // large names and properties cost by their bytes
-                    self.work -= (count / SMALL_BYTES_PER_WORK) as i64;
+                    self.budget.spend((count / SMALL_BYTES_PER_WORK) as i64);
                 }
                 None => alive = false,
             }
             // layers may have taken all of it for themselves
             if filled == 0 && alive && self.connections[slot].readable {
-                self.make_ready(slot);
+                self.connections.make_ready(slot);
             }
         }
         let stopped = filled > 0 && self.decode_and_carry(slot, &scratch[..filled], None);
@@ -166,7 +151,7 @@ impl Shard {
             scratch.truncate(CARRY_BYTES + READ_BYTES);
             scratch.shrink_to_fit();
         }
-        self.scratch = scratch;
+        self.connections.put_scratch(scratch);
         if !alive {
             self.end_of_stream(slot, stopped);
         }
@@ -182,17 +167,17 @@ impl Shard {
                 why: Why::Limit(limit),
                 keep_will: true,
             };
-            return self.close_soon(slot, close);
+            return self.connections.close_soon(slot, close);
         }
         let mut alive = true;
         let begun = bytes.len();
         let ends_ns = boottime_ns() + BULK_NS;
         let mut budget = 4 * READ_BYTES;
-        let mut scratch = std::mem::take(&mut self.scratch);
+        let mut scratch = self.connections.take_scratch();
         while bytes.len() < packet_bytes
             && self.connections[slot].readable
             && budget > 0
-            && self.work > 0
+            && !self.budget.is_spent()
         {
             reserve_for_read(&mut bytes, packet_bytes);
             let room = bytes.capacity().min(packet_bytes) - bytes.len();
@@ -205,7 +190,7 @@ impl Shard {
                     bytes.extend_from_slice(&scratch[..count]);
                     budget = budget.saturating_sub(count);
                     // copying is work too, and what a turn reads is how far memory-max can be passed
-                    self.work -= (count / BYTES_PER_WORK) as i64;
+                    self.budget.spend((count / BYTES_PER_WORK) as i64);
                     // records without data take a hundred times as long
                     if boottime_ns() >= ends_ns {
                         break;
@@ -217,26 +202,26 @@ impl Shard {
                 }
             }
         }
-        self.scratch = scratch;
+        self.connections.put_scratch(scratch);
         if bytes.len() / PROGRESS_BYTES > begun / PROGRESS_BYTES {
             self.connections[slot].heard(self.now.mono_ms);
         }
         let opening = self.connections[slot].stage == Stage::Opening;
         let work_min = if opening { BULK_WORK } else { 1 };
-        if bytes.len() == packet_bytes && self.work < work_min {
+        if bytes.len() == packet_bytes && self.budget.left() < work_min {
             // it waits as it is: what decoding leaves over is copied. A CONNECT of so many bytes takes a turn of its own
             let carry = Carry::Large {
                 bytes,
                 packet_bytes,
             };
             self.connections.put_carry(slot, carry);
-            self.make_next(slot);
+            self.connections.make_next(slot);
         } else if bytes.len() == packet_bytes {
-            let whole = self.memory.large(bytes);
+            let whole = self.limits.memory().large(bytes);
             self.decode_and_carry(slot, &whole, Some(&whole));
             // unless it moved to another shard
             if self.connections[slot].stage != Stage::Free && self.connections[slot].readable {
-                self.make_ready(slot);
+                self.connections.make_ready(slot);
             }
         } else {
             let carry = Carry::Large {
@@ -246,7 +231,7 @@ impl Shard {
             self.connections.put_carry(slot, carry);
             let connection = &mut self.connections[slot];
             if connection.readable && alive {
-                self.make_ready(slot);
+                self.connections.make_ready(slot);
             }
         }
         if !alive {
@@ -260,41 +245,7 @@ impl Shard {
         if connection.layers.is_some() && connection.stage != Stage::Lingering {
             return self.read_layered(slot, into);
         }
-        self.read_socket(slot, into)
-    }
-
-    /// One read of the socket itself.
-    fn read_socket(&mut self, slot: ConnectionSlot, into: &mut [u8]) -> Option<usize> {
-        let connection = &mut self.connections[slot];
-        let fd = connection.fd.as_ref()?;
-        loop {
-            match rustix::io::read(fd, &mut *into) {
-                Ok(0) => return None,
-                Ok(count) => {
-                    // a short read means that the socket is empty, unless the peer has closed: then the end comes next
-                    connection.readable = count == into.len() || connection.hangup;
-                    self.counters.bytes_received += count as u64;
-                    self.connections.traffic[slot.index()].received += count as u64;
-                    return Some(count);
-                }
-                Err(Errno::INTR) => {}
-                Err(Errno::AGAIN) => {
-                    connection.readable = false;
-                    connection.hangup = false;
-                    return Some(0);
-                }
-                Err(errno) => {
-                    connection.readable = false;
-                    let close = Close {
-                        reason: None,
-                        why: Why::Transport(errno),
-                        keep_will: true,
-                    };
-                    self.close_soon(slot, close);
-                    return Some(0);
-                }
-            }
-        }
+        self.connections.read_socket(slot, into)
     }
 
     /// One read through the connection's layers, which may leave nothing of it.
@@ -308,17 +259,19 @@ impl Shard {
                 return None;
             }
             let read_max = layers.read_max;
-            let mut scratch = std::mem::take(&mut self.layer_scratch);
-            let read = self.read_socket(slot, &mut scratch.raw[..read_max]);
+            let mut scratch = self.connections.take_layer_scratch();
+            let read = self
+                .connections
+                .read_socket(slot, &mut scratch.raw[..read_max]);
             count = match read {
                 Some(0) => 0,
                 Some(taken) => self.handle_layers(slot, taken, &mut scratch, into),
                 None => {
-                    self.layer_scratch = scratch;
+                    self.connections.put_layer_scratch(scratch);
                     return self.end_of_socket(slot);
                 }
             };
-            self.layer_scratch = scratch;
+            self.connections.put_layer_scratch(scratch);
         }
         let connection = &mut self.connections[slot];
         if connection.closing {
@@ -348,7 +301,7 @@ impl Shard {
         into: &mut [u8],
     ) -> usize {
         // frames and records may hold nothing, and take their time all the same
-        self.work -= (taken / LAYERED_BYTES_PER_WORK) as i64;
+        self.budget.spend((taken / LAYERED_BYTES_PER_WORK) as i64);
         let connection = &mut self.connections[slot];
         let Some(layers) = &mut connection.layers else {
             return 0;
@@ -405,7 +358,7 @@ impl Shard {
                 why,
                 keep_will: true,
             };
-            self.close_soon(slot, close);
+            self.connections.close_soon(slot, close);
         }
         count
     }
@@ -415,7 +368,7 @@ impl Shard {
         let connection = &mut self.connections[slot];
         let source = SocketAddr::new(source.ip().to_canonical(), source.port());
         connection.peer = Peer::Ip(source);
-        match self.admission.admit_address(source.ip()) {
+        match self.limits.admission().admit_address(source.ip()) {
             Ok(()) => connection.address_counted = true,
             Err(limit) => {
                 self.limited_client(limit, slot);
@@ -424,7 +377,7 @@ impl Shard {
                     why: Why::Limit(limit),
                     keep_will: true,
                 };
-                self.close_soon(slot, close);
+                self.connections.close_soon(slot, close);
             }
         }
     }
@@ -453,11 +406,11 @@ impl Shard {
             why: error.map_or(Why::Client(why), Why::Layers),
             keep_will: true,
         };
-        self.close_soon(slot, close);
+        self.connections.close_soon(slot, close);
     }
 
     fn discard(&mut self, slot: ConnectionSlot) {
-        let mut scratch = std::mem::take(&mut self.scratch);
+        let mut scratch = self.connections.take_scratch();
         let mut ended = false;
         for _ in 0..DISCARD_READS_MAX {
             if ended || !self.connections[slot].readable {
@@ -466,18 +419,19 @@ impl Shard {
             let read = self.read(slot, &mut scratch);
             ended = read.is_none();
             // it acknowledges what it still reads, and closing now would take that back
-            let has_time = self.now.mono_ms < self.farewell_progress.1 + FAREWELL_SILENCE_MS;
-            if self.draining.is_some() && has_time && read.is_some_and(|count| count > 0) {
+            let has_time = !self.lifecycle.has_stalled(self.now.mono_ms);
+            if self.lifecycle.is_draining() && has_time && read.is_some_and(|count| count > 0) {
                 self.lingers_on(slot);
             }
-            self.work -= DISCARD_WORK + (read.unwrap_or(0) / BYTES_PER_WORK) as i64;
+            self.budget
+                .spend(DISCARD_WORK + (read.unwrap_or(0) / BYTES_PER_WORK) as i64);
         }
-        self.scratch = scratch;
+        self.connections.put_scratch(scratch);
         if ended {
-            self.work -= CLOSE_WORK;
+            self.budget.spend(CLOSE_WORK);
             self.forget(slot);
         } else if self.connections[slot].readable {
-            self.make_ready(slot);
+            self.connections.make_ready(slot);
         }
     }
 }

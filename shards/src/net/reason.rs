@@ -7,7 +7,6 @@ use corqtt_codec::ReasonCode;
 use corqtt_transport::TransportError;
 use rustix::io::Errno;
 
-use crate::access::Denial;
 use crate::limits::limited::Limited;
 
 /// Why and how a connection ends.
@@ -74,4 +73,11 @@ impl std::fmt::Display for Why {
             Self::Layers(error) => error.fmt(f),
         }
     }
+}
+
+/// Why the authority or a rule refuses a client, for the log alone.
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) struct Denial {
+    pub(crate) username: Option<Box<str>>,
+    pub(crate) cause: Box<str>,
 }

@@ -2,33 +2,14 @@
 //! Takes connections whose transport another thread terminates: the streams of a QUIC listener.
 
 use std::net::SocketAddr;
-use std::os::fd::OwnedFd;
 
-use corqtt_transport::{Transport, TransportError};
+use corqtt_transport::Transport;
 
-use crate::limits::limited::Limited;
 use crate::net::layers::Layered;
 use crate::net::listener::Peer;
 use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
-
-/// What became of a client on the thread that terminates its transport.
-#[derive(Debug)]
-pub enum Relayed {
-    /// It opened a stream, which is an MQTT connection of its own.
-    Stream {
-        /// The listener's place in the configuration.
-        listener: u16,
-        /// Non-blocking; carries the plain bytes of the stream.
-        socket: OwnedFd,
-        /// The client's verified certificate (DER), if it showed one.
-        certificate: Option<Box<[u8]>>,
-    },
-    /// A limit ended its connection.
-    Limited(Limited),
-    /// Its handshake failed.
-    Failed(TransportError),
-}
+use crate::shard::message::Relayed;
 
 impl Shard {
     /// Serves a stream, or counts and logs a refusal, as for a client of the shard's own listeners.
@@ -41,7 +22,7 @@ impl Shard {
                 certificate,
             } => {
                 // Dropping the socket closes the stream.
-                if self.is_listening() && self.admit(listener, peer.ip(), peer) {
+                if self.lifecycle.is_listening() && self.admit(listener, peer.ip(), peer) {
                     let layers = certificate.map(Transport::terminated_elsewhere);
                     let layers = layers.map(|transport| Box::new(Layered::new(transport)));
                     let timeout_ms = self.config.limits.connect_timeout.as_millis() as u64;

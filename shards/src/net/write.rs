@@ -1,15 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Writes output to the sockets, and refills it from the sessions' queues.
 
-use corqtt_port::kernel::boottime_ns;
 use corqtt_topics::acl::Action;
 
-use crate::access::{Rules, names_of};
+use crate::access::judge::names_of;
+use crate::access::table::Rules;
 use crate::net::connection::Stage;
 use crate::net::connections::Flushed;
 use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
-use crate::shard::budget::{HALF_TURN_NS, STEPS_PER_LOOK, WORK_MAX};
+use crate::shard::budget::STEPS_PER_LOOK;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// Sockets written to in a turn; at one to two microseconds each this is well below a millisecond.
@@ -21,29 +21,20 @@ const PUMP_MAX: usize = 256;
 
 impl Shard {
     pub(crate) fn flush_dirty(&mut self) {
-        // what queues refill is work of its own, or a busy shard would never come to it
-        self.work = WORK_MAX / 2;
-        let mut list = std::mem::take(&mut self.flush_list);
-        let count = self.connections.dirty.len().min(FLUSHES_MAX);
-        if count > 0 {
-            self.half_ends_ns = boottime_ns() + HALF_TURN_NS;
-        }
-        list.extend(self.connections.dirty.drain(..count));
+        let list = self.connections.take_dirty(FLUSHES_MAX);
+        self.budget.begin_output(!list.is_empty());
         let mut flushed = 0;
         for slot in &list {
-            let before = self.connections.bytes_sent;
+            let before = self.connections.bytes_sent();
             self.connections[*slot].dirty = false;
             self.flush(*slot);
             flushed += 1;
-            let is_large = self.connections.bytes_sent - before >= LARGE_FLUSH_BYTES;
-            if (is_large || flushed % STEPS_PER_LOOK == 0) && self.is_late() {
+            let is_large = self.connections.bytes_sent() - before >= LARGE_FLUSH_BYTES;
+            if (is_large || flushed % STEPS_PER_LOOK == 0) && self.budget.is_late() {
                 break;
             }
         }
-        // the others are the first of the next turn
-        let left = list.drain(..).skip(flushed);
-        self.connections.dirty.splice(..0, left);
-        self.flush_list = list;
+        self.connections.put_back_dirty(list, flushed);
     }
 
     /// Offers a connection's output to the kernel, and refills it from the session's queue.
@@ -54,15 +45,15 @@ impl Shard {
         if is_refused || self.is_fenced(slot) {
             return;
         }
-        let before = self.connections.bytes_sent;
+        let before = self.connections.bytes_sent();
         let flushed = self.connections.flush(slot);
-        let is_moving = self.connections.bytes_sent > before;
-        if self.draining.is_some() && is_moving {
+        let is_moving = self.connections.bytes_sent() > before;
+        if self.lifecycle.is_draining() && is_moving {
             self.lingers_on(slot);
         }
         match flushed {
             Flushed::All => {
-                self.resume(slot);
+                self.connections.resume(slot);
                 let connection = &self.connections[slot];
                 if connection.stage == Stage::Lingering {
                     self.connections.end_output(slot);
@@ -77,10 +68,10 @@ impl Shard {
                         .wants_pump(&self.config.session)
                 {
                     let session = connection.session;
-                    if self.work > 0 {
-                        self.pump(session);
-                    } else {
+                    if self.budget.is_spent() {
                         self.connections.output(slot);
+                    } else {
+                        self.pump(session);
                     }
                 }
             }
@@ -97,14 +88,14 @@ impl Shard {
                 {
                     // what it sent before may end with DISCONNECT
                     self.connections.drop_output(slot);
-                    self.make_ready(slot);
+                    self.connections.make_ready(slot);
                 } else {
                     let close = Close {
                         reason: None,
                         why,
                         keep_will: true,
                     };
-                    self.close_soon(slot, close);
+                    self.connections.close_soon(slot, close);
                 }
             }
         }
@@ -135,23 +126,23 @@ impl Shard {
         };
         let slot = &mut self.sessions[session];
         let out = self.connections.output(connection);
-        let limits = &self.session_limits;
+        let limits = self.limits.session();
         let before = slot.session.inflight_len();
         let sent = slot.session.pump_allowed(
             |session, topic| {
                 acl.is_none_or(|acl| acl.judge(Action::Read, topic, names_of(session)).allowed)
             },
             out,
-            &mut self.frame,
+            self.router.frame_mut(),
             limits,
-            &mut self.drops,
+            self.metrics.drops_mut(),
             PUMP_MAX,
             self.now,
         );
         let after = slot.session.inflight_len();
         self.metrics.inflight_changed(before, after);
-        self.counters.messages_sent += sent as u64;
-        self.work -= sent as i64;
+        self.metrics.count_sent(sent);
+        self.budget.spend(sent as i64);
         self.record_changes(session);
     }
 }

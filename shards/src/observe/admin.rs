@@ -5,7 +5,6 @@ use corqtt_port::admin::{Answer, Ask, Client, Numbers, Query, Reply};
 
 use crate::observe::operators::Caller;
 use crate::shard::Shard;
-use crate::shard::budget::WORK_MAX;
 use crate::shard::message::ToShard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
@@ -37,7 +36,7 @@ impl Shard {
                     },
                 );
             }
-            Ask::Bans => Answer::Bans(self.bans.list()),
+            Ask::Bans => Answer::Bans(self.access.bans().list()),
             Ask::Publish(message) => {
                 self.publish_own(&message, None);
                 self.report_inline(&message);
@@ -46,10 +45,10 @@ impl Shard {
             Ask::System(mut messages) => {
                 while let Some(message) = messages.pop_front() {
                     self.publish_own(&message, None);
-                    if self.work <= WORK_MAX / 2 && !messages.is_empty() {
+                    if self.budget.is_half_spent() && !messages.is_empty() {
                         let ask = Ask::System(messages);
                         let rest = ToShard::Admin(Query { ask, ..query });
-                        return self.messages.push_front(rest);
+                        return self.inbox.put_back(rest);
                     }
                 }
                 Answer::Done
@@ -72,7 +71,8 @@ impl Shard {
             online: session.is_connected(),
             remote: connection.map(|connection| connection.peer.to_string().into()),
             filters: self
-                .topics
+                .router
+                .topics()
                 .subscriptions(at.key())
                 .map(|(filter, _)| filter.into())
                 .collect(),
@@ -84,48 +84,21 @@ impl Shard {
 
     /// A copy of all counters.
     pub(crate) fn snapshot_metrics(&self) -> Numbers {
-        let mut dropped: Vec<_> = corqtt_session::Drops::REASONS
-            .iter()
-            .map(|(reason, name)| (*name, self.drops.of(*reason)))
-            .collect();
-        dropped.push(("lane-full", self.counters.lane_full));
-        let metrics = &self.metrics;
-        let connections = self.connections.count() as u64;
         Numbers {
-            bytes_received: self.counters.bytes_received,
-            bytes_sent: self.connections.bytes_sent,
-            packets_received: self.counters.packets_received,
-            packets_sent: self.connections.packets_sent,
-            messages_received: self.counters.messages_received,
-            messages_received_by_qos: metrics.messages_received_by_qos,
-            messages_sent: self.counters.messages_sent,
-            messages_relayed: self.counters.relayed,
-            sessions_adopted: self.counters.adopted,
-            dropped,
-            limited: self.counters.limited.all().collect(),
-            refused: metrics.refused.0.clone(),
-            closed: metrics.closed.0.clone(),
-            publishes_refused: metrics.publishes_refused.0.clone(),
-            subscriptions_refused: metrics.subscriptions_refused.0.clone(),
+            bytes_received: self.connections.bytes_received(),
+            bytes_sent: self.connections.bytes_sent(),
+            packets_sent: self.connections.packets_sent(),
             acl_allowed: self.access.decisions(true),
             acl_denied: self.access.decisions(false),
-            connections_opening: connections - metrics.connected - metrics.lingering,
-            connections_lingering: metrics.lingering,
-            clients_connected: metrics.connected,
             clients_total: self.sessions.count() as u64,
-            subscriptions: self.topics.len() as u64,
+            subscriptions: self.router.topics().len() as u64,
             retained: self.retained.of_clients() as u64,
             retained_bytes: self.retained.bytes_of_clients() as u64,
             retained_digest: self.retained.digest(),
             held_bytes: self.held_bytes() as u64,
-            inflight: metrics.inflight,
-            inflight_dropped: metrics.inflight_dropped,
-            store_gathered: (self.persistence.gathered() + self.persistence.backlog.copies())
+            store_gathered: (self.persistence.gathered() + self.persistence.backlog().copies())
                 as u64,
-            turn_cpu: metrics.turns.cpu.clone(),
-            turn_wall: metrics.turns.wall.clone(),
-            waited_for_shards: metrics.waits.for_shards.clone(),
-            waited_for_store: metrics.waits.for_store.clone(),
+            ..self.metrics.snapshot(self.connections.count())
         }
     }
 }

@@ -1,7 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Reports what clients do: to the Kafka bridge, and to the lane of [`Event`]s of a program that embeds the shards.
-//!
-//! A shard with neither has no [`Observers`], and each report costs it one branch.
 
 use std::sync::Arc;
 
@@ -12,10 +10,9 @@ use corqtt_port::inspect::Refusal;
 use corqtt_port::store;
 use corqtt_topics::Publisher;
 
-use crate::mqtt::subscribe::part;
+use crate::mqtt::filters::part;
 use crate::net::reason::{Close, Why};
 use crate::observe::feed::{Client, Feed, Room};
-use crate::observe::observers::Observers;
 use crate::route::fan_outs::Next;
 use crate::route::routed::{Routed, Source};
 use crate::route::waiter::Waiter;
@@ -29,12 +26,6 @@ const INLINE: Client<'static> = Client {
 };
 /// Encoding so many bytes of an entry costs as much as a packet or a delivery.
 const BYTES_PER_WORK: usize = 1024;
-
-/// Takes the field and not the shard, so that callers can borrow sessions beside it.
-#[inline]
-pub(super) fn feed(observers: &mut Option<Box<Observers>>) -> Option<&mut Feed> {
-    observers.as_mut()?.bridge.as_mut()
-}
 
 fn publish_action<'a>(
     message: &MessageRef<'a>,
@@ -66,7 +57,9 @@ impl Shard {
         let (qos, id) = (publish.qos, publish.packet_id);
         let session = self.connections[slot].session;
         let client = Client::from(&self.sessions[session].session);
-        let room = feed(&mut self.events)
+        let room = self
+            .observers
+            .bridge()
             .filter(|feed| feed.takes_topic(message.topic.as_str()))
             .map(|feed| feed.admit(client, message.size(), id.is_some()));
         let routed = if room == Some(Room::Refused) {
@@ -87,7 +80,8 @@ impl Shard {
             message: Arc::new(message.to_message()),
         });
         if room == Some(Room::Available) {
-            self.work -= 1 + (message.size() / BYTES_PER_WORK) as i64;
+            self.budget
+                .spend(1 + (message.size() / BYTES_PER_WORK) as i64);
             let expiry_secs = publish.properties.message_expiry_secs;
             let action = publish_action(&message, id.map_or(0, PacketId::value), expiry_secs);
             self.bridge_and_acknowledge(slot, publish, action, routed);
@@ -105,7 +99,7 @@ impl Shard {
     ) {
         let (qos, id) = (publish.qos, publish.packet_id);
         let session = self.connections[slot].session;
-        let acks_wait = feed(&mut self.events).is_some_and(|feed| feed.acks_wait());
+        let acks_wait = self.observers.bridge().is_some_and(|feed| feed.acks_wait());
         let asks_others = !routed.owed.is_empty() || routed.posted != 0 || routed.held.is_some();
         let may_be_refused = id.is_some() && (asks_others || routed.continues);
         let waiter = if id.is_some() && acks_wait || may_be_refused {
@@ -114,7 +108,7 @@ impl Shard {
             self.acknowledge(slot, qos, id, routed);
             None
         };
-        let Some(feed) = feed(&mut self.events) else {
+        let Some(feed) = self.observers.bridge() else {
             return;
         };
         let state = &self.sessions[session].session;
@@ -134,7 +128,7 @@ impl Shard {
     /// An acknowledgement of the session got one of its answers.
     #[inline]
     pub(crate) fn report_answer(&mut self, session: SessionSlot) {
-        if let Some(feed) = feed(&mut self.events)
+        if let Some(feed) = self.observers.bridge()
             && feed.has_undecided(session)
         {
             let state = &self.sessions[session].session;
@@ -144,7 +138,7 @@ impl Shard {
 
     /// An operator's message was published.
     pub(crate) fn report_inline(&mut self, message: &Message) {
-        if let Some(feed) = feed(&mut self.events)
+        if let Some(feed) = self.observers.bridge()
             && feed.takes_topic(&message.topic)
             && feed.admit(INLINE, message.size(), false) == Room::Available
         {
@@ -154,7 +148,10 @@ impl Shard {
 
     /// Whether the bridge takes an operator's message, which it may refuse as it may a client's of QoS 1.
     pub(crate) fn admit_inline(&mut self, message: &Message) -> Result<bool, Refusal> {
-        let feed = feed(&mut self.events).filter(|feed| feed.takes_topic(&message.topic));
+        let feed = self
+            .observers
+            .bridge()
+            .filter(|feed| feed.takes_topic(&message.topic));
         match feed.map(|feed| feed.admit(INLINE, message.size(), true)) {
             Some(Room::Refused) => Err(Refusal::BridgeFull),
             room => Ok(room == Some(Room::Available)),
@@ -164,7 +161,7 @@ impl Shard {
     /// Gives the bridge an operator's message that it has admitted.
     pub(crate) fn bridge_inline(&mut self, message: &Message, waiter: Option<Waiter>) {
         let now_ms = self.now.wall_ms;
-        if let Some(feed) = feed(&mut self.events) {
+        if let Some(feed) = self.observers.bridge() {
             let secs_until = |at_ms: u64| at_ms.saturating_sub(now_ms).div_ceil(1000);
             let expiry_secs = message.expires_at_ms.map(secs_until);
             let expiry_secs = expiry_secs.map(|secs| secs.try_into().unwrap_or(u32::MAX));
@@ -176,7 +173,7 @@ impl Shard {
 
     /// CONNACK with success was written to the connection in `slot`.
     pub(crate) fn report_connected(&mut self, slot: ConnectionSlot, clean: bool) {
-        if self.events.is_none() {
+        if self.observers.is_empty() {
             return;
         }
         let connection = &self.connections[slot];
@@ -203,7 +200,7 @@ impl Shard {
 
     /// The connection of a connected client ends.
     pub(crate) fn report_disconnected(&mut self, session: SessionSlot, close: &Close) {
-        if self.events.is_none() {
+        if self.observers.is_empty() {
             return;
         }
         let reason = match (close.reason, close.keep_will) {
@@ -269,13 +266,13 @@ impl Shard {
 
     /// A session ends, and its subscriptions with it. Many filters make several entries, as in a long UNSUBSCRIBE.
     pub(crate) fn report_session_ended(&mut self, session: SessionSlot) {
-        let Some(feed) = feed(&mut self.events) else {
+        let Some(feed) = self.observers.bridge() else {
             return;
         };
         let client = Client::from(&self.sessions[session].session);
-        let all = self.topics.subscriptions(session.key());
+        let all = self.router.topics().subscriptions(session.key());
         let mut all: Vec<&str> = all.map(|(filter, _)| filter).collect();
-        self.work -= all.len() as i64;
+        self.budget.spend(all.len() as i64);
         all.retain(|filter| feed.takes_filter(filter));
         let mut rest = all.as_slice();
         while !rest.is_empty() {
@@ -293,10 +290,10 @@ impl Shard {
     pub(crate) fn handle_bridge(&mut self, message: FromBridge) {
         match message {
             FromBridge::Attach(port) => {
-                self.events.get_or_insert_default().bridge = Some(Feed::new(*port));
+                self.observers.attach_bridge(Feed::new(*port));
             }
             FromBridge::Durable(number) => {
-                let feed = feed(&mut self.events);
+                let feed = self.observers.bridge();
                 if let Some(commit) = feed.and_then(|feed| feed.handle_durable(number)) {
                     self.put_commit(commit);
                 }
@@ -307,7 +304,7 @@ impl Shard {
 
     /// Gives a commit back unless it has to wait for the bridge.
     pub(crate) fn commit_behind_bridge(&mut self, commit: store::Batch) -> Option<store::Batch> {
-        match feed(&mut self.events) {
+        match self.observers.bridge() {
             Some(feed) => feed.pass_commit(commit),
             None => Some(commit),
         }
@@ -316,9 +313,9 @@ impl Shard {
     /// At the end of a turn: the bridge gets the turn's entries.
     #[inline]
     pub(crate) fn flush_events(&mut self) {
-        if self.events.is_some() {
+        if !self.observers.is_empty() {
             self.release_acks();
-            if let Some(feed) = feed(&mut self.events) {
+            if let Some(feed) = self.observers.bridge() {
                 feed.flush();
             }
         }
@@ -326,7 +323,7 @@ impl Shard {
 
     fn release_acks(&mut self) {
         // resolving one may decide further entries
-        while let Some(mut released) = feed(&mut self.events).map(Feed::take_released)
+        while let Some(mut released) = self.observers.bridge().map(Feed::take_released)
             && !released.is_empty()
         {
             self.resolve(&mut released);
@@ -335,7 +332,7 @@ impl Shard {
 
     /// The filters that the bridge's rules take, after the sum of their lengths.
     fn bridged_filters<'a>(&mut self, filters: &'a [Box<str>]) -> (usize, Vec<&'a str>) {
-        let Some(feed) = feed(&mut self.events) else {
+        let Some(feed) = self.observers.bridge() else {
             return (0, Vec::new());
         };
         let filters = filters.iter().map(Box::as_ref);
@@ -345,7 +342,7 @@ impl Shard {
 
     /// Adds an entry that is no publish, behind all publishes of the session; `bytes` are those of its texts.
     fn tell_bridge(&mut self, session: SessionSlot, bytes: usize, action: Action<'_>) {
-        let Some(feed) = feed(&mut self.events) else {
+        let Some(feed) = self.observers.bridge() else {
             return;
         };
         let state = &self.sessions[session].session;
@@ -356,7 +353,7 @@ impl Shard {
     }
 
     fn tell_lane(&self, session: SessionSlot, event: impl FnOnce(Arc<str>) -> Event) {
-        if let Some(lane) = self.events.as_ref().and_then(|all| all.lane.as_ref()) {
+        if let Some(lane) = self.observers.mailbox() {
             let client_id = self.sessions[session].session.client_id();
             lane.push(event(client_id.into()));
         }

@@ -43,14 +43,14 @@ impl Shard {
                     })
                 }),
             Request::Filters(scan) => {
-                listing::filters(&self.topics, self.config.here(), &scan, &mut cost)
+                listing::filters(self.router.topics(), self.config.here(), &scan, &mut cost)
             }
             Request::Subscribers(filters) => {
                 cost.add(filters.len() * COPY_COST, 0);
                 Response::Counts(
                     filters
                         .iter()
-                        .map(|filter| self.topics.subscriber_count(filter))
+                        .map(|filter| self.router.topics().subscriber_count(filter))
                         .collect(),
                 )
             }
@@ -60,17 +60,17 @@ impl Shard {
             Request::Tree(window, cursor) => {
                 let step = TreeStep::new(&window, &mut cost);
                 Response::Tree(match cursor {
-                    TreeCursor::Filters(from) => step.filters(&self.topics, from),
+                    TreeCursor::Filters(from) => step.filters(self.router.topics(), from),
                     TreeCursor::Retained(from) => step.retained(&self.retained, &from, now_ms),
                 })
             }
             Request::Disconnects(search) => {
                 cost.add(DISCONNECTS_MAX * 4 * COPY_COST, 0);
-                Response::Disconnects(self.sessions.disconnects.find(&search, DISCONNECTS_MAX))
+                Response::Disconnects(self.operators.disconnects().find(&search, DISCONNECTS_MAX))
             }
-            Request::ReadTap(tap) => self.sessions.operators.read_tap(tap),
+            Request::ReadTap(tap) => self.operators.read_tap(tap),
             Request::CloseTap(tap) => {
-                if let Some(slot) = self.sessions.operators.close_tap(tap) {
+                if let Some(slot) = self.operators.close_tap(tap) {
                     self.end_subscriptions(slot);
                 }
                 Response::Done
@@ -84,7 +84,7 @@ impl Shard {
                 return self.publish_by_order(message, Source::Removal, caller);
             }
         };
-        self.work -= cost.work();
+        self.budget.spend(cost.work());
         caller.respond(response);
     }
 
@@ -122,12 +122,12 @@ impl Shard {
         let (state, activity) = (&slot.session, &slot.activity);
         let traffic = self
             .connections
-            .traffic
-            .get(slot.connection.index())
-            .unwrap_or(&activity.traffic);
+            .traffic(slot.connection)
+            .unwrap_or(activity.traffic);
         let mut bytes = 0;
         let subscriptions = self
-            .topics
+            .router
+            .topics()
             .subscriptions(session.key())
             .take(SUBSCRIPTIONS_MAX);
         let subscriptions = subscriptions.take_while(|(filter, _)| {
@@ -148,7 +148,7 @@ impl Shard {
                 .map(|peer| peer.to_string())
                 .unwrap_or_default(),
             subscriptions,
-            subscription_count: self.topics.subscription_count(session.key()),
+            subscription_count: self.router.topics().subscription_count(session.key()),
             protocol_version: state.version() as u8,
             is_clean: activity.is_clean,
             will: state.will().map(|will| will.message.clone()),
@@ -159,7 +159,7 @@ impl Shard {
             bytes_received: traffic.received,
             bytes_sent: traffic.sent,
             keep_alive_secs: activity.keep_alive_secs,
-            last_disconnect: self.sessions.disconnects.last_of(state.client_id()),
+            last_disconnect: self.operators.disconnects().last_of(state.client_id()),
         }
     }
 
@@ -185,11 +185,14 @@ impl Shard {
         let mut username = Box::default();
         if let Some(owner) = self.sessions.get_mut(connection.session) {
             username = shortened(owner.session.username().unwrap_or_default());
-            owner.activity.traffic = self.connections.traffic[slot.index()];
+            owner.activity.traffic = self.connections.traffic(slot).unwrap_or_default();
         }
-        self.sessions
-            .disconnects
-            .record((id, username), connection.peer, why, self.now.wall_ms);
+        self.operators.disconnects_mut().record(
+            (id, username),
+            connection.peer,
+            why,
+            self.now.wall_ms,
+        );
     }
 
     fn open_tap(&mut self, tap: u64, filter: &str, caller: Caller) {
@@ -197,18 +200,14 @@ impl Shard {
             return caller.respond(Response::Refused(refusal));
         }
         let slot = self.sessions.add_retired();
-        self.sessions.operators.open_tap(tap, slot);
-        self.declare(slot, false, true);
+        self.operators.open_tap(tap, slot);
+        self.router.declare(slot, false, true);
         let options = Subscription::new(QoS::AtMostOnce);
-        self.topics.subscribe(
-            slot.key(),
-            TopicFilter::trusted(filter),
-            options,
-            &mut self.changes,
-        );
+        self.router
+            .subscribe(slot, TopicFilter::trusted(filter), options);
         self.spread_interest();
         let routed = Routed {
-            owed: self.unconfirmed_interest(),
+            owed: self.outbound.unconfirmed_interest(),
             ..Routed::default()
         };
         let ticket = self.begin_order(caller, None);
@@ -240,7 +239,7 @@ impl Shard {
         if let Some(session) = self.sessions.find(client_id) {
             self.end_session(session);
         }
-        let stored = self.persistence.records && self.persistence.lags();
+        let stored = self.persistence.has_store() && self.persistence.lags();
         let ticket = self.begin_order(caller, None);
         self.await_order(
             ticket,
@@ -305,15 +304,15 @@ impl Shard {
     }
 
     fn refusal_to_wait(&self) -> Option<Refusal> {
-        if self.is_current() {
-            self.sessions.operators.is_busy().then_some(Refusal::Busy)
+        if self.fence.is_current() {
+            self.operators.is_busy().then_some(Refusal::Busy)
         } else {
             Some(Refusal::NoLease)
         }
     }
 
     fn begin_order(&mut self, caller: Caller, for_bridge: Option<Arc<Message>>) -> u64 {
-        self.sessions.operators.wait(Waiting {
+        self.operators.wait(Waiting {
             caller,
             is_refused: false,
             for_bridge,
@@ -326,13 +325,13 @@ impl Shard {
             + routed.posted.count_ones() as usize
             + usize::from(routed.stored)
             + usize::from(routed.continues);
-        let waiter = self.sessions.operators.expect(ticket, count);
+        let waiter = self.operators.expect(ticket, count);
         self.await_answers(routed, waiter);
         self.confirm_order(ticket, routed.refused);
     }
 
     pub(crate) fn confirm_order(&mut self, ticket: u64, is_refused: bool) {
-        let Some(waiting) = self.sessions.operators.confirm(ticket, is_refused) else {
+        let Some(waiting) = self.operators.confirm(ticket, is_refused) else {
             return;
         };
         match waiting.for_bridge {

@@ -9,13 +9,16 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use corqtt_codec::ReasonCode;
-use corqtt_port::admin::ByReason;
+use corqtt_codec::{QoS, ReasonCode};
+use corqtt_port::admin::{ByReason, Numbers};
 use corqtt_port::histogram::Histogram;
+use corqtt_port::kernel::boottime_ns;
 use corqtt_port::store::Token;
+use corqtt_session::{DropReason, Drops};
+use corqtt_topics::ShardId;
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::limits::limited::Limited;
+use crate::limits::limited::{LimitCounts, Limited};
 use crate::net::reason::{Close, Why};
 
 /// How old the last look at the thread's CPU clock may be when a turn begins. What it is older counts as this turn's
@@ -67,15 +70,15 @@ impl Clients {
 
 /// Counts by reason, for what is rare: each count looks its reason up.
 #[derive(Debug)]
-pub(crate) struct Tally(pub(super) ByReason);
+struct Tally(ByReason);
 
 impl Tally {
     /// These reasons are told from the start, with 0; others join when they first occur.
-    pub(super) fn of(reasons: &[&'static str]) -> Self {
+    fn of(reasons: &[&'static str]) -> Self {
         Self(reasons.iter().map(|reason| (*reason, 0)).collect())
     }
 
-    pub(crate) fn count(&mut self, reason: &'static str) {
+    fn count(&mut self, reason: &'static str) {
         match self.0.iter_mut().find(|(known, _)| *known == reason) {
             Some((_, count)) => *count += 1,
             None => self.0.push((reason, 1)),
@@ -86,21 +89,31 @@ impl Tally {
 /// What no other part of the shard counts.
 #[derive(Debug)]
 pub(crate) struct Metrics {
-    pub(crate) turns: Turns,
-    pub(crate) waits: Waits,
+    turns: Turns,
+    waits: Waits,
     /// Connections that ended before their client was connected.
-    pub(super) refused: Tally,
+    refused: Tally,
     /// Connected clients whose connection ended.
-    pub(super) closed: Tally,
-    pub(crate) publishes_refused: Tally,
-    pub(crate) subscriptions_refused: Tally,
+    closed: Tally,
+    publishes_refused: Tally,
+    subscriptions_refused: Tally,
     clients: Arc<Clients>,
-    pub(super) connected: u64,
-    pub(super) lingering: u64,
+    connected: u64,
+    lingering: u64,
     /// QoS 1 and 2 messages of all sessions that are begun and not acknowledged to the end.
-    pub(crate) inflight: u64,
-    pub(crate) inflight_dropped: u64,
-    pub(crate) messages_received_by_qos: [u64; 3],
+    inflight: u64,
+    inflight_dropped: u64,
+    messages_received_by_qos: [u64; 3],
+    packets_received: u64,
+    messages_sent: u64,
+    /// Messages that were relayed to a session that had moved.
+    messages_relayed: u64,
+    /// Sessions that other nodes handed over.
+    sessions_adopted: u64,
+    drops: Drops,
+    /// Messages dropped because a stream was full.
+    stream_full: u64,
+    limited: LimitCounts,
 }
 
 impl Metrics {
@@ -123,6 +136,13 @@ impl Metrics {
             inflight: 0,
             inflight_dropped: 0,
             messages_received_by_qos: [0; 3],
+            packets_received: 0,
+            messages_sent: 0,
+            messages_relayed: 0,
+            sessions_adopted: 0,
+            drops: Drops::default(),
+            stream_full: 0,
+            limited: LimitCounts::default(),
         }
     }
 
@@ -175,6 +195,126 @@ impl Metrics {
         self.inflight -= messages as u64;
         self.inflight_dropped += messages as u64;
     }
+
+    #[inline]
+    pub(crate) const fn count_packets(&mut self, packets: usize) {
+        self.packets_received += packets as u64;
+    }
+
+    /// A packet that was counted goes to another shard, which decodes and counts it again.
+    pub(crate) const fn uncount_packet(&mut self) {
+        self.packets_received -= 1;
+    }
+
+    #[inline]
+    pub(crate) const fn count_received(&mut self, qos: QoS) {
+        self.messages_received_by_qos[qos as usize] += 1;
+    }
+
+    #[inline]
+    pub(crate) const fn count_sent(&mut self, messages: usize) {
+        self.messages_sent += messages as u64;
+    }
+
+    pub(crate) const fn count_relayed(&mut self) {
+        self.messages_relayed += 1;
+    }
+
+    pub(crate) const fn count_adopted(&mut self) {
+        self.sessions_adopted += 1;
+    }
+
+    pub(crate) const fn count_stream_full(&mut self) {
+        self.stream_full += 1;
+    }
+
+    pub(crate) fn count_drop(&mut self, reason: DropReason) {
+        self.drops.count(reason);
+    }
+
+    /// For sessions, which count their own drops.
+    #[inline]
+    pub(crate) const fn drops_mut(&mut self) -> &mut Drops {
+        &mut self.drops
+    }
+
+    #[inline]
+    pub(crate) fn dropped(&self) -> u64 {
+        self.drops.total()
+    }
+
+    pub(crate) fn count_limited(&mut self, limit: Limited) {
+        self.limited.count(limit);
+    }
+
+    pub(crate) fn publish_refused(&mut self, reason: &'static str) {
+        self.publishes_refused.count(reason);
+    }
+
+    pub(crate) fn subscription_refused(&mut self, reason: &'static str) {
+        self.subscriptions_refused.count(reason);
+    }
+
+    #[inline]
+    pub(crate) fn begin_turn(&mut self, now_ns: u64) {
+        self.turns.begin(now_ns, thread_cpu_ns);
+    }
+
+    #[inline]
+    pub(crate) fn end_turn(&mut self, was_busy: bool) {
+        self.turns.end(boottime_ns(), was_busy, thread_cpu_ns);
+    }
+
+    #[inline]
+    pub(crate) fn waits_for_stream(&mut self, to: ShardId, item: u64) {
+        self.waits
+            .lane(usize::from(to.0), item, self.turns.now_ns());
+    }
+
+    pub(crate) fn stream_acked(&mut self, to: ShardId, upto: u64) {
+        self.waits
+            .marked(usize::from(to.0), upto, self.turns.now_ns());
+    }
+
+    #[inline]
+    pub(crate) fn waits_for_store(&mut self, token: Token) {
+        self.waits.store(token, self.turns.now_ns());
+    }
+
+    pub(crate) fn store_committed(&mut self, upto: Token) {
+        self.waits.kept(upto, self.turns.now_ns());
+    }
+
+    /// A copy of what is counted here, for a shard with so many connections. The other fields are 0.
+    pub(crate) fn snapshot(&self, connections: usize) -> Numbers {
+        let dropped = Drops::REASONS
+            .iter()
+            .map(|(reason, name)| (*name, self.drops.of(*reason)));
+        Numbers {
+            packets_received: self.packets_received,
+            messages_received: self.messages_received_by_qos.iter().sum(),
+            messages_received_by_qos: self.messages_received_by_qos,
+            messages_sent: self.messages_sent,
+            messages_relayed: self.messages_relayed,
+            sessions_adopted: self.sessions_adopted,
+            dropped: dropped.chain([("lane-full", self.stream_full)]).collect(),
+            limited: self.limited.all().collect(),
+            refused: self.refused.0.clone(),
+            closed: self.closed.0.clone(),
+            publishes_refused: self.publishes_refused.0.clone(),
+            subscriptions_refused: self.subscriptions_refused.0.clone(),
+            connections_opening: connections as u64 - self.connected - self.lingering,
+            connections_lingering: self.lingering,
+            clients_connected: self.connected,
+            inflight: self.inflight,
+            inflight_dropped: self.inflight_dropped,
+            turn_cpu: self.turns.cpu.clone(),
+            turn_wall: self.turns.wall.clone(),
+            waited_for_shards: self.waits.for_shards.clone(),
+            waited_for_store: self.waits.for_store.clone(),
+            ..Numbers::default()
+        }
+    }
 }
 
 /// How long turns take.
@@ -184,9 +324,9 @@ impl Metrics {
 /// 250 µs before it began. So a bucket never holds a turn that belongs into a higher one, and holds one that belongs
 /// lower only by that much.
 #[derive(Debug, Default)]
-pub(crate) struct Turns {
-    pub(crate) cpu: Histogram,
-    pub(crate) wall: Histogram,
+struct Turns {
+    cpu: Histogram,
+    wall: Histogram,
     /// When the turn under way began.
     began_ns: u64,
     /// The last look at the CPU clock: when it was, and what it said.
@@ -197,7 +337,7 @@ pub(crate) struct Turns {
 impl Turns {
     /// A turn begins. `cpu_clock` is read if need be.
     #[inline]
-    pub(crate) fn begin(&mut self, now_ns: u64, cpu_clock: impl FnOnce() -> u64) {
+    fn begin(&mut self, now_ns: u64, cpu_clock: impl FnOnce() -> u64) {
         self.began_ns = now_ns;
         if now_ns.saturating_sub(self.looked_ns) > CPU_SLACK_NS {
             self.looked_ns = now_ns;
@@ -207,7 +347,7 @@ impl Turns {
 
     /// It ends; `busy`: it had something to do.
     #[inline]
-    pub(crate) fn end(&mut self, now_ns: u64, busy: bool, cpu_clock: impl FnOnce() -> u64) {
+    fn end(&mut self, now_ns: u64, busy: bool, cpu_clock: impl FnOnce() -> u64) {
         let wall_ns = now_ns.saturating_sub(self.began_ns);
         if busy {
             self.wall.record(wall_ns);
@@ -224,38 +364,38 @@ impl Turns {
     }
 
     /// When the turn under way began (nanoseconds).
-    pub(crate) const fn now_ns(&self) -> u64 {
+    const fn now_ns(&self) -> u64 {
         self.began_ns
     }
 }
 
 /// How long acknowledgements wait for others: of each lane, and of the store, one at a time is followed.
 #[derive(Debug)]
-pub(crate) struct Waits {
+struct Waits {
     /// By shard: the item that is followed, and since when.
     lanes: Vec<Option<(u64, u64)>>,
     /// The token that is followed, and since when.
     store: Option<(Token, u64)>,
-    pub(super) for_shards: Histogram,
-    pub(super) for_store: Histogram,
+    for_shards: Histogram,
+    for_store: Histogram,
 }
 
 impl Waits {
     /// Something waits for an item of a lane.
     #[inline]
-    pub(crate) fn lane(&mut self, shard: usize, item: u64, now_ns: u64) {
+    fn lane(&mut self, shard: usize, item: u64, now_ns: u64) {
         self.lanes[shard].get_or_insert((item, now_ns));
     }
 
     /// Something waits for the store.
     #[inline]
-    pub(crate) fn store(&mut self, token: Token, now_ns: u64) {
+    fn store(&mut self, token: Token, now_ns: u64) {
         self.store.get_or_insert((token, now_ns));
     }
 
     /// A shard has marked its items up to `upto`.
     #[inline]
-    pub(crate) fn marked(&mut self, shard: usize, upto: u64, now_ns: u64) {
+    fn marked(&mut self, shard: usize, upto: u64, now_ns: u64) {
         if let Some((_, since)) = self.lanes[shard].take_if(|(item, _)| *item <= upto) {
             self.for_shards.record(now_ns.saturating_sub(since));
         }
@@ -263,7 +403,7 @@ impl Waits {
 
     /// The store has kept batches up to `upto`.
     #[inline]
-    pub(crate) fn kept(&mut self, upto: Token, now_ns: u64) {
+    fn kept(&mut self, upto: Token, now_ns: u64) {
         if let Some((_, since)) = self.store.take_if(|(token, _)| *token <= upto) {
             self.for_store.record(now_ns.saturating_sub(since));
         }
@@ -271,7 +411,7 @@ impl Waits {
 }
 
 /// CPU time that this thread has used (nanoseconds). A system call.
-pub(crate) fn thread_cpu_ns() -> u64 {
+fn thread_cpu_ns() -> u64 {
     let used = clock_gettime(ClockId::ThreadCPUTime);
     used.tv_sec as u64 * 1_000_000_000 + used.tv_nsec as u64
 }

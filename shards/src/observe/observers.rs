@@ -6,24 +6,52 @@ use corqtt_port::lane::Sender;
 
 use crate::observe::feed::Feed;
 
-/// Those who hear of a shard's events.
+/// Without any observer, an event costs the shard one branch.
+#[derive(Debug)]
+pub(crate) struct Observers(Option<Box<Attached>>);
+
 #[derive(Debug, Default)]
-pub(crate) struct Observers {
-    pub(super) lane: Option<Sender<Event>>,
-    pub(super) bridge: Option<Feed>,
+struct Attached {
+    /// Of a program that embeds the shards.
+    mailbox: Option<Sender<Event>>,
+    bridge: Option<Feed>,
 }
 
 impl Observers {
-    /// For a shard that was given `lane`; a bridge attaches itself later.
-    pub(crate) fn of(lane: Option<Sender<Event>>) -> Option<Box<Self>> {
-        lane.is_some()
-            .then(|| Box::new(Self { lane, bridge: None }))
+    /// A bridge attaches itself later.
+    pub(crate) fn new(mailbox: Option<Sender<Event>>) -> Self {
+        Self(mailbox.is_some().then(|| {
+            Box::new(Attached {
+                mailbox,
+                bridge: None,
+            })
+        }))
     }
 
-    /// Whether a publish to `topic` has to go through [`Shard::route_observed`].
+    pub(super) fn attach_bridge(&mut self, feed: Feed) {
+        self.0.get_or_insert_default().bridge = Some(feed);
+    }
+
+    #[inline]
+    pub(crate) const fn is_empty(&self) -> bool {
+        self.0.is_none()
+    }
+
+    /// Whether anybody wants to hear of a publish to `topic`.
     #[inline]
     pub(crate) fn want(&self, topic: &str) -> bool {
         let is_bridged = |feed: &Feed| feed.takes_topic(topic);
-        self.lane.is_some() || self.bridge.as_ref().is_some_and(is_bridged)
+        self.0
+            .as_ref()
+            .is_some_and(|all| all.mailbox.is_some() || all.bridge.as_ref().is_some_and(is_bridged))
+    }
+
+    pub(super) fn mailbox(&self) -> Option<&Sender<Event>> {
+        self.0.as_ref()?.mailbox.as_ref()
+    }
+
+    #[inline]
+    pub(super) fn bridge(&mut self) -> Option<&mut Feed> {
+        self.0.as_mut()?.bridge.as_mut()
     }
 }

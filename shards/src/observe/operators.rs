@@ -9,6 +9,7 @@ use corqtt_port::inspect::Response;
 use corqtt_port::lane::Sender;
 use foldhash::HashMap;
 
+use crate::observe::activity::Disconnects;
 use crate::route::waiter::Waiter;
 use crate::slot::SessionSlot;
 
@@ -71,9 +72,18 @@ pub(crate) struct Operators {
     waiting: HashMap<u64, (Waiting, usize)>,
     tickets: u64,
     taps: Vec<Tap>,
+    disconnects: Disconnects,
 }
 
 impl Operators {
+    pub(crate) const fn disconnects(&self) -> &Disconnects {
+        &self.disconnects
+    }
+
+    pub(crate) const fn disconnects_mut(&mut self) -> &mut Disconnects {
+        &mut self.disconnects
+    }
+
     pub(crate) fn is_busy(&self) -> bool {
         self.waiting.len() >= WAITING_MAX
     }

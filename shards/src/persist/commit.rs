@@ -5,7 +5,6 @@ use corqtt_codec::Message;
 use corqtt_port::store::{self, Answer, Token};
 use corqtt_session::{Effect, Receipt};
 use corqtt_topics::ShardId;
-use hashbrown::HashSet;
 
 use crate::persist::backlog::Entry;
 use crate::persist::persistence::Forward;
@@ -21,7 +20,7 @@ impl Shard {
     /// Takes what a session has for the store.
     #[inline]
     pub(crate) fn record_changes(&mut self, session: SessionSlot) {
-        if self.persistence.records && self.sessions[session].session.has_news() {
+        if self.persistence.has_store() && self.sessions[session].session.has_news() {
             self.take_changes(session);
         }
     }
@@ -37,16 +36,9 @@ impl Shard {
             let client_id = || slot.client_id();
             self.persistence.note(session, client_id, change, now_ms);
         }
-        if !effects.is_empty() {
-            self.persistence.hurry();
-            self.persistence.look_at_length(now_ms);
-        }
-        let token = self.persistence.last_token();
         slot.effects += effects.len() as u32;
-        let effects = effects
-            .into_iter()
-            .map(|effect| (token, session, generation, effect));
-        self.persistence.effects.extend(effects);
+        self.persistence
+            .await_effects(session, generation, effects.into_iter(), now_ms);
         for receipt in unreceived {
             self.receipt_done(receipt);
         }
@@ -57,26 +49,21 @@ impl Shard {
     pub(crate) fn continue_backlog(&mut self) {
         let mut done = 0;
         while done < BACKLOG_STEP
-            && let Some(entry) = self.persistence.backlog.poll()
+            && let Some(entry) = self.persistence.poll_backlog()
         {
-            let before = self.persistence.ops.places();
+            let before = self.persistence.batch_places();
             match entry {
                 Entry::Session(session) => self.record_changes(session),
-                Entry::Waiter(waiter) => self.persistence.wait_behind_backlog(waiter),
+                Entry::Waiter(waiter) => self.persistence.wait_for_slice(waiter),
             }
-            let added = self.persistence.ops.places() - before;
-            self.persistence.backlog.add_to_slice(added);
-            done += added.max(1);
+            done += self.persistence.add_to_slice(before).max(1);
         }
     }
 
     /// A session has done with a message that it was sent.
     pub(crate) fn receipt_done(&mut self, receipt: Receipt) {
-        if let Some(waiter) = self.persistence.receipts.done(receipt) {
-            let mut resolved = std::mem::take(&mut self.resolved);
-            resolved.push((waiter, false));
-            self.resolve(&mut resolved);
-            self.resolved = resolved;
+        if let Some(waiter) = self.persistence.receipt_done(receipt) {
+            self.resolve_with(|_, resolved| resolved.push((waiter, false)));
         }
     }
 
@@ -87,9 +74,9 @@ impl Shard {
             Some(Err(token)) => Some(token),
             Some(Ok(batch)) => self
                 .commit_behind_bridge(batch)
-                .and_then(|batch| self.persistence.store.put(batch)),
+                .and_then(|batch| self.persistence.put(batch)),
         };
-        if self.now.mono_ms >= self.persistence.long_ends_ms {
+        if self.persistence.is_long_over(self.now.mono_ms) {
             self.end_long();
         }
         if let Some(token) = kept {
@@ -100,7 +87,7 @@ impl Shard {
 
     /// Hands the store a batch that had to wait for the bridge.
     pub(crate) fn put_commit(&mut self, batch: store::Batch) {
-        if let Some(token) = self.persistence.store.put(batch) {
+        if let Some(token) = self.persistence.put(batch) {
             self.handle_durable(token);
         }
     }
@@ -110,7 +97,7 @@ impl Shard {
         match answer {
             Answer::Kept(token) => self.handle_durable(token),
             Answer::Full(is_full) => {
-                self.persistence.is_full = is_full;
+                self.persistence.set_full(is_full);
                 if is_full {
                     self.end_long();
                 }
@@ -119,15 +106,9 @@ impl Shard {
     }
 
     fn handle_durable(&mut self, token: Token) {
-        let persistence = &mut self.persistence;
-        persistence.kept = persistence.kept.max(token);
-        if persistence.kept.0 + 1 == persistence.next_token.0 {
-            persistence.outstanding = false;
-            persistence.ending[1] = HashSet::default();
-        }
+        let durable = self.persistence.handle_durable(token);
         crate::crash_point("commit");
-        let now_ns = self.metrics.turns.now_ns();
-        self.metrics.waits.kept(self.persistence.kept, now_ns);
+        self.metrics.store_committed(durable);
         self.continue_durable();
     }
 
@@ -136,44 +117,34 @@ impl Shard {
         if !self.persistence.has_due() {
             return;
         }
-        let kept = self.persistence.kept;
+        let durable = self.persistence.durable();
         loop {
-            let mut resolved = std::mem::take(&mut self.resolved);
-            while self.work > 0
-                && resolved.len() < SMALL_STEPS_PER_LOOK
-                && let Some((token, waiter)) = self.persistence.waiters.front()
-                && *token <= kept
-            {
-                self.work -= 1;
-                resolved.push((*waiter, false));
-                self.persistence.waiters.pop_front();
-            }
-            let is_last = resolved.len() < SMALL_STEPS_PER_LOOK;
-            self.resolve(&mut resolved);
-            self.resolved = resolved;
-            if is_last {
-                break;
-            }
-            // who connects gets what waited
-            if self.is_late() {
+            let mut is_last = true;
+            self.resolve_with(|shard, resolved| {
+                while !shard.budget.is_spent()
+                    && resolved.len() < SMALL_STEPS_PER_LOOK
+                    && let Some(waiter) = shard.persistence.pop_waiter(durable)
+                {
+                    shard.budget.spend(1);
+                    resolved.push((waiter, false));
+                }
+                is_last = resolved.len() < SMALL_STEPS_PER_LOOK;
+            });
+            // a client that connects gets its whole queue, which takes time
+            if is_last || self.budget.is_late() {
                 break;
             }
         }
-        while self.work > 0
-            && let Some((token, ..)) = self.persistence.forwards.front()
-            && *token <= kept
-            && let Some((_, forward)) = self.persistence.forwards.pop_front()
+        while !self.budget.is_spent()
+            && let Some(forward) = self.persistence.pop_forward(durable)
         {
-            self.work -= 1;
+            self.budget.spend(1);
             self.send_forward(forward);
         }
-        while self.work > 0
-            && let Some((token, session, generation, effect)) = self.persistence.effects.front()
-            && *token <= kept
+        while !self.budget.is_spent()
+            && let Some((session, generation, effect)) = self.persistence.pop_effect(durable)
         {
-            let (session, generation, effect) = (*session, *generation, *effect);
-            self.persistence.effects.pop_front();
-            self.work -= 1;
+            self.budget.spend(1);
             self.apply_effect(session, generation, effect);
         }
     }
@@ -181,16 +152,15 @@ impl Shard {
     /// The session waits for a commit, and what gathers for the next one is long: it is not read, nor sent what is queued.
     #[inline]
     pub(crate) fn is_held_back(&self, session: SessionSlot) -> bool {
-        self.persistence.is_long && self.sessions[session].effects > 0
+        self.persistence.is_long() && self.sessions[session].effects > 0
     }
 
     /// Nobody is held back any more.
     fn end_long(&mut self) {
-        if !std::mem::take(&mut self.persistence.is_long) {
+        if !self.persistence.end_long() {
             return;
         }
-        for at in 0..self.persistence.effects.len() {
-            let session = self.persistence.effects[at].1;
+        for session in self.persistence.sessions_with_effects() {
             let slot = &mut self.sessions[session];
             let connection = slot.connection;
             if connection != ConnectionSlot::NONE {
@@ -198,7 +168,7 @@ impl Shard {
                     // whose next flush sends it
                     self.connections.output(connection);
                 }
-                self.resume(connection);
+                self.connections.resume(connection);
             }
         }
     }
@@ -226,7 +196,7 @@ impl Shard {
         if connection != ConnectionSlot::NONE {
             self.pump(session);
             if !self.is_held_back(session) {
-                self.resume(connection);
+                self.connections.resume(connection);
             }
         }
     }
@@ -246,7 +216,7 @@ impl Shard {
         for shard in bits(owed.shards) {
             // another one hears of the record behind what it retains, and nobody waits for that
             let is_receiver = receivers & ShardId(shard).bit() != 0;
-            self.persistence.forwarding[usize::from(shard)] -= u32::from(is_receiver);
+
             let groups: smallvec::SmallVec<[&str; 4]> = owed
                 .groups
                 .iter()
@@ -254,7 +224,7 @@ impl Shard {
                 .map(|(group, _)| &**group)
                 .collect();
             let plain = owed.plain & ShardId(shard).bit() != 0;
-            let lane = &mut self.lanes[usize::from(shard)];
+            let lane = &mut self.outbound[ShardId(shard)];
             let item = lane.push_publish(
                 self.me,
                 &message.as_ref(),
@@ -270,8 +240,7 @@ impl Shard {
             }
             if let Some(waiter) = waiter.filter(|_| is_receiver) {
                 lane.wait(item, waiter);
-                let now_ns = self.metrics.turns.now_ns();
-                self.metrics.waits.lane(usize::from(shard), item, now_ns);
+                self.metrics.waits_for_stream(ShardId(shard), item);
             }
         }
     }

@@ -11,6 +11,7 @@
 //! leaves it again. Its publisher's acknowledgement does not wait for the store then: a receipt counts the sessions.
 //! A batch with nothing but such messages is not handed over at once: [`CommitDelay`].
 
+use crate::persist::backlog::Entry;
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
@@ -48,26 +49,26 @@ const BEHIND_BACKLOG: Token = Token(u64::MAX);
 /// The shard's side of its store.
 pub(crate) struct Persistence {
     /// False: sessions end with the process, and nothing here is used.
-    pub(crate) records: bool,
-    pub(super) store: Box<dyn Store>,
+    has_store: bool,
+    store: Box<dyn Store>,
     /// Of the batch that gathers.
-    pub(super) ops: Ops,
+    ops: Ops,
     /// Messages in `ops` that were sent and may still go: (session slot, sequence number) to place.
     recent: HashMap<(SessionSlot, u64), u32, foldhash::fast::RandomState>,
     delay: CommitDelay,
     /// What later batches are to hold.
-    pub(crate) backlog: StoreBacklog,
+    backlog: StoreBacklog,
     /// It has so much that a session which waits for a commit adds no more: clients that come back to long queues would fill
     /// one that takes seconds, and everybody else waits for it.
-    pub(super) is_long: bool,
+    is_long: bool,
     /// When that ends at the latest (monotonic ms); 0: the batch is new, and was never long.
-    pub(super) long_ends_ms: u64,
+    long_ends_ms: u64,
     /// Token of the batch that gathers.
-    pub(super) next_token: Token,
+    next_token: Token,
     /// All batches up to this one are kept.
-    pub(super) kept: Token,
+    durable: Token,
     /// A batch is on its way.
-    pub(super) outstanding: bool,
+    outstanding: bool,
     /// What is to be in one commit and is not complete: the batch that gathers waits for so many.
     incomplete: u32,
     /// Retained messages in it.
@@ -75,18 +76,18 @@ pub(crate) struct Persistence {
     /// Bytes of those and of wills.
     gathered_bytes: usize,
     /// Hashes of the client ids whose sessions end with the batch that gathers, and with the one on its way.
-    pub(super) ending: [HashSet<u64, foldhash::fast::RandomState>; 2],
+    ending: [HashSet<u64, foldhash::fast::RandomState>; 2],
     /// (token, who waits), ascending.
-    pub(super) waiters: VecDeque<(Token, Waiter)>,
+    waiters: VecDeque<(Token, Waiter)>,
     /// When there are so many, those of acknowledgements that have left already are taken out.
     waiters_swept: usize,
     /// (token, session slot, its generation, what), ascending.
-    pub(super) effects: VecDeque<(Token, SessionSlot, u32, Effect)>,
+    effects: VecDeque<(Token, SessionSlot, u32, Effect)>,
     /// Messages for other shards, (token of their record, what), ascending.
-    pub(super) forwards: VecDeque<(Token, Forward)>,
+    forwards: VecDeque<(Token, Forward)>,
     /// How many of them are for each shard.
-    pub(super) forwarding: Vec<u32>,
-    pub(super) receipts: Receipts,
+    forwarding: Vec<u32>,
+    receipts: Receipts,
     /// (when, name) of the wills whose marks the store has.
     deduplicated_wills: BTreeSet<(u64, u64)>,
     /// Per node: the token that the last mark of its stream waits for.
@@ -94,7 +95,7 @@ pub(crate) struct Persistence {
     /// Per shard: what its stream waits for, ascending.
     marks: Vec<VecDeque<AckDue>>,
     /// The store has no room: what would take more is refused.
-    pub(crate) is_full: bool,
+    is_full: bool,
     /// Starts of the broker on this store before this one, and messages named in this one.
     start: u32,
     named: u64,
@@ -155,7 +156,7 @@ impl std::fmt::Debug for Persistence {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Persistence")
             .field("next_token", &self.next_token)
-            .field("kept", &self.kept)
+            .field("durable", &self.durable)
             .finish_non_exhaustive()
     }
 }
@@ -170,7 +171,7 @@ impl Persistence {
     pub(crate) fn new(store: Box<dyn Store>, config: &Config) -> Self {
         let (shards, start) = (config.lanes(), config.start);
         Self {
-            records: store.records(),
+            has_store: store.records(),
             store,
             ops: Ops::default(),
             recent: HashMap::default(),
@@ -179,7 +180,7 @@ impl Persistence {
             is_long: false,
             long_ends_ms: 0,
             next_token: Token(1),
-            kept: Token(0),
+            durable: Token(0),
             outstanding: false,
             incomplete: 0,
             retained: 0,
@@ -198,6 +199,22 @@ impl Persistence {
             start,
             named: 0,
         }
+    }
+
+    /// False: sessions end with the process.
+    #[inline]
+    pub(crate) const fn has_store(&self) -> bool {
+        self.has_store
+    }
+
+    /// The store has no room: what would take more is refused.
+    #[inline]
+    pub(crate) const fn is_full(&self) -> bool {
+        self.is_full
+    }
+
+    pub(super) const fn set_full(&mut self, is_full: bool) {
+        self.is_full = is_full;
     }
 
     /// The batch that gathers is not handed over before as many [`Persistence::complete`] follow.
@@ -288,12 +305,12 @@ impl Persistence {
 
     /// That batch is kept.
     pub(crate) fn is_durable(&self, token: Token) -> bool {
-        token <= self.kept
+        token <= self.durable
     }
 
     /// Something that was done up to now is not kept yet.
     pub(crate) fn lags(&self) -> bool {
-        self.last_token() > self.kept
+        self.last_token() > self.durable
     }
 
     /// Everything is kept, and what waited for it is done.
@@ -322,7 +339,7 @@ impl Persistence {
     }
 
     /// All that was before `waiter` in the backlog is in the batch that gathers, or in an earlier one.
-    pub(super) fn wait_behind_backlog(&mut self, waiter: Waiter) {
+    pub(super) fn wait_for_slice(&mut self, waiter: Waiter) {
         if let Waiter::Mark(from) = waiter {
             let token = self.last_token();
             let mut marks = self.marks[usize::from(from.0)].iter_mut();
@@ -334,7 +351,7 @@ impl Persistence {
     }
 
     /// Something waits for the batch that gathers, if there is one.
-    pub(super) fn hurry(&mut self) {
+    fn hurry(&mut self) {
         if self.ops.places() > 0 {
             self.delay.end();
         }
@@ -344,7 +361,7 @@ impl Persistence {
     pub(crate) fn peer_ack_waits(&mut self, from: ShardId, stored: bool) -> bool {
         let last = self.last_token();
         let token = &mut self.peer_ack_tokens[usize::from(from.0)];
-        if last <= self.kept || (!stored && *token <= self.kept) {
+        if last <= self.durable || (!stored && *token <= self.durable) {
             return false;
         }
         *token = last;
@@ -369,7 +386,7 @@ impl Persistence {
         let token = self.last_token();
         let is_done = |receipt| !self.receipts.is_open(receipt);
         let is_received = !batch.strict && batch.receipt.is_some_and(is_done);
-        let waits = token > self.kept && batch.stored && !is_received;
+        let waits = token > self.durable && batch.stored && !is_received;
         let receipt = batch.receipt.filter(|_| waits && !batch.strict);
         if receipt.is_none()
             && let Some(unused) = batch.receipt
@@ -397,7 +414,7 @@ impl Persistence {
 
     /// Up to where that shard's stream is kept, if it is to be told.
     pub(crate) fn take_ack(&mut self, to: ShardId) -> Option<u64> {
-        let (kept, receipts) = (self.kept, &self.receipts);
+        let (kept, receipts) = (self.durable, &self.receipts);
         let is_kept = |due: &mut AckDue| {
             let is_received = |receipt| !receipts.is_open(receipt);
             due.token <= kept || due.receipt.is_some_and(is_received)
@@ -470,7 +487,7 @@ impl Persistence {
     /// A name for a message that sessions may keep.
     #[inline]
     pub(crate) fn name(&mut self, shard: ShardId) -> Option<MessageId> {
-        self.records.then(|| {
+        self.has_store.then(|| {
             self.named += 1;
             MessageId {
                 start: self.start,
@@ -510,7 +527,7 @@ impl Persistence {
     }
 
     /// One that is full is not handed over soon.
-    pub(super) fn look_at_length(&mut self, now_ms: u64) {
+    fn look_at_length(&mut self, now_ms: u64) {
         if self.long_ends_ms == 0 && self.ops.len() >= LONG && !self.is_full {
             self.is_long = true;
             self.long_ends_ms = now_ms + LONG_MS;
@@ -547,7 +564,7 @@ impl Persistence {
 
     /// Something that waited may go on.
     pub(crate) fn has_due(&self) -> bool {
-        let due = |token: Option<&Token>| token.is_some_and(|token| *token <= self.kept);
+        let due = |token: Option<&Token>| token.is_some_and(|token| *token <= self.durable);
         due(self.waiters.front().map(|(token, _)| token))
             || due(self.effects.front().map(|(token, ..)| token))
             || due(self.forwards.front().map(|(token, _)| token))
@@ -618,5 +635,116 @@ impl Persistence {
         if waits {
             self.delay.end();
         }
+    }
+
+    /// Hands a batch to the store. Returns its token if it is durable at once.
+    pub(super) fn put(&mut self, batch: store::Batch) -> Option<Token> {
+        self.store.put(batch)
+    }
+
+    /// The store has committed a batch. Returns [`Persistence::durable`].
+    pub(super) fn handle_durable(&mut self, token: Token) -> Token {
+        self.durable = self.durable.max(token);
+        if self.durable.0 + 1 == self.next_token.0 {
+            self.outstanding = false;
+            self.ending[1] = HashSet::default();
+        }
+        self.durable
+    }
+
+    /// All batches up to this one are durable.
+    pub(super) const fn durable(&self) -> Token {
+        self.durable
+    }
+
+    pub(crate) fn has_work(&self) -> bool {
+        self.has_due() || self.wants_commit() || self.backlog.has_due()
+    }
+
+    pub(super) fn pop_waiter(&mut self, durable: Token) -> Option<Waiter> {
+        let (_, waiter) = self.waiters.pop_front_if(|(token, _)| *token <= durable)?;
+        Some(waiter)
+    }
+
+    pub(super) fn pop_forward(&mut self, durable: Token) -> Option<Forward> {
+        let (_, forward) = self.forwards.pop_front_if(|(token, _)| *token <= durable)?;
+        for shard in bits(forward.owed.receivers()) {
+            self.forwarding[usize::from(shard)] -= 1;
+        }
+        Some(forward)
+    }
+
+    /// A session's effects take place once everything up to now is durable.
+    pub(super) fn await_effects(
+        &mut self,
+        session: SessionSlot,
+        generation: u32,
+        effects: impl ExactSizeIterator<Item = Effect>,
+        now_ms: u64,
+    ) {
+        if effects.len() > 0 {
+            self.hurry();
+            self.look_at_length(now_ms);
+            let token = self.last_token();
+            self.effects
+                .extend(effects.map(|effect| (token, session, generation, effect)));
+        }
+    }
+
+    pub(super) fn pop_effect(&mut self, durable: Token) -> Option<(SessionSlot, u32, Effect)> {
+        let (_, session, generation, effect) =
+            self.effects.pop_front_if(|(token, ..)| *token <= durable)?;
+        Some((session, generation, effect))
+    }
+
+    /// A session comes once for each effect.
+    pub(super) fn sessions_with_effects(&self) -> impl Iterator<Item = SessionSlot> {
+        self.effects.iter().map(|(_, session, ..)| *session)
+    }
+
+    /// The batch that gathers is so long that sessions which wait for a commit add no more to it.
+    #[inline]
+    pub(super) const fn is_long(&self) -> bool {
+        self.is_long
+    }
+
+    pub(super) const fn is_long_over(&self, now_ms: u64) -> bool {
+        now_ms >= self.long_ends_ms
+    }
+
+    /// Whether it was long.
+    pub(super) fn end_long(&mut self) -> bool {
+        std::mem::take(&mut self.is_long)
+    }
+
+    /// A session has done with a message. Returns who waited for that, if it was the last one.
+    pub(super) fn receipt_done(&mut self, receipt: Receipt) -> Option<Waiter> {
+        self.receipts.done(receipt)
+    }
+
+    pub(crate) const fn backlog(&self) -> &StoreBacklog {
+        &self.backlog
+    }
+
+    /// `waiter` is told when all that is in the backlog now is durable.
+    pub(crate) fn wait_behind_backlog(&mut self, waiter: Waiter) {
+        self.backlog.wait(waiter);
+    }
+
+    #[inline]
+    pub(super) fn poll_backlog(&mut self) -> Option<Entry> {
+        self.backlog.poll()
+    }
+
+    /// The length of the batch that gathers, with operations that were taken out again.
+    pub(super) fn batch_places(&self) -> usize {
+        self.ops.places()
+    }
+
+    /// What the batch has gained since it had `before` places came from the backlog. Returns how much that is.
+    pub(super) fn add_to_slice(&mut self, before: usize) -> usize {
+        let added = self.ops.places() - before;
+        self.backlog.add_to_slice(added);
+        added
     }
 }

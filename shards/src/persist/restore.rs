@@ -61,7 +61,7 @@ impl Shard {
         if !retained.is_empty() {
             self.retained.restore(retained);
             self.share_retained();
-            self.admission.shares.will_retain(usize::from(self.me.0));
+            self.limits.shares().will_retain(usize::from(self.me.0));
         }
         self.spread_interest();
     }
@@ -101,9 +101,8 @@ impl Shard {
                         retain_as_published: options.retain_as_published,
                         id: NonZeroU32::new(subscription_id),
                     };
-                    let client = session.key();
-                    self.topics
-                        .subscribe(client, filter, sub, &mut self.changes);
+
+                    self.router.subscribe(session, filter, sub);
                     if options.retain_handling == RetainHandling::Send {
                         self.restore_paging(session, filter, sub);
                     }
@@ -112,7 +111,7 @@ impl Shard {
             Op::Changed { change, .. } => self.restore_change(change, restoring, bodies),
             Op::Ban { client_id, .. } => self.restore_ban(client_id),
             // they stay in the store until this node is in a cluster again
-            Op::Posted(_) | Op::Tenure(_) if self.claims.is_none() => {}
+            Op::Posted(_) | Op::Tenure(_) if !self.cluster.is_on() => {}
             Op::Posted(mut parcel) => {
                 parcel.message = self.restored_message(parcel.message);
                 self.outboxes.restore(*parcel);
@@ -120,7 +119,7 @@ impl Shard {
             Op::Tenure(tenure) => self.add_forwarding_record(*tenure),
             Op::Marked { serial, at_ms } => {
                 self.persistence.note_watermark(serial, at_ms);
-                self.say(Said::Marked(serial));
+                self.cluster.send(Said::Marked(serial));
             }
             // a store gives none of these back
             Op::Retained { .. }
@@ -138,15 +137,15 @@ impl Shard {
     pub(crate) fn add_absent(&mut self, session: Session) -> SessionSlot {
         let session = self.sessions.add(session);
         let hash = self.sessions[session].hash;
-        self.publish_rates.begin(session, hash);
-        self.declare(session, true, false);
+        self.limits.rates_mut().begin(session, hash);
+        self.router.declare(session, true, false);
         session
     }
 
     /// Its payload counts from now on, if it is a large one.
     pub(crate) fn restored_message(&self, mut message: Arc<Message>) -> Arc<Message> {
         if message.payload.len() >= SHARED_PAYLOAD_BYTES_MIN {
-            let payload = self.memory.uncounted(message.payload.clone());
+            let payload = self.limits.memory().uncounted(message.payload.clone());
             Arc::make_mut(&mut message).payload = payload;
         }
         message
@@ -203,7 +202,7 @@ impl Shard {
         let ago_ms = left_at_ms.map_or(0, |at_ms| now.wall_ms.saturating_sub(at_ms));
         let slot = &mut self.sessions[session];
         slot.session.restore_left(will, ago_ms, now);
-        if self.session_limits.store_lags {
+        if self.limits.session().store_lags {
             // the client may have others half done of which the store knows nothing: it would take new ones for them
             let elsewhere = (now.wall_ms as u16).wrapping_mul(PACKET_ID_STRIDE);
             slot.session.go_on_with_packet_id(elsewhere);

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The subscriptions that are still getting retained messages, and how far each has come.
+//! One connection's subscriptions that are still getting retained messages, and how far each has come.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
@@ -8,9 +8,9 @@ use bytes::Bytes;
 use corqtt_codec::Version;
 use corqtt_port::routes::{RetainedAsk, RetainedPage};
 use corqtt_session::{AckKey, Counted};
-use corqtt_topics::{Cursor, Stamp, Stamped, Subscription};
+use corqtt_topics::{Cursor, ShardId, Stamp, Stamped, Subscription};
 
-use crate::mqtt::subscribe::Wanting;
+use crate::mqtt::filters::Wanting;
 use crate::route::waiter::Waiter;
 use crate::slot::SessionSlot;
 
@@ -35,7 +35,7 @@ pub(crate) struct Pages {
     pub(super) seen_bytes: Counted,
     /// A SUBACK that waits for the first pages.
     pub(super) first: Option<First>,
-    /// In `Shard::page_ready`.
+    /// On the ready list of the page table.
     pub(super) listed: bool,
 }
 
@@ -96,7 +96,7 @@ pub(super) struct Paging {
 #[derive(Debug)]
 pub(crate) struct Late {
     pub(super) what: AskOrPage,
-    pub(super) behind: Vec<(usize, u64)>,
+    pub(super) behind: Vec<(ShardId, u64)>,
 }
 
 #[derive(Debug)]

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use corqtt_codec::{Message, ReasonCode, TopicFilter, TopicName};
 use corqtt_port::routes::{RetainedAsk, RetainedKey};
 use corqtt_session::{AckKey, Counted, Grant, Outgoing};
-use corqtt_topics::{ClientKey, Cursor, Stamp, Subscription};
+use corqtt_topics::{ClientKey, Cursor, ShardId, Stamp, Subscription};
 
-use crate::mqtt::subscribe::{Filters, Wanted, Wanting, filter_work, part, wanting};
+use crate::mqtt::filters::{Filters, Wanted, Wanting, filter_work, part, wanting};
 use crate::net::connection::Stage;
 use crate::retained::pages::{First, Pages, Paging, Rest, Seen};
 use crate::route::routed::Routed;
@@ -61,14 +61,13 @@ impl Shard {
         after: Option<AckKey>,
     ) {
         let version = self.connections[slot].version;
-        let number = self.paging_number + 1;
-        self.paging_number += places.len() as u64;
+        let number = self.pages.take_numbers(places.len());
         let has_room = |pages: &Pages| pages.rest.is_empty() && pages.queue.len() < QUEUE_MAX;
         let mut done = 0;
-        if self.pages.get(&slot).is_none_or(has_room) {
+        if self.pages.get(slot).is_none_or(has_room) {
             let filters = wanting(&places, &filters, version);
             for (filter, wanted) in part(filters, |(filter, _)| filter) {
-                self.work -= filter_work(filter);
+                self.budget.spend(filter_work(filter));
                 let number = number + done as u64;
                 done += 1;
                 let Ok(filter) = TopicFilter::parse(filter) else {
@@ -86,7 +85,7 @@ impl Shard {
         let left = places.len() - done;
         if left > 0 {
             let rest = Rest {
-                filters: filters.keep(&self.memory),
+                filters: filters.keep(self.limits.memory()),
                 version,
                 places,
                 done,
@@ -95,7 +94,7 @@ impl Shard {
             };
             let client = self.connections[slot].session.key();
             let max = self.waiting_max(client);
-            let pages = self.pages.entry(slot).or_default();
+            let pages = self.pages.entry(slot);
             pages.waiting += left;
             pages.waiting_bytes += rest.filters.len();
             pages.rest.push_back(rest);
@@ -110,7 +109,7 @@ impl Shard {
     }
 
     fn waiting_max(&self, client: ClientKey) -> usize {
-        4 * self.topics.subscription_count(client) + WAITING_MAX
+        4 * self.router.topics().subscription_count(client) + WAITING_MAX
     }
 
     /// One more subscription of a connection gets what is retained.
@@ -123,7 +122,7 @@ impl Shard {
         after: Option<AckKey>,
     ) {
         let paging = self.paging(filter, wanted.sub, wanted.is_noted, number, after);
-        self.pages.entry(slot).or_default().push(paging);
+        self.pages.entry(slot).push(paging);
         self.connections[slot].paging = true;
         self.wake_pages(slot);
     }
@@ -163,14 +162,14 @@ impl Shard {
         filter: TopicFilter<'_>,
         sub: Subscription,
     ) {
-        self.paging_number += 1;
-        let paging = self.paging(filter, sub, true, self.paging_number, None);
-        self.left_pages.entry(session).or_default().push(paging);
+        let number = self.pages.take_numbers(1);
+        let paging = self.paging(filter, sub, true, number, None);
+        self.pages.parked_entry(session).push(paging);
     }
 
     /// The next part of what waits behind an empty queue joins it. False: it waits for its SUBACK, or for room.
     fn queue_rest(&mut self, slot: ConnectionSlot, mut rest: Rest) -> bool {
-        let goes_on = self.has_room(slot, rest.after) && self.work > 0;
+        let goes_on = self.has_room(slot, rest.after) && !self.budget.is_spent();
         let before = rest.done;
         if goes_on {
             let client = self.connections[slot].session.key();
@@ -179,7 +178,7 @@ impl Shard {
             for (filter, wanted) in part(filters, |(filter, _)| filter) {
                 let number = rest.number + rest.done as u64;
                 rest.done += 1;
-                self.work -= filter_work(filter);
+                self.budget.spend(filter_work(filter));
                 let Ok(filter) = TopicFilter::parse(filter) else {
                     continue;
                 };
@@ -188,12 +187,12 @@ impl Shard {
                         self.retained_is_sent(slot, filter);
                     }
                 // [MQTT-3.10.4-2] [MQTT5-3.10.4-2]
-                } else if self.topics.is_subscribed(client, filter) {
+                } else if self.router.topics().is_subscribed(client, filter) {
                     self.queue_paging(slot, filter, wanted, number, rest.after);
                 }
             }
         }
-        if let Some(pages) = self.pages.get_mut(&slot) {
+        if let Some(pages) = self.pages.get_mut(slot) {
             pages.waiting -= rest.done - before;
             if rest.done < rest.places.len() {
                 pages.rest.push_front(rest);
@@ -207,7 +206,7 @@ impl Shard {
     /// Pages for a filter that is no longer subscribed to end `[MQTT-3.10.4-2] [MQTT5-3.10.4-2]`.
     pub(crate) fn stop_retained(&mut self, slot: ConnectionSlot, filter: &str) {
         if self.connections[slot].paging
-            && let Some(pages) = self.pages.get_mut(&slot)
+            && let Some(pages) = self.pages.get_mut(slot)
         {
             pages.counting.remove(filter);
         }
@@ -224,20 +223,20 @@ impl Shard {
         if !std::mem::take(&mut self.connections[slot].paging) {
             return None;
         }
-        let mut pages = self.pages.remove(&slot)?;
+        let mut pages = self.pages.remove(slot)?;
         let first = pages.first.take();
         // who subscribes again and again is closed for it
         if !pages.is_beyond(self.waiting_max(session.key())) {
             pages.rewind(|topic| self.retained_shard(topic));
-            self.left_pages.insert(session, pages);
+            *self.pages.parked_entry(session) = pages;
         }
         first.map(First::waiter)
     }
 
     /// A session's next connection gets what the last one had no room for.
     pub(crate) fn take_up_pages(&mut self, slot: ConnectionSlot, session: SessionSlot) {
-        if let Some(pages) = self.left_pages.remove(&session) {
-            self.pages.insert(slot, pages);
+        if let Some(pages) = self.pages.remove_parked(session) {
+            *self.pages.entry(slot) = pages;
             self.connections[slot].paging = true;
             self.wake_pages(slot);
         }
@@ -274,7 +273,7 @@ impl Shard {
     /// Whether other shards may have something for a filter.
     pub(crate) fn is_retained_elsewhere(&self, filter: TopicFilter<'_>) -> bool {
         let me = usize::from(self.me.0);
-        let retains = |shard: usize| shard != me && self.admission.shares.retains(shard);
+        let retains = |shard: usize| shard != me && self.limits.shares().retains(shard);
         if filter.has_wildcard() {
             (0..usize::from(self.config.shards)).any(retains)
         } else {
@@ -290,9 +289,9 @@ impl Shard {
             ack,
             session,
             generation,
-            upto: self.paging_number,
+            upto: self.pages.last_number(),
         };
-        match self.pages.get_mut(&slot) {
+        match self.pages.get_mut(slot) {
             Some(pages) => pages.first = Some(first),
             None => self.resolve(&mut vec![(first.waiter(), false)]),
         }
@@ -305,7 +304,8 @@ impl Shard {
         topic: TopicName<'_>,
         stamp: Stamp,
     ) {
-        let Some(pages) = self.pages.get_mut(&slot) else {
+        let upto = self.pages.last_number();
+        let Some(pages) = self.pages.get_mut(slot) else {
             return;
         };
         let topic = self.sessions.hash(topic.as_str());
@@ -313,14 +313,13 @@ impl Shard {
             let before = pages.seen.capacity();
             let seen = pages.seen.entry(topic).or_default();
             if stamp >= seen.stamp {
-                let upto = self.paging_number;
                 *seen = Seen { stamp, upto };
             }
             if pages.seen.capacity() != before {
                 pages.seen_bytes = Counted::new(pages.seen.capacity() * SEEN_BYTES);
             }
         }
-        if pages.seen.len() > SEEN_FEW && self.session_limits.memory_full {
+        if pages.seen.len() > SEEN_FEW && self.limits.is_memory_full() {
             let what = "it does not take what is retained, and memory-max is reached";
             self.violation(slot, ReasonCode::QUOTA_EXCEEDED, what);
         }
@@ -330,16 +329,7 @@ impl Shard {
     #[inline]
     pub(crate) fn wake_pages(&mut self, slot: ConnectionSlot) {
         if self.connections[slot].paging {
-            self.list_pages(slot);
-        }
-    }
-
-    fn list_pages(&mut self, slot: ConnectionSlot) {
-        if let Some(pages) = self.pages.get_mut(&slot)
-            && !pages.listed
-        {
-            pages.listed = true;
-            self.page_ready.push_back(slot);
+            self.pages.make_ready(slot);
         }
     }
 
@@ -349,28 +339,25 @@ impl Shard {
         let mut steps = 0;
         let mut late = false;
         // who is listed meanwhile waits for the next turn
-        for _ in 0..self.page_ready.len() {
-            if late || self.work <= 0 {
+        for _ in 0..self.pages.ready_count() {
+            if late || self.budget.is_spent() {
                 return;
             }
-            let Some(slot) = self.page_ready.pop_front() else {
-                return;
-            };
-            let Some(pages) = self.pages.get_mut(&slot) else {
+            let Some(slot) = self.pages.pop_ready() else {
                 continue;
             };
-            pages.listed = false;
-            let mut before = self.work;
+            let mut before = self.budget.left();
             // messages that are at hand leave with their SUBACK: who has seen that may publish, and comes behind them
-            while self.work > 0 && (!late || self.has_page(slot)) && self.page_step(slot) {
+            while !self.budget.is_spent() && (!late || self.has_page(slot)) && self.page_step(slot)
+            {
                 steps += 1;
                 // a page is long, and longer where topics are
-                let is_page = before - self.work >= PAGE_WORK;
+                let is_page = before - self.budget.left() >= PAGE_WORK;
                 let looks = is_page || steps % SMALL_STEPS_PER_LOOK == 0;
-                late = late || looks && self.is_late();
-                before = self.work;
+                late = late || looks && self.budget.is_late();
+                before = self.budget.left();
             }
-            if late || self.work <= 0 {
+            if late || self.budget.is_spent() {
                 self.wake_pages(slot);
             }
         }
@@ -378,7 +365,7 @@ impl Shard {
 
     /// Messages of a page are at hand for a connection, and may be sent.
     fn has_page(&self, slot: ConnectionSlot) -> bool {
-        let pages = self.pages.get(&slot).filter(|pages| pages.first.is_none());
+        let pages = self.pages.get(slot).filter(|pages| pages.first.is_none());
         let first = pages.and_then(|pages| pages.queue.front());
         first.is_some_and(|paging| !paging.messages.is_empty())
     }
@@ -389,7 +376,7 @@ impl Shard {
         let out = connection.out.as_ref();
         if connection.stage != Stage::Live
             || self.connections.output_len(slot) > self.config.session.out_buffer_bytes_max / 4
-            || out.is_some_and(|out| !out.has_room(&self.session_limits))
+            || out.is_some_and(|out| !out.has_room(self.limits.session()))
         {
             return false;
         }
@@ -399,7 +386,7 @@ impl Shard {
 
     /// One step for the first subscription of a connection: a message, a page, or its end. False: it waits.
     fn page_step(&mut self, slot: ConnectionSlot) -> bool {
-        let Some(pages) = self.pages.get_mut(&slot) else {
+        let Some(pages) = self.pages.get_mut(slot) else {
             return false;
         };
         if let Some(first) = &pages.first {
@@ -411,7 +398,7 @@ impl Shard {
                 return self.queue_rest(slot, rest);
             }
             self.connections[slot].paging = false;
-            self.pages.remove(&slot);
+            self.pages.remove(slot);
             return false;
         };
         let after = paging.after;
@@ -422,11 +409,11 @@ impl Shard {
         if !self.has_room(slot, after) {
             return false;
         }
-        if self.work <= 0 {
+        if self.budget.is_spent() {
             self.wake_pages(slot);
             return false;
         }
-        let Some(pages) = self.pages.get_mut(&slot) else {
+        let Some(pages) = self.pages.get_mut(slot) else {
             return false;
         };
         let Some(paging) = pages.queue.front_mut() else {
@@ -440,7 +427,7 @@ impl Shard {
                 seen.is_some_and(|seen| seen.upto >= number && seen.stamp >= stamp)
             };
             if !is_seen {
-                self.work -= RETAINED_WORK;
+                self.budget.spend(RETAINED_WORK);
                 self.send_retained_message(slot, &message, sub);
             }
             return true;
@@ -458,7 +445,7 @@ impl Shard {
     /// if nothing is retained any more: what is from now on comes live, and not once more after a start.
     fn retained_is_sent(&mut self, slot: ConnectionSlot, filter: TopicFilter<'_>) {
         let session = self.connections[slot].session;
-        if let Some(sub) = self.topics.subscription(session.key(), filter) {
+        if let Some(sub) = self.router.topics().subscription(session.key(), filter) {
             self.record_subscription(session, filter, sub, false);
         }
     }
@@ -469,11 +456,11 @@ impl Shard {
         if self.sessions[session].session.answers_owed(ack) > 1 {
             return false;
         }
-        if self.work <= 0 {
+        if self.budget.is_spent() {
             self.wake_pages(slot);
             return false;
         }
-        let Some(pages) = self.pages.get_mut(&slot) else {
+        let Some(pages) = self.pages.get_mut(slot) else {
             return false;
         };
         let Some(first) = &pages.first else {
@@ -499,7 +486,7 @@ impl Shard {
     /// Asks the next shard of a subscription for a page. False: that is under way.
     fn ask_page(&mut self, slot: ConnectionSlot, at: usize) -> bool {
         let is_behind = self.is_behind();
-        let Some(pages) = self.pages.get_mut(&slot) else {
+        let Some(pages) = self.pages.get_mut(slot) else {
             return false;
         };
         let Some(paging) = pages.queue.get_mut(at) else {
@@ -514,7 +501,7 @@ impl Shard {
         let mut cursor = paging.cursor.clone();
         if shard == usize::from(self.me.0) && !is_behind {
             let filter = TopicFilter::trusted(&paging.filter);
-            self.work -= page_work(filter);
+            self.budget.spend(page_work(filter));
             let mut messages = Vec::new();
             let now_ms = self.now.wall_ms;
             let finished =
@@ -539,8 +526,8 @@ impl Shard {
         }
         // [MQTT-3.3.1-5] [MQTT5-3.3.1-5] behind what this client, or another, has retained before; the page comes behind what
         // went live to others then
-        self.flush_streams();
-        self.lanes[shard].send(ToShard::RetainedAsk(ask));
+        self.outbound.flush();
+        self.outbound[ShardId(shard as u8)].send(ToShard::RetainedAsk(ask));
         false
     }
 
@@ -551,7 +538,7 @@ impl Shard {
         sub: Subscription,
     ) {
         let session = self.connections[slot].session;
-        let mut frame = std::mem::take(&mut self.frame);
+        let mut frame = self.router.take_frame();
         let name = self.persistence.name(self.me);
         let mut outgoing = Outgoing::kept(message, &mut frame);
         outgoing.set_single(true);
@@ -570,6 +557,6 @@ impl Shard {
             ..Routed::default()
         };
         self.deliver(session.key(), &mut outgoing, grant, &mut routed);
-        self.frame = frame;
+        self.router.put_frame(frame);
     }
 }

@@ -1,10 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Requests for pages of retained messages between shards, in order with their streams.
 
-use std::collections::VecDeque;
-
 use corqtt_codec::TopicFilter;
-use corqtt_port::routes::{Batch, RetainedAsk, RetainedPage};
+use corqtt_port::routes::{RetainedAsk, RetainedPage};
+use corqtt_topics::ShardId;
 
 use crate::retained::pages::{AskOrPage, Late};
 use crate::retained::paging::{PAGE_ENTRIES, page_work};
@@ -15,9 +14,9 @@ impl Shard {
     /// What other shards sent waits for a large fan-out, and with it what they retain here.
     pub(super) fn is_behind(&self) -> bool {
         // nothing of its own lane is to be retained
-        let others = self.deferred.iter().enumerate();
-        let mut others = others.filter(|(from, _)| *from != usize::from(self.me.0));
-        others.any(|(_, batches)| !batches.is_empty())
+        self.inbound
+            .last_deferred()
+            .any(|(from, _)| from != self.me)
     }
 
     /// Somebody asks for a page: it has what came here before.
@@ -30,20 +29,16 @@ impl Shard {
     }
 
     fn set_aside(&mut self, what: AskOrPage) {
-        let last = |(from, batches): (usize, &VecDeque<(Batch, usize)>)| {
-            let (batch, _) = batches.back()?;
-            Some((from, batch.first + batch.items.len() as u64 - 1))
-        };
-        let behind = self.deferred.iter().enumerate().filter_map(last).collect();
-        self.late.push(Late { what, behind });
+        let behind = self.inbound.last_deferred().collect();
+        self.pages.push_late(Late { what, behind });
     }
 
     /// Those whose turn has come.
     pub(crate) fn handle_late(&mut self) {
-        let mut all = std::mem::take(&mut self.late).into_iter();
+        let mut all = self.pages.take_late().into_iter();
         let mut left = Vec::new();
         for late in all.by_ref() {
-            let is_done = |(from, item): &(usize, u64)| self.marked[*from].upto >= *item;
+            let is_done = |&(from, item): &(ShardId, u64)| self.inbound.has_handled(from, item);
             if !late.behind.iter().all(is_done) {
                 left.push(late);
                 continue;
@@ -52,12 +47,12 @@ impl Shard {
                 AskOrPage::Ask(ask) => self.answer_retained(ask),
                 AskOrPage::Page(page) => self.take_page(page),
             }
-            if self.work <= 0 || self.is_late() {
+            if self.budget.is_spent() || self.budget.is_late() {
                 break;
             }
         }
         left.extend(all);
-        self.late = left;
+        self.pages.put_late(left);
     }
 
     fn answer_retained(&mut self, ask: RetainedAsk) {
@@ -76,7 +71,7 @@ impl Shard {
             self.now.wall_ms,
             &mut messages,
         );
-        self.work -= page_work(parsed);
+        self.budget.spend(page_work(parsed));
         let next = (!finished).then_some(cursor);
         let page = RetainedPage {
             from: self.me,
@@ -88,8 +83,8 @@ impl Shard {
             self.take_page(page);
         } else {
             // what is on its way there comes live before the page that has it too, which skips it then
-            self.flush_streams();
-            self.lanes[usize::from(reply_to.0)].send(ToShard::RetainedPage(page));
+            self.outbound.flush();
+            self.outbound[reply_to].send(ToShard::RetainedPage(page));
         }
     }
 
@@ -106,7 +101,7 @@ impl Shard {
         let Some(slot) = self.connections.find(page.subscription.connection) else {
             return;
         };
-        if let Some(pages) = self.pages.get_mut(&slot)
+        if let Some(pages) = self.pages.get_mut(slot)
             && let Some(paging) = pages.expecting(page.subscription.number)
         {
             paging.add(page.messages, page.next);

@@ -17,8 +17,8 @@ const COPY_WORK: i64 = 4;
 
 impl Shard {
     /// Another node has others than this one in some parts of all topics: it is sent what is here.
-    pub(crate) fn survey(&mut self, difference: Difference) {
-        self.jobs.push_back(Job::Survey(Repair {
+    pub(crate) fn begin_repair(&mut self, difference: Difference) {
+        self.jobs.push(Job::Repair(Repair {
             survey: Survey::new(difference.tells_removals),
             difference,
         }));
@@ -26,12 +26,12 @@ impl Shard {
 
     pub(crate) fn continue_repair(&mut self, mut repair: Repair) {
         let lane = repair.difference.lane;
-        let is_linked = self.copies.linked() & lane.bit() != 0;
-        if !is_linked || self.draining.is_some() {
+        let is_linked = self.cluster.replica().linked() & lane.bit() != 0;
+        if !is_linked || self.lifecycle.is_draining() {
             return;
         }
-        if self.lanes[usize::from(lane.0)].is_half_full() {
-            return self.repairs.push(repair);
+        if self.outbound[lane].is_half_full() {
+            return self.jobs.park(repair);
         }
         let mut found = Vec::new();
         let is_over = self.retained.survey(
@@ -41,18 +41,19 @@ impl Shard {
             self.now.wall_ms,
             &mut found,
         );
-        self.work -= LOOK_WORK + found.len() as i64 * COPY_WORK;
+        self.budget
+            .spend(LOOK_WORK + found.len() as i64 * COPY_WORK);
         for copy in &found {
             self.send_copy(lane, copy);
         }
         if !is_over {
-            self.jobs.push_back(Job::Survey(repair));
+            self.jobs.push(Job::Repair(repair));
         }
     }
 
     /// Nobody there is to be delivered it: who wants it had it live, or asks for what is retained.
     fn send_copy(&mut self, to: ShardId, (message, stamp): &Stamped) {
-        let lane = &mut self.lanes[usize::from(to.0)];
+        let lane = &mut self.outbound[to];
         lane.push_publish(
             self.me,
             &Message::as_ref(message),
@@ -65,21 +66,9 @@ impl Shard {
         lane.retain_last(*stamp);
     }
 
-    /// A node has marked something: there may be room in its lane.
-    pub(crate) fn resume_repairs(&mut self, lane: ShardId) {
-        if self.repairs.is_empty() || self.lanes[usize::from(lane.0)].is_half_full() {
-            return;
-        }
-        let resumed = (self.repairs).extract_if(.., |repair| repair.difference.lane == lane);
-        self.jobs.extend(resumed.map(Job::Survey));
-    }
-
     /// A node is not there: what it misses it gets when it is back.
     pub(crate) fn handle_unlinked(&mut self, lane: ShardId) {
-        self.repairs.retain(|repair| repair.difference.lane != lane);
-        let mut resolved = std::mem::take(&mut self.resolved);
-        self.lanes[usize::from(lane.0)].give_up_copies(&mut resolved);
-        self.resolve(&mut resolved);
-        self.resolved = resolved;
+        self.jobs.cancel_repairs(lane);
+        self.resolve_with(|shard, resolved| shard.outbound[lane].give_up_copies(resolved));
     }
 }

@@ -41,7 +41,7 @@ impl Shard {
         stamp: Option<Stamp>,
         routed: &mut Routed,
     ) -> Option<Stamp> {
-        let stamp = stamp.unwrap_or_else(|| self.copies.stamp());
+        let stamp = stamp.unwrap_or_else(|| self.cluster.replica().stamp());
         let message = outgoing.keep();
         if let Some(client) = publisher.client {
             self.sessions[SessionSlot::of(client)]
@@ -52,19 +52,19 @@ impl Shard {
         let is_system = corqtt_topics::is_system(&message.topic);
         // who subscribes to what the broker says of itself does not wait for it
         if !is_system {
-            self.admission.shares.will_retain(shard);
+            self.limits.shares().will_retain(shard);
         }
         if shard == usize::from(self.me.0) {
             if self.retain_here(message, stamp) {
-                routed.stored |= self.persistence.records;
-                routed.strict |= self.persistence.records;
+                routed.stored |= self.persistence.has_store();
+                routed.strict |= self.persistence.has_store();
             } else {
                 routed.refused = true;
                 return None;
             }
         } else {
             let qos = message.qos;
-            let item = self.lanes[shard].push_retain(self.me, message, stamp);
+            let item = self.outbound[ShardId(shard as u8)].push_retain(self.me, message, stamp);
             // kept, or refused by a limit: that shard knows, and behind its mark whoever subscribes gets it
             if qos > QoS::AtMostOnce {
                 routed.owed.push((shard as u8, item));
@@ -72,8 +72,10 @@ impl Shard {
             // it goes at once, so that who subscribes now gets it. But a repeat after a crash is not retained again, so the
             // record says that it is to be, until that shard has heard of the record: behind what it retains. A will is no more
             // in the store from now on, whatever its QoS
-            let is_moved = routed.moves && !is_system && !self.persistence.is_full;
-            if self.persistence.records && (is_moved || self.is_recorded(qos, publisher, routed)) {
+            let is_moved = routed.moves && !is_system && !self.persistence.is_full();
+            if self.persistence.has_store()
+                && (is_moved || self.is_recorded(qos, publisher, routed))
+            {
                 let (shard, of) = (shard as u8, self.config.shards);
                 hold_back(outgoing, publisher, shard, false, &[], routed, of);
                 if let Some(owed) = &mut routed.held {
@@ -92,7 +94,7 @@ impl Shard {
         stamp: Stamp,
         routed: &mut Routed,
     ) {
-        self.copies.saw(stamp);
+        self.cluster.replica().saw(stamp);
         let mut message = outgoing.keep();
         let has_expired = |at_ms| at_ms <= self.now.wall_ms;
         if message.expires_at_ms.is_some_and(has_expired) {
@@ -100,12 +102,12 @@ impl Shard {
             message = cleared(message);
         }
         let shard = self.retained_shard(&message.topic);
-        self.admission.shares.will_retain(shard);
+        self.limits.shares().will_retain(shard);
         if shard == usize::from(self.me.0) {
             let is_kept = self.retain_here(message, stamp);
-            routed.stored |= is_kept && self.persistence.records;
+            routed.stored |= is_kept && self.persistence.has_store();
         } else {
-            let item = self.lanes[shard].push_retain(self.me, message, stamp);
+            let item = self.outbound[ShardId(shard as u8)].push_retain(self.me, message, stamp);
             routed.owed.push((shard as u8, item));
             routed.copies |= ShardId(shard as u8).bit();
         }
@@ -113,7 +115,7 @@ impl Shard {
 
     /// False: a limit leaves no room for it.
     pub(crate) fn retain_here(&mut self, message: Arc<Message>, stamp: Stamp) -> bool {
-        self.work -= RETAIN_WORK;
+        self.budget.spend(RETAIN_WORK);
         let is_system = corqtt_topics::is_system(&message.topic);
         let is_limited = self.is_retaining_limited(&message);
         if is_limited && let Err(limit) = self.room_for_retained(&message, stamp) {
@@ -121,9 +123,9 @@ impl Shard {
             return false;
         }
         // what the broker says of itself is said anew after a restart
-        let is_stored = self.persistence.records && !is_system;
+        let is_stored = self.persistence.has_store() && !is_system;
         if is_stored && !message.payload.is_empty() && !self.persistence.may_retain() {
-            self.drops.count(DropReason::StoreFull);
+            self.metrics.count_drop(DropReason::StoreFull);
             return false;
         }
         // a removal takes less than what it removes; of nothing there may be any number
@@ -135,7 +137,7 @@ impl Shard {
                 .get(TopicName::trusted(&message.topic), self.now.wall_ms)
                 .is_none()
         {
-            self.drops.count(DropReason::StoreFull);
+            self.metrics.count_drop(DropReason::StoreFull);
             return false;
         }
         // the store takes what it is told, and is told only of what is newer than what was here
@@ -148,9 +150,9 @@ impl Shard {
 
     /// There are limits that a message may reach when it is retained.
     fn is_retaining_limited(&self, message: &Message) -> bool {
-        let held = || self.admission.shares.retained().memory_bytes;
+        let held = || self.limits.shares().retained().memory_bytes;
         let has_memory = || {
-            !self.memory.is_limited()
+            !self.limits.memory().is_limited()
                 || self
                     .memory_for_retained(held(), message, message.size())
                     .is_ok()
@@ -161,7 +163,7 @@ impl Shard {
 
     /// A retained message has expired: the store has it no longer than this shard.
     pub(crate) fn forget_stored(&mut self, message: Arc<Message>, stamp: Stamp) {
-        if self.persistence.records && !corqtt_topics::is_system(&message.topic) {
+        if self.persistence.has_store() && !corqtt_topics::is_system(&message.topic) {
             self.persistence.retain(cleared(message), stamp);
         }
     }
@@ -171,7 +173,7 @@ impl Shard {
         if (messages, bytes) == (0, 0) {
             return Ok(());
         }
-        let held = self.admission.shares.retained();
+        let held = self.limits.shares().retained();
         let exceeds = |held: u64, more: usize, maximum: u64| {
             maximum > 0 && more > 0 && held.saturating_add(more as u64) > maximum
         };
@@ -193,6 +195,6 @@ impl Shard {
             memory_bytes: self.retained.memory_bytes() as u64,
         };
         let me = usize::from(self.me.0);
-        self.admission.shares.set_retained(me, holds);
+        self.limits.shares().set_retained(me, holds);
     }
 }

@@ -2,6 +2,7 @@
 //! Registers what an acknowledgement waits for, and completes it. No other file resolves a [`Waiter`].
 
 use corqtt_codec::{MessageId, ReasonCode};
+use corqtt_port::routes::Mark;
 use corqtt_port::store::Op;
 use corqtt_session::Receipt;
 use corqtt_topics::ShardId;
@@ -15,27 +16,26 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 /// Why a client before 5.0 is closed instead of acknowledged.
 pub(crate) const REFUSED: &str =
     "a message that a full queue (queue-full: reject) or a limit on retained messages refused";
+/// Waits that end count as one packet.
+const RESOLVED_PER_WORK: usize = 4;
 
 impl Shard {
     /// Registers an acknowledgement with everything that it waits for.
     pub(crate) fn await_answers(&mut self, routed: &Routed, waiter: Waiter) {
-        let now_ns = self.metrics.turns.now_ns();
         let mut copies = routed.copies;
         for (shard, item) in &routed.owed {
             let bit = ShardId(*shard).bit();
             let is_copy = copies & bit != 0;
             copies &= !bit;
-            let shard = usize::from(*shard);
-            self.lanes[shard].wait_for(*item, waiter, is_copy);
-            self.metrics.waits.lane(shard, *item, now_ns);
+            let shard = ShardId(*shard);
+            self.outbound[shard].wait_for(*item, waiter, is_copy);
+            self.metrics.waits_for_stream(shard, *item);
         }
         self.await_posted(routed.posted, waiter);
         match routed.receipt {
             Some(receipt) if !routed.strict => {
                 if self.persistence.is_hurried() {
-                    self.metrics
-                        .waits
-                        .store(self.persistence.last_token(), now_ns);
+                    self.metrics.waits_for_store(self.persistence.last_token());
                 }
                 self.persistence.wait_for_receipt(receipt, waiter);
             }
@@ -44,9 +44,7 @@ impl Shard {
                     self.persistence.close_receipt(receipt);
                 }
                 if routed.stored {
-                    self.metrics
-                        .waits
-                        .store(self.persistence.last_token(), now_ns);
+                    self.metrics.waits_for_store(self.persistence.last_token());
                     self.persistence.wait_for(routed, waiter);
                 }
             }
@@ -58,7 +56,7 @@ impl Shard {
         let owed = std::mem::take(&mut routed.owed);
         let posted = std::mem::take(&mut routed.posted);
         if let Next::Release(Waiter::Operator(ticket)) = next {
-            self.sessions.operators.expect(ticket, 1);
+            self.operators.expect(ticket, 1);
             return self.await_order(
                 ticket,
                 &Routed {
@@ -80,13 +78,40 @@ impl Shard {
                 .owe_more(key, owed.len() as u16 + posted.count_ones() as u16)
         {
             self.await_posted(posted, waiter);
-            let now_ns = self.metrics.turns.now_ns();
             for (shard, item) in owed {
-                let shard = usize::from(shard);
-                self.lanes[shard].wait(item, waiter);
-                self.metrics.waits.lane(shard, item, now_ns);
+                let shard = ShardId(shard);
+                self.outbound[shard].wait(item, waiter);
+                self.metrics.waits_for_stream(shard, item);
             }
         }
+    }
+
+    /// Another shard or node has acknowledged a part of this shard's stream.
+    pub(crate) fn handle_stream_ack(&mut self, ack: &Mark) {
+        self.metrics.stream_acked(ack.from, ack.upto);
+        self.resolve_with(|shard, resolved| {
+            shard.outbound[ack.from].handle_ack(ack, resolved);
+            shard.handle_outbox_ack(ack, resolved);
+            // after a slow commit there may be hundreds of thousands
+            shard
+                .budget
+                .spend((resolved.len() / RESOLVED_PER_WORK) as i64);
+        });
+        if !self.outbound[ack.from].is_half_full() {
+            self.jobs.resume_repairs(ack.from);
+        }
+    }
+
+    /// Resolves the waiters that `collect` lists, without an allocation.
+    #[inline]
+    pub(crate) fn resolve_with(
+        &mut self,
+        collect: impl FnOnce(&mut Self, &mut Vec<(Waiter, bool)>),
+    ) {
+        let mut resolved = self.router.take_resolved();
+        collect(self, &mut resolved);
+        self.resolve(&mut resolved);
+        self.router.put_resolved(resolved);
     }
 
     /// Somebody's wait is over, or part of it.
@@ -139,7 +164,7 @@ impl Shard {
                     self.freed_by_refusal(session, frees, waiter);
                     self.report_answer(session);
                     if connection != ConnectionSlot::NONE {
-                        self.resume(connection);
+                        self.connections.resume(connection);
                         self.wake_pages(connection);
                     }
                 }
@@ -147,10 +172,10 @@ impl Shard {
                 Waiter::Mark(to) => {
                     if let Some(upto) = self.persistence.take_ack(to) {
                         crate::crash_point("settled");
-                        self.send_ack(to, upto, upto, true);
+                        self.inbound.ack(to, upto, upto, true);
                     }
                 }
-                Waiter::Item { from, item } => self.item_is_durable(from, item, refused),
+                Waiter::Item { from, item } => self.inbound.confirm(from, item, refused),
                 Waiter::Given {
                     session,
                     generation,
@@ -166,8 +191,8 @@ impl Shard {
                     }
                 }
                 Waiter::Operator(ticket) => self.confirm_order(ticket, refused),
-                Waiter::Ban => self.ban_is_durable(),
-                Waiter::Dropped => self.drop_is_durable(),
+                Waiter::Ban => self.access.bans_mut().handle_durable(),
+                Waiter::Dropped => self.cluster.handle_dropped(),
                 Waiter::Will => self.will_is_durable(),
                 Waiter::Reply(ticket) => self.reply_may_go(ticket),
                 Waiter::Receipt(_) => {}

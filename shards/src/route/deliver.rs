@@ -5,7 +5,7 @@ use corqtt_codec::{QoS, ReasonCode};
 use corqtt_session::{Delivered, DropReason, Grant, Outgoing, Receipt};
 use corqtt_topics::{ClientKey, Matches, Publisher};
 
-use crate::access::Reading;
+use crate::access::table::Reading;
 use crate::net::connection::Stage;
 use crate::net::reason::{Close, Why};
 use crate::persist::backlog::BROADCAST_SUBSCRIBERS_MIN;
@@ -62,16 +62,17 @@ impl Shard {
         grant: Grant<'_>,
         routed: &mut Routed,
     ) {
-        self.work -= 1 + (outgoing.message().size() / BYTES_PER_WORK) as i64;
+        self.budget
+            .spend(1 + (outgoing.message().size() / BYTES_PER_WORK) as i64);
         let session = SessionSlot::of(client);
-        if let Some(tap) = self.sessions.operators.tap(session) {
+        if let Some(tap) = self.operators.tap(session) {
             // A relayed message is a second copy for one client.
             if routed.only().is_none() {
                 tap.push(|| outgoing.keep(), self.now.wall_ms);
             }
             return;
         }
-        if (self.forwarding.until > 0 || routed.only().is_some())
+        if (self.forwarding.until() > 0 || routed.only().is_some())
             && grant.group.is_none()
             && !self.takes(session, outgoing, routed)
         {
@@ -86,7 +87,7 @@ impl Shard {
                 Reading::Postponed => is_postponed = true,
             }
         }
-        let keeps = self.persistence.records
+        let keeps = self.persistence.has_store()
             && qos > QoS::AtMostOnce
             && self.sessions[session].session.is_kept();
         if !keeps {
@@ -107,17 +108,17 @@ impl Shard {
         };
         let slot = &mut self.sessions[session];
         let before = slot.session.inflight_len();
-        let dropped = self.drops.total();
+        let dropped = self.metrics.dropped();
         let delivered = slot.session.deliver(
             outgoing,
             grant,
             out,
-            &self.session_limits,
-            &mut self.drops,
+            self.limits.session(),
+            self.metrics.drops_mut(),
             self.now,
         );
         if delivered != Delivered::Sent {
-            slot.activity.dropped += self.drops.total() - dropped;
+            slot.activity.dropped += self.metrics.dropped() - dropped;
         }
         // what is queued may have its packet id already, and wait for the store
         self.metrics
@@ -131,7 +132,7 @@ impl Shard {
         }
         match delivered {
             Delivered::Sent => {
-                self.counters.messages_sent += 1;
+                self.metrics.count_sent(1);
                 if self
                     .connections
                     .is_early(connection, self.config.session.writes_pending_max)
@@ -157,7 +158,7 @@ impl Shard {
                 if connection != ConnectionSlot::NONE
                     && self.connections[connection].stage == Stage::Live
                 {
-                    self.close_soon(connection, close);
+                    self.connections.close_soon(connection, close);
                 }
             }
         }
@@ -198,8 +199,8 @@ impl Shard {
     fn may_keep(&mut self, qos: QoS, outgoing: &mut Outgoing<'_>, routed: &mut Routed) -> bool {
         // what was accepted before only changes its place
         let is_let_in = routed.is_let_in || outgoing.is_accepted() && !self.persistence.is_behind();
-        if self.persistence.is_full && !is_let_in {
-            self.drops.count(DropReason::StoreFull);
+        if self.persistence.is_full() && !is_let_in {
+            self.metrics.count_drop(DropReason::StoreFull);
             routed.refused = true;
             return false;
         }

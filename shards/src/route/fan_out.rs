@@ -10,8 +10,6 @@ use crate::route::routed::{Routed, Source};
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// Large fan-outs under way; above this no more publishes are decoded.
-pub(crate) const FAN_OUTS_MAX: usize = 16;
 /// Deliveries made at once; more go on in later turns.
 const FAN_OUT_INLINE: usize = 4096;
 /// Bytes that go out with them, at least two each time: the kernel copies them, and TLS encrypts them.
@@ -30,13 +28,6 @@ pub(crate) fn fan_out_step(message_bytes: usize) -> usize {
 }
 
 impl Shard {
-    /// So many messages of its own still go to thousands of clients that more of them have to wait: clients are served
-    /// meanwhile.
-    pub(crate) fn publishes_many(&self) -> bool {
-        let is_own = |job: &&FanOut| matches!(job.source, Source::Broker);
-        self.fan_outs.iter().filter(is_own).count() >= FAN_OUTS_MAX / 2
-    }
-
     pub(super) fn start_fan_out(
         &mut self,
         outgoing: &mut Outgoing<'_>,
@@ -60,11 +51,11 @@ impl Shard {
         let is_exactly_once = outgoing.message().qos == QoS::ExactlyOnce;
         let has_record = is_kept || matches!(source, Source::Shard(_));
         let is_one_commit =
-            self.persistence.records && (routed.is_owed || has_record && is_exactly_once);
+            self.persistence.has_store() && (routed.is_owed || has_record && is_exactly_once);
         if is_one_commit {
             self.persistence.begin();
         }
-        self.fan_outs.push_back(FanOut {
+        self.fan_outs.push(FanOut {
             message: outgoing.keep(),
             id: outgoing.id(),
             position: matches
@@ -73,7 +64,7 @@ impl Shard {
                 .min(fan_out_step(outgoing.message().size())),
             // as they are: hundreds of thousands take long to copy, and longer to look at
             matches: std::mem::take(matches),
-            begun: self.sessions.begun,
+            begun: self.sessions.begun(),
             publisher,
             source,
             next,
@@ -96,13 +87,13 @@ impl Shard {
     /// Goes on with the oldest large fan-out, and with the sources of those that are over. Where a commit waits for others
     /// they wait for it too: a source has at most one in each, and the commit comes whatever they send.
     pub(crate) fn continue_fan_outs(&mut self) {
-        if let Some(job) = self.fan_outs.pop_front() {
+        if let Some(job) = self.fan_outs.pop() {
             self.continue_fan_out(job);
         }
-        if !self.fanned_out.is_empty() && !self.persistence.is_held_up() {
+        if self.fan_outs.has_finished() && !self.persistence.is_held_up() {
             // before they begin the next
             self.commit();
-            for job in std::mem::take(&mut self.fanned_out) {
+            for job in self.fan_outs.take_finished() {
                 self.end_fan_out(&job);
             }
         }
@@ -122,11 +113,7 @@ impl Shard {
                     .sessions
                     .is_since(SessionSlot::of(hit.client), job.begun)
                     && !self.forwarding.is_stand_in(SessionSlot::of(hit.client))
-                    && self
-                        .sessions
-                        .operators
-                        .tap(SessionSlot::of(hit.client))
-                        .is_none()
+                    && self.operators.tap(SessionSlot::of(hit.client)).is_none()
                 {
                     continue;
                 }
@@ -146,17 +133,12 @@ impl Shard {
             self.await_more(job.next, &mut job.routed);
         }
         if job.position < job.matches.hits.len() || job.matches.groups_left.is_some() {
-            return self.fan_outs.push_front(job);
+            return self.fan_outs.put_back(job);
         }
-        // its memory serves another one
-        let matches = std::mem::take(&mut job.matches);
-        let room = |matches: &Matches| matches.hits.capacity();
-        if room(&matches) > self.matches.as_deref().map_or(0, room) {
-            self.matches = Some(Box::new(matches));
-        }
+        self.router.offer_matches(std::mem::take(&mut job.matches));
         if job.is_one_commit {
             self.persistence.complete();
-            self.fanned_out.push(job);
+            self.fan_outs.await_commit(job);
         } else {
             self.end_fan_out(&job);
         }
@@ -169,11 +151,8 @@ impl Shard {
             return;
         }
         let (old, key) = (self.connections.key(old), self.connections.key(new));
-        for job in self.fan_outs.iter_mut().chain(&mut self.fanned_out) {
-            if matches!(job.source, Source::Client(from) if from == old) {
-                job.source = Source::Client(key);
-                self.connections[new].fanning_out = true;
-            }
+        if self.fan_outs.reassign(old, key) {
+            self.connections[new].fanning_out = true;
         }
     }
 
@@ -183,7 +162,7 @@ impl Shard {
             && let Some(slot) = self.connections.find(key)
         {
             self.connections[slot].fanning_out = false;
-            self.make_ready(slot);
+            self.connections.make_ready(slot);
         }
         match job.next {
             Next::Release(waiter) => {
@@ -191,17 +170,14 @@ impl Shard {
                 if job.routed.stored && !job.routed.refused && lags {
                     self.persistence.wait_for(&job.routed, waiter);
                 } else {
-                    let mut resolved = std::mem::take(&mut self.resolved);
-                    resolved.push((waiter, job.routed.refused));
-                    self.resolve(&mut resolved);
-                    self.resolved = resolved;
+                    self.resolve_with(|_, resolved| resolved.push((waiter, job.routed.refused)));
                 }
             }
             Next::Batches { from, item } => {
                 if job.routed.refused {
-                    self.refused[usize::from(from.0)].push(item);
+                    self.inbound.refuse(from, item);
                 }
-                self.unkept[usize::from(from.0)].is_deferred |= job.routed.is_deferred;
+                self.inbound.writes(from).is_deferred |= job.routed.is_deferred;
                 self.continue_batches(from);
             }
             Next::Nothing => {}

@@ -43,7 +43,7 @@ impl Shard {
         };
         // its members here may have gone meanwhile
         let is_taken = if self.config.is_node(from) {
-            let online = self.topics.online_lanes(group);
+            let online = self.router.topics().online_lanes(group);
             let others = there & all & !here;
             // who sent it may have some, and chose this node among others
             let mut ways = [here, others & !from.bit(), others & from.bit()].into_iter();
@@ -58,7 +58,7 @@ impl Shard {
             is_taken
         };
         if !is_taken {
-            self.drops.count(DropReason::SessionEnded);
+            self.metrics.count_drop(DropReason::SessionEnded);
         }
     }
 
@@ -69,7 +69,7 @@ impl Shard {
 
     fn queue_takes(&self, client: ClientKey, outgoing: &Outgoing<'_>) -> bool {
         let session = &self.sessions[SessionSlot::of(client)].session;
-        session.has_room(outgoing.message(), &self.session_limits)
+        session.has_room(outgoing.message(), self.limits.session())
     }
 
     /// One member of a shared group gets the message; prefers members here, then those on the lanes of `among`, and of these
@@ -101,9 +101,13 @@ impl Shard {
         let topic = outgoing.message().topic;
         let mut except = SmallVec::<[ClientKey; 4]>::from_slice(except);
         let choice = loop {
-            let choice = self
-                .topics
-                .choose_member(full_filter, publisher, topic, &except, among);
+            let choice = self.router.topics_mut().choose_member(
+                full_filter,
+                publisher,
+                topic,
+                &except,
+                among,
+            );
             let is_fit = match choice {
                 Some(Choice::Local { client, online, .. }) => {
                     !self.has_ended(client)
@@ -155,7 +159,8 @@ impl Shard {
     ) -> bool {
         let topic = outgoing.message().topic;
         let choice = self
-            .topics
+            .router
+            .topics_mut()
             .choose_shard(full_filter, publisher, topic, among);
         let Some(Choice::Shard {
             shard, persistent, ..
@@ -219,15 +224,15 @@ impl Shard {
             let Some(unsent) = left.next() else {
                 break;
             };
-            self.work -= 1;
+            self.budget.spend(1);
             let Some(group) = &unsent.group else {
-                self.drops.count(DropReason::SessionEnded);
+                self.metrics.count_drop(DropReason::SessionEnded);
                 continue;
             };
             let publisher = Publisher {
                 client: None,
                 client_id_hash: 0,
-                rng: self.random(),
+                rng: self.router.random(),
             };
             let id = self.persistence.name(self.me);
             let mut outgoing = Outgoing::held(&unsent.message, &mut frame);
@@ -237,7 +242,7 @@ impl Shard {
                 Former::Member {
                     session,
                     generation,
-                } if self.persistence.records => self.lend(Waiter::Given {
+                } if self.persistence.has_store() => self.lend(Waiter::Given {
                     session,
                     generation,
                     seq: unsent.seq,
@@ -251,7 +256,7 @@ impl Shard {
                 moves: true,
                 has_place,
                 wants_room: has_place || lent != Receipt::default(),
-                index: self.applied(),
+                index: self.fence.applied(),
                 lent,
                 ..Routed::default()
             };
@@ -274,20 +279,20 @@ impl Shard {
                 continue;
             }
             if !is_taken {
-                self.drops.count(DropReason::SessionEnded);
+                self.metrics.count_drop(DropReason::SessionEnded);
             } else if routed.refused {
                 // where it was lent from it still is, for the next start
                 self.persistence.close_receipt(lent);
             }
             match routed.owed.first() {
                 Some((shard, item)) if !routed.is_lent && lent != Receipt::default() => {
-                    self.lanes[usize::from(*shard)].wait(*item, Waiter::Receipt(lent));
+                    self.outbound[ShardId(*shard)].wait(*item, Waiter::Receipt(lent));
                 }
                 _ => self.receipt_done(lent),
             }
         }
         match from {
-            _ if !left.is_empty() => self.jobs.push_back(Job::Redispatch { left, from }),
+            _ if !left.is_empty() => self.jobs.push(Job::Redispatch { left, from }),
             Former::Member {
                 session,
                 generation,
@@ -302,8 +307,9 @@ impl Shard {
     /// Whoever leaves keeps what it has: nobody can be given anything where the store or the memory has no room, and while the
     /// broker ends the others go too.
     pub(crate) fn keeps_place(&self) -> bool {
-        self.session_limits.memory_full
-            || self.persistence.records && (self.persistence.is_full || self.draining.is_some())
+        self.limits.is_memory_full()
+            || self.persistence.has_store()
+                && (self.persistence.is_full() || self.lifecycle.is_draining())
     }
 
     /// What nobody has taken of a session's messages for shared groups is its own again.

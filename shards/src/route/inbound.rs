@@ -1,8 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Handles the batches of other shards and nodes, and acknowledges them cumulatively.
 
-use std::collections::VecDeque;
-
 use corqtt_codec::{MessageRef, Payload, QoS};
 use corqtt_port::routes::{Batch, Item, Publish, SUPERSEDED_WILL_TOPIC};
 use corqtt_port::store::Op;
@@ -11,66 +9,31 @@ use corqtt_topics::{Matches, Publisher, ShardId};
 
 use crate::persist::persistence::Forward;
 use crate::route::fan_outs::Next;
+use crate::route::inbound_streams::Pause;
 use crate::route::matching::LOOKED_AT_PER_WORK;
 use crate::route::outbound::hold_back;
 use crate::route::routed::{Routed, Source, bits};
 use crate::route::waiter::Waiter;
-use crate::shard::budget::{NAME_BYTES_PER_WORK, SMALL_STEPS_PER_LOOK, WORK_MAX};
-use crate::shard::{PendingItem, Shard};
+use crate::shard::Shard;
+use crate::shard::budget::{NAME_BYTES_PER_WORK, SMALL_STEPS_PER_LOOK};
 
 impl Shard {
-    /// Items up to `upto` are done, those up to `kept` are kept.
-    pub(crate) fn send_ack(&mut self, to: ShardId, upto: u64, kept: u64, is_awaited: bool) {
-        let marked = &mut self.marked[usize::from(to.0)];
-        marked.upto = marked.upto.max(upto);
-        marked.kept = marked.kept.max(kept);
-        let (upto, kept) = (marked.upto, marked.kept);
-        let is_node = self.config.is_node(to);
-        let refused = &mut self.refused[usize::from(to.0)];
-        // a shard's publishers need not wait for a store that has no room; a node's stream tells it with what is kept
-        let told = if is_node {
-            refused.partition_point(|item| *item <= kept)
-        } else {
-            refused.len()
-        };
-        let refused = refused.drain(..told).collect();
-        let mark = corqtt_port::routes::Mark {
-            from: self.me,
-            upto,
-            kept,
-            refused,
-        };
-        let lane = &self.marks[usize::from(to.0)];
-        let mark = crate::shard::message::ToShard::Mark(mark);
-        if is_awaited {
-            lane.push(mark);
-        } else {
-            lane.push_quietly(mark);
-        }
-    }
-
     /// A batch of another shard.
     pub(crate) fn handle_batch(&mut self, batch: Batch) {
-        let from = usize::from(batch.from.0);
-        if self.deferred[from].is_empty() {
+        if let Some(batch) = self.inbound.admit(batch) {
             self.handle_items(batch, 0);
-        } else {
-            // a large fan-out of an earlier item is still under way; bounded by what the sender may have unmarked
-            self.deferred[from].push_back((batch, 0));
         }
     }
 
     /// Goes on with batches that waited for a fan-out.
     pub(crate) fn continue_batches(&mut self, from: ShardId) {
-        while let Some((batch, position)) = self.deferred[usize::from(from.0)].pop_front() {
+        while let Some((batch, position)) = self.inbound.pop_deferred(from) {
             if !self.handle_items(batch, position) {
                 break;
             }
             // while they waited there may have come many
-            let is_over = self.work <= WORK_MAX / 2 || self.is_late_for_shards();
-            if is_over && !self.deferred[usize::from(from.0)].is_empty() {
-                self.runnable_batches |= from.bit();
-                break;
+            if self.budget.is_half_spent() || self.budget.is_late_for_shards() {
+                return self.inbound.interrupt(from);
             }
         }
     }
@@ -78,19 +41,8 @@ impl Shard {
     /// Goes on with batches that a turn without work left stopped, and with one that waits for a look-up, of each shard in
     /// turn.
     pub(crate) fn continue_runnable_batches(&mut self) {
-        let mut runnable = std::mem::take(&mut self.runnable_batches);
-        if self.looking_up != 0 {
-            let first = self.looks_next;
-            let behind = self.looking_up.rotate_right(first).trailing_zeros();
-            let shard = (first + behind) % u64::BITS;
-            self.looks_next = (shard + 1) % u64::BITS;
-            self.looking_up &= !(1 << shard);
-            runnable |= 1 << shard;
-        }
-        while runnable != 0 {
-            let from = ShardId(runnable.trailing_zeros() as u8);
-            runnable &= runnable - 1;
-            self.continue_batches(from);
+        for from in bits(self.inbound.take_runnable()) {
+            self.continue_batches(ShardId(from));
         }
     }
 
@@ -104,50 +56,48 @@ impl Shard {
             let done = index - position;
             let looks = done.is_multiple_of(SMALL_STEPS_PER_LOOK);
             // this shard's own clients have their part of each turn
-            if done > 0 && (self.work <= WORK_MAX / 2 || looks && self.is_late_for_shards()) {
-                self.unkept[usize::from(from.0)].pause();
-                self.runnable_batches |= from.bit();
-                self.deferred[usize::from(from.0)].push_front((batch, index));
+            if done > 0
+                && (self.budget.is_half_spent() || looks && self.budget.is_late_for_shards())
+            {
+                self.inbound.pause(batch, index, Pause::Budget);
                 return false;
             }
-            self.work -= 1;
+            self.budget.spend(1);
             match item {
                 Item::Interest(interest) => {
                     heard = true;
-                    self.topics.apply_interest(from, interest);
+                    self.router.topics_mut().apply_interest(from, interest);
                 }
                 Item::Retain(message, stamp) => {
-                    let unkept = &mut self.unkept[usize::from(from.0)];
-                    (unkept.stored, unkept.strict) = (true, true);
+                    let writes = self.inbound.writes(from);
+                    (writes.stored, writes.strict) = (true, true);
                     if !self.retain_here(message.clone(), *stamp) {
                         let number = batch.first + index as u64;
-                        self.refused[usize::from(from.0)].push(number);
+                        self.inbound.refuse(from, number);
                     }
                 }
                 Item::Publish(publish) if is_node && self.is_stale(from, publish.index) => {
-                    self.drops.count(DropReason::Stranded);
-                    self.refused[usize::from(from.0)].push(batch.first + index as u64);
+                    self.metrics.count_drop(DropReason::Stranded);
+                    self.inbound.refuse(from, batch.first + index as u64);
                 }
                 Item::Publish(publish) => {
                     let message = batch.message(publish);
                     if publish.plain && !self.look_up(message.topic, Source::Shard(from), false) {
-                        self.unkept[usize::from(from.0)].pause();
-                        self.looking_up |= from.bit();
-                        self.deferred[usize::from(from.0)].push_front((batch, index));
+                        self.inbound.pause(batch, index, Pause::LookUp);
                         return false;
                     }
                     let groups = batch.name_of(&publish.groups);
                     let number = batch.first + index as u64;
                     let routed = self.handle_forwarded(message, publish, groups, from, number);
-                    self.unkept[usize::from(from.0)].add(&routed, publish.is_owed);
+                    self.inbound.writes(from).add(&routed, publish.is_owed);
                     if is_node {
                         self.owe_item(from, number, &routed);
                     }
                     if routed.refused {
-                        self.refused[usize::from(from.0)].push(number);
+                        self.inbound.refuse(from, number);
                     }
                     if routed.continues {
-                        self.deferred[usize::from(from.0)].push_front((batch, index + 1));
+                        self.inbound.pause(batch, index + 1, Pause::FanOut);
                         return false;
                     }
                 }
@@ -156,32 +106,33 @@ impl Shard {
         let first = batch.first;
         let upto = first + batch.items.len() as u64 - 1;
         // a node's lane has no turns in which it would come upon the mark
-        let is_awaited = batch.is_awaited || is_node || self.draining.is_some();
+        let is_awaited = batch.is_awaited || is_node || self.lifecycle.is_draining();
         if heard {
             // what was matched without it, or is retained, is sent before they hear that it counts
-            self.flush_streams();
+            self.outbound.flush();
         }
         if !is_node {
-            self.lanes[usize::from(from.0)].give_back(self.me, batch);
+            self.outbound[from].give_back(self.me, batch);
         }
-        let unkept = std::mem::take(&mut self.unkept[usize::from(from.0)]);
+        let writes = std::mem::take(self.inbound.writes(from));
         if is_node {
-            if self.persistence.records && self.persistence.peer_ack_waits(from, unkept.stored) {
+            if self.persistence.has_store() && self.persistence.peer_ack_waits(from, writes.stored)
+            {
                 // any of them may be in what the store is still to have
-                self.owe(from, first);
+                self.inbound.expect(from, first);
                 self.persistence.wait(Waiter::Item { from, item: first });
             }
-            if unkept.is_deferred {
-                self.owe(from, first);
+            if writes.is_deferred {
+                self.inbound.expect(from, first);
                 let waiter = Waiter::Item { from, item: first };
-                self.persistence.backlog.wait(waiter);
+                self.persistence.wait_behind_backlog(waiter);
             }
-            let kept = self.kept_of(from, upto);
-            self.send_ack(from, upto, kept, is_awaited);
+            self.inbound.ack_peer(from, upto, is_awaited);
         } else {
-            let is_kept = !self.persistence.records || self.persistence.may_ack(from, upto, unkept);
+            let is_kept =
+                !self.persistence.has_store() || self.persistence.may_ack(from, upto, writes);
             let kept = if is_kept { upto } else { 0 };
-            self.send_ack(from, upto, kept, is_awaited);
+            self.inbound.ack(from, upto, kept, is_awaited);
         }
         true
     }
@@ -190,54 +141,11 @@ impl Shard {
     fn owe_item(&mut self, from: ShardId, item: u64, routed: &Routed) {
         let mut copies = routed.copies;
         for (shard, sent) in &routed.owed {
-            self.owe(from, item);
+            self.inbound.expect(from, item);
             let waiter = Waiter::Item { from, item };
             let bit = ShardId(*shard).bit();
-            self.lanes[usize::from(*shard)].wait_for(*sent, waiter, copies & bit != 0);
+            self.outbound[ShardId(*shard)].wait_for(*sent, waiter, copies & bit != 0);
             copies &= !bit;
-        }
-    }
-
-    fn owing(&mut self, from: ShardId) -> &mut VecDeque<PendingItem> {
-        &mut self.owing[usize::from(from.0 - self.config.shards - 1)]
-    }
-
-    fn owe(&mut self, from: ShardId, item: u64) {
-        let owing = self.owing(from);
-        let at = owing.partition_point(|owing| owing.item < item);
-        match owing.get_mut(at) {
-            Some(owing) if owing.item == item => owing.left += 1,
-            _ => owing.insert(at, PendingItem { item, left: 1 }),
-        }
-    }
-
-    /// Up to where the items of another node are kept that are done up to `upto`.
-    fn kept_of(&mut self, from: ShardId, upto: u64) -> u64 {
-        let first = self.owing(from).front();
-        first.map_or(upto, |first| upto.min(first.item - 1))
-    }
-
-    /// A shard, or the store, has kept an item of another node, or refused it.
-    pub(super) fn item_is_durable(&mut self, from: ShardId, item: u64, is_refused: bool) {
-        let owing = self.owing(from);
-        let at = owing.partition_point(|owing| owing.item < item);
-        if let Some(found) = owing.get_mut(at).filter(|owing| owing.item == item) {
-            found.left -= 1;
-        }
-        while owing.front().is_some_and(|first| first.left == 0) {
-            owing.pop_front();
-        }
-        if is_refused {
-            let refused = &mut self.refused[usize::from(from.0)];
-            let at = refused.partition_point(|known| *known < item);
-            if refused.get(at) != Some(&item) {
-                refused.insert(at, item);
-            }
-        }
-        let upto = self.marked[usize::from(from.0)].upto;
-        let kept = self.kept_of(from, upto);
-        if kept > self.marked[usize::from(from.0)].kept {
-            self.send_ack(from, upto, kept, true);
         }
     }
 
@@ -253,9 +161,9 @@ impl Shard {
         let publisher = Publisher {
             client: None,
             client_id_hash: publish.publisher,
-            rng: self.random(),
+            rng: self.router.random(),
         };
-        let mut matches = self.matches.take().unwrap_or_default();
+        let mut matches = self.router.take_matches();
         matches.clear();
         let is_node = self.config.is_node(from);
         let mut groups = groups;
@@ -263,7 +171,7 @@ impl Shard {
             .will()
             .filter(|_| message.topic.as_str() == SUPERSEDED_WILL_TOPIC)
         {
-            self.copies.superseded_wills().insert(name);
+            self.cluster.replica().superseded_wills().insert(name);
         } else if publish
             .will()
             .is_some_and(|name| (publish.plain || !groups.is_empty()) && self.is_superseded(name))
@@ -272,9 +180,11 @@ impl Shard {
             groups = "";
         } else if publish.plain {
             let among = if is_node { self.config.here() } else { 0 };
-            self.topics
+            self.router
+                .topics_mut()
                 .matches_plain(message.topic, publisher, among, &mut matches);
-            self.work -= (matches.looked_at / LOOKED_AT_PER_WORK) as i64;
+            self.budget
+                .spend((matches.looked_at / LOOKED_AT_PER_WORK) as i64);
         }
         let copies = matches.hits.len() + usize::from(!groups.is_empty());
         let wanted = copies > 0 || matches.shards != 0 || publish.retained.is_some();
@@ -283,7 +193,7 @@ impl Shard {
         if let Some(bytes) = &shared {
             message.payload = Payload::shared(bytes);
         }
-        let mut frame = std::mem::take(&mut self.frame);
+        let mut frame = self.router.take_frame();
         let mut outgoing = Outgoing::new(message, &mut frame);
         outgoing.set_single(copies <= 1);
         let label = publish.label.as_deref();
@@ -296,7 +206,7 @@ impl Shard {
         });
         // its mark waits for the store, or until the sessions of its batch have done with their messages
         let strict = is_node || publish.is_owed;
-        let receipt = self.unkept[usize::from(from.0)].receipt;
+        let receipt = self.inbound.writes(from).receipt;
         let mut routed = Routed {
             strict,
             receipt: receipt.filter(|_| !strict),
@@ -313,7 +223,7 @@ impl Shard {
             ..Routed::default()
         };
         if is_node
-            && self.persistence.records
+            && self.persistence.has_store()
             && message.qos > QoS::AtMostOnce
             && let Some(serial) = publish.dedup_serial()
         {
@@ -323,7 +233,8 @@ impl Shard {
         if is_node && let Some(stamp) = routed.retained {
             self.retain_copy(&mut outgoing, stamp, &mut routed);
         }
-        self.work -= (groups.len() / NAME_BYTES_PER_WORK) as i64;
+        self.budget
+            .spend((groups.len() / NAME_BYTES_PER_WORK) as i64);
         // what a session left over is for one group, and nobody else
         let is_left_over = publish.publisher == 0
             && !publish.plain
@@ -346,7 +257,7 @@ impl Shard {
         } else {
             self.move_apart(&mut routed);
             // without room there is no such record
-            routed.refused |= self.persistence.is_full && !routed.owed.is_empty();
+            routed.refused |= self.persistence.is_full() && !routed.owed.is_empty();
         }
         self.deliver_all(
             &mut outgoing,
@@ -360,12 +271,12 @@ impl Shard {
         // has heard already, and another node frees no packet id here
         let is_over = !routed.refused
             || label.is_some()
-            || publish.publisher == 0 && !self.persistence.is_full;
+            || publish.publisher == 0 && !self.persistence.is_full();
         if let (Some(id), true, true) = (publish.id, publish.is_owed, is_over && !routed.is_lent) {
             self.settled(id);
         }
-        self.frame = frame;
-        self.matches = Some(matches);
+        self.router.put_frame(frame);
+        self.router.put_matches(matches);
         routed
     }
 
@@ -375,7 +286,7 @@ impl Shard {
             return;
         };
         for _ in bits(owed.receivers()) {
-            self.owe(from, item);
+            self.inbound.expect(from, item);
         }
         if routed.is_marked {
             let (publisher, owed) = (None, owed.clone());
@@ -409,7 +320,7 @@ impl Shard {
                 hold_back(outgoing, publisher, shard, true, &[], routed, of);
                 continue;
             }
-            let before = self.lanes[usize::from(shard)].last_will();
+            let before = self.outbound[ShardId(shard)].last_will();
             self.send_away(
                 shard,
                 &message,
@@ -422,7 +333,7 @@ impl Shard {
                 routed,
             );
             // the next connection of a will's client waits until every subscriber's shard has the will
-            let will = self.lanes[usize::from(shard)].last_will();
+            let will = self.outbound[ShardId(shard)].last_will();
             if will > before && routed.owed.last() != Some(&(shard, will)) {
                 routed.owed.push((shard, will));
             }

@@ -26,10 +26,15 @@ impl Shard {
     /// earlier one.
     #[inline]
     pub(crate) fn look_up(&mut self, topic: TopicName<'_>, source: Source, goes_on: bool) -> bool {
-        match self.topics.look_up(topic, source.asker(), goes_on) {
+        match self
+            .router
+            .topics_mut()
+            .look_up(topic, source.asker(), goes_on)
+        {
             Step::Last => true,
             Step::More { nodes } => {
-                self.work -= LOOK_UP_WORK + (nodes / LOOKED_AT_PER_WORK) as i64;
+                self.budget
+                    .spend(LOOK_UP_WORK + (nodes / LOOKED_AT_PER_WORK) as i64);
                 false
             }
         }
@@ -44,29 +49,32 @@ impl Shard {
         will: Option<NamedWill>,
         next: impl FnOnce() -> Next,
     ) -> Routed {
-        publisher.rng = self.random();
-        let mut matches = self.matches.take().unwrap_or_default();
+        publisher.rng = self.router.random();
+        let mut matches = self.router.take_matches();
         matches.groups_max = fan_out_step(message.size());
         if source == Source::Removal {
             *matches = Matches::default();
         } else {
             // [MQTT-4.5.0-1] [MQTT5-4.5.0-1]
-            self.topics.matches(message.topic, publisher, &mut matches);
+            self.router
+                .topics_mut()
+                .matches(message.topic, publisher, &mut matches);
         }
         if will.is_some_and(|will| will.is_known) {
             matches.hits.clear();
             matches.shards &= !self.config.here();
         }
-        self.work -= (matches.looked_at / LOOKED_AT_PER_WORK) as i64;
+        self.budget
+            .spend((matches.looked_at / LOOKED_AT_PER_WORK) as i64);
         let kept_away = matches.shards_persistent & !self.config.here();
         if kept_away != 0
-            && self.persistence.records
+            && self.persistence.has_store()
             && message.qos > QoS::AtMostOnce
             && source != Source::Broker
             && matches.groups_left.is_none()
             && !self.outboxes_have_room(kept_away)
         {
-            self.matches = Some(matches);
+            self.router.put_matches(matches);
             return Routed {
                 refused: true,
                 ..Routed::default()
@@ -87,11 +95,11 @@ impl Shard {
             will: will.map_or(0, |will| will.name),
             index: match message.qos {
                 QoS::AtMostOnce => 0,
-                _ => self.applied(),
+                _ => self.fence.applied(),
             },
             ..Routed::default()
         };
-        let mut frame = std::mem::take(&mut self.frame);
+        let mut frame = self.router.take_frame();
         let id = self.persistence.name(self.me);
         let mut outgoing = Outgoing::new(message, &mut frame);
         outgoing.set_single(copies <= 1);
@@ -109,7 +117,7 @@ impl Shard {
             })
             .flatten();
         routed.retained = retained;
-        if self.lanes.len() > 1 || !matches.groups.is_empty() {
+        if self.outbound.has_others() || !matches.groups.is_empty() {
             self.route_away(&mut outgoing, &matches, publisher, retained, &mut routed);
         }
         if self.is_owed_here(&outgoing, &matches, publisher, &routed) {
@@ -126,8 +134,8 @@ impl Shard {
             next,
             &mut routed,
         );
-        self.frame = frame;
-        self.matches = Some(matches);
+        self.router.put_frame(frame);
+        self.router.put_matches(matches);
         routed
     }
 
@@ -143,7 +151,7 @@ impl Shard {
     ) -> bool {
         matches.hits.len() > fan_out_step(outgoing.message().size())
             && routed.moves
-            && self.persistence.records
+            && self.persistence.has_store()
             && self.is_recorded(outgoing.message().qos, publisher, routed)
             && matches.hits.iter().any(|hit| hit.qos > QoS::AtMostOnce)
     }
@@ -162,8 +170,8 @@ impl Shard {
             return None;
         }
         match payload.shared {
-            None => Some(self.memory.large(payload.bytes.to_vec())),
-            Some(bytes) => (!is_counted).then(|| self.memory.uncounted(bytes.clone())),
+            None => Some(self.limits.memory().large(payload.bytes.to_vec())),
+            Some(bytes) => (!is_counted).then(|| self.limits.memory().uncounted(bytes.clone())),
         }
     }
 
@@ -176,7 +184,7 @@ impl Shard {
         retained: Option<Stamp>,
         routed: &mut Routed,
     ) {
-        let copies = retained.map_or(0, |_| self.copies.linked());
+        let copies = retained.map_or(0, |_| self.cluster.replica().linked());
         let mut shards = matches.shards | copies;
         if shards & !self.config.here() != 0
             && corqtt_topics::is_system(outgoing.message().topic.as_str())
@@ -291,7 +299,7 @@ impl Shard {
                     routed,
                 )
             {
-                self.drops.count(DropReason::SessionEnded);
+                self.metrics.count_drop(DropReason::SessionEnded);
             }
         }
     }
@@ -304,16 +312,18 @@ impl Shard {
         publisher: Publisher,
         routed: &mut Routed,
     ) -> Option<GroupsLeft> {
-        let mut matches = self.matches.take().unwrap_or_default();
+        let mut matches = self.router.take_matches();
         let topic = outgoing.message().topic;
         matches.groups_max = fan_out_step(outgoing.message().size());
-        self.topics
+        self.router
+            .topics_mut()
             .choose_more(left, topic, publisher, &mut matches);
-        self.work -= (matches.groups.len() / LOOKED_AT_PER_WORK) as i64;
+        self.budget
+            .spend((matches.groups.len() / LOOKED_AT_PER_WORK) as i64);
         self.route_away(outgoing, &matches, publisher, None, routed);
         let left = matches.groups_left;
-        self.matches = Some(matches);
-        if self.persistence.is_full && routed.held.take().is_some() {
+        self.router.put_matches(matches);
+        if self.persistence.is_full() && routed.held.take().is_some() {
             // without room there is no such record, and it does not go
             routed.refused = true;
         }
@@ -346,7 +356,7 @@ impl Shard {
         );
         let is_stored = routed.stored || routed.held.is_some();
         if let Some(serial) = routed.will_serial(routed.matched) {
-            self.say(Said::Marked(serial));
+            self.cluster.send(Said::Marked(serial));
             if is_stored {
                 self.persistence.push_watermark(serial, self.now.wall_ms);
             }

@@ -12,7 +12,6 @@ use corqtt_topics::{Matches, Publisher, ShardId, Stamp};
 use crate::cluster::post::Away;
 use crate::persist::persistence::Forward;
 use crate::route::routed::Routed;
-use crate::route::stream::Stream;
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
 
@@ -52,21 +51,10 @@ pub(crate) fn hold_back(
 }
 
 impl Shard {
-    /// Nothing more is decoded until a shard has caught up; its mark is on its way. Who waits for another node, or for the
-    /// cluster's tables, waits for that alone.
-    pub(crate) fn is_stream_full(&self) -> bool {
-        let near = self.lanes.iter().take(usize::from(self.config.shards));
-        near.into_iter().any(Stream::is_full)
-    }
-
-    /// Its own too: on that it sends itself what takes several turns. What is to be retained goes first: who has seen a message
-    /// and asks what is retained then does not get an older one.
-    pub(crate) fn flush_streams(&mut self) {
-        for lane in self.lanes.iter_mut().filter(|lane| lane.retains) {
-            lane.flush();
-        }
-        for lane in &mut self.lanes {
-            lane.flush();
+    /// Tells the other shards what changed in the interest of this one.
+    pub(crate) fn spread_interest(&mut self) {
+        for change in self.router.drain_changes() {
+            self.outbound.push_interest(&change);
         }
     }
 
@@ -83,7 +71,7 @@ impl Shard {
         routed: &Routed,
     ) -> bool {
         let qos = message.qos;
-        self.persistence.records
+        self.persistence.has_store()
             && !self.config.is_node(ShardId(shard))
             && (waits && self.is_recorded(qos, publisher, routed)
                 || qos == QoS::ExactlyOnce
@@ -96,7 +84,7 @@ impl Shard {
         qos == QoS::ExactlyOnce && self.is_kept(publisher)
             || routed.is_marked
             // without room it would be held up for as long
-            || qos > QoS::AtMostOnce && routed.moves && !self.persistence.is_full
+            || qos > QoS::AtMostOnce && routed.moves && !self.persistence.is_full()
     }
 
     pub(crate) fn is_kept(&self, publisher: Publisher) -> bool {
@@ -122,12 +110,12 @@ impl Shard {
         routed: &mut Routed,
     ) {
         let is_node = self.config.is_node(ShardId(shard));
-        if self.lanes[usize::from(shard)].is_due() {
+        if self.outbound[ShardId(shard)].is_due() {
             // all of them: what this shard's messages are to be retained as must not stay behind
-            self.flush_streams();
+            self.outbound.flush();
         }
         let waits = waits && message.qos > QoS::AtMostOnce;
-        if is_node && self.persistence.records && message.qos > QoS::AtMostOnce {
+        if is_node && self.persistence.has_store() && message.qos > QoS::AtMostOnce {
             let away = Away {
                 lane: ShardId(shard),
                 message,
@@ -143,7 +131,7 @@ impl Shard {
         }
         let publisher = publisher.client_id_hash;
         let is_there = self.there() & ShardId(shard).bit() != 0;
-        let lane = &mut self.lanes[usize::from(shard)];
+        let lane = &mut self.outbound[ShardId(shard)];
         let is_full = if is_node && is_there && message.qos > QoS::AtMostOnce {
             // backpressure bounds what clients add for a live peer
             (routed.moves || routed.passed_on > 0) && lane.is_overfull()
@@ -152,9 +140,9 @@ impl Shard {
             lane.is_full() || !is_there && !waits && lane.is_half_full()
         };
         if is_full && (is_node || message.qos == QoS::AtMostOnce) && routed.only().is_none() {
-            self.counters.lane_full += 1;
+            self.metrics.count_stream_full();
             if is_node && retained.is_some() {
-                self.copies.missed(ShardId(shard));
+                self.cluster.replica().missed(ShardId(shard));
             }
             // a copy comes with the next comparison
             let is_wanted = plain || !groups.is_empty();
@@ -203,7 +191,7 @@ impl Shard {
 
     /// This node's shards, and the nodes whose links are up.
     pub(super) fn there(&self) -> u64 {
-        self.config.here() | self.copies.linked()
+        self.config.here() | self.cluster.replica().linked()
     }
 
     /// What other shards are still to get of a message goes there behind a record of its own. To whoever gets it, it comes
@@ -224,7 +212,7 @@ impl Shard {
         retained: Option<Stamp>,
         label: Option<Arc<Label>>,
     ) {
-        let recorded = !self.persistence.is_full;
+        let recorded = !self.persistence.is_full();
         if recorded {
             let (publisher, owed) = (None, Box::new(owed.clone()));
             self.persistence.push(Op::Owed { publisher, owed });

@@ -53,15 +53,15 @@ pub(crate) struct Stream {
     /// Number of the next item.
     next: u64,
     /// The receiver is done with all items up to this one; `marked < next`.
-    pub(crate) marked: u64,
+    marked: u64,
     /// The receiver has kept what there was to keep of all items up to this one; at most `marked`.
     kept: u64,
     /// The last item that told an interest.
-    pub(crate) last_interest: u64,
+    last_interest: u64,
     /// The last item that is a will.
     last_will: u64,
     /// Something in the batch is to be retained.
-    pub(crate) retains: bool,
+    retains: bool,
     batch: Option<Batch>,
     /// Came back without their items. What one shard frees and another allocates costs both of them a lock, and page faults.
     emptied: Vec<Batch>,
@@ -120,6 +120,16 @@ impl Stream {
     /// The receiver is done with that item; a node has also passed it on to its other shards.
     pub(crate) const fn has_released(&self, item: u64) -> bool {
         item <= self.released()
+    }
+
+    /// The last change of interest, if the receiver has not acknowledged it.
+    pub(crate) fn unconfirmed_interest(&self) -> Option<u64> {
+        (self.last_interest > self.marked).then_some(self.last_interest)
+    }
+
+    /// Something in the unsent batch is to be retained.
+    pub(crate) const fn has_retained(&self) -> bool {
+        self.retains
     }
 
     pub(crate) const fn last_will(&self) -> u64 {

@@ -5,9 +5,8 @@ use corqtt_port::ConnectionKey;
 use corqtt_port::auth::Verdict;
 use corqtt_port::kernel::boottime_ns;
 
-use crate::access::auth_exchange::connect_of;
 use crate::mqtt::connect::connect_work;
-use crate::mqtt::pending::Pending;
+use crate::mqtt::pending::{Pending, connect_of};
 use crate::net::connection::Stage;
 use crate::route::routed::Source;
 use crate::shard::Shard;
@@ -23,10 +22,10 @@ impl Shard {
         if self.jobs.is_empty() {
             return;
         }
-        let end = self.work - JOBS_WORK;
+        let end = self.budget.left() - JOBS_WORK;
         let ends_ns = boottime_ns() + JOBS_NS;
         for _ in 0..self.jobs.len() {
-            let Some(job) = self.jobs.pop_front() else {
+            let Some(job) = self.jobs.pop() else {
                 return;
             };
             match job {
@@ -34,9 +33,9 @@ impl Shard {
                 Job::End(session) => self.end_subscriptions(session),
                 Job::Redispatch { left, from } => self.redispatch(left, from),
                 Job::Wills(from) => self.publish_wills(from),
-                Job::Survey(repair) => self.continue_repair(repair),
+                Job::Repair(repair) => self.continue_repair(repair),
             }
-            if self.work <= end || boottime_ns() >= ends_ns {
+            if self.budget.left() <= end || boottime_ns() >= ends_ns {
                 return;
             }
         }
@@ -48,27 +47,30 @@ impl Shard {
             matches!(connection.stage, Stage::Live | Stage::Connecting) && !connection.closing
         });
         let Some(slot) = slot else {
-            return self.topics.give_up(Source::Client(key).asker().id);
+            return self
+                .router
+                .topics_mut()
+                .give_up(Source::Client(key).asker().id);
         };
         let connection = &mut self.connections[slot];
         match connection.pending.take().map(|pending| *pending) {
             Some(Pending::Subscribe(under_way)) => {
                 connection.asking = false;
                 self.continue_subscribing(slot, under_way, None);
-                self.make_ready(slot);
+                self.connections.make_ready(slot);
             }
             Some(Pending::LookUp { packet, topic }) => {
                 connection.asking = false;
                 self.continue_publish(slot, &packet, &topic, &Verdict::Allow, true);
-                self.make_ready(slot);
+                self.connections.make_ready(slot);
             }
             Some(Pending::Behind { packet, admitted }) => {
                 connection.asking = false;
                 // it is looked at in each turn until the old connection is read
-                self.work -= connect_work(packet.len());
+                self.budget.spend(connect_work(packet.len()));
                 if let Some(connect) = connect_of(&packet) {
                     self.open_session(slot, &connect, &packet, admitted);
-                    self.make_ready(slot);
+                    self.connections.make_ready(slot);
                 }
             }
             other => connection.pending = other.map(Box::new),

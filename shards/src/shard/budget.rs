@@ -1,5 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! How much a turn may do, in units of work and in time.
+//!
+//! One unit of work is about one packet or delivery. A step that has begun is finished, so the work left may be negative.
+
+use corqtt_port::kernel::boottime_ns;
 
 /// Packets and deliveries of a turn; at some 50 to 100 ns each this is well below a millisecond.
 pub(crate) const WORK_MAX: i64 = 8_000;
@@ -9,7 +13,7 @@ pub(crate) const BULK_WORK: i64 = 2_000;
 pub(crate) const BULK_NS: u64 = 100_000;
 /// What is counted in work or sockets costs several times as much when the kernel has to wake whoever waits at the other
 /// end, or on a slow machine: each half of a turn, taking in and giving out, also ends when it has lasted this long.
-pub(crate) const HALF_TURN_NS: u64 = 500_000;
+const HALF_TURN_NS: u64 = 500_000;
 /// Sockets written to, or timers, between two looks at the clock.
 pub(crate) const STEPS_PER_LOOK: usize = 8;
 /// Small steps between two looks at the clock: items of another shard, retained messages.
@@ -20,3 +24,71 @@ pub(crate) const WORK_PER_LOOK: i64 = 256;
 pub(crate) const CLOSE_WORK: i64 = 128;
 /// The same for a topic or a filter: it is compared, hashed or copied.
 pub(crate) const NAME_BYTES_PER_WORK: usize = 256;
+
+/// What is left of the current turn.
+#[derive(Debug, Default)]
+pub(crate) struct Budget {
+    work: i64,
+    /// When the current half of the turn ends ([`boottime_ns`]).
+    half_ends_ns: u64,
+}
+
+impl Budget {
+    /// Begins the half of a turn that reads.
+    pub(crate) const fn begin_input(&mut self, now_ns: u64) {
+        self.work = WORK_MAX;
+        self.half_ends_ns = now_ns + HALF_TURN_NS;
+    }
+
+    /// Begins the half that writes. It has work of its own, or a busy shard would never refill its output from the queues.
+    #[inline]
+    pub(crate) fn begin_output(&mut self, has_output: bool) {
+        self.work = WORK_MAX / 2;
+        if has_output {
+            self.half_ends_ns = boottime_ns() + HALF_TURN_NS;
+        }
+    }
+
+    #[inline]
+    pub(crate) const fn spend(&mut self, work: i64) {
+        self.work -= work;
+    }
+
+    /// Lends work to one step of the turn. The caller spends the same amount afterwards.
+    #[inline]
+    pub(crate) const fn lend(&mut self, work: i64) {
+        self.work += work;
+    }
+
+    #[inline]
+    pub(crate) const fn left(&self) -> i64 {
+        self.work
+    }
+
+    #[inline]
+    pub(crate) const fn is_spent(&self) -> bool {
+        self.work <= 0
+    }
+
+    /// The mailbox has had its share of the work; the rest is for the shard's own clients.
+    #[inline]
+    pub(crate) const fn is_half_spent(&self) -> bool {
+        self.work <= WORK_MAX / 2
+    }
+
+    pub(crate) const fn half_ends_ns(&self) -> u64 {
+        self.half_ends_ns
+    }
+
+    /// This half of the turn has lasted long enough.
+    #[inline]
+    pub(crate) fn is_late(&self) -> bool {
+        boottime_ns() >= self.half_ends_ns
+    }
+
+    /// The mailbox has had its share of the time.
+    #[inline]
+    pub(crate) fn is_late_for_shards(&self) -> bool {
+        boottime_ns() + HALF_TURN_NS / 4 >= self.half_ends_ns
+    }
+}

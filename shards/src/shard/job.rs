@@ -1,10 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Work that is split over several turns.
+//!
+//! Jobs take turns, one step each. A job that is not done puts itself back.
+
+use std::collections::VecDeque;
 
 use corqtt_port::ConnectionKey;
 use corqtt_port::copies::Difference;
 use corqtt_session::Leftover;
-use corqtt_topics::{ClientKey, Survey};
+use corqtt_topics::{ClientKey, ShardId, Survey};
 
 use crate::slot::SessionSlot;
 
@@ -42,7 +46,7 @@ pub(crate) enum Job {
     /// Wills of the sessions from this slot on, while the broker goes down.
     Wills(usize),
     /// What another node may lack of the retained messages.
-    Survey(Repair),
+    Repair(Repair),
 }
 
 /// What a node may lack, as far as it was sent.
@@ -50,4 +54,66 @@ pub(crate) enum Job {
 pub(crate) struct Repair {
     pub(crate) difference: Difference,
     pub(crate) survey: Survey,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Jobs {
+    queue: VecDeque<Job>,
+    /// Repairs that wait for room on the stream to their peer.
+    parked: Vec<Repair>,
+}
+
+impl Jobs {
+    pub(crate) fn push(&mut self, job: Job) {
+        self.queue.push_back(job);
+    }
+
+    pub(crate) fn pop(&mut self) -> Option<Job> {
+        self.queue.pop_front()
+    }
+
+    /// Parked repairs do not count.
+    pub(crate) fn len(&self) -> usize {
+        self.queue.len()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    /// Whether messages of that session are still going to other members of its groups.
+    pub(crate) fn is_redispatching(&self, member: Former) -> bool {
+        let is_its = |job: &Job| matches!(job, Job::Redispatch { from, .. } if *from == member);
+        self.queue.iter().any(is_its)
+    }
+
+    /// A session has ended while it was giving messages away. Returns how many of its jobs begin again, as those of `ended`.
+    pub(crate) fn restart_redispatch(&mut self, member: Former, ended: Former) -> usize {
+        let mut count = 0;
+        for job in &mut self.queue {
+            if let Job::Redispatch { from, left } = job
+                && *from == member
+            {
+                left.begin_again();
+                *from = ended;
+                count += 1;
+            }
+        }
+        count
+    }
+
+    pub(crate) fn park(&mut self, repair: Repair) {
+        self.parked.push(repair);
+    }
+
+    pub(crate) fn resume_repairs(&mut self, peer: ShardId) {
+        let resumed = self
+            .parked
+            .extract_if(.., |repair| repair.difference.lane == peer);
+        self.queue.extend(resumed.map(Job::Repair));
+    }
+
+    pub(crate) fn cancel_repairs(&mut self, peer: ShardId) {
+        self.parked.retain(|repair| repair.difference.lane != peer);
+    }
 }

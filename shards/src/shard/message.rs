@@ -14,10 +14,11 @@ use corqtt_port::lane::Sender;
 use corqtt_port::routes::{Batch, Mark, RetainedAsk, RetainedPage};
 use corqtt_port::store::Answer as Stored;
 use corqtt_topics::ShardId;
+use corqtt_transport::TransportError;
 
+use crate::limits::limited::Limited;
 use crate::net::layers::Layered;
 use crate::net::listener::Peer;
-use crate::net::relayed::Relayed;
 
 /// Everything that arrives at a shard from other threads.
 #[derive(Debug)]
@@ -89,4 +90,22 @@ pub struct HandOff {
     pub(crate) heard: u32,
     /// Monotonic ms by which CONNECT is to be answered.
     pub(crate) deadline_ms: u64,
+}
+
+/// What became of a client on the thread that terminates its transport.
+#[derive(Debug)]
+pub enum Relayed {
+    /// It opened a stream, which is an MQTT connection of its own.
+    Stream {
+        /// The listener's place in the configuration.
+        listener: u16,
+        /// Non-blocking; carries the plain bytes of the stream.
+        socket: OwnedFd,
+        /// The client's verified certificate (DER), if it showed one.
+        certificate: Option<Box<[u8]>>,
+    },
+    /// A limit ended its connection.
+    Limited(Limited),
+    /// Its handshake failed.
+    Failed(TransportError),
 }

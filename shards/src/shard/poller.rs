@@ -1,13 +1,290 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The shard's epoll set and its timer descriptor.
+//! The shard's epoll set: its mailbox, its timer descriptor, its listeners and its clients' sockets.
+//!
+//! Listeners are level-triggered, and leave the set while they are paused. Everything else is edge-triggered.
 
-use std::mem::MaybeUninit;
+use std::net::SocketAddr;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
+use std::sync::Arc;
+use std::time::Duration;
 
-use rustix::event::epoll;
+use corqtt_port::ConnectionKey;
+use rustix::event::epoll::{self, EventData, EventFlags};
+use rustix::io::Errno;
+use rustix::net::SocketFlags;
+use rustix::time::{
+    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create,
+    timerfd_settime,
+};
+
+use crate::net::listener::Peer;
+use crate::shard::wheel::TICK_MS;
 
 /// Events taken from the kernel in a turn.
-pub(super) const EVENTS_MAX: usize = 512;
-pub(super) const KEY_INBOX: u64 = u64::MAX;
-pub(super) const KEY_TIMER: u64 = u64::MAX - 1;
-pub(crate) const KEY_LISTENER: u64 = u64::MAX - 1024;
-const _: () = assert!(size_of::<MaybeUninit<epoll::Event>>() <= 16);
+const EVENTS_MAX: usize = 512;
+/// Sockets accepted in a turn; at some ten microseconds each this is below a millisecond.
+const ACCEPTS_MAX: usize = 64;
+/// How long a listener rests when the process has no file descriptor left (ms).
+const ACCEPT_PAUSE_MS: u64 = 100;
+const _: () = assert!(TICK_MS <= ACCEPT_PAUSE_MS);
+const KEY_INBOX: u64 = u64::MAX;
+const KEY_TIMER: u64 = u64::MAX - 1;
+const KEY_LISTENER: u64 = u64::MAX - 1024;
+
+/// What an event is about.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ready {
+    /// The mailbox or the timer. Every turn looks at both anyway.
+    Wakeup,
+    /// The index for [`Poller::accept`].
+    Listener(usize),
+    Connection(ConnectionKey),
+}
+
+/// The result of one accept(2).
+#[derive(Debug)]
+pub(crate) enum Accepted {
+    /// `listener` is the listener's place in the configuration.
+    Socket {
+        fd: OwnedFd,
+        listener: u16,
+        peer: Peer,
+    },
+    /// The connection failed before it was accepted; others may be waiting.
+    Aborted,
+    /// Nobody waits, or this turn has accepted enough.
+    Nothing,
+    /// Descriptors or memory have run out. [`Poller::resume_listeners`] is due at that time (monotonic ms).
+    Paused { until_ms: u64 },
+}
+
+#[derive(Debug)]
+struct Listening {
+    id: Arc<str>,
+    /// Its place in the configuration.
+    number: u16,
+    fd: OwnedFd,
+    /// Monotonic ms until which it rests, 0: it listens.
+    paused_until_ms: u64,
+    /// The last accept failed.
+    is_failing: bool,
+}
+
+pub(crate) struct Poller {
+    epoll: OwnedFd,
+    events: Vec<epoll::Event>,
+    timer: OwnedFd,
+    /// When the kernel's timer fires (monotonic ms), `u64::MAX`: not set.
+    timer_ms: u64,
+    /// The driver was told to wait for an event or the timer.
+    is_waiting: bool,
+    listeners: Vec<Listening>,
+    /// Sockets that this turn may still accept.
+    accepts_left: usize,
+}
+
+impl Poller {
+    pub(crate) fn new(inbox: Option<BorrowedFd<'_>>) -> rustix::io::Result<Self> {
+        let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
+        let timer = timerfd_create(
+            TimerfdClockId::Boottime,
+            TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC,
+        )?;
+        let flags = EventFlags::IN | EventFlags::ET;
+        if let Some(fd) = inbox {
+            epoll::add(&epoll, fd, EventData::new_u64(KEY_INBOX), flags)?;
+        }
+        epoll::add(&epoll, &timer, EventData::new_u64(KEY_TIMER), flags)?;
+        Ok(Self {
+            epoll,
+            events: Vec::with_capacity(EVENTS_MAX),
+            timer,
+            timer_ms: u64::MAX,
+            is_waiting: false,
+            listeners: Vec::new(),
+            accepts_left: 0,
+        })
+    }
+
+    pub(crate) fn fd(&self) -> BorrowedFd<'_> {
+        self.epoll.as_fd()
+    }
+
+    /// Makes the kernel's timer fire by `at_ms`.
+    pub(crate) fn wake_by(&mut self, at_ms: u64, now_ms: u64) {
+        // an earlier one may stay: it wakes the shard once for nothing, which is cheaper than setting it each time
+        if at_ms < self.timer_ms || self.timer_ms <= now_ms {
+            let spec = Itimerspec {
+                it_interval: Timespec::default(),
+                it_value: Timespec {
+                    tv_sec: (at_ms / 1000) as i64,
+                    tv_nsec: ((at_ms % 1000) * 1_000_000) as i64,
+                },
+            };
+            // fails only for a malformed time
+            if timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &spec).is_ok() {
+                self.timer_ms = at_ms;
+            }
+        }
+    }
+
+    pub(crate) const fn set_waiting(&mut self, is_waiting: bool) {
+        self.is_waiting = is_waiting;
+    }
+
+    /// Fetches events, and waits for one at most `wait` (`None`: as long as it takes).
+    pub(crate) fn poll(&mut self, wait: Option<Duration>) -> rustix::io::Result<()> {
+        self.events.clear();
+        // one that does not fit is as long as any
+        let timeout = wait.and_then(|wait| Timespec::try_from(wait).ok());
+        let room = rustix::buffer::spare_capacity(&mut self.events);
+        match epoll::wait(&self.epoll, room, timeout.as_ref()) {
+            Ok(_) | Err(Errno::INTR) => Ok(()),
+            Err(errno) => Err(errno),
+        }
+    }
+
+    /// How many events the last [`Poller::poll`] fetched.
+    pub(crate) const fn event_count(&self) -> usize {
+        self.events.len()
+    }
+
+    /// Returns when this turn was due: at the timer after a wait, otherwise right after the turn at `last_ms`.
+    pub(crate) const fn begin_turn(&mut self, last_ms: u64) -> u64 {
+        self.accepts_left = ACCEPTS_MAX;
+        if self.is_waiting {
+            self.timer_ms
+        } else {
+            last_ms
+        }
+    }
+
+    #[inline]
+    pub(crate) fn take_event(&mut self, index: usize) -> (Ready, EventFlags) {
+        let event = self.events[index];
+        let ready = match event.data.u64() {
+            KEY_INBOX => Ready::Wakeup,
+            KEY_TIMER => {
+                self.timer_ms = u64::MAX;
+                Ready::Wakeup
+            }
+            key if key >= KEY_LISTENER => Ready::Listener((key - KEY_LISTENER) as usize),
+            key => Ready::Connection(ConnectionKey {
+                slot: key as u32,
+                generation: (key >> 32) as u32,
+            }),
+        };
+        (ready, event.flags)
+    }
+
+    pub(crate) fn watch(&self, socket: &OwnedFd, key: ConnectionKey) -> rustix::io::Result<()> {
+        let data = EventData::new_u64(u64::from(key.slot) | u64::from(key.generation) << 32);
+        let flags = EventFlags::IN | EventFlags::OUT | EventFlags::RDHUP | EventFlags::ET;
+        epoll::add(&self.epoll, socket, data, flags)
+    }
+
+    /// Only needed for a socket that stays open.
+    pub(crate) fn unwatch(&self, socket: &OwnedFd) {
+        let _ = epoll::delete(&self.epoll, socket);
+    }
+
+    /// `number` is the listener's place in the configuration.
+    pub(crate) fn add_listener(
+        &mut self,
+        id: &str,
+        number: u16,
+        fd: OwnedFd,
+    ) -> rustix::io::Result<()> {
+        watch_listener(&self.epoll, &fd, self.listeners.len())?;
+        self.listeners.push(Listening {
+            id: id.into(),
+            number,
+            fd,
+            paused_until_ms: 0,
+            is_failing: false,
+        });
+        Ok(())
+    }
+
+    pub(crate) fn accept(&mut self, index: usize, now_ms: u64) -> Accepted {
+        if self.accepts_left == 0 {
+            return Accepted::Nothing;
+        }
+        self.accepts_left -= 1;
+        let listener = &mut self.listeners[index];
+        match rustix::net::acceptfrom_with(
+            &listener.fd,
+            SocketFlags::NONBLOCK | SocketFlags::CLOEXEC,
+        ) {
+            Ok((fd, peer)) => {
+                if std::mem::take(&mut listener.is_failing) {
+                    log::info!(listener:% = listener.id; "listener goes on");
+                }
+                // a client of a unix socket has no name of its own
+                let peer = peer
+                    .and_then(|peer| SocketAddr::try_from(peer).ok())
+                    // 192.0.2.7 and not ::ffff:192.0.2.7, whatever the listener's address is
+                    .map(|peer| SocketAddr::new(peer.ip().to_canonical(), peer.port()))
+                    .map_or(Peer::Unix, Peer::Ip);
+                Accepted::Socket {
+                    fd,
+                    listener: listener.number,
+                    peer,
+                }
+            }
+            Err(Errno::AGAIN | Errno::INTR) => Accepted::Nothing,
+            // accept(2): what became of the connection before it was accepted
+            Err(
+                Errno::CONNABORTED
+                | Errno::NETDOWN
+                | Errno::PROTO
+                | Errno::NOPROTOOPT
+                | Errno::HOSTDOWN
+                | Errno::NONET
+                | Errno::HOSTUNREACH
+                | Errno::OPNOTSUPP
+                | Errno::NETUNREACH
+                | Errno::PERM,
+            ) => Accepted::Aborted,
+            Err(errno) => {
+                // out of descriptors or memory: rest, or the level-triggered event would come at once again
+                if !std::mem::replace(&mut listener.is_failing, true) {
+                    log::warn!(listener:% = listener.id, error:% = errno; "listener pauses: accept failed");
+                }
+                let until_ms = now_ms + ACCEPT_PAUSE_MS;
+                listener.paused_until_ms = until_ms;
+                let _ = epoll::delete(&self.epoll, &listener.fd);
+                Accepted::Paused { until_ms }
+            }
+        }
+    }
+
+    /// Listeners whose pause is over listen again. Returns when to try again, if one of them cannot.
+    pub(crate) fn resume_listeners(&mut self, now_ms: u64) -> Option<u64> {
+        let mut retry_ms = None;
+        for (index, listener) in self.listeners.iter_mut().enumerate() {
+            if (1..=now_ms).contains(&listener.paused_until_ms) {
+                listener.paused_until_ms = 0;
+                if let Err(errno) = watch_listener(&self.epoll, &listener.fd, index) {
+                    log::warn!(listener:% = listener.id, error:% = errno; "listener stays paused");
+                    listener.paused_until_ms = now_ms + ACCEPT_PAUSE_MS;
+                    retry_ms = Some(listener.paused_until_ms);
+                }
+            }
+        }
+        retry_ms
+    }
+
+    pub(crate) fn close_listeners(&mut self) {
+        for listener in self.listeners.drain(..) {
+            // main holds a unix socket open: it would stay in the set, and nobody shall wait in its queue
+            let _ = epoll::delete(&self.epoll, &listener.fd);
+            let _ = rustix::net::shutdown(&listener.fd, rustix::net::Shutdown::Both);
+        }
+    }
+}
+
+fn watch_listener(epoll: &OwnedFd, listener: &OwnedFd, index: usize) -> rustix::io::Result<()> {
+    let key = EventData::new_u64(KEY_LISTENER + index as u64);
+    epoll::add(epoll, listener, key, EventFlags::IN)
+}

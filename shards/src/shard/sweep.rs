@@ -2,8 +2,7 @@
 //! Periodic removal of expired retained and queued messages.
 
 use crate::shard::Shard;
-use crate::shard::wheel::{TICK_MS, Timer, Wheel};
-use crate::slot::SessionSlot;
+use crate::shard::wheel::{TICK_MS, Timer};
 
 /// How often retained messages are looked through for expired ones (ms).
 pub(super) const SWEEP_MS: u64 = 1000;
@@ -15,7 +14,7 @@ const SWEEP_BYTES: usize = 4 << 20;
 
 impl Shard {
     pub(super) fn sweep(&mut self) {
-        self.retained.set_passed(self.copies.passed());
+        self.retained.set_passed(self.cluster.replica().passed());
         let now_ms = self.now.wall_ms;
         let expired = self
             .retained
@@ -35,21 +34,22 @@ impl Shard {
         self.drop_expired();
         self.judge_memory();
         self.tell_limits();
-        self.wheel
-            .insert(Wheel::tick_of(self.now.mono_ms + pause_ms), Timer::Sweep);
+        self.timers
+            .schedule(self.now.mono_ms + pause_ms, Timer::Sweep);
     }
 
     /// Messages that have expired do not fill queues of clients that are away. Some sessions each time.
     fn drop_expired(&mut self) {
         let mut left = EXPIRED_MAX;
         for _ in 0..self.sessions.slot_count().min(SWEEP_ENTRIES) {
-            self.expired_at = (self.expired_at + 1) % self.sessions.slot_count();
-            let session = SessionSlot::new(self.expired_at);
+            let session = self.sessions.next_to_sweep();
             let slot = &mut self.sessions[session];
             if !slot.used {
                 continue;
             }
-            let dropped = slot.session.drop_expired(left, &mut self.drops, self.now);
+            let dropped = slot
+                .session
+                .drop_expired(left, self.metrics.drops_mut(), self.now);
             if dropped > 0 {
                 self.record_changes(session);
             }

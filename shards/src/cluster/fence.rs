@@ -1,0 +1,124 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The node's lease as this shard sees it, and the connections that wait until it is back.
+//!
+//! Without a cluster there is no lease: the shard is always current, and nothing waits here.
+
+use std::collections::HashSet;
+use std::ops::Range;
+use std::sync::Arc;
+
+use corqtt_port::ConnectionKey;
+use corqtt_port::auth::Answer;
+use corqtt_port::claims::Lease;
+
+/// So long after its lease is back a shard has heard which of its sessions are stranded (ms).
+const INFORMED_MS: u64 = 1000;
+/// Connection slots that one look after `fence-timeout` goes through.
+const SWEPT_MAX: usize = 4096;
+
+#[derive(Default)]
+pub(crate) struct Fence {
+    lease: Option<Arc<Lease>>,
+    /// Since when the node has had no lease, as of this turn (monotonic ms).
+    cut_off_since_ms: Option<u64>,
+    /// No session expires before this (monotonic ms).
+    expires_from_ms: u64,
+    /// Connections whose next PUBLISH waits for the lease.
+    held: Vec<ConnectionKey>,
+    /// The authority's answers about such publishes.
+    held_answers: Vec<Answer>,
+    /// Connections of persistent sessions that are neither read nor written.
+    fenced: HashSet<ConnectionKey>,
+    /// Connection slots that were searched for silent persistent sessions since the node was cut off.
+    swept: usize,
+    /// A timer is set for the next look at the lease.
+    has_timer: bool,
+}
+
+impl Fence {
+    pub(crate) fn new(lease: Option<Arc<Lease>>) -> Self {
+        Self {
+            lease,
+            ..Self::default()
+        }
+    }
+
+    pub(crate) const fn has_lease(&self) -> bool {
+        self.lease.is_some()
+    }
+
+    /// Whether the cluster state may be trusted now. Reads the clock.
+    #[inline]
+    pub(crate) fn is_current(&self) -> bool {
+        self.lease.as_ref().is_none_or(|lease| lease.is_current())
+    }
+
+    /// This shard has applied the Raft log at least up to here; 0: there is no cluster.
+    #[inline]
+    pub(crate) fn applied(&self) -> u64 {
+        self.lease.as_ref().map_or(0, |lease| lease.applied())
+    }
+
+    pub(crate) fn lease_until_ns(&self) -> Option<u64> {
+        self.lease.as_ref().map(|lease| lease.until_ns())
+    }
+
+    /// Decides for the whole turn whether the node is cut off.
+    pub(crate) fn begin_turn(&mut self, now_ms: u64) {
+        if self.is_current() {
+            self.cut_off_since_ms = None;
+            self.swept = 0;
+        } else {
+            self.cut_off_since_ms.get_or_insert(now_ms);
+            self.expires_from_ms = now_ms + INFORMED_MS;
+        }
+    }
+
+    #[inline]
+    pub(crate) const fn is_cut_off(&self) -> bool {
+        self.cut_off_since_ms.is_some()
+    }
+
+    pub(crate) fn is_cut_off_for(&self, span_ms: u64, now_ms: u64) -> bool {
+        self.cut_off_since_ms
+            .is_some_and(|since_ms| since_ms + span_ms <= now_ms)
+    }
+
+    pub(crate) const fn expires_from_ms(&self) -> u64 {
+        self.expires_from_ms
+    }
+
+    /// Records whether the timer is set, and returns whether it was.
+    pub(crate) const fn replace_timer(&mut self, is_set: bool) -> bool {
+        std::mem::replace(&mut self.has_timer, is_set)
+    }
+
+    pub(crate) fn hold(&mut self, connection: ConnectionKey) {
+        self.held.push(connection);
+    }
+
+    pub(crate) fn hold_answer(&mut self, answer: Answer) {
+        self.held_answers.push(answer);
+    }
+
+    pub(crate) fn take_held(&mut self) -> (Vec<ConnectionKey>, Vec<Answer>) {
+        (
+            std::mem::take(&mut self.held),
+            std::mem::take(&mut self.held_answers),
+        )
+    }
+
+    pub(crate) fn add_fenced(&mut self, connection: ConnectionKey) {
+        self.fenced.insert(connection);
+    }
+
+    pub(crate) fn take_fenced(&mut self) -> HashSet<ConnectionKey> {
+        std::mem::take(&mut self.fenced)
+    }
+
+    /// The next connection slots to search, of `slot_count` in all.
+    pub(crate) fn next_to_sweep(&mut self, slot_count: usize) -> Range<usize> {
+        let end = slot_count.min(self.swept + SWEPT_MAX);
+        std::mem::replace(&mut self.swept, end)..end
+    }
+}

@@ -1,0 +1,59 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The shard's side of its exchange with the cluster thread.
+//!
+//! The cluster gets a shard's messages in the order in which they were sent. Without a cluster they are discarded.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use corqtt_port::claims::Said;
+use corqtt_port::copies::Copies;
+use corqtt_port::lane::Sender;
+
+pub(crate) struct ClusterPort {
+    /// `None`: there is no cluster.
+    mailbox: Option<Sender<Said>>,
+    replica: Arc<Copies>,
+    /// Sessions that were ended elsewhere and that the store may still have, each with the epoch of the claim that ended it.
+    dropping: VecDeque<(Arc<str>, u64)>,
+}
+
+impl ClusterPort {
+    pub(crate) const fn new(mailbox: Option<Sender<Said>>, replica: Arc<Copies>) -> Self {
+        Self {
+            mailbox,
+            replica,
+            dropping: VecDeque::new(),
+        }
+    }
+
+    /// False on a single node.
+    #[inline]
+    pub(crate) const fn is_on(&self) -> bool {
+        self.mailbox.is_some()
+    }
+
+    pub(crate) fn send(&self, message: Said) {
+        if let Some(mailbox) = &self.mailbox {
+            mailbox.push(message);
+        }
+    }
+
+    /// The state of links and retained messages that all shards share with the cluster thread.
+    #[inline]
+    pub(crate) fn replica(&self) -> &Copies {
+        &self.replica
+    }
+
+    /// The cluster hears that a session is gone with the matching [`ClusterPort::handle_dropped`].
+    pub(crate) fn await_dropped(&mut self, client_id: Arc<str>, epoch: u64) {
+        self.dropping.push_back((client_id, epoch));
+    }
+
+    /// The store no longer has the oldest of those sessions.
+    pub(crate) fn handle_dropped(&mut self) {
+        if let Some((client_id, epoch)) = self.dropping.pop_front() {
+            self.send(Said::Dropped { client_id, epoch });
+        }
+    }
+}

@@ -1,0 +1,100 @@
+// SPDX-License-Identifier: Apache-2.0
+//! All subscriptions of a shard that are still getting retained messages, by connection or session.
+//!
+//! A connection has an entry exactly while its `paging` flag is set, so the message path never looks here.
+
+use std::collections::{HashMap, VecDeque};
+
+use crate::retained::pages::{Late, Pages};
+use crate::slot::{ConnectionSlot, SessionSlot};
+
+#[derive(Debug, Default)]
+pub(crate) struct PageTable {
+    connected: HashMap<ConnectionSlot, Pages>,
+    /// What sessions without a connection have yet to get.
+    parked: HashMap<SessionSlot, Pages>,
+    /// Connections that may have room for their next page.
+    ready: VecDeque<ConnectionSlot>,
+    /// The number of the last subscription that began paging.
+    last_number: u64,
+    /// Requests and pages that wait for deferred batches of other shards.
+    late: Vec<Late>,
+}
+
+impl PageTable {
+    pub(crate) fn has_work(&self) -> bool {
+        !self.ready.is_empty() || !self.late.is_empty()
+    }
+
+    /// Numbers for `count` subscriptions; returns the first.
+    pub(super) const fn take_numbers(&mut self, count: usize) -> u64 {
+        let first = self.last_number + 1;
+        self.last_number += count as u64;
+        first
+    }
+
+    pub(super) const fn last_number(&self) -> u64 {
+        self.last_number
+    }
+
+    pub(super) fn get(&self, slot: ConnectionSlot) -> Option<&Pages> {
+        self.connected.get(&slot)
+    }
+
+    pub(super) fn get_mut(&mut self, slot: ConnectionSlot) -> Option<&mut Pages> {
+        self.connected.get_mut(&slot)
+    }
+
+    pub(super) fn entry(&mut self, slot: ConnectionSlot) -> &mut Pages {
+        self.connected.entry(slot).or_default()
+    }
+
+    pub(super) fn remove(&mut self, slot: ConnectionSlot) -> Option<Pages> {
+        self.connected.remove(&slot)
+    }
+
+    pub(crate) fn parked(&self, session: SessionSlot) -> Option<&Pages> {
+        self.parked.get(&session)
+    }
+
+    pub(super) fn parked_entry(&mut self, session: SessionSlot) -> &mut Pages {
+        self.parked.entry(session).or_default()
+    }
+
+    pub(crate) fn remove_parked(&mut self, session: SessionSlot) -> Option<Pages> {
+        self.parked.remove(&session)
+    }
+
+    /// Puts a connection on the ready list, once.
+    pub(super) fn make_ready(&mut self, slot: ConnectionSlot) {
+        if let Some(pages) = self.connected.get_mut(&slot)
+            && !pages.listed
+        {
+            pages.listed = true;
+            self.ready.push_back(slot);
+        }
+    }
+
+    pub(super) fn ready_count(&self) -> usize {
+        self.ready.len()
+    }
+
+    /// Takes the first entry off the ready list. `None` also if its connection has ended.
+    pub(super) fn pop_ready(&mut self) -> Option<ConnectionSlot> {
+        let slot = self.ready.pop_front()?;
+        self.connected.get_mut(&slot)?.listed = false;
+        Some(slot)
+    }
+
+    pub(super) fn push_late(&mut self, late: Late) {
+        self.late.push(late);
+    }
+
+    pub(super) fn take_late(&mut self) -> Vec<Late> {
+        std::mem::take(&mut self.late)
+    }
+
+    pub(super) fn put_late(&mut self, late: Vec<Late>) {
+        self.late = late;
+    }
+}

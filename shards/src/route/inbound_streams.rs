@@ -1,0 +1,255 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The receiving ends of the streams from every shard and peer.
+//!
+//! * A stream's items are handled in order. While one waits, later batches are deferred; the sender's window bounds them.
+//! * A cumulative ack says up to which item a stream is handled, and up to which it is durable. Neither number goes back.
+
+use std::collections::VecDeque;
+
+use corqtt_port::lane::Sender;
+use corqtt_port::routes::{Batch, Mark};
+use corqtt_topics::ShardId;
+
+use crate::config::Config;
+use crate::persist::persistence::BatchWrites;
+use crate::shard::message::ToShard;
+
+/// Why a stream stops in the middle of a batch.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Pause {
+    /// The turn has no work left. It goes on in the next one.
+    Budget,
+    /// The next message's subscribers are looked up in steps, which the waiting streams take in turn.
+    LookUp,
+    /// The last message is in a fan-out, whose end continues the stream.
+    FanOut,
+}
+
+#[derive(Debug)]
+pub(crate) struct InboundStreams {
+    me: ShardId,
+    streams: Vec<Stream>,
+    /// A bit for each stream in [`Pause::Budget`].
+    interrupted: u64,
+    /// A bit for each stream in [`Pause::LookUp`].
+    looking_up: u64,
+    /// The first of these whose turn it may be.
+    next_look_up: u32,
+}
+
+#[derive(Debug)]
+struct Stream {
+    acks: Sender<ToShard>,
+    is_from_peer: bool,
+    /// What the last ack said; `durable <= handled`.
+    handled: u64,
+    durable: u64,
+    /// Items that a full queue or a limit refused and that no ack has reported yet, ascending.
+    refused: Vec<u64>,
+    /// Of the batch that is being handled.
+    writes: BatchWrites,
+    /// A peer's items that are not durable yet, ascending.
+    pending: VecDeque<PendingItem>,
+    /// Batches that wait, each with the position of its next item.
+    deferred: VecDeque<(Batch, usize)>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct PendingItem {
+    item: u64,
+    /// Confirmations that other shards and the store have yet to give.
+    left: u32,
+}
+
+impl InboundStreams {
+    /// `acks` are the mailboxes of the senders.
+    pub(crate) fn new(me: ShardId, acks: Vec<Sender<ToShard>>, config: &Config) -> Self {
+        let streams = (0..).map(ShardId).zip(acks).map(|(from, acks)| Stream {
+            acks,
+            is_from_peer: config.is_node(from),
+            handled: 0,
+            durable: 0,
+            refused: Vec::new(),
+            writes: BatchWrites::default(),
+            pending: VecDeque::new(),
+            deferred: VecDeque::new(),
+        });
+        Self {
+            me,
+            streams: streams.collect(),
+            interrupted: 0,
+            looking_up: 0,
+            next_look_up: 0,
+        }
+    }
+
+    #[inline]
+    fn stream(&mut self, from: ShardId) -> &mut Stream {
+        &mut self.streams[usize::from(from.0)]
+    }
+
+    /// Defers a new batch if earlier ones wait. Otherwise returns it.
+    #[inline]
+    pub(crate) fn admit(&mut self, batch: Batch) -> Option<Batch> {
+        let deferred = &mut self.stream(batch.from).deferred;
+        if deferred.is_empty() {
+            return Some(batch);
+        }
+        deferred.push_back((batch, 0));
+        None
+    }
+
+    /// The batch goes on later at `position`, before all others of its stream.
+    pub(crate) fn pause(&mut self, batch: Batch, position: usize, why: Pause) {
+        let from = batch.from;
+        match why {
+            Pause::Budget => self.interrupted |= from.bit(),
+            Pause::LookUp => self.looking_up |= from.bit(),
+            Pause::FanOut => {}
+        }
+        let stream = self.stream(from);
+        stream.writes.pause();
+        stream.deferred.push_front((batch, position));
+    }
+
+    pub(crate) fn pop_deferred(&mut self, from: ShardId) -> Option<(Batch, usize)> {
+        self.stream(from).deferred.pop_front()
+    }
+
+    /// The stream's deferred batches, if there are any, go on in the next turn.
+    pub(crate) fn interrupt(&mut self, from: ShardId) {
+        if !self.stream(from).deferred.is_empty() {
+            self.interrupted |= from.bit();
+        }
+    }
+
+    pub(crate) const fn has_interrupted(&self) -> bool {
+        self.interrupted != 0
+    }
+
+    pub(crate) const fn has_runnable(&self) -> bool {
+        self.interrupted | self.looking_up != 0
+    }
+
+    /// The streams that go on in this turn, a bit each: the interrupted ones, and one that waits for a look-up.
+    #[inline]
+    pub(crate) fn take_runnable(&mut self) -> u64 {
+        let mut runnable = std::mem::take(&mut self.interrupted);
+        if self.looking_up != 0 {
+            let first = self.next_look_up;
+            let behind = self.looking_up.rotate_right(first).trailing_zeros();
+            let stream = (first + behind) % u64::BITS;
+            self.next_look_up = (stream + 1) % u64::BITS;
+            self.looking_up &= !(1 << stream);
+            runnable |= 1 << stream;
+        }
+        runnable
+    }
+
+    /// The last deferred item of each stream that has some.
+    pub(crate) fn last_deferred(&self) -> impl Iterator<Item = (ShardId, u64)> {
+        (0..)
+            .map(ShardId)
+            .zip(&self.streams)
+            .filter_map(|(from, stream)| {
+                let (batch, _) = stream.deferred.back()?;
+                Some((from, batch.first + batch.items.len() as u64 - 1))
+            })
+    }
+
+    pub(crate) fn has_handled(&self, from: ShardId, item: u64) -> bool {
+        self.streams[usize::from(from.0)].handled >= item
+    }
+
+    /// What the store is to have of the batch that is being handled.
+    #[inline]
+    pub(crate) fn writes(&mut self, from: ShardId) -> &mut BatchWrites {
+        &mut self.stream(from).writes
+    }
+
+    /// The item that is being handled is refused.
+    pub(crate) fn refuse(&mut self, from: ShardId, item: u64) {
+        self.stream(from).refused.push(item);
+    }
+
+    /// A peer's item is not durable before one more [`InboundStreams::confirm`].
+    pub(crate) fn expect(&mut self, from: ShardId, item: u64) {
+        let pending = &mut self.stream(from).pending;
+        let at = pending.partition_point(|pending| pending.item < item);
+        match pending.get_mut(at) {
+            Some(pending) if pending.item == item => pending.left += 1,
+            _ => pending.insert(at, PendingItem { item, left: 1 }),
+        }
+    }
+
+    /// A shard or the store has made a peer's item durable, or has refused it.
+    pub(crate) fn confirm(&mut self, from: ShardId, item: u64, is_refused: bool) {
+        let stream = self.stream(from);
+        let at = stream
+            .pending
+            .partition_point(|pending| pending.item < item);
+        if let Some(found) = stream
+            .pending
+            .get_mut(at)
+            .filter(|pending| pending.item == item)
+        {
+            found.left -= 1;
+        }
+        while stream
+            .pending
+            .pop_front_if(|first| first.left == 0)
+            .is_some()
+        {}
+        if is_refused {
+            let at = stream.refused.partition_point(|known| *known < item);
+            if stream.refused.get(at) != Some(&item) {
+                stream.refused.insert(at, item);
+            }
+        }
+        let handled = stream.handled;
+        if stream.durable_upto(handled) > stream.durable {
+            self.ack_peer(from, handled, true);
+        }
+    }
+
+    /// Acknowledges a peer's items up to `handled`, and as durable those before the first pending one.
+    pub(crate) fn ack_peer(&mut self, from: ShardId, handled: u64, is_awaited: bool) {
+        let durable = self.stream(from).durable_upto(handled);
+        self.ack(from, handled, durable, is_awaited);
+    }
+
+    /// Sends a cumulative ack. It wakes the sender only if it `is_awaited`.
+    pub(crate) fn ack(&mut self, from: ShardId, handled: u64, durable: u64, is_awaited: bool) {
+        let me = self.me;
+        let stream = self.stream(from);
+        stream.handled = stream.handled.max(handled);
+        stream.durable = stream.durable.max(durable);
+        // a shard's publishers need not wait for a store that has no room; a peer hears of a refusal with what is durable
+        let reported = if stream.is_from_peer {
+            stream
+                .refused
+                .partition_point(|item| *item <= stream.durable)
+        } else {
+            stream.refused.len()
+        };
+        let ack = ToShard::Mark(Mark {
+            from: me,
+            upto: stream.handled,
+            kept: stream.durable,
+            refused: stream.refused.drain(..reported).collect(),
+        });
+        if is_awaited {
+            stream.acks.push(ack);
+        } else {
+            stream.acks.push_quietly(ack);
+        }
+    }
+}
+
+impl Stream {
+    fn durable_upto(&self, handled: u64) -> u64 {
+        self.pending
+            .front()
+            .map_or(handled, |first| handled.min(first.item - 1))
+    }
+}

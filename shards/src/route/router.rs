@@ -1,0 +1,141 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The shard's partition of the subscription trie, and the buffers with which one message after the other is routed.
+//!
+//! A change of subscriptions may change the shard's interest. Such changes collect here until
+//! [`Router::drain_changes`] takes them for the other shards, at the latest by the end of the turn.
+
+use corqtt_codec::TopicFilter;
+use corqtt_session::Frame;
+use corqtt_topics::{Interest, Matches, Partition, Subscription};
+
+use crate::route::waiter::Waiter;
+use crate::slot::SessionSlot;
+
+pub(crate) struct Router {
+    topics: Partition,
+    changes: Vec<Interest>,
+    /// `None` while it is taken.
+    matches: Option<Box<Matches>>,
+    frame: Frame,
+    resolved: Vec<(Waiter, bool)>,
+    /// State of xorshift64*; never 0.
+    rng: u64,
+}
+
+impl Router {
+    pub(crate) fn new(topics: Partition, seed: u64) -> Self {
+        Self {
+            topics,
+            changes: Vec::new(),
+            matches: None,
+            frame: Frame::default(),
+            resolved: Vec::new(),
+            rng: seed | 1,
+        }
+    }
+
+    #[inline]
+    pub(crate) const fn topics(&self) -> &Partition {
+        &self.topics
+    }
+
+    /// For matching, which moves caches and the turns of shared groups. Subscriptions change through the methods below.
+    #[inline]
+    pub(crate) const fn topics_mut(&mut self) -> &mut Partition {
+        &mut self.topics
+    }
+
+    /// Whether the subscription is new.
+    pub(crate) fn subscribe(
+        &mut self,
+        session: SessionSlot,
+        filter: TopicFilter<'_>,
+        subscription: Subscription,
+    ) -> bool {
+        self.topics
+            .subscribe(session.key(), filter, subscription, &mut self.changes)
+    }
+
+    /// Whether there was such a subscription.
+    pub(crate) fn unsubscribe(&mut self, session: SessionSlot, filter: TopicFilter<'_>) -> bool {
+        self.topics
+            .unsubscribe(session.key(), filter, &mut self.changes)
+    }
+
+    /// Publishers on other shards and nodes wait for persistent sessions, and shared groups prefer members that are online.
+    pub(crate) fn declare(&mut self, session: SessionSlot, is_persistent: bool, is_online: bool) {
+        self.topics
+            .client_changed(session.key(), is_persistent, is_online, &mut self.changes);
+    }
+
+    /// Takes a session out of up to `count_max` shared groups.
+    pub(crate) fn leave_groups(&mut self, session: SessionSlot, count_max: usize) {
+        self.topics
+            .leave_groups_step(session.key(), count_max, &mut self.changes);
+    }
+
+    /// Ends up to `count_max` subscriptions of a session. True: it has none left.
+    pub(crate) fn unsubscribe_some(&mut self, session: SessionSlot, count_max: usize) -> bool {
+        self.topics
+            .remove_client_step(session.key(), count_max, &mut self.changes)
+    }
+
+    pub(crate) fn drain_changes(&mut self) -> impl Iterator<Item = Interest> {
+        self.changes.drain(..)
+    }
+
+    /// Routing one message may route another, such as a will. The inner one gets a new buffer.
+    #[inline]
+    pub(crate) fn take_matches(&mut self) -> Box<Matches> {
+        self.matches.take().unwrap_or_default()
+    }
+
+    #[inline]
+    pub(crate) fn put_matches(&mut self, matches: Box<Matches>) {
+        self.matches = Some(matches);
+    }
+
+    /// Keeps the buffer of a finished fan-out if it is larger than the one that is here.
+    pub(crate) fn offer_matches(&mut self, matches: Matches) {
+        let room = |matches: &Matches| matches.hits.capacity();
+        if room(&matches) > self.matches.as_deref().map_or(0, room) {
+            self.matches = Some(Box::new(matches));
+        }
+    }
+
+    /// The buffer in which a message is encoded once for all its subscribers.
+    #[inline]
+    pub(crate) const fn frame_mut(&mut self) -> &mut Frame {
+        &mut self.frame
+    }
+
+    #[inline]
+    pub(crate) fn take_frame(&mut self) -> Frame {
+        std::mem::take(&mut self.frame)
+    }
+
+    #[inline]
+    pub(crate) fn put_frame(&mut self, frame: Frame) {
+        self.frame = frame;
+    }
+
+    /// An empty list for waiters whose wait is over, each with whether it was refused.
+    #[inline]
+    pub(crate) fn take_resolved(&mut self) -> Vec<(Waiter, bool)> {
+        std::mem::take(&mut self.resolved)
+    }
+
+    #[inline]
+    pub(crate) fn put_resolved(&mut self, resolved: Vec<(Waiter, bool)>) {
+        self.resolved = resolved;
+    }
+
+    /// Not for secrets.
+    #[inline]
+    pub(crate) const fn random(&mut self) -> u64 {
+        self.rng ^= self.rng >> 12;
+        self.rng ^= self.rng << 25;
+        self.rng ^= self.rng >> 27;
+        self.rng.wrapping_mul(0x2545_F491_4F6C_DD1D)
+    }
+}

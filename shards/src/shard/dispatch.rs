@@ -1,0 +1,59 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Hands each message of another thread to the flow that it is for.
+
+use crate::shard::Shard;
+use crate::shard::message::ToShard;
+
+impl Shard {
+    pub(super) fn take_messages(&mut self) {
+        self.inbox.fetch();
+        self.continue_runnable_batches();
+        // what other shards send leaves room for what clients send
+        while !self.budget.is_half_spent() && !self.inbound.has_interrupted() {
+            let Some(message) = self.inbox.pop() else {
+                break;
+            };
+            match message {
+                ToShard::Batch(batch) => self.handle_batch(batch),
+                ToShard::Mark(ack) => self.handle_stream_ack(&ack),
+                ToShard::Emptied(from, batch) => {
+                    self.outbound[from].handle_emptied(batch);
+                }
+                ToShard::Connection(hand_off) => self.take_over_socket(*hand_off),
+                ToShard::RetainedAsk(ask) => {
+                    self.ask_retained(ask);
+                    // topics can be long
+                    if self.budget.is_late() {
+                        break;
+                    }
+                }
+                ToShard::RetainedPage(page) => self.handle_retained_page(page),
+                ToShard::Auth(answer) => self.handle_verdict(answer),
+                ToShard::Recheck => self.access.renew_all(self.now.mono_ms),
+                ToShard::Store(answer) => self.handle_store(answer),
+                ToShard::Bridge(message) => self.handle_bridge(message),
+                ToShard::Told(told) => self.handle_told(told),
+                ToShard::Difference(difference) => self.begin_repair(difference),
+                ToShard::Unlinked(lane) => self.handle_unlinked(lane),
+                ToShard::Restored(reply) => self.lifecycle.await_restored(reply),
+                // its addresses were bound before: only descriptors can be missing, or a port that somebody took to listen meanwhile
+                ToShard::Listen(reply) => {
+                    if !self.lifecycle.is_draining() {
+                        self.listen().unwrap_or_else(|errno| panic!("cannot listen any more on the addresses that were free at the start: {errno}"));
+                    }
+                    reply.push(self.me);
+                }
+                ToShard::Admin(query) => self.handle_admin(query),
+                ToShard::Directions(directions) => self.handle_directions(directions),
+                ToShard::Drain(step, reply) => self.drain(step, reply),
+                ToShard::Relayed(relayed) => self.handle_relayed(relayed.0, relayed.1),
+            }
+        }
+    }
+
+    pub(super) fn check_restored(&mut self) {
+        if self.lifecycle.awaits_restored() && self.outbound.unconfirmed_interest().is_empty() {
+            self.lifecycle.report_restored(self.me);
+        }
+    }
+}

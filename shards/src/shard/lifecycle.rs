@@ -1,0 +1,131 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Where a shard stands between its start and its end.
+//!
+//! ```text
+//!  restoring ─► open ─► draining: wills ─► draining: close ─► finished
+//! ```
+//!
+//! Main waits for an answer to each step. A drain may begin before the shard is open.
+
+use corqtt_port::ConnectionKey;
+use corqtt_port::lane::Sender;
+use corqtt_topics::ShardId;
+
+use crate::shard::message::DrainStep;
+
+/// Publishes are taken for so long after a drain has begun. Later ones are not acknowledged (ms).
+const LAST_PUBLISHES_MS: u64 = 1000;
+/// When no client has taken a byte for so long, a drain stops waiting for those that have more to get (ms).
+const STALL_MS: u64 = 10_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct Lifecycle {
+    /// Waits until the other shards know this one's interest.
+    restored_reply: Option<Sender<ShardId>>,
+    /// The shards know each other's interest: clients may connect, and timers fire.
+    is_open: bool,
+    drain_step: Option<DrainStep>,
+    /// Monotonic ms.
+    drain_began_ms: u64,
+    drain_reply: Option<Sender<ShardId>>,
+    /// Connections that are closed once they have their queued messages; `None` until the first are closed.
+    flushing: Option<Vec<ConnectionKey>>,
+    /// The shard's total of sent bytes when it last grew during the drain, and the time of that (monotonic ms).
+    bytes_sent: u64,
+    progress_ms: u64,
+    is_finished: bool,
+}
+
+impl Lifecycle {
+    pub(crate) fn await_restored(&mut self, reply: Sender<ShardId>) {
+        self.restored_reply = Some(reply);
+    }
+
+    pub(crate) const fn awaits_restored(&self) -> bool {
+        self.restored_reply.is_some()
+    }
+
+    pub(crate) fn report_restored(&mut self, me: ShardId) {
+        if let Some(reply) = self.restored_reply.take() {
+            reply.push(me);
+        }
+    }
+
+    pub(crate) const fn open(&mut self) {
+        self.is_open = true;
+    }
+
+    pub(crate) const fn is_open(&self) -> bool {
+        self.is_open
+    }
+
+    /// Whether new clients may connect.
+    pub(crate) const fn is_listening(&self) -> bool {
+        self.is_open && !self.is_draining()
+    }
+
+    pub(crate) fn begin_drain_step(
+        &mut self,
+        step: DrainStep,
+        reply: Sender<ShardId>,
+        now_ms: u64,
+    ) {
+        if self.drain_step.replace(step).is_none() {
+            self.drain_began_ms = now_ms;
+        }
+        self.drain_reply = Some(reply);
+    }
+
+    pub(crate) const fn drain_step(&self) -> Option<DrainStep> {
+        self.drain_step
+    }
+
+    #[inline]
+    pub(crate) const fn is_draining(&self) -> bool {
+        self.drain_step.is_some()
+    }
+
+    /// Answers main, once per step. The last step ends the shard.
+    pub(crate) fn finish_drain_step(&mut self, me: ShardId) {
+        if let Some(reply) = self.drain_reply.take() {
+            reply.push(me);
+            self.is_finished = self.drain_step == Some(DrainStep::Close);
+        }
+    }
+
+    pub(crate) const fn is_finished(&self) -> bool {
+        self.is_finished
+    }
+
+    /// Clients that never stop publishing would keep a drain from ending.
+    #[inline]
+    pub(crate) const fn takes_publishes(&self, now_ms: u64) -> bool {
+        !self.is_draining() || now_ms < self.drain_began_ms + LAST_PUBLISHES_MS
+    }
+
+    /// The connections that are still open for their queued messages, until [`Lifecycle::set_flushing`]. `None` the first time.
+    pub(crate) const fn take_flushing(
+        &mut self,
+        bytes_sent: u64,
+        now_ms: u64,
+    ) -> Option<Vec<ConnectionKey>> {
+        if self.flushing.is_none() || bytes_sent > self.bytes_sent {
+            (self.bytes_sent, self.progress_ms) = (bytes_sent, now_ms);
+        }
+        self.flushing.take()
+    }
+
+    pub(crate) fn set_flushing(&mut self, connections: Vec<ConnectionKey>) {
+        self.flushing = Some(connections);
+    }
+
+    /// The drain has told every connection to close.
+    pub(crate) fn has_closed_all(&self) -> bool {
+        self.flushing.as_ref().is_some_and(Vec::is_empty)
+    }
+
+    /// Whether a drain has waited long enough for clients that read nothing.
+    pub(crate) const fn has_stalled(&self, now_ms: u64) -> bool {
+        now_ms >= self.progress_ms + STALL_MS
+    }
+}

@@ -1,0 +1,86 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The shard's deadlines: the timer wheel, and the entries that are due.
+//!
+//! Entries fire in order. Those that a turn has no time for stay due, and come first in the next turn.
+
+use crate::shard::wheel::{Earliest, Timer, Wheel};
+
+/// A turn that begins this late was not delayed by work: the process or the machine was stopped (ms).
+const STOPPED_MS: u64 = 1000;
+/// An owner's entry is no further away than this (ms). An earlier entry does not remove a later one, so a slot that is
+/// used again and again gathers entries until then.
+const LOOK_AGAIN_MS: u64 = 10 * 60 * 1000;
+
+#[derive(Debug)]
+pub(crate) struct Timers {
+    wheel: Wheel,
+    due: Vec<Timer>,
+    /// When the process last resumed after being stopped (monotonic ms); 0: never.
+    resumed_ms: u64,
+}
+
+impl Timers {
+    pub(crate) fn new(now_ms: u64) -> Self {
+        Self {
+            wheel: Wheel::new(now_ms),
+            due: Vec::new(),
+            resumed_ms: 0,
+        }
+    }
+
+    /// `timer` fires at the first tick from `at_ms` on.
+    pub(crate) fn schedule(&mut self, at_ms: u64, timer: Timer) {
+        self.wheel.insert(Wheel::tick_of(at_ms), timer);
+    }
+
+    /// `timer` fires at `at_ms` or earlier, unless its owner has such an entry already.
+    pub(crate) fn schedule_by(
+        &mut self,
+        owner: &mut Earliest,
+        at_ms: u64,
+        now_ms: u64,
+        timer: Timer,
+    ) {
+        let tick = Wheel::tick_of(at_ms.min(now_ms + LOOK_AGAIN_MS));
+        if owner.needs(tick) {
+            self.wheel.insert(tick, timer);
+        }
+    }
+
+    /// A turn that was due at `due_ms` begins.
+    #[inline]
+    pub(crate) const fn begin_turn(&mut self, now_ms: u64, due_ms: u64) {
+        if now_ms > due_ms.saturating_add(STOPPED_MS) {
+            self.resumed_ms = now_ms;
+        }
+    }
+
+    /// Until when no connection times out, because what clients sent while the process was stopped is still to be read.
+    pub(crate) fn grace_ends_ms(&self, now_ms: u64) -> Option<u64> {
+        let ends_ms = self.resumed_ms + STOPPED_MS;
+        (self.resumed_ms > 0 && now_ms < ends_ms).then_some(ends_ms)
+    }
+
+    pub(crate) const fn has_due(&self) -> bool {
+        !self.due.is_empty()
+    }
+
+    /// When the next entry that is not due yet fires (monotonic ms).
+    pub(crate) fn next_ms(&self) -> Option<u64> {
+        self.wheel.next_ms()
+    }
+
+    /// The entries that are due, until [`Timers::put_back`].
+    #[inline]
+    pub(crate) fn take_due(&mut self, now_ms: u64) -> Vec<Timer> {
+        self.wheel.advance(now_ms, &mut self.due);
+        std::mem::take(&mut self.due)
+    }
+
+    /// The first `fired` of the entries that were taken have fired.
+    #[inline]
+    pub(crate) fn put_back(&mut self, mut due: Vec<Timer>, fired: usize) {
+        due.drain(..fired);
+        self.due = due;
+    }
+}
