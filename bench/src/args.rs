@@ -288,7 +288,26 @@ const STRESSER: &[Flag] = &[
         "broker",
         "URL",
         "",
-        "stresser: short for --target=broker=host:port, as tcp://host:port",
+        "stresser: short for --target=broker=host:port, as tcp://host:port; the generator is pinned only if --cpu is given",
+    ),
+    flag(
+        "client",
+        "auto|paho|builtin",
+        "auto",
+        "stresser: `paho` needs Go, and gives rates that compare with mqtt-stresser's; `builtin` starts all clients at once \
+         and takes them in turn; `auto` is paho where it can be built",
+    ),
+    flag(
+        "rampup-size",
+        "N",
+        "100",
+        "stresser: paho clients that start at once",
+    ),
+    flag(
+        "rampup-delay",
+        "TIME",
+        "500ms",
+        "stresser: the pause between such groups, in ms or s",
     ),
 ];
 
@@ -547,6 +566,34 @@ pub(crate) const COMMANDS: &[Command] = &[
         ],
     },
     Command {
+        name: "disk-stall",
+        about: "p2p at a --rate; after --duration the disk stalls once; prints how PUBACK recovers as JSON",
+        positional: "",
+        flags: &[
+            &[
+                flag(
+                    "stall-file",
+                    "FILE",
+                    "",
+                    "exists during the stall; the broker has it as SYNC_STALL_FILE of tests/harness/slow_disk.c",
+                ),
+                flag("pause", "SECONDS", "1", "how long the disk stalls"),
+                flag(
+                    "after",
+                    "SECONDS",
+                    "5",
+                    "how long the load goes on after the stall",
+                ),
+            ],
+            SHAPES,
+            LOAD,
+            TIMES,
+            PROTOCOL,
+            TRANSPORT,
+            TARGETS,
+        ],
+    },
+    Command {
         name: "storm",
         about: "a fleet with wills and subscriptions connects to a cluster all at once; prints its figures as JSON",
         positional: "",
@@ -596,6 +643,15 @@ pub(crate) const COMMANDS: &[Command] = &[
         positional: "HOST:PORT TOPIC",
         flags: &[&[
             flag("bytes", "N", "200", "of each record's value"),
+            flag("seconds", "SECONDS", "3", "how long"),
+        ]],
+    },
+    Command {
+        name: "quic-stream",
+        about: "a bare QUIC stream, the floor of a link between nodes: rate and CPU time of both ends as JSON",
+        positional: "",
+        flags: &[&[
+            flag("bytes", "N", "96", "of each message, with its topic"),
             flag("seconds", "SECONDS", "3", "how long"),
         ]],
     },

@@ -76,7 +76,10 @@ impl Field {
             }
         };
         let broker_cpus = wanted("broker-cpu")?;
-        pin(&wanted("cpu")?)?;
+        // mqtt-stresser, whose flag --broker is, uses all CPUs
+        if args.is_given("cpu") || !args.is_given("broker") {
+            pin(&wanted("cpu")?)?;
+        }
         Ok(Self {
             targets,
             broker_cpus,

@@ -25,6 +25,7 @@ use crate::clock::{self, SECOND_NS};
 use crate::cost::Cost;
 use crate::link::{Flushed, Link, Poller};
 use crate::target::Endpoint;
+use crate::timeline::Timeline;
 use crate::transport::{Dial, Way};
 use crate::verify::{Faults, Tally};
 use crate::wire::{self, Hello, Protocol, Stamp, Template, WireError, kind};
@@ -106,9 +107,19 @@ pub(crate) struct Outcome {
 
 /// Runs one load against one broker from the first CONNECT to the last DISCONNECT.
 pub(crate) fn run(endpoint: &Endpoint, load: &Load) -> Result<Outcome> {
+    run_with(endpoint, load, None)
+}
+
+/// As [`run`]; the latency of every PUBACK and PUBCOMP also goes into `timeline`.
+pub(crate) fn run_with(
+    endpoint: &Endpoint,
+    load: &Load,
+    timeline: Option<&mut Timeline>,
+) -> Result<Outcome> {
     let dial = load.way.to(endpoint)?;
     let of_subscribers = load.way.to(&endpoint.of_subscribers())?;
     let mut engine = Engine::connect(&dial, &of_subscribers, load)?;
+    engine.timeline = timeline;
     let outcome = engine.drive(endpoint)?;
     let names = engine.disconnect();
     // a persistent session would outlive the run on the broker: a clean connection ends it
@@ -192,6 +203,7 @@ struct Engine<'a> {
     latency_from_ns: u64,
     latency_until_ns: u64,
     ack_latency: Histogram<u64>,
+    timeline: Option<&'a mut Timeline>,
 
     sent: u64,
     delivered: u64,
@@ -237,6 +249,7 @@ impl<'a> Engine<'a> {
             latency_from_ns: u64::MAX,
             latency_until_ns: u64::MAX,
             ack_latency: Histogram::new_with_bounds(1, LATENCY_MAX_NS, 3)?,
+            timeline: None,
             sent: 0,
             delivered: 0,
             acked: 0,
@@ -788,12 +801,14 @@ impl<'a> Engine<'a> {
         };
         if ends {
             self.acked += 1;
-            if let Some(intended_ns) = publisher.unacked.pop_front()
-                && intended_ns >= self.latency_from_ns
-                && intended_ns < self.latency_until_ns
-            {
+            if let Some(intended_ns) = publisher.unacked.pop_front() {
                 let latency = now.saturating_sub(intended_ns).max(1);
-                self.ack_latency.saturating_record(latency);
+                if (self.latency_from_ns..self.latency_until_ns).contains(&intended_ns) {
+                    self.ack_latency.saturating_record(latency);
+                }
+                if let Some(timeline) = &mut self.timeline {
+                    timeline.record(intended_ns, latency);
+                }
             }
             if self.load.away {
                 publisher.completed += 1;

@@ -12,8 +12,10 @@
 //!           transport: nothing, tls, websocket           disturb -> probe, a load beside it
 //!
 //! overload: hiccup, burst, broadcast, each with clients that have no part in it
+//! disk-stall: how soon PUBACK recovers from a stall of the disk
 //! storm: a fleet connects to a cluster
 //! fsync: what the disk does by itself
+//! quic-stream: what a QUIC stream costs by itself
 //! kafka: what a producer does by itself
 //! ```
 //!
@@ -36,7 +38,9 @@ mod link;
 mod load;
 mod opening;
 mod overload;
+mod paho;
 mod probe;
+mod quic_stream;
 mod relay;
 mod report;
 mod retained;
@@ -48,6 +52,7 @@ mod suite;
 mod target;
 #[cfg(test)]
 mod tests;
+mod timeline;
 mod tls;
 mod transport;
 mod verify;
@@ -95,9 +100,12 @@ fn run() -> Result<bool> {
         "suite" => run_suite(&args),
         "probe" => run_probe(&args),
         "disturb" => run_disturb(&args),
-        "hiccup" | "burst" | "broadcast" => Ok(print_figures(&overload::run(&args)?)),
+        "hiccup" | "burst" | "broadcast" | "disk-stall" => {
+            Ok(print_figures(&overload::run(&args)?))
+        }
         "storm" => storm::run(&args),
         "fsync" => run_fsync(&args),
+        "quic-stream" => run_quic_stream(&args),
         "kafka" => run_kafka(&args),
         "certificates" => make_certificates(&args),
         _ => run_compare(&args),
@@ -156,6 +164,15 @@ fn run_fsync(args: &Args) -> Result<bool> {
         "p99_us": micros(0.99),
         "max_us": outcome.latency.max() as f64 / 1000.0,
     });
+    println!("{figures}");
+    Ok(true)
+}
+
+/// The figures of a bare QUIC stream as one line of JSON.
+fn run_quic_stream(args: &Args) -> Result<bool> {
+    let bytes = scenario::positive(args, "bytes")? as usize;
+    let outcome = quic_stream::run(bytes, scenario::seconds_ns(args, "seconds")?)?;
+    let figures = json!({"per_s": outcome.per_s, "cpu_ns_per_message": outcome.cpu_ns_per_message});
     println!("{figures}");
     Ok(true)
 }

@@ -3,14 +3,16 @@
 //! The scenarios by name: from flags to a run, from a run to figures.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Context, Result, bail, ensure};
 
 use crate::args::Args;
 use crate::clock::{self, SECOND_NS};
 use crate::connect::{self, Storm};
 use crate::idle::{self, Idle};
 use crate::load::{self, Load, Pace, Shape};
+use crate::paho::{Paho, RampUp};
 use crate::retained::{self, Retained};
 use crate::stresser::{self, Stresser};
 use crate::target::Endpoint;
@@ -61,11 +63,7 @@ impl Scenario {
                 watch_ns: seconds_ns(args, "watch")?,
             }),
             "retained" => Self::Retained(parse_retained(args)?),
-            "stresser" => Self::Stresser(Stresser {
-                way: Way::parse(args)?,
-                clients: positive(args, "num-clients")?,
-                messages: positive(args, "num-messages")?,
-            }),
+            "stresser" => Self::Stresser(parse_stresser(args)?),
             _ => bail!(
                 "there is no scenario {name:?}: p2p, fan-out, fan-in, shared, connect, idle, retained, stresser"
             ),
@@ -222,6 +220,47 @@ fn parse_retained(args: &Args) -> Result<Retained> {
         "--join-payload is from {STAMP_BYTES} bytes to 64 KiB"
     );
     Ok(retained)
+}
+
+fn parse_stresser(args: &Args) -> Result<Stresser> {
+    let way = Way::parse(args)?;
+    let clients = positive(args, "num-clients")?;
+    let messages = positive(args, "num-messages")?;
+    let delay = args.text("rampup-delay").unwrap_or_default();
+    let ramp_up = RampUp {
+        size: positive(args, "rampup-size")?,
+        delay_ns: time_ns(delay)
+            .with_context(|| format!("--rampup-delay={delay} is not a time like 500ms or 2s"))?,
+    };
+    let build = || Paho::build(args, way.transport, ramp_up).map(Arc::new);
+    let paho = match args.text("client").unwrap_or_default() {
+        "builtin" => None,
+        "paho" => Some(build()?),
+        "auto" => build()
+            .inspect_err(|error| {
+                eprintln!("corqtt-bench: {error:#}");
+                eprintln!("corqtt-bench: using --client=builtin, whose rates do not compare with mqtt-stresser's");
+            })
+            .ok(),
+        other => bail!("--client is auto, paho or builtin, not {other}"),
+    };
+    Ok(Stresser {
+        way,
+        clients,
+        messages,
+        paho,
+    })
+}
+
+/// `500ms` or `2s`, as mqtt-stresser takes it; seconds without a unit.
+fn time_ns(text: &str) -> Option<u64> {
+    let (number, unit_ns) = match text.strip_suffix("ms") {
+        Some(number) => (number, SECOND_NS / 1000),
+        None => (text.strip_suffix('s').unwrap_or(text), SECOND_NS),
+    };
+    let number: f64 = number.parse().ok()?;
+    let is_time = (0.0..1e6).contains(&number);
+    is_time.then_some((number * unit_ns as f64) as u64)
 }
 
 pub(crate) fn parse_protocol(args: &Args) -> Result<Protocol> {

@@ -2,20 +2,23 @@
 
 //! The workload of mqtt-stresser and its report.
 //!
-//! Each client is a publisher and a subscriber of the same topic, QoS 0, one write per PUBLISH as the Go client does.
-//! All clients publish at once, a few messages of each in turn: Go's scheduler lets a goroutine and the one that writes
-//! for it alternate for a while before others run (the relay finds 2 messages in a read under the Go client on one
-//! CPU, 5 on two). Publishing throughput counts from a client's first write to its last. Receiving throughput counts
-//! from its first write to its last delivery (the Go tool starts that clock when publishing is over, so what was
-//! delivered meanwhile takes no time there).
+//! Each client is a publisher and a subscriber of the same topic, QoS 0, one write per PUBLISH.
+//!
+//! With paho.mqtt.golang the ramp-up and the clocks are those of mqtt-stresser; see [`paho::Outcome`].
+//!
+//! The built-in clients need no Go and give a steadier CPU time, but their rates are not mqtt-stresser's. They all connect
+//! first and then publish in turn, a few messages each. Publishing throughput counts from a client's first write to its
+//! last, and receiving throughput from its first write to its last delivery.
 
 use std::fmt::Write;
+use std::sync::Arc;
 
 use anyhow::{Result, bail};
 
 use crate::clock::{self, SECOND_NS};
 use crate::cost::Cost;
 use crate::link::{Flushed, Link, Poller};
+use crate::paho::{self, Paho};
 use crate::scenario::Figures;
 use crate::target::Endpoint;
 use crate::transport::Way;
@@ -35,6 +38,22 @@ pub(crate) struct Stresser {
     pub(crate) way: Way,
     pub(crate) clients: u32,
     pub(crate) messages: u32,
+    /// `None`: the built-in clients.
+    pub(crate) paho: Option<Arc<Paho>>,
+}
+
+/// What one run measured, with either kind of client.
+struct Run {
+    sent: u64,
+    received: u64,
+    publishing: Throughput,
+    /// Of the clients that completed.
+    receiving: Throughput,
+    /// The broker's CPU time, if its pid is known.
+    cpu_ns: Option<u64>,
+    /// The same from the first PUBLISH on. Paho's clients connect while others publish, so with paho it includes the connects.
+    messages_cpu_ns: Option<u64>,
+    failures: Vec<String>,
 }
 
 struct Client {
@@ -47,6 +66,61 @@ struct Client {
 }
 
 pub(crate) fn run(endpoint: &Endpoint, stresser: &Stresser) -> Result<Figures> {
+    let run = match &stresser.paho {
+        Some(paho) => run_paho(endpoint, stresser, paho)?,
+        None => run_builtin(endpoint, stresser)?,
+    };
+    let mut figures = Figures::default();
+    if let Some(cpu_ns) = run.cpu_ns {
+        figures.put("cpu_ms_per_run", cpu_ns as f64 / 1e6);
+    }
+    if let Some(cpu_ns) = run.messages_cpu_ns {
+        let total = f64::from(stresser.clients) * f64::from(stresser.messages);
+        figures.put("cpu_ns_per_message", cpu_ns as f64 / total);
+    }
+    figures.put("completed", run.receiving.sorted.len() as f64);
+    figures.put("publish_median_per_s", run.publishing.median());
+    figures.put("receive_median_per_s", run.receiving.median());
+    figures.report = Some(report(
+        stresser,
+        run.sent,
+        run.received,
+        &run.publishing,
+        &run.receiving,
+    ));
+    figures.failures = run.failures;
+    Ok(figures)
+}
+
+fn run_paho(endpoint: &Endpoint, stresser: &Stresser, paho: &Paho) -> Result<Run> {
+    let broker = endpoint.cost();
+    let cpu = || broker.as_ref().map(Cost::cpu_ns).transpose();
+    let cpu_before = cpu()?;
+    let outcomes = paho.run(endpoint, stresser.clients, stresser.messages)?;
+    Ok(sum_up(&outcomes, spent(cpu_before, cpu()?)))
+}
+
+/// As in mqtt-stresser, a client that failed has no rate.
+fn sum_up(outcomes: &[paho::Outcome], cpu_ns: Option<u64>) -> Run {
+    let completed = || outcomes.iter().filter(|client| client.error.is_none());
+    let rate = |count: u64, ns: u64| count as f64 / clock::seconds(ns.max(1));
+    let publishing = completed().map(|client| rate(client.published, client.publishing_ns));
+    let receiving = completed().map(|client| rate(client.received, client.receiving_ns));
+    let failed = outcomes.len() - completed().count();
+    let first_error = outcomes.iter().find_map(|client| client.error.as_deref());
+    let failure = first_error.map(|error| format!("{failed} clients failed, the first: {error}"));
+    Run {
+        sent: outcomes.iter().map(|client| client.published).sum(),
+        received: outcomes.iter().map(|client| client.received).sum(),
+        publishing: Throughput::new(publishing.collect()),
+        receiving: Throughput::new(receiving.collect()),
+        cpu_ns,
+        messages_cpu_ns: cpu_ns,
+        failures: failure.into_iter().collect(),
+    }
+}
+
+fn run_builtin(endpoint: &Endpoint, stresser: &Stresser) -> Result<Run> {
     let broker = endpoint.cost();
     let cpu = || broker.as_ref().map(Cost::cpu_ns).transpose();
     let cpu_before = cpu()?;
@@ -193,26 +267,19 @@ pub(crate) fn run(endpoint: &Endpoint, stresser: &Stresser) -> Result<Figures> {
             )
         })
         .collect();
-    let (publishing, receiving) = (Throughput::new(publishing), Throughput::new(receiving));
-
-    let mut figures = Figures {
+    Ok(Run {
+        sent,
+        received,
+        publishing: Throughput::new(publishing),
+        receiving: Throughput::new(receiving),
+        cpu_ns: spent(cpu_before, cpu_after),
+        messages_cpu_ns: spent(cpu_connected, cpu_after),
         failures,
-        ..Figures::default()
-    };
-    if let Some((after, before)) = cpu_after.zip(cpu_before) {
-        figures.put("cpu_ms_per_run", after.saturating_sub(before) as f64 / 1e6);
-    }
-    if let Some((after, before)) = cpu_after.zip(cpu_connected) {
-        figures.put(
-            "cpu_ns_per_message",
-            after.saturating_sub(before) as f64 / total as f64,
-        );
-    }
-    figures.put("completed", receiving.sorted.len() as f64);
-    figures.put("publish_median_per_s", publishing.median());
-    figures.put("receive_median_per_s", receiving.median());
-    figures.report = Some(report(stresser, sent, received, &publishing, &receiving));
-    Ok(figures)
+    })
+}
+
+fn spent(before_ns: Option<u64>, after_ns: Option<u64>) -> Option<u64> {
+    Some(after_ns?.saturating_sub(before_ns?))
 }
 
 fn is_blocked(link: &mut Link) -> Result<bool> {
@@ -233,7 +300,12 @@ fn report(
     let mut text = String::new();
     let _ = writeln!(text, "# Configuration");
     let _ = writeln!(text, "Concurrent Clients: {clients}");
-    let _ = writeln!(text, "Messages / Client:  {total}\n");
+    let _ = writeln!(text, "Messages / Client:  {total}");
+    let library = match stresser.paho {
+        Some(_) => "paho.mqtt.golang",
+        None => "builtin",
+    };
+    let _ = writeln!(text, "Client Library:     {library}\n");
     let _ = writeln!(text, "# Results");
     let _ = writeln!(
         text,
@@ -345,11 +417,28 @@ mod tests {
     }
 
     #[test]
+    fn a_paho_client_has_a_clock_for_each_rate_and_no_rate_if_it_failed() {
+        let outcome = |received, error: Option<&str>| paho::Outcome {
+            published: 100,
+            received,
+            publishing_ns: SECOND_NS / 4,
+            receiving_ns: SECOND_NS / 8,
+            error: error.map(Into::into),
+        };
+        let run = sum_up(&[outcome(100, None), outcome(7, Some("lost"))], None);
+        assert_eq!((run.sent, run.received), (200, 107));
+        assert_eq!(run.publishing.sorted, [400.0]);
+        assert_eq!(run.receiving.sorted, [800.0]);
+        assert_eq!(run.failures, ["1 clients failed, the first: lost"]);
+    }
+
+    #[test]
     fn the_report_has_the_form_of_mqtt_stresser() {
         let stresser = Stresser {
             way: Way::tcp(),
             clients: 2,
             messages: 5,
+            paho: None,
         };
         let rates = || Throughput::new(vec![100.0, 200.0]);
         let text = report(&stresser, 10, 10, &rates(), &rates());

@@ -102,7 +102,7 @@ const LINES: &[Line] = &[
     },
     Line {
         name: "stresser",
-        command: "stresser --num-clients=500 --num-messages=100",
+        command: "stresser --client=builtin --num-clients=500 --num-messages=100",
         rounds: None,
         apart: false,
         limits: &[

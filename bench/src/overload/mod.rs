@@ -8,6 +8,7 @@
 mod broadcast;
 mod burst;
 mod client;
+mod disk_stall;
 mod hiccup;
 
 use std::thread::ScopedJoinHandle;
@@ -27,6 +28,7 @@ pub(crate) fn run(args: &Args) -> Result<Figures> {
     match args.command.name {
         "hiccup" => hiccup::run(args, &broker.endpoint, run),
         "burst" => burst::run(args, &broker.endpoint, run),
+        "disk-stall" => disk_stall::run(args, &broker.endpoint),
         _ => broadcast::run(args, &broker.endpoint, run),
     }
 }
