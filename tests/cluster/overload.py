@@ -2,19 +2,23 @@
 """What overload does to clients that have no part in it; `scripts/cluster.sh overload` runs it."""
 
 import argparse
+import contextlib
 import json
+import math
 import os
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 from cluster.figures import running
-from cluster.speed import bench, medians
-from harness.broker import SpawnedBroker
+from cluster.speed import PINNED, bench, medians
+from harness.broker import TARGET, SpawnedBroker
 from harness.cluster import Cluster
 from harness.redis import store_flags
+from harness.slow_disk import slow_disk
 from harness.transport import LOOPBACK
 
 # the load of the hiccup, as a part of what this machine can do
@@ -22,6 +26,8 @@ LOAD_PART = 0.7
 RECOVERY_SECONDS, CONNACK_SECONDS = 20, 1
 # how far above twice its former delay the unrelated pair may stay
 SLACK_MS = 10
+# how soon PUBACK recovers from a stall of the disk, and the p99 above which a broker is slow without any stall
+STALL_RECOVERY_SECONDS, STEADY_P99_MS = 2, 100
 
 
 def figures_of(*words: str) -> dict[str, Any]:
@@ -52,7 +58,7 @@ def after(seconds: float | None) -> str:
 
 def hiccup(asked: argparse.Namespace) -> bool:
     """The nodes share CPU 0 and the generator has CPU 1, so that the maximum is the same in both runs."""
-    with running(store=asked.store, prefix=("taskset", "-c", "0")) as cluster, tempfile.TemporaryDirectory() as directory:
+    with running(store=asked.store, prefix=PINNED) as cluster, tempfile.TemporaryDirectory() as directory:
         load = ("--pairs=200", f"--protocol={asked.protocol}", across(cluster))
         rate = asked.rate
         if not rate:
@@ -107,14 +113,60 @@ def broadcast(asked: argparse.Namespace) -> bool:
     )
 
 
+@contextlib.contextmanager
+def stallable_broker(store: str) -> Iterator[tuple[str, Path]]:
+    """A broker on CPU 0 as the generator's target, and the file that stalls its disk."""
+    with tempfile.TemporaryDirectory(prefix="corqtt-stall-", dir=TARGET) as name:
+        directory = Path(name)
+        broker = SpawnedBroker(
+            # the queue of an offline subscriber takes all that a run publishes
+            conf="mqtt: {limits: {queue-messages: 0, queue-bytes: 0}}",
+            arguments=store_flags(store, directory / "store"),
+            env=slow_disk(directory, stall_file=directory / "stall"),
+            prefix=PINNED,
+            shards=1,
+            level="info",
+        )
+        try:
+            yield f"--target=node={LOOPBACK}:{broker.port}", directory / "stall"
+        finally:
+            broker.kill()
+
+
+def stall(asked: argparse.Namespace) -> bool:
+    load = ("--qos=1", "--away" if asked.offline else "--persistent", f"--protocol={asked.protocol}")
+    rate = asked.rate
+    if not rate:
+        with stallable_broker(asked.store) as (target, file):
+            most = medians(*bench(file.parent, "p2p", *load, target))["node"]["messages_per_s"]
+        rate = most / 2
+        print(f"stall: this machine carries {most:,.0f} messages per second", flush=True)
+    holds = True
+    for _ in range(asked.runs):
+        with stallable_broker(asked.store) as (target, file):
+            found = figures_of("disk-stall", *load, f"--rate={rate:.0f}", f"--stall-file={file}", target)
+        # null: an interval without any PUBACK
+        before_ms, max_ms, after_ms = (found[f"p99_{when}_ms"] or math.inf for when in ("before", "max", "after"))
+        is_back = found["back_s"] is not None and found["back_s"] <= STALL_RECOVERY_SECONDS
+        holds &= report(
+            f"stall: {rate:,.0f} messages per second, the disk stalled for 1 s: PUBACK p99 is {before_ms:,.1f} ms before,"
+            f" {max_ms:,.1f} ms at most, back {after(found['back_s'])} (at most {STALL_RECOVERY_SECONDS}),"
+            f" and {after_ms:,.1f} ms in the end",
+            not found["failures"] and is_back and max(before_ms, after_ms) <= STEADY_P99_MS,
+        )
+    return holds
+
+
 def main() -> None:
-    scenarios = {scenario.__name__: scenario for scenario in (hiccup, burst, broadcast)}
+    scenarios = {scenario.__name__: scenario for scenario in (hiccup, burst, broadcast, stall)}
     parser = argparse.ArgumentParser(prog="scripts/cluster.sh overload", description=__doc__)
     parser.add_argument("--only", choices=scenarios, help="one scenario instead of all")
     parser.add_argument("--store", choices=("redb", "fjall"), default="redb", help="the nodes' store (redb)")
-    parser.add_argument("--protocol", choices=("4", "5"), default="4", help="hiccup and burst: MQTT 3.1.1 or 5.0 (4)")
+    parser.add_argument("--protocol", choices=("4", "5"), default="4", help="hiccup, burst and stall: MQTT 3.1.1 or 5.0 (4)")
     parser.add_argument("--shards", type=int, default=2, help="burst and broadcast: shards of a node (2)")
-    parser.add_argument("--rate", type=float, help="hiccup: messages per second (70 %% of the maximum, which is measured first)")
+    parser.add_argument("--rate", type=float, help="hiccup and stall: messages per second (70 and 50 %% of the measured maximum)")
+    parser.add_argument("--runs", type=int, default=10, help="stall: runs, each with a new broker (10)")
+    parser.add_argument("--offline", action="store_true", help="stall: the subscribers are offline, so every message is written")
     parser.add_argument("--sessions", type=int, default=100_000, help="broadcast: offline sessions (100,000)")
     asked = parser.parse_args()
     results = [scenario(asked) for name, scenario in scenarios.items() if asked.only in (None, name)]

@@ -267,6 +267,11 @@ def binary():
     return os.environ.get("CORQTT_BIN", str(TARGET / "ci/corqtt"))
 
 
+def cpu_ns(pid):
+    """The CPU time of all living threads of a process, user and system."""
+    return sum(int(path.read_text().split()[0]) for path in Path(f"/proc/{pid}/task").glob("*/schedstat"))
+
+
 def external():
     """The broker named by CORQTT_TEST_ADDRESS=host:port, or None."""
     address = os.environ.get("CORQTT_TEST_ADDRESS")

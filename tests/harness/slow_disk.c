@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-// Preloaded into a broker: every fsync and fdatasync takes SYNC_DELAY_US microseconds longer.
+// Preloaded into a broker: every fsync and fdatasync takes SYNC_DELAY_US microseconds longer, and waits for
+// as long as the file SYNC_STALL_FILE exists.
 
 #define _GNU_SOURCE
 #include <stdlib.h>
@@ -9,9 +10,12 @@
 static int delayed(long call, int fd)
 {
 	const char *delay = getenv("SYNC_DELAY_US");
+	const char *stall = getenv("SYNC_STALL_FILE");
 
-	if (delay)
+	if (delay && atoi(delay) > 0)
 		usleep(atoi(delay));
+	while (stall && access(stall, F_OK) == 0)
+		usleep(1000);
 	return syscall(call, fd);
 }
 

@@ -5,9 +5,10 @@ import subprocess
 from pathlib import Path
 
 
-def slow_disk(directory: Path, milliseconds: float) -> dict[str, str]:
-    """The environment of such a broker. The library is built in `directory`."""
+def slow_disk(directory: Path, milliseconds: float = 0, stall_file: Path | None = None) -> dict[str, str]:
+    """The environment of such a broker. The library is built in `directory`. Syncs wait while `stall_file` exists."""
     library = directory.resolve() / "slow_disk.so"
     source = Path(__file__).with_suffix(".c")
     subprocess.run(["cc", "-O2", "-Wall", "-Werror", "-shared", "-fPIC", "-o", library, source], check=True)
-    return {"LD_PRELOAD": str(library), "SYNC_DELAY_US": str(round(1000 * milliseconds))}
+    stall = {"SYNC_STALL_FILE": str(stall_file)} if stall_file else {}
+    return {"LD_PRELOAD": str(library), "SYNC_DELAY_US": str(round(1000 * milliseconds)), **stall}

@@ -16,7 +16,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 from harness import V311, unique
-from harness.broker import SpawnedBroker
+from harness.broker import SpawnedBroker, cpu_ns
 from harness.callgrind import CALLGRIND
 from harness.kafka import PARTITIONS, Kafka
 from harness.wire import Wire, publish
@@ -75,19 +75,15 @@ def loaded(bridge: Bridge | None, qos: int, prefix: Sequence[str] = ()) -> Itera
         broker.kill()
 
 
-def cpu_ns(broker: SpawnedBroker) -> int:
-    return sum(int(path.read_text().split()[0]) for path in Path(f"/proc/{broker.process.pid}/task").glob("*/schedstat"))
-
-
 def measure(bridge: Bridge | None) -> tuple[float, float]:
     """Messages per second until Kafka has all, and the broker's CPU nanoseconds for each."""
     with loaded(bridge, qos=1) as (broker, load):
-        before, started = cpu_ns(broker), time.monotonic()
+        before, started = cpu_ns(broker.process.pid), time.monotonic()
         count = load.run(WINDOWS_MAX, SECONDS)
         if bridge:
             await_sent(broker, 2 * CLIENTS + count)
             assert outcome(broker, "dropped_full") + outcome(broker, "refused_full") == 0
-        return count / (time.monotonic() - started), (cpu_ns(broker) - before) / count
+        return count / (time.monotonic() - started), (cpu_ns(broker.process.pid) - before) / count
 
 
 def measure_bare(kafka: Kafka, topic: str) -> tuple[float, float]:
