@@ -118,6 +118,14 @@ def test_a_ban_holds_on_all_nodes(cluster, first):
     client.close()
 
 
+def test_a_ban_and_its_end_in_quick_succession_keep_their_order(cluster, first):
+    name = unique()
+    for _ in range(25):
+        for method, is_banned in (("POST", True), ("DELETE", False)):
+            assert [each["err"] for each in first.request(method, f"{CLUSTER}/blacklist/{name}").expect(200)] == [""] * 3
+            assert [name in Api(node).get(f"{MQTT}/blacklist") for node in cluster.nodes] == [is_banned] * 3
+
+
 def test_a_live_subscription_sees_other_nodes(cluster, first):
     topic = unique()
     client, _ = admitted(cluster.nodes[2], V5, unique())

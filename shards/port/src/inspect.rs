@@ -47,6 +47,8 @@ pub enum Request {
     ReadTap(u64),
     /// Ends a tap.
     CloseTap(u64),
+    /// Whether this shard bans a client id. Response: [`Response::Done`] if so, else [`Response::NotHere`].
+    IsBanned(Box<str>),
 }
 
 /// A response.

@@ -68,6 +68,8 @@ impl Shard {
                 cost.add(DISCONNECTS_MAX * 4 * COPY_COST, 0);
                 Response::Disconnects(self.operators.disconnects().find(&search, DISCONNECTS_MAX))
             }
+            Request::IsBanned(id) if self.access.bans().contains(&id) => Response::Done,
+            Request::IsBanned(_) => Response::NotHere,
             Request::ReadTap(tap) => self.operators.read_tap(tap),
             Request::CloseTap(tap) => {
                 if let Some(slot) = self.operators.close_tap(tap) {

@@ -5,11 +5,11 @@ use std::sync::Arc;
 
 use axum::Json;
 use axum::extract::State;
-use serde_json::Value;
+
 use utoipa_axum::router::OpenApiRouter;
 use utoipa_axum::routes;
 
-use super::local::{self, NodeRequest, answer};
+use super::local::{self, NodeRequest};
 use super::peers::{Envelope, ask_all, envelopes};
 use crate::edge::http::error::Failure;
 use crate::edge::http::extract::PathParts;
@@ -33,16 +33,9 @@ async fn list(State(sources): State<Arc<Sources>>) -> Result<Json<Vec<Box<str>>>
 async fn ban(
     State(sources): State<Arc<Sources>>,
     PathParts(id): PathParts<String>,
-) -> Result<Json<Value>, Failure> {
-    answer(
-        &sources,
-        &NodeRequest::Ban {
-            id,
-            is_banned: true,
-        },
-    )
-    .await
-    .map(Json)
+) -> Result<Json<String>, Failure> {
+    local::set_ban(&sources, &id, true).await?;
+    Ok(Json(id))
 }
 
 /// Lifts a ban on all nodes.
@@ -50,16 +43,9 @@ async fn ban(
 async fn unban(
     State(sources): State<Arc<Sources>>,
     PathParts(id): PathParts<String>,
-) -> Result<Json<Value>, Failure> {
-    answer(
-        &sources,
-        &NodeRequest::Ban {
-            id,
-            is_banned: false,
-        },
-    )
-    .await
-    .map(Json)
+) -> Result<Json<String>, Failure> {
+    local::set_ban(&sources, &id, false).await?;
+    Ok(Json(id))
 }
 
 /// Bans a client id, and waits for each node to confirm it.
@@ -86,6 +72,9 @@ async fn confirm(
     is_banned: bool,
 ) -> Result<Json<Vec<Envelope>>, Failure> {
     let path = format!("/blacklist/{id}");
-    let answers = ask_all(sources, &NodeRequest::Ban { id, is_banned }).await?;
+    sources.proposer()?;
+    // Only this node proposes the change. A second proposal could be applied late, and undo the caller's next request.
+    local::set_ban(sources, &id, is_banned).await?;
+    let answers = ask_all(sources, &NodeRequest::ConfirmBan { id, is_banned }).await?;
     Ok(Json(envelopes(answers, &path)))
 }

@@ -19,7 +19,7 @@ use super::paging::Window;
 use super::scan_cache::LARGE_ROWS;
 use crate::edge::http::error::Failure;
 use crate::edge::http::sources::Sources;
-pub(super) use bans::list as bans;
+pub(super) use bans::{list as bans, set as set_ban};
 
 /// A request to one node. The names of variants and fields are part of the protocol between nodes.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -41,7 +41,7 @@ pub(crate) enum NodeRequest {
     Disconnects {
         search: String,
     },
-    Ban {
+    ConfirmBan {
         id: String,
         is_banned: bool,
     },
@@ -112,8 +112,8 @@ async fn compute(sources: &Arc<Sources>, request: &NodeRequest) -> Result<Value,
         NodeRequest::Disconnect(id) => json!(clients::disconnect(sources, id).await?),
         NodeRequest::EndSession(id) => json!(clients::end_session(sources, id).await?),
         NodeRequest::Disconnects { search } => json!(clients::disconnects(sources, search).await?),
-        NodeRequest::Ban { id, is_banned } => {
-            json!(bans::set(sources, id, *is_banned).await.map(|()| id)?)
+        NodeRequest::ConfirmBan { id, is_banned } => {
+            json!(bans::confirm(sources, id, *is_banned).await.map(|()| id)?)
         }
         NodeRequest::Filters(window) => json!(filters::find(sources, window.clone()).await?),
         NodeRequest::FiltersFrom(cursor) => json!(filters::next(sources, *cursor).await?),
