@@ -25,8 +25,8 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::bridge;
 use crate::edge::guard::Guard;
+use crate::edge::http::ApiState;
 use crate::edge::http::api::peers;
-use crate::edge::http::api::state::ApiState;
 use crate::edge::http::{Access, Login, LoginTask, Maxima, Sources};
 use crate::edge::shard_queries::{ANSWER_MAX, Phase, ShardQueries};
 use crate::edge::sys_topics::System;

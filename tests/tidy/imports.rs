@@ -7,8 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 const CRATES: [&str; 4] = ["src", "cluster/src", "cluster/wire/src", "quic/src"];
-/// The one module whose submodules are in a circle: `Sources` holds the state of the routes that import it.
-const EXEMPT: &str = "edge::http::";
 
 /// The path of a module in its crate.
 type Module<'a> = Vec<&'a str>;
@@ -21,8 +19,8 @@ fn modules_import_each_other_in_no_circle() {
             let module = module_of(path.strip_prefix(root).ok()?);
             (!module.contains(&"tests")).then_some((module, text.as_str()))
         });
-        let mut found = in_circles(&files.collect());
-        found.retain(|import| !import.starts_with(EXEMPT));
+        let found = in_circles(&files.collect());
+
         assert!(found.is_empty(), "import circles in {root}: {found:#?}");
     }
 }

@@ -7,6 +7,7 @@
 
 mod access;
 pub(crate) mod api;
+mod api_state;
 mod auth_users;
 mod caller;
 mod cors;
@@ -19,6 +20,7 @@ mod login;
 mod metrics;
 mod openapi;
 mod permissions;
+mod scan_cache;
 mod serve;
 mod sources;
 
@@ -38,6 +40,7 @@ use serde_json::json;
 use utoipa_axum::router::OpenApiRouter;
 
 pub(crate) use access::Access;
+pub(crate) use api_state::ApiState;
 use error::Failure;
 pub(crate) use history::History;
 pub(crate) use login::command::main as dashboard_command;

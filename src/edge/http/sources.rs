@@ -5,13 +5,15 @@ use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
+use axum::extract::FromRef;
 use corqtt_cluster::Proposer;
 use serde_json::Value;
 
-use super::api::state::ApiState;
+use super::api_state::ApiState;
 use super::error::Failure;
 use super::history::History;
 use super::login::Login;
+use super::login::routes::LoginState;
 use super::metrics::Maxima;
 use crate::edge::shard_queries::ShardQueries;
 use crate::store::StoreNumbers;
@@ -51,6 +53,15 @@ impl Sources {
                 "this broker is a node by itself; --members and --raft-bootstrap make a cluster",
             )
         })
+    }
+}
+
+impl FromRef<Arc<Sources>> for LoginState {
+    fn from_ref(sources: &Arc<Sources>) -> Self {
+        Self {
+            login: sources.login.clone(),
+            cluster: sources.cluster.clone(),
+        }
     }
 }
 

@@ -31,7 +31,7 @@ pub(super) fn sources(rig: &Rig) -> Arc<Sources> {
         auth_admin: None,
         settings: json!({"node": "a"}),
         maxima: Maxima::default(),
-        api: api::state::ApiState::new(false),
+        api: ApiState::new(false),
         login: Arc::new(Login::closed()),
     })
 }

@@ -25,7 +25,7 @@ use utoipa_axum::routes;
 
 use super::local::clients::rfc3339;
 use super::publish::check_refusal;
-use super::state::STREAMS_MAX;
+use crate::edge::http::api_state::STREAMS_MAX;
 use crate::edge::http::error::Failure;
 use crate::edge::http::extract::Params;
 use crate::edge::http::sources::Sources;

@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::paging::Window;
-use super::scan_cache::LARGE_ROWS;
 use crate::edge::http::error::Failure;
+use crate::edge::http::scan_cache::LARGE_ROWS;
 use crate::edge::http::sources::Sources;
 pub(super) use bans::{list as bans, set as set_ban};
 

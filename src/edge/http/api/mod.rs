@@ -19,8 +19,6 @@ mod paging;
 pub(crate) mod peers;
 mod publish;
 mod retained;
-mod scan_cache;
-pub(crate) mod state;
 mod statistics;
 mod stream;
 mod subscriptions;

@@ -4,12 +4,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::State;
+use axum::extract::{FromRef, State};
 use axum::http::header::{LOCATION, RETRY_AFTER, SET_COOKIE};
 use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response, Result};
 use axum::{Extension, Json};
 use cookie::{Cookie, SameSite};
+use corqtt_cluster::Proposer;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use utoipa::ToSchema;
@@ -25,9 +26,19 @@ use crate::blocking::blocking;
 use crate::edge::http::caller::{COOKIE_NAME, Credential, Remote};
 use crate::edge::http::error::Failure;
 use crate::edge::http::extract::JsonBody;
-use crate::edge::http::sources::Sources;
 
-pub(in crate::edge::http) fn routes() -> OpenApiRouter<Arc<Sources>> {
+/// What these routes need of the server's state.
+pub(crate) struct LoginState {
+    pub(crate) login: Arc<Login>,
+    /// `None` on a single node.
+    pub(crate) cluster: Option<Proposer>,
+}
+
+pub(in crate::edge::http) fn routes<S>() -> OpenApiRouter<S>
+where
+    S: Clone + Send + Sync + 'static,
+    LoginState: FromRef<S>,
+{
     OpenApiRouter::new()
         .routes(routes!(log_in))
         .routes(routes!(log_out))
@@ -60,37 +71,37 @@ struct PasswordChange {
 /// Logs in for 24 hours.
 #[utoipa::path(post, path = "/dashboard/login", tag = "login", request_body = Credentials, responses((status = OK, body = LoggedIn)))]
 async fn log_in(
-    State(sources): State<Arc<Sources>>,
+    State(state): State<LoginState>,
     Extension(remote): Extension<Remote>,
     JsonBody(Credentials { username, password }): JsonBody<Credentials>,
 ) -> Result<Response> {
-    let account = authenticate(&sources, remote, &username, &password).await?;
+    let account = authenticate(&state, remote, &username, &password).await?;
     let role = Role::parse(&account.user.role)
         .map_err(|why| Failure::new(StatusCode::FORBIDDEN, "unknown role", why))?;
     let is_sample = password == SAMPLE_PASSWORD;
-    let token = sources.login.issue(&account, is_sample);
+    let token = state.login.issue(&account, is_sample);
     log::info!(user = username.as_str(), role = role.name(), remote:% = remote.address; "HTTP login");
     let identity = Identity {
         name: username,
         role,
         must_change: is_sample || account.user.must_change,
     };
-    let cookie = cookie(&sources.login, &token, LOGIN_SECS);
+    let cookie = cookie(&state.login, &token, LOGIN_SECS);
     Ok(([(SET_COOKIE, cookie)], Json(LoggedIn { identity, token })).into_response())
 }
 
 /// Revokes the token of this login, and clears the cookie.
 #[utoipa::path(post, path = "/dashboard/logout", tag = "login", responses((status = FOUND, description = "To the login page")))]
 async fn log_out(
-    State(sources): State<Arc<Sources>>,
+    State(state): State<LoginState>,
     Extension(remote): Extension<Remote>,
     headers: HeaderMap,
 ) -> Response {
-    let login = &sources.login;
+    let login = &state.login;
     let cleared = [(SET_COOKIE, cookie(login, "", 0))];
     if let Some(claims) = Credential::of(&headers).and_then(|given| login.claims(given.token()))
         && login
-            .latest(sources.cluster.as_ref())
+            .latest(state.cluster.as_ref())
             .await
             .accounts
             .of_login(&claims)
@@ -114,7 +125,7 @@ async fn session(Extension(identity): Extension<Identity>) -> Json<Identity> {
 /// Changes the caller's password and ends all its logins. The answer sets the cookie of a new login.
 #[utoipa::path(post, path = "/dashboard/profile/password", tag = "login", request_body = PasswordChange, responses((status = OK, body = Object)))]
 async fn change_password(
-    State(sources): State<Arc<Sources>>,
+    State(state): State<LoginState>,
     Extension(remote): Extension<Remote>,
     Extension(Identity { name, .. }): Extension<Identity>,
     JsonBody(PasswordChange {
@@ -122,8 +133,8 @@ async fn change_password(
         new_password,
     }): JsonBody<PasswordChange>,
 ) -> Result<Response> {
-    let login = &sources.login;
-    let account = authenticate(&sources, remote, &name, &old_password).await?;
+    let login = &state.login;
+    let account = authenticate(&state, remote, &name, &old_password).await?;
     users::check_new_password(&new_password).map_err(Failure::bad_request)?;
     if new_password == old_password {
         return Err(Failure::bad_request("the new password is the old one").into());
@@ -148,14 +159,14 @@ async fn change_password(
 
 /// The account that this password opens.
 async fn authenticate(
-    sources: &Sources,
+    state: &LoginState,
     remote: Remote,
     username: &str,
     password: &str,
 ) -> Result<Account> {
-    let (login, mut found) = (&sources.login, None);
+    let (login, mut found) = (&state.login, None);
     let stored = async {
-        let view = login.latest(sources.cluster.as_ref()).await;
+        let view = login.latest(state.cluster.as_ref()).await;
         let is_usable = remote.is_local || password != SAMPLE_PASSWORD;
         found = view.accounts.get(username).filter(|_| is_usable).cloned();
         found
