@@ -3,6 +3,8 @@
 
 #[path = "tidy/imports.rs"]
 mod imports;
+#[path = "tidy/shard.rs"]
+mod shard;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -77,6 +79,21 @@ fn every_rule_of_the_cluster_names_tests_that_exist() {
             assert!(
                 read(path).contains(&format!(" {name}(")),
                 "there is no {test}"
+            );
+        }
+    }
+}
+
+#[test]
+fn every_long_file_is_explained_in_the_architecture() {
+    let map = include_str!("../ARCHITECTURE.md");
+    for (path, text) in sources() {
+        let path = path.to_str().expect("a UTF-8 name");
+        let code = text.lines().take_while(|line| *line != "mod tests {");
+        if !path.contains("tests") && code.count() > 800 {
+            assert!(
+                map.contains(&format!("| `{path}` |")),
+                "{path} has more than 800 lines: split it, or add it to the table of long files"
             );
         }
     }

@@ -9,7 +9,7 @@ use std::path::Path;
 const CRATES: [&str; 4] = ["src", "cluster/src", "cluster/wire/src", "quic/src"];
 
 /// The path of a module in its crate.
-type Module<'a> = Vec<&'a str>;
+pub(crate) type Module<'a> = Vec<&'a str>;
 
 #[test]
 fn modules_import_each_other_in_no_circle() {
@@ -19,7 +19,7 @@ fn modules_import_each_other_in_no_circle() {
             let module = module_of(path.strip_prefix(root).ok()?);
             (!module.contains(&"tests")).then_some((module, text.as_str()))
         });
-        let found = in_circles(&files.collect());
+        let found = in_circles(&between_siblings(&files.collect()));
 
         assert!(found.is_empty(), "import circles in {root}: {found:#?}");
     }
@@ -34,10 +34,13 @@ fn a_circle_through_a_submodule_and_a_third_module_is_found() {
         (vec!["c"], "use crate::a::A;"),
         (vec!["other"], "// crate::a"),
     ]);
-    assert_eq!(in_circles(&files), ["a -> b", "b -> c", "c -> a"]);
+    assert_eq!(
+        in_circles(&between_siblings(&files)),
+        ["a -> b", "b -> c", "c -> a"]
+    );
 }
 
-fn module_of(file: &Path) -> Module<'_> {
+pub(crate) fn module_of(file: &Path) -> Module<'_> {
     let file = file.to_str().expect("a UTF-8 name").trim_end_matches(".rs");
     let names = file.split('/');
     names
@@ -45,8 +48,8 @@ fn module_of(file: &Path) -> Module<'_> {
         .collect()
 }
 
-/// The imports between sibling modules that are part of a circle.
-fn in_circles(files: &BTreeMap<Module<'_>, &str>) -> Vec<String> {
+/// The imports, each between the two sibling modules that hold its ends.
+fn between_siblings(files: &BTreeMap<Module<'_>, &str>) -> BTreeSet<(String, String)> {
     let mut imports = BTreeSet::new();
     for (from, text) in files {
         for to in imported(from, text) {
@@ -56,6 +59,11 @@ fn in_circles(files: &BTreeMap<Module<'_>, &str>) -> Vec<String> {
             }
         }
     }
+    imports
+}
+
+/// The imports that are part of a circle.
+pub(crate) fn in_circles(imports: &BTreeSet<(String, String)>) -> Vec<String> {
     let reaches = |from: &String, goal: &String| {
         let (mut seen, mut next) = (BTreeSet::new(), vec![from]);
         while let Some(module) = next.pop() {
@@ -71,7 +79,7 @@ fn in_circles(files: &BTreeMap<Module<'_>, &str>) -> Vec<String> {
 }
 
 /// The paths that begin with `crate` or `super` in a module's code, without its tests, from the crate's root.
-fn imported<'a>(module: &Module<'a>, text: &'a str) -> Vec<Module<'a>> {
+pub(crate) fn imported<'a>(module: &Module<'a>, text: &'a str) -> Vec<Module<'a>> {
     let lines = text
         .lines()
         .take_while(|line| !line.ends_with("mod tests {"));

@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Client ids that operators have banned: each on the shard that its sessions belong to, kept by the store.
+//! The client ids that operators have banned, and the requests that wait until such a change is durable.
+//!
+//! A ban is on the shard that the client's sessions belong to.
 
 use corqtt_port::admin::Answer;
 use std::collections::VecDeque;

@@ -394,6 +394,12 @@ impl Access {
     pub(crate) const fn bans_mut(&mut self) -> &mut Bans {
         &mut self.bans
     }
+
+    pub(crate) fn assert_invariants(&self) {
+        assert_eq!(self.judges_deliveries.len(), self.clients.len());
+        assert!(self.is_on() || self.clients.is_empty());
+        assert!(self.renewals.asked.len() <= RENEWALS_MAX);
+    }
 }
 
 /// A login that was accepted, on its way to its session.

@@ -215,7 +215,9 @@ impl Shard {
     fn still_waits(&mut self, slot: ConnectionSlot) -> bool {
         let claim_ms = self.config.limits.connect_timeout.as_millis() as u64 / 5;
         let has_time = self.now.mono_ms + claim_ms < self.connections[slot].clock_ms;
-        has_time && (self.says_more(slot) || !self.connections.has_hung_up(slot))
+        has_time
+            && (self.connections[slot].has_more_than_connect()
+                || !self.connections.has_hung_up(slot))
     }
 
     fn claim_granted(&mut self, slot: ConnectionSlot, claiming: Claiming, number: u64) -> bool {

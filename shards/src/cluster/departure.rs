@@ -63,4 +63,11 @@ impl Redirects {
         self.referred += 1;
         Some(references[turn].clone())
     }
+
+    pub(crate) fn assert_invariants(&self) {
+        assert!(
+            self.departure() != Some(Departure::Drained) || self.is_sending_away(),
+            "a drained node keeps its clients"
+        );
+    }
 }

@@ -121,4 +121,34 @@ impl Fence {
         let end = slot_count.min(self.swept + SWEPT_MAX);
         std::mem::replace(&mut self.swept, end)..end
     }
+
+    pub(crate) fn assert_invariants(&self) {
+        assert!(self.is_cut_off() || self.swept == 0);
+        if !self.has_lease() {
+            assert!(!self.is_cut_off());
+            assert!(self.held.is_empty());
+            assert!(self.fenced.is_empty());
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_cut_off_from_its_first_turn_without_a_lease() {
+        let lease = Arc::<Lease>::default();
+        let mut fence = Fence::new(Some(lease.clone()));
+        fence.begin_turn(100);
+        fence.begin_turn(200);
+        assert!(fence.is_cut_off_for(100, 200) && !fence.is_cut_off_for(101, 200));
+        assert_eq!(fence.next_to_sweep(SWEPT_MAX + 1), 0..SWEPT_MAX);
+        assert_eq!(fence.next_to_sweep(SWEPT_MAX + 1), SWEPT_MAX..SWEPT_MAX + 1);
+        lease.extend(u64::MAX);
+        fence.begin_turn(300);
+        assert!(!fence.is_cut_off());
+        assert_eq!(fence.expires_from_ms(), 200 + INFORMED_MS);
+        fence.assert_invariants();
+    }
 }

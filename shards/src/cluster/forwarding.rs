@@ -110,4 +110,12 @@ impl ForwardingRecords {
         self.until = self.all.keys().map(|(_, until)| *until).max().unwrap_or(0);
         finished
     }
+
+    pub(crate) fn assert_invariants(&self) {
+        let ends = self.all.keys().map(|(_, until)| *until);
+        assert_eq!(ends.max().unwrap_or(0), self.until);
+        for (slot, key) in &self.stand_ins {
+            assert_eq!(self.all[key].1, Some(*slot));
+        }
+    }
 }

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! In a cluster: while this node may not trust its tables, nothing is matched that would be acknowledged, no clean session
-//! waits for others to know its filters, and sessions that outlive their connections stand still: their clients may have
-//! begun new ones elsewhere.
+//! Holds back publishes and persistent sessions while the node has no lease.
+//!
+//! Nothing is matched that would be acknowledged, and no clean session waits for others to know its filters. Persistent
+//! sessions stand still, since their clients may have begun new ones elsewhere.
 
 use corqtt_codec::ReasonCode;
 use corqtt_session::Deadline;

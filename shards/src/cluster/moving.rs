@@ -95,4 +95,8 @@ impl HandOvers {
         }
         self.replies.remove(&ticket).map(|(_, reply)| reply)
     }
+
+    pub(crate) fn assert_invariants(&self) {
+        assert!(self.replies.values().all(|(left, _)| *left > 0));
+    }
 }

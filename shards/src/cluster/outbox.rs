@@ -377,6 +377,19 @@ impl Outboxes {
         }
         self.has_more = has_more;
     }
+
+    pub(crate) fn assert_invariants(&self) {
+        for outbox in self.peers.values() {
+            assert!(outbox.sent <= outbox.entries.len());
+            assert!(outbox.spilled <= outbox.entries.len());
+            assert!(outbox.sent_bytes <= outbox.bytes);
+            assert_eq!(outbox.bytes == 0, outbox.entries.is_empty());
+            assert_eq!(
+                outbox.unsent.0.is_empty(),
+                outbox.sent == outbox.entries.len()
+            );
+        }
+    }
 }
 
 impl Entry {

@@ -56,4 +56,8 @@ impl ClusterPort {
             self.send(Said::Dropped { client_id, epoch });
         }
     }
+
+    pub(crate) fn assert_invariants(&self) {
+        assert!(self.is_on() || self.dropping.is_empty());
+    }
 }

@@ -85,4 +85,8 @@ impl Limiters {
     pub(super) const fn paths_mut(&mut self) -> &mut Paths {
         &mut self.paths
     }
+
+    pub(crate) fn assert_invariants(&self) {
+        assert!(self.memory.is_limited() || !self.is_memory_full());
+    }
 }

@@ -11,7 +11,6 @@ pub(crate) mod memory_max;
 pub(crate) mod paths;
 pub(crate) mod publish_rates;
 pub(crate) mod rate;
-pub(crate) mod read_ahead;
 pub(crate) mod report;
 pub(crate) mod shares;
 pub(crate) mod throttle;

@@ -7,7 +7,6 @@ use corqtt_codec::{ConnAck, ConnAckProperties, Connect, Packet, QoS, ReasonCode,
 use corqtt_port::ConnectionKey;
 use corqtt_port::store::{self, Op};
 use corqtt_session::{Opening, Session, Will};
-use corqtt_transport::Carry;
 
 use crate::access::table::Method;
 use crate::cluster::redirect::SHUTTING_DOWN;
@@ -145,17 +144,8 @@ impl Shard {
         let connection = &self.connections[slot];
         let ahead = other.heard.wrapping_sub(connection.heard);
         let is_late = (1..=LATE_MAX).contains(&ahead);
-        !self.says_more(slot) && (is_late || self.connections.has_hung_up(slot))
-    }
-
-    /// There is more of a connection than CONNECT, or may be below its layers: what it says counts.
-    pub(crate) fn says_more(&self, slot: ConnectionSlot) -> bool {
-        let connection = &self.connections[slot];
-        let unread = |fd| rustix::io::ioctl_fionread(fd).is_ok_and(|bytes| bytes > 0);
-        connection.says_more
-            || connection.layers.is_some()
-            || !matches!(connection.carry, Carry::Empty)
-            || connection.fd.as_ref().is_some_and(unread)
+        !self.connections[slot].has_more_than_connect()
+            && (is_late || self.connections.has_hung_up(slot))
     }
 
     /// An older connection of a client's id ends, its session is found, ended or made. False: it is refused.

@@ -147,4 +147,44 @@ impl Wills {
         self.in_transit
             .poll_arrived(now_ms, has_arrived, is_pending)
     }
+
+    pub(crate) fn assert_invariants(&self) {
+        assert!(self.withheld.values().all(|withheld| withheld.pending > 0));
+        let waiting = self.undurable.iter().map(|(client_id, _)| client_id);
+        for client_id in waiting.chain(self.durable.keys()) {
+            assert!(
+                self.is_pending(client_id),
+                "a will has lost its row too early"
+            );
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_row_stays_until_the_last_will_of_its_client_is_finished() {
+        let (mut wills, client_id) = (Wills::default(), Arc::<str>::from("c"));
+        let no_will = || Said::Will {
+            client_id: client_id.clone(),
+            username: None,
+            will: None,
+        };
+        wills.begin(client_id.clone());
+        wills.begin(client_id.clone());
+        wills.await_store(client_id.clone(), 7);
+        assert_eq!(wills.withhold("c", no_will()), None);
+        assert_eq!(wills.withhold("other", no_will()), Some(no_will()));
+        assert_eq!(wills.handle_durable(), Some(client_id.clone()));
+        assert_eq!(wills.finish("c", 0), []);
+        assert_eq!(wills.floor(), Some(7));
+        wills.assert_invariants();
+        assert_eq!(
+            wills.finish("c", 0),
+            [no_will(), Said::WillKept { index: 7 }]
+        );
+        assert_eq!(wills.floor(), None);
+    }
 }

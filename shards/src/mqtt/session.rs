@@ -9,7 +9,7 @@ use crate::shard::Shard;
 use crate::shard::job::{Former, Job};
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// The same for filters: they are found, told to other shards and freed.
+/// Bytes of ended filters that cost one unit of work: they are found, told to other shards and freed.
 const FILTER_BYTES_PER_WORK: usize = 256;
 /// Memberships in shared groups that end with their session at once; of a client with more of them a group may choose
 /// one that is about to go, and the message is lost, counted.

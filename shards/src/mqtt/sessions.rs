@@ -261,6 +261,12 @@ impl Sessions {
         self.swept = (self.swept + 1) % self.slots.len();
         SessionSlot::new(self.swept)
     }
+
+    pub(crate) fn assert_invariants(&self) {
+        let used = self.slots.iter().filter(|entry| entry.used);
+        assert_eq!(used.count(), self.count());
+        assert!(self.free.iter().all(|slot| !self[*slot].used));
+    }
 }
 
 impl ops::Index<SessionSlot> for Sessions {

@@ -20,7 +20,7 @@ const CLOSES_MIN: usize = 2;
 const CLOSES_NS: u64 = 200_000;
 /// After our goodbye, how long a client may take to close before we do (ms).
 const LINGER_MS: u64 = 2000;
-/// The same for memory that is given back: 4 KiB take the kernel some 200 ns.
+/// Freed bytes that cost one unit of work: 4 KiB take the kernel some 200 ns.
 const FREED_BYTES_PER_WORK: usize = 1024;
 
 impl Shard {

@@ -33,7 +33,7 @@ pub(crate) enum Stage {
 /// A connection: one slot, owned by this shard.
 #[derive(Debug)]
 pub(crate) struct Connection {
-    pub(crate) fd: Option<OwnedFd>,
+    pub(super) fd: Option<OwnedFd>,
     pub(crate) generation: u32,
     pub(crate) session: SessionSlot,
     pub(crate) stage: Stage,
@@ -120,5 +120,14 @@ impl Connection {
     /// Its PUBLISH waits for room on the way to a peer or to the store.
     pub(crate) fn is_held(&self) -> bool {
         matches!(self.pending.as_deref(), Some(Pending::Held(_)))
+    }
+
+    /// The client has sent more than CONNECT, or may have below its layers.
+    pub(crate) fn has_more_than_connect(&self) -> bool {
+        let unread = |fd| rustix::io::ioctl_fionread(fd).is_ok_and(|bytes| bytes > 0);
+        self.says_more
+            || self.layers.is_some()
+            || !matches!(self.carry, Carry::Empty)
+            || self.fd.as_ref().is_some_and(unread)
     }
 }

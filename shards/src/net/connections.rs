@@ -713,6 +713,32 @@ impl Connections {
             self.make_ready(slot);
         }
     }
+
+    pub(crate) fn assert_invariants(&self) {
+        assert_eq!(self.traffic.len(), self.slots.len());
+        assert_eq!(self.in_use().count(), self.count());
+        assert!(
+            self.free
+                .iter()
+                .all(|slot| self[*slot].stage == Stage::Free)
+        );
+        let ready: BTreeSet<_> = self.ready.iter().flatten().copied().collect();
+        let dirty: BTreeSet<_> = self.dirty.iter().copied().collect();
+        let mut carried = 0;
+        for slot in self.in_use() {
+            let connection = &self[slot];
+            assert!(
+                !connection.ready || ready.contains(&slot),
+                "a ready connection is on no list"
+            );
+            assert!(
+                !connection.dirty || dirty.contains(&slot),
+                "output would never be written"
+            );
+            carried += connection.carry.memory_bytes();
+        }
+        assert!(carried <= self.held_bytes, "read buffers are not counted");
+    }
 }
 
 impl ops::Index<ConnectionSlot> for Connections {
@@ -728,5 +754,43 @@ impl ops::IndexMut<ConnectionSlot> for Connections {
     #[inline]
     fn index_mut(&mut self, slot: ConnectionSlot) -> &mut Connection {
         &mut self.slots[slot.index()]
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn add(connections: &mut Connections) -> ConnectionSlot {
+        let fd = std::fs::File::open("/dev/null").expect("a descriptor");
+        connections.add(fd.into(), None, Peer::Unix, 0, 0, false)
+    }
+
+    #[test]
+    fn an_event_of_an_earlier_connection_does_not_reach_the_next_in_its_slot() {
+        let mut connections = Connections::new();
+        let slot = add(&mut connections);
+        let earlier = connections.key(slot);
+        connections.remove(slot);
+        assert_eq!(add(&mut connections), slot);
+        connections.handle_event(earlier, EventFlags::IN);
+        assert!(!connections.has_ready());
+        connections.handle_event(connections.key(slot), EventFlags::IN);
+        connections.handle_event(connections.key(slot), EventFlags::RDHUP);
+        connections.assert_invariants();
+        assert_eq!(connections.pop_ready(Queue::Ordinary), Some(slot));
+        assert!(!connections.has_ready());
+    }
+
+    #[test]
+    fn output_that_a_turn_left_is_written_first_in_the_next() {
+        let mut connections = Connections::new();
+        let slots = [(); 3].map(|()| add(&mut connections));
+        for slot in slots {
+            connections.make_dirty(slot);
+        }
+        let list = connections.take_dirty(2);
+        connections.put_back_dirty(list, 1);
+        assert_eq!(connections.take_dirty(8), slots[1..]);
     }
 }

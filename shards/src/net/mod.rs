@@ -11,6 +11,7 @@ pub(crate) mod hand_off;
 pub(crate) mod layers;
 pub(crate) mod listener;
 pub(crate) mod read;
+pub(crate) mod read_ahead;
 pub(crate) mod reason;
 pub(crate) mod relayed;
 pub(crate) mod serve;

@@ -90,6 +90,7 @@ impl Tally {
 #[derive(Debug)]
 pub(crate) struct Metrics {
     turns: Turns,
+    turn_count: u64,
     waits: Waits,
     /// Connections that ended before their client was connected.
     refused: Tally,
@@ -120,6 +121,7 @@ impl Metrics {
     pub(crate) fn new(shards: usize, clients: Arc<Clients>) -> Self {
         Self {
             turns: Turns::default(),
+            turn_count: 0,
             waits: Waits {
                 lanes: vec![None; shards],
                 store: None,
@@ -257,7 +259,12 @@ impl Metrics {
 
     #[inline]
     pub(crate) fn begin_turn(&mut self, now_ns: u64) {
+        self.turn_count += 1;
         self.turns.begin(now_ns, thread_cpu_ns);
+    }
+
+    pub(crate) const fn turn_count(&self) -> u64 {
+        self.turn_count
     }
 
     #[inline]
@@ -314,6 +321,10 @@ impl Metrics {
             waited_for_store: self.waits.for_store.clone(),
             ..Numbers::default()
         }
+    }
+
+    pub(crate) fn assert_invariants(&self) {
+        assert!(self.connected <= self.clients.maximum());
     }
 }
 

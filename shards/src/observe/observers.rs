@@ -54,4 +54,12 @@ impl Observers {
     pub(super) fn bridge(&mut self) -> Option<&mut Feed> {
         self.0.as_mut()?.bridge.as_mut()
     }
+
+    pub(crate) fn assert_invariants(&self) {
+        assert!(
+            self.0
+                .as_ref()
+                .is_none_or(|all| all.mailbox.is_some() || all.bridge.is_some())
+        );
+    }
 }

@@ -146,4 +146,13 @@ impl Operators {
         let at = self.taps.iter().position(|tap| tap.id == id)?;
         Some(self.taps.swap_remove(at).slot)
     }
+
+    pub(crate) fn assert_invariants(&self) {
+        assert!(self.waiting.values().all(|(_, due)| *due > 0));
+        assert!(
+            self.taps
+                .iter()
+                .all(|tap| tap.messages.len() <= TAP_MESSAGES_MAX)
+        );
+    }
 }

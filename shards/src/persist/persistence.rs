@@ -747,4 +747,15 @@ impl Persistence {
         self.backlog.add_to_slice(added);
         added
     }
+
+    pub(crate) fn assert_invariants(&self) {
+        assert!(self.durable < self.next_token);
+        assert!(!self.outstanding || self.durable.0 + 1 < self.next_token.0);
+        assert!(!self.forwards.is_empty() || self.forwarding.iter().all(|count| *count == 0));
+        assert!(
+            self.waiters
+                .back()
+                .is_none_or(|(token, _)| *token <= self.last_token())
+        );
+    }
 }

@@ -3,7 +3,7 @@
 //!
 //! A connection has an entry exactly while its `paging` flag is set, so the message path never looks here.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use crate::retained::pages::{Late, Pages};
 use crate::slot::{ConnectionSlot, SessionSlot};
@@ -35,6 +35,10 @@ impl PageTable {
 
     pub(super) const fn last_number(&self) -> u64 {
         self.last_number
+    }
+
+    pub(crate) fn has(&self, slot: ConnectionSlot) -> bool {
+        self.connected.contains_key(&slot)
     }
 
     pub(super) fn get(&self, slot: ConnectionSlot) -> Option<&Pages> {
@@ -96,5 +100,16 @@ impl PageTable {
 
     pub(super) fn put_late(&mut self, late: Vec<Late>) {
         self.late = late;
+    }
+
+    pub(crate) fn assert_invariants(&self) {
+        let ready: BTreeSet<_> = self.ready.iter().collect();
+        for (slot, pages) in &self.connected {
+            assert!(
+                !pages.listed || ready.contains(slot),
+                "a connection would never get its next page"
+            );
+        }
+        assert!(self.parked.values().all(|pages| !pages.listed));
     }
 }

@@ -14,7 +14,7 @@ use crate::mqtt::filters::Wanting;
 use crate::route::waiter::Waiter;
 use crate::slot::SessionSlot;
 
-/// Bytes of their SUBSCRIBEs for each of these, but for the last one.
+/// Bytes of SUBSCRIBE packets that may wait for each subscription that may, beside the last packet.
 const WAITING_BYTES: usize = 64;
 
 /// The subscriptions of one connection that still get retained messages.

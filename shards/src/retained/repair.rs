@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! In a cluster every node has all retained messages. Whoever publishes one sends it to all whose links are up; what a node
-//! missed while it was away is found by comparing sums, and sent here.
+//! Sends a peer the retained messages that it missed.
+//!
+//! Every node has all retained messages. The publisher's node sends each one to the peers whose links are up. The cluster
+//! thread finds what a peer missed by comparing digests.
 
 use corqtt_codec::Message;
 use corqtt_port::copies::Difference;

@@ -92,6 +92,15 @@ impl FanOuts {
         }
         has_any
     }
+
+    pub(crate) fn assert_invariants(&self) {
+        assert!(
+            self.running
+                .iter()
+                .all(|each| each.position <= each.matches.hits.len())
+        );
+        assert!(self.finished.iter().all(|each| each.is_one_commit));
+    }
 }
 
 /// A message that still goes to many local subscribers, or to many groups. Its source waits, so nothing overtakes it.

@@ -10,7 +10,6 @@ use corqtt_port::lane::Sender;
 use corqtt_port::routes::{Batch, Mark};
 use corqtt_topics::ShardId;
 
-use crate::config::Config;
 use crate::persist::persistence::BatchWrites;
 use crate::shard::message::ToShard;
 
@@ -63,10 +62,14 @@ struct PendingItem {
 
 impl InboundStreams {
     /// `acks` are the mailboxes of the senders.
-    pub(crate) fn new(me: ShardId, acks: Vec<Sender<ToShard>>, config: &Config) -> Self {
+    pub(crate) fn new(
+        me: ShardId,
+        acks: Vec<Sender<ToShard>>,
+        is_peer: impl Fn(ShardId) -> bool,
+    ) -> Self {
         let streams = (0..).map(ShardId).zip(acks).map(|(from, acks)| Stream {
             acks,
-            is_from_peer: config.is_node(from),
+            is_from_peer: is_peer(from),
             handled: 0,
             durable: 0,
             refused: Vec::new(),
@@ -244,6 +247,20 @@ impl InboundStreams {
             stream.acks.push_quietly(ack);
         }
     }
+
+    pub(crate) fn assert_invariants(&self) {
+        for stream in &self.streams {
+            assert!(stream.durable <= stream.handled);
+            assert!(stream.is_from_peer || stream.pending.is_empty());
+            assert!(stream.pending.front().is_none_or(|first| first.left > 0));
+            assert!(
+                stream
+                    .deferred
+                    .iter()
+                    .is_sorted_by_key(|(batch, _)| batch.first)
+            );
+        }
+    }
 }
 
 impl Stream {
@@ -251,5 +268,52 @@ impl Stream {
         self.pending
             .front()
             .map_or(handled, |first| handled.min(first.item - 1))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corqtt_port::lane;
+
+    use super::*;
+
+    const PEER: ShardId = ShardId(0);
+
+    #[test]
+    fn a_peer_hears_of_durability_and_refusals_in_the_order_of_its_items() {
+        let (sender, acks) = lane::blocking();
+        let mut inbound = InboundStreams::new(ShardId(1), vec![sender], |_| true);
+        let sent = || {
+            let mut messages = Vec::new();
+            acks.drain(&mut messages);
+            let fields = |message| match message {
+                ToShard::Mark(ack) => (ack.upto, ack.kept, ack.refused),
+                other => panic!("{other:?} is no ack"),
+            };
+            messages.into_iter().map(fields).collect::<Vec<_>>()
+        };
+        inbound.expect(PEER, 2);
+        inbound.expect(PEER, 4);
+        inbound.ack_peer(PEER, 5, true);
+        assert_eq!(sent(), [(5, 1, vec![])]);
+        inbound.confirm(PEER, 4, true);
+        assert_eq!(sent(), []);
+        inbound.assert_invariants();
+        inbound.confirm(PEER, 2, false);
+        assert_eq!(sent(), [(5, 5, vec![4])]);
+    }
+
+    #[test]
+    fn streams_that_wait_for_a_look_up_take_turns() {
+        let (sender, _acks) = lane::blocking();
+        let mut inbound = InboundStreams::new(ShardId(0), vec![sender; 3], |_| false);
+        for from in [1, 2] {
+            inbound.pause(Batch::new(ShardId(from), 1), 0, Pause::LookUp);
+        }
+        assert!(inbound.admit(Batch::new(ShardId(1), 2)).is_none());
+        assert_eq!(inbound.take_runnable(), ShardId(1).bit());
+        let (batch, _) = inbound.pop_deferred(ShardId(1)).expect("its first batch");
+        inbound.pause(batch, 0, Pause::LookUp);
+        assert_eq!(inbound.take_runnable(), ShardId(2).bit());
     }
 }

@@ -97,6 +97,10 @@ impl OutboundStreams {
             .map(|(to, stream)| (to.0, stream.last_will()))
             .collect()
     }
+
+    pub(crate) fn assert_invariants(&self) {
+        self.streams.iter().for_each(Stream::assert_invariants);
+    }
 }
 
 impl Index<ShardId> for OutboundStreams {

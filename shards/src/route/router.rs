@@ -138,4 +138,9 @@ impl Router {
         self.rng ^= self.rng >> 27;
         self.rng.wrapping_mul(0x2545_F491_4F6C_DD1D)
     }
+
+    pub(crate) fn assert_invariants(&self) {
+        assert!(self.changes.is_empty(), "a change of interest was not sent");
+        assert!(self.resolved.is_empty(), "a waiter was not resolved");
+    }
 }

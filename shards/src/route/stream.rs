@@ -424,6 +424,14 @@ impl Stream {
             self.held.pop_front();
         }
     }
+
+    pub(crate) fn assert_invariants(&self) {
+        assert!(self.marked < self.next);
+        assert!(self.kept < self.next);
+        let held = self.held.iter().map(|(_, bytes, _)| bytes);
+        assert_eq!(held.sum::<usize>(), self.held_bytes);
+        assert!(self.held.iter().is_sorted_by_key(|(last, ..)| last));
+    }
 }
 
 /// Bytes of a batch, with the payloads that lie apart from it.

@@ -22,7 +22,7 @@ pub(crate) const SMALL_STEPS_PER_LOOK: usize = 32;
 pub(crate) const WORK_PER_LOOK: i64 = 256;
 /// What closing a connection costs, in packets or deliveries: mostly the kernel's part.
 pub(crate) const CLOSE_WORK: i64 = 128;
-/// The same for a topic or a filter: it is compared, hashed or copied.
+/// Bytes of a topic or filter that cost one unit: it is compared, hashed or copied.
 pub(crate) const NAME_BYTES_PER_WORK: usize = 256;
 
 /// What is left of the current turn.
@@ -90,5 +90,26 @@ impl Budget {
     #[inline]
     pub(crate) fn is_late_for_shards(&self) -> bool {
         boottime_ns() + HALF_TURN_NS / 4 >= self.half_ends_ns
+    }
+
+    pub(crate) fn assert_invariants(&self) {
+        assert!(self.work <= WORK_MAX, "lent work was not spent");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_output_half_has_work_whatever_the_input_took() {
+        let mut budget = Budget::default();
+        budget.begin_input(0);
+        budget.spend(WORK_MAX / 2);
+        assert!(budget.is_half_spent() && !budget.is_spent());
+        budget.spend(WORK_MAX);
+        assert!(budget.is_spent());
+        budget.begin_output(false);
+        assert_eq!(budget.left(), WORK_MAX / 2);
     }
 }

@@ -59,4 +59,8 @@ impl Inbox {
     pub(crate) fn requeue(&mut self, messages: impl Iterator<Item = ToShard>) {
         self.messages.extend(messages);
     }
+
+    pub(crate) fn assert_invariants(&self) {
+        assert!(self.taken.is_empty());
+    }
 }

@@ -3,7 +3,7 @@
 //!
 //! Jobs take turns, one step each. A job that is not done puts itself back.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 use corqtt_port::ConnectionKey;
 use corqtt_port::copies::Difference;
@@ -115,5 +115,17 @@ impl Jobs {
 
     pub(crate) fn cancel_repairs(&mut self, peer: ShardId) {
         self.parked.retain(|repair| repair.difference.lane != peer);
+    }
+
+    pub(crate) fn assert_invariants(&self) {
+        let mut ending = BTreeSet::new();
+        for job in &self.queue {
+            if let Job::End(session) = job {
+                assert!(
+                    ending.insert(*session),
+                    "a session slot would be freed twice"
+                );
+            }
+        }
     }
 }

@@ -128,4 +128,45 @@ impl Lifecycle {
     pub(crate) const fn has_stalled(&self, now_ms: u64) -> bool {
         now_ms >= self.progress_ms + STALL_MS
     }
+
+    pub(crate) fn assert_invariants(&self) {
+        assert!(self.is_draining() || self.drain_reply.is_none());
+        assert!(self.is_draining() || self.flushing.is_none());
+        assert!(!self.is_finished || self.has_closed_all());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corqtt_port::lane;
+
+    use super::*;
+
+    #[test]
+    fn each_step_of_a_drain_is_answered_once_and_the_last_ends_the_shard() {
+        let (reply, replies) = lane::blocking();
+        let (mut lifecycle, mut answers) = (Lifecycle::default(), Vec::new());
+        for (step, now_ms) in [(DrainStep::Wills, 100), (DrainStep::Close, 900)] {
+            assert!(!lifecycle.is_finished());
+            lifecycle.begin_drain_step(step, reply.clone(), now_ms);
+            lifecycle.finish_drain_step(ShardId(3));
+            lifecycle.finish_drain_step(ShardId(3));
+        }
+        assert!(lifecycle.is_finished());
+        replies.drain(&mut answers);
+        assert_eq!(answers, [ShardId(3); 2]);
+        assert!(lifecycle.takes_publishes(99 + LAST_PUBLISHES_MS));
+        assert!(!lifecycle.takes_publishes(100 + LAST_PUBLISHES_MS));
+    }
+
+    #[test]
+    fn a_drain_waits_as_long_as_clients_read() {
+        let mut lifecycle = Lifecycle::default();
+        for (bytes_sent, now_ms) in [(10, 0), (20, 5000), (20, 9000)] {
+            lifecycle.take_flushing(bytes_sent, now_ms);
+            lifecycle.set_flushing(Vec::new());
+        }
+        assert!(!lifecycle.has_stalled(4999 + STALL_MS));
+        assert!(lifecycle.has_stalled(5000 + STALL_MS));
+    }
 }

@@ -6,6 +6,7 @@ pub(crate) mod budget;
 pub(crate) mod dispatch;
 pub(crate) mod driver;
 pub(crate) mod inbox;
+pub(crate) mod invariants;
 pub(crate) mod job;
 pub(crate) mod lifecycle;
 pub(crate) mod message;
@@ -183,7 +184,7 @@ impl Shard {
             router: Router::new(topics, seed),
             fan_outs: FanOuts::default(),
             outbound: OutboundStreams::new(me, ports.shards, &config),
-            inbound: InboundStreams::new(me, ports.marks, &config),
+            inbound: InboundStreams::new(me, ports.marks, |from| config.is_node(from)),
             retained,
             pages: PageTable::default(),
             persistence: Persistence::new(ports.store, &config),

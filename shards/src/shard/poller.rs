@@ -282,9 +282,33 @@ impl Poller {
             let _ = rustix::net::shutdown(&listener.fd, rustix::net::Shutdown::Both);
         }
     }
+
+    pub(crate) fn assert_invariants(&self) {
+        for listener in &self.listeners {
+            assert!(
+                listener.paused_until_ms == 0 || listener.is_failing,
+                "a listener is paused without a failure"
+            );
+        }
+    }
 }
 
 fn watch_listener(epoll: &OwnedFd, listener: &OwnedFd, index: usize) -> rustix::io::Result<()> {
     let key = EventData::new_u64(KEY_LISTENER + index as u64);
     epoll::add(epoll, listener, key, EventFlags::IN)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_timer_wakes_a_poller_that_waits() {
+        let mut poller = Poller::new(None).expect("descriptors");
+        // long past
+        poller.wake_by(1, 0);
+        poller.poll(None).expect("an event");
+        assert_eq!(poller.event_count(), 1);
+        assert_eq!(poller.take_event(0).0, Ready::Wakeup);
+    }
 }

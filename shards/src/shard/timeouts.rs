@@ -12,10 +12,11 @@ const TIMERS_MIN: usize = 64;
 const SESSION_PAUSE_MS: u64 = 50;
 
 impl Shard {
-    pub(super) fn fire_timers(&mut self) {
+    /// Whether any fired.
+    pub(super) fn fire_timers(&mut self) -> bool {
         // what is due after a start waits until the shards know whom the others have for it
         if !self.lifecycle.is_open() {
-            return;
+            return false;
         }
         let due = self.timers.take_due(self.now.mono_ms);
         let now = Wheel::tick_now(self.now.mono_ms);
@@ -59,6 +60,7 @@ impl Shard {
             }
         }
         self.timers.put_back(due, fired);
+        fired > 0
     }
 
     /// Makes sure that the wheel looks at a connection not later than `at_ms`.

@@ -83,4 +83,35 @@ impl Timers {
         due.drain(..fired);
         self.due = due;
     }
+
+    pub(crate) fn assert_invariants(&self) {
+        self.wheel.assert_invariants();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn entries_that_a_turn_left_come_first_in_the_next() {
+        let mut timers = Timers::new(0);
+        timers.schedule(100, Timer::Accept);
+        timers.schedule(100, Timer::Lease);
+        timers.schedule(200, Timer::Sweep);
+        let due = timers.take_due(100);
+        timers.put_back(due, 1);
+        assert!(timers.has_due());
+        assert_eq!(timers.take_due(200), [Timer::Lease, Timer::Sweep]);
+    }
+
+    #[test]
+    fn only_a_stopped_process_gives_connections_a_grace() {
+        let mut timers = Timers::new(0);
+        timers.begin_turn(STOPPED_MS, 0);
+        assert_eq!(timers.grace_ends_ms(STOPPED_MS), None);
+        timers.begin_turn(5000, 0);
+        assert_eq!(timers.grace_ends_ms(5000), Some(5000 + STOPPED_MS));
+        assert_eq!(timers.grace_ends_ms(5000 + STOPPED_MS), None);
+    }
 }

@@ -109,7 +109,7 @@ impl Shard {
         }
         self.take_messages();
         self.continue_durable();
-        self.fire_timers();
+        let has_fired = self.fire_timers();
         self.continue_fan_outs();
         self.handle_late();
         self.continue_jobs();
@@ -143,6 +143,9 @@ impl Shard {
         self.check_restored();
         self.check_drained();
         self.metrics.end_turn(busy);
+        if cfg!(debug_assertions) {
+            self.assert_invariants(has_fired);
+        }
     }
 
     /// Does a part of the turn with so much work at least, whatever the parts before it took.

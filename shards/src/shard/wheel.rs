@@ -184,6 +184,17 @@ impl Wheel {
         }
         next
     }
+
+    pub(crate) fn assert_invariants(&self) {
+        for (slots, occupied) in self.levels.iter().zip(self.occupied) {
+            for (at, entries) in slots.iter().enumerate() {
+                assert!(
+                    entries.is_empty() || occupied & 1 << at != 0,
+                    "entries in a slot that counts as empty"
+                );
+            }
+        }
+    }
 }
 
 #[cfg(test)]
