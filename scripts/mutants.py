@@ -95,7 +95,7 @@ MUTANTS = {
         FORBIDDEN + "::test_alias_above_the_brokers_maximum",
     ),
     "MQTT5-3.3.1-3": (
-        SESSION + "deliver.rs",
+        SESSION + "outgoing.rs",
         "what is sent again is not encoded here\n            dup: false,",
         "what is sent again is not encoded here\n            dup: true,",
         "tests/wire/test_delivery.py::test_dup_of_the_publisher_is_not_passed_on",

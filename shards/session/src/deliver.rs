@@ -4,18 +4,19 @@
 use std::sync::Arc;
 
 use corqtt_codec::{
-    Message, MessageId, MessageRef, PACKET_BYTES_MAX, PacketId, PublishHeader, QoS, ReasonCode,
-    TopicName, Version, encode_ack,
+    MessageRef, PACKET_BYTES_MAX, PacketId, PublishHeader, QoS, ReasonCode, encode_ack,
 };
 
 use crate::alias::OutboundAliases;
 use crate::carry::Carried;
+use crate::drops::{DropReason, Drops};
 use crate::held::{ENTRY_BYTES, Held, HeldIds};
 use crate::inbound::Violation;
 use crate::journal::{Delivery, Effect};
+use crate::outgoing::{Frame, Outgoing, Receipt};
 use crate::packet_ids::next_id;
 use crate::session::{Filled, Fullness};
-use crate::{Limits, Now, Output, QueueFull, SHARED_PAYLOAD_BYTES_MIN, Session};
+use crate::{Limits, Now, Output, QueueFull, Session};
 
 const PUBREL: u8 = 6;
 /// A queue keeps room for so many messages.
@@ -24,105 +25,6 @@ const QUEUE_ROOM_MIN: usize = 64;
 const ALWAYS_FITS_BYTES: usize = PACKET_BYTES_MAX as usize / 2;
 /// Expired messages that a new one may push out of a full queue.
 const EXPIRED_MAX: usize = 64;
-
-/// Why a message did not reach a client.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[repr(usize)]
-pub enum DropReason {
-    /// Its expiry interval passed before it was sent.
-    Expired,
-    /// Larger than the client's Maximum Packet Size `[MQTT5-3.1.2-25]`.
-    TooLarge,
-    /// QoS 0 while the client reads too slowly.
-    OutBuffer,
-    /// QoS 0 while as many messages wait to be written as may.
-    WritesPending,
-    /// QoS 0 for a client that is not connected.
-    Offline,
-    /// The session's queue was full: the oldest one went.
-    QueueFullOldest,
-    /// The session's queue was full: the new one went.
-    QueueFullNew,
-    /// The session's queue was full: the new one went and its publisher was told.
-    QueueFullRejected,
-    /// The node held as much as it may (memory-max): QoS 0 for a slow reader, or for a queue, which counts as full.
-    MemoryMax,
-    /// The session ended with the message in its queue or in flight.
-    SessionEnded,
-    /// The client answered PUBACK or PUBREC with an error.
-    RefusedByClient,
-    /// Its store had no room for it.
-    StoreFull,
-    /// The outbox for the node of its session was full: it was refused, or was the oldest one there.
-    OutboxFull,
-    /// It was acknowledged from an outbox, and the node that it was kept for refused it: a queue or the store there was full.
-    OutboxRefused,
-    /// It lay in the outbox for a node that is no member any more.
-    NodeRemoved,
-    /// Its session began anew elsewhere while this node was down: it was in flight with QoS 2, or nobody subscribes to it now.
-    /// Or it comes from a node that was adopted while it stood still, and its publisher is refused.
-    Stranded,
-    /// The client's rules forbid it to read the topic.
-    NotAuthorized,
-    /// A will came after its client had connected again.
-    WillSuperseded,
-}
-
-/// Dropped messages by reason, counted since start.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Drops {
-    by_reason: [u64; Self::REASONS.len()],
-    total: u64,
-}
-
-impl Drops {
-    /// All reasons with their names in metrics.
-    pub const REASONS: [(DropReason, &'static str); 18] = [
-        (DropReason::Expired, "expired"),
-        (DropReason::TooLarge, "too-large"),
-        (DropReason::OutBuffer, "out-buffer"),
-        (DropReason::WritesPending, "writes-pending"),
-        (DropReason::Offline, "offline"),
-        (DropReason::QueueFullOldest, "queue-full-oldest"),
-        (DropReason::QueueFullNew, "queue-full-new"),
-        (DropReason::QueueFullRejected, "queue-full-rejected"),
-        (DropReason::MemoryMax, "memory-max"),
-        (DropReason::SessionEnded, "session-ended"),
-        (DropReason::RefusedByClient, "refused-by-client"),
-        (DropReason::StoreFull, "store-full"),
-        (DropReason::OutboxFull, "outbox-full"),
-        (DropReason::OutboxRefused, "outbox-refused"),
-        (DropReason::NodeRemoved, "node-removed"),
-        (DropReason::Stranded, "stranded"),
-        (DropReason::NotAuthorized, "not-authorized"),
-        (DropReason::WillSuperseded, "will-superseded"),
-    ];
-
-    /// Counts one.
-    #[inline]
-    pub fn count(&mut self, reason: DropReason) {
-        self.add(reason, 1);
-    }
-
-    /// Counts some.
-    #[inline]
-    pub fn add(&mut self, reason: DropReason, messages: u64) {
-        self.by_reason[reason as usize] += messages;
-        self.total += messages;
-    }
-
-    /// How many for one reason.
-    #[must_use]
-    pub const fn of(&self, reason: DropReason) -> u64 {
-        self.by_reason[reason as usize]
-    }
-
-    /// Over all reasons.
-    #[must_use]
-    pub const fn total(&self) -> u64 {
-        self.total
-    }
-}
 
 /// What a subscription gives a message on its way to one client.
 #[derive(Clone, Copy, Debug)]
@@ -135,156 +37,6 @@ pub struct Grant<'a> {
     pub ids: &'a [u32],
     /// The shared subscription (full filter) that chose this client.
     pub group: Option<&'a Arc<str>>,
-}
-
-/// A message being handed to clients, with what is worth sharing among them.
-#[derive(Debug)]
-pub struct Outgoing<'a> {
-    message: MessageRef<'a>,
-    kept: Option<Arc<Message>>,
-    /// The same for sessions of this shard.
-    held: Option<Held>,
-    /// The last encoded header (and small payload), to be copied and patched for the next client.
-    frame: &'a mut Frame,
-    /// No other client gets it: encoding it once for all would be one copy too many.
-    single: bool,
-    /// Its name, where sessions are kept by a store.
-    id: Option<MessageId>,
-    receipt: Receipt,
-    /// Nobody can be told any more that it is refused.
-    accepted: bool,
-}
-
-/// Names an acknowledgement that may leave once every session that it is for has done with a message; 0: none.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Receipt(pub u64);
-
-/// Buffer of [`Outgoing`], kept by the shard from message to message.
-#[derive(Debug, Default)]
-pub struct Frame {
-    bytes: Vec<u8>,
-    key: Option<(bool, QoS, bool)>,
-    /// Offset of the packet id in `bytes`, for QoS 1 and 2.
-    packet_id_at: usize,
-    payload_inside: bool,
-}
-
-impl<'a> Outgoing<'a> {
-    /// Begins with a message and a buffer from the last one.
-    #[inline]
-    #[must_use]
-    pub fn new(message: MessageRef<'a>, frame: &'a mut Frame) -> Self {
-        frame.key = None;
-        Self {
-            message,
-            kept: None,
-            held: None,
-            frame,
-            single: false,
-            id: None,
-            receipt: Receipt::default(),
-            accepted: false,
-        }
-    }
-
-    /// Begins with a message that is kept already.
-    #[inline]
-    #[must_use]
-    pub fn kept(message: &'a Arc<Message>, frame: &'a mut Frame) -> Self {
-        frame.key = None;
-        Self {
-            message: message.as_ref().as_ref(),
-            kept: Some(message.clone()),
-            held: None,
-            frame,
-            single: false,
-            id: None,
-            receipt: Receipt::default(),
-            accepted: false,
-        }
-    }
-
-    /// Begins with a message that a session held.
-    #[must_use]
-    pub fn held(message: &'a Held, frame: &'a mut Frame) -> Self {
-        frame.key = None;
-        Self {
-            message: message.as_ref(),
-            kept: None,
-            held: Some(message.clone()),
-            frame,
-            single: false,
-            id: None,
-            receipt: Receipt::default(),
-            accepted: false,
-        }
-    }
-
-    /// At most one client gets it.
-    #[inline]
-    pub const fn set_single(&mut self, single: bool) {
-        self.single = single;
-    }
-
-    /// Gives it the name by which sessions keep it.
-    #[inline]
-    pub const fn set_id(&mut self, id: Option<MessageId>) {
-        self.id = id;
-    }
-
-    /// It was accepted before: nobody can be told that it is refused, so a queue that would ([`QueueFull::Reject`]) takes it
-    /// up to twice its limit.
-    #[inline]
-    pub const fn set_accepted(&mut self, accepted: bool) {
-        self.accepted = accepted;
-    }
-
-    /// Whether it was accepted before.
-    #[inline]
-    #[must_use]
-    pub const fn is_accepted(&self) -> bool {
-        self.accepted
-    }
-
-    /// Its name.
-    #[inline]
-    #[must_use]
-    pub const fn id(&self) -> Option<MessageId> {
-        self.id
-    }
-
-    /// What the next session says when it has done with the message.
-    #[inline]
-    pub const fn set_receipt(&mut self, receipt: Receipt) {
-        self.receipt = receipt;
-    }
-
-    /// The message.
-    #[inline]
-    #[must_use]
-    pub const fn message(&self) -> &MessageRef<'a> {
-        &self.message
-    }
-
-    /// The message for keeping; copied at most once however many clients keep it.
-    #[inline]
-    pub fn keep(&mut self) -> Arc<Message> {
-        let keep = || match &self.held {
-            Some(held) => held.keep(),
-            None => Arc::new(self.message.to_message()),
-        };
-        self.kept.get_or_insert_with(keep).clone()
-    }
-
-    /// The same for a session.
-    #[inline]
-    pub(crate) fn hold(&mut self) -> Held {
-        let held = || match &self.kept {
-            Some(kept) => Held::shared(kept.clone()),
-            None => Held::new(&self.message),
-        };
-        self.held.get_or_insert_with(held).clone()
-    }
 }
 
 /// What became of a delivery.
@@ -1547,57 +1299,4 @@ fn remaining_secs(expires_at_ms: u64, now: Now) -> Option<u32> {
         .checked_sub(now.wall_ms)
         .filter(|left| *left > 0)?;
     Some(u32::try_from(left_ms.div_ceil(1000)).unwrap_or(u32::MAX))
-}
-
-impl Frame {
-    fn encode(&mut self, message: &MessageRef<'_>, key: (bool, QoS, bool), version: Version) {
-        let (is_v5, qos, retain) = key;
-        self.bytes.clear();
-        let topic: TopicName<'_> = message.topic;
-        let with_id = qos > QoS::AtMostOnce;
-        PublishHeader {
-            version,
-            // [MQTT-3.3.1-3] [MQTT5-3.3.1-3] what is sent again is not encoded here
-            dup: false,
-            qos,
-            retain,
-            topic: Some(topic),
-            packet_id: with_id.then_some(PacketId(std::num::NonZeroU16::MIN)),
-            properties: if is_v5 { message.properties } else { &[] },
-            message_expiry_secs: None,
-            topic_alias: None,
-            subscription_ids: &[],
-            payload_bytes: message.payload.bytes.len(),
-        }
-        .encode(&mut self.bytes);
-        self.packet_id_at = 0;
-        if with_id {
-            // the topic is the first field behind the fixed header: 1 byte, 1 to 4 bytes of length
-            let length_bytes = self.bytes[1..]
-                .iter()
-                .position(|byte| byte & 0x80 == 0)
-                .unwrap_or(3)
-                + 1;
-            self.packet_id_at = 1 + length_bytes + 2 + topic.as_str().len();
-        }
-        self.payload_inside = message.payload.bytes.len() < SHARED_PAYLOAD_BYTES_MIN;
-        if self.payload_inside {
-            self.bytes.extend_from_slice(message.payload.bytes);
-        }
-        self.key = Some(key);
-    }
-
-    #[inline]
-    fn copy_to(&self, packet_id: Option<PacketId>, message: &MessageRef<'_>, out: &mut Output) {
-        let bytes = out.bytes_mut();
-        let start = bytes.len();
-        bytes.extend_from_slice(&self.bytes);
-        if let Some(id) = packet_id {
-            let at = start + self.packet_id_at;
-            bytes[at..at + 2].copy_from_slice(&id.value().to_be_bytes());
-        }
-        if !self.payload_inside {
-            out.push_payload(message.payload);
-        }
-    }
 }

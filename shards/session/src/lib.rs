@@ -19,12 +19,14 @@
 mod alias;
 mod carry;
 mod deliver;
+mod drops;
 #[cfg(any(test, feature = "fuzzing"))]
 #[doc(hidden)]
 pub mod fuzzing;
 mod held;
 mod inbound;
 mod journal;
+mod outgoing;
 mod output;
 mod packet_ids;
 mod session;
@@ -33,10 +35,12 @@ mod tests;
 mod will;
 
 pub use carry::Carried;
-pub use deliver::{Delivered, DropReason, Drops, Frame, Grant, Outgoing, Receipt, Unsent};
+pub use deliver::{Delivered, Grant, Unsent};
+pub use drops::{DropReason, Drops};
 pub use held::{Counted, Held, held_bytes};
 pub use inbound::{AckKey, AckRing, FEWER_RECEIVED, Inbound, PublishTopic, Violation};
 pub use journal::{Change, Changes, Delivery, Effect};
+pub use outgoing::{Frame, Outgoing, Receipt};
 pub use output::{Output, SHARED_PAYLOAD_BYTES_MIN};
 pub use session::{Closed, Deadline, Leftover, Opening, Session};
 pub use will::Will;

@@ -8,10 +8,11 @@ use compact_str::CompactString;
 use corqtt_codec::{PacketId, Version};
 
 use crate::alias::{InboundAliases, OutboundAliases};
-use crate::deliver::{Flight, Queued, Receipt, Unsent};
+use crate::deliver::{Flight, Queued, Unsent};
 use crate::held::Counted;
 use crate::inbound::{AckRing, Received};
 use crate::journal::{Changes, Effect, Journal};
+use crate::outgoing::Receipt;
 use crate::packet_ids::PacketIds;
 use crate::{Held, Now, Will};
 
