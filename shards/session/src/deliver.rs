@@ -595,6 +595,7 @@ impl Session {
     /// A PUBLISH with this id was written: unacknowledged from now on
     /// `[MQTT-4.3.2-1] [MQTT-4.3.3-1] [MQTT5-4.3.2-3] [MQTT5-4.3.3-3]`.
     #[inline]
+    #[inline]
     fn begin(&mut self, id: PacketId, flight: Flight) {
         self.outbound.push(id, flight);
         self.unacked += 1;
@@ -1148,10 +1149,13 @@ impl Session {
         reason: ReasonCode,
         drops: &mut Drops,
     ) -> Result<Option<Receipt>, Violation> {
-        let Some(position) = self.outbound.position(id) else {
+        let Some(outbound) = self.outbound.if_used() else {
             return Ok(None);
         };
-        match self.outbound.at(position) {
+        let Some(position) = outbound.position(id) else {
+            return Ok(None);
+        };
+        match outbound.at(position) {
             Some(flight) if flight.qos == QoS::AtLeastOnce && flight.step.was_sent() => {}
             Some(flight) if flight.step.was_sent() => return Err(OTHER_ACK),
             _ => return Ok(None),
@@ -1169,7 +1173,7 @@ impl Session {
 
     #[inline]
     fn finish_at(&mut self, position: usize) -> Option<Receipt> {
-        let flight = self.outbound.remove_at(position)?;
+        let flight = self.outbound.if_used()?.remove_at(position)?;
         if flight.step.counts() {
             self.unacked -= 1;
         }

@@ -40,6 +40,11 @@ pub struct Counted {
 }
 
 impl Counted {
+    pub(crate) const NOTHING: Self = Self {
+        bytes: 0,
+        stays: PhantomData,
+    };
+
     /// So many more.
     #[must_use]
     pub fn new(bytes: usize) -> Self {

@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Client to broker: PUBLISH with aliases and Receive Maximum, QoS 2 exchanges, and acknowledgements in order.
 
+use crate::lazy::Empty;
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
 use std::sync::Arc;
@@ -98,6 +99,15 @@ pub struct AckRing {
     /// From a refusal on until none waits.
     pubrecs: Option<Box<PubRecs>>,
     subscriptions: Option<Box<SubscriptionAcks>>,
+}
+
+impl Empty for AckRing {
+    const EMPTY: &'static Self = &Self {
+        publishes: VecDeque::new(),
+        first: 0,
+        pubrecs: None,
+        subscriptions: None,
+    };
 }
 
 /// Places are counted from anew before they wrap.

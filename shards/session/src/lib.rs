@@ -26,6 +26,7 @@ pub mod fuzzing;
 mod held;
 mod inbound;
 mod journal;
+mod lazy;
 mod outgoing;
 mod output;
 mod packet_ids;

@@ -7,6 +7,7 @@ use corqtt_codec::PacketId;
 use hashbrown::HashMap;
 
 use crate::held::Counted;
+use crate::lazy::Empty;
 
 /// Entries in the order in which they were pushed; some may be gone from the middle.
 ///
@@ -43,6 +44,15 @@ impl<T> Default for PacketIds<T> {
             bytes: Counted::default(),
         }
     }
+}
+
+impl<T: 'static> Empty for PacketIds<T> {
+    const EMPTY: &'static Self = &Self {
+        slots: VecDeque::new(),
+        live: 0,
+        index: None,
+        bytes: Counted::NOTHING,
+    };
 }
 
 /// The id after `id`: 1 follows 65,535.

@@ -1,7 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A session: what of a client outlives its connections, and what its present connection agreed on.
 
+use crate::lazy::{Empty, Lazy};
 use std::collections::VecDeque;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use compact_str::CompactString;
@@ -63,11 +65,11 @@ pub struct Session {
     pub(crate) resend: usize,
     /// Among these may be PUBRELs, which do not wait for a PUBLISH that has no place.
     pub(crate) releases_due: bool,
-    pub(crate) outbound: PacketIds<Flight>,
+    pub(crate) outbound: Lazy<PacketIds<Flight>>,
     /// Of the slots at the end of `outbound`, those whose PUBLISH waits for the store, or was never sent yet; 0 after a
     /// resume. Where it is `resend`, nothing old is among them.
     pub(crate) fresh: usize,
-    pub(crate) queue: VecDeque<Queued>,
+    pub(crate) queue: Lazy<VecDeque<Queued>>,
     pub(crate) queue_bytes: usize,
     pub(crate) filled: Filled,
 
@@ -76,8 +78,8 @@ pub struct Session {
     pub(crate) received_unacked: u16,
     /// PUBCOMP packets of this connection for exchanges that do not count.
     pub(crate) received_credit: u16,
-    pub(crate) inbound: PacketIds<Received>,
-    pub(crate) acks: AckRing,
+    pub(crate) inbound: Lazy<PacketIds<Received>>,
+    pub(crate) acks: Lazy<AckRing>,
 
     pub(crate) will: Option<Box<Will>>,
     /// A store keeps it: its changes go there.
@@ -87,9 +89,29 @@ pub struct Session {
     pub(crate) journal: Option<Box<Journal>>,
     /// It has ended and only its subscriptions are still to go: what comes is dropped.
     pub(crate) over: bool,
-    /// Monotonic milliseconds; set while disconnected.
-    pub(crate) expires_at_ms: Option<u64>,
-    pub(crate) will_at_ms: Option<u64>,
+    /// Set while disconnected.
+    pub(crate) expires_at: Option<Moment>,
+    pub(crate) will_at: Option<Moment>,
+}
+
+const _: () = assert!(size_of::<Session>() <= 200);
+
+impl Empty for VecDeque<Queued> {
+    const EMPTY: &'static Self = &Self::new();
+}
+
+/// A monotonic time in milliseconds, which takes no more room in an `Option`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Moment(NonZeroU64);
+
+impl Moment {
+    const fn at(ms: u64) -> Self {
+        Self(NonZeroU64::MIN.saturating_add(ms))
+    }
+
+    pub(crate) const fn ms(self) -> u64 {
+        self.0.get() - 1
+    }
 }
 
 /// Whether the queue has ever been full.
@@ -171,22 +193,22 @@ impl Session {
             unacked: 0,
             resend: 0,
             releases_due: false,
-            outbound: PacketIds::default(),
+            outbound: Lazy::new(),
             fresh: 0,
-            queue: VecDeque::new(),
+            queue: Lazy::new(),
             queue_bytes: 0,
             filled: Filled::Never,
             received_unacked: 0,
             received_credit: 0,
-            inbound: PacketIds::default(),
-            acks: AckRing::default(),
+            inbound: Lazy::new(),
+            acks: Lazy::new(),
             will: None,
             kept: false,
             next_seq: 1,
             journal: None,
             over: false,
-            expires_at_ms: None,
-            will_at_ms: None,
+            expires_at: None,
+            will_at: None,
         }
     }
 
@@ -335,17 +357,27 @@ impl Session {
         self.problem_information = opening.problem_information;
         // [MQTT-3.1.2-8] [MQTT-3.1.2-12] [MQTT5-3.1.2-7] its own will or none; [MQTT5-3.1.3-9] an earlier one is gone
         self.will = opening.will;
-        self.will_at_ms = None;
+        self.will_at = None;
         // [MQTT-4.1.0-1] [MQTT-4.1.0-2] [MQTT5-4.1.0-1] no session ends while it is connected
-        self.expires_at_ms = None;
+        self.expires_at = None;
         self.received_unacked = 0;
         self.received_credit = 0;
         // [MQTT5-3.3.4-7] [MQTT5-3.3.4-9] both counts are of one connection (section 4.9)
-        for (_, received) in self.inbound.iter_mut() {
+        for (_, received) in self
+            .inbound
+            .if_used()
+            .into_iter()
+            .flat_map(PacketIds::iter_mut)
+        {
             received.counted = false;
         }
         self.releases_due = false;
-        for (_, flight) in self.outbound.iter_mut() {
+        for (_, flight) in self
+            .outbound
+            .if_used()
+            .into_iter()
+            .flat_map(PacketIds::iter_mut)
+        {
             self.releases_due |= flight.resume();
         }
         self.resend = self.outbound.slots();
@@ -362,7 +394,9 @@ impl Session {
         self.resend = 0;
         self.fresh = 0;
         self.unacked = 0;
-        self.acks.mute();
+        if let Some(acks) = self.acks.if_used() {
+            acks.mute();
+        }
         // [MQTT-3.1.2-10] [MQTT-3.14.4-3] [MQTT5-3.1.2-10] [MQTT5-3.14.4-3]
         if !keep_will {
             self.will = None;
@@ -376,7 +410,9 @@ impl Session {
             };
         }
         if self.session_expiry_secs != u32::MAX {
-            self.expires_at_ms = Some(now.mono_ms + u64::from(self.session_expiry_secs) * 1000);
+            self.expires_at = Some(Moment::at(
+                now.mono_ms + u64::from(self.session_expiry_secs) * 1000,
+            ));
         }
         // [MQTT-3.1.2-8] [MQTT5-3.1.2-8] now, or when its delay is over; published, it is gone from the session
         let delay_secs = self.will.as_ref().map_or(0, |will| will.delay_secs);
@@ -386,7 +422,7 @@ impl Session {
                 ended,
             };
         }
-        self.will_at_ms = Some(now.mono_ms + u64::from(delay_secs) * 1000);
+        self.will_at = Some(Moment::at(now.mono_ms + u64::from(delay_secs) * 1000));
         Closed { will: None, ended }
     }
 
@@ -416,8 +452,14 @@ impl Session {
     /// How long ago its connection ended, as far as its expiry or the delay of its will tells (ms).
     #[must_use]
     pub fn left_ago_ms(&self, now: Now) -> u64 {
-        let expiry = self.expires_at_ms.zip(Some(self.session_expiry_secs));
-        let delay = self.will_at_ms.zip(self.will().map(|will| will.delay_secs));
+        let expiry = self
+            .expires_at
+            .map(Moment::ms)
+            .zip(Some(self.session_expiry_secs));
+        let delay = self
+            .will_at
+            .map(Moment::ms)
+            .zip(self.will().map(|will| will.delay_secs));
         expiry.or(delay).map_or(0, |(at_ms, secs)| {
             (u64::from(secs) * 1000).saturating_sub(at_ms.saturating_sub(now.mono_ms))
         })
@@ -432,14 +474,17 @@ impl Session {
     /// The will, if it waits for its delay; it is published when a session ends `[MQTT5-3.1.3-9]` and dropped when
     /// the client comes back in time.
     pub fn take_will(&mut self) -> Option<Box<Will>> {
-        self.will_at_ms = None;
+        self.will_at = None;
         self.will.take()
     }
 
     /// The next thing that time brings to a disconnected session; none to a connected one.
     #[must_use]
     pub fn poll_deadline(&self) -> Option<Deadline> {
-        match (self.will_at_ms, self.expires_at_ms) {
+        match (
+            self.will_at.map(Moment::ms),
+            self.expires_at.map(Moment::ms),
+        ) {
             (Some(will), Some(end)) if will < end => Some(Deadline::Will(will)),
             (Some(will), None) => Some(Deadline::Will(will)),
             (_, Some(end)) => Some(Deadline::Expiry(end)),
@@ -559,11 +604,11 @@ impl Session {
     pub fn restore_left(&mut self, will: Option<Box<Will>>, ago_ms: u64, now: Now) {
         let left_ms = |secs: u32| (u64::from(secs) * 1000).saturating_sub(ago_ms);
         if self.session_expiry_secs != u32::MAX {
-            self.expires_at_ms = Some(now.mono_ms + left_ms(self.session_expiry_secs));
+            self.expires_at = Some(Moment::at(now.mono_ms + left_ms(self.session_expiry_secs)));
         }
-        self.will_at_ms = will
+        self.will_at = will
             .as_ref()
-            .map(|will| now.mono_ms + left_ms(will.delay_secs));
+            .map(|will| Moment::at(now.mono_ms + left_ms(will.delay_secs)));
         self.will = will;
     }
 
@@ -585,11 +630,11 @@ impl Session {
         let mut shared = VecDeque::new();
         if going == self.queue.len() {
             // the usual member has nothing else, and a hundred thousand messages take long to look at
-            std::mem::swap(&mut shared, &mut self.queue);
+            shared = self.queue.take_all();
             self.queue_bytes = 0;
         } else if going > 0 {
-            let queue = std::mem::take(&mut self.queue);
-            (shared, self.queue) = queue.into_iter().partition(goes);
+            let queue = self.queue.take_all();
+            (shared, *self.queue) = queue.into_iter().partition(goes);
             self.queue_bytes -= shared.iter().map(Queued::size).sum::<usize>();
         }
         Leftover {
@@ -616,7 +661,7 @@ impl Session {
             }
         } else {
             left.queue.append(&mut self.queue);
-            self.queue = left.queue;
+            *self.queue = left.queue;
         }
     }
 
@@ -629,8 +674,8 @@ impl Session {
         self.unacked = 0;
         self.journal = None;
         Leftover {
-            flights: self.outbound.take(),
-            queue: std::mem::take(&mut self.queue),
+            flights: self.outbound.take_all().take(),
+            queue: self.queue.take_all(),
             returned: VecDeque::new(),
             kept: self.kept,
         }

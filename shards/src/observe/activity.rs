@@ -22,13 +22,20 @@ pub(crate) struct Traffic {
 }
 
 /// A session's current or last connection.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Debug, Default)]
 pub(crate) struct Activity {
-    pub(crate) peer: Option<Peer>,
     pub(crate) connected_at_ms: u64,
     pub(crate) keep_alive_secs: u16,
     pub(crate) is_clean: bool,
-    /// Set when the connection ends.
+    /// `None` as long as all of it is empty, as it is for an idle client's first connection.
+    pub(crate) past: Option<Box<Past>>,
+}
+
+/// What a session remembers beyond its current connection.
+#[derive(Debug, Default)]
+pub(crate) struct Past {
+    /// Of the last connection that has ended.
+    pub(crate) peer: Option<Peer>,
     pub(crate) traffic: Traffic,
     /// Messages dropped on delivery to the session, over all its connections.
     pub(crate) dropped: u64,

@@ -9,7 +9,7 @@ use corqtt_topics::{Publisher, Subscription};
 
 use crate::net::connection::Stage;
 use crate::net::reason::{Close, Why};
-use crate::observe::activity::{Activity, shortened};
+use crate::observe::activity::shortened;
 use crate::observe::listing::{self, COPY_COST, Cost, TreeStep, is_wanted};
 use crate::observe::operators::{Caller, Waiting};
 use crate::route::fan_outs::Next;
@@ -122,10 +122,17 @@ impl Shard {
     fn describe_client(&self, session: SessionSlot, cost: &mut Cost) -> ClientDetails {
         let slot = &self.sessions[session];
         let (state, activity) = (&slot.session, &slot.activity);
+        let past = activity.past.as_deref();
+        let peer = self
+            .connections
+            .get(slot.connection)
+            .map(|connection| connection.peer)
+            .or_else(|| past?.peer);
         let traffic = self
             .connections
             .traffic(slot.connection)
-            .unwrap_or(activity.traffic);
+            .or_else(|| Some(past?.traffic))
+            .unwrap_or_default();
         let mut bytes = 0;
         let subscriptions = self
             .router
@@ -145,10 +152,7 @@ impl Shard {
             username: state.username().unwrap_or_default().into(),
             shard: self.me.0,
             online: state.is_connected(),
-            remote: activity
-                .peer
-                .map(|peer| peer.to_string())
-                .unwrap_or_default(),
+            remote: peer.map(|peer| peer.to_string()).unwrap_or_default(),
             subscriptions,
             subscription_count: self.router.topics().subscription_count(session.key()),
             protocol_version: state.version() as u8,
@@ -156,7 +160,7 @@ impl Shard {
             will: state.will().map(|will| will.message.clone()),
             inflight: state.inflight_len(),
             queued: state.queue_len(),
-            dropped: activity.dropped,
+            dropped: past.map_or(0, |past| past.dropped),
             connected_at_ms: activity.connected_at_ms,
             bytes_received: traffic.received,
             bytes_sent: traffic.sent,
@@ -169,13 +173,9 @@ impl Shard {
     pub(crate) fn record_connect(&mut self, slot: ConnectionSlot, is_clean: bool) {
         let connection = &self.connections[slot];
         let activity = &mut self.sessions[connection.session].activity;
-        *activity = Activity {
-            peer: Some(connection.peer),
-            connected_at_ms: self.now.wall_ms,
-            keep_alive_secs: connection.keep_alive_secs,
-            is_clean,
-            ..*activity
-        };
+        activity.connected_at_ms = self.now.wall_ms;
+        activity.keep_alive_secs = connection.keep_alive_secs;
+        activity.is_clean = is_clean;
     }
 
     /// The connection in `slot` ends. One that has not named its client, such as a port check, is not recorded.
@@ -187,7 +187,12 @@ impl Shard {
         let mut username = Box::default();
         if let Some(owner) = self.sessions.get_mut(connection.session) {
             username = shortened(owner.session.username().unwrap_or_default());
-            owner.activity.traffic = self.connections.traffic(slot).unwrap_or_default();
+            // a clean session ends with its connection
+            if owner.session.is_persistent() {
+                let past = owner.activity.past.get_or_insert_default();
+                past.peer = Some(connection.peer);
+                past.traffic = self.connections.traffic(slot).unwrap_or_default();
+            }
         }
         self.operators.disconnects_mut().record(
             (id, username),

@@ -117,8 +117,8 @@ impl Shard {
             self.metrics.drops_mut(),
             self.now,
         );
-        if delivered != Delivered::Sent {
-            slot.activity.dropped += self.metrics.dropped() - dropped;
+        if delivered != Delivered::Sent && self.metrics.dropped() > dropped {
+            slot.activity.past.get_or_insert_default().dropped += self.metrics.dropped() - dropped;
         }
         // what is queued may have its packet id already, and wait for the store
         self.metrics

@@ -10,6 +10,7 @@ use corqtt_codec::{
 };
 
 use super::*;
+use crate::session::Moment;
 use crate::{Change, Delivery, DropReason, Effect, Held, Receipt};
 
 /// A session and what a store was told of it.
@@ -393,8 +394,14 @@ fn a_restored_session_expires_as_if_it_had_been_there() {
     bench.session = Session::restored("c", None, Version::V5, 10);
     bench.session.keep();
     bench.session.restore_left(will(4), 3000, bench.now);
-    assert_eq!(bench.session.expires_at_ms, Some(bench.now.mono_ms + 7000));
-    assert_eq!(bench.session.will_at_ms, Some(bench.now.mono_ms + 1000));
+    assert_eq!(
+        bench.session.expires_at.map(Moment::ms),
+        Some(bench.now.mono_ms + 7000)
+    );
+    assert_eq!(
+        bench.session.will_at.map(Moment::ms),
+        Some(bench.now.mono_ms + 1000)
+    );
 }
 
 #[test]

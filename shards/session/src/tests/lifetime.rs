@@ -156,3 +156,20 @@ fn a_will_expires_from_its_publication_on() {
     });
     assert_eq!(message.expires_at_ms, Some(8_000));
 }
+
+#[test]
+fn a_session_without_messages_allocates_none_of_its_queues() {
+    let mut bench = with_will(30, 0);
+    assert!(!bench.session.wants_pump(&bench.limits));
+    assert_eq!(
+        bench.session.drop_expired(1, &mut bench.drops, bench.now),
+        0
+    );
+    bench.close();
+    let session = &mut bench.session;
+    assert!(session.take_unsent_shared(|_| true).is_empty());
+    assert!(session.outbound.if_used().is_none());
+    assert!(session.inbound.if_used().is_none());
+    assert!(session.queue.if_used().is_none());
+    assert!(session.acks.if_used().is_none());
+}
