@@ -43,7 +43,8 @@ impl Fence {
         }
     }
 
-    pub(crate) const fn has_lease(&self) -> bool {
+    /// False on a single node.
+    pub(crate) const fn is_on(&self) -> bool {
         self.lease.is_some()
     }
 
@@ -124,7 +125,7 @@ impl Fence {
 
     pub(crate) fn assert_invariants(&self) {
         assert!(self.is_cut_off() || self.swept == 0);
-        if !self.has_lease() {
+        if !self.is_on() {
             assert!(!self.is_cut_off());
             assert!(self.held.is_empty());
             assert!(self.fenced.is_empty());

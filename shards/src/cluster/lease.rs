@@ -23,7 +23,7 @@ const LOOK_MS: u64 = 20;
 impl Shard {
     /// Whether this turn leaves persistent sessions alone.
     pub(crate) fn look_at_fence(&mut self) {
-        if !self.fence.has_lease() {
+        if !self.fence.is_on() {
             return;
         }
         self.look_at_lease();

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Client sockets: accept, read, write and close. No other folder touches one.
+//! Client sockets: accept, read, write and close. No other folder reads or writes one.
 
 pub(crate) mod accept;
 pub(crate) mod close;

@@ -39,7 +39,7 @@ impl Router {
         &self.topics
     }
 
-    /// For matching, which moves caches and the turns of shared groups. Subscriptions change through the methods below.
+    /// For matching and for other shards' interest. This shard's subscriptions change through the methods below.
     #[inline]
     pub(crate) const fn topics_mut(&mut self) -> &mut Partition {
         &mut self.topics

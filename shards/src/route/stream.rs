@@ -46,7 +46,7 @@ pub(crate) struct Volume {
     pub(crate) bytes: u64,
 }
 
-/// The stream to one other shard.
+/// The stream to one shard or peer, or to the cluster's routes.
 #[derive(Debug)]
 pub(crate) struct Stream {
     to: Sender<ToShard>,
