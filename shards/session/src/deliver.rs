@@ -595,7 +595,6 @@ impl Session {
     /// A PUBLISH with this id was written: unacknowledged from now on
     /// `[MQTT-4.3.2-1] [MQTT-4.3.3-1] [MQTT5-4.3.2-3] [MQTT5-4.3.3-3]`.
     #[inline]
-    #[inline]
     fn begin(&mut self, id: PacketId, flight: Flight) {
         self.outbound.push(id, flight);
         self.unacked += 1;
