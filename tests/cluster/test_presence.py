@@ -39,7 +39,7 @@ class Watcher:
     def __init__(self, node, base):
         self.base = base
         self.wire, _ = opened(node, keep_alive=0)
-        self.wire.subscribe(f"{base}/#")
+        self.wire.subscribe(f"{base}/#", amid_traffic=True)
         self.last = {}
         self.online = {}
         self.counts = collections.Counter()

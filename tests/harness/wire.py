@@ -357,10 +357,17 @@ class Wire:
         self._next_pid += 1
         return self._next_pid
 
-    def subscribe(self, topic_filter, options=0, block=None):
-        """SUBSCRIBE to one filter that must be granted; answers the SUBACK."""
+    def subscribe(self, topic_filter, options=0, block=None, *, amid_traffic=False):
+        """SUBSCRIBE to one filter that must be granted; answers the SUBACK.
+
+        `amid_traffic`: matching messages are under way, and may precede SUBACK (section 3.8.4). They are read afterwards.
+        """
         pid = self.pid()
         self.send(subscribe(self.version, pid, (topic_filter, options), block=block))
+        if amid_traffic:
+            while (found := self._read()) is not None and found.kind == PUBLISH:
+                self._early.append(found)
+            self._early.appendleft(found)
         suback = self.expect(SUBACK)
         assert suback.pid == pid
         assert suback.codes == [options & 3]
