@@ -36,8 +36,18 @@ def events(api, topic_filter):
             elif field == "data":
                 yield name, json.loads(value)
 
-    with contextlib.closing(api.connect()) as connection:
-        connection.request("GET", f"{MQTT}/subscribe?filter={part(topic_filter)}", headers=api.headers)
-        with connection.getresponse() as response:
-            assert (response.status, response.headers["Content-Type"]) == (200, "text/event-stream")
-            yield read(response)
+    with contextlib.ExitStack() as stack:
+
+        def subscribe():
+            stack.close()
+            connection = stack.enter_context(contextlib.closing(api.connect()))
+            connection.request("GET", f"{MQTT}/subscribe?filter={part(topic_filter)}", headers=api.headers)
+            return stack.enter_context(connection.getresponse())
+
+        def lacks_lease(response):
+            return response.status == 503 and b"cut off from its cluster" in response.read()
+
+        # On a loaded machine a node may be without a lease for a moment.
+        response = eventually(subscribe, lambda response: not lacks_lease(response), "the node has a lease")
+        assert (response.status, response.headers["Content-Type"]) == (200, "text/event-stream")
+        yield read(response)

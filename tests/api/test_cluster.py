@@ -67,9 +67,11 @@ def test_clients_of_all_nodes_are_listed_found_and_disconnected(cluster, first):
     *others, owner = first.get(f"{CLUSTER}/clients/{name}")
     assert all(other["data"] == "" and other["err"] for other in others)
     assert (owner["node"], owner["id"], json.loads(owner["data"])["id"]) == ("node3", name, name)
+    # `admitted` may have been refused before it got in, and refusals are listed too.
+    refusals = first.get(f"{CLUSTER}/disconnects", search=name)
     assert first.post(f"{MQTT}/clients/{name}/disconnect") == {"id": name}
     assert clients[-1].expect(packets.DISCONNECT).reason == 0x98
-    assert [each["node"] for each in first.get(f"{CLUSTER}/disconnects", search=name)] == ["node3"]
+    assert [each["node"] for each in first.get(f"{CLUSTER}/disconnects", search=name) if each not in refusals] == ["node3"]
     for client in clients:
         client.close()
 

@@ -97,6 +97,8 @@ def first_login(page, nodes):
     visit(page, node, "")
     fill(page, Username="admin", Password=password)
     press(page, "Log in")
+    # The form is there before the script that handles it. This waits for the page's load event.
+    page.wait_for_url("**/dashboard/profile")
     fill(page, Current_password=password, New_password=PASSWORD, Confirm_password=PASSWORD)
     press(page, "Change password")
     expect(page.get_by_role("region", name="Health")).to_contain_text("Healthy")

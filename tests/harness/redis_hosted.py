@@ -10,6 +10,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from . import Deadline
+from .cluster import free_ports
 from .redis import Redis
 from .transport import LOOPBACK
 
@@ -19,11 +20,6 @@ def until(what: str, fact: Callable[[], object]) -> None:
     deadline = Deadline(what)
     while not fact():
         deadline.pause()
-
-
-def free_port() -> int:
-    with socket.create_server((LOOPBACK, 0)) as free:
-        return free.getsockname()[1]
 
 
 def follow(replica: Redis, master: Redis) -> None:
@@ -57,7 +53,7 @@ class ClusterNode(Redis):
     """A master of a Redis Cluster, without slots."""
 
     def arguments(self) -> list[str]:
-        self.bus_port = free_port()
+        (self.bus_port,) = free_ports(1)
         return [*super().arguments(), "--cluster-enabled", "yes", "--cluster-port", str(self.bus_port)]
 
     @property

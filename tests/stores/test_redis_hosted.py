@@ -12,8 +12,9 @@ import yaml
 from harness import DEADLINE, V5, unique
 from harness.broker import ExitedAtStart
 from harness.certificates import authority
+from harness.cluster import free_ports
 from harness.redis import Redis, store_flags
-from harness.redis_hosted import ClusterNode, Front, Sentinel, follow, free_port, until
+from harness.redis_hosted import ClusterNode, Front, Sentinel, follow, until
 from harness.wire import PUBACK, Wire, ack, opened, persistent, publish
 
 ASK_MASTER = ("SENTINEL", "get-master-addr-by-name", "main")
@@ -101,7 +102,8 @@ def test_an_empty_replica_counts_as_unavailable(own, start, denied):
     front.move(replica)
     publisher.send(publish(V5, "t", b"waits", qos=1, pid=1))
     broker.await_line("read-only replica")
-    assert store_state(broker) == "unreachable"
+    # The store's thread logs the line before it sets the state.
+    until("the store is unreachable", lambda: store_state(broker) == "unreachable")
     assert broker.metric("corqtt_store_unreachable") == 1
     front.move(master)
     assert publisher.expect(PUBACK).reason == 0
@@ -170,7 +172,7 @@ def test_redis_cluster_needs_a_hash_tag_and_then_is_followed(own, start):
 
 
 def test_tls_with_a_private_authority_and_a_client_certificate(own, start):
-    port, file = free_port(), lambda name: str(authority().file(name))
+    (port,), file = free_ports(1), lambda name: str(authority().file(name))
     files = ("--tls-cert-file", file("server.pem"), "--tls-key-file", file("server.key"))
     own(Redis(options=("--tls-port", str(port), "--tls-ca-cert-file", file("ca.pem"), *files)))
     options = {"addr": f"rediss://localhost:{port}"}
