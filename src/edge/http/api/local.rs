@@ -74,8 +74,11 @@ pub(super) async fn answer(
     sources: &Arc<Sources>,
     request: &NodeRequest,
 ) -> Result<Value, Failure> {
-    if request.is_scan() {
-        let overall = &sources.queries.snapshot().await?.overall;
+    // A shard that is too slow for the snapshot may still answer the scan, which waits longer.
+    if request.is_scan()
+        && let Ok(snapshot) = sources.queries.snapshot().await
+    {
+        let overall = &snapshot.overall;
         if overall.clients_total + overall.subscriptions + overall.retained >= LARGE_ROWS {
             let key = json!(request).to_string();
             return sources
