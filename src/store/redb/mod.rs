@@ -5,6 +5,8 @@
 //! only if the checksums of all that it names are right. So a torn commit is none, and the one before it counts. Without
 //! a sync a commit would exist in this process alone, which is why there is no such thing here.
 
+mod editor;
+
 use std::cell::OnceCell;
 use std::fs::File;
 use std::num::NonZeroU64;
@@ -20,6 +22,7 @@ use rustix::fs::{Advice, fadvise};
 
 use super::budget::Budget;
 use super::engine::{Each, Engine, EngineError, Result, Row, Table, Walk, forget_unwritten, probe};
+use editor::Editor;
 
 /// What the kernel is asked to read at once (bytes): of more than a disk's `read_ahead_kb` it may leave out the rest.
 const READ_AHEAD_BYTES: NonZeroU64 = NonZeroU64::new(128 << 10).expect("not zero");
@@ -30,7 +33,6 @@ pub(crate) const FILE: &str = "corqtt.redb";
 const USED: TableDefinition<'static, &'static str, u64> = TableDefinition::new("used");
 const USED_KEY: &str = "bytes";
 
-type WriteTable<'a> = redb::Table<'a, &'static [u8], &'static [u8]>;
 type ReadTable = ReadOnlyTable<&'static [u8], &'static [u8]>;
 
 pub(crate) struct Redb {
@@ -187,29 +189,21 @@ impl Redb {
         let _pinned = (!self.serves).then(|| database.begin_read()).transpose()?;
         let transaction = database.begin_write()?;
         let mut used_bytes = self.used_bytes;
-        {
-            let mut open: Option<(Table, WriteTable<'_>)> = None;
-            for (table, key, value) in rows {
-                let handle = match open.take().filter(|(of, _)| *of == table) {
-                    Some(handle) => handle,
-                    None => (table, transaction.open_table(definition(table))?),
-                };
-                let (_, handle) = open.insert(handle);
-                let old = match value {
+        let mut rows = rows.peekable();
+        while let Some(&(table, ..)) = rows.peek() {
+            let mut editor = Editor::new(table, transaction.open_table(definition(table))?);
+            while let Some((_, key, value)) = rows.next_if(|(of, ..)| *of == table) {
+                match value {
                     Some(value) => {
                         used_bytes += (key.len() + value.len()) as u64;
-                        handle.insert(key, value)?
+                        editor.insert(key, value)?;
                     }
-                    None => handle.remove(key)?,
-                };
-                if let Some(old) = old {
-                    let bytes = (key.len() + old.value().len()) as u64;
-                    used_bytes = used_bytes.saturating_sub(bytes);
+                    None => editor.remove(key)?,
                 }
             }
-            drop(open);
-            transaction.open_table(USED)?.insert(USED_KEY, used_bytes)?;
+            used_bytes = used_bytes.saturating_sub(editor.finish()?);
         }
+        transaction.open_table(USED)?.insert(USED_KEY, used_bytes)?;
         transaction.commit()?;
         Ok(used_bytes)
     }

@@ -1,0 +1,158 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Writes the rows of one commit to one redb table.
+//!
+//! redb rewrites a leaf for each `remove`, but only once for all that `retain_in` takes from it. Messages are mostly
+//! acknowledged in order, so removals come in runs of consecutive keys, and each run is removed in one pass.
+
+use crate::store::engine::{Result, Table};
+
+/// A shorter run is removed key by key, which is then no slower.
+const RUN_MIN: usize = 4;
+
+type WriteTable<'t> = redb::Table<'t, &'static [u8], &'static [u8]>;
+
+/// An open table. The last removals take effect only with [`Editor::finish`].
+pub(super) struct Editor<'t, 'k> {
+    table: Table,
+    handle: WriteTable<'t>,
+    /// Keys that are still to be removed, ascending.
+    run: Vec<&'k [u8]>,
+    /// Keys and values that were removed or replaced.
+    freed_bytes: usize,
+}
+
+impl<'t, 'k> Editor<'t, 'k> {
+    pub(super) const fn new(table: Table, handle: WriteTable<'t>) -> Self {
+        Self {
+            table,
+            handle,
+            run: Vec::new(),
+            freed_bytes: 0,
+        }
+    }
+
+    pub(super) fn insert(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
+        self.remove_run()?;
+        if let Some(old) = self.handle.insert(key, value)? {
+            self.freed_bytes += key.len() + old.value().len();
+        }
+        Ok(())
+    }
+
+    pub(super) fn remove(&mut self, key: &'k [u8]) -> Result<()> {
+        if let Some(last) = self.run.last()
+            && !is_next(self.table, last, key)
+        {
+            self.remove_run()?;
+        }
+        self.run.push(key);
+        Ok(())
+    }
+
+    /// Returns the bytes of the keys and values that were removed or replaced.
+    pub(super) fn finish(mut self) -> Result<u64> {
+        self.remove_run()?;
+        Ok(self.freed_bytes as u64)
+    }
+
+    fn remove_run(&mut self) -> Result<()> {
+        let (run, freed_bytes) = (&self.run, &mut self.freed_bytes);
+        if run.len() >= RUN_MIN {
+            let range = run[0]..=run[run.len() - 1];
+            self.handle.retain_in::<&[u8], _>(range, |key, value| {
+                let stays = run.binary_search_by(|of| (*of).cmp(key)).is_err();
+                if !stays {
+                    *freed_bytes += key.len() + value.len();
+                }
+                stays
+            })?;
+        } else {
+            for key in run {
+                if let Some(old) = self.handle.remove(*key)? {
+                    *freed_bytes += key.len() + old.value().len();
+                }
+            }
+        }
+        self.run.clear();
+        Ok(())
+    }
+}
+
+/// Whether `key` comes so closely behind `previous` that a pass over both meets few other rows. Only the speed depends on that.
+fn is_next(table: Table, previous: &[u8], key: &[u8]) -> bool {
+    // the lowest byte of the counter in the key; a message id has its shard behind that
+    let from_end = match table {
+        Table::Queue | Table::Flights | Table::Received => 1,
+        Table::Bodies | Table::Owed | Table::Outbox => 2,
+        _ => return false,
+    };
+    let Some(at) = key.len().checked_sub(from_end) else {
+        return false;
+    };
+    previous.len() == key.len()
+        && previous < key
+        && previous[..at] == key[..at]
+        && key[at] - previous[at] <= 1
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use corqtt_port::doubles::Dice;
+    use redb::backends::InMemoryBackend;
+    use redb::{Builder, ReadableTable};
+
+    use super::super::definition;
+    use super::*;
+
+    #[test]
+    fn a_run_is_consecutive_messages_of_one_client_or_of_all_shards() {
+        assert!(is_next(Table::Queue, b"a\0\x07", b"a\0\x08"));
+        assert!(!is_next(Table::Queue, b"a\0\x07", b"a\0\x09"));
+        assert!(!is_next(Table::Queue, b"a\0\x07", b"b\0\x08"));
+        assert!(!is_next(Table::Queue, b"a\0\x07", b"a\0\x07"));
+        assert!(is_next(Table::Bodies, &[0, 7, 3], &[0, 8, 0]));
+        assert!(is_next(Table::Bodies, &[0, 7, 0], &[0, 7, 3]));
+        assert!(!is_next(Table::Bodies, &[7], &[8]));
+        assert!(!is_next(Table::Retained, b"a/1", b"a/2"));
+    }
+
+    /// The runs have rows of other shards between their keys, keys without a row, and inserts in their middle.
+    #[test]
+    fn a_table_and_its_freed_bytes_are_those_of_a_map() -> anyhow::Result<()> {
+        let database = Builder::new().create_with_backend(InMemoryBackend::new())?;
+        let mut model = BTreeMap::<Vec<u8>, Vec<u8>>::new();
+        let mut dice = Dice::new(1);
+        for round in 0..20 {
+            let (first, shard) = ((dice.roll() % 200) as u16, (dice.roll() % 2) as u8);
+            let key = |number: u16| [&number.to_be_bytes()[..], &[shard]].concat();
+            let keys: Vec<_> = (first..first + 100).map(key).collect();
+            let inserts_of_ten = if round % 2 == 0 { 9 } else { 1 };
+
+            let transaction = database.begin_write()?;
+            let open = || transaction.open_table(definition(Table::Bodies));
+            let (mut editor, mut freed_bytes) = (Editor::new(Table::Bodies, open()?), 0);
+            for key in &keys {
+                let old = if dice.roll() % 10 < inserts_of_ten {
+                    let value = vec![shard; (dice.roll() % 200) as usize];
+                    editor.insert(key, &value)?;
+                    model.insert(key.clone(), value)
+                } else {
+                    editor.remove(key)?;
+                    model.remove(key)
+                };
+                freed_bytes += old.map_or(0, |old| (key.len() + old.len()) as u64);
+            }
+            assert_eq!(editor.finish()?, freed_bytes);
+            let mut found = BTreeMap::new();
+            for row in open()?.iter()? {
+                let (key, value) = row?;
+                found.insert(key.value().to_vec(), value.value().to_vec());
+            }
+            assert_eq!(found, model);
+            transaction.commit()?;
+        }
+        Ok(())
+    }
+}
