@@ -31,6 +31,19 @@ class Stream:
         self.reads = True
         self.is_ended = False
 
+    def hand_over(self):
+        """After the QUIC connection's end, keeps the socket open until the test has read everything and closed it.
+
+        A closed TCP socket would answer the test's next PUBACK with a reset, and discard what it has not sent yet.
+        """
+        with self.socket, contextlib.suppress(OSError):
+            self.socket.settimeout(DEADLINE)
+            if self.unread:
+                self.socket.sendall(self.unread)
+            self.socket.shutdown(socket.SHUT_WR)
+            while self.socket.recv(65536):
+                pass
+
 
 class Connection:
     """One QUIC connection, driven by a thread of its own."""
@@ -141,9 +154,7 @@ class Connection:
         self._udp.close()
         self._settled.set()
         for stream in self._streams.values():
-            with stream.socket, contextlib.suppress(OSError):
-                stream.socket.settimeout(DEADLINE)
-                stream.socket.sendall(stream.unread)
+            threading.Thread(target=stream.hand_over, daemon=True).start()
 
     def _wait(self):
         with selectors.PollSelector() as selector:
