@@ -671,6 +671,17 @@ pub(crate) const COMMANDS: &[Command] = &[
         flags: &[],
     },
     Command {
+        name: "quic-tunnel",
+        about: "carry each TCP connection to a broker as a QUIC connection; prints the address to name as a target",
+        positional: "",
+        flags: &[&[
+            flag("to", "host:port", "", "the broker's QUIC listener"),
+            flag("ca", "FILE", "", "PEM file with the broker's CA"),
+            flag("listen", "host:port", "127.0.0.1:0", "where to listen"),
+            flag("cpu", "LIST", "none", "CPUs to be pinned to"),
+        ]],
+    },
+    Command {
         name: "relay",
         about: "the bare relay that is the floor: QoS 0, exact topics, no sessions; with TLS the bare rustls loop",
         positional: "",

@@ -17,6 +17,7 @@
 //! fsync: what the disk does by itself
 //! quic-stream: what a QUIC stream costs by itself
 //! kafka: what a producer does by itself
+//! quic-tunnel: carries the TCP connections of any scenario over QUIC
 //! ```
 //!
 //! The generator is one thread on one CPU and shares no code with the broker.
@@ -41,6 +42,7 @@ mod overload;
 mod paho;
 mod probe;
 mod quic_stream;
+mod quic_tunnel;
 mod relay;
 mod report;
 mod retained;
@@ -97,6 +99,7 @@ fn run() -> Result<bool> {
     target::raise_file_limit()?;
     match args.command.name {
         "relay" => run_relay(&args),
+        "quic-tunnel" => quic_tunnel::run(&args),
         "suite" => run_suite(&args),
         "probe" => run_probe(&args),
         "disturb" => run_disturb(&args),
