@@ -185,6 +185,10 @@ fn would_run(
         item("bridge", format_args!("{bridge}"));
     }
     match settings.limits.connections {
+        Limit::Derived if settings.has_quic() => item(
+            "connections",
+            format_args!("limit of open files less 512, halved for QUIC"),
+        ),
         Limit::Derived => item("connections", format_args!("limit of open files less 512")),
         Limit::None => item("connections", format_args!("no limit")),
         Limit::Max(max) => item("connections", format_args!("{max}")),

@@ -150,7 +150,7 @@ def inputs(full: bool) -> Iterator[Job]:
 def hostile(full: bool) -> Iterator[Job]:
     """hostile input and overload, beside a well-behaved client"""
     for variant in (Variant(2, "epoll"), *extra(full, Variant(1))):
-        yield pytest("hostile", variant, load=Load.EXCLUSIVE, workers=3)
+        yield pytest("hostile", variant, load=Load.EXCLUSIVE, without=full_only(full), workers=3)
 
 
 @stage

@@ -13,9 +13,11 @@ use rustls::version::TLS13;
 const ALPN: &[u8] = b"mqtt";
 /// MQTT connections on one QUIC connection.
 const STREAMS_MAX: u32 = 100;
-/// Unread bytes per stream, and bytes in either direction per connection.
-const STREAM_WINDOW_BYTES: u32 = 256 << 10;
-const CONNECTION_WINDOW_BYTES: u32 = 1 << 20;
+/// Received bytes that no shard has read, per stream and per connection.
+const STREAM_WINDOW_BYTES: u32 = 128 << 10;
+const CONNECTION_WINDOW_BYTES: u32 = 512 << 10;
+/// Unacknowledged bytes per connection. When a network fails, each of its subscribers holds this much at once.
+const SEND_WINDOW_BYTES: u64 = 128 << 10;
 /// An MQTT keep-alive may be hours long, so the listener pings by itself. That also keeps NAT bindings open.
 const PING_INTERVAL: Duration = Duration::from_secs(15);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
@@ -35,7 +37,7 @@ pub(super) fn server(terms: &Terms, zero_rtt: bool) -> anyhow::Result<ServerConf
         .datagram_receive_buffer_size(None)
         .stream_receive_window(VarInt::from_u32(STREAM_WINDOW_BYTES))
         .receive_window(VarInt::from_u32(CONNECTION_WINDOW_BYTES))
-        .send_window(CONNECTION_WINDOW_BYTES.into())
+        .send_window(SEND_WINDOW_BYTES)
         .keep_alive_interval(Some(PING_INTERVAL))
         .max_idle_timeout(Some(IDLE_TIMEOUT.try_into()?));
     let mut server = ServerConfig::with_crypto(Arc::new(tls));

@@ -3,6 +3,7 @@
 
 use std::io;
 use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -11,28 +12,40 @@ use corqtt_port::lane::Sender;
 use corqtt_shards::{Limited, Relayed, ToShard};
 use corqtt_transport::TransportError;
 use quinn::{Connecting, ConnectionError, VarInt};
+use rustix::io::Errno;
+use rustix::process::{Resource, getrlimit};
 use rustls::pki_types::CertificateDer;
 use tokio::net::UnixStream;
-use tokio::sync::{OwnedSemaphorePermit, watch};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::stream;
+use super::unused::{Slot, Unused};
+
+/// File descriptors that streams leave to the store and the other listeners; at most a quarter of all.
+const SPARE_DESCRIPTORS: u64 = 256;
+/// How long a client has at shutdown to read its last packets and close the connection by itself.
+const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A listener's way to the shards, which take its streams in turn.
 pub(super) struct Shards {
     inboxes: Vec<Sender<ToShard>>,
     listener: u16,
     next: AtomicUsize,
+    /// No stream gets a file descriptor with this number or a higher one.
+    descriptor_end: u64,
 }
 
 impl Shards {
     /// `listener` is the listener's place in the shards' configuration.
-    pub(super) const fn new(inboxes: Vec<Sender<ToShard>>, listener: u16) -> Self {
+    pub(super) fn new(inboxes: Vec<Sender<ToShard>>, listener: u16) -> Self {
+        let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         Self {
             inboxes,
             listener,
             next: AtomicUsize::new(0),
+            descriptor_end: descriptors - SPARE_DESCRIPTORS.min(descriptors / 4),
         }
     }
 
@@ -50,6 +63,11 @@ impl Shards {
     /// Gives a shard one end of a new socket pair, and returns the other.
     fn connect(&self, connection: &quinn::Connection) -> io::Result<UnixStream> {
         let (ours, theirs) = std::os::unix::net::UnixStream::pair()?;
+        // One packet can open a hundred streams, faster than the shards refuse them.
+        // The kernel gives out the lowest free number, so a high one means that few are left.
+        if u64::from(theirs.as_raw_fd().unsigned_abs()) >= self.descriptor_end {
+            return Err(Errno::MFILE.into());
+        }
         ours.set_nonblocking(true)?;
         theirs.set_nonblocking(true)?;
         let ours = UnixStream::from_std(ours)?;
@@ -78,7 +96,8 @@ fn client_certificate(connection: &quinn::Connection) -> Option<Box<[u8]>> {
 pub(super) struct Connection {
     pub(super) handshake: Connecting,
     /// Held while the connection has no stream.
-    pub(super) slot: OwnedSemaphorePermit,
+    pub(super) slot: Slot,
+    pub(super) unused: Arc<Unused>,
     /// For the handshake, and for any time without a stream.
     pub(super) timeout: Duration,
     pub(super) shards: Arc<Shards>,
@@ -89,12 +108,15 @@ impl Connection {
     pub(super) async fn serve(self, mut stopped: watch::Receiver<bool>) {
         let (shards, remote) = (self.shards, self.handshake.remote_address());
         // No stream is accepted before the handshake is complete, so replayed early data has no effect.
-        let connection = match timeout(self.timeout, self.handshake).await {
+        let handshake = tokio::select! {
+            handshake = timeout(self.timeout, self.handshake) => handshake,
+            _ = stopped.changed() => return,
+        };
+        let connection = match handshake {
             Ok(Ok(connection)) => connection,
             Ok(Err(error)) => return shards.failed(remote, &error),
             Err(_) => return shards.limited(remote, Limited::ConnectTimeout),
         };
-        let slots = self.slot.semaphore().clone();
         let mut slot = Some(self.slot);
         let mut streams = JoinSet::new();
         let mut had_stream = false;
@@ -112,7 +134,7 @@ impl Connection {
                 }
                 Some(_) = streams.join_next() => {
                     if streams.is_empty() {
-                        slot = slots.clone().try_acquire_owned().ok();
+                        slot = self.unused.take(Some(connection.remote_address().ip())).ok();
                         if slot.is_none() {
                             break;
                         }
@@ -129,6 +151,10 @@ impl Connection {
         }
         // What a client sent before it closed the connection still goes to the shard.
         streams.join_all().await;
+        if had_stream && *stopped.borrow() {
+            // At CONNECTION_CLOSE a client may discard bytes that it has acknowledged but not read (RFC 9000, 10.2).
+            let _ = timeout(READ_TIMEOUT, connection.closed()).await;
+        }
         connection.close(VarInt::from_u32(0), b"");
     }
 }

@@ -5,21 +5,20 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context;
-use corqtt_shards::{Certificates, Limited, Listener};
+use corqtt_shards::{Certificates, Limited, Limits, Listener};
 use corqtt_transport::tls::Terms;
 use quinn::{EndpointConfig, Incoming, ServerConfig, TokioRuntime, VarInt};
-use tokio::sync::{Semaphore, watch};
-use tokio::task::JoinSet;
+use tokio::sync::watch;
+use tokio::task::{JoinSet, yield_now};
 use tokio::time::timeout;
 
 use super::config;
 use super::connection::{Connection, Shards};
 use super::stream::LINGER;
+use super::unused::Unused;
 
-/// Connections without a stream, which no limit of the shards sees: handshakes, mostly.
-const UNUSED_MAX: usize = 1024;
-/// Above this many, a client first proves that it receives at its address, so that forged addresses take no slot.
-const UNVALIDATED_MAX: usize = UNUSED_MAX / 4;
+/// What an idle connection takes, rounded up; `scripts/quic-bench.sh` measures it.
+const CONNECTION_BYTES: u64 = 48 << 10;
 /// How long clients get at shutdown to acknowledge the close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -31,7 +30,8 @@ pub(super) struct Endpoint {
     current: (Arc<Terms>, Arc<ServerConfig>),
     zero_rtt: bool,
     connect_timeout: Duration,
-    unused: Arc<Semaphore>,
+    connections_max: usize,
+    unused: Arc<Unused>,
     shards: Arc<Shards>,
 }
 
@@ -40,7 +40,7 @@ impl Endpoint {
     pub(super) fn open(
         listener: &Listener,
         zero_rtt: bool,
-        connect_timeout: Duration,
+        limits: &Limits,
         shards: Arc<Shards>,
     ) -> anyhow::Result<Self> {
         let certificates = listener.certificates.clone().context("no certificate")?;
@@ -57,8 +57,9 @@ impl Endpoint {
             certificates,
             current: (terms, Arc::new(server)),
             zero_rtt,
-            connect_timeout,
-            unused: Arc::new(Semaphore::new(UNUSED_MAX)),
+            connect_timeout: limits.connect_timeout,
+            connections_max: connections_max(limits.memory_bytes_max),
+            unused: Unused::new(limits.connections_per_ip_max),
             shards,
         })
     }
@@ -71,6 +72,8 @@ impl Endpoint {
                 Some(incoming) = self.quinn.accept() => {
                     if let Some(connection) = self.admit(incoming) {
                         connections.spawn(connection.serve(stopped.clone()));
+                        // Each handshake costs a signature. In a flood of them, connected clients still get their turn.
+                        yield_now().await;
                     }
                 }
                 Some(_) = connections.join_next() => {}
@@ -85,21 +88,30 @@ impl Endpoint {
 
     /// Begins a handshake if there is room. Neither a retry nor a refusal costs a signature.
     fn admit(&mut self, incoming: Incoming) -> Option<Connection> {
-        let is_busy = UNUSED_MAX - self.unused.available_permits() >= UNVALIDATED_MAX;
-        if is_busy && !incoming.remote_address_validated() && incoming.may_retry() {
+        let is_validated = incoming.remote_address_validated();
+        if !is_validated && incoming.may_retry() && self.unused.is_busy() {
             let _ = incoming.retry();
             return None;
         }
         let remote = incoming.remote_address();
-        let Ok(slot) = self.unused.clone().try_acquire_owned() else {
-            self.shards.limited(remote, Limited::ConnectRate);
-            incoming.refuse();
-            return None;
+        let slot = if self.quinn.open_connections() < self.connections_max {
+            self.unused.take(is_validated.then(|| remote.ip()))
+        } else {
+            Err(Limited::MemoryConnections)
+        };
+        let slot = match slot {
+            Ok(slot) => slot,
+            Err(limit) => {
+                self.shards.limited(remote, limit);
+                incoming.refuse();
+                return None;
+            }
         };
         match incoming.accept_with(self.server_config()) {
             Ok(handshake) => Some(Connection {
                 handshake,
                 slot,
+                unused: self.unused.clone(),
                 timeout: self.connect_timeout,
                 shards: self.shards.clone(),
             }),
@@ -123,5 +135,13 @@ impl Endpoint {
             self.current.0 = terms;
         }
         self.current.1.clone()
+    }
+}
+
+/// The shards count memory that they do not hold only up to half of `memory-max`, so connections stay within that half.
+fn connections_max(memory_bytes_max: u64) -> usize {
+    match memory_bytes_max {
+        0 => usize::MAX,
+        bytes => usize::try_from(bytes / 2 / CONNECTION_BYTES).unwrap_or(usize::MAX),
     }
 }

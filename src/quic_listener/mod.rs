@@ -8,13 +8,14 @@ mod config;
 mod connection;
 mod endpoint;
 mod stream;
+mod unused;
 
 use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use anyhow::Context;
 use corqtt_port::lane::Sender;
-use corqtt_shards::{Listener, ToShard};
+use corqtt_shards::{Config, Listener, ToShard};
 use tokio::sync::watch;
 
 use self::connection::Shards;
@@ -29,13 +30,13 @@ pub(crate) struct QuicListeners {
 }
 
 impl QuicListeners {
-    /// Serves the QUIC listeners among `listeners`. `None`: there is none.
+    /// Serves the QUIC listeners of `config`. `None`: there is none.
     ///
     /// # Errors
     /// When the process has no thread or file descriptor left.
     pub(crate) fn start(
         settings: &Settings,
-        listeners: &[Listener],
+        config: &Config,
         inboxes: &[Sender<ToShard>],
     ) -> anyhow::Result<Option<Self>> {
         let zero_rtt_of = |listener: &Listener| {
@@ -46,7 +47,7 @@ impl QuicListeners {
             }
         };
         let ours: Vec<_> = (0..)
-            .zip(listeners)
+            .zip(&config.listeners)
             .filter_map(|(number, listener)| Some((number, listener, zero_rtt_of(listener)?)))
             .collect();
         if ours.is_empty() {
@@ -60,9 +61,8 @@ impl QuicListeners {
         let mut tasks = Vec::new();
         for (number, listener, zero_rtt) in ours {
             let _entered = runtime.enter();
-            let timeout = settings.limits.connect_timeout;
             let shards = Arc::new(Shards::new(inboxes.to_vec(), number));
-            let endpoint = Endpoint::open(listener, zero_rtt, timeout, shards)
+            let endpoint = Endpoint::open(listener, zero_rtt, &config.limits, shards)
                 .with_context(|| format!("listener {}", listener.id))?;
             tasks.push(runtime.spawn(endpoint.serve(stopped.clone())));
         }

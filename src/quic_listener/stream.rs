@@ -21,10 +21,19 @@ thread_local! {
     static SCRATCH: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
 }
 
-/// Runs until the shard has closed its end, or the client reads no more.
-pub(super) async fn relay(mut send: SendStream, receive: RecvStream, socket: UnixStream) {
-    let mut inbound = pin!(to_shard(receive, &socket));
-    let mut outbound = pin!(to_client(&socket, &mut send));
+/// Runs until the shard has closed its end and the client has the last bytes, or the client reads no more.
+pub(super) async fn relay(mut send: SendStream, mut receive: RecvStream, socket: UnixStream) {
+    copy(&mut send, &mut receive, &socket).await;
+    // A client that acknowledges nothing must not hold a file descriptor that no limit counts any more.
+    drop(socket);
+    if send.finish().is_ok() && timeout(LINGER, send.stopped()).await.is_err() {
+        let _ = abort(&mut send);
+    }
+}
+
+async fn copy(send: &mut SendStream, receive: &mut RecvStream, socket: &UnixStream) {
+    let mut inbound = pin!(to_shard(receive, socket));
+    let mut outbound = pin!(to_client(socket, send));
     tokio::select! {
         // The shard sees the end of the stream, and closes.
         () = &mut inbound => drop(outbound.await),
@@ -37,7 +46,7 @@ pub(super) async fn relay(mut send: SendStream, receive: RecvStream, socket: Uni
     }
 }
 
-async fn to_shard(mut receive: RecvStream, socket: &UnixStream) {
+async fn to_shard(receive: &mut RecvStream, socket: &UnixStream) {
     while let Ok(Some(chunk)) = receive.read_chunk(READ_BYTES, true).await {
         if write(socket, chunk.bytes).await.is_err() {
             break;
@@ -60,11 +69,7 @@ async fn to_client(socket: &UnixStream, send: &mut SendStream) -> io::Result<()>
             }
         }
     }
-    send.finish()?;
-    match timeout(LINGER, send.stopped()).await {
-        Ok(_) => Ok(()),
-        Err(_) => abort(send),
-    }
+    Ok(())
 }
 
 /// Frees what the client has not taken.

@@ -220,7 +220,7 @@ pub struct SharedSettings {
 /// Limits of the whole node and of each client; None is no limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LimitSettings {
-    /// Derived: RLIMIT_NOFILE less 512.
+    /// Derived: RLIMIT_NOFILE less 512; half of that with a QUIC listener.
     pub connections: Limit,
     pub connections_per_ip: Option<u64>,
     pub connects_per_sec: Option<u64>,
@@ -476,6 +476,11 @@ pub struct NamedSetting {
 }
 
 impl Settings {
+    pub(crate) fn has_quic(&self) -> bool {
+        let mut sockets = self.listeners.iter().map(|listener| &listener.socket);
+        sockets.any(|socket| matches!(socket, ListenerSocket::Quic(..)))
+    }
+
     /// Reads every source for this build: these flags, these environment variables, the file that they name.
     ///
     /// # Errors

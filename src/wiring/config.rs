@@ -13,13 +13,14 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use super::listeners::{Shown, listen};
 use super::placement::{placement, runtime};
 use crate::settings::{
-    self, ClusterSettings, Limit, LimitSettings, MinorityPublish, OutboxFull, Settings,
-    StorageSync, StorageWay,
+    self, Limit, MinorityPublish, OutboxFull, Settings, StorageSync, StorageWay,
 };
 use crate::{cluster, memory, random};
 
 /// File descriptors that are not for connections.
 const RESERVED_DESCRIPTORS: u64 = 512;
+/// What the QUIC thread may buffer before the shards next look at the size of the process.
+const QUIC_HEADROOM_BYTES: u64 = 16 << 20;
 /// A limit of open files that leaves room for fewer connections was hardly meant.
 const CONNECTIONS_FEW: usize = 500;
 
@@ -45,7 +46,7 @@ pub(crate) fn config(settings: &Settings, certificates: &mut Vec<Shown>) -> anyh
             obscure_not_authorized: settings.compatibilities.obscure_not_authorized,
         },
         session: session_limits(settings),
-        limits: limits(&settings.limits, settings.cluster.as_ref(), descriptors),
+        limits: limits(settings, descriptors),
         strategy: strategy(settings.shared.strategy),
         group_strategies: settings
             .shared
@@ -56,8 +57,17 @@ pub(crate) fn config(settings: &Settings, certificates: &mut Vec<Shown>) -> anyh
         hash_seed: random::draw()?,
         start: 0,
         calendar: Calendar::begin(),
-        taken_bytes: (memory::taken() > 0).then_some(memory::taken),
+        taken_bytes: (memory::taken() > 0).then(|| taken_bytes(settings)),
     })
+}
+
+/// How the shards learn what the process takes.
+fn taken_bytes(settings: &Settings) -> fn() -> u64 {
+    if settings.has_quic() {
+        || memory::taken() + QUIC_HEADROOM_BYTES
+    } else {
+        memory::taken
+    }
 }
 
 const fn strategy(of: settings::GroupStrategy) -> Strategy {
@@ -124,8 +134,11 @@ fn size(limit: u64) -> usize {
     usize::try_from(limit).unwrap_or(usize::MAX)
 }
 
-fn limits(from: &LimitSettings, cluster: Option<&ClusterSettings>, descriptors: u64) -> Limits {
-    let possible = size(descriptors.saturating_sub(RESERVED_DESCRIPTORS).max(1));
+fn limits(settings: &Settings, descriptors: u64) -> Limits {
+    let (from, cluster) = (&settings.limits, settings.cluster.as_ref());
+    // A QUIC stream reaches its shard through a socket pair.
+    let per_connection = if settings.has_quic() { 2 } else { 1 };
+    let possible = size((descriptors.saturating_sub(RESERVED_DESCRIPTORS) / per_connection).max(1));
     let connections_max = match from.connections {
         Limit::Derived => possible,
         Limit::None => 0,

@@ -89,7 +89,7 @@ impl Broker {
         }
         let shards = node.start_shards(receivers, restored, lanes.as_ref())?;
         signals.wait_for_broker();
-        let quic = QuicListeners::start(settings, &node.config.listeners, &node.inboxes)?;
+        let quic = QuicListeners::start(settings, &node.config, &node.inboxes)?;
         let (joined, joining) = mpsc::channel();
         node.cluster = node.start_cluster(lanes, joined)?;
         if node.cluster.is_none() && node.keeper.is_some() {
