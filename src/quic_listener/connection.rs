@@ -20,13 +20,11 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use super::stream;
+use super::stream::{self, READ_TIMEOUT};
 use super::unused::{Slot, Unused};
 
 /// File descriptors that streams leave to the store and the other listeners; at most a quarter of all.
 const SPARE_DESCRIPTORS: u64 = 256;
-/// How long a client has at shutdown to read its last packets and close the connection by itself.
-const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A listener's way to the shards, which take its streams in turn.
 pub(super) struct Shards {

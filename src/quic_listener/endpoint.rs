@@ -19,6 +19,8 @@ use super::unused::Unused;
 
 /// What an idle connection takes, rounded up; `scripts/quic-bench.sh` measures it.
 const CONNECTION_BYTES: u64 = 48 << 10;
+/// A `memory-max` that has room for fewer connections does not cover the process itself either.
+const CONNECTIONS_MIN: u64 = 256;
 /// How long clients get at shutdown to acknowledge the close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -142,6 +144,9 @@ impl Endpoint {
 fn connections_max(memory_bytes_max: u64) -> usize {
     match memory_bytes_max {
         0 => usize::MAX,
-        bytes => usize::try_from(bytes / 2 / CONNECTION_BYTES).unwrap_or(usize::MAX),
+        bytes => {
+            let connections = (bytes / 2 / CONNECTION_BYTES).max(CONNECTIONS_MIN);
+            usize::try_from(connections).unwrap_or(usize::MAX)
+        }
     }
 }

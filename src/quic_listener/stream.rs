@@ -16,6 +16,8 @@ use tokio::time::timeout;
 const READ_BYTES: usize = 64 * 1024;
 /// How long a stream outlives its socket, for the client to take the last bytes.
 pub(super) const LINGER: Duration = Duration::from_secs(5);
+/// How long a client has to read its last packets and close by itself, as on TCP.
+pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 thread_local! {
     static SCRATCH: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
@@ -26,7 +28,7 @@ pub(super) async fn relay(mut send: SendStream, mut receive: RecvStream, socket:
     copy(&mut send, &mut receive, &socket).await;
     // A client that acknowledges nothing must not hold a file descriptor that no limit counts any more.
     drop(socket);
-    if send.finish().is_ok() && timeout(LINGER, send.stopped()).await.is_err() {
+    if timeout(LINGER, send.stopped()).await.is_err() {
         let _ = abort(&mut send);
     }
 }
@@ -41,6 +43,9 @@ async fn copy(send: &mut SendStream, receive: &mut RecvStream, socket: &UnixStre
             if sent.is_err() {
                 // The client's DISCONNECT may still wait in the stream.
                 let _ = timeout(LINGER, inbound).await;
+            } else if !is_closed(socket) {
+                // The shard has sent its last packet, and waits for the client's end.
+                let _ = timeout(READ_TIMEOUT, inbound).await;
             }
         }
     }
@@ -69,7 +74,7 @@ async fn to_client(socket: &UnixStream, send: &mut SendStream) -> io::Result<()>
             }
         }
     }
-    Ok(())
+    Ok(send.finish()?)
 }
 
 /// Frees what the client has not taken.

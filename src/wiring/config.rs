@@ -63,7 +63,9 @@ pub(crate) fn config(settings: &Settings, certificates: &mut Vec<Shown>) -> anyh
 
 /// How the shards learn what the process takes.
 fn taken_bytes(settings: &Settings) -> fn() -> u64 {
-    if settings.has_quic() {
+    // In a small limit, the headroom would leave clients too little.
+    let has_room = memory::limit(settings.limits.memory_bytes) >= 4 * QUIC_HEADROOM_BYTES;
+    if settings.has_quic() && has_room {
         || memory::taken() + QUIC_HEADROOM_BYTES
     } else {
         memory::taken
