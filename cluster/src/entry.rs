@@ -101,13 +101,50 @@ pub enum Delta {
         /// What.
         will: Option<Will>,
     },
-    /// The node has published a dead node's will, or has dropped a will because its client is connected there now.
+    /// The node has published a dead node's will.
     WillSent {
         /// Which.
         id: WillId,
         /// Whose.
         client_id: CompactString,
     },
+    /// The node has committed the results of publishing a will. Needs [`ProtocolLevel::ORDERED_WILLS`].
+    WillPublished {
+        /// The client.
+        client_id: CompactString,
+        /// The id that the will's copies carry.
+        name: u64,
+        /// The index at which the will was matched; 0 for QoS 0.
+        index: u64,
+        /// The will is not retained with a later timestamp than this (ns).
+        stamp_ns: u64,
+    },
+    /// A client has its CONNACK, so no node may deliver these wills any more. Needs [`ProtocolLevel::ORDERED_WILLS`].
+    WillsSuperseded {
+        /// The client.
+        client_id: CompactString,
+        /// The ids of the wills of its earlier connections.
+        names: Vec<u64>,
+    },
+    /// The node has received a bypassed member's will, and publishes it again. Needs [`ProtocolLevel::BYPASS`].
+    WillReissued {
+        /// The will's row.
+        id: WillId,
+        /// The client.
+        client_id: CompactString,
+    },
+}
+
+impl Delta {
+    /// See [`Entry::version`].
+    const fn version(&self) -> u8 {
+        match self {
+            Self::WillPublished { .. }
+            | Self::WillsSuperseded { .. }
+            | Self::WillReissued { .. } => 2,
+            _ => 1,
+        }
+    }
 }
 
 /// Names a will: who gets it twice knows it by this.
@@ -306,6 +343,13 @@ pub enum Entry {
         /// The old holder, which forwards the member's late messages.
         holder: NodeId,
     },
+    /// [`Self::Claim`] of a CONNECT with a will. Needs [`ProtocolLevel::ORDERED_WILLS`].
+    ClaimWithWill {
+        /// The claim.
+        claim: Claim,
+        /// The id that the will's copies are going to carry.
+        name: u64,
+    },
 }
 
 /// A part of an [`Entry::Batch`]. Each variant has the effect of the [`Entry`] of the same name.
@@ -350,6 +394,13 @@ pub enum ClientEntry {
         /// The stage that it has reached.
         stage: Stage,
     },
+    /// See [`Entry::ClaimWithWill`].
+    ClaimWithWill {
+        /// The claim.
+        claim: Claim,
+        /// The will's id.
+        name: u64,
+    },
 }
 
 impl ClientEntry {
@@ -357,6 +408,10 @@ impl ClientEntry {
     pub(crate) const fn client_id(&self) -> Option<&CompactString> {
         match self {
             Self::Claim(Claim { client_id, .. })
+            | Self::ClaimWithWill {
+                claim: Claim { client_id, .. },
+                ..
+            }
             | Self::Ban { client_id, .. }
             | Self::Freeze { client_id, .. }
             | Self::HandOver { client_id, .. } => Some(client_id),
@@ -368,7 +423,7 @@ impl ClientEntry {
     pub(crate) fn bytes(&self) -> usize {
         const FIXED_BYTES: usize = 40;
         let user = match self {
-            Self::Claim(claim) => claim.user.as_ref(),
+            Self::Claim(claim) | Self::ClaimWithWill { claim, .. } => claim.user.as_ref(),
             _ => None,
         };
         let names = self.client_id().into_iter().chain(user);
@@ -380,6 +435,7 @@ impl From<ClientEntry> for Entry {
     fn from(entry: ClientEntry) -> Self {
         match entry {
             ClientEntry::Claim(claim) => Self::Claim(claim),
+            ClientEntry::ClaimWithWill { claim, name } => Self::ClaimWithWill { claim, name },
             ClientEntry::Unclaimed { node, boot, number } => Self::Unclaimed { node, boot, number },
             ClientEntry::Ban {
                 client_id,
@@ -412,12 +468,17 @@ impl From<ClientEntry> for Entry {
 
 impl Entry {
     /// The oldest format that has this kind of entry. It is written in that one, so that older releases can read it.
-    const fn version(&self) -> u8 {
+    fn version(&self) -> u8 {
         match self {
             Self::ProtocolLevel(_)
             | Self::Batch(_)
             | Self::SetRecord { .. }
-            | Self::Bypassed { .. } => 2,
+            | Self::Bypassed { .. }
+            | Self::ClaimWithWill { .. } => 2,
+            Self::Rows {
+                rows: Rows::Series { deltas, .. } | Rows::Deltas { deltas, .. },
+                ..
+            } => deltas.iter().map(Delta::version).max().unwrap_or(1),
             _ => 1,
         }
     }

@@ -26,7 +26,7 @@ impl ProtocolLevel {
     pub const ADMIN_API: Self = Self(2);
     /// Adds [`crate::Entry::SetRecord`].
     pub const RECORDS: Self = Self(2);
-    /// A client's earlier wills are published or dropped before its CONNACK.
+    /// Adds [`crate::Entry::ClaimWithWill`]: a client's earlier wills are published or dropped before its CONNACK.
     pub const ORDERED_WILLS: Self = Self(2);
     /// Adds [`crate::Entry::Bypassed`]: a hand-over does not wait for a silent member.
     pub const BYPASS: Self = Self(2);

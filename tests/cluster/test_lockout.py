@@ -69,14 +69,20 @@ def test_nodes_that_stop_together_keep_their_sessions(own_cluster):
 
 
 @pytest.mark.parametrize(
-    "role, seconds", (("follower", None), pytest.param("follower", 5, marks=FULL), pytest.param("leader", 5, marks=FULL))
+    "role, seconds, share",
+    (
+        ("follower", None, ""),
+        pytest.param("follower", 5, "", marks=FULL),
+        pytest.param("leader", 5, "", marks=FULL),
+        pytest.param("leader", 5, "$share/group/", marks=FULL),
+    ),
 )
-def test_a_session_moves_between_healthy_nodes_after_a_third_was_killed(own_cluster, role, seconds):
+def test_a_session_moves_between_healthy_nodes_after_a_third_was_killed(own_cluster, role, seconds, share):
     cluster, topic = own_cluster(cluster=PATIENT), unique("t/")
     name_of_victim = next(each["name"] for each in get(cluster.nodes[0], "/cluster/ms")[1] if each["raft"] == role)
     victim = cluster.nodes[int(name_of_victim.removeprefix("node")) - 1]
     old, new = (node for node in cluster.nodes if node is not victim)
-    name = sleeper(old, topic)
+    name = sleeper(old, share + topic)
     opened(victim)[0].publish(topic, b"queued", qos=1)
     victim.kill()
     began = time.monotonic()

@@ -8,12 +8,13 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from cluster.sessions import HASTY, admitted
+from cluster.sessions import HASTY, admitted, attempt
 from harness import V5, Deadline, unique
 from harness.cluster import get
 from harness.wire import opened, publish, will_of
 
 CLEAN = {"clean": True, "block": None}
+NOT_AUTHORIZED = 0x87
 
 
 def sizes(small, large):
@@ -162,3 +163,19 @@ def test_a_paused_node_does_not_report_devices_that_have_moved(own_cluster):
     await_retained(cluster.nodes, base, dict.fromkeys(topics, b"online 1"))
     for wire in new:
         wire.close()
+
+
+def test_no_client_sends_or_gets_the_notice_of_superseded_wills(cluster):
+    notices, topic = "$SYS/superseded-wills", unique("t/")
+    listeners = [opened(node)[0] for node in cluster.nodes]
+    for listener in listeners:
+        for topic_filter in (notices, f"$share/{unique('g')}/{notices}", f"{topic}/end"):
+            listener.subscribe(topic_filter)
+    assert listeners[0].publish(notices, bytes(8), qos=1).reason == NOT_AUTHORIZED
+    assert attempt(cluster.nodes[0], V5, unique("c"), will=will_of(V5, notices))[1].reason == NOT_AUTHORIZED
+    # the second connection's node sends the notice, ahead of that connection's messages
+    first = device(cluster.nodes[0], topic, 0, **CLEAN)
+    second = device(cluster.nodes[1], topic, 1, qos=0, **CLEAN)
+    second.publish(f"{topic}/end", b"end")
+    assert [listener.expect_message().payload for listener in listeners] == [b"end"] * len(listeners)
+    first.close()

@@ -292,7 +292,13 @@ const fn is_awaited(delta: &Delta) -> bool {
 
 /// It answers something that the tables have told, and no row says it again.
 const fn is_answer(delta: &Delta) -> bool {
-    matches!(delta, Delta::Ended { .. } | Delta::WillSent { .. })
+    matches!(
+        delta,
+        Delta::Ended { .. }
+            | Delta::WillSent { .. }
+            | Delta::WillPublished { .. }
+            | Delta::WillsSuperseded { .. }
+    )
 }
 
 /// How many deltas fit into one entry; at least one.
@@ -324,7 +330,12 @@ fn size(delta: &Delta) -> usize {
             }
             Delta::Disconnected { client_id, .. }
             | Delta::Ended { client_id, .. }
-            | Delta::WillSent { client_id, .. } => client_id.len(),
+            | Delta::WillSent { client_id, .. }
+            | Delta::WillPublished { client_id, .. }
+            | Delta::WillReissued { client_id, .. } => client_id.len(),
+            Delta::WillsSuperseded { client_id, names } => {
+                client_id.len() + size_of_val(&names[..])
+            }
         }
 }
 

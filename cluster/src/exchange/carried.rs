@@ -52,13 +52,14 @@ impl Carrier for Carried {
 
     fn marked(&self, peer: NodeId, stream: usize, mark: &corqtt_quic::Mark) {
         let exchange = &self.0;
-        let state = exchange.state();
+        let mut state = exchange.state();
         let Some(place) = state.lanes.get(&peer).copied() else {
             return;
         };
-        let node = state.nodes[usize::from(place)].as_ref();
-        let before = node.map_or(0, |node| node.before[stream]);
-        drop(state);
+        let Some(node) = &mut state.nodes[usize::from(place)] else {
+            return;
+        };
+        let before = node.before[stream];
         let refused = mark.verdicts.iter().map(|(entry, _)| before + *entry);
         let mark = Mark {
             from: exchange.lane(place),
@@ -66,7 +67,11 @@ impl Carrier for Carried {
             kept: before + mark.kept,
             refused: refused.collect(),
         };
-        exchange.to.mark(ShardId(stream as u8), mark);
+        let inbound = &mut node.inbound[stream];
+        inbound.held_acks.push(mark);
+        if let Some(mark) = inbound.held_acks.poll(inbound.merge.kept()) {
+            exchange.to.mark(ShardId(stream as u8), mark);
+        }
     }
 
     fn lost(&self, peer: NodeId) {

@@ -87,6 +87,11 @@ impl Intake {
         lock(&self.marks).note(serial)
     }
 
+    /// Whether the shards have had a copy of that will.
+    pub(crate) fn has_will(&self, name: u64) -> bool {
+        lock(&self.marks).streams.contains_key(&name)
+    }
+
     /// The index that a batch has to wait for now, if it has to.
     pub(crate) fn holds(&self, batch: &Batch) -> Option<u64> {
         let index = |item: &Item| match item {

@@ -13,7 +13,9 @@
 mod anti_entropy;
 mod carried;
 mod groups;
+mod held_acks;
 mod intake;
+mod late_wills;
 mod merge;
 mod reroute;
 mod routes;

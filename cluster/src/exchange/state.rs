@@ -6,7 +6,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
-use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
 use corqtt_port::calendar::Calendar;
@@ -18,10 +18,12 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::groups::{GroupRoutes, LinkState};
+use super::held_acks::HeldAcks;
 use super::intake::Intake;
 use super::merge::Merge;
 use super::shards::Shards;
 use super::source::Source;
+use crate::core::Proposer;
 use crate::entry::NodeId;
 use crate::own::OwnRoutes;
 use crate::threads::lock;
@@ -49,6 +51,7 @@ pub(super) struct Inbound {
     pub(super) of_tables: u64,
     /// (number among them, index of the entry) that are not done, ascending.
     pub(super) applying: VecDeque<(u64, u64)>,
+    pub(super) held_acks: HeldAcks,
 }
 
 #[derive(Debug)]
@@ -129,6 +132,8 @@ pub struct Exchange {
     pub(super) to: Box<dyn Shards>,
     pub(super) state: Mutex<State>,
     pub(super) intake: Intake,
+    /// Not there until the cluster thread has started.
+    pub(super) tables: OnceLock<Proposer>,
     /// A shard has marked something.
     pub(super) marked: Notify,
     /// A peer was compared with, or is gone.
@@ -170,6 +175,7 @@ impl Exchange {
             to,
             state: Mutex::new(state),
             intake: Intake::default(),
+            tables: OnceLock::new(),
             marked: Notify::new(),
             compared: Notify::new(),
         })
@@ -214,6 +220,7 @@ impl Exchange {
                     merge: Merge::new(),
                     of_tables: 0,
                     applying: VecDeque::new(),
+                    held_acks: HeldAcks::default(),
                 });
                 (inbound.collect(), vec![0; usize::from(self.shards)])
             }
@@ -247,6 +254,9 @@ impl Exchange {
             return;
         };
         if !std::mem::replace(&mut node.is_removed, true) {
+            for inbound in &mut node.inbound {
+                inbound.held_acks = HeldAcks::default();
+            }
             for (shard, last) in (0..).zip(&node.last).filter(|(_, last)| **last > 0) {
                 let mark = all_done(self.lane(place), *last);
                 self.to.mark(ShardId(shard), mark);

@@ -85,6 +85,9 @@ impl Exchange {
                     }
                 }
             }
+            if let Some(held) = inbound.held_acks.poll(inbound.merge.kept()) {
+                self.to.mark(mark.from, held);
+            }
         }
         self.marked.notify_waiters();
         applied(&state)
@@ -238,15 +241,19 @@ impl Exchange {
         shard: ShardId,
         mut batch: Batch,
     ) -> Option<(u8, u64)> {
+        self.blank_fenced_wills(peer, &mut batch);
         let mut state = self.state();
         let place = *state.lanes.get(&peer)?;
         let node = state.nodes[usize::from(place)].as_mut()?;
-        let merge = &mut node.inbound[usize::from(shard.0)].merge;
+        let inbound = &mut node.inbound[usize::from(shard.0)];
         self.intake.blank_repeats(&mut batch);
         batch.from = self.lane(place);
         let count = batch.items.len() as u32;
-        batch.first = merge.push(origin, batch.first, count);
+        batch.first = inbound.merge.push(origin, batch.first, count);
         let last = batch.first + u64::from(count) - 1;
+        if origin == Origin::Rerouted {
+            inbound.held_acks.hold_until(last);
+        }
         // under the lock: what is numbered first is first there
         self.to.batch(shard, batch);
         Some((place, last))

@@ -4,6 +4,9 @@
 //! The old holder records that in the log, and later forwards what the member had matched before the cut. The member has to
 //! apply that entry to get its next lease. It then matches nothing until its old messages have arrived, which keeps the order
 //! of its publishers.
+//!
+//! The entry also fences the member's wills (`machine/bypass.rs`). The two holders must not have had a fenced will: one that
+//! either has had is published again, and the hand-over begins anew behind that second copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -13,9 +16,9 @@ use futures_util::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{HandOvers, Hindrance, Outcome, Question, STEP_MAX};
-use crate::entry::{Entry, NodeId};
+use crate::entry::{Delta, Entry, NodeId};
 use crate::level::ProtocolLevel;
-use crate::machine::Machine;
+use crate::machine::{Machine, Move};
 use crate::threads::lock;
 
 /// Between two looks at the links.
@@ -29,6 +32,8 @@ pub(super) struct Bypass {
     heard: Mutex<BTreeMap<NodeId, (u64, Instant)>>,
     /// The index of the last entry for each member. Locked while one is proposed: it serves all cuts below it.
     recorded: tokio::sync::Mutex<BTreeMap<NodeId, u64>>,
+    /// The index of each member's last bypass for which this node has reissued wills. Locked meanwhile.
+    reissued: tokio::sync::Mutex<BTreeMap<NodeId, u64>>,
     /// The holders that have bypassed this node, until it has caught up with them.
     catching_up: Mutex<BTreeSet<NodeId>>,
 }
@@ -101,6 +106,7 @@ impl HandOvers {
     pub(super) async fn await_arrival_or_bypass(
         &self,
         members: &[NodeId],
+        running: Move,
         cut: u64,
     ) -> Outcome<bool> {
         if !self.may_bypass() {
@@ -110,7 +116,7 @@ impl HandOvers {
             tokio::select! {
                 biased;
                 () = self.await_floor_patiently(node, cut) => Ok(Some(node)),
-                bypassed = self.bypass_when_absent(node, cut) => bypassed.map(|()| None),
+                bypassed = self.bypass_when_absent(node, running, cut) => bypassed.map(|()| None),
             }
         };
         let heard = try_join_all(members.iter().map(hear)).await?;
@@ -124,24 +130,60 @@ impl HandOvers {
         }
     }
 
-    async fn bypass_when_absent(&self, node: NodeId, cut: u64) -> Outcome<()> {
+    async fn bypass_when_absent(&self, node: NodeId, running: Move, cut: u64) -> Outcome<()> {
         while !self.is_absent(node).await {
             if self.proposer.look(|tables| tables.died_at(node).is_some()) {
                 return Ok(());
             }
             sleep(LOOK_PERIOD).await;
         }
+        let index = self.record_bypass(node, cut).await?;
+        self.reissue_wills(node, index).await?;
+        self.ask_peer(running.to, &Question::Reissue { node, index })
+            .await?;
+        // the new holder may not have applied what this node has reissued
+        let is_undisturbed = self.proposer.look(Machine::last_death) < running.began;
+        is_undisturbed.then_some(()).ok_or(Hindrance::Ended)
+    }
+
+    /// The index of an entry above `cut` that bypasses the member.
+    async fn record_bypass(&self, node: NodeId, cut: u64) -> Outcome<u64> {
         let mut recorded = self.bypass.recorded.lock().await;
-        if recorded.get(&node).is_none_or(|index| *index < cut) {
-            let entry = Entry::Bypassed {
-                node,
-                holder: self.proposer.me(),
-            };
-            let index = self
-                .await_done(self.proposer.propose(&entry, STEP_MAX))
-                .await?;
-            recorded.insert(node, index);
+        if let Some(index) = recorded.get(&node).filter(|index| **index > cut) {
+            return Ok(*index);
         }
+        let holder = self.proposer.me();
+        let entry = Entry::Bypassed { node, holder };
+        let index = self
+            .await_done(self.proposer.propose(&entry, STEP_MAX))
+            .await?;
+        recorded.insert(node, index);
+        Ok(index)
+    }
+
+    /// Makes those wills due that the bypass at `index` has fenced, and of which this node has had a copy.
+    pub(super) async fn reissue_wills(&self, node: NodeId, index: u64) -> Outcome<()> {
+        if !self.proposer.applied_here(index).await {
+            return Err(Hindrance::CutOff);
+        }
+        let mut reissued = self.bypass.reissued.lock().await;
+        if reissued.get(&node).is_some_and(|known| *known >= index) {
+            return Ok(());
+        }
+        let has_had = |name| self.holder.exchange.intake().has_will(name);
+        let wills = self
+            .proposer
+            .look(|tables| tables.fenced_wills(node, has_had));
+        let deltas = wills.iter().map(|(id, client_id)| Delta::WillReissued {
+            id: *id,
+            client_id: client_id.as_ref().into(),
+        });
+        self.proposer.push(deltas.collect());
+        for (id, client_id) in &wills {
+            let is_gone = |tables: &Machine| !tables.has_will(*id, client_id);
+            self.proposer.await_tables(is_gone).await;
+        }
+        reissued.insert(node, index);
         Ok(())
     }
 

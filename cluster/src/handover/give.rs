@@ -116,7 +116,11 @@ impl HandOvers {
         );
         awaited.sort_unstable();
         awaited.dedup();
-        let is_whole = self.await_arrival_or_bypass(&awaited, cut).await?;
+        let running = self.proposer.look(|tables| tables.move_of(client_id));
+        let running = running
+            .filter(|of| of.began == began)
+            .ok_or(Hindrance::Ended)?;
+        let is_whole = self.await_arrival_or_bypass(&awaited, running, cut).await?;
         loop {
             if let Reply::Copy(copy) = self
                 .step(client_id, began, Step::Copy { cut, is_whole })

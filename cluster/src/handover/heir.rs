@@ -16,6 +16,7 @@ use std::sync::{Arc, Mutex, Weak};
 use compact_str::CompactString;
 use corqtt_codec::MessageId;
 use corqtt_port::calendar::Calendar;
+use corqtt_port::claims::Told;
 use corqtt_port::estate::{Estate, Estates, Onward};
 use corqtt_port::handover::{Ask, Reply, Step};
 use corqtt_port::outbox::Parcel;
@@ -27,6 +28,7 @@ use serde::{Deserialize, Serialize};
 use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
+use super::take::groups_of;
 use super::{HandOvers, Hindrance, MOMENT, Outcome, Question, Response, STEP_MAX, TIDY_PERIOD};
 use crate::entry::{Entry, NodeId, Stage};
 use crate::machine::Machine;
@@ -202,7 +204,7 @@ impl HandOvers {
                 .and_then(Weak::upgrade)
                 .ok_or(Hindrance::Unreachable)?;
             heir.release().await?;
-            heir.receive(parcels).await?;
+            heir.receive(dead, parcels).await?;
             heir.with(|estate, onward| estate.settle(onward)).await?;
             return Ok(Response::Done);
         }
@@ -227,6 +229,15 @@ pub(super) struct Heir {
     has_failed: AtomicBool,
     /// Clients whose sessions are gone from it.
     released: Mutex<BTreeSet<CompactString>>,
+}
+
+/// A dead node's session whose shadow is subscribed here.
+#[derive(Debug, PartialEq, Eq)]
+struct Shadow {
+    client_id: CompactString,
+    /// The index at which its hand-over began.
+    began: u64,
+    groups: Vec<Box<str>>,
 }
 
 impl Heir {
@@ -305,14 +316,22 @@ impl Heir {
         if shadows.contains(&Err(Hindrance::NoRoom)) {
             return Err(Hindrance::NoRoom);
         }
-        let shadows: Vec<(CompactString, u64)> = shadows.into_iter().flatten().collect();
-        let Some((first, began)) = shadows.first() else {
+        let shadows: Vec<Shadow> = shadows.into_iter().flatten().collect();
+        let Some(first) = shadows.first() else {
             return Ok(());
         };
-        let cut = self.node.propose(first, *began, Stage::Cut).await?;
+        let cut = self
+            .node
+            .propose(&first.client_id, first.began, Stage::Cut)
+            .await?;
         let is_whole = self.collect(cut).await?;
         self.node.no_death_since(death)?;
-        let finish = |(client_id, began): (CompactString, u64)| async move {
+        let finish = |shadow: Shadow| async move {
+            let Shadow {
+                client_id,
+                began,
+                groups,
+            } = shadow;
             let (of, calendar) = (client_id.clone(), self.calendar);
             let copy = self.with(move |estate, _| {
                 Ok(encode_session(
@@ -321,7 +340,7 @@ impl Heir {
                 ))
             });
             self.node
-                .adopt(&client_id, began, cut, &copy.await?)
+                .adopt(&client_id, began, cut, &copy.await?, &groups)
                 .await?;
             self.node
                 .propose(&client_id, began, Stage::Moved)
@@ -336,8 +355,7 @@ impl Heir {
         ends.into_iter().collect()
     }
 
-    /// With the index that its hand-over began at.
-    async fn shadow(&self, client_id: CompactString) -> Outcome<(CompactString, u64)> {
+    async fn shadow(&self, client_id: CompactString) -> Outcome<Shadow> {
         let own = self.node.freeze(&client_id).await?;
         if own.from != self.dead
             || self.node.proposer.look(|tables| tables.died_at(self.dead)) != Some(self.died_at)
@@ -351,10 +369,15 @@ impl Heir {
                 .await?;
             return Err(Hindrance::Missing);
         };
+        let groups = groups_of(&filters);
         self.node
             .step(&client_id, own.began, Step::Shadow(filters))
             .await?;
-        Ok((client_id, own.began))
+        Ok(Shadow {
+            client_id,
+            began: own.began,
+            groups,
+        })
     }
 
     /// Brings to the dead node's sessions what the members that are there matched below an index; whether they are all.
@@ -392,14 +415,22 @@ impl Heir {
             .await?
         {
             *has_come |= last.is_some();
-            self.receive(parcels).await?;
+            self.receive(member, parcels).await?;
             (shard, kept) = (shard + usize::from(last.is_none()), last);
         }
         Ok(())
     }
 
-    async fn receive(&self, parcels: Packed) -> Outcome<()> {
-        for batch in parcels.unpack(self.calendar)? {
+    /// Puts a page of `sender`'s outbox into the dead node's store.
+    async fn receive(&self, sender: NodeId, parcels: Packed) -> Outcome<()> {
+        let holder = &self.node.holder;
+        for mut batch in parcels.unpack(self.calendar)? {
+            holder.exchange.blank_fenced_wills(sender, &mut batch);
+            // outboxes are collected one after the other, so a will could get behind its client's later messages
+            let count = holder.exchange.drop_superseded_wills(&mut batch);
+            if count > 0 {
+                (holder.tell)(0, Told::WillsDropped { count });
+            }
             self.with(move |estate, onward| estate.receive(batch, onward))
                 .await?;
         }

@@ -166,6 +166,8 @@ pub(crate) enum Question {
     Silent { node: NodeId },
     /// Answer when all has arrived that `from` matched below `index`. Needs [`ProtocolLevel::BYPASS`].
     Arrived { from: NodeId, index: u64 },
+    /// Old holder to new: reissue the wills that you have had of the member bypassed at `index`. Needs [`ProtocolLevel::BYPASS`].
+    Reissue { node: NodeId, index: u64 },
 }
 
 /// What it is told, unless that is a [`Hindrance`].
@@ -323,6 +325,10 @@ impl HandOvers {
                     .await_arrival(&[from], index)
                     .await
                     .map(|_| Response::Done),
+                Question::Reissue { node, index } => self
+                    .reissue_wills(node, index)
+                    .await
+                    .map(|()| Response::Done),
                 Question::Take { .. } if self.proposer.is_stopping() => Err(Hindrance::NoRoom),
                 Question::Take { client_id } => {
                     self.take(&client_id).await.map(|()| Response::Done)

@@ -5,14 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use compact_str::CompactString;
-use corqtt_port::handover::Step;
+use corqtt_codec::SHARE_PREFIX;
+use corqtt_port::handover::{Filter, Step};
 use corqtt_wire::{decode_filters, decode_session};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{AT_ONCE, HandOvers, Hindrance, Outcome, Question, Response};
+use super::{AT_ONCE, HandOvers, Hindrance, Outcome, Question, Response, in_time, runs};
 use crate::entry::ClientEntry;
 use crate::entry::{NodeId, Stage};
-use crate::machine::Move;
+use crate::machine::{Machine, Move};
 use crate::threads::lock;
 
 /// Whoever waited for another one's hand-over lets that one's client connect first, or a session could go to and fro for ever.
@@ -115,6 +116,7 @@ impl HandOvers {
             Err(Hindrance::Missing) => return Ok(Stage::Missing),
             read => decode_filters(&read?).map_err(|_| Hindrance::Unreadable)?,
         };
+        let groups = groups_of(&filters);
         self.step(client_id, began, Step::Shadow(filters)).await?;
         let cut = self.propose(client_id, began, Stage::Cut).await?;
         let question = Question::Copy {
@@ -123,17 +125,19 @@ impl HandOvers {
             cut,
         };
         let copy = self.read(from, client_id, began, question).await?;
-        self.adopt(client_id, began, cut, &copy).await?;
+        self.adopt(client_id, began, cut, &copy, &groups).await?;
         Ok(Stage::Moved)
     }
 
-    /// Over when this node's store has the copy, and what the shadow took from the cut on.
+    /// Over when this node's store has the copy, and what the shadow took from the cut on, and when the tables
+    /// count the session as a member of its shared `groups` here.
     pub(super) async fn adopt(
         &self,
         client_id: &str,
         began: u64,
         cut: u64,
         copy: &[u8],
+        groups: &[Box<str>],
     ) -> Outcome<()> {
         let copy = decode_session(copy, self.holder.calendar.now_ms());
         let copy = Box::new(copy.map_err(|_| Hindrance::Unreadable)?);
@@ -147,7 +151,19 @@ impl HandOvers {
         }
         self.step(client_id, began, Step::Adopt { cut, copy })
             .await?;
-        Ok(())
+        // Every node applies these routes before the old holder's go, and the old holder passes on what still comes to it.
+        // So they need not be settled, which takes a lease while a member is silent.
+        let me = self.proposer.me();
+        let is_member = |tables: &Machine| {
+            let mut groups = groups.iter();
+            groups.all(|group| tables.has_offline_member(me, group))
+                || !runs(tables, client_id, began)
+        };
+        in_time(async {
+            self.proposer.await_tables(is_member).await;
+            Ok(())
+        })
+        .await
     }
 
     /// All pages of an answer.
@@ -178,4 +194,12 @@ impl HandOvers {
             };
         }
     }
+}
+
+/// The shared subscriptions among a session's filters.
+pub(super) fn groups_of(filters: &[Filter]) -> Vec<Box<str>> {
+    let shared = filters
+        .iter()
+        .filter(|of| of.filter.starts_with(SHARE_PREFIX));
+    shared.map(|of| Box::from(&*of.filter)).collect()
 }

@@ -85,7 +85,7 @@ impl HandOvers {
         mourning.since.is_some()
     }
 
-    /// Fails if a start has ended after that one.
+    /// Fails if a start has ended after that one, or a will was reissued.
     pub(super) fn no_death_since(&self, death: u64) -> Outcome<()> {
         let is_last = self.proposer.look(Machine::last_death) == death;
         is_last.then_some(()).ok_or(Hindrance::Ended)

@@ -5,8 +5,10 @@
 //! (deltas, numbered); repeats are known, gaps refused. So a node that comes back replaces what was known of it, and one
 //! that is dead leaves only what outlives it: sessions that a store keeps, and who wants what for them.
 
+mod bypass;
 mod census;
 mod moves;
+mod recent_wills;
 mod records;
 mod table;
 mod wills;
@@ -26,9 +28,11 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::entry::ClientEntry;
 use crate::entry::{Boot, Claim, Delta, Entry, NodeId, Rows, Timeouts, Want, Will, WillId};
 use crate::level::ProtocolLevel;
+use bypass::Bypasses;
 pub use census::Census;
 use moves::Fate;
 pub(crate) use moves::Move;
+use recent_wills::{RecentWills, WillStage};
 pub use records::Record;
 use records::Records;
 use table::Table;
@@ -65,6 +69,14 @@ struct State {
     /// A snapshot has them behind the other tables, for the same reason.
     #[serde(skip)]
     records: Records,
+    /// A snapshot has this and the next two behind the records.
+    #[serde(skip)]
+    recent_wills: RecentWills,
+    /// No published will is retained with a later timestamp (ns).
+    #[serde(skip)]
+    will_stamp_ns: u64,
+    #[serde(skip)]
+    bypasses: Bypasses,
 }
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -312,12 +324,10 @@ pub enum Output {
         /// This node's connection.
         connection: u64,
     },
-    /// A will's row is gone. Copies of the will may still be on their way.
-    WillWithdrawn {
-        /// The client.
-        client_id: CompactString,
-        /// The id that its copies carry.
-        name: u64,
+    /// The clients of these wills have connected again: copies that still come are dropped.
+    WillsSuperseded {
+        /// The ids that the copies carry.
+        names: Vec<u64>,
     },
     /// Hand-overs went on without this node.
     Bypassed {
@@ -350,7 +360,7 @@ impl fmt::Display for InvalidSnapshot {
 
 impl std::error::Error for InvalidSnapshot {}
 
-/// The protocol level, the tables, then the records.
+/// The protocol level, the tables of version 3, then those that came later.
 const SNAPSHOT_VERSION: u8 = 4;
 /// The tables alone. It is written at [`ProtocolLevel::INITIAL`], where a member may know no other version.
 const INITIAL_SNAPSHOT_VERSION: u8 = 3;
@@ -436,8 +446,15 @@ impl Machine {
             return Err(InvalidSnapshot::Malformed);
         };
         if protocol_level >= ProtocolLevel::RECORDS {
-            (state.records, rest) =
+            let later;
+            (later, rest) =
                 postcard::take_from_bytes(rest).map_err(|_| InvalidSnapshot::Malformed)?;
+            (
+                state.records,
+                state.recent_wills,
+                state.will_stamp_ns,
+                state.bypasses,
+            ) = later;
         }
         if !rest.is_empty() {
             return Err(InvalidSnapshot::Malformed);
@@ -464,7 +481,15 @@ impl Machine {
         };
         // fails for sequences of unknown length only
         let bytes = if self.state.protocol_level >= ProtocolLevel::RECORDS {
-            postcard::to_extend(&(&self.state, &self.state.records), header)
+            let State {
+                records,
+                recent_wills,
+                will_stamp_ns,
+                bypasses,
+                ..
+            } = &self.state;
+            let later = (records, recent_wills, will_stamp_ns, bypasses);
+            postcard::to_extend(&(&self.state, later), header)
         } else {
             postcard::to_extend(&self.state, header)
         };
@@ -603,15 +628,17 @@ impl Machine {
                 replaces,
             } => self.state.records.set(index, key, value, replaces),
             Entry::Bypassed { node, holder } => {
-                if node == self.me {
-                    self.outputs.push(Output::Bypassed { holder });
-                }
+                self.bypass(index, node, holder);
                 Ok(())
             }
             Entry::Founded { cluster, timeouts } => self.found(cluster, timeouts),
             Entry::Joined { node, name } => self.join(node, name),
             Entry::Rows { node, boot, rows } => self.rows(index, node, boot, rows),
-            Entry::Claim(claim) => match self.claim(index, claim) {
+            Entry::Claim(claim) => match self.claim(index, claim, None) {
+                Ok(verdict) => return Answer::Claim(verdict),
+                Err(refusal) => Err(refusal),
+            },
+            Entry::ClaimWithWill { claim, name } => match self.claim(index, claim, Some(name)) {
                 Ok(verdict) => return Answer::Claim(verdict),
                 Err(refusal) => Err(refusal),
             },
@@ -889,6 +916,17 @@ impl Machine {
                 } => self.disconnected(node, &client_id, connection),
                 Delta::Ended { client_id, epoch } => self.ended(node, &client_id, epoch),
                 Delta::WillSent { id, client_id } => self.will_sent(id, &client_id),
+                Delta::WillPublished {
+                    client_id,
+                    name,
+                    index,
+                    stamp_ns,
+                } => {
+                    self.will_published(node, &client_id, name, index);
+                    self.state.will_stamp_ns = self.state.will_stamp_ns.max(stamp_ns);
+                }
+                Delta::WillsSuperseded { client_id, names } => self.supersede(&client_id, names),
+                Delta::WillReissued { id, client_id } => self.reissue(id, &client_id, node),
                 Delta::Will { client_id, will } => {
                     let id = WillId {
                         node,
@@ -1073,9 +1111,10 @@ impl Machine {
     fn will(&mut self, id: WillId, client_id: CompactString, will: Option<Will>) {
         let key = will_key(id.node, &client_id);
         let Some(will) = will else {
-            let old = self.state.wills.remove(&key);
-            return self.withdrawn(old);
+            self.state.wills.remove(&key);
+            return;
         };
+        self.will_announced(&client_id, &will);
         let row = WillRow {
             id,
             client_id,
@@ -1083,25 +1122,23 @@ impl Machine {
             message: will.message,
             sender: None,
         };
-        let old = self.state.wills.insert(key, row);
-        self.withdrawn(old);
+        self.state.wills.insert(key, row);
     }
 
     /// Whoever says so: a node that was taken for dead has sent it all the same, and whose it is now need not.
     fn will_sent(&mut self, id: WillId, client_id: &str) {
-        self.drop_superseded(id, client_id);
         let Some(mut wills) = self.state.due.remove(client_id) else {
             return;
         };
         if let Some(at) = wills.iter().position(|will| will.id == id) {
             let will = wills.remove(at);
             self.take_back(&will);
-            self.withdrawn(Some(will));
         }
         self.put_due(client_id.into(), wills);
     }
 
-    fn claim(&mut self, index: u64, claim: Claim) -> Result<Verdict, Refusal> {
+    /// `will` is the id of the connection's will, if it has one.
+    fn claim(&mut self, index: u64, claim: Claim, will: Option<u64>) -> Result<Verdict, Refusal> {
         let row = self.current(claim.node, claim.boot)?;
         if row.part.is_some() {
             return Err(Refusal::OtherBoot { current: row.boot });
@@ -1117,7 +1154,13 @@ impl Machine {
             return Ok(verdict.clone());
         }
         let (node, number) = (claim.node, claim.number);
+        let will = will.map(|name| (claim.client_id.clone(), name));
         let verdict = self.judge(index, claim);
+        if let (Verdict::Granted { .. }, Some((client_id, name))) = (&verdict, will) {
+            self.state
+                .recent_wills
+                .insert(&client_id, name, WillStage::Claimed);
+        }
         if let Some(row) = self.state.nodes.get_mut(&node) {
             row.claims.insert(number, verdict.clone());
         }
@@ -1207,18 +1250,22 @@ impl Machine {
         }
         self.outputs.push(Output::Members);
         for key in self.state.wills.names(|will| will.id.node == node) {
-            let Some(will) = self.state.wills.remove(&key) else {
-                continue;
-            };
-            let client_id = will.client_id.clone();
-            let mut wills = self.state.due.remove(&client_id).unwrap_or_default();
-            if wills.len() >= DUE_MAX {
-                self.take_back(&wills.remove(0));
+            if let Some(will) = self.state.wills.remove(&key) {
+                self.make_due(will);
             }
-            wills.push(will);
-            self.put_due(client_id, wills);
         }
         self.assign_wills();
+    }
+
+    fn make_due(&mut self, will: WillRow) {
+        self.state.bypasses.handle_due(&will);
+        let client_id = will.client_id.clone();
+        let mut wills = self.state.due.remove(&client_id).unwrap_or_default();
+        if wills.len() >= DUE_MAX {
+            self.take_back(&wills.remove(0));
+        }
+        wills.push(will);
+        self.put_due(client_id, wills);
     }
 
     /// Every will that is due has a live sender, as far as there is one.
@@ -1252,6 +1299,7 @@ impl Machine {
         }
         self.void_all(node);
         self.drop_routes(node);
+        self.state.bypasses.forget(node);
         if self.state.nodes.remove(&node).is_none() {
             return;
         }
@@ -1350,6 +1398,7 @@ impl Machine {
                 self.outputs.push(Output::Removed { node });
             }
         }
+        self.say_bypasses(before);
         let due: BTreeSet<WillId> = self.own_due().map(|will| will.id).collect();
         let before = before.own_due().map(|will| will.id);
         let void = before.filter(|id| !due.contains(id));
@@ -1395,6 +1444,7 @@ impl Machine {
                 fate,
             });
         }
+        self.say_superseded(self.state.recent_wills.superseded().collect());
         let due: Vec<Output> = self.own_due().filter_map(|will| self.due(will)).collect();
         self.outputs.extend(due);
         let bans = self.state.bans.iter().map(|client_id| Output::Ban {

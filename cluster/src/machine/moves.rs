@@ -9,7 +9,7 @@ use corqtt_port::handover;
 use serde::{Deserialize, Serialize};
 
 use super::{ClientRow, Kind, Machine, Output, Refusal, rendezvous};
-use crate::entry::{Boot, NodeId, Stage};
+use crate::entry::{Boot, NodeId, Stage, Want};
 
 /// A hand-over that runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -70,10 +70,10 @@ impl Machine {
         row.is_dead.then_some(row.died_at)
     }
 
-    /// The last entry that ended a start of any member; 0: none has.
+    /// The last entry that ended a start of any member, or made a bypassed member's will due; 0: none has.
     pub(crate) fn last_death(&self) -> u64 {
         let deaths = self.state.nodes.values().map(|row| row.died_at);
-        deaths.max().unwrap_or(0)
+        deaths.fold(self.state.bypasses.last_reissue(), u64::max)
     }
 
     /// Some will of a start that is over is to be sent at once; may look at all that are due.
@@ -95,6 +95,13 @@ impl Machine {
         let live = self.nodes().filter(|row| row.is_live && row.node != node);
         let live: Vec<NodeId> = live.map(|row| row.node).collect();
         rendezvous(&live, &self.state.nodes.get(&node)?.name)
+    }
+
+    /// Whether the tables count an offline member of a shared group on that node.
+    pub(crate) fn has_offline_member(&self, node: NodeId, group: &str) -> bool {
+        let row = self.state.nodes.get(&node);
+        let route = row.and_then(|row| row.routes.get(group));
+        route.is_some_and(|route| matches!(route.want, Want::Group { offline: 1.., .. }))
     }
 
     /// The clients whose sessions a node holds.

@@ -4,8 +4,9 @@
 use compact_str::CompactString;
 use corqtt_wire::{is_deferred, will_name};
 
+use super::recent_wills::WillStage;
 use super::{Machine, Output, WillRow, will_key};
-use crate::entry::{NodeId, WillId};
+use crate::entry::{NodeId, Will, WillId};
 use crate::level::ProtocolLevel;
 
 /// A will that is still a row.
@@ -61,21 +62,77 @@ impl Machine {
         }
     }
 
-    /// Removes the row of a will that is not due yet, so that the death of its node does not publish it.
-    pub(super) fn drop_superseded(&mut self, id: WillId, client_id: &str) {
-        let key = will_key(id.node, client_id);
-        if self.orders_wills() && self.state.wills.get(&key).is_some_and(|will| will.id == id) {
-            let will = self.state.wills.remove(&key);
-            self.withdrawn(will);
+    /// The ids of all wills of a client that may still reach a subscriber, whether they are rows or not.
+    pub(crate) fn will_names(&self, client_id: &str) -> Vec<u64> {
+        let rows = self.pending_wills(client_id).into_iter();
+        let recent = self.state.recent_wills.of(client_id).map(|will| will.name);
+        let mut names: Vec<u64> = rows.filter_map(|will| will.name).chain(recent).collect();
+        names.sort_unstable();
+        names.dedup();
+        names
+    }
+
+    /// The nodes that have published a will of the client since its last CONNACK. Copies may still be on their way.
+    pub(crate) fn recent_publishers(&self, client_id: &str) -> Vec<NodeId> {
+        let publisher = |stage| match stage {
+            WillStage::Published(node) => Some(node),
+            WillStage::Claimed | WillStage::Superseded => None,
+        };
+        let wills = self.state.recent_wills.of(client_id);
+        wills.filter_map(|will| publisher(will.stage)).collect()
+    }
+
+    /// Whether the tables know that a later connection of the client has had its CONNACK.
+    pub(crate) fn is_superseded(&self, client_id: &str, name: u64) -> bool {
+        self.state.recent_wills.is_superseded(client_id, name)
+    }
+
+    /// No published will is retained with a later timestamp (ns).
+    pub(crate) const fn will_stamp_ns(&self) -> u64 {
+        self.state.will_stamp_ns
+    }
+
+    pub(super) fn will_announced(&mut self, client_id: &str, will: &Will) {
+        if let Some(name) = will_name(&will.message) {
+            self.state.recent_wills.handle_announced(client_id, name);
         }
     }
 
-    pub(super) fn withdrawn(&mut self, will: Option<WillRow>) {
-        if let Some(will) = will.filter(|_| self.orders_wills())
-            && let Some(name) = will_name(&will.message)
-        {
-            let client_id = will.client_id;
-            self.outputs.push(Output::WillWithdrawn { client_id, name });
+    /// A node has published a will at `index`. If the will is that node's row, the row goes, or becomes due if it is fenced.
+    pub(super) fn will_published(&mut self, node: NodeId, client_id: &str, name: u64, index: u64) {
+        self.state
+            .recent_wills
+            .insert(client_id, name, WillStage::Published(node));
+        let key = will_key(node, client_id);
+        let row = self.state.wills.get(&key);
+        match row.filter(|will| will_name(&will.message) == Some(name)) {
+            Some(will) if self.is_fenced(will, index) => self.reissue(will.id, client_id, node),
+            Some(_) => drop(self.state.wills.remove(&key)),
+            None => {}
+        }
+    }
+
+    /// Removes the rows of these wills, so that the death of a node does not publish them.
+    pub(super) fn supersede(&mut self, client_id: &str, names: Vec<u64>) {
+        for will in self.pending_wills(client_id) {
+            if will.name.is_some_and(|name| names.contains(&name)) {
+                if self.has_will(will.id, client_id) {
+                    self.state.wills.remove(&will_key(will.id.node, client_id));
+                }
+                self.will_sent(will.id, client_id);
+            }
+        }
+        for name in &names {
+            self.state
+                .recent_wills
+                .insert(client_id, *name, WillStage::Superseded);
+        }
+        self.say_superseded(names);
+    }
+
+    pub(super) fn say_superseded(&mut self, names: Vec<u64>) {
+        if !names.is_empty() {
+            self.outputs.push(Output::WillsSuperseded { names });
         }
     }
 }

@@ -30,13 +30,13 @@ impl Member {
         asked: claims::Claim,
         has_will: bool,
     ) {
-        if !self.has_to_wait(proposer, &asked) {
+        if !self.has_to_wait(proposer, &asked, has_will) {
             return self.decide(proposer, asked, has_will);
         }
         let (member, asking) = (self.clone(), proposer.clone());
         proposer.spawn(async move {
             let until = Instant::now() + member.queued_max();
-            while member.has_to_wait(&asking, &asked) && Instant::now() < until {
+            while member.has_to_wait(&asking, &asked, has_will) && Instant::now() < until {
                 sleep(WAIT_PERIOD).await;
             }
             member.answer(&asked, claims::Verdict::Again);
@@ -45,9 +45,10 @@ impl Member {
 
     /// Whether a claim would be refused now for a reason that passes: an earlier claim of its client is open, or the lease
     /// has lapsed so recently that a new leader may be on its way.
-    fn has_to_wait(&self, proposer: &Proposer, asked: &claims::Claim) -> bool {
+    fn has_to_wait(&self, proposer: &Proposer, asked: &claims::Claim, has_will: bool) -> bool {
         let needs_lease = || {
-            !asked.clean_start
+            has_will
+                || !asked.clean_start
                 || asked.expiry_secs > 0
                 || proposer.client(&asked.client_id).0.is_some()
         };
@@ -82,7 +83,7 @@ impl Member {
                     number,
                     clean_start,
                 };
-                self.tell_earlier_wills(proposer, &asked);
+                self.tell_earlier_wills(proposer, &asked, number);
                 self.answer(&asked, granted);
             }
             Way::Nowhere => self.answer(&asked, claims::Verdict::Unknown),
@@ -106,7 +107,8 @@ impl Member {
         claim: Claim,
         has_will: bool,
     ) {
-        let (entry, began) = (ClientEntry::Claim(claim.clone()), Instant::now());
+        let entry = self.claim_entry(proposer, claim.clone(), has_will);
+        let began = Instant::now();
         // A claim that is sent has its full time, however long it was queued. Otherwise every claim of a long queue would be
         // sent just before its deadline, and be withdrawn.
         let proposing = proposer.propose_batched(entry, self.queued_max(), self.claim_max);
@@ -118,7 +120,7 @@ impl Member {
                 {
                     self.await_earlier_wills(proposer, &asked.client_id, agreed.index, has_will)
                         .await;
-                    self.tell_earlier_wills(proposer, asked);
+                    self.tell_earlier_wills(proposer, asked, claim.connection);
                 }
                 if let Some(verdict) = self.verdict(proposer, &claim, &agreed).await {
                     self.answer(asked, self.after_hand_over(asked, began, verdict).await);

@@ -4,65 +4,24 @@
 //! A granted claim waits until the nodes that have such a will confirm that it has arrived. The shard then tells every peer,
 //! ahead of the client's first message, to drop the copies that still come.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use corqtt_port::claims::{self, Told};
 use futures_util::future::join_all;
 use tokio::time::timeout;
-use xxhash_rust::xxh3::xxh3_64;
 
 use super::Member;
 use crate::core::Proposer;
-use crate::entry::{Delta, NodeId};
+use crate::entry::{Claim, ClientEntry, Delta, NodeId};
 use crate::machine::Machine;
-use crate::threads::lock;
 
-/// Clients whose withdrawn wills are remembered, and wills of each.
-const CLIENTS_MAX: usize = 1 << 16;
-const WILLS_MAX: usize = 4;
-/// How long a CONNECT waits for its client's former node if neither connection is known to have a will.
+/// How long a CONNECT waits for a node that probably has no will of its client on the way.
 const UNLIKELY_WAIT: Duration = Duration::from_millis(250);
-
-/// The last wills of each client that are no rows any more. One may still lie in an outbox, or on a stalled link.
-#[derive(Debug, Default)]
-pub(super) struct WithdrawnWills {
-    /// By hash of the client id, the newest first; 0: none.
-    names: BTreeMap<u64, [u64; WILLS_MAX]>,
-    oldest_first: VecDeque<u64>,
-}
-
-impl WithdrawnWills {
-    pub(super) fn insert(&mut self, client_id: &str, name: u64) {
-        let client = xxh3_64(client_id.as_bytes());
-        let names = self.names.entry(client).or_insert_with(|| {
-            self.oldest_first.push_back(client);
-            [0; WILLS_MAX]
-        });
-        if !names.contains(&name) {
-            names.rotate_right(1);
-            names[0] = name;
-        }
-        if self.oldest_first.len() > CLIENTS_MAX
-            && let Some(oldest) = self.oldest_first.pop_front()
-        {
-            self.names.remove(&oldest);
-        }
-    }
-
-    fn of(&self, client_id: &str) -> impl Iterator<Item = u64> {
-        let names = self.names.get(&xxh3_64(client_id.as_bytes()));
-        names
-            .into_iter()
-            .flatten()
-            .copied()
-            .filter(|name| *name != 0)
-    }
-}
 
 impl Member {
     /// Whether a clean CONNECT has to be claimed for the sake of wills: its own, which the client's next node must find, or
-    /// one that another node may still publish. Without a lease nothing can be claimed.
+    /// one that may still come from another node. Without a lease nothing can be claimed.
     pub(super) fn wills_need_claim(
         &self,
         proposer: &Proposer,
@@ -70,8 +29,11 @@ impl Member {
         has_will: bool,
     ) -> bool {
         let is_elsewhere = |tables: &Machine| {
-            let mut wills = tables.pending_wills(client_id).into_iter();
-            wills.any(|will| will.publisher.is_some_and(|node| node != proposer.me()))
+            let pending = tables.pending_wills(client_id).into_iter();
+            let mut publishers = pending
+                .filter_map(|will| will.publisher)
+                .chain(tables.recent_publishers(client_id));
+            publishers.any(|node| node != proposer.me())
         };
         self.lease.is_current()
             && proposer.look(|tables| tables.orders_wills() && (has_will || is_elsewhere(tables)))
@@ -93,10 +55,11 @@ impl Member {
         else {
             return;
         };
-        let (wills, mut nodes) = proposer.look(|tables| {
+        let (wills, closing, recent) = proposer.look(|tables| {
             (
                 tables.pending_wills(client_id),
                 tables.closing_nodes(client_id),
+                tables.recent_publishers(client_id),
             )
         });
         let limit = if has_will || !wills.is_empty() {
@@ -104,43 +67,81 @@ impl Member {
         } else {
             UNLIKELY_WAIT
         };
-        nodes.extend(wills.iter().filter_map(|will| will.publisher));
-        nodes.sort_unstable();
-        nodes.dedup();
+        let mut limits: BTreeMap<NodeId, Duration> = recent
+            .into_iter()
+            .map(|node| (node, UNLIKELY_WAIT))
+            .collect();
+        let publishers = wills.iter().filter_map(|will| will.publisher);
+        limits.extend(publishers.chain(closing).map(|node| (node, limit)));
         // the shard itself waits for this node's wills
-        nodes.retain(|node| *node != proposer.me());
-        let published = |node: NodeId| hand_overs.await_wills_of(node, client_id, index);
-        let _ = timeout(limit, join_all(nodes.into_iter().map(published))).await;
+        limits.remove(&proposer.me());
+        let arrived =
+            |(node, limit)| timeout(limit, hand_overs.await_wills_of(node, client_id, index));
+        join_all(limits.into_iter().map(arrived)).await;
     }
 
-    /// Tells the shard of a granted claim which wills must not follow its CONNACK.
-    pub(super) fn tell_earlier_wills(&self, proposer: &Proposer, asked: &claims::Claim) {
-        let pending = proposer.look(|tables| match tables.orders_wills() {
-            true => tables.pending_wills(&asked.client_id),
-            false => Vec::new(),
-        });
-        let mut names: Vec<u64> = pending.iter().filter_map(|will| will.name).collect();
-        names.extend(lock(&self.withdrawn_wills).of(&asked.client_id));
+    /// The entry of a claim. It names the connection's will, so that the client's next node knows the will even if this node
+    /// never gets to announce it.
+    pub(super) fn claim_entry(
+        &self,
+        proposer: &Proposer,
+        claim: Claim,
+        has_will: bool,
+    ) -> ClientEntry {
+        if has_will && proposer.look(Machine::orders_wills) {
+            let name = self.copies.will_name(claim.connection);
+            ClientEntry::ClaimWithWill { claim, name }
+        } else {
+            ClientEntry::Claim(claim)
+        }
+    }
+
+    /// Tells the shard which wills must not follow the CONNACK of connection `number`.
+    pub(super) fn tell_earlier_wills(
+        &self,
+        proposer: &Proposer,
+        asked: &claims::Claim,
+        number: u64,
+    ) {
+        if !proposer.look(Machine::orders_wills) {
+            return;
+        }
+        let (mut names, stamp_ns) =
+            proposer.look(|tables| (tables.will_names(&asked.client_id), tables.will_stamp_ns()));
+        names.retain(|name| *name != self.copies.will_name(number));
         if !names.is_empty() {
+            // what the connection retains must be newer than a will that has not arrived here
+            self.copies.saw(self.copies.stamp_at(stamp_ns));
             let connection = asked.connection;
             self.mailboxes
                 .tell(asked.shard, Told::EarlierWills { connection, names });
         }
     }
 
-    /// The client has its CONNACK: the rows of those wills go. Until now they had to stay, for a client that never gets one.
-    pub(super) fn drop_wills(proposer: &Proposer, client_id: &str, names: &[u64]) {
-        let pending = proposer.look(|tables| tables.pending_wills(client_id));
-        let superseded = pending
-            .iter()
-            .filter(|will| will.name.is_some_and(|name| names.contains(&name)));
-        let dropped = superseded.map(|will| Delta::WillSent {
-            id: will.id,
-            client_id: client_id.into(),
-        });
-        let dropped: Vec<Delta> = dropped.collect();
-        if !dropped.is_empty() {
-            proposer.push(dropped);
+    /// The client has its CONNACK. Until now the rows of those wills had to stay, for a client that never gets one.
+    pub(super) fn announce_superseded(proposer: &Proposer, client_id: &str, mut names: Vec<u64>) {
+        proposer.look(|tables| names.retain(|name| !tables.is_superseded(client_id, *name)));
+        if !names.is_empty() {
+            let client_id = client_id.into();
+            proposer.push(vec![Delta::WillsSuperseded { client_id, names }]);
+        }
+    }
+
+    /// A shard has published a will at `index`, and has committed the results.
+    pub(super) fn announce_published(
+        &self,
+        proposer: &Proposer,
+        client_id: &str,
+        name: u64,
+        index: u64,
+    ) {
+        if proposer.look(Machine::orders_wills) {
+            proposer.push(vec![Delta::WillPublished {
+                client_id: client_id.into(),
+                name,
+                index,
+                stamp_ns: self.copies.newest(),
+            }]);
         }
     }
 }

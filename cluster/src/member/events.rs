@@ -120,8 +120,8 @@ impl Member {
                     number,
                 });
             }
-            Output::WillWithdrawn { client_id, name } => {
-                lock(&self.withdrawn_wills).insert(client_id, *name)
+            Output::WillsSuperseded { names } => {
+                self.copies.superseded_wills().extend(names.iter().copied());
             }
             Output::Bypassed { holder } => {
                 if let Some(hand_overs) = self.hand_overs.get() {

@@ -36,7 +36,6 @@ use crate::exchange::{Carried, Exchange, Shards};
 use crate::handover::{HandOvers, Holder};
 use crate::own::{OwnClients, OwnWills};
 use crate::threads::lock;
-use earlier_wills::WithdrawnWills;
 
 /// Between two tries of a claim, and two looks at the lease.
 const RETRY: Duration = Duration::from_millis(100);
@@ -94,7 +93,7 @@ pub struct Member {
     exchange: Arc<Exchange>,
     clients: Arc<Mutex<OwnClients>>,
     wills: Arc<Mutex<OwnWills>>,
-    withdrawn_wills: Mutex<WithdrawnWills>,
+    copies: Arc<Copies>,
     /// See [`MemberSettings::drain_timeout`].
     drain_timeout: Duration,
     lease: Arc<Lease>,
@@ -146,7 +145,7 @@ impl Member {
             settings.shards,
             settings.nodes,
             settings.process,
-            settings.copies,
+            settings.copies.clone(),
             settings.calendar,
             settings.link_stall,
             Box::new(mailboxes.clone()),
@@ -167,7 +166,7 @@ impl Member {
             exchange,
             clients: Arc::new(Mutex::new(clients)),
             wills: Arc::default(),
-            withdrawn_wills: Mutex::default(),
+            copies: settings.copies,
             drain_timeout: settings.drain_timeout,
             lease: settings.lease,
             mailboxes: Arc::new(mailboxes),
@@ -234,6 +233,7 @@ impl Member {
             .hand_overs
             .get_or_init(|| HandOvers::start(proposer, holder));
         let _ = self.proposer.set(proposer.clone());
+        self.exchange.set_tables(proposer.clone());
         // what was applied meanwhile
         proposer.applied(self.lease.applied());
         proposer.spawn(self.exchange.clone().keep_rerouting());

@@ -41,8 +41,13 @@ impl Member {
             Said::Claim(claim) => self.claim(proposer, claim, false),
             Said::ClaimWithWill(claim) => self.claim(proposer, claim, true),
             Said::WillsSuperseded { client_id, names } => {
-                Self::drop_wills(proposer, &client_id, &names)
+                Self::announce_superseded(proposer, &client_id, names);
             }
+            Said::WillPublished {
+                client_id,
+                name,
+                index,
+            } => self.announce_published(proposer, &client_id, name, index),
             Said::Disconnected { client_id, number } => {
                 lock(&self.clients).disconnected(&client_id, number);
                 proposer.push(vec![Delta::Disconnected {

@@ -200,7 +200,7 @@ impl Queue {
 
     fn line_of(&mut self, queued: &Queued) -> &mut VecDeque<Queued> {
         match queued.entry {
-            ClientEntry::Claim(_) => &mut self.claims,
+            ClientEntry::Claim(_) | ClientEntry::ClaimWithWill { .. } => &mut self.claims,
             _ => &mut self.urgent,
         }
     }

@@ -163,6 +163,15 @@ pub enum Said {
         /// The wills' ids.
         names: Vec<u64>,
     },
+    /// A will is published and its results are committed. Comes before anything that takes the will's row away.
+    WillPublished {
+        /// The client.
+        client_id: Arc<str>,
+        /// The will's id.
+        name: u64,
+        /// See [`Publish::index`](crate::routes::Publish::index); it may be lower.
+        index: u64,
+    },
 }
 
 /// The answer to a claim.
@@ -268,5 +277,10 @@ pub enum Told {
         client_id: Arc<str>,
         /// Up to which connection.
         number: u64,
+    },
+    /// Superseded wills were kept from a dead node's sessions. The shard only counts them.
+    WillsDropped {
+        /// How many.
+        count: usize,
     },
 }

@@ -135,6 +135,12 @@ impl Copies {
         &self.backlogs
     }
 
+    /// The id of the will of this process's connection with that number; never 0. The shard and the connection's claim both use it.
+    #[must_use]
+    pub fn will_name(&self, connection: u64) -> u64 {
+        self.origin.wrapping_add(connection).max(1)
+    }
+
     /// The wills that come too late.
     #[must_use]
     pub const fn superseded_wills(&self) -> &SupersededWills {

@@ -118,9 +118,6 @@ pub struct Serial {
     pub number: u64,
 }
 
-/// The topic of a notice between nodes, which no subscriber gets: the will that its serial names must not be delivered any more.
-pub const SUPERSEDED_WILL_TOPIC: &str = "$SYS/superseded-will";
-
 /// So many wills are remembered, by which a second copy is known.
 pub const WILLS_MARKED_MAX: usize = 1 << 17;
 

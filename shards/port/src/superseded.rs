@@ -4,7 +4,24 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Mutex, PoisonError};
 
+use corqtt_codec::{Message, MessageRef, QoS};
+
 use crate::routes::WILLS_MARKED_MAX;
+
+/// No client can publish below `$SYS`, and no node forwards such a topic to another.
+const NOTICE_TOPIC: &str = "$SYS/superseded-wills";
+
+/// The message that tells a peer of superseded wills. It is sent for no subscriber.
+#[must_use]
+pub fn notice(names: &[u64]) -> Message {
+    let payload: Vec<u8> = names.iter().flat_map(|name| name.to_le_bytes()).collect();
+    Message {
+        topic: NOTICE_TOPIC.into(),
+        qos: QoS::AtMostOnce,
+        payload: payload.into(),
+        ..Message::placeholder()
+    }
+}
 
 /// The ids of the last [`WILLS_MARKED_MAX`] such wills, shared by a node's shards. Only wills and reconnects take its lock.
 #[derive(Debug, Default)]
@@ -17,16 +34,26 @@ struct Names {
 }
 
 impl SupersededWills {
-    /// No shard delivers that will from now on.
-    pub fn insert(&self, name: u64) {
+    /// No shard delivers these wills from now on.
+    pub fn extend(&self, wills: impl IntoIterator<Item = u64>) {
         let mut names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if names.all.insert(name) {
-            names.oldest_first.push_back(name);
+        for name in wills {
+            if names.all.insert(name) {
+                names.oldest_first.push_back(name);
+            }
+            if names.oldest_first.len() > WILLS_MARKED_MAX
+                && let Some(oldest) = names.oldest_first.pop_front()
+            {
+                names.all.remove(&oldest);
+            }
         }
-        if names.oldest_first.len() > WILLS_MARKED_MAX
-            && let Some(oldest) = names.oldest_first.pop_front()
-        {
-            names.all.remove(&oldest);
+    }
+
+    /// Takes in the wills of a peer's message, if that is a [`notice`].
+    pub fn handle_notice(&self, message: &MessageRef<'_>) {
+        if message.topic.as_str() == NOTICE_TOPIC {
+            let (names, _) = message.payload.bytes.as_chunks();
+            self.extend(names.iter().copied().map(u64::from_le_bytes));
         }
     }
 

@@ -7,6 +7,7 @@ use corqtt_codec::{Connect, ReasonCode};
 use corqtt_port::ConnectionKey;
 use corqtt_port::auth::Owner;
 use corqtt_port::claims::{Claim, Said, Told, Verdict};
+use corqtt_session::DropReason;
 
 use crate::limits::limited::Limited;
 use crate::mqtt::accept::OTHER_USER;
@@ -87,6 +88,11 @@ impl Shard {
                         self.connections[slot].pending.as_deref_mut()
                 {
                     claiming.admitted.earlier_wills = names;
+                }
+            }
+            Told::WillsDropped { count } => {
+                for _ in 0..count {
+                    self.metrics.count_drop(DropReason::WillSuperseded);
                 }
             }
             Told::WillTooLate { client_id, number } => self.drop_late_will(&client_id, number),

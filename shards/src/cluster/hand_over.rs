@@ -70,6 +70,10 @@ impl Shard {
         let is_in_it = |session: &SessionSlot| self.hand_overs.takes_part(*session, began);
         let session = self.sessions.find(&client_id).filter(is_in_it);
         let tells_routes = matches!(step, Step::Shadow(_) | Step::Adopt { .. });
+        // the cluster thread waits for the routes of an adopted session's groups
+        let skipped = self
+            .routes_stream()
+            .filter(|_| matches!(step, Step::Adopt { .. }));
         let is_stored = matches!(step, Step::Copy { .. } | Step::Adopt { .. });
         let reply = match (step, session) {
             (Step::Freeze, _) => self.freeze(&client_id, began),
@@ -85,8 +89,10 @@ impl Shard {
         let mut answers = 1;
         if tells_routes {
             for (lane, item) in self.outbound.unconfirmed_interest() {
-                self.outbound[ShardId(lane)].wait_done(item, waiter);
-                answers += 1;
+                if skipped != Some(ShardId(lane)) {
+                    self.outbound[ShardId(lane)].wait_done(item, waiter);
+                    answers += 1;
+                }
             }
         }
         if is_stored && self.persistence.lags() {

@@ -435,7 +435,8 @@ impl Shard {
         if let Some(will) = &mut terms.opening.will
             && self.is_wills_row(will)
         {
-            will.name = self.router.random();
+            let number = self.sessions[session].number;
+            will.name = self.cluster.replica().will_name(number);
             will.retained_after_ns = self.cluster.replica().stamp().time;
         }
         if !terms.earlier_wills.is_empty() {

@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 
+use corqtt_codec::QoS;
 use corqtt_port::ConnectionKey;
 use corqtt_port::auth::Identity;
 use corqtt_port::claims::Said;
@@ -35,12 +36,29 @@ pub(crate) struct Wills {
 #[derive(Debug, Default)]
 struct Withheld {
     pending: usize,
+    /// A [`Said::WillPublished`] for each will that is out. These go first.
+    published: Vec<Said>,
     messages: Vec<Said>,
 }
 
 impl Wills {
     pub(crate) fn is_empty(&self) -> bool {
         self.waiting.is_empty()
+    }
+
+    /// A will that is a row is about to be matched at `index`.
+    pub(super) fn note_published(&mut self, client_id: &Arc<str>, will: &Will, index: u64) {
+        if let Some(withheld) = self.withheld.get_mut(client_id) {
+            withheld.published.push(Said::WillPublished {
+                client_id: client_id.clone(),
+                name: will.name,
+                index: if will.message.qos == QoS::AtMostOnce {
+                    0
+                } else {
+                    index
+                },
+            });
+        }
     }
 
     /// The lowest index at which one was matched whose row this shard has not given up.
@@ -98,7 +116,9 @@ impl Wills {
             withheld.pending -= 1;
             return Vec::new();
         }
-        let mut messages = self.withheld.remove(client_id).unwrap_or_default().messages;
+        let withheld = self.withheld.remove(client_id).unwrap_or_default();
+        let mut messages = withheld.published;
+        messages.extend(withheld.messages);
         messages.extend(
             self.durable
                 .remove(client_id)

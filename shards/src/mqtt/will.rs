@@ -11,12 +11,10 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
-use corqtt_codec::{Message, QoS};
 use corqtt_port::auth::{Answer, Identity, Owner, Question, Verdict, Wish};
 use corqtt_port::claims::Said;
 use corqtt_port::kernel::{boottime_ns, wall_ns};
-use corqtt_port::routes::{Label, SUPERSEDED_WILL_TOPIC, Serial};
-use corqtt_port::store;
+use corqtt_port::{store, superseded};
 use corqtt_session::{DropReason, Will};
 use corqtt_topics::acl::{Action, Names};
 use corqtt_topics::{ShardId, Stamp};
@@ -132,7 +130,11 @@ impl Shard {
     /// Publishes a will that is allowed.
     fn release_will(&mut self, client_id: Arc<str>, will: Will) {
         let (is_row, index) = (will.name != 0, self.fence.applied());
-        let is_stored = !(is_row && self.is_superseded(will.name)) && self.publish_will(will);
+        let is_dropped = is_row && self.is_superseded(will.name);
+        if is_row && !is_dropped {
+            self.wills.note_published(&client_id, &will, index);
+        }
+        let is_stored = !is_dropped && self.publish_will(will);
         if is_row && is_stored && !self.persistence.is_full() {
             self.wills.await_store(client_id, index);
             self.persistence.wait(Waiter::Will);
@@ -173,27 +175,13 @@ impl Shard {
     /// A client gets its CONNACK: no shard or peer delivers these wills any more. The notice to a peer travels ahead of the
     /// client's messages, on the same stream.
     pub(crate) fn supersede_wills(&mut self, session: SessionSlot, names: Vec<u64>) {
-        let notice = Message {
-            topic: SUPERSEDED_WILL_TOPIC.into(),
-            qos: QoS::AtMostOnce,
-            ..Message::placeholder()
-        };
-        for &name in &names {
-            self.cluster.replica().superseded_wills().insert(name);
-            let label = Arc::new(Label {
-                serial: Some(Serial::of_will(name)),
-                ..Label::default()
-            });
-            for (at, lane) in self.outbound.iter_mut() {
-                let has_room =
-                    self.cluster.replica().linked() & at.bit() != 0 || !lane.is_half_full();
-                if self.config.is_node(at)
-                    && self.cluster.replica().nodes().behind(at).is_some()
-                    && has_room
-                {
-                    lane.push_publish(self.me, &notice.as_ref(), 0, false, &[], false, None);
-                    lane.label_last(0, Some(label.clone()));
-                }
+        let replica = self.cluster.replica();
+        replica.superseded_wills().extend(names.iter().copied());
+        let notice = superseded::notice(&names);
+        for (at, lane) in self.outbound.iter_mut() {
+            let has_room = replica.linked() & at.bit() != 0 || !lane.is_half_full();
+            if self.config.is_node(at) && replica.nodes().behind(at).is_some() && has_room {
+                lane.push_publish(self.me, &notice.as_ref(), 0, false, &[], false, None);
             }
         }
         let client_id = self.sessions[session].client_id();

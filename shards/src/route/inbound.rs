@@ -2,7 +2,7 @@
 //! Handles the batches of other shards and nodes, and acknowledges them cumulatively.
 
 use corqtt_codec::{MessageRef, Payload, QoS};
-use corqtt_port::routes::{Batch, Item, Publish, SUPERSEDED_WILL_TOPIC};
+use corqtt_port::routes::{Batch, Item, Publish};
 use corqtt_port::store::Op;
 use corqtt_session::{DropReason, Outgoing};
 use corqtt_topics::{Matches, Publisher, ShardId};
@@ -167,11 +167,11 @@ impl Shard {
         matches.clear();
         let is_node = self.config.is_node(from);
         let mut groups = groups;
-        if let Some(name) = publish
-            .will()
-            .filter(|_| message.topic.as_str() == SUPERSEDED_WILL_TOPIC)
-        {
-            self.cluster.replica().superseded_wills().insert(name);
+        if is_node && !publish.plain && groups.is_empty() {
+            self.cluster
+                .replica()
+                .superseded_wills()
+                .handle_notice(&message);
         } else if publish
             .will()
             .is_some_and(|name| (publish.plain || !groups.is_empty()) && self.is_superseded(name))

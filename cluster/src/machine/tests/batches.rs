@@ -16,7 +16,9 @@ const SNAPSHOT_4: &[u8] = b"\x04\x02\x00\x00\
     \x01\x01\x01a\x01\x01\x00\x00\x00\x00\x00\x01\x00\x00\x00\x00\x00\
     \x01\x01c\x00\x01\x01\x3c\x00\x07\x00\x01\
     \x00\x00\x01\x01b\x00\x09\
-    \x01\x01k\x08\x01v\x08";
+    \x01\x01k\x08\x01v\x08\
+    \x01\x05\x01\x07\x02\x01\x01\x05\x01\x06\
+    \x01\x01\x02\x04\x01\x01\x03\x04\x05";
 
 fn batch(entries: impl IntoIterator<Item = ClientEntry>) -> Entry {
     Entry::Batch(entries.into_iter().collect())
@@ -119,6 +121,8 @@ fn a_stored_snapshot_of_version_4_opens_whole_or_not_at_all() {
     assert_eq!(machine.held_by(A), ["c"]);
     assert!(machine.is_banned("b"));
     assert_eq!(machine.record("k").expect("a record").value, b"v");
+    assert_eq!((machine.will_stamp_ns(), machine.last_death()), (6, 5));
+    assert_eq!(machine.void_copies(A, &[(3, 2)]), [3].into());
     assert_eq!(machine.snapshot(), SNAPSHOT_4);
     for length in 0..SNAPSHOT_4.len() {
         let cut = Machine::restore(A, &SNAPSHOT_4[..length], None);

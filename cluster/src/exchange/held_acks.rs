@@ -1,0 +1,65 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Keeps a peer's acks from a shard until the messages that were rerouted from its stream are durable elsewhere.
+//!
+//! A peer that returns also acknowledges the entries whose groups were erased. The shard then deletes their outbox entries,
+//! which are the only stored copies until the new members' shards have committed.
+
+use corqtt_port::routes::Mark;
+
+/// The acks of one peer for one shard.
+#[derive(Debug, Default)]
+pub(super) struct HeldAcks {
+    /// The last rerouted item on the peer's lane to the shard.
+    rerouted: u64,
+    held: Option<Mark>,
+}
+
+impl HeldAcks {
+    /// No ack passes until the shard reports that item as durable.
+    pub(super) const fn hold_until(&mut self, item: u64) {
+        self.rerouted = item;
+    }
+
+    /// Acks are cumulative, but each refusal is reported once.
+    pub(super) fn push(&mut self, mut mark: Mark) {
+        if let Some(earlier) = self.held.take() {
+            mark.refused.extend(earlier.refused);
+            mark.refused.sort_unstable();
+            mark.refused.dedup();
+        }
+        self.held = Some(mark);
+    }
+
+    /// The ack that the shard may have now that its items up to `durable` are so.
+    pub(super) fn poll(&mut self, durable: u64) -> Option<Mark> {
+        self.held.take_if(|_| durable >= self.rerouted)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use corqtt_topics::ShardId;
+
+    use super::*;
+
+    fn mark(upto: u64, refused: &[u64]) -> Mark {
+        Mark {
+            from: ShardId(2),
+            upto,
+            kept: upto,
+            refused: refused.to_vec(),
+        }
+    }
+
+    #[test]
+    fn acks_wait_for_rerouted_messages_and_keep_their_refusals() {
+        let mut acks = HeldAcks::default();
+        acks.hold_until(3);
+        acks.push(mark(5, &[4]));
+        assert!(acks.poll(2).is_none());
+        acks.push(mark(9, &[7]));
+        let passed = acks.poll(3).expect("the rerouted item is durable");
+        assert_eq!((passed.kept, passed.refused), (9, vec![4, 7]));
+        assert!(acks.poll(3).is_none());
+    }
+}

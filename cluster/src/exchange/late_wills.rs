@@ -1,0 +1,50 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Keeps copies of wills that come too late from the shards, and from the stores of dead nodes.
+
+use corqtt_port::routes::{Batch, Item, Publish};
+
+use super::state::Exchange;
+use crate::core::Proposer;
+use crate::entry::NodeId;
+
+impl Exchange {
+    /// From now on wills from peers are checked against this node's tables.
+    pub(crate) fn set_tables(&self, tables: Proposer) {
+        let _ = self.tables.set(tables);
+    }
+
+    /// For a batch that goes into a dead node's store, where no shard checks it. Returns how many wills were dropped.
+    pub(crate) fn drop_superseded_wills(&self, batch: &mut Batch) -> usize {
+        let superseded = self.copies.superseded_wills();
+        let is_late = |item: &mut Item| matches!(item, Item::Publish(publish) if publish.will().is_some_and(|name| superseded.contains(name)));
+        batch.items.extract_if(.., is_late).count()
+    }
+
+    /// The void copy of a fenced will (`machine/bypass.rs`) is not for plain subscribers, and does not make the will's next
+    /// copy a repeat.
+    pub(crate) fn blank_fenced_wills(&self, peer: NodeId, batch: &mut Batch) {
+        let copy_of = |item: &Item| match item {
+            Item::Publish(publish) => fenceable(publish).map(|name| (name, publish.index)),
+            Item::Interest(_) | Item::Retain(..) => None,
+        };
+        let copies: Vec<(u64, u64)> = batch.items.iter().filter_map(copy_of).collect();
+        let Some(tables) = self.tables.get().filter(|_| !copies.is_empty()) else {
+            return;
+        };
+        let void = tables.look(|tables| tables.void_copies(peer, &copies));
+        for item in &mut batch.items {
+            if let Item::Publish(publish) = item
+                && fenceable(publish).is_some_and(|name| void.contains(&name))
+            {
+                publish.blank();
+            }
+        }
+    }
+}
+
+/// The id of a will with a QoS above 0 that is for plain subscribers.
+fn fenceable(publish: &Publish) -> Option<u64> {
+    publish
+        .will()
+        .filter(|_| publish.plain && publish.index > 0)
+}

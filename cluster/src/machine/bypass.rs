@@ -1,0 +1,156 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Members that hand-overs have bypassed, and what that does to their wills.
+//!
+//! A bypassed member may have published a will whose row is still there. If the member then dies, a second copy follows, and
+//! a session that moved between the two copies would get both or neither. A bypass therefore *fences* the member's will rows:
+//! no node accepts a copy that the member matched before the bypass, and a fenced will that was published becomes due again.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use corqtt_wire::{is_deferred, will_name};
+use serde::{Deserialize, Serialize};
+
+use super::{Machine, Output, WillRow, will_key};
+use crate::entry::{NodeId, WillId};
+
+/// Fenced wills that are remembered after they became due. The oldest one gives way.
+const REISSUED_MAX: usize = 1 << 16;
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Bypasses {
+    /// The index of the last bypass, by bypassed member and old holder.
+    indexes: BTreeMap<(NodeId, NodeId), u64>,
+    /// Fenced wills that became due, the oldest first.
+    reissued: VecDeque<Fence>,
+    /// The last entry that made a will of a live member due.
+    last_reissue: u64,
+}
+
+/// Copies of a will are void if its own node matched them below an index.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+struct Fence {
+    node: NodeId,
+    name: u64,
+    below: u64,
+}
+
+impl Bypasses {
+    pub(super) const fn last_reissue(&self) -> u64 {
+        self.last_reissue
+    }
+
+    /// The node is no member any more.
+    pub(super) fn forget(&mut self, node: NodeId) {
+        self.indexes.retain(|(bypassed, _), _| *bypassed != node);
+    }
+
+    /// The holders that have bypassed a member, each with the index at which it last did.
+    fn of(&self, node: NodeId) -> impl Iterator<Item = (NodeId, u64)> {
+        let own = self.indexes.iter().filter(move |((of, _), _)| *of == node);
+        own.map(|((_, holder), index)| (*holder, *index))
+    }
+
+    /// 0: the member was never bypassed.
+    fn last_of(&self, node: NodeId) -> u64 {
+        self.of(node).map(|(_, index)| index).max().unwrap_or(0)
+    }
+
+    /// A deferred will is not fenced: it may be void although it is due.
+    fn fence_of(&self, will: &WillRow) -> Option<Fence> {
+        let (node, below) = (will.id.node, self.last_of(will.id.node));
+        if will.id.index >= below || is_deferred(&will.message) {
+            return None;
+        }
+        let name = will_name(&will.message)?;
+        Some(Fence { node, name, below })
+    }
+
+    /// A will becomes due. If it is fenced, its first copy stays void after its row is gone.
+    pub(super) fn handle_due(&mut self, will: &WillRow) {
+        self.reissued.extend(self.fence_of(will));
+        if self.reissued.len() > REISSUED_MAX {
+            self.reissued.pop_front();
+        }
+    }
+}
+
+impl Machine {
+    /// Those of a peer's copies of wills, given as (id, index), that are void because another copy follows. Looks at all
+    /// wills if one of the copies was matched before the peer was bypassed.
+    pub(crate) fn void_copies(&self, peer: NodeId, copies: &[(u64, u64)]) -> BTreeSet<u64> {
+        let bypasses = &self.state.bypasses;
+        let bypassed_at = bypasses.last_of(peer);
+        let late = copies.iter().filter(|(_, index)| *index < bypassed_at);
+        let late: BTreeMap<u64, u64> = late.copied().collect();
+        if late.is_empty() {
+            return BTreeSet::new();
+        }
+        let rows = self.fences(peer).map(|(_, fence)| fence);
+        let fences = rows.chain(bypasses.reissued.iter().copied());
+        let is_void = |fence: &Fence| {
+            let index = late.get(&fence.name);
+            fence.node == peer && index.is_some_and(|index| *index < fence.below)
+        };
+        fences.filter(is_void).map(|fence| fence.name).collect()
+    }
+
+    /// A member's fenced will rows for whose ids `is_wanted` holds, each with its client id. Looks at all wills.
+    pub(crate) fn fenced_wills(
+        &self,
+        node: NodeId,
+        is_wanted: impl Fn(u64) -> bool,
+    ) -> Vec<(WillId, Box<str>)> {
+        let wanted = self.fences(node).filter(|(_, fence)| is_wanted(fence.name));
+        let mut wills: Vec<_> = wanted
+            .map(|(will, _)| (will.id, will.client_id.as_str().into()))
+            .collect();
+        wills.sort_unstable();
+        wills
+    }
+
+    /// Whether a will is still a row of its own node.
+    pub(crate) fn has_will(&self, id: WillId, client_id: &str) -> bool {
+        let row = self.state.wills.get(&will_key(id.node, client_id));
+        row.is_some_and(|will| will.id == id)
+    }
+
+    fn fences(&self, node: NodeId) -> impl Iterator<Item = (&WillRow, Fence)> {
+        let rows = self.state.wills.iter().map(|(_, will)| will);
+        rows.filter(move |will| will.id.node == node)
+            .filter_map(|will| Some((will, self.state.bypasses.fence_of(will)?)))
+    }
+
+    pub(super) fn bypass(&mut self, index: u64, node: NodeId, holder: NodeId) {
+        self.state.bypasses.indexes.insert((node, holder), index);
+        if node == self.me {
+            self.outputs.push(Output::Bypassed { holder });
+        }
+    }
+
+    /// Tells this node of the bypasses that a snapshot has skipped.
+    pub(super) fn say_bypasses(&mut self, before: &Self) {
+        let own = self.state.bypasses.of(self.me);
+        let skipped = own.filter(|(_, index)| *index > before.applied());
+        self.outputs
+            .extend(skipped.map(|(holder, _)| Output::Bypassed { holder }));
+    }
+
+    /// Whether other nodes refuse the copies of this will that were matched at `index`. QoS 0 has index 0.
+    pub(super) fn is_fenced(&self, will: &WillRow, index: u64) -> bool {
+        let fence = self.state.bypasses.fence_of(will);
+        fence.is_some_and(|fence| (1..fence.below).contains(&index))
+    }
+
+    /// Makes a will due at `sender`, although the will's own node is not dead.
+    pub(super) fn reissue(&mut self, id: WillId, client_id: &str, sender: NodeId) {
+        if self.has_will(id, client_id)
+            && let Some(mut will) = self.state.wills.remove(&will_key(id.node, client_id))
+        {
+            // it was published, so its delay is over
+            (will.delay_secs, will.sender) = (0, Some(sender));
+            self.state.bypasses.last_reissue = self.state.applied;
+            self.outputs.extend(self.due(&will));
+            self.make_due(will);
+        }
+    }
+}
