@@ -9,10 +9,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corqtt_cluster::{
-    Agreed, Answer, Applied, Consensus, Deciding, Entry, InvalidQuestion, Machine, NodeId,
-    OnApplied, RaftFailure, Standing, decode_entry,
+    Agreed, Answer, Applied, Consensus, Deciding, Delta, Entry, InvalidQuestion, Machine, NodeId,
+    OnApplied, RaftFailure, Rows, Standing, decode_entry,
 };
 use corqtt_port::doubles::Dice;
+use corqtt_wire::decode_will;
 use tokio::sync::oneshot;
 
 use super::BoxFuture;
@@ -93,8 +94,8 @@ struct Group {
     /// What comes again, and when (ms).
     again: Vec<(u64, Bytes)>,
     snapshots: BTreeMap<NodeId, Snapshot>,
-    /// Which node got a snapshot in place of entries, and when (ms).
-    installed: Vec<(NodeId, u64)>,
+    /// The payload of each will that was announced, and when (ms).
+    wills: Vec<(String, u64)>,
     /// The members as each node's own log has them.
     known: BTreeMap<NodeId, Members>,
 }
@@ -116,7 +117,16 @@ impl Group {
         self.log.push(what);
         let index = self.last();
         match &self.log[index as usize - 1] {
-            Logged::Entry(bytes) => log::debug!("entry {index}: {:?}", decode_entry(bytes)),
+            Logged::Entry(bytes) => {
+                let entry = decode_entry(bytes).expect("it was read before it was written");
+                log::debug!("entry {index}: {entry:?}");
+                let now_ms = self.now_ms;
+                self.wills.extend(
+                    will_payloads(entry)
+                        .into_iter()
+                        .map(|payload| (payload, now_ms)),
+                );
+            }
             other => log::debug!("entry {index}: {other:?}"),
         }
         index
@@ -168,6 +178,25 @@ impl Group {
     }
 }
 
+/// The payloads of the wills that an entry announces.
+fn will_payloads(entry: Entry) -> Vec<String> {
+    let Entry::Rows {
+        rows: Rows::Series { deltas, .. } | Rows::Deltas { deltas, .. },
+        ..
+    } = entry
+    else {
+        return Vec::new();
+    };
+    let payload = |delta| {
+        let Delta::Will { will, .. } = delta else {
+            return None;
+        };
+        let (will, _) = decode_will(&will?.message, 0).expect("a node has encoded it");
+        Some(String::from_utf8_lossy(&will.message.payload).into_owned())
+    };
+    deltas.into_iter().filter_map(payload).collect()
+}
+
 impl Log {
     pub(super) fn new(dice: Dice) -> Self {
         Self(Arc::new(Mutex::new(Group {
@@ -185,7 +214,7 @@ impl Log {
             offered: Vec::new(),
             again: Vec::new(),
             snapshots: BTreeMap::new(),
-            installed: Vec::new(),
+            wills: Vec::new(),
             known: BTreeMap::new(),
         })))
     }
@@ -211,9 +240,9 @@ impl Log {
         lock(&self.0).sync_ms = sync_ms;
     }
 
-    /// Which nodes got a snapshot in place of entries, and when (ms).
-    pub(super) fn installed(&self) -> Vec<(NodeId, u64)> {
-        lock(&self.0).installed.clone()
+    /// The payload of each will that was announced, and when (ms).
+    pub(super) fn wills(&self) -> Vec<(String, u64)> {
+        lock(&self.0).wills.clone()
     }
 
     /// The index of the last entry that is agreed on.
@@ -342,9 +371,6 @@ impl Part {
             view.lags_until_ms = now_ms + group.dice.roll() % lag_ms;
         }
         let snapshot = self.snapshot_from(&mut group, &view);
-        group
-            .installed
-            .extend(snapshot.as_ref().map(|_| (self.me, now_ms)));
         drop((group, view));
         match snapshot {
             Some(snapshot) => self.install(snapshot),
@@ -531,7 +557,9 @@ impl Part {
             let is_anothers = match &what {
                 Logged::Entry(bytes) => match decode_entry(bytes) {
                     Ok(Entry::Rows { node, .. }) => node != self.me,
-                    Ok(Entry::Claim(claim)) => claim.node != self.me,
+                    Ok(Entry::Claim(claim) | Entry::ClaimWithWill { claim, .. }) => {
+                        claim.node != self.me
+                    }
                     // a leader's own batch is repeated too: this stands for the others'
                     Ok(Entry::Batch(_)) => true,
                     _ => false,

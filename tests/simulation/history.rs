@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What clients did and saw, in the world's time (ms). Invariants are looked for in it.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// Topics below this prefix hold one device's retained will, or what the device retains after its CONNACK.
@@ -85,8 +86,10 @@ pub(super) struct History {
     cut_offs: Vec<(usize, u64, u64)>,
     /// The times at which some node had no link to a peer.
     pub(super) unlinked: Vec<Range<u64>>,
-    /// Nodes that skipped entries of the log for a snapshot, and when.
-    pub(super) snapshots: Vec<(usize, u64)>,
+    /// When the log first had the will of a connection.
+    pub(super) committed_wills: BTreeMap<usize, u64>,
+    /// The nodes' wall clocks differ by less than a tenth of a lease.
+    pub(super) clocks_agree: bool,
     /// When the first fault happened.
     pub(super) first_fault_ms: u64,
     /// From when on nothing is wrong any more.

@@ -71,7 +71,7 @@ struct Asked {
     /// one node is killed and stays away, while a shared group works on and retained messages are removed
     #[argh(switch)]
     absence: bool,
-    /// stores outlive their nodes, sessions their connections, and nothing acknowledged may be lost; the seed draws what the next six leave open
+    /// stores outlive their nodes, sessions their connections, and nothing acknowledged may be lost; the seed draws what the options below leave open
     #[argh(switch)]
     keeping: bool,
     /// true or false: clients go from node to node
@@ -98,6 +98,9 @@ struct Asked {
     /// true or false: nodes can open each other's stores, as in redis
     #[argh(option)]
     shared: Option<bool>,
+    /// true or false: a node is cut off just long enough that sessions move without it
+    #[argh(option)]
+    bypass: Option<bool>,
     /// log nothing
     #[argh(switch)]
     quiet: bool,
@@ -127,6 +130,7 @@ impl Asked {
             ("--wills", self.wills),
             ("--outage", self.outage),
             ("--shared", self.shared),
+            ("--bypass", self.bypass),
         ] {
             if let Some(forced) = forced {
                 words.extend([flag.to_owned(), forced.to_string()]);

@@ -71,6 +71,8 @@ pub(super) struct Shared {
     pub(super) settings: Settings,
     /// How many others each node has.
     pub(super) peers: usize,
+    /// Their wall clocks stay within a tenth of a lease, as the manual asks.
+    pub(super) clocks_agree: bool,
 }
 
 /// A node, whether it runs or not.
@@ -112,14 +114,18 @@ impl Node {
         let id = dice.roll() | 1;
         let line = format!("{id:016x} 0 {:016x}\n", 0);
         std::fs::write(directory.join("node"), line)?;
+        // no clock is wrong by more than a fiftieth
+        let (drift_ns, ahead_max_ns) = match shared.clocks_agree {
+            true => (500, 60_000_000),
+            false => (20_000, 60_000_000_000),
+        };
         Ok(Self {
             number,
             id: NodeId::new(id).context("it is odd")?,
             directory,
             shared,
-            // no clock is wrong by more than a fiftieth
-            rate_ns: 980_000 + dice.roll() % 40_000,
-            ahead_ns: dice.roll() % 60_000_000_000,
+            rate_ns: 1_000_000 - drift_ns + dice.roll() % (2 * drift_ns),
+            ahead_ns: dice.roll() % ahead_max_ns,
             dice,
             stopped_until_ms: 0,
             cut_off_ms: 0,

@@ -115,17 +115,12 @@ impl Trouble {
     }
 
     fn note_disturbances(&mut self) {
-        let World {
-            history,
-            log,
-            nodes,
-            ..
-        } = &mut self.world;
-        let place = |id| nodes.iter().position(|node| node.id == id);
-        let installed = log.installed().into_iter();
-        history.snapshots = installed
-            .filter_map(|(id, at_ms)| Some((place(id)?, at_ms)))
-            .collect();
+        let history = &mut self.world.history;
+        for (payload, at_ms) in self.world.log.wills() {
+            if let Some(connection) = payload.strip_prefix('w').and_then(|of| of.parse().ok()) {
+                history.committed_wills.entry(connection).or_insert(at_ms);
+            }
+        }
         let faults = self.faults.planned.iter().map(|(at_ms, _)| *at_ms);
         history.first_fault_ms = faults.min().unwrap_or(u64::MAX);
     }

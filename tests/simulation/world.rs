@@ -159,7 +159,10 @@ impl World {
             identity: Identity::simulated([7; 32])?,
             settings: settings(&mut roll())?,
             peers: NODES - 1,
+            clocks_agree: roll().roll().is_multiple_of(2),
         };
+        let mut history = History::default();
+        history.clocks_agree = shared.clocks_agree;
         let nodes = (0..NODES).map(|number| Node::new(number, &directory, shared.clone(), roll()));
         let nodes = nodes.collect::<anyhow::Result<Vec<_>>>()?;
         Ok(Self {
@@ -171,7 +174,7 @@ impl World {
             log,
             board,
             open: BTreeMap::new(),
-            history: History::default(),
+            history,
             directory,
         })
     }

@@ -1,15 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! No subscriber gets the will of a client's earlier connection after a message of a later one, and such a will does not
-//! replace what the later connection has retained. docs/delivery-guarantees.md lists the cases that are left out.
+//! replace what the later connection has retained. docs/delivery-guarantees.md states the two limits that are left out here.
 
 use super::super::history::{Connection, History, Received, STATUS, What};
 
-/// A node that is cut off notices within so long (ms).
+/// A node with a lease has applied all that was committed so long ago (ms).
 const LEASE_MS: u64 = 1_200;
-/// A will is a row within so long, also when commits are slow (ms).
-const ANNOUNCED_MS: u64 = 600;
-/// A node remembers four wills of a client; a connection that its client gave up early may take one of these places.
-const REMEMBERED: usize = 3;
 
 pub(super) fn check(history: &History) -> Vec<String> {
     let mut wrong = Vec::new();
@@ -37,89 +33,70 @@ pub(super) fn check(history: &History) -> Vec<String> {
     wrong
 }
 
-/// A publish of a later connection that the subscriber has got.
+/// A publish of a later connection that the subscriber has got, live or retained.
 fn overtaken_by(
     history: &History,
     earlier: usize,
     subscriber: usize,
     before: &[Received],
 ) -> Option<usize> {
-    let own = before
-        .iter()
-        .filter(|each| each.connection == subscriber && !each.retain);
+    let own = before.iter().filter(|each| each.connection == subscriber);
     let mut publishes = own.filter_map(|each| match each.what {
         What::Publish(number) => Some(number),
         What::Will(_) => None,
     });
-    let forgot = was_killed(
-        history,
-        history.connections[subscriber].node,
-        history.connections[earlier].asked_ms,
-    );
-    publishes.find(|number| {
-        !forgot && is_ordered(history, earlier, history.publishes[*number].connection)
-    })
+    publishes.find(|number| is_ordered(history, earlier, history.publishes[*number].connection))
 }
 
-/// A publish of a later connection that a surviving node has retained. The simulated clocks differ by many leases, so this
-/// holds only where the later connection's node has seen the will's timestamp, or the will's node was killed.
+/// A publish of a later connection that a surviving node has retained.
 fn replaced(history: &History, earlier: usize) -> Option<usize> {
-    let died_with_node = history
-        .killed_ms(earlier)
-        .is_some_and(|at_ms| history.connections[earlier].ended_ms >= Some(at_ms));
     (0..history.publishes.len()).find(|number| {
         let later = history.publishes[*number].connection;
         let was_retained = |each: &Received| {
             each.what == What::Publish(*number) && history.killed_ms(each.connection).is_none()
         };
-        let comes_after_kill = died_with_node
-            && history.killed_ms(earlier) < Some(history.connections[later].asked_ms);
         is_ordered(history, earlier, later)
-            && (comes_after_kill || is_calm(history, &history.connections[later]))
+            && has_later_stamps(history, earlier, later)
             && history.received.iter().any(was_retained)
     })
 }
 
-/// Whether a connection began after the CONNACK of an earlier one of its client, and its node could know of that one's will.
+/// Whether a connection began after an earlier one of its client, and no partition hid that order from the cluster.
 fn is_ordered(history: &History, earlier: usize, later: usize) -> bool {
     let (old, new) = (&history.connections[earlier], &history.connections[later]);
-    let Some((old_ms, new_ms)) = old.accepted_ms.zip(new.accepted_ms) else {
-        return false;
-    };
-    if old.client_id != new.client_id || old_ms > new.asked_ms {
+    let is_before = |old_ms| earlier < later && old_ms <= new.asked_ms;
+    if old.client_id != new.client_id || !old.accepted_ms.or(old.ended_ms).is_some_and(is_before) {
         return false;
     }
-    // a node without a lease admits clean sessions without asking the others
-    let had_lease = |of: &Connection, accepted_ms| {
-        history
-            .cut_off_since_ms(of.node, of.asked_ms..accepted_ms + LEASE_MS)
-            .is_none()
+    // A node without a lease admits clean sessions without asking the others. The order is then known only if the will
+    // was replicated to the later connection's node in time.
+    let known_until_ms = match (
+        cut_off_since_ms(history, old),
+        cut_off_since_ms(history, new),
+    ) {
+        (None, None) => return true,
+        (Some(_), None) => new.asked_ms,
+        (_, Some(since_ms)) => since_ms.saturating_sub(LEASE_MS),
     };
-    let skipped = |&(node, at_ms): &(usize, u64)| {
-        node == new.node && (old.asked_ms..=new_ms).contains(&at_ms)
-    };
-    let between = history.connections[earlier..later]
-        .iter()
-        .filter(|of| of.client_id == old.client_id);
-    let is_known = old_ms + ANNOUNCED_MS <= new.asked_ms
-        && between.count() <= REMEMBERED
-        && !was_killed(history, new.node, old.asked_ms);
-    had_lease(old, old_ms)
-        && had_lease(new, new_ms)
-        && !history.snapshots.iter().any(skipped)
-        && (is_known || is_calm(history, new))
+    let committed_ms = history.committed_wills.get(&earlier);
+    committed_ms.is_some_and(|at_ms| *at_ms < known_until_ms)
 }
 
-/// The connection was accepted well before the first fault.
-fn is_calm(history: &History, connection: &Connection) -> bool {
-    connection
+/// Whether the later connection's retained messages have to be newer than the will. Timestamps decide that, so a fault
+/// needs clocks that agree. The majority stamps a dead node's wills when it publishes them, whatever that node has admitted.
+fn has_later_stamps(history: &History, earlier: usize, later: usize) -> bool {
+    let (old, new) = (&history.connections[earlier], &history.connections[later]);
+    let is_calm = new
         .accepted_ms
-        .is_some_and(|at_ms| at_ms + LEASE_MS < history.first_fault_ms)
+        .is_some_and(|at_ms| at_ms + LEASE_MS < history.first_fault_ms);
+    let died_before = history
+        .killed_ms(earlier)
+        .is_some_and(|at_ms| old.ended_ms >= Some(at_ms) && at_ms < new.asked_ms);
+    cut_off_since_ms(history, new).is_none() && (history.clocks_agree || is_calm || died_before)
 }
 
-fn was_killed(history: &History, node: usize, since_ms: u64) -> bool {
-    history
-        .kills
-        .iter()
-        .any(|(of, _, at_ms)| *of == node && *at_ms >= since_ms)
+/// Since when a connection's node had no lease, if it had none at some moment between CONNECT and CONNACK.
+fn cut_off_since_ms(history: &History, of: &Connection) -> Option<u64> {
+    let answered_ms = of.accepted_ms.or(of.ended_ms)?;
+    history.cut_off_since_ms(of.node, of.asked_ms..answered_ms + 1)
 }

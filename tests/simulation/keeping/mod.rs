@@ -52,6 +52,11 @@ const GONE_MS: [(u64, u64); 2] = [(20, 500), (500, 5_000)];
 /// An outage lasts so long (ms): its node is dead after six seconds, and inherited soon after.
 const OUTAGE_MS: (u64, u64) = (6_500, 10_000);
 
+/// A node is cut off for so long that hand-overs bypass it, but mostly not for so long that it is dead (ms).
+const BYPASS_MS: (u64, u64) = (2_000, 3_500);
+/// Its second link returns so long after the first (ms).
+const SECOND_LINK_MS: (u64, u64) = (500, 2_000);
+
 /// What kind of run it is; see [`Asked`].
 #[derive(Clone, Copy, Debug)]
 struct Kind {
@@ -63,6 +68,7 @@ struct Kind {
     wills: bool,
     outage: bool,
     shared: bool,
+    bypass: bool,
 }
 
 impl Kind {
@@ -77,7 +83,8 @@ impl Kind {
             wills,
             outage,
             shared,
-        ] = [4, 5, 2, 4, 3, 2, 3, 3].map(|one_in| world.chance(one_in));
+            bypass,
+        ] = [4, 5, 2, 4, 3, 2, 3, 3, 3].map(|one_in| world.chance(one_in));
         let hops = asked.hops.unwrap_or(!stays);
         let faults = asked.faults.unwrap_or(!is_calm);
         Self {
@@ -89,6 +96,7 @@ impl Kind {
             wills: asked.wills.unwrap_or(wills),
             outage: asked.outage.unwrap_or(faults && outage),
             shared: asked.shared.unwrap_or(shared),
+            bypass: asked.bypass.unwrap_or(faults && hops && !outage && bypass),
         }
     }
 }
@@ -156,6 +164,9 @@ impl Keeping {
             let mut end_ms = self.world.now_ms + self.world.between(TROUBLE_MS);
             if self.kind.outage {
                 end_ms += OUTAGE_MS.0;
+            }
+            if self.kind.bypass {
+                end_ms += BYPASS_MS.1;
             }
             self.plan(end_ms);
             while self.world.now_ms < end_ms {
@@ -236,6 +247,33 @@ impl Keeping {
         });
         if self.kind.outage {
             self.plan_outage();
+        }
+        if self.kind.bypass {
+            self.plan_bypass();
+        }
+    }
+
+    /// A node is cut off while sessions move. It then either reaches one peer before the other, so that its new messages could
+    /// overtake the old ones, or restarts, so that the wills in its outboxes are published a second time.
+    fn plan_bypass(&mut self) {
+        let world = &mut self.world;
+        let node = any_node(world);
+        let first = (node + 1 + world.dice.roll() as usize % (NODES - 1)) % NODES;
+        let cut_ms = world.now_ms + world.between((1, TROUBLE_MS.0 / 2));
+        let back_ms = cut_ms + world.between(BYPASS_MS);
+        let restarts = world.chance(2) && self.kind.kills;
+        let lag_ms = if restarts {
+            0
+        } else {
+            world.between(SECOND_LINK_MS)
+        };
+        let planned = &mut self.faults.planned;
+        for (other, mend_ms) in [(first, back_ms), (NODES - node - first, back_ms + lag_ms)] {
+            planned.push((cut_ms, Fault::Cut(node, other)));
+            planned.push((mend_ms, Fault::Mend(node, other)));
+        }
+        if restarts {
+            planned.extend([(back_ms, Fault::Kill(node)), (back_ms, Fault::Start(node))]);
         }
     }
 

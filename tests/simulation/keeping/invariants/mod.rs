@@ -6,6 +6,7 @@ mod fenced;
 mod kept;
 mod once;
 mod order;
+mod presence;
 mod present;
 mod wills;
 
@@ -31,6 +32,7 @@ pub(super) fn broken(record: &Record, clients: &[Client]) -> Vec<String> {
         ("once", once::check(record)),
         ("order", order::check(record)),
         ("fenced", fenced::check(record)),
+        ("presence", presence::check(record)),
         ("wills-kept", wills::lost(record)),
         ("wills-once", wills::too_many(record)),
     ];

@@ -4,7 +4,6 @@
 
 use super::super::super::faults::Fault;
 use super::super::record::{Connection, Message, Part, Record, TRUSTS_MS, overlap};
-use super::super::roles::Audience;
 use super::super::story::Finding;
 
 pub(super) fn lost(record: &Record) -> Vec<Finding> {
@@ -37,8 +36,7 @@ pub(super) fn too_many(record: &Record) -> Vec<Finding> {
             .clients
             .iter()
             .any(|client| record.fresh_of(*client).next().is_some());
-        let most =
-            usize::from(is_due) * (1 + usize::from(is_fresh || may_be_bypassed(record, of, &to)));
+        let most = usize::from(is_due) * (1 + usize::from(is_fresh));
         let times = message.deliveries(&to).count();
         let what = format!("is a will that came {times} times, and may {most}, to");
         (times > most).then(|| Finding::of_message(message, &what, &to))
@@ -65,28 +63,6 @@ fn may_be_superseded(record: &Record, of: &Connection) -> bool {
             .iter()
             .any(|(_, during)| overlap(during, &meanwhile))
             || record.faults.iter().any(slows)
-    })
-}
-
-/// The will's node failed before it could withdraw the will, and a subscriber's session moved while that node was away.
-fn may_be_bypassed(record: &Record, of: &Connection, to: &Audience) -> bool {
-    let ended_ms = of.ended_ms.unwrap_or(u64::MAX - TRUSTS_MS);
-    let published = of.asked_ms..ended_ms + TRUSTS_MS;
-    let mut outages = record.outages.iter();
-    outages.any(|(part, during)| {
-        let mut moves = to
-            .clients
-            .iter()
-            .flat_map(|client| record.connections_of(*client));
-        *part == Part::Node(of.node)
-            && overlap(during, &published)
-            && moves.any(|(_, other)| {
-                other.node != of.node
-                    && overlap(
-                        during,
-                        &(other.asked_ms..other.accepted_ms().unwrap_or(other.asked_ms)),
-                    )
-            })
     })
 }
 
