@@ -21,7 +21,7 @@ use corqtt_cluster::{
     Mailboxes, Member, MemberSettings, Proposer, RaftTiming, Shards, Timeouts,
 };
 use corqtt_port::calendar::Calendar;
-use corqtt_port::claims::{Lease, Said, Told};
+use corqtt_port::claims::{FromCluster, Lease, ToCluster};
 use corqtt_port::copies::{Copies, Difference};
 use corqtt_port::departure::Directions;
 use corqtt_port::estate::Estates;
@@ -53,8 +53,8 @@ pub(crate) struct Lanes {
     pub(crate) senders: Vec<Sender<ToShard>>,
     receivers: Vec<Receiver<ToShard>>,
     /// Of what is asked and said of clients.
-    pub(crate) claims: Sender<Said>,
-    said: Receiver<Said>,
+    pub(crate) claims: Sender<ToCluster>,
+    said: Receiver<ToCluster>,
     /// How long the shards may trust the tables.
     pub(crate) lease: Arc<Lease>,
 }
@@ -144,7 +144,7 @@ impl Shards for Inboxes {
 }
 
 impl Mailboxes for Inboxes {
-    fn tell(&self, shard: ShardId, told: Told) {
+    fn tell(&self, shard: ShardId, told: FromCluster) {
         self.0[usize::from(shard.0)].push(ToShard::Told(told));
     }
 

@@ -41,7 +41,7 @@ pub(crate) fn status_of(names: &[&str]) -> CoreStatus {
 /// A node without shards: what they would be told comes here.
 struct Alone {
     cluster: Cluster,
-    claims: Sender<Said>,
+    claims: Sender<ToCluster>,
     inbox: Receiver<ToShard>,
 }
 
@@ -98,7 +98,7 @@ impl Alone {
 
     /// What becomes of a client whose session ends with it.
     fn verdict(&self, client_id: &str) -> claims::Verdict {
-        self.claims.push(Said::Claim(claims::Claim {
+        self.claims.push(ToCluster::Claim(claims::Claim {
             shard: ShardId(0),
             connection: ConnectionKey {
                 slot: 0,
@@ -114,7 +114,7 @@ impl Alone {
             self.inbox.wait(&mut told, Some(Duration::from_secs(40)));
             assert!(!told.is_empty(), "it is answered");
             let verdict = told.drain(..).find_map(|message| match message {
-                ToShard::Told(Told::Verdict { verdict, .. }) => Some(verdict),
+                ToShard::Told(FromCluster::Verdict { verdict, .. }) => Some(verdict),
                 _ => None,
             });
             if let Some(verdict) = verdict {
@@ -132,7 +132,7 @@ impl Alone {
             assert!(!left.is_zero(), "it hears that {client_id} is {banned}");
             self.inbox.wait(&mut told, Some(left));
             for message in told.drain(..) {
-                if let ToShard::Told(Told::Ban {
+                if let ToShard::Told(FromCluster::Ban {
                     client_id: of,
                     banned,
                 }) = message
@@ -171,7 +171,7 @@ fn a_ban_reaches_every_node_also_one_that_was_not_there() {
     let (first, second) = (start(0), start(1));
     let ban = |node: &Alone, banned| {
         let client_id = "bad".into();
-        node.claims.push(Said::Ban { client_id, banned });
+        node.claims.push(ToCluster::Ban { client_id, banned });
     };
     ban(&first, true);
     for node in [&first, &second] {

@@ -16,7 +16,7 @@ use std::sync::{Arc, Mutex, Weak};
 use compact_str::CompactString;
 use corqtt_codec::MessageId;
 use corqtt_port::calendar::Calendar;
-use corqtt_port::claims::Told;
+use corqtt_port::claims::FromCluster;
 use corqtt_port::estate::{Estate, Estates, Onward};
 use corqtt_port::handover::{Ask, Reply, Step};
 use corqtt_port::outbox::Parcel;
@@ -429,7 +429,7 @@ impl Heir {
             // outboxes are collected one after the other, so a will could get behind its client's later messages
             let count = holder.exchange.drop_superseded_wills(&mut batch);
             if count > 0 {
-                (holder.tell)(0, Told::WillsDropped { count });
+                (holder.tell)(0, FromCluster::WillsDropped { count });
             }
             self.with(move |estate, onward| estate.receive(batch, onward))
                 .await?;

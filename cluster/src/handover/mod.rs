@@ -31,7 +31,7 @@ use std::time::Duration;
 
 use compact_str::CompactString;
 use corqtt_port::calendar::Calendar;
-use corqtt_port::claims::{Lease, Told};
+use corqtt_port::claims::{FromCluster, Lease};
 use corqtt_port::estate::Estates;
 use corqtt_port::handover::{Ask, Left, Reply, Step};
 use futures_util::future::{BoxFuture, join_all};
@@ -68,7 +68,7 @@ pub struct Holder {
     /// Which of them a client id belongs to.
     pub owner: Arc<dyn Fn(&str) -> usize + Send + Sync>,
     /// Puts something into a shard's inbox; must not wait.
-    pub tell: Box<dyn Fn(usize, Told) + Send + Sync>,
+    pub tell: Box<dyn Fn(usize, FromCluster) + Send + Sync>,
     /// Its clients.
     pub clients: Arc<Mutex<OwnClients>>,
     /// Their wills.
@@ -488,7 +488,7 @@ impl HandOvers {
         let ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
         let (reply, replied) = oneshot::channel();
         lock(&self.asking).insert(ticket, reply);
-        (self.holder.tell)(shard, Told::Ask(ticket, ask));
+        (self.holder.tell)(shard, FromCluster::Ask(ticket, ask));
         async { replied.await.unwrap_or(Reply::Refused) }
     }
 

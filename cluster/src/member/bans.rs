@@ -3,7 +3,7 @@
 //!
 //! A shard always hears an answer: the applied entry, or the state of the tables if the proposal failed.
 
-use corqtt_port::claims::Told;
+use corqtt_port::claims::FromCluster;
 
 use super::Member;
 use crate::core::Proposer;
@@ -20,7 +20,10 @@ impl Member {
         if let Err(error) = proposing.await {
             log::warn!(client = client_id, banned = banned, error:% = error; "a ban was not agreed on in time");
             let banned = proposer.is_banned(client_id);
-            self.tell(client_id, |client_id| Told::Ban { client_id, banned });
+            self.tell(client_id, |client_id| FromCluster::Ban {
+                client_id,
+                banned,
+            });
         }
     }
 }

@@ -7,7 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use corqtt_port::claims::{self, Told};
+use corqtt_port::claims::{self, FromCluster};
 use corqtt_port::kernel::wall_ms;
 use tokio::time::{Instant, sleep};
 
@@ -221,7 +221,7 @@ impl Member {
     }
 
     fn answer(&self, asked: &claims::Claim, verdict: claims::Verdict) {
-        let told = Told::Verdict {
+        let told = FromCluster::Verdict {
             connection: asked.connection,
             client_id: asked.client_id.clone(),
             verdict,

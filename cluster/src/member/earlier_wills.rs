@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use corqtt_port::claims::{self, Told};
+use corqtt_port::claims::{self, FromCluster};
 use futures_util::future::join_all;
 use tokio::time::timeout;
 
@@ -114,7 +114,7 @@ impl Member {
             self.copies.saw(self.copies.stamp_at(stamp_ns));
             let connection = asked.connection;
             self.mailboxes
-                .tell(asked.shard, Told::EarlierWills { connection, names });
+                .tell(asked.shard, FromCluster::EarlierWills { connection, names });
         }
     }
 

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use corqtt_port::claims::Told;
+use corqtt_port::claims::FromCluster;
 use corqtt_port::handover::Fate;
 use corqtt_port::kernel::boottime_ns;
 use corqtt_topics::ShardId;
@@ -81,12 +81,15 @@ impl Member {
                 if lock(&self.clients).boot() == Some(*boot) {
                     // the client's new node waits for the will only as long as this node's lease lasts
                     if !self.lease.is_current() {
-                        self.tell(client_id, |client_id| Told::WillTooLate {
+                        self.tell(client_id, |client_id| FromCluster::WillTooLate {
                             client_id,
                             number,
                         });
                     }
-                    self.tell(client_id, |client_id| Told::Taken { client_id, number });
+                    self.tell(client_id, |client_id| FromCluster::Taken {
+                        client_id,
+                        number,
+                    });
                 }
             }
             // what the log says of former starts is looked up when this one begins
@@ -99,7 +102,10 @@ impl Member {
             }
             Output::Fresh { client_id, epoch } if lock(&self.clients).boot().is_some() => {
                 let epoch = *epoch;
-                self.tell(client_id, |client_id| Told::Fresh { client_id, epoch });
+                self.tell(client_id, |client_id| FromCluster::Fresh {
+                    client_id,
+                    epoch,
+                });
             }
             Output::WillDue {
                 boot,
@@ -115,7 +121,7 @@ impl Member {
                 connection,
             } if lock(&self.clients).boot().is_some() => {
                 let number = *connection;
-                self.tell(client_id, |client_id| Told::WillTooLate {
+                self.tell(client_id, |client_id| FromCluster::WillTooLate {
                     client_id,
                     number,
                 });
@@ -134,7 +140,10 @@ impl Member {
                 is_banned,
             } => {
                 let banned = *is_banned;
-                self.tell(client_id, |client_id| Told::Ban { client_id, banned });
+                self.tell(client_id, |client_id| FromCluster::Ban {
+                    client_id,
+                    banned,
+                });
             }
             _ => {}
         }
@@ -151,7 +160,7 @@ impl Member {
             self.exchange.intake().set_informed(false);
             return lock(&self.stranded).push((client_id.into(), epoch));
         }
-        self.tell(client_id, |client_id| Told::Ended {
+        self.tell(client_id, |client_id| FromCluster::Ended {
             client_id,
             epoch,
             fate,
@@ -162,7 +171,7 @@ impl Member {
     fn hand_on_stranded(&self) {
         let fate = Fate::Stranded;
         for (client_id, epoch) in std::mem::take(&mut *lock(&self.stranded)) {
-            self.tell(&client_id, |client_id| Told::Ended {
+            self.tell(&client_id, |client_id| FromCluster::Ended {
                 client_id,
                 epoch,
                 fate,
@@ -190,7 +199,7 @@ impl Member {
             }
             for (shard, wills) in (0..self.shards).zip(wills) {
                 self.mailboxes
-                    .tell(ShardId(shard), Told::Over { number, wills });
+                    .tell(ShardId(shard), FromCluster::Over { number, wills });
             }
         }
     }

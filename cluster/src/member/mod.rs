@@ -2,8 +2,8 @@
 //! This node's part in the cluster on behalf of its shards: their claims, wills and bans.
 //!
 //! ```text
-//!  shards ─ Said ─► requests ─► claims, wills, bans ─► Proposer
-//!  shards ◄─ Told ─ events ◄─────────────────────────── CoreEvent
+//!  shards ─ ToCluster ───► requests ─► claims, wills, bans ─► Proposer
+//!  shards ◄─ FromCluster ─ events ◄─────────────────────────── CoreEvent
 //! ```
 //!
 //! All of it runs on the cluster thread, and nothing waits for a shard.
@@ -24,7 +24,7 @@ use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::time::Duration;
 
 use corqtt_port::calendar::Calendar;
-use corqtt_port::claims::{Lease, Said, Told};
+use corqtt_port::claims::{FromCluster, Lease, ToCluster};
 use corqtt_port::copies::Copies;
 use corqtt_port::departure::Directions;
 use corqtt_port::estate::Estates;
@@ -43,7 +43,7 @@ const RETRY: Duration = Duration::from_millis(100);
 /// The shards' mailboxes, for what the cluster tells them beside streams. No method may wait.
 pub trait Mailboxes: Shards {
     /// Tells one shard something about its clients.
-    fn tell(&self, shard: ShardId, told: Told);
+    fn tell(&self, shard: ShardId, told: FromCluster);
     /// Tells one shard whether to send clients away, and where to.
     fn direct(&self, shard: ShardId, directions: Directions);
 }
@@ -139,7 +139,7 @@ impl Member {
     pub fn new(
         settings: MemberSettings,
         mailboxes: impl Mailboxes + Clone,
-        restored: Vec<Said>,
+        restored: Vec<ToCluster>,
     ) -> Arc<Self> {
         let exchange = Exchange::new(
             settings.shards,
@@ -153,7 +153,7 @@ impl Member {
         let mut clients = OwnClients::new();
         for said in restored {
             match said {
-                Said::Marked(serial) => _ = exchange.intake().note(serial),
+                ToCluster::Marked(serial) => _ = exchange.intake().note(serial),
                 said => hold(&mut clients, said),
             }
         }
@@ -261,7 +261,7 @@ impl Member {
     }
 
     /// Tells the shard that a client id belongs to.
-    fn tell(&self, client_id: &str, told: impl FnOnce(Arc<str>) -> Told) {
+    fn tell(&self, client_id: &str, told: impl FnOnce(Arc<str>) -> FromCluster) {
         let told = told(client_id.into());
         let shard = ShardId((self.owner)(client_id) as u8);
         self.mailboxes.tell(shard, told);
@@ -275,8 +275,8 @@ impl Member {
     }
 }
 
-fn hold(clients: &mut OwnClients, said: Said) {
-    if let Said::Held {
+fn hold(clients: &mut OwnClients, said: ToCluster) {
+    if let ToCluster::Held {
         client_id,
         username,
         expiry_secs,

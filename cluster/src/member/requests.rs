@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use corqtt_port::claims::Said;
+use corqtt_port::claims::ToCluster;
 use corqtt_port::routes::{Batch, Mark};
 use corqtt_topics::ShardId;
 use corqtt_wire::encode_will;
@@ -33,36 +33,36 @@ impl Member {
     }
 
     /// A shard reports or asks something about a client.
-    pub fn handle_said(self: &Arc<Self>, said: Said) {
+    pub fn handle_said(self: &Arc<Self>, said: ToCluster) {
         let Some(proposer) = self.proposer.get() else {
             return;
         };
         match said {
-            Said::Claim(claim) => self.claim(proposer, claim, false),
-            Said::ClaimWithWill(claim) => self.claim(proposer, claim, true),
-            Said::WillsSuperseded { client_id, names } => {
+            ToCluster::Claim(claim) => self.claim(proposer, claim, false),
+            ToCluster::ClaimWithWill(claim) => self.claim(proposer, claim, true),
+            ToCluster::WillsSuperseded { client_id, names } => {
                 Self::announce_superseded(proposer, &client_id, names);
             }
-            Said::WillPublished {
+            ToCluster::WillPublished {
                 client_id,
                 name,
                 index,
             } => self.announce_published(proposer, &client_id, name, index),
-            Said::Disconnected { client_id, number } => {
+            ToCluster::Disconnected { client_id, number } => {
                 lock(&self.clients).disconnected(&client_id, number);
                 proposer.push(vec![Delta::Disconnected {
                     client_id: (*client_id).into(),
                     connection: number,
                 }]);
             }
-            held @ Said::Held { .. } => hold(&mut lock(&self.clients), held),
-            Said::Marked(serial) => _ = self.exchange.intake().note(serial),
-            Said::Reply(ticket, reply) => {
+            held @ ToCluster::Held { .. } => hold(&mut lock(&self.clients), held),
+            ToCluster::Marked(serial) => _ = self.exchange.intake().note(serial),
+            ToCluster::Reply(ticket, reply) => {
                 if let Some(hand_overs) = self.hand_overs.get() {
                     hand_overs.handle_reply(ticket, reply);
                 }
             }
-            Said::Ended { client_id, number } => {
+            ToCluster::Ended { client_id, number } => {
                 let (row, _) = proposer.client(&client_id);
                 let me = proposer.me();
                 let ended = lock(&self.clients).ended(me, &client_id, number, row.as_ref());
@@ -70,7 +70,7 @@ impl Member {
                     proposer.push(vec![delta]);
                 }
             }
-            Said::Will {
+            ToCluster::Will {
                 client_id,
                 username,
                 will,
@@ -82,16 +82,16 @@ impl Member {
                 let push = |said| proposer.push(vec![said]);
                 lock(&self.wills).say((*client_id).into(), will, push);
             }
-            Said::WillDeferred { client_id, number } => {
+            ToCluster::WillDeferred { client_id, number } => {
                 self.defer_will(proposer, client_id, number)
             }
-            Said::WillKept { index } => lock(&self.wills).handle_kept(index),
-            Said::WillSent { number } => self.will_is_over(proposer, number),
-            Said::Ban { client_id, banned } => {
+            ToCluster::WillKept { index } => lock(&self.wills).handle_kept(index),
+            ToCluster::WillSent { number } => self.will_is_over(proposer, number),
+            ToCluster::Ban { client_id, banned } => {
                 let (member, asking) = (self.clone(), proposer.clone());
                 proposer.spawn(async move { member.ban(&asking, &client_id, banned).await });
             }
-            Said::Dropped { client_id, epoch } => {
+            ToCluster::Dropped { client_id, epoch } => {
                 lock(&self.clients).dropped(&client_id, epoch);
                 proposer.push(vec![Delta::Ended {
                     client_id: (*client_id).into(),

@@ -12,7 +12,7 @@ use crate::raft::Applied;
 
 /// The mailbox of the only shard; it keeps what the shard is told about clients.
 #[derive(Clone)]
-struct Mailbox(Sender<Told>);
+struct Mailbox(Sender<FromCluster>);
 
 impl Shards for Mailbox {
     fn batch(&self, _: ShardId, _: Batch) {}
@@ -22,7 +22,7 @@ impl Shards for Mailbox {
 }
 
 impl Mailboxes for Mailbox {
-    fn tell(&self, _: ShardId, told: Told) {
+    fn tell(&self, _: ShardId, told: FromCluster) {
         self.0.push(told);
     }
 
@@ -30,7 +30,7 @@ impl Mailboxes for Mailbox {
 }
 
 /// A member in its node's first incarnation, and its shard's mailbox.
-fn begun() -> (Arc<Member>, Receiver<Told>) {
+fn begun() -> (Arc<Member>, Receiver<FromCluster>) {
     let (sender, inbox) = lane::blocking();
     let settings = MemberSettings {
         shards: 1,
@@ -92,5 +92,5 @@ fn shards_are_told_which_wills_others_send() {
         panic!("one thing: {told:?}");
     };
     let (number, wills) = (0, vec!["known".into()]);
-    assert_eq!(*told, Told::Over { number, wills });
+    assert_eq!(*told, FromCluster::Over { number, wills });
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use corqtt_port::claims::Told;
+use corqtt_port::claims::FromCluster;
 use corqtt_port::routes::Serial;
 use corqtt_wire::{decode_will, is_deferred};
 use tokio::time::{Instant, sleep};
@@ -111,7 +111,7 @@ impl Member {
             Arc::make_mut(&mut will.message).retain = false;
         }
         let is_known = !self.exchange.intake().note(Serial::of_will(will.name));
-        self.tell(client_id, |client_id| Told::Will {
+        self.tell(client_id, |client_id| FromCluster::Will {
             client_id,
             username,
             will,

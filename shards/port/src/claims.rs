@@ -83,7 +83,7 @@ pub struct Claim {
 /// happens to connections. If a claim were dropped, its CONNECT would end at `connect-timeout`; if another one were, a row
 /// would stay as it is until the client comes again.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Said {
+pub enum ToCluster {
     /// May it?
     Claim(Claim),
     /// A connection that was let in is over.
@@ -104,7 +104,7 @@ pub enum Said {
     },
     /// The store has the effects of a peer's stream up to this message, at a start; or the shard has published this will.
     Marked(Serial),
-    /// To the [`Told::Ask`] with that ticket.
+    /// To the [`FromCluster::Ask`] with that ticket.
     Reply(u64, Reply),
     /// A session that stays without a connection has ended by itself, or by its client.
     Ended {
@@ -113,7 +113,7 @@ pub enum Said {
         /// Number of its last connection; 0: none since the start.
         number: u64,
     },
-    /// What [`Told::Ended`] was about is in no store any more.
+    /// What [`FromCluster::Ended`] was about is in no store any more.
     Dropped {
         /// Whose.
         client_id: Arc<str>,
@@ -142,21 +142,21 @@ pub enum Said {
         /// At which it was matched.
         index: u64,
     },
-    /// What [`Told::Will`] was about is published.
+    /// What [`FromCluster::Will`] was about is published.
     WillSent {
         /// As told.
         number: u64,
     },
-    /// An operator bans a client id, or lets it in again; [`Told::Ban`] follows.
+    /// An operator bans a client id, or lets it in again; [`FromCluster::Ban`] follows.
     Ban {
         /// Which.
         client_id: Arc<str>,
         /// Whether.
         banned: bool,
     },
-    /// As [`Said::Claim`], of a CONNECT with a will.
+    /// As [`ToCluster::Claim`], of a CONNECT with a will.
     ClaimWithWill(Claim),
-    /// A connection has its CONNACK, so the wills of [`Told::EarlierWills`] are never to be published any more.
+    /// A connection has its CONNACK, so the wills of [`FromCluster::EarlierWills`] are never to be published any more.
     WillsSuperseded {
         /// The client.
         client_id: Arc<str>,
@@ -173,6 +173,9 @@ pub enum Said {
         index: u64,
     },
 }
+
+// The names of release 0.1.0.
+pub use self::{FromCluster as Told, ToCluster as Said};
 
 /// The answer to a claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -199,9 +202,9 @@ pub enum Verdict {
 /// Cluster to shard, through its inbox. Verdicts have the room that their claims reserved. If another one were dropped, two
 /// connections could have one client id.
 #[derive(Clone, Debug, PartialEq)]
-pub enum Told {
+pub enum FromCluster {
     /// To a claim; once more if it is granted after [`Verdict::Unknown`]. Of a connection that is gone or refused,
-    /// [`Said::Disconnected`] follows, and [`Said::Ended`] unless there is a session.
+    /// [`ToCluster::Disconnected`] follows, and [`ToCluster::Ended`] unless there is a session.
     Verdict {
         /// For whom.
         connection: ConnectionKey,
@@ -217,7 +220,7 @@ pub enum Told {
         /// Up to which.
         number: u64,
     },
-    /// A session that this node holds was ended elsewhere; [`Said::Dropped`] follows when it is gone here.
+    /// A session that this node holds was ended elsewhere; [`ToCluster::Dropped`] follows when it is gone here.
     Ended {
         /// Whose.
         client_id: Arc<str>,
@@ -233,7 +236,7 @@ pub enum Told {
         /// Of its claim.
         epoch: u64,
     },
-    /// [`Said::Reply`] follows, with that ticket.
+    /// [`ToCluster::Reply`] follows, with that ticket.
     Ask(u64, Ask),
     /// The cluster took this node for dead: all connections up to this number are over. Wills that the cluster had are other
     /// nodes' to send; it may not have had those of clients that came last.
@@ -243,7 +246,7 @@ pub enum Told {
         /// Whose wills it had.
         wills: Vec<Arc<str>>,
     },
-    /// A client's node is dead, or has sent it away, and this one publishes its will, now; [`Said::WillSent`] follows.
+    /// A client's node is dead, or has sent it away, and this one publishes its will, now; [`ToCluster::WillSent`] follows.
     Will {
         /// Whose.
         client_id: Arc<str>,
@@ -271,7 +274,7 @@ pub enum Told {
         /// The wills' ids.
         names: Vec<u64>,
     },
-    /// Comes before [`Told::Taken`] if the client's new connection may have published already: the will is dropped.
+    /// Comes before [`FromCluster::Taken`] if the client's new connection may have published already: the will is dropped.
     WillTooLate {
         /// The client.
         client_id: Arc<str>,

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use corqtt_codec::ReasonCode;
 use corqtt_port::admin::{Answer, Reply};
-use corqtt_port::claims::Said;
+use corqtt_port::claims::ToCluster;
 use corqtt_port::lane::Sender;
 use corqtt_port::store::Op;
 
@@ -38,7 +38,7 @@ impl Shard {
                     self.access
                         .bans_mut()
                         .await_cluster(client_id.clone(), banned, id, reply);
-                    return self.cluster.send(Said::Ban { client_id, banned });
+                    return self.cluster.send(ToCluster::Ban { client_id, banned });
                 }
                 self.change_ban(&client_id, banned);
                 if self.persistence.has_store() {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use corqtt_codec::{Connect, ReasonCode};
 use corqtt_port::ConnectionKey;
 use corqtt_port::auth::Owner;
-use corqtt_port::claims::{Claim, Said, Told, Verdict};
+use corqtt_port::claims::{Claim, FromCluster, ToCluster, Verdict};
 use corqtt_session::DropReason;
 
 use crate::limits::limited::Limited;
@@ -31,9 +31,9 @@ impl Shard {
     ) {
         let client_id = admitted.client_id(connect);
         let said = if connect.will.is_some() {
-            Said::ClaimWithWill
+            ToCluster::ClaimWithWill
         } else {
-            Said::Claim
+            ToCluster::Claim
         };
         self.cluster.send(said(Claim {
             shard: self.me,
@@ -58,7 +58,7 @@ impl Shard {
             let username = self.login_key(session).map(Into::into);
             let slot = &mut self.sessions[session];
             slot.is_held = true;
-            let said = Said::Held {
+            let said = ToCluster::Held {
                 client_id: slot.client_id(),
                 username,
                 expiry_secs: slot.session.session_expiry_secs(),
@@ -68,21 +68,21 @@ impl Shard {
     }
 
     /// What the cluster tells of a client.
-    pub(crate) fn handle_told(&mut self, told: Told) {
+    pub(crate) fn handle_told(&mut self, told: FromCluster) {
         match told {
-            Told::Verdict {
+            FromCluster::Verdict {
                 connection,
                 client_id,
                 verdict,
             } => self.claim_answered(connection, client_id, verdict),
-            Told::Taken { client_id, number } => {
+            FromCluster::Taken { client_id, number } => {
                 if let Some(session) = self.sessions.find(&client_id)
                     && self.sessions[session].number <= number
                 {
                     self.close_taken(session);
                 }
             }
-            Told::EarlierWills { connection, names } => {
+            FromCluster::EarlierWills { connection, names } => {
                 if let Some(slot) = self.connections.find(connection)
                     && let Some(Pending::Claim(claiming)) =
                         self.connections[slot].pending.as_deref_mut()
@@ -90,15 +90,19 @@ impl Shard {
                     claiming.admitted.earlier_wills = names;
                 }
             }
-            Told::WillsDropped { count } => {
+            FromCluster::WillsDropped { count } => {
                 for _ in 0..count {
                     self.metrics.count_drop(DropReason::WillSuperseded);
                 }
             }
-            Told::WillTooLate { client_id, number } => self.drop_late_will(&client_id, number),
-            Told::Ask(ticket, ask) => self.handle_ask(ticket, ask),
-            Told::Fresh { client_id, epoch } => self.begin_forwarding(client_id, epoch, None),
-            Told::Ended {
+            FromCluster::WillTooLate { client_id, number } => {
+                self.drop_late_will(&client_id, number)
+            }
+            FromCluster::Ask(ticket, ask) => self.handle_ask(ticket, ask),
+            FromCluster::Fresh { client_id, epoch } => {
+                self.begin_forwarding(client_id, epoch, None)
+            }
+            FromCluster::Ended {
                 client_id,
                 epoch,
                 fate,
@@ -117,7 +121,7 @@ impl Shard {
                     self.cluster.handle_dropped();
                 }
             }
-            Told::Will {
+            FromCluster::Will {
                 client_id,
                 username,
                 will,
@@ -128,10 +132,10 @@ impl Shard {
                 let mut will = will_of(&will);
                 will.is_known = is_known;
                 self.send_will(will, owner);
-                self.announce_behind_wills(&client_id, Said::WillSent { number });
+                self.announce_behind_wills(&client_id, ToCluster::WillSent { number });
             }
-            Told::Ban { client_id, banned } => self.ban_is_agreed(&client_id, banned),
-            Told::Over { number, wills } => {
+            FromCluster::Ban { client_id, banned } => self.ban_is_agreed(&client_id, banned),
+            FromCluster::Over { number, wills } => {
                 for client_id in wills {
                     self.forget_will(&client_id);
                 }
@@ -259,9 +263,10 @@ impl Shard {
         }
         if self.sessions.find(&client_id).is_none() {
             let client_id = client_id.clone();
-            self.cluster.send(Said::Ended { client_id, number });
+            self.cluster.send(ToCluster::Ended { client_id, number });
         }
-        self.cluster.send(Said::Disconnected { client_id, number });
+        self.cluster
+            .send(ToCluster::Disconnected { client_id, number });
     }
 
     /// The connection of a claim, if it still waits.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use corqtt_codec::{Message, TopicFilter};
 use corqtt_port::auth::Owner;
-use corqtt_port::claims::Said;
+use corqtt_port::claims::ToCluster;
 use corqtt_port::handover::{Ask, Carried, Fate, Filter, Left, Reply, SessionCopy, Step};
 use corqtt_port::store::{CLIENT_ID_BYTES_MAX, Op, Terms};
 use corqtt_session::{Change, DropReason, Session};
@@ -63,7 +63,7 @@ impl Shard {
                 step,
             } => return self.step(ticket, client_id, began, step),
         };
-        self.cluster.send(Said::Reply(ticket, reply));
+        self.cluster.send(ToCluster::Reply(ticket, reply));
     }
 
     fn step(&mut self, ticket: u64, client_id: Arc<str>, began: u64, step: Step) {
@@ -110,7 +110,7 @@ impl Shard {
     /// One of the answers is in that a reply waits for.
     pub(crate) fn reply_may_go(&mut self, ticket: u64) {
         if let Some(reply) = self.hand_overs.confirm(ticket) {
-            self.cluster.send(Said::Reply(ticket, reply));
+            self.cluster.send(ToCluster::Reply(ticket, reply));
         }
     }
 

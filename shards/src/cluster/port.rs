@@ -6,20 +6,20 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use corqtt_port::claims::Said;
+use corqtt_port::claims::ToCluster;
 use corqtt_port::copies::Copies;
 use corqtt_port::lane::Sender;
 
 pub(crate) struct ClusterPort {
     /// `None`: there is no cluster.
-    mailbox: Option<Sender<Said>>,
+    mailbox: Option<Sender<ToCluster>>,
     replica: Arc<Copies>,
     /// Sessions that were ended elsewhere and that the store may still have, each with the epoch of the claim that ended it.
     dropping: VecDeque<(Arc<str>, u64)>,
 }
 
 impl ClusterPort {
-    pub(crate) const fn new(mailbox: Option<Sender<Said>>, replica: Arc<Copies>) -> Self {
+    pub(crate) const fn new(mailbox: Option<Sender<ToCluster>>, replica: Arc<Copies>) -> Self {
         Self {
             mailbox,
             replica,
@@ -33,7 +33,7 @@ impl ClusterPort {
         self.mailbox.is_some()
     }
 
-    pub(crate) fn send(&self, message: Said) {
+    pub(crate) fn send(&self, message: ToCluster) {
         if let Some(mailbox) = &self.mailbox {
             mailbox.push(message);
         }
@@ -53,7 +53,7 @@ impl ClusterPort {
     /// The store no longer has the oldest of those sessions.
     pub(crate) fn handle_dropped(&mut self) {
         if let Some((client_id, epoch)) = self.dropping.pop_front() {
-            self.send(Said::Dropped { client_id, epoch });
+            self.send(ToCluster::Dropped { client_id, epoch });
         }
     }
 

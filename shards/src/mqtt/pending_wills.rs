@@ -10,7 +10,7 @@ use std::sync::Arc;
 use corqtt_codec::QoS;
 use corqtt_port::ConnectionKey;
 use corqtt_port::auth::Identity;
-use corqtt_port::claims::Said;
+use corqtt_port::claims::ToCluster;
 use corqtt_session::Will;
 
 use crate::mqtt::wills_in_transit::{Unconfirmed, WillsInTransit};
@@ -36,9 +36,9 @@ pub(crate) struct Wills {
 #[derive(Debug, Default)]
 struct Withheld {
     pending: usize,
-    /// A [`Said::WillPublished`] for each will that is out. These go first.
-    published: Vec<Said>,
-    messages: Vec<Said>,
+    /// A [`ToCluster::WillPublished`] for each will that is out. These go first.
+    published: Vec<ToCluster>,
+    messages: Vec<ToCluster>,
 }
 
 impl Wills {
@@ -49,7 +49,7 @@ impl Wills {
     /// A will that is a row is about to be matched at `index`.
     pub(super) fn note_published(&mut self, client_id: &Arc<str>, will: &Will, index: u64) {
         if let Some(withheld) = self.withheld.get_mut(client_id) {
-            withheld.published.push(Said::WillPublished {
+            withheld.published.push(ToCluster::WillPublished {
                 client_id: client_id.clone(),
                 name: will.name,
                 index: if will.message.qos == QoS::AtMostOnce {
@@ -108,7 +108,7 @@ impl Wills {
     }
 
     /// A will needs its row no longer. Returns what the cluster is to hear now.
-    pub(super) fn finish(&mut self, client_id: &str, now_ms: u64) -> Vec<Said> {
+    pub(super) fn finish(&mut self, client_id: &str, now_ms: u64) -> Vec<ToCluster> {
         self.in_transit.push(client_id.into(), now_ms);
         if let Some(withheld) = self.withheld.get_mut(client_id)
             && withheld.pending > 1
@@ -122,18 +122,18 @@ impl Wills {
         messages.extend(
             self.durable
                 .remove(client_id)
-                .map(|index| Said::WillKept { index }),
+                .map(|index| ToCluster::WillKept { index }),
         );
         messages
     }
 
     /// Withholds a message that would replace a row which a pending will needs. Otherwise returns it.
-    pub(super) fn withhold(&mut self, client_id: &str, message: Said) -> Option<Said> {
+    pub(super) fn withhold(&mut self, client_id: &str, message: ToCluster) -> Option<ToCluster> {
         let Some(Withheld { messages, .. }) = self.withheld.get_mut(client_id) else {
             return Some(message);
         };
-        if matches!(message, Said::Will { .. }) {
-            messages.retain(|earlier| matches!(earlier, Said::WillSent { .. }));
+        if matches!(message, ToCluster::Will { .. }) {
+            messages.retain(|earlier| matches!(earlier, ToCluster::WillSent { .. }));
         }
         messages.push(message);
         None
@@ -187,7 +187,7 @@ mod tests {
     #[test]
     fn a_row_stays_until_the_last_will_of_its_client_is_finished() {
         let (mut wills, client_id) = (Wills::default(), Arc::<str>::from("c"));
-        let no_will = || Said::Will {
+        let no_will = || ToCluster::Will {
             client_id: client_id.clone(),
             username: None,
             will: None,
@@ -203,7 +203,7 @@ mod tests {
         wills.assert_invariants();
         assert_eq!(
             wills.finish("c", 0),
-            [no_will(), Said::WillKept { index: 7 }]
+            [no_will(), ToCluster::WillKept { index: 7 }]
         );
         assert_eq!(wills.floor(), None);
     }

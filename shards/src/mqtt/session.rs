@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What happens to a session when its connection closes, its will is due or it expires.
 
-use corqtt_port::claims::Said;
+use corqtt_port::claims::ToCluster;
 use corqtt_port::store::Op;
 use corqtt_session::Deadline;
 
@@ -38,7 +38,8 @@ impl Shard {
         let slot = &mut self.sessions[session];
         if slot.number > 0 {
             let (client_id, number) = (slot.client_id(), slot.number);
-            self.cluster.send(Said::Disconnected { client_id, number });
+            self.cluster
+                .send(ToCluster::Disconnected { client_id, number });
         }
         let slot = &mut self.sessions[session];
         if !was_live {
@@ -121,7 +122,7 @@ impl Shard {
         let slot = &mut self.sessions[session];
         if slot.is_held || slot.number > 0 {
             let (client_id, number) = (slot.client_id(), slot.number);
-            self.cluster.send(Said::Ended { client_id, number });
+            self.cluster.send(ToCluster::Ended { client_id, number });
         }
         self.drop_session(session);
     }

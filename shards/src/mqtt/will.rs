@@ -12,7 +12,7 @@ use std::fmt::Display;
 use std::sync::Arc;
 
 use corqtt_port::auth::{Answer, Identity, Owner, Question, Verdict, Wish};
-use corqtt_port::claims::Said;
+use corqtt_port::claims::ToCluster;
 use corqtt_port::kernel::{boottime_ns, wall_ns};
 use corqtt_port::{store, superseded};
 use corqtt_session::{DropReason, Will};
@@ -186,7 +186,7 @@ impl Shard {
         }
         let client_id = self.sessions[session].client_id();
         self.cluster
-            .send(Said::WillsSuperseded { client_id, names });
+            .send(ToCluster::WillsSuperseded { client_id, names });
     }
 
     /// Whether a will comes too late, which is counted.
@@ -230,7 +230,7 @@ impl Shard {
     }
 
     /// Says something that would take the place of a row of that client, once no will needs the row.
-    pub(crate) fn announce_behind_wills(&mut self, client_id: &str, said: Said) {
+    pub(crate) fn announce_behind_wills(&mut self, client_id: &str, said: ToCluster) {
         if let Some(said) = self.wills.withhold(client_id, said) {
             self.cluster.send(said);
         }
@@ -261,7 +261,7 @@ impl Shard {
             let username = self.owner(session).encode().map(Into::into);
             self.announce_behind_wills(
                 &client_id.clone(),
-                Said::Will {
+                ToCluster::Will {
                     client_id,
                     username,
                     will,
@@ -275,7 +275,7 @@ impl Shard {
         let (username, will) = (None, None);
         self.announce_behind_wills(
             &client_id.clone(),
-            Said::Will {
+            ToCluster::Will {
                 client_id,
                 username,
                 will,
@@ -297,7 +297,7 @@ impl Shard {
             self.unstore_will(session);
             self.announce_behind_wills(
                 &client_id.clone(),
-                Said::WillDeferred { client_id, number },
+                ToCluster::WillDeferred { client_id, number },
             );
         }
     }

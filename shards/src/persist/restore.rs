@@ -7,7 +7,7 @@ use std::sync::{Arc, mpsc};
 
 use corqtt_codec::{Message, MessageId, PacketId, RetainHandling, TopicFilter};
 use corqtt_port::auth::Owner;
-use corqtt_port::claims::Said;
+use corqtt_port::claims::ToCluster;
 use corqtt_port::store::{self, Op};
 use corqtt_session::{Change, Held, SHARED_PAYLOAD_BYTES_MIN, Session, Will};
 use corqtt_topics::Subscription;
@@ -119,7 +119,7 @@ impl Shard {
             Op::Tenure(tenure) => self.add_forwarding_record(*tenure),
             Op::Marked { serial, at_ms } => {
                 self.persistence.note_watermark(serial, at_ms);
-                self.cluster.send(Said::Marked(serial));
+                self.cluster.send(ToCluster::Marked(serial));
             }
             // a store gives none of these back
             Op::Retained { .. }

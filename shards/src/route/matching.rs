@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use corqtt_codec::{Message, MessageRef, Payload, QoS, TopicName};
-use corqtt_port::claims::Said;
+use corqtt_port::claims::ToCluster;
 use corqtt_port::routes::Label;
 use corqtt_session::{DropReason, Grant, Outgoing, SHARED_PAYLOAD_BYTES_MIN, Will};
 use corqtt_topics::{Choice, GroupsLeft, Matches, Publisher, ShardId, Stamp, Step};
@@ -356,7 +356,7 @@ impl Shard {
         );
         let is_stored = routed.stored || routed.held.is_some();
         if let Some(serial) = routed.will_serial(routed.matched) {
-            self.cluster.send(Said::Marked(serial));
+            self.cluster.send(ToCluster::Marked(serial));
             if is_stored {
                 self.persistence.push_watermark(serial, self.now.wall_ms);
             }

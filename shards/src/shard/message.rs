@@ -7,7 +7,7 @@ use std::os::fd::OwnedFd;
 use corqtt_port::admin::Query;
 use corqtt_port::auth::Answer;
 use corqtt_port::bridge::FromBridge;
-use corqtt_port::claims::Told;
+use corqtt_port::claims::FromCluster;
 use corqtt_port::copies::Difference;
 use corqtt_port::departure::Directions;
 use corqtt_port::lane::Sender;
@@ -45,8 +45,8 @@ pub enum ToShard {
     Store(Stored),
     /// From the Kafka bridge; see [`FromBridge`].
     Bridge(FromBridge),
-    /// From the cluster; see [`Told`].
-    Told(Told),
+    /// From the cluster; see [`FromCluster`].
+    Told(FromCluster),
     /// From the cluster; see [`Difference`].
     Difference(Difference),
     /// From the cluster: the node of a lane is not there, or keeps nothing, and gets no copies of what is retained. Nobody waits for it any

@@ -21,7 +21,7 @@ pub(crate) mod wheel;
 use std::sync::Arc;
 
 use corqtt_port::auth::Auth;
-use corqtt_port::claims::{Lease, Said};
+use corqtt_port::claims::{Lease, ToCluster};
 use corqtt_port::copies::Copies;
 use corqtt_port::events::Event;
 use corqtt_port::kernel;
@@ -71,7 +71,7 @@ pub struct Ports {
     /// What is kept.
     pub store: Box<dyn Store>,
     /// Who knows whose a client id is; `None`: there is no cluster.
-    pub claims: Option<Sender<Said>>,
+    pub claims: Option<Sender<ToCluster>>,
     /// How long the tables may be trusted; `None`: there is no cluster.
     pub lease: Option<Arc<Lease>>,
     /// What all shards know of retained messages; the same for each.
