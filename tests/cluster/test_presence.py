@@ -119,7 +119,7 @@ def test_only_devices_that_stay_away_from_a_killed_node_are_offline(own_cluster,
         for watcher in watchers:
             watcher.await_all(back + away, b"online 0")
         # behind this SUBACK every node has the wills
-        opened(victim)[0].subscribe(unique("t/"))
+        admitted(victim, V5, unique("c"))[0].subscribe(unique("t/"))
         victim.kill()
         for wire in old:
             wire.close()
@@ -146,7 +146,7 @@ def test_a_paused_node_does_not_report_devices_that_have_moved(own_cluster):
     old = devices(paused, topics, 0)
     for watcher in watchers:
         watcher.await_all(topics, b"online 0")
-    opened(paused)[0].subscribe(unique("t/"))
+    admitted(paused, V5, unique("c"))[0].subscribe(unique("t/"))
     os.kill(paused.process.pid, signal.SIGSTOP)
     try:
         # the node finds these closed, and learns of the others from the log

@@ -125,11 +125,13 @@ def test_a_client_certificate_names_the_user(spawn, tmp_path):
     broker, address = start(spawn, conf, tls={"ca-cert": str(certificates.authority().ca)})
     with Connection(address, client="client") as connection:
         # Some of them belong to another shard than the one that accepts them.
-        for _ in range(8):
+        for turn in range(8):
             quic = client(broker, connection)
-            quic.subscribe("users/client")
-            quic.publish("users/client", b"allowed")
-            assert quic.expect_message().payload == b"allowed"
+            quic.subscribe("users/client", amid_traffic=True)
+            quic.publish("users/client", b"%d" % turn)
+            # An earlier client's message may still be on its way from another shard.
+            while (received := int(quic.expect_message().payload)) != turn:
+                assert received < turn
 
 
 @pytest.mark.parametrize("zero_rtt", [False, True])
