@@ -91,7 +91,7 @@ impl<'a> Outgoing<'a> {
         self.id = id;
     }
 
-    /// It was accepted before: nobody can be told that it is refused, so a queue that would ([`QueueFull::Reject`]) takes it
+    /// It was accepted before: nobody can be told that it is refused, so a queue that would ([`crate::QueueFull::Reject`]) takes it
     /// up to twice its limit.
     #[inline]
     pub const fn set_accepted(&mut self, accepted: bool) {

@@ -122,7 +122,7 @@ impl Sessions {
         let slot = self
             .free
             .pop()
-            .unwrap_or(SessionSlot::new(self.slots.len()));
+            .unwrap_or_else(|| SessionSlot::new(self.slots.len()));
         self.begun += 1;
         let begun = self.begun;
         match self.slots.get_mut(slot.index()) {

@@ -118,7 +118,7 @@ impl Connections {
         let slot = self
             .free
             .pop()
-            .unwrap_or(ConnectionSlot::new(self.slots.len()));
+            .unwrap_or_else(|| ConnectionSlot::new(self.slots.len()));
         let old = self.slots.get(slot.index());
         let (generation, timer) = old.map_or_else(Default::default, |old| {
             (old.generation.wrapping_add(1), old.timer)
