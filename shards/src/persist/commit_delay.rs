@@ -29,10 +29,6 @@ const LOOKED_AT: usize = 1024;
 /// A batch goes after so long, whatever is in it (ms); so much later while the broker catches up.
 const LASTS_MS: u64 = 200;
 const CATCHES_UP_MS: u64 = 1800;
-/// A batch that nobody waits for lasts a millisecond for so many messages in flight, within the limits above. Each of them is
-/// written and later removed, which takes CPU time from the shard. At a fixed interval that would leave more messages in flight
-/// for the next batch, and a busy broker would never recover.
-const IN_FLIGHT_PER_MS: u64 = 3;
 
 #[derive(Debug, Default)]
 pub(crate) struct CommitDelay {
@@ -40,7 +36,7 @@ pub(crate) struct CommitDelay {
     is_over: bool,
     /// When the messages in it are looked at next (monotonic ms); 0: it is new.
     looks_at_ms: u64,
-    /// When it goes in any case, unless the broker is behind or many messages are in flight.
+    /// When it goes in any case, unless the broker is behind.
     ends_ms: u64,
     /// Places that were there at the last look, and how many messages in them are still to be acknowledged.
     old: usize,
@@ -76,7 +72,7 @@ impl CommitDelay {
     /// When to look at the batch next, whether or not there are messages in it.
     pub(crate) fn looks_at_ms(&self, is_idle: bool) -> Option<u64> {
         let at_ms = if is_idle {
-            self.ends_ms.max(self.looks_at_ms)
+            self.ends_ms
         } else {
             self.looks_at_ms
         };
@@ -100,12 +96,7 @@ impl CommitDelay {
         let late = recent.clone().filter(|(_, place)| *place < self.old);
         let is_behind = self.old_left > LATE_MAX
             && has_several_of_each(late.clone().map(|(session, _)| session));
-        let more_ms = if is_behind {
-            CATCHES_UP_MS
-        } else {
-            let lasts_ms = recent.len() as u64 / IN_FLIGHT_PER_MS;
-            lasts_ms.saturating_sub(LASTS_MS).min(CATCHES_UP_MS)
-        };
+        let more_ms = if is_behind { CATCHES_UP_MS } else { 0 };
         if self.old_left > 0 && !is_behind || now_ms >= self.ends_ms + more_ms {
             self.is_over = true;
             self.slow.retain(|_, until_ms| *until_ms > now_ms);
@@ -186,30 +177,6 @@ mod tests {
                 LASTS_MS + CATCHES_UP_MS
             };
             assert!((waits_ms..waits_ms + INTERVAL_MS).contains(&(now_ms - 100)));
-        }
-    }
-
-    #[test]
-    fn a_batch_lasts_longer_the_more_messages_it_would_write() {
-        for (in_flight, lasts_ms) in [
-            (100, LASTS_MS),
-            (1000 * IN_FLIGHT_PER_MS as usize, 1000),
-            (10_000, LASTS_MS + CATCHES_UP_MS),
-        ] {
-            let (mut delay, mut now_ms, mut places) = (CommitDelay::default(), 0, 0);
-            while !delay.is_over() {
-                now_ms = delay.looks_at_ms(false).unwrap_or(0);
-                // each message is acknowledged before the next look
-                let recent = places..places + in_flight;
-                places = recent.end;
-                let sessions = recent.clone().map(|place| (slot(7), place));
-                delay.look(now_ms, places, sessions);
-                if !delay.is_over() {
-                    recent.for_each(|place| delay.removed(place));
-                }
-            }
-            assert!((lasts_ms..lasts_ms + INTERVAL_MS).contains(&now_ms));
-            assert!(!delay.is_slow(slot(7), now_ms));
         }
     }
 
