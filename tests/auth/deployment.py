@@ -14,6 +14,8 @@ from harness.transport import LOOPBACK
 from harness.wire import CONNACK, Wire, connect
 
 ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, UNAVAILABLE, BUSY = 0x00, 0x86, 0x87, 0x88, 0x89
+# The subjects of a reload's log lines.
+SOURCE, LIST = "the source's settings", "black and white list"
 User = collections.namedtuple("User", "name password")
 
 
@@ -33,14 +35,15 @@ def may_publish(client, topic):
 @contextlib.contextmanager
 def killed(server):
     """The server is down meanwhile. Its port refuses connections, and is held so that nobody else is given it."""
-    server.kill()
-    try:
-        with socket.socket() as holder:
-            holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+    with socket.socket() as holder:
+        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        server.kill()
+        try:
             holder.bind((LOOPBACK, server.port))
             yield
-    finally:
-        server.start()
+        finally:
+            # the holder does not listen, so a server with SO_REUSEADDR can bind beside it
+            server.start()
 
 
 class Site:
@@ -78,11 +81,14 @@ class Site:
             self._write()
             assert "read again" in self.reload()
 
-    def reload(self, subject="the source's settings"):
+    def reload(self, subject=SOURCE):
         """Sends SIGHUP, and returns the log's line about that subject."""
         mark = self.broker.log_mark()
         self.broker.reload()
-        return self.broker.await_line(subject, "of=auth", since=mark)
+        # a line that is not awaited here could pass for that of the next reload
+        subjects = (SOURCE, LIST) if self.list.exists() else (SOURCE,)
+        lines = {each: self.broker.await_line(each, "of=auth", since=mark) for each in subjects}
+        return lines[subject]
 
     def client(self, user, client_id=None, **options):
         """A paho client that has not connected yet."""

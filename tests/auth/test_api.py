@@ -7,10 +7,10 @@ import pytest
 import yaml
 
 from auth.databases import LOGIN
-from auth.deployment import ACCEPTED, BAD_LOGIN, User, eventually, may_publish
+from auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, User, eventually, may_publish
 from auth.sources import BOTH, READ, SOURCES, each, peppered
+from cluster.sessions import admitted
 from harness import V5, unique
-from harness.client import World
 from harness.cluster import Cluster
 from harness.http import part
 from harness.login import bearer, dashboard_command
@@ -92,9 +92,8 @@ def test_a_change_reaches_every_node(tmp_path, name):
             return cluster.spawn(place, more={"auth": auth, "dashboard": {"tokens-file": str(tmp_path / "tokens")}})
 
         def client(place):
-            made = stack.enter_context(contextlib.closing(World(cluster.nodes[place], V5))).client()
-            made.paho.username_pw_set("ann", "secret")
-            return made.connect()
+            wire, _ = admitted(cluster.nodes[place], V5, unique("c"), username="ann", password=b"secret", clean=True, block=None)
+            return stack.enter_context(contextlib.closing(wire))
 
         for place in range(3):
             (tmp_path / f"source{place}.yml").write_text(yaml.safe_dump({**source.settings, **NO_EXPIRY}))
@@ -108,6 +107,6 @@ def test_a_change_reaches_every_node(tmp_path, name):
         cluster.await_ready()
         late = bearer(cluster.nodes[2], token)
         late.post(f"{USERS}/ann/acl", {"topic": "#", "access": BOTH})
-        assert may_publish(client(2), "a")
+        assert client(2).publish("a", qos=1).reason < 0x80
         late.put(f"{USERS}/ann", {"allow": False})
-        early.await_closed()
+        early.expect_refused(NOT_AUTHORIZED)

@@ -133,7 +133,8 @@ def test_without_mosquittos_acl_file_every_topic_is_allowed(open_site, tmp_path)
 
 
 def test_a_password_that_cannot_be_checked_in_time_is_told_to_retry_whether_the_user_exists_or_not(open_site):
-    slow = "$2b$13$" + "." * 53
+    # takes seconds: a hash that ends while the auth thread stalls would count despite the timeout
+    slow = "$2b$17$" + "." * 53
     site = open_site(Settings("file", {"users": {"ann": {"password": slow}}}), {"timeout": "20ms"})
     assert [site.login((name, "pw")) for name in ("nobody", "ann")] == [BUSY, BUSY]
     assert site.broker.metric("corqtt_auth_logins_total", result="busy") == 2

@@ -3,7 +3,7 @@
 
 import yaml
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, UNAVAILABLE, eventually, killed, may_publish
+from auth.deployment import ACCEPTED, BAD_LOGIN, LIST, NOT_AUTHORIZED, UNAVAILABLE, eventually, killed, may_publish
 from auth.sources import BOTH, DENY, READ, WRITE, sample
 
 
@@ -66,12 +66,12 @@ def test_sighup_applies_a_new_list_and_keeps_the_old_one_if_the_new_one_is_bad(o
     ann = site.user({"#": BOTH})
     stolen, other = site.connect(ann, "stolen"), site.connect(ann)
     site.list.write_text(yaml.safe_dump({"auth": [{"client": "stolen"}], "acl": [{"filters": {"closed": DENY}}]}))
-    assert "read again" in site.reload("black and white list")
+    assert "read again" in site.reload(LIST)
     assert stolen.await_closed() == NOT_AUTHORIZED
     eventually(lambda: not may_publish(other, "closed"), "the new rule applies")
 
     site.list.write_text("auth:\n  - {client: stolen, alow: true}\n")
-    assert "list.yml:2" in site.reload("black and white list")
+    assert "list.yml:2" in site.reload(LIST)
     assert site.login(ann, "stolen") == BAD_LOGIN
     assert may_publish(other, "open")
 
@@ -80,5 +80,5 @@ def test_a_client_that_only_the_list_admitted_goes_with_its_entry(open_site):
     site = open_site(blacklist={"auth": [{"client": "kiosk", "allow": True}]})
     kiosk = site.connect(("guest", None), "kiosk")
     site.list.write_text(yaml.safe_dump({"auth": []}))
-    assert "read again" in site.reload("black and white list")
+    assert "read again" in site.reload(LIST)
     assert kiosk.await_closed() == NOT_AUTHORIZED

@@ -67,7 +67,7 @@ def test_the_broker_starts_without_its_source_and_names_it_once(open_site, sourc
         assert [site.login((user, "pw")) for _ in range(3)] == [UNAVAILABLE] * 3
     assert site.login((user, "pw")) == ACCEPTED
     site.broker.await_line("auth source works again")
-    [line] = [line for line in site.broker.lines if "auth source fails" in line]
+    [line] = [line for line in list(site.broker.lines) if "auth source fails" in line]
     assert f"127.0.0.1:{source.server.port}" in line and "refused" in line
 
 

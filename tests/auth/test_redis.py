@@ -89,7 +89,7 @@ def test_a_new_user_and_a_new_password_work_after_the_negative_ttl(open_site, re
 
 
 def test_sighup_empties_the_cache(open_site, redis):
-    site = open_site(redis, {"cache": {"ttl": "1h"}})
+    site = open_site(redis, {"cache": {"ttl": "1h", "negative-ttl": "1h"}})
     ann = site.user()
     client = site.connect(ann)
     site.user({"t": BOTH}, name=ann.name, password=ann.password)

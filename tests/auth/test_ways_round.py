@@ -141,9 +141,19 @@ def refusal(node, version, name, **settings):
 
 
 def await_denied(wire, topic):
+    """The client must not subscribe to this topic: while the old rules hold, its attempts are delivered."""
     deadline = Deadline(f"{topic} is forbidden")
     while wire.publish(topic, qos=1).reason != NOT_AUTHORIZED:
         deadline.pause()
+
+
+def await_retained(node, base, topics):
+    """PUBACK does not say that a retained message has reached another shard or node."""
+    wire, seen = client(node, "root"), set()
+    wire.subscribe(f"{base}/#", 1, amid_traffic=True)
+    while seen != topics:
+        seen.add(wire.expect_message().topic)
+    wire.close()
 
 
 def decisions(node, action, outcome):
@@ -195,6 +205,7 @@ def test_live_and_retained_deliveries_are_judged(site):
     dropped = site.here.metric("corqtt_messages_dropped_total")
     for level in ("key", "value"):
         root.publish(f"{base}/{level}", b"x", qos=1, retain=True)
+    await_retained(site.here, base, {f"{base}/key", f"{base}/value"})
     ann.subscribe(f"{base}/#", 1)
     assert ann.expect_message().topic == f"{base}/value"
     for qos in (0, 1, 2):
@@ -249,12 +260,13 @@ def test_a_change_reaches_a_connected_subscriber_and_can_be_undone(site):
 
 
 def test_a_member_that_may_not_read_any_more_leaves_its_group(site):
-    topic = unique("t")
-    user = site.user({topic: 3})
+    topic, probe = unique("t"), unique("probe")
+    user = site.user({topic: 3, probe: 3})
     former, other = client(site.here, user), watcher(site.there, f"$share/g/{topic}")
     former.subscribe(f"$share/g/{topic}", 1)
     site.change(user, {})
-    await_denied(former, topic)
+    await_denied(former, probe)
+    assert former.publish(topic, qos=1).reason == NOT_AUTHORIZED
     # its SUBACK is behind the end of the membership, on every node
     former.subscribe(unique("open/"))
     root = client(site.there, "root")
@@ -437,7 +449,8 @@ def test_rules_that_lapse_deny_and_lose_nothing_that_was_acknowledged(tmp_path, 
     with contextlib.closing(Redis()) as redis:
         source = tmp_path / "redis.yml"
         options = {"redis-options": {"addr": redis.address}, "auth-mode": 1, "acl-mode": 1}
-        source.write_text(yaml.safe_dump(options | {"cache": {"ttl": "1s"}, "timeout": "1s"}))
+        # a renewal may be late by about one ttl before the rules lapse
+        source.write_text(yaml.safe_dump(options | {"cache": {"ttl": "2s"}, "timeout": "1s"}))
         redis.command("HSET", "comqtt:auth", "ann", json.dumps({"password": "ann", "allow": True}))
         redis.command("HSET", "comqtt:acl:ann", "#", "3")
         listeners = [("tcp", {"kind": "tcp", "address": "127.0.0.1:0", **more}) for more in ({}, {"auth": 0})]
