@@ -106,10 +106,12 @@ def test_a_kafka_that_stands_still_is_given_up_after_write_timeout(own_kafka, br
     broker, _ = bridged(own_kafka.address(), options={"topic": topic, "write-timeout": 1})
     one = client(broker)
     await_sent(broker, 1)
+    # a Kafka that was slow to answer may have caused the same line already
+    mark = broker.log_mark()
     own_kafka.process.send_signal(signal.SIGSTOP)
     try:
         assert set(publish_numbered(one, "a", range(500))) == {0x10}
-        broker.await_line("cannot reach Kafka", "write-timeout")
+        broker.await_line("cannot reach Kafka", "write-timeout", since=mark)
     finally:
         own_kafka.process.send_signal(signal.SIGCONT)
     await_empty(broker, DEADLINE * 2)
@@ -126,7 +128,8 @@ def test_a_missing_topic_is_one_line_and_holds_up_no_other(own_kafka, bridged, c
     await_sent(broker, 11)
     until(lambda: broker.metric("corqtt_bridge_errors_total", cause="missing_topic") >= 2, "the topic is missed twice")
     assert (broker.metric("corqtt_bridge_up"), outcome(broker, "sent")) == (0, 11)
-    own_kafka.create(missing)
+    # `create` expects a topic that stays empty, and the bridge may fill this one at once
+    own_kafka.admin("create", missing, 1)
     await_sent(broker, 21)
     assert numbers_of(own_kafka.read(missing)) == list(range(10))
     assert len([line for line in broker.lines if missing in line and "does not exist" in line]) == 1
