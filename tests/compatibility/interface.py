@@ -6,7 +6,6 @@ A later release may add lines. A line that is gone is a removal or a change of t
 
 import re
 import subprocess
-import urllib.request
 from collections.abc import Callable, Iterable, Iterator
 from pathlib import Path
 
@@ -106,9 +105,7 @@ def shape(path: str, value: object) -> Iterator[str]:
 
 
 def metrics(node: Broker) -> Iterator[str]:
-    host, port = node.http
-    with urllib.request.urlopen(f"http://{host}:{port}/metrics", timeout=DEADLINE) as response:
-        text = response.read().decode()
+    text = node.metrics_page()
     for name, kind in re.findall(r"^# TYPE (\S+) (\S+)$", text, re.MULTILINE):
         yield f"metric {name} is {kind}"
     for name, labels in re.findall(r"^(\w+)\{(.*)\} ", text, re.MULTILINE):

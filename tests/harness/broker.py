@@ -8,6 +8,7 @@ import signal
 import subprocess
 import tempfile
 import threading
+import urllib.error
 import urllib.request
 from pathlib import Path
 
@@ -41,11 +42,23 @@ class Broker:
     def port(self):
         return self.endpoint.port
 
+    def metrics_page(self):
+        """The text of `/metrics`. Asks again after the 503 that a shard causes when a loaded machine stalls it for a second."""
+        host, port = self.http
+        deadline = Deadline("every shard answers for /metrics")
+        while True:
+            try:
+                with urllib.request.urlopen(f"http://{host}:{port}/metrics", timeout=DEADLINE * 2) as answer:
+                    return answer.read().decode()
+            except urllib.error.HTTPError as error:
+                with error:
+                    if error.code != 503 or b"no answer from shard" not in error.read():
+                        raise
+            deadline.pause()
+
     def metric(self, name, **labels):
         """The sum of what `/metrics` says under that name; with labels, which are all that the series has, of one series."""
-        host, port = self.http
-        with urllib.request.urlopen(f"http://{host}:{port}/metrics", timeout=DEADLINE * 2) as answer:
-            text = answer.read().decode()
+        text = self.metrics_page()
         named = ",".join(f'{label}="{value}"' for label, value in labels.items()) or "[^}]*"
         return sum(int(value) for value in re.findall(rf"^{name}(?:{{{named}}})? (\d+)$", text, re.M))
 
