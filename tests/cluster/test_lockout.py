@@ -5,6 +5,7 @@ import time
 
 import pytest
 
+from cluster.fleet import await_batches
 from cluster.sessions import admitted, attempt, payloads_so_far, resumed, sleeper
 from harness import V5, unique
 from harness.cluster import get
@@ -26,6 +27,7 @@ def subscribers(node, topic, count):
 @pytest.mark.parametrize("seconds", (None, pytest.param(2, marks=FULL)))
 def test_a_node_that_stops_hands_over_the_sessions_of_connected_clients(own_cluster, seconds):
     cluster, topic = own_cluster(cluster=PATIENT), unique("t/")
+    await_batches(cluster)
     first, second, third = cluster.nodes
     # behind the SUBACKs every node knows that the first client is offline
     offline, clients = sleeper(third, topic), subscribers(third, topic, 4)
@@ -55,6 +57,7 @@ def test_a_node_that_stops_hands_over_the_sessions_of_connected_clients(own_clus
 def test_nodes_that_stop_together_keep_their_sessions(own_cluster):
     """A node that waited for a peer would take longer than this test waits for it."""
     cluster, topic = own_cluster(cluster=PATIENT, mqtt={"limits": {"drain-timeout": "600s"}}), unique("t/")
+    await_batches(cluster)
     clients = [subscribers(node, topic, 2) for node in cluster.nodes]
     for node in cluster.nodes:
         node.terminate()
@@ -79,6 +82,7 @@ def test_nodes_that_stop_together_keep_their_sessions(own_cluster):
 )
 def test_a_session_moves_between_healthy_nodes_after_a_third_was_killed(own_cluster, role, seconds, share):
     cluster, topic = own_cluster(cluster=PATIENT), unique("t/")
+    await_batches(cluster)
     name_of_victim = next(each["name"] for each in get(cluster.nodes[0], "/cluster/ms")[1] if each["raft"] == role)
     victim = cluster.nodes[int(name_of_victim.removeprefix("node")) - 1]
     old, new = (node for node in cluster.nodes if node is not victim)
