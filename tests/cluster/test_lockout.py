@@ -27,7 +27,6 @@ def subscribers(node, topic, count):
 @pytest.mark.parametrize("seconds", (None, pytest.param(2, marks=FULL)))
 def test_a_node_that_stops_hands_over_the_sessions_of_connected_clients(own_cluster, seconds):
     cluster, topic = own_cluster(cluster=PATIENT), unique("t/")
-    await_batches(cluster)
     first, second, third = cluster.nodes
     # behind the SUBACKs every node knows that the first client is offline
     offline, clients = sleeper(third, topic), subscribers(third, topic, 4)
@@ -57,7 +56,6 @@ def test_a_node_that_stops_hands_over_the_sessions_of_connected_clients(own_clus
 def test_nodes_that_stop_together_keep_their_sessions(own_cluster):
     """A node that waited for a peer would take longer than this test waits for it."""
     cluster, topic = own_cluster(cluster=PATIENT, mqtt={"limits": {"drain-timeout": "600s"}}), unique("t/")
-    await_batches(cluster)
     clients = [subscribers(node, topic, 2) for node in cluster.nodes]
     for node in cluster.nodes:
         node.terminate()
