@@ -6,8 +6,8 @@ import time
 import pytest
 
 from cluster.fleet import await_batches
-from cluster.sessions import admitted, attempt, payloads_so_far, resumed, sleeper
-from harness import V5, unique
+from cluster.sessions import admitted, attempt, leave, payloads_so_far, resumed, sleeper
+from harness import V5, Deadline, unique
 from harness.cluster import get
 from harness.wire import DISCONNECT, opened
 
@@ -24,12 +24,23 @@ def subscribers(node, topic, count):
     return clients
 
 
+def await_connected(node, count):
+    deadline = Deadline(f"the cluster counts {count} connected clients")
+    while get(node, "/api/v1/cluster/stat/online") != (200, count):
+        deadline.pause()
+
+
 @pytest.mark.parametrize("seconds", (None, pytest.param(2, marks=FULL)))
 def test_a_node_that_stops_hands_over_the_sessions_of_connected_clients(own_cluster, seconds):
     cluster, topic = own_cluster(cluster=PATIENT), unique("t/")
     first, second, third = cluster.nodes
-    # behind the SUBACKs every node knows that the first client is offline
-    offline, clients = sleeper(third, topic), subscribers(third, topic, 4)
+    # a disconnect reaches the Raft log later than the client sees it, and the hand-over goes by the log
+    [(offline, wire)] = subscribers(third, topic, 1).items()
+    await_connected(third, 1)
+    leave(wire)
+    await_connected(third, 0)
+    clients = subscribers(third, topic, 4)
+    await_connected(third, 4)
     publisher, _ = opened(first)
     publisher.publish(topic, b"before", qos=1)
     for client in clients.values():
