@@ -65,12 +65,3 @@ def await_rest(cluster: Cluster) -> int:
             last, since = index, time.monotonic()
         deadline.pause()
     return last
-
-
-def await_batches(cluster: Cluster) -> None:
-    """Returns once every node uses the protocol level that has batches."""
-    deadline = Deadline("protocol level 2", PATIENCE_SECONDS)
-    for place, node in enumerate(cluster.nodes):
-        with cluster.inside(place):
-            while node.metric("corqtt_cluster_protocol_level") < 2:
-                deadline.pause()

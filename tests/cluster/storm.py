@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 from cluster.faults import follower
 from cluster.figures import await_equal_tables, client, running
-from cluster.fleet import PATIENCE_SECONDS, await_batches, await_rest, highest, wave
+from cluster.fleet import PATIENCE_SECONDS, await_rest, highest, wave
 from cluster.sessions import admitted, leave
 from harness import V5, Deadline, unique
 from harness.broker import SpawnedBroker, binary
@@ -194,7 +194,6 @@ def slow_link(asked: argparse.Namespace) -> Figures:
     """A cluster is founded and used over slow links, which then get too slow and drop large datagrams. Needs root."""
     with contextlib.closing(SlowNetwork(4, asked.round_trip_ms / 1000)) as network, running(network=network) as cluster:
         cluster.await_ready()
-        await_batches(cluster)
         term, names = highest(cluster, "corqtt_raft_term"), [unique("c") for _ in range(SMALL_FLEET)]
         wave(cluster, names)
         yield from serves(cluster, f"{asked.round_trip_ms} ms", names, shift=1)

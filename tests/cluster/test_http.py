@@ -2,7 +2,7 @@
 """What each node tells of the cluster."""
 
 from harness import Deadline
-from harness.cluster import get
+from harness.cluster import Cluster, get
 
 
 def awaited(node, path, fact, what):
@@ -35,6 +35,15 @@ def test_clients_of_all_nodes_are_counted(cluster, worlds):
         world.connect().subscribe(world.topic("a"))
     for node in cluster.nodes:
         assert get(node, "/api/v1/cluster/stat/online") == (200, before + 3)
+
+
+def test_a_new_cluster_has_its_protocol_level_before_the_first_client(tmp_path):
+    founder = Cluster(1, directory=tmp_path, at_once=True, level="info")
+    try:
+        assert founder.nodes[0].metric("corqtt_cluster_protocol_level") == 2
+    finally:
+        founder.stop()
+    assert "protocol level raised" not in founder.nodes[0].log_tail(100)
 
 
 def test_a_node_is_ready_with_a_lease(cluster):

@@ -5,7 +5,6 @@ import time
 
 import pytest
 
-from cluster.fleet import await_batches
 from cluster.sessions import admitted, attempt, leave, payloads_so_far, resumed, sleeper
 from harness import V5, Deadline, unique
 from harness.cluster import get
@@ -91,7 +90,6 @@ def test_nodes_that_stop_together_keep_their_sessions(own_cluster):
 )
 def test_a_session_moves_between_healthy_nodes_after_a_third_was_killed(own_cluster, role, seconds, share):
     cluster, topic = own_cluster(cluster=PATIENT), unique("t/")
-    await_batches(cluster)
     name_of_victim = next(each["name"] for each in get(cluster.nodes[0], "/cluster/ms")[1] if each["raft"] == role)
     victim = cluster.nodes[int(name_of_victim.removeprefix("node")) - 1]
     old, new = (node for node in cluster.nodes if node is not victim)

@@ -8,7 +8,6 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from cluster.fleet import await_batches
 from cluster.sessions import HASTY, admitted, attempt
 from harness import V5, Deadline, unique
 from harness.cluster import get
@@ -112,7 +111,6 @@ def test_no_will_follows_the_connection_that_took_over(cluster, session, times):
 @pytest.mark.parametrize("count, kills", ((20, 1), pytest.param(3000, 5, marks=pytest.mark.full)))
 def test_only_devices_that_stay_away_from_a_killed_node_are_offline(own_cluster, count, kills):
     cluster = own_cluster(store="memory", cluster=HASTY if kills == 1 else {})
-    await_batches(cluster)
     for _ in range(kills):
         base, (first, second, victim) = unique("t"), cluster.nodes
         back, away = ([f"{base}/{kind}{number}" for number in range(size)] for kind, size in (("back", count), ("away", 5)))

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A fleet that connects all at once."""
 
-from cluster.fleet import await_batches, await_rest, wave
+from cluster.fleet import await_rest, wave
 from harness import unique
 from harness.slow_disk import slow_disk
 
@@ -10,7 +10,6 @@ CLIENTS = 600
 
 def test_a_storm_and_its_move_to_other_nodes_take_fewer_entries_than_clients(own_cluster, tmp_path):
     cluster = own_cluster(env=slow_disk(tmp_path, 10))
-    await_batches(cluster)
     names = [unique("c") for _ in range(CLIENTS)]
     before = await_rest(cluster)
 

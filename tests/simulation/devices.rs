@@ -2,10 +2,7 @@
 //! Devices that report their presence: a retained will, and a retained message on the same topic after each CONNACK. They move
 //! from node to node while a watcher on each node listens.
 
-use corqtt_cluster::ProtocolLevel;
-
 use super::history::STATUS;
-use super::node::Node;
 use super::world::{NODES, Visit, World};
 
 const DEVICES: usize = 4;
@@ -15,7 +12,6 @@ const TRIES_EVERY_MS: u64 = 100;
 
 #[derive(Debug, Default)]
 pub(super) struct Devices {
-    has_begun: bool,
     /// The present connection of each device, and whether it has reported.
     devices: [Option<(usize, bool)>; DEVICES],
     /// The same of each node's watcher, and whether it has subscribed.
@@ -24,14 +20,6 @@ pub(super) struct Devices {
 
 impl Devices {
     pub(super) fn turn(&mut self, world: &mut World) {
-        // a cluster that was just founded may still speak the protocol of the first release
-        let proposers = world.nodes.iter().filter_map(Node::proposer);
-        let raised =
-            proposers.filter(|proposer| proposer.protocol_level() >= ProtocolLevel::ORDERED_WILLS);
-        if !self.has_begun && raised.count() < NODES {
-            return;
-        }
-        self.has_begun = true;
         for (node, watcher) in self.watchers.iter_mut().enumerate() {
             match watcher {
                 Some((connection, has_subscribed @ false))

@@ -43,6 +43,7 @@ impl Announcer {
                     .found()
                     .await
                     .map_err(|error| error.to_string())?;
+                shared.begin_at_supported_level().await;
             }
             is_founder = founds;
         } else if shared.settings.bootstrap == Bootstrap::Force {

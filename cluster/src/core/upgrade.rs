@@ -1,8 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The leader raises the cluster's protocol level; see [`crate::level`].
+//! A founder sets the cluster's protocol level, and the leader raises it; see [`crate::level`].
+
+use tokio::time::sleep;
 
 use super::hello::level_of;
-use super::shared::{Shared, TRY_MAX};
+use super::shared::{RETRY, Shared, TRY_MAX};
 use crate::entry::{Entry, NodeId};
 use crate::level::ProtocolLevel;
 use crate::machine::{Machine, NodeRow};
@@ -13,6 +15,14 @@ impl Shared {
     pub(super) fn can_follow(&self, node: NodeId) -> bool {
         let needed = self.raft.look(Machine::protocol_level);
         level_of(&self.peers, node).is_some_and(|level| level >= needed)
+    }
+
+    /// A founder calls it before anybody can join: a new cluster has no older member, so its first client gets every guarantee.
+    pub(super) async fn begin_at_supported_level(&self) {
+        let level = Entry::ProtocolLevel(ProtocolLevel::SUPPORTED);
+        while self.raft.propose(&level, TRY_MAX).await.is_err() {
+            sleep(RETRY).await;
+        }
     }
 
     /// Raises the level to the highest that all `members` speak. A member without a link may run any release, so it holds the
