@@ -47,11 +47,6 @@ MUTANTS = {
 }
 # these need sessions that are kept: corqtt-simulation --keeping
 KEEPING = {
-    "bypassed-node-overtakes": (
-        "cluster/src/handover/bypass.rs",
-        "!lock(&self.bypass.catching_up).is_empty()",
-        "lock(&self.bypass.catching_up).len() == usize::MAX",
-    ),
     "fence-ignored": (
         "shards/src/cluster/lease.rs",
         "self.fence.is_cut_off() && self.fence_if_persistent(slot)",
@@ -96,7 +91,16 @@ ABSENCE = {
         "",
     ),
 }
-MUTANTS |= KEEPING | ABSENCE
+# these need a session that moves without a silent node: corqtt-simulation --overtaking
+OVERTAKING = {
+    "bypassed-node-overtakes": (
+        "cluster/src/handover/bypass.rs",
+        "!lock(&self.bypass.catching_up).is_empty()",
+        "lock(&self.bypass.catching_up).len() == usize::MAX",
+    ),
+}
+MODES = {"--keeping": KEEPING, "--absence": ABSENCE, "--overtaking": OVERTAKING}
+MUTANTS |= KEEPING | ABSENCE | OVERTAKING
 
 
 def main():
@@ -105,7 +109,7 @@ def main():
             program = build("corqtt-simulation") / "corqtt-simulation"
         # most are found soon
         for seeds in (50, asked.seeds):
-            mode = ["--keeping"] * (name in KEEPING) + ["--absence"] * (name in ABSENCE)
+            mode = [flag for flag, names in MODES.items() if name in names]
             ended = subprocess.run([program, *mode, "--seeds", str(seeds)], capture_output=True, text=True)
             if ended.returncode:
                 break

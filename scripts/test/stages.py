@@ -198,6 +198,7 @@ def simulation(full: bool) -> Iterator[Job]:
     yield simulate("simulation", seeds)
     yield simulate("simulation-keeping", seeds, "--keeping")
     yield simulate("simulation-absence", 200 if full else 12, "--absence")
+    yield simulate("simulation-overtaking", 200 if full else 12, "--overtaking")
     yield simulate("simulation-placement", 20 if full else 4, "--placement")
 
 

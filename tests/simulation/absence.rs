@@ -6,15 +6,10 @@
 //!                                       └─► rerouted                                     └─► not-again, removed
 //! ```
 
-use std::sync::Arc;
-use std::time::Duration;
+use anyhow::ensure;
 
-use anyhow::{Context, ensure};
-
-use super::coverage::Coverage;
-use super::history::{What, trace};
+use super::history::What;
 use super::world::{FOUNDED_MS, LAST_MS, NODES, Visit, World};
-use crate::store::simulated::{Disk, Disks};
 
 const GROUP: &str = "$share/g/jobs";
 const REMOVED: [&str; 3] = ["r/0", "r/1", "r/2"];
@@ -32,10 +27,6 @@ pub(super) struct Absence {
 
 impl Absence {
     pub(super) fn new(mut world: World) -> Self {
-        let disks = Arc::new(Disks((0..NODES).map(|_| Disk::default()).collect()));
-        for node in &mut world.nodes {
-            node.keep(&disks, false, Duration::from_secs(600));
-        }
         Self {
             absent: world.dice.roll() as usize % NODES,
             world,
@@ -45,8 +36,7 @@ impl Absence {
 
     /// Lives through it: what there was to see, and what was wrong.
     pub(super) fn run(mut self) -> anyhow::Result<(String, Vec<String>)> {
-        self.world.found()?;
-        self.world.turn_until(LAST_MS, |_| false);
+        self.world.found_with_stores()?;
         let others = [1, 2].map(|step| (self.absent + step) % NODES);
         let publisher = self.connect("publisher", others[0], false)?;
         // the publisher's node may have no member of its own
@@ -59,13 +49,13 @@ impl Absence {
         for topic in REMOVED.into_iter().chain([KEPT]) {
             self.world.publish(publisher, topic, 1, true);
         }
-        self.await_answers()?;
+        self.world.await_answers()?;
         self.world.nodes[self.absent].kill(self.world.now_ms);
         let jobs = self.publish_jobs(publisher)?;
         for topic in REMOVED {
             self.world.clear(publisher, topic, 1);
         }
-        self.await_answers()?;
+        self.world.await_answers()?;
         let restarts = self.world.chance(2);
         if restarts {
             for node in others {
@@ -80,35 +70,16 @@ impl Absence {
             self.expect_once(&jobs, "not-again");
         }
         self.expect_removed()?;
-        let coverage = Coverage {
-            faults: 1 + usize::from(restarts),
-            acknowledged: self.world.history.publishes.len(),
-        };
-        let summary = format!("{coverage}, trace {:016x}", trace(&self.world.history));
-        Ok((summary, self.broken))
+        Ok((self.world.summary(1 + usize::from(restarts)), self.broken))
     }
 
     fn connect(&mut self, client_id: &str, node: usize, is_kept: bool) -> anyhow::Result<usize> {
-        let connection = self.world.connect(Visit {
+        self.world.admit(Visit {
             client_id: client_id.to_owned(),
             node,
             is_kept,
             ..Visit::default()
-        });
-        let connection = connection.context("an open node takes connections")?;
-        let is_live = |world: &World| world.history.is_live(connection);
-        ensure!(
-            self.world.turn_until(LAST_MS, is_live),
-            "{client_id} is not let in"
-        );
-        Ok(connection)
-    }
-
-    fn await_answers(&mut self) -> anyhow::Result<()> {
-        self.world
-            .turn_until(FOUNDED_MS, |world| world.unanswered().is_none());
-        let unanswered = self.world.unanswered();
-        unanswered.map_or(Ok(()), |why| Err(anyhow::Error::msg(why)))
+        })
     }
 
     fn start(&mut self, nodes: &[usize]) -> anyhow::Result<()> {
@@ -133,7 +104,7 @@ impl Absence {
             let pause_ms = self.world.between((0, 150));
             self.world.turn_until(pause_ms, |_| false);
         }
-        self.await_answers()?;
+        self.world.await_answers()?;
         self.world.turn_until(REROUTED_MS, |world| {
             jobs.iter().all(|job| arrivals(world, job) > 0)
         });
@@ -158,7 +129,7 @@ impl Absence {
         for node in 0..NODES {
             let probe = self.connect(&format!("probe{node}"), node, false)?;
             self.world.subscribe(probe, "r/+", 1);
-            self.await_answers()?;
+            self.world.await_answers()?;
             self.world.turn_until(LAST_MS / 10, |_| false);
             let received = self.world.history.received.iter();
             let received = received.filter(|each| each.connection == probe);

@@ -27,8 +27,10 @@ mod keeping;
 mod network;
 mod node;
 mod overload;
+mod overtaking;
 mod placement;
 mod presence;
+mod script;
 mod trouble;
 mod world;
 
@@ -71,6 +73,9 @@ struct Asked {
     /// one node is killed and stays away, while a shared group works on and retained messages are removed
     #[argh(switch)]
     absence: bool,
+    /// a session moves while its publisher's node is cut off, and that node reaches the new holder first
+    #[argh(switch)]
+    overtaking: bool,
     /// stores outlive their nodes, sessions their connections, and nothing acknowledged may be lost; the seed draws what the options below leave open
     #[argh(switch)]
     keeping: bool,
@@ -120,6 +125,7 @@ impl Asked {
         let mut words = Vec::new();
         words.extend(self.placement.then(|| "--placement".to_owned()));
         words.extend(self.absence.then(|| "--absence".to_owned()));
+        words.extend(self.overtaking.then(|| "--overtaking".to_owned()));
         words.extend(self.keeping.then(|| "--keeping".to_owned()));
         for (flag, forced) in [
             ("--hops", self.hops),
@@ -168,6 +174,7 @@ fn one(seed: u64, asked: &Asked) -> ExitCode {
     let ended = World::new(seed).and_then(|world| match asked.placement {
         true => world.place(),
         false if asked.absence => Absence::new(world).run(),
+        false if asked.overtaking => overtaking::run(world),
         false if asked.keeping => Keeping::new(world, asked).run(),
         false => Trouble::new(world).run(),
     });

@@ -224,7 +224,7 @@ impl Trouble {
             node,
             is_kept: client >= CLEAN_CLIENTS,
             will: has_will.then_some((will, 1)),
-            is_probe: false,
+            ..Visit::default()
         };
         if let Some(connection) = self.world.connect(visit) {
             self.clients[client] = Some(connection);

@@ -48,6 +48,8 @@ pub(super) struct Visit {
     pub(super) node: usize,
     /// Its session stays without it.
     pub(super) is_kept: bool,
+    /// It asks for the session that it had.
+    pub(super) resumes: bool,
     /// The topic of its will, and the QoS.
     pub(super) will: Option<(String, u8)>,
     pub(super) is_probe: bool,
@@ -351,6 +353,7 @@ impl World {
             client_id,
             node,
             is_kept,
+            resumes,
             will,
             is_probe,
         } = visit;
@@ -364,7 +367,7 @@ impl World {
                 .as_ref()
                 .is_some_and(|(topic, _)| topic.starts_with(STATUS)),
             client_id: &client_id,
-            clean_start: true,
+            clean_start: !resumes,
             expiry_secs: if is_kept { 60 } else { 0 },
             will: (will.as_ref()).map(|(topic, qos)| (topic.as_str(), payload.as_str(), *qos)),
         });

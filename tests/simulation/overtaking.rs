@@ -1,0 +1,102 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A session moves while its publisher's node is cut off. That node's new messages must not overtake those in its outbox.
+//!
+//! ```text
+//!  cut off ─► publish ─► the session moves ─► the link to the new holder returns ─► publish ─► the other link returns
+//! ```
+
+use anyhow::{Context, ensure};
+
+use super::history::What;
+use super::world::{FOUNDED_MS, LAST_MS, NODES, Visit, World};
+
+const TOPIC: &str = "readings";
+/// Messages before the move, and after it.
+const MESSAGES: [usize; 2] = [5, 40];
+/// Between two messages after the move (ms). Together they outlast a new link and a new lease.
+const PAUSE_MS: u64 = 100;
+
+/// Lives through it: what there was to see, and what was wrong.
+pub(super) fn run(mut world: World) -> anyhow::Result<(String, Vec<String>)> {
+    world.found_with_stores()?;
+    let silent = world.dice.roll() as usize % NODES;
+    let old = (silent + 1 + usize::from(world.chance(2))) % NODES;
+    let new = NODES - silent - old;
+    let publisher = world.admit(Visit {
+        client_id: "publisher".to_owned(),
+        node: silent,
+        ..Visit::default()
+    })?;
+    let subscriber = world.admit(subscriber_at(old))?;
+    world.subscribe(subscriber, TOPIC, 1);
+    world.await_answers()?;
+    world.leave(subscriber);
+
+    for holder in [old, new] {
+        world.network.set_cut(silent, holder, true);
+    }
+    for _ in 0..MESSAGES[0] {
+        world.publish(publisher, TOPIC, 1, false);
+    }
+    resume(&mut world, new)?;
+    world.network.set_cut(silent, new, false);
+    for _ in 0..MESSAGES[1] {
+        world.publish(publisher, TOPIC, 1, false);
+        world.turn_until(PAUSE_MS, |_| false);
+    }
+    world.network.mend();
+    world.await_answers()?;
+
+    let broken = check(&mut world).into_iter().collect();
+    Ok((world.summary(1), broken))
+}
+
+fn subscriber_at(node: usize) -> Visit {
+    Visit {
+        client_id: "subscriber".to_owned(),
+        node,
+        is_kept: true,
+        resumes: true,
+        ..Visit::default()
+    }
+}
+
+/// The subscriber tries until it is let in: the cut may have cost the cluster its leader.
+fn resume(world: &mut World, node: usize) -> anyhow::Result<()> {
+    let end_ms = world.now_ms + FOUNDED_MS;
+    loop {
+        let connection = world.connect(subscriber_at(node));
+        let connection = connection.context("an open node takes connections")?;
+        world.turn_until(FOUNDED_MS, |world| {
+            world.history.is_live(connection) || !world.open.contains_key(&connection)
+        });
+        if world.history.is_live(connection) {
+            return Ok(());
+        }
+        ensure!(world.now_ms < end_ms, "the session does not move");
+        world.turn_until(PAUSE_MS, |_| false);
+    }
+}
+
+/// Every message that was accepted arrives, and first arrivals are in the order of publishing.
+fn check(world: &mut World) -> Option<String> {
+    let publishes = world.history.publishes.iter().enumerate();
+    let accepted = publishes.filter(|(_, of)| of.answered.is_some_and(|(_, reason)| reason < 0x80));
+    let accepted: Vec<What> = accepted.map(|(number, _)| What::Publish(number)).collect();
+    world.turn_until(FOUNDED_MS, |world| {
+        first_arrivals(world).len() >= accepted.len()
+    });
+    world.turn_until(LAST_MS, |_| false);
+    let arrived = first_arrivals(world);
+    (arrived != accepted).then(|| format!("overtaken: {arrived:?} came for {accepted:?}"))
+}
+
+fn first_arrivals(world: &World) -> Vec<What> {
+    let mut arrived = Vec::new();
+    for each in &world.history.received {
+        if !arrived.contains(&each.what) {
+            arrived.push(each.what.clone());
+        }
+    }
+    arrived
+}

@@ -1,0 +1,57 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Steps that the scripted scenarios share. Each lives on until its result is there, and fails if it does not come.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Context, ensure};
+
+use super::coverage::Coverage;
+use super::history::trace;
+use super::world::{FOUNDED_MS, LAST_MS, NODES, Visit, World};
+use crate::store::simulated::{Disk, Disks};
+
+/// Longer than any scenario, so no session begins anew.
+const HOLDER_TIMEOUT: Duration = Duration::from_secs(600);
+
+impl World {
+    /// Founds a cluster whose stores outlive their nodes, and lets it settle.
+    pub(super) fn found_with_stores(&mut self) -> anyhow::Result<()> {
+        let disks = Arc::new(Disks((0..NODES).map(|_| Disk::default()).collect()));
+        for node in &mut self.nodes {
+            node.keep(&disks, false, HOLDER_TIMEOUT);
+        }
+        self.found()?;
+        self.turn_until(LAST_MS, |_| false);
+        Ok(())
+    }
+
+    /// Returns the connection once its CONNACK has come.
+    pub(super) fn admit(&mut self, visit: Visit) -> anyhow::Result<usize> {
+        let client_id = visit.client_id.clone();
+        let connection = self.connect(visit);
+        let connection = connection.context("an open node takes connections")?;
+        let is_live = |world: &Self| world.history.is_live(connection);
+        ensure!(
+            self.turn_until(LAST_MS, is_live),
+            "{client_id} is not let in"
+        );
+        Ok(connection)
+    }
+
+    pub(super) fn await_answers(&mut self) -> anyhow::Result<()> {
+        self.turn_until(FOUNDED_MS, |world| world.unanswered().is_none());
+        let unanswered = self.unanswered();
+        unanswered.map_or(Ok(()), |why| Err(anyhow::Error::msg(why)))
+    }
+
+    /// The line that a scenario prints for its seed.
+    pub(super) fn summary(&self, faults: usize) -> String {
+        let publishes = self.history.publishes.iter();
+        let coverage = Coverage {
+            faults,
+            acknowledged: publishes.filter(|each| each.answered.is_some()).count(),
+        };
+        format!("{coverage}, trace {:016x}", trace(&self.history))
+    }
+}
