@@ -5,6 +5,7 @@
 //! committed. The [`Book`] learns of it when it was.
 
 use std::borrow::Cow;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::hash::{BuildHasher, RandomState};
 use std::ops::ControlFlow;
@@ -16,10 +17,11 @@ use corqtt_topics::Stamp;
 use smallvec::{SmallVec, smallvec};
 
 use super::engine::{Each, Engine, EngineError, Result, Row, Table};
+use super::key::Key;
 use super::peers::{self, MarkRow};
 use super::rows::{
     self, FlightRow, MessageRow, OwedRow, QueueRow, ReceivedRow, RetainedRow, SessionRow,
-    SubscriptionRow, WillRow, body_of, client_key, decode, encode,
+    SubscriptionRow, WillRow, body_of, client_key, decode, encode, encode_sized,
 };
 use super::tombstones::{self, Tombstones};
 
@@ -48,7 +50,7 @@ struct Pending {
 /// What one commit writes and removes; the last word on each row counts.
 #[derive(Debug, Default)]
 pub(crate) struct Group {
-    tables: [BTreeMap<Vec<u8>, Pending>; Table::ALL.len()],
+    tables: [BTreeMap<Key, Pending>; Table::ALL.len()],
     /// How many entries of queues have a body after it.
     references: ByMessage<u32>,
     /// The newest stamp after it.
@@ -79,51 +81,56 @@ impl Group {
     pub(crate) fn rows(&self) -> impl Iterator<Item = Row<'_>> {
         Table::ALL.into_iter().flat_map(move |table| {
             let rows = self.tables[table as usize].iter();
-            rows.map(move |(key, row)| (table, key.as_slice(), row.value.as_deref()))
+            rows.map(move |(key, row)| (table, &key[..], row.value.as_deref()))
         })
     }
 
     fn get(&self, table: Table, key: &[u8]) -> Option<Option<&[u8]>> {
-        let row = self.tables[table as usize].get(key)?;
+        let row = self.tables[table as usize].get(&Key::new(key))?;
         Some(row.value.as_deref())
     }
 
     /// It writes that row, and there is none on the disk.
     fn is_new(&self, table: Table, key: &[u8]) -> bool {
-        let row = self.tables[table as usize].get(key);
+        let row = self.tables[table as usize].get(&Key::new(key));
         row.is_some_and(|row| row.is_new)
     }
 
-    pub(crate) fn set(&mut self, table: Table, key: Vec<u8>, value: Vec<u8>) {
+    pub(crate) fn set(&mut self, table: Table, key: &[u8], value: Vec<u8>) {
         self.write(table, key, value, false);
     }
 
     /// A row of which there is none on the disk.
-    fn set_new(&mut self, table: Table, key: Vec<u8>, value: Vec<u8>) {
+    fn set_new(&mut self, table: Table, key: &[u8], value: Vec<u8>) {
         self.write(table, key, value, true);
     }
 
-    fn write(&mut self, table: Table, key: Vec<u8>, value: Vec<u8>, is_new: bool) {
-        let row = self.tables[table as usize].entry(key).or_insert(Pending {
-            value: None,
-            is_new,
-        });
+    fn write(&mut self, table: Table, key: &[u8], value: Vec<u8>, is_new: bool) {
+        let row = self.tables[table as usize]
+            .entry(Key::new(key))
+            .or_insert(Pending {
+                value: None,
+                is_new,
+            });
         row.value = Some(value);
     }
 
     pub(crate) fn remove(&mut self, table: Table, key: &[u8]) {
-        let rows = &mut self.tables[table as usize];
-        match rows.get_mut(key) {
-            Some(row) if row.is_new => drop(rows.remove(key)),
-            Some(row) => row.value = None,
-            None => {
-                let gone = Pending {
-                    value: None,
-                    is_new: false,
-                };
-                rows.insert(key.to_vec(), gone);
-            }
+        self.take(table, key);
+    }
+
+    /// Removes a row. True: only this group had it.
+    fn take(&mut self, table: Table, key: &[u8]) -> bool {
+        let gone = Pending {
+            value: None,
+            is_new: false,
+        };
+        match self.tables[table as usize].entry(Key::new(key)) {
+            Entry::Occupied(row) if row.get().is_new => return row.remove().is_new,
+            Entry::Occupied(mut row) => *row.get_mut() = gone,
+            Entry::Vacant(row) => _ = row.insert(gone),
         }
+        false
     }
 }
 
@@ -460,16 +467,14 @@ impl Edit<'_> {
                     self.end(client_id)?;
                 }
                 let row = encode(&SessionRow::new(terms));
-                self.group
-                    .set(Table::Sessions, client_id.as_bytes().into(), row);
+                self.group.set(Table::Sessions, client_id.as_bytes(), row);
             }
             Op::Left { client_id, at_ms } => self.leave(client_id, *at_ms)?,
             Op::SessionEnded { client_id } => self.end(client_id)?,
             Op::Will { client_id, will } => match will {
                 Some(will) => {
                     let row = encode(&WillRow::new(will));
-                    self.group
-                        .set(Table::Wills, client_id.as_bytes().into(), row);
+                    self.group.set(Table::Wills, client_id.as_bytes(), row);
                 }
                 None => self.group.remove(Table::Wills, client_id.as_bytes()),
             },
@@ -485,7 +490,7 @@ impl Edit<'_> {
                 }
                 let row = encode(&SubscriptionRow::new(options, *subscription_id));
                 let key = client_key(client_id, filter.as_bytes());
-                self.group.set(Table::Subscriptions, key, row);
+                self.group.set(Table::Subscriptions, &key, row);
             }
             Op::Unsubscribed { client_id, filter } => {
                 if rows::fits(client_id, filter.len()) {
@@ -501,7 +506,7 @@ impl Edit<'_> {
                 {
                     let key = client_key(client_id, &packet_id.value().to_be_bytes());
                     let received = encode(&ReceivedRow::new(Some(owed.id)));
-                    self.group.set(Table::Received, key, received);
+                    self.group.set(Table::Received, &key, received);
                 }
                 let publisher = publisher
                     .as_ref()
@@ -515,8 +520,8 @@ impl Edit<'_> {
                         self.group.retaining.insert((topic, stamp, owed.id));
                     }
                 }
-                let key = owed.id.to_bytes().into();
-                self.group.set_new(Table::Owed, key, encode(&row));
+                let key = owed.id.to_bytes();
+                self.group.set_new(Table::Owed, &key, encode(&row));
             }
             Op::Settled { id, shard } => {
                 let key = id.to_bytes();
@@ -527,7 +532,7 @@ impl Edit<'_> {
                 row.shards &= !shard.bit();
                 let left = (row.shards != 0).then(|| encode(&row));
                 match left {
-                    Some(row) => self.group.set(Table::Owed, key.into(), row),
+                    Some(row) => self.group.set(Table::Owed, &key, row),
                     None => self.group.remove(Table::Owed, &key),
                 }
             }
@@ -535,7 +540,7 @@ impl Edit<'_> {
                 if message.payload.is_empty() {
                     self.clear(&message.topic, *stamp)?;
                 } else {
-                    let key = message.topic.as_bytes().into();
+                    let key = message.topic.as_bytes();
                     let row = encode(&RetainedRow::new(message, *stamp));
                     self.group.set(Table::Retained, key, row);
                     self.remove_tombstone(&message.topic);
@@ -543,13 +548,13 @@ impl Edit<'_> {
                 if stamp.time > self.book.stamp.max(self.group.stamp) {
                     self.group.stamp = stamp.time;
                     let newest = stamp.time.to_be_bytes();
-                    self.group.set(Table::Meta, STAMP.into(), newest.into());
+                    self.group.set(Table::Meta, STAMP, newest.into());
                 }
             }
             Op::Posted(parcel) => {
                 let key = peers::parcel_key(parcel.peer, parcel.id);
                 self.group
-                    .set_new(Table::Outbox, key, peers::parcel_row(parcel));
+                    .set_new(Table::Outbox, &key, peers::parcel_row(parcel));
             }
             Op::Unposted { peer, id } => {
                 self.group
@@ -557,9 +562,9 @@ impl Edit<'_> {
             }
             Op::Marked { serial, at_ms } => {
                 let (number, at_ms) = (serial.number, *at_ms);
-                let key = serial.stream.to_be_bytes().into();
+                let key = serial.stream.to_be_bytes();
                 self.group
-                    .set(Table::Marks, key, encode(&MarkRow { number, at_ms }));
+                    .set(Table::Marks, &key, encode(&MarkRow { number, at_ms }));
             }
             Op::Unmarked(serial) => self
                 .group
@@ -567,7 +572,7 @@ impl Edit<'_> {
             Op::Tenure(tenure) => {
                 let key = peers::tenure_key(&tenure.client_id, tenure.until);
                 self.group
-                    .set(Table::Tenures, key, peers::tenure_row(tenure));
+                    .set(Table::Tenures, &key, peers::tenure_row(tenure));
             }
             Op::TenureOver { client_id, until } => {
                 self.group
@@ -576,7 +581,7 @@ impl Edit<'_> {
             Op::Ban { client_id, banned } => {
                 let key = client_id.as_bytes();
                 if *banned {
-                    self.group.set(Table::Bans, key.into(), Vec::new());
+                    self.group.set(Table::Bans, key, Vec::new());
                 } else {
                     self.group.remove(Table::Bans, key);
                 }
@@ -604,7 +609,7 @@ impl Edit<'_> {
             let row: OwedRow<'_> = decode(&row)?;
             if row.retained().is_some_and(|of| of <= stamp) {
                 let row = encode(&row.without_retained());
-                self.group.set(Table::Owed, key.into(), row);
+                self.group.set(Table::Owed, &key, row);
             }
         }
         Ok(())
@@ -634,7 +639,7 @@ impl Edit<'_> {
         }
         if let Some(key) = tombstones::key(topic) {
             let time = stamp.time.to_be_bytes();
-            self.group.set(Table::Meta, key, time.into());
+            self.group.set(Table::Meta, &key, time.into());
         }
     }
 
@@ -674,7 +679,7 @@ impl Edit<'_> {
             }
             None => return Ok(()),
         };
-        self.group.set(Table::Sessions, key.into(), left);
+        self.group.set(Table::Sessions, key, left);
         Ok(())
     }
 
@@ -682,8 +687,8 @@ impl Edit<'_> {
         if !rows::fits(client_id, size_of::<u64>()) {
             return Ok(());
         }
-        let at = |seq: u64| client_key(client_id, &seq.to_be_bytes());
-        let of = |packet_id: u16| client_key(client_id, &packet_id.to_be_bytes());
+        let at = |seq: u64| Key::of_client(client_id, &seq.to_be_bytes());
+        let of = |packet_id: u16| Key::of_client(client_id, &packet_id.to_be_bytes());
         match change {
             Change::Enqueued {
                 seq,
@@ -692,21 +697,21 @@ impl Edit<'_> {
                 delivery,
                 packet_id,
             } => {
-                self.enqueue(at(*seq), *id, message, delivery);
+                self.enqueue(&at(*seq), *id, message, delivery);
                 if let Some(id) = packet_id {
                     let row = encode(&FlightRow::new(*id));
-                    self.group.set_new(Table::Flights, at(*seq), row);
+                    self.group.set_new(Table::Flights, &at(*seq), row);
                 }
             }
             Change::Begun { seq, packet_id } => {
                 let (key, row) = (at(*seq), encode(&FlightRow::new(*packet_id)));
                 if self.group.is_new(Table::Queue, &key) {
-                    self.group.set_new(Table::Flights, key, row);
+                    self.group.set_new(Table::Flights, &key, row);
                 } else {
-                    self.group.set(Table::Flights, key, row);
+                    self.group.set(Table::Flights, &key, row);
                 }
             }
-            Change::Released { seq } => self.release(at(*seq))?,
+            Change::Released { seq } => self.release(&at(*seq))?,
             Change::Dequeued { seq } => {
                 let key = at(*seq);
                 let body = match self.get(Table::Queue, &key)? {
@@ -720,7 +725,7 @@ impl Edit<'_> {
                 // the record of what is owed under it may be there already
                 if !matches!(self.group.get(Table::Received, &key), Some(Some(_))) {
                     let row = encode(&ReceivedRow::new(None));
-                    self.group.set(Table::Received, key, row);
+                    self.group.set(Table::Received, &key, row);
                 }
             }
             Change::Freed { packet_id } => {
@@ -737,19 +742,19 @@ impl Edit<'_> {
 
     pub(crate) fn enqueue(
         &mut self,
-        key: Vec<u8>,
+        key: &[u8],
         id: MessageId,
         message: &Message,
         delivery: &Delivery,
     ) {
         let references = self.references(id);
         if references == 0 {
-            let row = encode(&MessageRow::new(message));
-            let key = id.to_bytes().into();
+            let row = encode_sized(&MessageRow::new(message), message.size());
+            let key = id.to_bytes();
             if self.book.references(id) == 0 {
-                self.group.set_new(Table::Bodies, key, row);
+                self.group.set_new(Table::Bodies, &key, row);
             } else {
-                self.group.set(Table::Bodies, key, row);
+                self.group.set(Table::Bodies, &key, row);
             }
         }
         self.group.references.insert(id, references + 1);
@@ -772,13 +777,13 @@ impl Edit<'_> {
     }
 
     /// Of the message only its packet id is left.
-    fn release(&mut self, key: Vec<u8>) -> Result<()> {
-        let mut flight: FlightRow = match self.get(Table::Flights, &key)? {
+    fn release(&mut self, key: &[u8]) -> Result<()> {
+        let mut flight: FlightRow = match self.get(Table::Flights, key)? {
             Some(row) => decode(&row)?,
             None => return Ok(()),
         };
         flight.released = true;
-        let entry = match self.get(Table::Queue, &key)? {
+        let entry = match self.get(Table::Queue, key)? {
             Some(row) => {
                 let row: QueueRow<'_> = decode(&row)?;
                 Some((row.body(), encode(&row.without_body())))
@@ -789,7 +794,7 @@ impl Edit<'_> {
             if let Some(id) = body {
                 self.forget(id);
             }
-            self.group.set(Table::Queue, key.clone(), row);
+            self.group.set(Table::Queue, key, row);
         }
         self.group.set(Table::Flights, key, encode(&flight));
         Ok(())
@@ -799,12 +804,11 @@ impl Edit<'_> {
         if let Some(id) = body {
             self.forget(id);
         }
-        let never_begun =
-            self.group.is_new(Table::Queue, key) && self.group.get(Table::Flights, key).is_none();
+        let was_new = self.group.take(Table::Queue, key);
+        let never_begun = was_new && self.group.get(Table::Flights, key).is_none();
         if !never_begun {
             self.group.remove(Table::Flights, key);
         }
-        self.group.remove(Table::Queue, key);
     }
 
     fn free(&mut self, key: &[u8], owed: Option<MessageId>) {
@@ -823,10 +827,10 @@ impl Edit<'_> {
             }
             Result::Ok(())
         })?;
-        let pending = self.group.tables[table as usize].range(prefix.to_vec()..);
+        let pending = self.group.tables[table as usize].range(Key::new(prefix)..);
         for (key, row) in pending.take_while(|(key, _)| key.starts_with(prefix)) {
             if let Some(value) = &row.value {
-                found.push((key.clone(), value.clone()));
+                found.push((key.to_vec(), value.clone()));
             }
         }
         Ok(found)

@@ -194,7 +194,7 @@ pub(crate) trait Engine: Send {
     fn always_syncs(&self) -> bool;
 
     /// Rows that will be asked for one by one, before the next commit: an engine that is far away gets them at once.
-    fn fetch(&self, _keys: Vec<(Table, Vec<u8>)>) -> Result<()> {
+    fn fetch(&self, _keys: &mut dyn Iterator<Item = (Table, Vec<u8>)>) -> Result<()> {
         Ok(())
     }
 

@@ -94,7 +94,7 @@ impl Inherited {
         let mut group = Group::default();
         group.set(
             Table::Meta,
-            ALIVE.into(),
+            ALIVE,
             self.store.alive_at_ms.to_be_bytes().into(),
         );
         let mut edit = self.store.book.edit(&*self.store.engine, &mut group);
@@ -203,7 +203,7 @@ impl Inherited {
                 Result::Ok(())
             },
         )?;
-        engine.fetch(keys)
+        engine.fetch(&mut keys.into_iter())
     }
 
     /// What comes for a session from below that index is relayed from now on.
@@ -313,10 +313,10 @@ impl Estate for Inherited {
                 _ => None,
             })
             .collect();
-        let keys = streams
+        let mut keys = streams
             .iter()
             .map(|stream| (Table::Marks, stream.to_be_bytes().into()));
-        self.store.engine.fetch(keys.collect())?;
+        self.store.engine.fetch(&mut keys)?;
         // a will may be in one outbox twice
         let mut seen = BTreeSet::new();
         for item in std::mem::take(&mut batch.items) {

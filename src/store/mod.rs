@@ -17,6 +17,7 @@ mod engine;
 mod estate;
 mod fjall;
 mod journal;
+mod key;
 mod lock;
 pub(crate) mod offline;
 mod peers;
@@ -449,7 +450,7 @@ fn begin(mut engine: Box<dyn Engine>, place: &str, former: Former) -> anyhow::Re
     ];
     let mut group = Group::default();
     for (name, number) in numbers {
-        group.set(Table::Meta, name.into(), number.to_be_bytes().into());
+        group.set(Table::Meta, name, number.to_be_bytes().into());
     }
     let mut book = Book::open(&*engine)?;
     Quiet {

@@ -451,11 +451,11 @@ fn load(
         } else if table == Table::Meta {
             meta.push((key, value));
         } else {
-            group.set(table, key, value);
+            group.set(table, &key, value);
         }
         if group.len() >= LOADED_ROWS || bytes >= LOADED_BYTES {
             bytes = 0;
-            group.set(Table::Meta, FORMAT.into(), UNFINISHED.to_be_bytes().into());
+            group.set(Table::Meta, FORMAT, UNFINISHED.to_be_bytes().into());
             engine.commit(&mut std::mem::take(&mut group).rows(), true)?;
         }
     }
@@ -467,7 +467,7 @@ fn load(
         end.rows
     );
     for (key, value) in meta {
-        group.set(Table::Meta, key, value);
+        group.set(Table::Meta, &key, value);
     }
     engine.commit(&mut group.rows(), true)?;
     Ok((count - left_out, left_out))

@@ -280,7 +280,7 @@ impl Quiet<'_> {
                 }
                 queue.last += 1;
                 let key = [&*queue.prefix, &u64::to_be_bytes(queue.last)].concat();
-                edit.enqueue(key, owed.id, &owed.message, &delivery);
+                edit.enqueue(&key, owed.id, &owed.message, &delivery);
             }
             let topic = &owed.message.topic;
             if let Some(stamp) = owed.retained
@@ -295,7 +295,7 @@ impl Quiet<'_> {
                 && self.engine.get(Table::Received, &received)?.is_some()
             {
                 let row = rows::encode(&ReceivedRow::new(None));
-                edit.group.set(Table::Received, received, row);
+                edit.group.set(Table::Received, &received, row);
             }
         }
         self.commit(group)

@@ -43,9 +43,18 @@ impl From<Unreadable> for EngineError {
 
 pub(crate) type Read<T> = Result<T, Unreadable>;
 
+/// Most rows fit into so many bytes, and are encoded without a second allocation.
+const ROW_BYTES_USUAL: usize = 24;
+
 pub(crate) fn encode(row: &impl Serialize) -> Vec<u8> {
+    encode_sized(row, 0)
+}
+
+/// A row that holds so many bytes of a message.
+pub(crate) fn encode_sized(row: &impl Serialize, message_bytes: usize) -> Vec<u8> {
     // fails for sequences of unknown length only, and no row has any
-    postcard::to_stdvec(row).expect("rows are plain structs")
+    postcard::to_extend(row, Vec::with_capacity(ROW_BYTES_USUAL + message_bytes))
+        .expect("rows are plain structs")
 }
 
 /// All of the bytes as one row.

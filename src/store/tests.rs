@@ -515,7 +515,7 @@ fn redis_is_read_in_pages_in_the_order_of_keys() {
         (Table::Retained, key(7)),
         (Table::Retained, b"none".to_vec()),
     ];
-    engine.fetch(wanted).expect("it answers");
+    engine.fetch(&mut wanted.into_iter()).expect("it answers");
     assert_eq!(
         engine.get(Table::Retained, &key(7)).expect("it is known"),
         Some(b"small".into())

@@ -146,7 +146,7 @@ impl StoreNumbers {
         }
     }
 
-    fn committed(&self, batches: &[Waiting], group: &Group, took: Duration) {
+    fn committed(&self, batches: &[Waiting], group: &Group, bytes: u64, took: Duration) {
         let ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         let bounds = Histogram::BOUNDS_NS.iter();
         let bucket = bounds.take_while(|bound| ns > **bound).count();
@@ -154,7 +154,7 @@ impl StoreNumbers {
         add(&self.batches, batches.len() as u64);
         add(&self.operations, operations(batches) as u64);
         add(&self.rows, group.len() as u64);
-        add(&self.written_bytes, group.bytes());
+        add(&self.written_bytes, bytes);
         add(&self.commit_ns, ns);
         add(&self.commits_by_ns[bucket], 1);
         self.commit_max_ns.fetch_max(ns, Ordering::Relaxed);
@@ -484,7 +484,7 @@ impl Writer {
     fn gather(&self, batches: &[Waiting]) -> Result<Group> {
         let ops = || batches.iter().flat_map(|waiting| waiting.batch.ops.iter());
         self.engine
-            .fetch(ops().filter_map(read_for).flatten().collect())?;
+            .fetch(&mut ops().filter_map(read_for).flatten())?;
         self.engine
             .fetch_prefixes(ops().filter_map(scanned_for).flatten().collect())?;
         let mut group = Group::default();
@@ -608,24 +608,25 @@ impl Writer {
         mut group: Group,
     ) -> std::result::Result<(), (EngineError, Box<Group>)> {
         for (name, now_ms) in [(ALIVE, self.calendar.now_ms()), (ALIVE_WALL, wall_ms())] {
-            group.set(Table::Meta, name.into(), now_ms.to_be_bytes().into());
+            group.set(Table::Meta, name, now_ms.to_be_bytes().into());
         }
         let lasting = self.lasting.values();
         for ((name, value), kept) in LASTING.iter().zip(lasting).zip(self.kept_lasting) {
             if value != kept {
                 let value = value.to_be_bytes().into();
-                group.set(Table::Meta, name.as_bytes().into(), value);
+                group.set(Table::Meta, name.as_bytes(), value);
             }
         }
         let durable = self.sync == StorageSync::Always;
         let begun = Instant::now();
-        let room = self.leaves_room(&group);
+        let bytes = group.bytes();
+        let room = self.leaves_room(&group, bytes);
         let committed = room.and_then(|()| self.engine.commit(&mut group.rows(), durable));
         if let Err(error) = committed {
             return Err((error, Box::new(group)));
         }
         let now = Instant::now();
-        self.numbers.committed(batches, &group, now - begun);
+        self.numbers.committed(batches, &group, bytes, now - begun);
         self.book.committed(group);
         self.kept_lasting = lasting;
         self.committed_at = now;
@@ -640,12 +641,12 @@ impl Writer {
 
     /// Whether a commit fits beside the reserve, as long as that is there to go on with: an engine that meets the end of the disk
     /// has to be opened again, and may read all that it has for that.
-    fn leaves_room(&mut self, group: &Group) -> Result<()> {
+    fn leaves_room(&mut self, group: &Group, bytes: u64) -> Result<()> {
         let Some(reserve) = self.reserve.as_ref().filter(|_| self.full.is_none()) else {
             return Ok(());
         };
         let pages = (group.len() as u64 * PAGE_BYTES).min(PAGES_BYTES_MAX);
-        let needed = 2 * group.bytes() + pages;
+        let needed = 2 * bytes + pages;
         if reserve.lacks(needed)
             && reserve.is_taken()
             && reserve.lacks(needed.saturating_sub(self.engine.free_bytes()))

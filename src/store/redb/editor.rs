@@ -1,22 +1,26 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Writes the rows of one commit to one redb table.
 //!
-//! redb rewrites a leaf for each `remove`, but only once for all that `retain_in` takes from it. Messages are mostly
-//! acknowledged in order, so removals come in runs of consecutive keys, and each run is removed in one pass.
+//! redb searches the tree and edits a leaf for each `insert` and `remove`. Messages mostly come and go in order, so their rows
+//! form runs of consecutive keys. One pass removes the old rows of a run, and a cursor inserts its new ones in bulk.
 
-use crate::store::engine::{Result, Table};
+use std::ops::Bound;
 
-/// A shorter run is removed key by key, which is then no slower.
+use redb::CursorError;
+
+use crate::store::engine::{EngineError, Result, Table};
+
+/// A shorter run is written key by key, which is then no slower.
 const RUN_MIN: usize = 4;
 
 type WriteTable<'t> = redb::Table<'t, &'static [u8], &'static [u8]>;
 
-/// An open table. The last removals take effect only with [`Editor::finish`].
+/// An open table. The last changes take effect only with [`Editor::finish`].
 pub(super) struct Editor<'t, 'k> {
     table: Table,
     handle: WriteTable<'t>,
-    /// Keys that are still to be removed, ascending.
-    run: Vec<&'k [u8]>,
+    /// Rows that are still to be written, or removed if they have no value; ascending.
+    run: Vec<(&'k [u8], Option<&'k [u8]>)>,
     /// Keys and values that were removed or replaced.
     freed_bytes: usize,
 }
@@ -31,49 +35,74 @@ impl<'t, 'k> Editor<'t, 'k> {
         }
     }
 
-    pub(super) fn insert(&mut self, key: &[u8], value: &[u8]) -> Result<()> {
-        self.remove_run()?;
-        if let Some(old) = self.handle.insert(key, value)? {
-            self.freed_bytes += key.len() + old.value().len();
-        }
-        Ok(())
-    }
-
-    pub(super) fn remove(&mut self, key: &'k [u8]) -> Result<()> {
-        if let Some(last) = self.run.last()
+    /// Writes a row, or removes it.
+    pub(super) fn set(&mut self, key: &'k [u8], value: Option<&'k [u8]>) -> Result<()> {
+        if let Some((last, _)) = self.run.last()
             && !is_next(self.table, last, key)
         {
-            self.remove_run()?;
+            self.write_run()?;
         }
-        self.run.push(key);
+        self.run.push((key, value));
         Ok(())
     }
 
     /// Returns the bytes of the keys and values that were removed or replaced.
     pub(super) fn finish(mut self) -> Result<u64> {
-        self.remove_run()?;
+        self.write_run()?;
         Ok(self.freed_bytes as u64)
     }
 
-    fn remove_run(&mut self) -> Result<()> {
-        let (run, freed_bytes) = (&self.run, &mut self.freed_bytes);
-        if run.len() >= RUN_MIN {
-            let range = run[0]..=run[run.len() - 1];
-            self.handle.retain_in::<&[u8], _>(range, |key, value| {
-                let stays = run.binary_search_by(|of| (*of).cmp(key)).is_err();
-                if !stays {
-                    *freed_bytes += key.len() + value.len();
-                }
-                stays
-            })?;
+    fn write_run(&mut self) -> Result<()> {
+        if self.run.len() >= RUN_MIN {
+            self.remove_old_rows()?;
+            self.insert_new_rows()?;
         } else {
-            for key in run {
-                if let Some(old) = self.handle.remove(*key)? {
-                    *freed_bytes += key.len() + old.value().len();
-                }
+            for &(key, value) in &self.run {
+                let old = match value {
+                    Some(value) => self.handle.insert(key, value)?,
+                    None => self.handle.remove(key)?,
+                };
+                self.freed_bytes += old.map_or(0, |old| key.len() + old.value().len());
             }
         }
         self.run.clear();
+        Ok(())
+    }
+
+    fn remove_old_rows(&mut self) -> Result<()> {
+        let range = self.run[0].0..=self.run[self.run.len() - 1].0;
+        let mut keys = self.run.iter().map(|(key, _)| *key).peekable();
+        Ok(self.handle.retain_in::<&[u8], _>(range, |key, value| {
+            while keys.next_if(|of| *of < key).is_some() {}
+            let goes = keys.next_if_eq(&key).is_some();
+            if goes {
+                self.freed_bytes += key.len() + value.len();
+            }
+            !goes
+        })?)
+    }
+
+    fn insert_new_rows(&mut self) -> Result<()> {
+        let rows = self
+            .run
+            .iter()
+            .filter_map(|&(key, value)| Some((key, value?)));
+        let mut rows = rows.peekable();
+        while let Some(&(first, _)) = rows.peek() {
+            let mut cursor = self.handle.lower_bound_mut(Bound::Included(first))?;
+            while let Some(&(key, value)) = rows.peek() {
+                match cursor.insert_before(key, value) {
+                    Ok(()) => _ = rows.next(),
+                    // a row that is not of the run lies before it
+                    Err(CursorError::UnorderedKey) if key != first => break,
+                    Err(CursorError::Storage(error)) => return Err(error.into()),
+                    Err(other) => {
+                        return Err(EngineError::Broken(other.to_string()));
+                    }
+                }
+            }
+            cursor.close()?;
+        }
         Ok(())
     }
 }
@@ -132,14 +161,17 @@ mod tests {
 
             let transaction = database.begin_write()?;
             let open = || transaction.open_table(definition(Table::Bodies));
+            let values: Vec<_> = keys
+                .iter()
+                .map(|_| vec![round; (dice.roll() % 200) as usize])
+                .collect();
             let (mut editor, mut freed_bytes) = (Editor::new(Table::Bodies, open()?), 0);
-            for key in &keys {
+            for (key, value) in keys.iter().zip(&values) {
                 let old = if dice.roll() % 10 < inserts_of_ten {
-                    let value = vec![shard; (dice.roll() % 200) as usize];
-                    editor.insert(key, &value)?;
-                    model.insert(key.clone(), value)
+                    editor.set(key, Some(value))?;
+                    model.insert(key.clone(), value.clone())
                 } else {
-                    editor.remove(key)?;
+                    editor.set(key, None)?;
                     model.remove(key)
                 };
                 freed_bytes += old.map_or(0, |old| (key.len() + old.len()) as u64);

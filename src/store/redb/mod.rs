@@ -193,13 +193,8 @@ impl Redb {
         while let Some(&(table, ..)) = rows.peek() {
             let mut editor = Editor::new(table, transaction.open_table(definition(table))?);
             while let Some((_, key, value)) = rows.next_if(|(of, ..)| *of == table) {
-                match value {
-                    Some(value) => {
-                        used_bytes += (key.len() + value.len()) as u64;
-                        editor.insert(key, value)?;
-                    }
-                    None => editor.remove(key)?,
-                }
+                used_bytes += value.map_or(0, |value| key.len() + value.len()) as u64;
+                editor.set(key, value)?;
             }
             used_bytes = used_bytes.saturating_sub(editor.finish()?);
         }

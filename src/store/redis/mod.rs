@@ -550,7 +550,8 @@ impl Engine for Redis {
         false
     }
 
-    fn fetch(&self, keys: Vec<(Table, Vec<u8>)>) -> Result<()> {
+    fn fetch(&self, keys: &mut dyn Iterator<Item = (Table, Vec<u8>)>) -> Result<()> {
+        let keys: Vec<_> = keys.collect();
         let mut fetched = self.fetched.borrow_mut();
         fetched.clear();
         if keys.is_empty() {

@@ -38,11 +38,7 @@ fn both() -> [(Reopened, Box<dyn Estates>); 2] {
 /// A commit that makes it a store of this build.
 fn write_format(store: &mut Reopened) -> engine::Result<()> {
     let mut group = Group::default();
-    group.set(
-        Table::Meta,
-        FORMAT.into(),
-        rows::FORMAT.to_be_bytes().into(),
-    );
+    group.set(Table::Meta, FORMAT, rows::FORMAT.to_be_bytes().into());
     store.open().commit(group)
 }
 
