@@ -14,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::birth::Birth;
 use super::event::{CoreEvent, OwnRows, Provide};
+use super::pace::Pace;
 use super::shared::{RETRY, Shared, TRY_MAX, ToSettle};
 use super::surroundings::Presence;
 use crate::entry::{Boot, Delta, Entry, Rows};
@@ -23,8 +24,6 @@ use crate::machine::{Answer, Refusal};
 use crate::raft::Agreed;
 use crate::threads::{aside, lock};
 
-/// Between two entries with rows that nobody waits for.
-const PACE: Duration = Duration::from_millis(20);
 /// Deltas of one entry, and about how many bytes they may take; of a series' part too. Other entries wait behind it.
 const DELTAS_MAX: usize = 1000;
 const PART_BYTES_MAX: usize = 64 << 10;
@@ -141,7 +140,7 @@ impl Announcer {
         self.shared.tell(CoreEvent::Said(boot));
         self.shared.with_lease(Lease::handle_said);
         let mut first = 1;
-        let mut next_at = Instant::now();
+        let mut pace = Pace::new(Instant::now());
         loop {
             if waiting.is_empty() {
                 match self.next_deltas().await {
@@ -149,22 +148,7 @@ impl Announcer {
                     Err(over) => return over,
                 }
             }
-            // many clients that come and go are said together
-            let mut is_urgent = waiting.iter().any(is_awaited);
-            while !is_urgent
-                && waiting.len() < DELTAS_MAX
-                && let Ok(Some(pushed)) = timeout_at(next_at, self.deltas.recv()).await
-            {
-                let more = self.take(pushed);
-                is_urgent = more.iter().any(is_awaited);
-                waiting.extend(more);
-            }
-            next_at = Instant::now() + PACE;
-            while waiting.len() < DELTAS_MAX
-                && let Ok(pushed) = self.deltas.try_recv()
-            {
-                waiting.extend(self.take(pushed));
-            }
+            self.gather(&mut waiting, &mut pace).await;
             let count = fitting(&waiting);
             let deltas: Vec<Delta> = waiting.drain(..count).collect();
             let answers = || {
@@ -185,6 +169,25 @@ impl Announcer {
             }
             first += count as u64;
         }
+    }
+
+    /// Adds what is pushed until the next entry is due or full.
+    async fn gather(&mut self, waiting: &mut Vec<Delta>, pace: &mut Pace) {
+        pace.add(waiting);
+        while waiting.len() < DELTAS_MAX {
+            let pushed = match (self.deltas.try_recv(), pace.due_at()) {
+                (Ok(pushed), _) => Some(pushed),
+                (Err(_), Some(at)) if at > Instant::now() => {
+                    timeout_at(at, self.deltas.recv()).await.ok().flatten()
+                }
+                (Err(_), _) => None,
+            };
+            let Some(pushed) = pushed else { break };
+            let more = self.take(pushed);
+            pace.add(&more);
+            waiting.extend(more);
+        }
+        pace.handle_proposed(Instant::now());
     }
 
     fn take(&mut self, (last, deltas): Pushed) -> Vec<Delta> {
@@ -283,11 +286,6 @@ impl Announcer {
             }
         }
     }
-}
-
-/// A SUBACK may wait for it.
-const fn is_awaited(delta: &Delta) -> bool {
-    matches!(delta, Delta::Route { .. })
 }
 
 /// It answers something that the tables have told, and no row says it again.

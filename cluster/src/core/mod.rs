@@ -28,6 +28,7 @@ mod link_health;
 mod metrics;
 mod node;
 mod not_ready;
+mod pace;
 mod peer_cache;
 mod reception;
 mod records;

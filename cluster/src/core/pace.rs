@@ -1,0 +1,153 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Spaces the entries with this node's rows. An entry costs every member a sync and several round trips, however few rows it has.
+//!
+//! A change that comes alone is proposed at once. Only changes that keep coming wait for each other.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::entry::Delta;
+
+/// Between two entries, unless a SUBACK waits.
+const GAP: Duration = Duration::from_millis(20);
+/// Routes wait so long for each further push that the last entry had, up to [`GAP`].
+const GAP_PER_PUSH: Duration = Duration::from_millis(2);
+/// Between entries that only say who has connected and disconnected, on average over [`BURST`].
+const SUSTAINED_GAP: Duration = Duration::from_millis(100);
+const BURST: Duration = Duration::from_secs(1);
+
+/// How soon a delta is needed in the tables, from the least urgent.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Urgency {
+    /// No client waits for it, and nothing is lost if the node dies first.
+    #[default]
+    Low,
+    Normal,
+    /// A SUBACK may wait for it.
+    Awaited,
+}
+
+impl Urgency {
+    const fn of(delta: &Delta) -> Self {
+        match delta {
+            Delta::Route { .. } => Self::Awaited,
+            Delta::Connected { .. } | Delta::Disconnected { .. } => Self::Low,
+            _ => Self::Normal,
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Pace {
+    /// Of what waits for the next entry.
+    urgency: Urgency,
+    /// Pushes with routes among it, and in the last entry.
+    pushes: u32,
+    last_pushes: u32,
+    /// When the last entry was proposed.
+    last_at: Option<Instant>,
+    /// A leaky bucket of entries with low urgency: when it is empty.
+    drained_at: Instant,
+}
+
+impl Pace {
+    pub(super) fn new(now: Instant) -> Self {
+        Self {
+            urgency: Urgency::default(),
+            pushes: 0,
+            last_pushes: 0,
+            last_at: None,
+            drained_at: now,
+        }
+    }
+
+    /// These deltas were pushed together, and wait for the next entry.
+    pub(super) fn add(&mut self, deltas: &[Delta]) {
+        let urgency = deltas.iter().map(Urgency::of).max().unwrap_or_default();
+        self.urgency = self.urgency.max(urgency);
+        self.pushes += u32::from(urgency == Urgency::Awaited);
+    }
+
+    /// When the next entry is due; `None`: at once.
+    pub(super) fn due_at(&self) -> Option<Instant> {
+        let last_at = self.last_at?;
+        match self.urgency {
+            Urgency::Awaited if self.last_pushes <= 1 => None,
+            Urgency::Awaited => Some(last_at + GAP.min(GAP_PER_PUSH * (self.last_pushes - 1))),
+            Urgency::Normal => Some(last_at + GAP),
+            Urgency::Low => {
+                let level = self.drained_at.saturating_duration_since(last_at);
+                Some(last_at + GAP.max(level.saturating_sub(BURST)))
+            }
+        }
+    }
+
+    /// An entry is proposed.
+    pub(super) fn handle_proposed(&mut self, now: Instant) {
+        if std::mem::take(&mut self.urgency) == Urgency::Low {
+            // a full entry does not wait for its time, and must not delay later ones
+            self.drained_at = self.drained_at.clamp(now, now + BURST) + SUSTAINED_GAP;
+        }
+        self.last_pushes = std::mem::take(&mut self.pushes);
+        self.last_at = Some(now);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn route() -> Delta {
+        Delta::Route {
+            filter: "t".into(),
+            want: None,
+        }
+    }
+
+    fn disconnected() -> Delta {
+        Delta::Disconnected {
+            client_id: "c".into(),
+            connection: 1,
+        }
+    }
+
+    /// Proposes an entry of `pushes` such deltas as soon as it is due. Returns how long it has waited (ms).
+    fn propose(pace: &mut Pace, now: &mut Instant, delta: &Delta, pushes: usize) -> u128 {
+        for _ in 0..pushes {
+            pace.add(std::slice::from_ref(delta));
+        }
+        let due_at = pace.due_at().map_or(*now, |at| at.max(*now));
+        pace.handle_proposed(due_at);
+        (due_at - std::mem::replace(now, due_at)).as_millis()
+    }
+
+    #[test]
+    fn routes_wait_only_where_several_came_at_once() {
+        let mut now = Instant::now();
+        let mut pace = Pace::new(now);
+        let waits =
+            [1, 1, 4, 500, 1, 1].map(|pushes| propose(&mut pace, &mut now, &route(), pushes));
+        assert_eq!(waits, [0, 0, 0, 6, 20, 0]);
+    }
+
+    #[test]
+    fn a_stream_of_connections_takes_ten_entries_a_second_and_holds_up_nothing_else() {
+        let mut now = Instant::now();
+        let mut pace = Pace::new(now);
+        let mut waits = [0; 20];
+        waits.fill_with(|| propose(&mut pace, &mut now, &disconnected(), 1));
+        assert_eq!((waits[0], waits[10], waits[19]), (0, 20, 100));
+        let will = Delta::Will {
+            client_id: "c".into(),
+            will: None,
+        };
+        assert_eq!(propose(&mut pace, &mut now, &will, 1), 20);
+        assert_eq!(propose(&mut pace, &mut now, &route(), 1), 0);
+        now += BURST;
+        assert_eq!(
+            [1, 1].map(|pushes| propose(&mut pace, &mut now, &disconnected(), pushes)),
+            [0, 20]
+        );
+    }
+}
