@@ -11,6 +11,10 @@ use crate::settings::Limit;
 /// Blocks from this size on are the kernel's again as soon as they are freed (bytes).
 const RETURNED_BYTES_MIN: libc::c_int = 256 * 1024;
 
+/// Free memory at the end of a heap stays with the process up to this size (bytes). With glibc's 128 KiB, the batches between
+/// threads would be returned and faulted in again all the time.
+const KEPT_BYTES_MAX: libc::c_int = 2 << 20;
+
 /// Tells the allocator to give large blocks back at once, and to join small ones as they are freed.
 ///
 /// glibc raises the size of what is large by itself with each block it frees, up to 32 MiB, and from then on a thousand
@@ -23,6 +27,7 @@ pub(crate) fn set_up_allocator() {
     #[cfg(target_env = "gnu")]
     for (knob, value) in [
         (libc::M_MMAP_THRESHOLD, RETURNED_BYTES_MIN),
+        (libc::M_TRIM_THRESHOLD, KEPT_BYTES_MAX),
         (libc::M_MXFAST, 0),
     ] {
         // SAFETY: mallopt takes two integers and has no other preconditions; it only changes how malloc works from now on.

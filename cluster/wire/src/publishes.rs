@@ -345,7 +345,10 @@ fn publish_of(
         }),
         topic,
         properties: batch.put_text(entry.properties),
-        groups: batch.put_groups(entry.groups.split_terminator('\0')),
+        groups: match entry.groups {
+            "" => batch.put_groups([]),
+            groups => batch.put_groups(groups.split_terminator('\0')),
+        },
         large: is_large.then(large),
         small: batch.put_text(if is_large { &[] } else { payload }),
     })

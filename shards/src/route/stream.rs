@@ -66,6 +66,8 @@ pub(crate) struct Stream {
     /// Came back without their items. What one shard frees and another allocates costs both of them a lock, and page faults.
     emptied: Vec<Batch>,
     emptied_max: usize,
+    /// Items and text bytes of the last batch. A node gives none back, and the next one mostly has as many.
+    last_size: (usize, usize),
     /// The receiver is another node: what it has not kept is held here.
     is_to_node: bool,
     /// (item, who waits until it is done), ascending.
@@ -90,6 +92,7 @@ impl Stream {
             to,
             emptied: Vec::new(),
             emptied_max: (EMPTIED_MAX / lanes.max(1)).max(1),
+            last_size: (0, 0),
             is_to_node,
             next: 1,
             marked: 0,
@@ -173,10 +176,14 @@ impl Stream {
 
     fn batch(&mut self, me: ShardId) -> &mut Batch {
         let first = self.next;
-        let emptied = &mut self.emptied;
+        let (emptied, (items, text)) = (&mut self.emptied, self.last_size);
         self.batch.get_or_insert_with(|| match emptied.pop() {
             Some(batch) => Batch { first, ..batch },
-            None => Batch::new(me, first),
+            None => Batch {
+                items: Vec::with_capacity(items),
+                text: Vec::with_capacity(text),
+                ..Batch::new(me, first)
+            },
         })
     }
 
@@ -365,6 +372,7 @@ impl Stream {
             return;
         };
         self.retains = false;
+        self.last_size = (batch.items.len().min(BATCH_ITEMS_MAX), batch.text.len());
         let bytes = bytes_of(&batch);
         let floor = std::mem::replace(&mut self.batch_floor, u64::MAX);
         self.held.push_back((self.next - 1, bytes, floor));
