@@ -249,17 +249,21 @@ impl Ops {
 
     /// What was at a place is gone.
     pub fn remove(&mut self, place: usize) {
-        if let Some(piece) = self.pieces.get_mut(place / Self::PIECE)
-            && let Some(op) = piece.ops.get_mut(place % Self::PIECE)
-            && op.take().is_some()
-        {
-            self.gone += 1;
-            piece.gone += 1;
-            if piece.gone == Self::PIECE {
-                self.emptied = std::mem::take(&mut piece.ops);
-                self.emptied.clear();
-            }
+        self.take(place);
+    }
+
+    /// As [`Self::remove`], and returns what was there.
+    #[inline]
+    pub fn take(&mut self, place: usize) -> Option<Op> {
+        let piece = self.pieces.get_mut(place / Self::PIECE)?;
+        let op = piece.ops.get_mut(place % Self::PIECE)?.take()?;
+        self.gone += 1;
+        piece.gone += 1;
+        if piece.gone == Self::PIECE {
+            self.emptied = std::mem::take(&mut piece.ops);
+            self.emptied.clear();
         }
+        Some(op)
     }
 
     /// Those that are there and those that are gone.

@@ -95,8 +95,8 @@ struct Kept {
 /// So many messages that nobody holds any more wait for the next ones, each with buffers of at most so many bytes.
 /// Messages come and go in the order of their acknowledgements, which allocators serve slowly; and the last one given back
 /// is the next one used, so that it is in the cache.
-const SPARE_MAX: usize = 2048;
-const SPARE_BYTES_MAX: usize = 512;
+pub(crate) const SPARE_MAX: usize = 2048;
+pub(crate) const SPARE_BYTES_MAX: usize = 512;
 
 thread_local! {
     static SPARE: RefCell<Vec<Rc<Kept>>> = const { RefCell::new(Vec::new()) };

@@ -31,6 +31,7 @@ mod outgoing;
 mod output;
 mod packet_ids;
 mod session;
+mod spare;
 #[cfg(test)]
 mod tests;
 mod will;
@@ -44,6 +45,7 @@ pub use journal::{Change, Changes, Delivery, Effect};
 pub use outgoing::{Frame, Outgoing, Receipt};
 pub use output::{Output, SHARED_PAYLOAD_BYTES_MIN};
 pub use session::{Closed, Deadline, Leftover, Opening, Session};
+pub use spare::{recycle, share};
 pub use will::Will;
 
 /// The two clocks, read once per turn by the shard.

@@ -130,7 +130,7 @@ impl<'a> Outgoing<'a> {
     pub fn keep(&mut self) -> Arc<Message> {
         let keep = || match &self.held {
             Some(held) => held.keep(),
-            None => Arc::new(self.message.to_message()),
+            None => crate::share(&self.message),
         };
         self.kept.get_or_insert_with(keep).clone()
     }

@@ -293,6 +293,7 @@ impl Outboxes {
                 None if is_refused => drops.count(DropReason::OutboxRefused),
                 None => {}
             }
+            corqtt_session::recycle(entry.parcel.message);
         }
     }
 

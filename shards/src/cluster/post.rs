@@ -1,8 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Puts messages for other nodes into their outboxes, and sends them from there.
 
-use std::sync::Arc;
-
 use corqtt_codec::{MessageId, MessageRef, QoS};
 use corqtt_port::outbox::Parcel;
 use corqtt_port::routes::Mark;
@@ -75,7 +73,7 @@ impl Shard {
             serial: routed
                 .will_serial(away.plain || serial.is_none())
                 .or(serial),
-            message: Arc::new(message.to_message()),
+            message: corqtt_session::share(message),
             publisher: publisher.client_id_hash,
             plain: away.plain,
             groups: away.groups.iter().map(|group| (*group).into()).collect(),

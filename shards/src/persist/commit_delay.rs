@@ -8,16 +8,21 @@
 //! ```
 //!
 //! A message is there for one to two intervals at most, unless many are late and the broker itself is behind. What a slow client
-//! is sent is handed over at once. An acknowledgement of what the store has already is not what anybody waits for,
-//! and brings the messages of that moment with it: it has more time.
+//! is sent is handed over at once. An acknowledgement of what the store has already is not what anybody waits for:
+//! it has more time, and goes without the messages of that moment.
 
 use hashbrown::{HashMap, HashSet};
 
+use crate::persist::in_flight::InFlight;
 use crate::slot::SessionSlot;
 
 /// Between two looks at the messages of a batch (ms): clients that are near acknowledge in less, and a commit takes up to as
 /// long on an ordinary disk.
 const INTERVAL_MS: u64 = 16;
+/// With so many messages in flight for each millisecond, the interval is longer. Writing them takes about half of it, so a
+/// busy shard that shares its core with the store still catches up.
+const IN_FLIGHT_PER_MS: usize = 100;
+const INTERVAL_MAX_MS: u64 = 500;
 /// How long a client is taken for slow after it did not acknowledge in time (ms).
 const SLOW_MS: u64 = 1000;
 /// With more messages that are late, several of each client, it is not their clients that are slow, but the broker or the machine:
@@ -26,7 +31,7 @@ const LATE_MAX: usize = 64;
 const LATE_PER_CLIENT: usize = 4;
 /// So many of them are looked at for that.
 const LOOKED_AT: usize = 1024;
-/// A batch goes after so long, whatever is in it (ms); so much later while the broker catches up.
+/// Acknowledgements go after so long (ms); late messages so much later while the broker catches up.
 const LASTS_MS: u64 = 200;
 const CATCHES_UP_MS: u64 = 1800;
 
@@ -62,10 +67,14 @@ impl CommitDelay {
         (self.old, self.old_left) = (0, 0);
     }
 
-    /// The message at a place of the batch has gone.
-    pub(crate) const fn removed(&mut self, place: usize) {
+    /// The message at a place of the batch was acknowledged before it was handed over, so its client is not slow.
+    #[inline]
+    pub(crate) fn removed(&mut self, session: SessionSlot, place: usize) {
         if place < self.old {
             self.old_left -= 1;
+        }
+        if !self.slow.is_empty() {
+            self.slow.remove(&session);
         }
     }
 
@@ -79,35 +88,36 @@ impl CommitDelay {
         (!self.is_over && self.looks_at_ms > 0).then_some(at_ms)
     }
 
-    /// Looks at the batch, if it is time to: at so many places, and at the sessions whose acknowledgements it waits for, with the
-    /// places of their messages.
-    pub(crate) fn look(
-        &mut self,
-        now_ms: u64,
-        places: usize,
-        recent: impl ExactSizeIterator<Item = (SessionSlot, usize)> + Clone,
-    ) {
-        if self.is_over || now_ms < self.looks_at_ms {
-            return;
+    /// Looks at a batch with so many places, if it is time to. True: no message is late, but the rest of the batch is due.
+    pub(super) fn look(&mut self, now_ms: u64, places: usize, in_flight: &InFlight) -> bool {
+        if self.is_over {
+            return false;
         }
         if self.looks_at_ms == 0 {
             self.ends_ms = now_ms + LASTS_MS;
         }
-        let late = recent.clone().filter(|(_, place)| *place < self.old);
-        let is_behind = self.old_left > LATE_MAX
-            && has_several_of_each(late.clone().map(|(session, _)| session));
-        let more_ms = if is_behind { CATCHES_UP_MS } else { 0 };
-        if self.old_left > 0 && !is_behind || now_ms >= self.ends_ms + more_ms {
+        let is_due = now_ms >= self.ends_ms;
+        if is_due && in_flight.is_empty() {
+            self.is_over = true;
+        }
+        if self.is_over || now_ms < self.looks_at_ms {
+            return false;
+        }
+        let has_late = self.old_left > 0;
+        let late = || in_flight.sessions_below(self.old);
+        if has_late && !(self.old_left > LATE_MAX && has_several_of_each(late())) {
             self.is_over = true;
             self.slow.retain(|_, until_ms| *until_ms > now_ms);
-            if !is_behind {
-                self.slow
-                    .extend(late.map(|(session, _)| (session, now_ms + SLOW_MS)));
-            }
+            self.slow
+                .extend(late().map(|session| (session, now_ms + SLOW_MS)));
+        } else if has_late && now_ms >= self.ends_ms + CATCHES_UP_MS {
+            self.is_over = true;
         } else {
-            self.looks_at_ms = now_ms + INTERVAL_MS;
-            (self.old, self.old_left) = (places, recent.len());
+            let interval_ms = (in_flight.len() / IN_FLIGHT_PER_MS) as u64;
+            self.looks_at_ms = now_ms + interval_ms.clamp(INTERVAL_MS, INTERVAL_MAX_MS);
+            (self.old, self.old_left) = (places, in_flight.len());
         }
+        is_due && !has_late
     }
 
     /// The client of a session did not acknowledge in time a while ago.
@@ -132,27 +142,64 @@ mod tests {
         SessionSlot::new(index)
     }
 
+    /// Messages as (session, place).
+    fn in_flight(messages: impl IntoIterator<Item = (usize, usize)>) -> InFlight {
+        let mut in_flight = InFlight::default();
+        for (session, place) in messages {
+            in_flight.insert(slot(session), place as u64, place as u32);
+        }
+        in_flight
+    }
+
+    #[test]
+    fn acknowledgements_are_due_without_the_messages_that_are_not_late() {
+        let mut delay = CommitDelay::default();
+        let (mut now_ms, mut place) = (100, 0);
+        while !delay.look(now_ms, place + 1, &in_flight([(7, place)])) {
+            delay.removed(slot(7), place);
+            now_ms = delay.looks_at_ms(false).expect("it is not over");
+            place += 1;
+        }
+        assert!((LASTS_MS..LASTS_MS + INTERVAL_MS).contains(&(now_ms - 100)));
+        assert!(!delay.is_over());
+    }
+
+    #[test]
+    fn messages_have_more_time_the_longer_it_takes_to_write_them() {
+        for (count, interval_ms) in [
+            (1_000, INTERVAL_MS),
+            (10_000, 100),
+            (80_000, INTERVAL_MAX_MS),
+        ] {
+            let mut delay = CommitDelay::default();
+            delay.look(1, count, &in_flight((0..count).map(|place| (0, place))));
+            assert_eq!(delay.looks_at_ms(false), Some(1 + interval_ms));
+        }
+    }
+
     #[test]
     fn a_batch_waits_for_the_oldest_acknowledgement_and_no_longer() {
         let mut delay = CommitDelay::default();
-        delay.look(100, 2, [(slot(7), 0), (slot(8), 1)].into_iter());
+        delay.look(100, 2, &in_flight([(7, 0), (8, 1)]));
         assert_eq!(delay.looks_at_ms(false), Some(100 + INTERVAL_MS));
         // both are acknowledged, and another one has come
-        delay.removed(0);
-        delay.removed(1);
-        delay.look(100 + INTERVAL_MS, 3, [(slot(9), 2)].into_iter());
+        delay.removed(slot(7), 0);
+        delay.removed(slot(8), 1);
+        delay.look(100 + INTERVAL_MS, 3, &in_flight([(9, 2)]));
         assert!(!delay.is_over());
         // before its time nothing is looked at
         let now_ms = 100 + 2 * INTERVAL_MS;
-        delay.look(now_ms - 1, 4, [(slot(9), 2), (slot(7), 3)].into_iter());
+        delay.look(now_ms - 1, 4, &in_flight([(9, 2), (7, 3)]));
         assert!(!delay.is_over());
-        delay.look(now_ms, 4, [(slot(9), 2), (slot(7), 3)].into_iter());
+        delay.look(now_ms, 4, &in_flight([(9, 2), (7, 3)]));
         assert!(delay.is_over());
         assert_eq!(delay.looks_at_ms(false), None);
         assert!(delay.is_slow(slot(9), now_ms) && !delay.is_slow(slot(7), now_ms));
         assert!(!delay.is_slow(slot(9), now_ms + SLOW_MS));
         delay.begin();
         assert!(!delay.is_over());
+        delay.removed(slot(9), 0);
+        assert!(!delay.is_slow(slot(9), now_ms));
     }
 
     #[test]
@@ -163,12 +210,12 @@ mod tests {
             (LATE_MAX, 1, true),
         ] {
             let mut delay = CommitDelay::default();
-            let late = || (0..count).map(|place| (slot(place % clients), place));
+            let late = in_flight((0..count).map(|place| (place % clients, place)));
             let mut now_ms = 100;
-            delay.look(now_ms, count, late());
+            delay.look(now_ms, count, &late);
             while !delay.is_over() {
                 now_ms = delay.looks_at_ms(false).expect("it looks again");
-                delay.look(now_ms, count, late());
+                delay.look(now_ms, count, &late);
             }
             assert_eq!(delay.is_slow(slot(0), now_ms), is_slow);
             let waits_ms = if is_slow {
@@ -185,7 +232,7 @@ mod tests {
         let mut delay = CommitDelay::default();
         let mut now_ms = 5;
         while !delay.is_over() {
-            delay.look(now_ms, 1, std::iter::empty());
+            delay.look(now_ms, 1, &InFlight::default());
             now_ms = delay.looks_at_ms(true).unwrap_or(now_ms);
         }
         assert!((LASTS_MS..2 * LASTS_MS).contains(&now_ms));
@@ -194,7 +241,7 @@ mod tests {
     #[test]
     fn whoever_waits_ends_it() {
         let mut delay = CommitDelay::default();
-        delay.look(1, 1, std::iter::empty());
+        delay.look(1, 1, &InFlight::default());
         delay.end();
         assert!(delay.is_over());
         assert_eq!(delay.looks_at_ms(false), None);

@@ -4,6 +4,7 @@
 pub(crate) mod backlog;
 pub(crate) mod commit;
 pub(crate) mod commit_delay;
+pub(crate) mod in_flight;
 pub(crate) mod persistence;
 pub(crate) mod receipts;
 pub(crate) mod restore;

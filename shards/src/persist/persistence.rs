@@ -20,11 +20,12 @@ use corqtt_port::routes::{Label, Serial, WILLS_MARKED_MAX};
 use corqtt_port::store::{self, Op, Ops, Owed, Store, Token};
 use corqtt_session::{Change, Effect, Receipt};
 use corqtt_topics::{ShardId, Stamp};
-use hashbrown::{HashMap, HashSet};
+use hashbrown::HashSet;
 
 use crate::config::Config;
 use crate::persist::backlog::StoreBacklog;
 use crate::persist::commit_delay::CommitDelay;
+use crate::persist::in_flight::InFlight;
 use crate::persist::receipts::Receipts;
 use crate::route::routed::{Routed, bits};
 use crate::route::waiter::Waiter;
@@ -53,8 +54,8 @@ pub(crate) struct Persistence {
     store: Box<dyn Store>,
     /// Of the batch that gathers.
     ops: Ops,
-    /// Messages in `ops` that were sent and may still go: (session slot, sequence number) to place.
-    recent: HashMap<(SessionSlot, u64), u32, foldhash::fast::RandomState>,
+    /// Messages in `ops` that were sent and may still go.
+    recent: InFlight,
     delay: CommitDelay,
     /// What later batches are to hold.
     backlog: StoreBacklog,
@@ -125,6 +126,8 @@ pub(crate) struct BatchWrites {
     pub(crate) receipt: Option<Receipt>,
     /// Some of it is in the backlog.
     pub(crate) is_deferred: bool,
+    /// The store's batch that gathered when the first item was handled.
+    pub(crate) began_in: Token,
 }
 
 impl BatchWrites {
@@ -138,9 +141,11 @@ impl BatchWrites {
         self.is_deferred |= routed.is_deferred;
     }
 
-    /// The rest comes in a later turn, and maybe in a later commit: the mark waits for that.
-    pub(crate) const fn pause(&mut self) {
-        self.strict |= self.stored;
+    /// The batch is complete, and `next` is the token of the store's batch that gathers now.
+    pub(crate) fn finish(&mut self, next: Token) -> Self {
+        // a receipt waits for one commit, and a batch that took several turns may be in more
+        self.strict |= self.stored && self.began_in != next;
+        std::mem::take(self)
     }
 }
 
@@ -174,7 +179,7 @@ impl Persistence {
             has_store: store.records(),
             store,
             ops: Ops::default(),
-            recent: HashMap::default(),
+            recent: InFlight::default(),
             delay: CommitDelay::default(),
             backlog: StoreBacklog::new(config.shards),
             is_long: false,
@@ -303,6 +308,11 @@ impl Persistence {
         })
     }
 
+    /// Of the batch that gathers.
+    pub(crate) const fn next_token(&self) -> Token {
+        self.next_token
+    }
+
     /// That batch is kept.
     pub(crate) fn is_durable(&self, token: Token) -> bool {
         token <= self.durable
@@ -357,14 +367,30 @@ impl Persistence {
         }
     }
 
-    /// What was done for items of a node's stream is kept in order: a mark waits for those before it.
-    pub(crate) fn peer_ack_waits(&mut self, from: ShardId, stored: bool) -> bool {
+    /// `waiter` is told when a peer's batch is durable, or its sessions have acknowledged all of it. False: that is so already.
+    pub(crate) fn wait_for_peer_batch(
+        &mut self,
+        from: ShardId,
+        batch: BatchWrites,
+        waiter: Waiter,
+    ) -> bool {
         let last = self.last_token();
+        let lags = last > self.durable;
+        if let Some(receipt) = batch.receipt {
+            if lags && !batch.strict && self.receipts.is_open(receipt) {
+                self.wait_for_receipt(receipt, waiter);
+                return true;
+            }
+            self.receipts.close(receipt);
+        }
+        let is_stored = batch.strict || batch.stored && batch.receipt.is_none();
+        // a stream is durable in order
         let token = &mut self.peer_ack_tokens[usize::from(from.0)];
-        if last <= self.durable || (!stored && *token <= self.durable) {
+        if !lags || !is_stored && *token <= self.durable {
             return false;
         }
         *token = last;
+        self.wait(waiter);
         true
     }
 
@@ -575,9 +601,10 @@ impl Persistence {
     pub(super) fn next_batch(&mut self, now_ms: u64) -> Option<Result<store::Batch, Token>> {
         // it ages while another one is on its way, too
         if self.ops.places() > 0 {
-            let recent = self.recent.iter();
-            let recent = recent.map(|((session, _), place)| (*session, *place as usize));
-            self.delay.look(now_ms, self.ops.places(), recent);
+            let is_due = self.delay.look(now_ms, self.ops.places(), &self.recent);
+            if is_due && self.may_commit() {
+                return self.split_off_acknowledgements(now_ms).map(Ok);
+            }
         }
         if !self.wants_commit() {
             return None;
@@ -599,6 +626,28 @@ impl Persistence {
         Some(Ok(store::Batch { token, ops }))
     }
 
+    /// Takes the acknowledgements of stored messages out of a batch that nobody waits for, as a batch of their own. The messages
+    /// in flight stay: if they were written, their acknowledgements would fill the next batch, and so on for ever.
+    fn split_off_acknowledgements(&mut self, now_ms: u64) -> Option<store::Batch> {
+        let staying = self.recent.take_from(&mut self.ops);
+        let ops = std::mem::replace(&mut self.ops, staying);
+        self.delay.begin();
+        self.delay.look(now_ms, self.ops.places(), &self.recent);
+        if ops.is_empty() {
+            return None;
+        }
+        let token = self.next_token;
+        self.next_token.0 += 1;
+        self.outstanding = true;
+        // only receipts wait for such a batch, and their messages are in the next one now
+        let waiters = self.waiters.iter_mut().map(|(of, _)| of);
+        let marks = self.marks.iter_mut().flatten().map(|due| &mut due.token);
+        for of in waiters.chain(marks).filter(|of| **of == token) {
+            *of = self.next_token;
+        }
+        Some(store::Batch { token, ops })
+    }
+
     /// Notes what a session changed; `client_id` is counted, so that it is asked for only where it is needed.
     pub(super) fn note(
         &mut self,
@@ -615,13 +664,19 @@ impl Persistence {
                 ..
             } if delivery.qos == QoS::AtLeastOnce => {
                 let place = self.ops.places() as u32;
-                self.recent.insert((session, *seq), place);
+                self.recent.insert(session, *seq, place);
                 self.delay.is_slow(session, now_ms)
             }
             Change::Dequeued { seq } => {
-                if let Some(place) = self.recent.remove(&(session, *seq)) {
-                    self.ops.remove(place as usize);
-                    self.delay.removed(place as usize);
+                if let Some(place) = self.recent.remove(session, *seq) {
+                    if let Some(Op::Changed {
+                        change: Change::Enqueued { message, .. },
+                        ..
+                    }) = self.ops.take(place as usize)
+                    {
+                        corqtt_session::recycle(message);
+                    }
+                    self.delay.removed(session, place as usize);
                     return;
                 }
                 false

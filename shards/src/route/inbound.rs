@@ -7,7 +7,7 @@ use corqtt_port::store::Op;
 use corqtt_session::{DropReason, Outgoing};
 use corqtt_topics::{Matches, Publisher, ShardId};
 
-use crate::persist::persistence::Forward;
+use crate::persist::persistence::{BatchWrites, Forward};
 use crate::route::fan_outs::Next;
 use crate::route::inbound_streams::Pause;
 use crate::route::matching::LOOKED_AT_PER_WORK;
@@ -52,6 +52,9 @@ impl Shard {
         let is_node = self.config.is_node(from);
         // a part of it may have been done in an earlier turn
         let mut heard = position > 0;
+        if position == 0 {
+            self.inbound.writes(from).began_in = self.persistence.next_token();
+        }
         for (index, item) in batch.items.iter().enumerate().skip(position) {
             let done = index - position;
             let looks = done.is_multiple_of(SMALL_STEPS_PER_LOOK);
@@ -114,18 +117,13 @@ impl Shard {
         if !is_node {
             self.outbound[from].give_back(self.me, batch);
         }
-        let writes = std::mem::take(self.inbound.writes(from));
+        let writes = self
+            .inbound
+            .writes(from)
+            .finish(self.persistence.next_token());
         if is_node {
-            if self.persistence.has_store() && self.persistence.peer_ack_waits(from, writes.stored)
-            {
-                // any of them may be in what the store is still to have
-                self.inbound.expect(from, first);
-                self.persistence.wait(Waiter::Item { from, item: first });
-            }
-            if writes.is_deferred {
-                self.inbound.expect(from, first);
-                let waiter = Waiter::Item { from, item: first };
-                self.persistence.wait_behind_backlog(waiter);
+            if self.persistence.has_store() {
+                self.await_peer_writes(from, first, writes);
             }
             self.inbound.ack_peer(from, upto, is_awaited);
         } else {
@@ -135,6 +133,18 @@ impl Shard {
             self.inbound.ack(from, upto, kept, is_awaited);
         }
         true
+    }
+
+    /// A peer's batch, from its `first` item on, is durable with its writes, or once all their sessions have acknowledged.
+    fn await_peer_writes(&mut self, from: ShardId, first: u64, writes: BatchWrites) {
+        let waiter = Waiter::Item { from, item: first };
+        if self.persistence.wait_for_peer_batch(from, writes, waiter) {
+            self.inbound.expect(from, first);
+        }
+        if writes.is_deferred {
+            self.inbound.expect(from, first);
+            self.persistence.wait_behind_backlog(waiter);
+        }
     }
 
     /// An item of another node went on to other shards: it is kept when they have it.
@@ -205,7 +215,8 @@ impl Shard {
             id => id,
         });
         // its mark waits for the store, or until the sessions of its batch have done with their messages
-        let strict = is_node || publish.is_owed;
+        let is_ordinary = label.is_none() && publish.retained.is_none() && groups.is_empty();
+        let strict = publish.is_owed || is_node && !is_ordinary;
         let receipt = self.inbound.writes(from).receipt;
         let mut routed = Routed {
             strict,
@@ -243,8 +254,10 @@ impl Shard {
         if let (Some(id), true) = (publish.id, publish.is_owed && is_left_over) {
             routed.lent = self.lend(Waiter::Settled(id));
         }
-        for group in groups.split_terminator('\0') {
-            self.deliver_from(from, group, &mut outgoing, publisher, &mut routed);
+        if !groups.is_empty() {
+            for group in groups.split_terminator('\0') {
+                self.deliver_from(from, group, &mut outgoing, publisher, &mut routed);
+            }
         }
         if routed.is_lent {
             self.receipt_done(routed.lent);

@@ -110,9 +110,7 @@ impl InboundStreams {
             Pause::LookUp => self.looking_up |= from.bit(),
             Pause::FanOut => {}
         }
-        let stream = self.stream(from);
-        stream.writes.pause();
-        stream.deferred.push_front((batch, position));
+        self.stream(from).deferred.push_front((batch, position));
     }
 
     pub(crate) fn pop_deferred(&mut self, from: ShardId) -> Option<(Batch, usize)> {

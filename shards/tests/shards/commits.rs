@@ -871,6 +871,49 @@ fn a_message_whose_client_acknowledges_soon_never_reaches_the_store() {
 }
 
 #[test]
+fn an_acknowledgement_is_written_without_the_messages_in_flight() {
+    let store = Recording::default();
+    let broker = store.broker(1, |_| {});
+    let mut here = Client::open(broker.address);
+    here.send(&kept("here", true, 600, 9));
+    assert_eq!(here.packet().0, 0x20);
+    here.send(&subscribe_v5("t"));
+    assert_eq!(here.packet().0, 0x90);
+    let mut publisher = broker.client("p");
+    let publish = |publisher: &mut Client, here: &mut Client, id: u16| {
+        publisher.send(&publish_bytes(0x32, "t", id, b"x"));
+        let (_, body) = here.packet();
+        [0x40, 2, body[3], body[4]]
+    };
+    // on a busy machine a message may be late, and is written with the acknowledgement
+    let deadline = Instant::now() + DEADLINE;
+    loop {
+        let mut puback = publish(&mut publisher, &mut here, 1);
+        assert_eq!(publisher.packet(), (0x40, vec![0, 1]));
+        let before = store.batches().len();
+        let stored = std::mem::replace(&mut puback, publish(&mut publisher, &mut here, 2));
+        here.send(&stored);
+        // one message is in flight all the time
+        let mut id = 2;
+        while store.batches().len() == before {
+            let next = publish(&mut publisher, &mut here, 5 - id);
+            here.send(&std::mem::replace(&mut puback, next));
+            assert_eq!(publisher.packet(), (0x40, vec![0, id as u8]));
+            id = 5 - id;
+        }
+        // its PUBACK waits for its own commit, not for that of the acknowledgement
+        assert_eq!(publisher.packet(), (0x40, vec![0, id as u8]));
+        let batches = store.batches().split_off(before);
+        assert!(batches.iter().any(|ops| count(ops, is_enqueued) > 0));
+        if count(&batches[0], is_enqueued) == 0 {
+            break;
+        }
+        here.send(&puback);
+        assert!(Instant::now() < deadline, "messages always go with it");
+    }
+}
+
+#[test]
 fn a_session_that_takes_no_message_does_not_stand_for_one_on_another_shard() {
     let store = Recording::default();
     let broker = store.broker(2, |_| {});

@@ -335,6 +335,35 @@ fn qos_2_is_committed_with_its_packet_id_before_a_peer_gets_it() {
 }
 
 #[test]
+fn qos_1_of_a_peer_is_durable_with_its_subscribers_acknowledgement_or_its_commit() {
+    let keeper = Keeper::start(true);
+    let (mut client, member) = (keeper.subscriber("t/#"), &keeper.member);
+    let arrive = |number, topic| {
+        member.publish_changed(1, 0, number, topic, true, "", |publish| {
+            publish.qos = QoS::AtLeastOnce
+        });
+    };
+    keeper.store.hold(true);
+    arrive(1, "t/1");
+    member.nodes[1].kept(SHARD, 0);
+    let (_, body) = client.packet();
+    client.send(&[0x40, 2, body[5], body[6]]);
+    member.nodes[1].kept(SHARD, 1);
+
+    // on a busy machine the first one was handed over
+    keeper.let_commit();
+    keeper
+        .store
+        .hold_from(|op| enqueued(std::slice::from_ref(op)) == ["t/2"]);
+    arrive(2, "t/2");
+    keeper.batch_with(|op| enqueued(std::slice::from_ref(op)) == ["t/2"]);
+    member.nodes[1].kept(SHARD, 1);
+    keeper.let_commit();
+    member.nodes[1].kept(SHARD, 2);
+    keeper.member.broker.drain(client);
+}
+
+#[test]
 fn a_mark_is_committed_with_its_effects_before_the_peer_hears_of_it() {
     let keeper = Keeper::giving();
     keeper.store.hold(true);
