@@ -22,7 +22,7 @@ const INTERVAL_MS: u64 = 16;
 /// With so many messages in flight for each millisecond, the interval is longer. Writing them takes about half of it, so a
 /// busy shard that shares its core with the store still catches up.
 const IN_FLIGHT_PER_MS: usize = 100;
-const INTERVAL_MAX_MS: u64 = 500;
+const INTERVAL_MAX_MS: u64 = 250;
 /// How long a client is taken for slow after it did not acknowledge in time (ms).
 const SLOW_MS: u64 = 1000;
 /// With more messages that are late, several of each client, it is not their clients that are slow, but the broker or the machine:
@@ -33,7 +33,8 @@ const LATE_PER_CLIENT: usize = 4;
 const LOOKED_AT: usize = 1024;
 /// Acknowledgements go after so long (ms); late messages so much later while the broker catches up.
 const LASTS_MS: u64 = 200;
-const CATCHES_UP_MS: u64 = 1800;
+/// A peer's whole stream may wait for the batch, so the sum stays well below `link-stall`.
+const CATCHES_UP_MS: u64 = 200;
 
 #[derive(Debug, Default)]
 pub(crate) struct CommitDelay {

@@ -2,6 +2,7 @@
 //! The shard's side of the store: batches, commits and the restore at start.
 
 pub(crate) mod backlog;
+pub(crate) mod batch_writes;
 pub(crate) mod commit;
 pub(crate) mod commit_delay;
 pub(crate) mod in_flight;

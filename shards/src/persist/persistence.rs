@@ -24,6 +24,7 @@ use hashbrown::HashSet;
 
 use crate::config::Config;
 use crate::persist::backlog::StoreBacklog;
+use crate::persist::batch_writes::BatchWrites;
 use crate::persist::commit_delay::CommitDelay;
 use crate::persist::in_flight::InFlight;
 use crate::persist::receipts::Receipts;
@@ -114,39 +115,6 @@ pub(crate) struct Forward {
     pub(crate) retained: Option<Stamp>,
     /// What another node said of it.
     pub(crate) label: Option<Arc<Label>>,
-}
-
-/// What the store is to have of a batch of another shard, as far as that is done.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct BatchWrites {
-    /// Something.
-    pub(crate) stored: bool,
-    /// Not only messages of sessions that count for the receipt.
-    pub(crate) strict: bool,
-    pub(crate) receipt: Option<Receipt>,
-    /// Some of it is in the backlog.
-    pub(crate) is_deferred: bool,
-    /// The store's batch that gathered when the first item was handled.
-    pub(crate) began_in: Token,
-}
-
-impl BatchWrites {
-    /// One more message of the batch went where it should.
-    pub(crate) fn add(&mut self, routed: &Routed, is_owed: bool) {
-        // of what goes on nobody tells it
-        let stored = routed.stored || is_owed || routed.continues;
-        self.stored |= stored;
-        self.strict |= stored && routed.strict || routed.continues;
-        self.receipt = routed.receipt.or(self.receipt);
-        self.is_deferred |= routed.is_deferred;
-    }
-
-    /// The batch is complete, and `next` is the token of the store's batch that gathers now.
-    pub(crate) fn finish(&mut self, next: Token) -> Self {
-        // a receipt waits for one commit, and a batch that took several turns may be in more
-        self.strict |= self.stored && self.began_in != next;
-        std::mem::take(self)
-    }
 }
 
 /// Up to `upto` a stream is kept with that token, or when all sessions of the receipt have done with their messages.
@@ -361,7 +329,7 @@ impl Persistence {
     }
 
     /// Something waits for the batch that gathers, if there is one.
-    fn hurry(&mut self) {
+    pub(crate) fn hurry(&mut self) {
         if self.ops.places() > 0 {
             self.delay.end();
         }

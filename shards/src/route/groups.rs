@@ -327,6 +327,8 @@ impl Shard {
         if let Some(slot) = self.sessions.find_mut(session, generation) {
             slot.session.give_up(seq);
             self.record_changes(session);
+            // an acknowledgement may be committed without the messages in flight, but the new member's copy is among them
+            self.persistence.hurry();
         }
     }
 }

@@ -7,7 +7,8 @@ use corqtt_port::store::Op;
 use corqtt_session::{DropReason, Outgoing};
 use corqtt_topics::{Matches, Publisher, ShardId};
 
-use crate::persist::persistence::{BatchWrites, Forward};
+use crate::persist::batch_writes::BatchWrites;
+use crate::persist::persistence::Forward;
 use crate::route::fan_outs::Next;
 use crate::route::inbound_streams::Pause;
 use crate::route::matching::LOOKED_AT_PER_WORK;

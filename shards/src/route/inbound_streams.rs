@@ -10,7 +10,7 @@ use corqtt_port::lane::Sender;
 use corqtt_port::routes::{Batch, Mark};
 use corqtt_topics::ShardId;
 
-use crate::persist::persistence::BatchWrites;
+use crate::persist::batch_writes::BatchWrites;
 use crate::shard::message::ToShard;
 
 /// Why a stream stops in the middle of a batch.

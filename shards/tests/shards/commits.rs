@@ -872,6 +872,15 @@ fn a_message_whose_client_acknowledges_soon_never_reaches_the_store() {
 
 #[test]
 fn an_acknowledgement_is_written_without_the_messages_in_flight() {
+    // on a busy machine a message may be late, and is written with the acknowledgement
+    let deadline = Instant::now() + DEADLINE;
+    while count(&batch_behind_an_acknowledgement(), is_enqueued) > 0 {
+        assert!(Instant::now() < deadline, "messages always go with it");
+    }
+}
+
+/// The first batch after a stored message is acknowledged, while another message is in flight all the time.
+fn batch_behind_an_acknowledgement() -> Vec<Op> {
     let store = Recording::default();
     let broker = store.broker(1, |_| {});
     let mut here = Client::open(broker.address);
@@ -880,37 +889,31 @@ fn an_acknowledgement_is_written_without_the_messages_in_flight() {
     here.send(&subscribe_v5("t"));
     assert_eq!(here.packet().0, 0x90);
     let mut publisher = broker.client("p");
-    let publish = |publisher: &mut Client, here: &mut Client, id: u16| {
-        publisher.send(&publish_bytes(0x32, "t", id, b"x"));
+    let publish = |publisher: &mut Client, here: &mut Client, id: u8| {
+        publisher.send(&publish_bytes(0x32, "t", id.into(), b"x"));
         let (_, body) = here.packet();
         [0x40, 2, body[3], body[4]]
     };
-    // on a busy machine a message may be late, and is written with the acknowledgement
-    let deadline = Instant::now() + DEADLINE;
-    loop {
-        let mut puback = publish(&mut publisher, &mut here, 1);
-        assert_eq!(publisher.packet(), (0x40, vec![0, 1]));
-        let before = store.batches().len();
-        let stored = std::mem::replace(&mut puback, publish(&mut publisher, &mut here, 2));
-        here.send(&stored);
-        // one message is in flight all the time
-        let mut id = 2;
-        while store.batches().len() == before {
-            let next = publish(&mut publisher, &mut here, 5 - id);
-            here.send(&std::mem::replace(&mut puback, next));
-            assert_eq!(publisher.packet(), (0x40, vec![0, id as u8]));
-            id = 5 - id;
-        }
-        // its PUBACK waits for its own commit, not for that of the acknowledgement
-        assert_eq!(publisher.packet(), (0x40, vec![0, id as u8]));
-        let batches = store.batches().split_off(before);
-        assert!(batches.iter().any(|ops| count(ops, is_enqueued) > 0));
-        if count(&batches[0], is_enqueued) == 0 {
-            break;
-        }
-        here.send(&puback);
-        assert!(Instant::now() < deadline, "messages always go with it");
+    // the subscription takes the message along before it is late
+    let stored = publish(&mut publisher, &mut here, 1);
+    here.send(&subscribe_v5("u"));
+    assert_eq!(here.packet().0, 0x90);
+    assert_eq!(publisher.packet(), (0x40, vec![0, 1]));
+    let before = store.batches().len();
+
+    let (mut id, mut puback) = (2, publish(&mut publisher, &mut here, 2));
+    here.send(&stored);
+    while store.batches().len() == before {
+        let next = publish(&mut publisher, &mut here, id ^ 1);
+        here.send(&std::mem::replace(&mut puback, next));
+        assert_eq!(publisher.packet(), (0x40, vec![0, id]));
+        id ^= 1;
     }
+    // its PUBACK waits for its own commit, not for that of the acknowledgement
+    assert_eq!(publisher.packet(), (0x40, vec![0, id]));
+    let mut batches = store.batches().split_off(before);
+    assert!(batches.iter().any(|ops| count(ops, is_enqueued) > 0));
+    batches.swap_remove(0)
 }
 
 #[test]

@@ -357,9 +357,15 @@ fn qos_1_of_a_peer_is_durable_with_its_subscribers_acknowledgement_or_its_commit
         .hold_from(|op| enqueued(std::slice::from_ref(op)) == ["t/2"]);
     arrive(2, "t/2");
     keeper.batch_with(|op| enqueued(std::slice::from_ref(op)) == ["t/2"]);
-    member.nodes[1].kept(SHARD, 1);
+    // the next message's ack comes behind any that was sent for that commit
+    member.publish_changed(1, 0, 3, "other", true, "", |_| {});
+    let durable = member.nodes[1].take(|message| match message {
+        ToShard::Mark(mark) if mark.upto == 3 => Some(mark.kept),
+        _ => None,
+    });
+    assert_eq!(durable, 1);
     keeper.let_commit();
-    member.nodes[1].kept(SHARD, 2);
+    member.nodes[1].kept(SHARD, 3);
     keeper.member.broker.drain(client);
 }
 
