@@ -25,10 +25,10 @@ def client(node):
 
 
 @contextlib.contextmanager
-def running(parent=TARGET, **settings):
-    """A cluster of three on the disk of this tree, or below `parent`; if something is amiss, its logs say more."""
+def running(parent=TARGET, count=3, **settings):
+    """A cluster on the disk of this tree, or below `parent`; if something is amiss, its logs say more."""
     with tempfile.TemporaryDirectory(prefix="corqtt-cluster-", dir=parent) as directory:
-        cluster = Cluster(3, directory=Path(directory).resolve(), level="info", at_once=True, **settings)
+        cluster = Cluster(count, directory=Path(directory).resolve(), level="info", at_once=True, **settings)
         try:
             cluster.await_votes()
             yield cluster

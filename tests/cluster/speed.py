@@ -20,15 +20,20 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from cluster.figures import running
+from harness import V5
 from harness.broker import TARGET, SpawnedBroker, binary, cpu_ns
 from harness.redis import store_flags
 from harness.transport import LOOPBACK
+from harness.wire import SUBACK, opened, subscribe
 
 # The generator takes CPU 1.
 PINNED = ("taskset", "-c", "0")
 CONNECTS_PER_SECOND = 50_000 / 60
 # A message on a link has its topic and a header beside the payload.
 FRAME_BYTES = 32
+# The generator reads the CPU time of so many processes.
+WATCHED_NODES = 3
+FILTERS_PER_CLIENT = 500
 
 
 def bench(directory: str | Path, *words: str) -> tuple[subprocess.Popen, Path]:
@@ -76,8 +81,8 @@ Load = Callable[[Stage], float]
 
 
 def messages(stage: Stage, figure: str, *flags: str) -> float:
-    """In a cluster the subscribers are at the second node, and the CPU time is that of all nodes."""
-    first, *others = stage.nodes
+    """In a cluster the subscribers are at the second node, and the CPU time is that of the first three nodes."""
+    first, *others = stage.nodes[:WATCHED_NODES]
     target = first.target + "".join(f",pid={node.pid}" for node in others) + (f",sub:{others[0].port}" if others else "")
     size = (f"--pairs={stage.asked.pairs}", f"--payload={stage.asked.payload}")
     times = (f"--warmup={stage.asked.seconds / 3}", f"--duration={stage.asked.seconds}")
@@ -85,7 +90,13 @@ def messages(stage: Stage, figure: str, *flags: str) -> float:
 
 
 def message_cpu(qos: int) -> Load:
-    return lambda stage: messages(stage, "cpu_ns_per_message", f"--qos={qos}")
+    def load(stage: Stage) -> float:
+        before = [cpu_ns(node.pid) for node in stage.nodes]
+        watched_ns = messages(stage, "cpu_ns_per_message", f"--qos={qos}")
+        spent = [cpu_ns(node.pid) - ns for node, ns in zip(stage.nodes, before, strict=True)]
+        return watched_ns * sum(spent) / sum(spent[:WATCHED_NODES])
+
+    return load
 
 
 def durable_rate(qos: int) -> Load:
@@ -110,9 +121,19 @@ def idle_bytes(stage: Stage) -> float:
     return stage.run(("idle", f"--watch={stage.asked.seconds}", stage.nodes[0].target))[0]["rss_bytes_per_connection"]
 
 
+def hold_subscriptions(broker: SpawnedBroker, count: int, stack: contextlib.ExitStack) -> None:
+    """Idle clients with filters that begin as the load's topics do, and match none of them."""
+    for first in range(0, count, FILTERS_PER_CLIENT):
+        wire, _ = opened(broker, keep_alive=0)
+        stack.callback(wire.close)
+        numbers = range(first, min(count, first + FILTERS_PER_CLIENT))
+        wire.send(subscribe(V5, 1, *((f"bench/+/other{number}", 0) for number in numbers)))
+        assert not any(wire.expect(SUBACK).codes)
+
+
 @dataclass(frozen=True)
 class Setup:
-    """One node or a cluster of three, each with one shard."""
+    """One node or a cluster, each with one shard."""
 
     is_cluster: bool = False
     is_durable: bool = False
@@ -124,10 +145,11 @@ class Setup:
         settings = {"program": program, "shards": 1, "prefix": PINNED if self.is_pinned else ()}
         with contextlib.ExitStack() as stack:
             if self.is_cluster:
-                brokers = stack.enter_context(running(directory, store=store, **settings)).nodes
+                brokers = stack.enter_context(running(directory, asked.nodes, store=store, **settings)).nodes
             else:
                 brokers = [SpawnedBroker(arguments=store_flags(store, directory / "store"), level="info", **settings)]
                 stack.callback(brokers[0].kill)
+            hold_subscriptions(brokers[min(1, len(brokers) - 1)], asked.subscriptions, stack)
             yield Stage([Node(broker.port, broker.process.pid) for broker in brokers], directory, asked, self.is_pinned)
 
 
@@ -302,6 +324,8 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--seconds", type=float, default=3, help="the measured time of a run of messages (3)")
     parser.add_argument("--pairs", type=int, default=50, help="publishers, each with one subscriber (50)")
     parser.add_argument("--payload", type=int, default=64, help="bytes of a payload (64)")
+    parser.add_argument("--subscriptions", type=int, default=0, help="further ones, which get no messages (0)")
+    parser.add_argument("--nodes", type=int, choices=range(2, 13), default=3, metavar="N", help="of a cluster (3)")
     parser.add_argument("--store", choices=("redb", "fjall"), default="redb", help="the store of the durable rows (redb)")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures of all runs to this file")
     asked = parser.parse_intermixed_args()
