@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Real cluster threads on loopback, with mailboxes in place of shards.
 
-use std::collections::BTreeSet;
 use std::net::{TcpListener, UdpSocket};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Instant;
 
 use corqtt_cluster::{Boot, CoreStatus, Delta, MemberStatus, NodeId, NodeRow, Tags, Will};
@@ -149,15 +149,22 @@ const NODES: usize = 3;
 
 /// One of gossip for each node, and then one of links.
 fn free_ports() -> Vec<u16> {
-    let mut found = BTreeSet::new();
-    while found.len() < 2 * NODES {
-        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-        let address = listener.local_addr().expect("it has one");
-        if UdpSocket::bind(address).is_ok() {
-            found.insert(address.port());
-        }
-    }
-    found.into_iter().collect()
+    // below the ports that the kernel and the Python tests give out, so nobody takes one before its node starts
+    const FIRST: u32 = 11_000;
+    const COUNT: u32 = 4_000;
+    static DRAWN: AtomicU32 = AtomicU32::new(0);
+    let draw = || {
+        let offset = std::process::id() * 20 + DRAWN.fetch_add(1, Ordering::Relaxed);
+        (FIRST + offset % COUNT) as u16
+    };
+    let is_free = |port: &u16| {
+        let address = ("127.0.0.1", *port);
+        TcpListener::bind(address).is_ok() && UdpSocket::bind(address).is_ok()
+    };
+    std::iter::repeat_with(draw)
+        .filter(is_free)
+        .take(2 * NODES)
+        .collect()
 }
 
 #[test]

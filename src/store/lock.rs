@@ -47,6 +47,13 @@ pub(super) struct Lock {
     pub(super) former: Former,
 }
 
+impl Drop for Lock {
+    fn drop(&mut self) {
+        // closing is not enough while a child between fork and exec has a copy of the descriptor
+        let _ = flock(&self.file, FlockOperation::Unlock);
+    }
+}
+
 impl Lock {
     /// # Errors
     /// If another process has it, which is named, or the file cannot be had.
@@ -119,7 +126,6 @@ impl Lock {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Instant;
 
     use super::*;
 
@@ -128,14 +134,7 @@ mod tests {
         let directory = std::env::temp_dir().join(format!("corqtt-lock-{}", std::process::id()));
         std::fs::create_dir_all(&directory).expect("a directory");
         let take = || Lock::take(&directory);
-        // a process that another test starts has the file until it is another program
-        let deadline = Instant::now() + Duration::from_secs(15);
-        let take_free = || loop {
-            match take() {
-                Ok(lock) => return lock,
-                Err(error) => assert!(Instant::now() < deadline, "{error}"),
-            }
-        };
+        let take_free = || take().expect("it is free");
         let lock = take_free();
         assert_eq!(lock.former, Former::default());
         let refused = take().expect_err("it is held").to_string();
@@ -143,6 +142,8 @@ mod tests {
         assert!(refused.contains(&process), "{refused}");
         lock.begin(true).expect("a file");
         lock.says_alive(true, 1234);
+        // as a child has it between fork and exec
+        let _copy = lock.file.try_clone().expect("a descriptor");
         drop(lock);
         let former = Former {
             alive_at_ms: 1234,
