@@ -136,6 +136,16 @@ fn subscribe_v5(filter: &str) -> Vec<u8> {
     packet(0x82, &body)
 }
 
+/// A new persistent session with one subscription.
+fn subscriber(broker: &Broker, id: &str, filter: &str) -> Client {
+    let mut client = Client::open(broker.address);
+    client.send(&kept(id, true, 600, 9));
+    assert_eq!(client.packet().0, 0x20);
+    client.send(&subscribe_v5(filter));
+    assert_eq!(client.packet().0, 0x90);
+    client
+}
+
 /// Whatever a client is sent after what it did last comes before the second answer.
 pub(super) fn expect_silence(client: &mut Client) {
     for _ in 0..2 {
@@ -625,11 +635,7 @@ fn without_will(batches: &[Vec<Op>]) -> &[Op] {
 fn a_will_leaves_the_store_with_a_record_of_who_is_still_to_get_it() {
     let store = Recording::default();
     let broker = store.broker(2, |_| {});
-    let mut away = Client::open(broker.address);
-    away.send(&kept(&on_shard(0, "away"), true, 600, 9));
-    assert_eq!(away.packet().0, 0x20);
-    away.send(&subscribe_v5("will"));
-    assert_eq!(away.packet().0, 0x90);
+    let mut away = subscriber(&broker, &on_shard(0, "away"), "will");
     away.send(&[0xE0, 0]);
     away.expect_end();
     let mut client = Client::open(broker.address);
@@ -648,11 +654,7 @@ fn a_will_leaves_the_store_with_a_record_of_who_is_still_to_get_it() {
 fn who_takes_its_own_connection_over_goes_on_behind_its_will() {
     let store = Recording::default();
     let broker = store.broker(2, |_| {});
-    let mut watcher = Client::open(broker.address);
-    watcher.send(&kept(&on_shard(0, "watcher"), true, 600, 9));
-    assert_eq!(watcher.packet().0, 0x20);
-    watcher.send(&subscribe_v5("will"));
-    assert_eq!(watcher.packet().0, 0x90);
+    let mut watcher = subscriber(&broker, &on_shard(0, "watcher"), "will");
     let connect = with_will_for(&on_shard(1, "client"), 0, WILL_QOS_1, "will");
     let mut client = Client::open(broker.address);
     client.send(&connect);
@@ -838,11 +840,7 @@ fn a_message_whose_client_acknowledges_soon_never_reaches_the_store() {
     for publisher_on in [0, 1] {
         let store = Recording::default();
         let broker = store.broker(2, |_| {});
-        let mut here = Client::open(broker.address);
-        here.send(&kept(&on_shard(0, "here"), true, 600, 9));
-        assert_eq!(here.packet().0, 0x20);
-        here.send(&subscribe_v5("t"));
-        assert_eq!(here.packet().0, 0x90);
+        let mut here = subscriber(&broker, &on_shard(0, "here"), "t");
         let mut publisher = broker.client(&on_shard(publisher_on, "p"));
         let enqueued = || -> usize {
             let batches = store.batches();
@@ -883,11 +881,7 @@ fn an_acknowledgement_is_written_without_the_messages_in_flight() {
 fn batch_behind_an_acknowledgement() -> Vec<Op> {
     let store = Recording::default();
     let broker = store.broker(1, |_| {});
-    let mut here = Client::open(broker.address);
-    here.send(&kept("here", true, 600, 9));
-    assert_eq!(here.packet().0, 0x20);
-    here.send(&subscribe_v5("t"));
-    assert_eq!(here.packet().0, 0x90);
+    let mut here = subscriber(&broker, "here", "t");
     let mut publisher = broker.client("p");
     let publish = |publisher: &mut Client, here: &mut Client, id: u8| {
         publisher.send(&publish_bytes(0x32, "t", id.into(), b"x"));
@@ -959,11 +953,7 @@ fn who_comes_for_what_waits_is_not_closed_because_it_is_too_much() {
         config.session.queue_full = QueueFull::Disconnect;
         config.session.queue_messages_max = 1;
     });
-    let mut away = Client::open(broker.address);
-    away.send(&kept("away", true, 600, 9));
-    assert_eq!(away.packet().0, 0x20);
-    away.send(&subscribe_v5("t"));
-    assert_eq!(away.packet().0, 0x90);
+    let mut away = subscriber(&broker, "away", "t");
     away.send(&[0xE0, 0]);
     away.expect_end();
     let mut publisher = broker.client("publisher");
@@ -1031,11 +1021,7 @@ fn a_packet_id_is_free_in_the_store_before_its_message_is_refused() {
         config.session.queue_full = QueueFull::Reject;
         config.session.queue_messages_max = 1;
     });
-    let mut full = Client::open(broker.address);
-    full.send(&kept(&on_shard(1, "full"), true, 600, 9));
-    assert_eq!(full.packet().0, 0x20);
-    full.send(&subscribe_v5("t"));
-    assert_eq!(full.packet().0, 0x90);
+    let mut full = subscriber(&broker, &on_shard(1, "full"), "t");
     full.send(&[0xE0, 0]);
     full.expect_end();
     let mut publisher = Client::open(broker.address);
@@ -1254,11 +1240,7 @@ fn a_message_that_waited_for_its_record_says_what_it_is_retained_as() {
 fn who_is_refused_does_not_wait_for_what_the_store_has_not_kept() {
     let store = Recording::default();
     let broker = store.broker(2, |_| {});
-    let mut away = Client::open(broker.address);
-    away.send(&kept(&on_shard(0, "away"), true, 600, 9));
-    assert_eq!(away.packet().0, 0x20);
-    away.send(&subscribe_v5("t"));
-    assert_eq!(away.packet().0, 0x90);
+    let _away = subscriber(&broker, &on_shard(0, "away"), "t");
     let mut waiting = broker.client(&on_shard(1, "waiting"));
     let mut refused = broker.client(&on_shard(1, "refused"));
     store.hold(true);
@@ -1304,11 +1286,7 @@ fn what_others_have_is_not_refused_by_a_shard_whose_store_has_no_room() {
     let broker = store.broker(2, |_| {});
     let subscribers = [0, 1].map(|shard| {
         let id = on_shard(shard, "away");
-        let mut client = Client::open(broker.address);
-        client.send(&kept(&id, true, 600, 9));
-        assert_eq!(client.packet().0, 0x20);
-        client.send(&subscribe_v5("t"));
-        assert_eq!(client.packet().0, 0x90);
+        let mut client = subscriber(&broker, &id, "t");
         client.send(&[0xE0, 0]);
         client.expect_end();
         id
@@ -1458,11 +1436,7 @@ fn who_comes_back_during_a_long_commit_gets_its_pubrels_in_order() {
     const CLIENTS: usize = 5;
     let store = Recording::default();
     let broker = store.broker(1, |_| {});
-    let mut client = Client::open(broker.address);
-    client.send(&kept("c", true, 600, 9));
-    assert_eq!(client.packet().0, 0x20);
-    client.send(&subscribe_v5("own"));
-    assert_eq!(client.packet().0, 0x90);
+    let mut client = subscriber(&broker, "c", "own");
     let mut publisher = broker.client("own publisher");
     for id in [1, 2] {
         publisher.send(&publish_bytes(0x34, "own", id, b"x"));
