@@ -48,6 +48,7 @@ pub fn parse<T>(
     let report = Report {
         file: name,
         problems: RefCell::default(),
+        paths: RefCell::default(),
     };
     let (line, content) = root.map_or((1, Content::Null), |root| (root.line, root.content));
     let root = Field::new(&report, String::new(), Node { line, content });
@@ -102,11 +103,12 @@ pub fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// The problems of one file.
+/// The problems of one file, and the paths that it names.
 #[derive(Debug)]
 struct Report<'a> {
     file: &'a str,
     problems: RefCell<Vec<Problem>>,
+    paths: RefCell<Vec<PathBuf>>,
 }
 
 impl Report<'_> {
@@ -149,6 +151,12 @@ impl<'a> Block<'a> {
     /// Accepts all keys that were not taken, for a caller that needs only some.
     pub fn ignore_rest(&mut self) {
         self.pairs.clear();
+    }
+
+    /// Every path that [`Field::path`] has returned so far for this file, in any of its blocks.
+    #[must_use]
+    pub fn paths(&self) -> Vec<PathBuf> {
+        self.report.paths.borrow().clone()
     }
 
     /// Records a problem of the block as a whole, such as two keys that exclude each other.
@@ -252,6 +260,7 @@ impl<'a> Field<'a> {
         if let Some(warning) = expanded.warning {
             log::warn!("{}:{}: {warning}", self.report.file, self.node.line);
         }
+        self.report.paths.borrow_mut().push(expanded.path.clone());
         Some(expanded.path)
     }
 
