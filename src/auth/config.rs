@@ -130,13 +130,14 @@ impl SourceFile {
         }
         let mut warnings = mode_warnings(auth_mode, acl_mode, settings);
         let source: Box<dyn Source> = match kind {
-            AuthSource::Redis => Box::new(source::Redis::read(root)?),
-            AuthSource::Mysql => Box::new(source::mysql(root)),
-            AuthSource::Postgresql => Box::new(source::postgres(root)),
+            AuthSource::Redis => Box::new(source::Redis::read(root, timeout)?),
+            AuthSource::Mysql => Box::new(source::mysql(root, timeout)),
+            AuthSource::Postgresql => Box::new(source::postgres(root, timeout)),
             AuthSource::Http => Box::new(source::Http::read(
                 root,
                 auth_mode,
                 acl_mode,
+                timeout,
                 &mut warnings,
             )?),
             AuthSource::File => Box::new(source::Users::read(root, path, &mut warnings)),

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use corqtt_port::auth::Identity;
 use corqtt_topics::acl::{Matching, Rules};
 
-use super::source::read_rules;
+use super::file_rules::read_rules;
 use crate::settings::SettingsError;
 use crate::settings::side_file::{self, Block};
 

@@ -16,6 +16,7 @@ mod certificate;
 mod config;
 mod directory;
 mod edit;
+mod file_rules;
 mod fingerprint;
 mod health;
 mod interner;

@@ -20,7 +20,7 @@ use futures_util::future::LocalBoxFuture;
 
 use super::edit::Edit;
 use super::password::{Scheme, Stored};
-use crate::settings::side_file::{Block, Field};
+use crate::settings::side_file::Block;
 
 pub(super) use self::redis::Redis;
 pub(super) use http::{Attempt, Http};
@@ -84,6 +84,8 @@ pub(super) enum Account {
     Unknown,
     Forbidden(Forbidden),
     Allowed(Stored),
+    /// The source has the user under this other spelling of the key, as MySQL finds `42` for `042`.
+    Alias(Arc<str>),
 }
 
 /// Why a user who exists may not log in.
@@ -114,7 +116,7 @@ impl Account {
     /// The password to check against, or why no password admits this user.
     pub(super) const fn password(&self) -> Result<&Stored, &'static str> {
         match self {
-            Self::Unknown => Err("unknown user"),
+            Self::Unknown | Self::Alias(_) => Err("unknown user"),
             Self::Forbidden(cause) => Err(cause.text()),
             Self::Allowed(Stored::Unusable) => {
                 Err("the stored password is missing or does not fit password-hash")
@@ -157,16 +159,6 @@ pub(super) fn no_rules() -> Arc<Rules> {
     static NONE: LazyLock<Arc<Rules>> =
         LazyLock::new(|| Arc::new(Rules::new([], Matching::Longest)));
     NONE.clone()
-}
-
-/// Reads a YAML block from filter to access. An empty access denies, as in comqtt.
-pub(super) fn read_rules(block: Field<'_>) -> Vec<Rule> {
-    let rule = |(filter, access): (String, Field<'_>)| {
-        let expected = "0 (deny), 1 (read), 2 (write) or 3 (both)";
-        let access = access.parse(expected, |text| text.trim().parse().ok());
-        Rule::new(&filter, Permission::from_number(access.unwrap_or(0)))
-    };
-    block.entries().into_iter().map(rule).collect()
 }
 
 /// Reads `prefix-match`.

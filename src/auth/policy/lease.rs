@@ -103,10 +103,10 @@ impl Policy {
         match account.value {
             Account::Forbidden(cause) => Err(refuse(cause.text().to_owned())),
             // the holder of a certificate needs no account
-            Account::Unknown if proof == Proof::Password => {
+            Account::Unknown | Account::Alias(_) if proof == Proof::Password => {
                 Err(refuse("the user was deleted".to_owned()))
             }
-            Account::Unknown | Account::Allowed(_) => Ok(Some(account.age)),
+            Account::Unknown | Account::Alias(_) | Account::Allowed(_) => Ok(Some(account.age)),
         }
     }
 

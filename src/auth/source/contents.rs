@@ -5,7 +5,8 @@ use std::collections::HashMap;
 
 use corqtt_topics::acl::Rule;
 
-use super::{Account, read_rules};
+use super::Account;
+use crate::auth::file_rules::read_rules;
 use crate::auth::password::{Scheme, Stored};
 use crate::settings::side_file::Field;
 

@@ -61,6 +61,7 @@ impl Http {
         root: &mut Block<'_>,
         auth_mode: AuthWay,
         acl_mode: AuthWay,
+        _timeout: std::time::Duration,
         warnings: &mut Vec<String>,
     ) -> Option<Self> {
         let auth_url = read_url(root.take("auth-url"), auth_mode);

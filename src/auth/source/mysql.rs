@@ -12,7 +12,10 @@ use crate::settings::side_file::Block;
 /// Errors for a name that the column's character set cannot hold. No row has that name, and the source is well.
 const UNCOMPARABLE_NAME: [u16; 4] = [1267, 1300, 3854, 3988];
 
-pub(in crate::auth) fn read(root: &mut Block<'_>) -> Sql<MySqlConnection> {
+pub(in crate::auth) fn read(
+    root: &mut Block<'_>,
+    _timeout: std::time::Duration,
+) -> Sql<MySqlConnection> {
     let mut block = root.take("dsn").block();
     let dsn = Dsn::read(&mut block, 3306);
     let mut options = MySqlConnectOptions::new()

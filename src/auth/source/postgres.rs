@@ -10,7 +10,10 @@ use crate::settings::side_file::Block;
 /// The error for a name that the database's encoding cannot hold. No row has that name, and the source is well.
 const UNTRANSLATABLE_CHARACTER: &str = "22P05";
 
-pub(in crate::auth) fn read(root: &mut Block<'_>) -> Sql<PgConnection> {
+pub(in crate::auth) fn read(
+    root: &mut Block<'_>,
+    _timeout: std::time::Duration,
+) -> Sql<PgConnection> {
     let mut block = root.take("dsn").block();
     let dsn = Dsn::read(&mut block, 5432);
     let mut options = PgConnectOptions::new_without_pgpass()

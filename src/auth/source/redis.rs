@@ -26,7 +26,10 @@ pub(in crate::auth) struct Redis {
 }
 
 impl Redis {
-    pub(in crate::auth) fn read(root: &mut Block<'_>) -> Option<Self> {
+    pub(in crate::auth) fn read(
+        root: &mut Block<'_>,
+        _timeout: std::time::Duration,
+    ) -> Option<Self> {
         let mut options = root.take("redis-options").block();
         let address = options.take("addr");
         let settings = RedisSettings {

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use corqtt_topics::acl::{Matching, Rule, Rules};
 
 use super::contents::Contents;
-use super::{Account, Accounts, Logins, Lookup, Source, mosquitto, read_matching, read_rules};
+use super::{Account, Accounts, Logins, Lookup, Source, mosquitto, read_matching};
+use crate::auth::file_rules::read_rules;
 use crate::auth::interner::Interner;
 use crate::auth::password::{Scheme, Stored};
 use crate::settings::side_file::Block;
