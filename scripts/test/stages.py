@@ -118,13 +118,13 @@ def wire(full: bool) -> Iterator[Job]:
 def transports(full: bool) -> Iterator[Job]:
     """TLS, WebSocket, QUIC, PROXY headers, unix sockets, several listeners"""
     for variant in (Variant(2, "epoll"), *extra(full, Variant(2, "glommio"))):
-        yield pytest("transports", variant)
+        yield pytest("transports", variant, needs=[tools.NGINX])
 
 
 @stage
 def auth(full: bool) -> Iterator[Job]:
     """logins and access rules, against real Redis, PostgreSQL and MariaDB, an HTTP service and files"""
-    needs = [tools.REDIS, tools.POSTGRESQL, tools.MARIADB, tools.MOSQUITTO, tools.MOSQUITTO_CLIENTS]
+    needs = [tools.REDIS, tools.POSTGRESQL, tools.PGBOUNCER, tools.MARIADB, tools.MOSQUITTO, tools.MOSQUITTO_CLIENTS]
     # Each worker starts servers of its own.
     yield pytest("auth", Variant(2, "epoll"), needs=needs, without=[*full_only(full), "mysql8"], workers=3)
     if full:
