@@ -12,7 +12,7 @@ pub(crate) mod tests;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, Mutex, PoisonError, mpsc};
 use std::time::Duration;
 
 use anyhow::Context;
@@ -88,6 +88,8 @@ pub(crate) struct Cluster {
     hand_overs: Arc<HandOvers>,
     member: Arc<Member>,
     files: Files,
+    /// Those in force; their `Debug` shows no secret.
+    credentials: Mutex<Credentials>,
 }
 
 /// Where what this node proves itself with comes from.
@@ -171,7 +173,7 @@ impl Cluster {
         };
         let credentials = credentials(&files)?;
         let (cpu, shards) = (node.cpu, node.inboxes.len());
-        let core = core_settings(settings, node.name, node.directory, credentials)?;
+        let core = core_settings(settings, node.name, node.directory, credentials.clone())?;
         let member = member(node, &lanes, settings, tell)?;
         let timing = RaftTiming::new(settings.raft_timeout);
         let policy = JoinPolicy {
@@ -190,21 +192,53 @@ impl Cluster {
             hand_overs,
             member,
             files,
+            credentials: Mutex::new(credentials),
         })
     }
 
     /// Reads the secret and the certificates of links again; `None`: there are no such files.
     pub(crate) fn reload(&self) -> Option<Outcome> {
-        let (what, of) = ("secrets and certificates", "cluster");
         if self.files.secret.is_none() && self.files.tls.is_none() {
             return None;
         }
-        let read = credentials(&self.files);
-        let changed = read.and_then(|read| Ok(self.core.change_credentials(&read)?));
-        Some(match changed {
-            Ok(()) => Outcome::taken_over(what, of),
-            Err(error) => Outcome::kept(what, of, format!("{error:#}")),
-        })
+        Some(self.change_credentials("secrets and certificates", |_| credentials(&self.files)))
+    }
+
+    /// The files of `cluster.tls`.
+    pub(crate) fn certificate_files(&self) -> Vec<PathBuf> {
+        let tls = self.files.tls.iter();
+        tls.flat_map(|tls| [&tls.ca_cert, &tls.node_cert, &tls.node_key])
+            .cloned()
+            .collect()
+    }
+
+    /// Reads the certificates of links again, and keeps the secrets that are in force. `None`: there are none.
+    pub(crate) fn reload_certificates(&self) -> Option<Outcome> {
+        let tls = self.files.tls.as_ref()?;
+        Some(self.change_credentials("certificates", |in_force| {
+            Ok(Credentials {
+                secrets: in_force.secrets.clone(),
+                certificates: Some(tls::identity(tls).context("cluster.tls")?),
+            })
+        }))
+    }
+
+    fn change_credentials(
+        &self,
+        what: &'static str,
+        read: impl FnOnce(&Credentials) -> anyhow::Result<Credentials>,
+    ) -> Outcome {
+        let in_force = self.credentials.lock();
+        let mut in_force = in_force.unwrap_or_else(PoisonError::into_inner);
+        let changed = read(&in_force).and_then(|read| {
+            self.core.change_credentials(&read)?;
+            *in_force = read;
+            Ok(())
+        });
+        match changed {
+            Ok(()) => Outcome::taken_over(what, "cluster"),
+            Err(error) => Outcome::kept(what, "cluster", format!("{error:#}")),
+        }
     }
 
     /// Why this node cannot stay in the cluster, once that is known.
