@@ -14,7 +14,9 @@ use std::sync::{Arc, Mutex, PoisonError};
 use hashbrown::HashMap;
 use hashbrown::hash_map::Entry;
 
-use crate::config::Config;
+use corqtt_transport::websocket::ReverseProxies;
+
+use crate::config::{Config, Network};
 use crate::limits::limited::Limited;
 use crate::limits::log_rate::Lines;
 use crate::limits::rate::Rate;
@@ -37,8 +39,19 @@ pub struct Admission {
     heard: AtomicU32,
     /// The largest packet of a connection that has not logged in, if `maximum-packet-size` is not lower.
     pub(crate) packet_bytes_max_before_login: u32,
+    /// By number of the listener, for those that have any.
+    reverse_proxies: Vec<(u16, Arc<dyn ReverseProxies>)>,
     pub(crate) lines: Lines,
     pub(crate) shares: Shares,
+}
+
+#[derive(Debug)]
+struct Networks(Vec<Network>);
+
+impl ReverseProxies for Networks {
+    fn contains(&self, address: IpAddr) -> bool {
+        self.0.iter().any(|network| network.contains(address))
+    }
 }
 
 /// Places, some of them taken; `taken <= maximum`.
@@ -140,6 +153,22 @@ impl Admission {
         self
     }
 
+    /// A WebSocket client of `listener` that comes through one of `proxies` has the address in its `X-Forwarded-For`.
+    #[must_use]
+    pub fn with_reverse_proxies(mut self, listener: u16, proxies: Vec<Network>) -> Self {
+        self.reverse_proxies
+            .push((listener, Arc::new(Networks(proxies))));
+        self
+    }
+
+    pub(crate) fn reverse_proxies(&self, listener: u16) -> Option<Arc<dyn ReverseProxies>> {
+        let (_, proxies) = self
+            .reverse_proxies
+            .iter()
+            .find(|(of, _)| *of == listener)?;
+        Some(proxies.clone())
+    }
+
     /// Nobody is there.
     #[must_use]
     pub fn new(config: &Config) -> Self {
@@ -168,6 +197,7 @@ impl Admission {
             connect_due_ns: AtomicU64::new(0),
             heard: AtomicU32::new(1),
             packet_bytes_max_before_login: u32::MAX,
+            reverse_proxies: Vec::new(),
             lines: Lines::default(),
             shares: Shares::new(config.shards),
         }

@@ -52,8 +52,15 @@ impl Shard {
 
     fn open_connection(&mut self, fd: OwnedFd, listener: u16, peer: Peer) {
         let layers = self.config.listeners[usize::from(listener)].layers(peer.ip());
-        // whom a load balancer speaks for is counted once it says so
-        let address = if layers.proxy { None } else { peer.ip() };
+        let proxies = self.limits.admission().reverse_proxies(listener);
+        let proxies = proxies
+            .filter(|_| layers.websocket.is_some())
+            .zip(peer.address());
+        let is_from_proxy = proxies
+            .as_ref()
+            .is_some_and(|(proxies, from)| proxies.contains(from.ip().to_canonical()));
+        // whom a load balancer or a reverse proxy speaks for is counted once it says so
+        let address = peer.ip().filter(|_| !layers.proxy && !is_from_proxy);
         if !self.admit(listener, address, peer) {
             return;
         }
@@ -63,6 +70,12 @@ impl Shard {
         let deadline_ms = now_ms + timeout.as_millis() as u64;
         match Transport::new(&layers) {
             Ok(transport) => {
+                let transport = match proxies {
+                    Some((proxies, from)) => {
+                        transport.map(|each| each.with_reverse_proxies(proxies, from))
+                    }
+                    None => transport,
+                };
                 let layers = transport.map(|each| Box::new(Layered::new(each)));
                 self.adopt(fd, layers, peer, listener, deadline_ms, address.is_some());
             }

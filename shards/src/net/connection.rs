@@ -64,8 +64,8 @@ pub(crate) struct Connection {
     pub(crate) acked: u8,
     /// Subscriptions of it still get retained messages.
     pub(crate) paging: bool,
-    /// The address of `peer` was admitted, and leaves with the connection. False where a PROXY header is still to tell
-    /// the client's, and where there is none.
+    /// The address of `peer` was admitted, and leaves with the connection. False where a PROXY header or a reverse
+    /// proxy is still to tell the client's, and where there is none.
     pub(crate) address_counted: bool,
     pub(crate) listener: u16,
     /// Its place among the CONNECT packets of this node, by the shard that read it first; 0: it has not come.

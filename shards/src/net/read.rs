@@ -363,7 +363,7 @@ impl Shard {
         count
     }
 
-    /// A load balancer said for whom it speaks.
+    /// A load balancer or a reverse proxy said for whom it speaks.
     fn told_source(&mut self, slot: ConnectionSlot, source: SocketAddr) {
         let connection = &mut self.connections[slot];
         let source = SocketAddr::new(source.ip().to_canonical(), source.port());

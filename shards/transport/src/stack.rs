@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::proxy::{self, ProxyError};
 use crate::tls::{Terms, Tls, TlsError};
-use crate::websocket::{Origins, WebSocket, WebSocketError};
+use crate::websocket::{Forwarding, Origins, ReverseProxies, WebSocket, WebSocketError};
 
 /// Which layers a connection has, from the socket up.
 #[derive(Clone, Debug, Default)]
@@ -81,13 +81,13 @@ impl From<WebSocketError> for TransportError {
     }
 }
 
-/// What stands in front of a connection's first bytes.
-#[derive(Debug)]
-enum Front {
+/// What is still to tell the client's address.
+#[derive(Debug, Default)]
+struct Front {
     /// The PROXY header, as far as it has come.
-    Header(Vec<u8>),
-    /// Nothing more.
-    Done,
+    header: Option<Vec<u8>>,
+    /// For the WebSocket request. Once there is no `header` to wait for, its peer is trusted.
+    forwarding: Option<Forwarding>,
 }
 
 /// The layers of one connection; plain TCP has none of it.
@@ -96,7 +96,8 @@ enum Front {
 /// append to `socket` leaves through it in that order. After an error only what was appended may still be sent.
 #[derive(Debug)]
 pub struct Transport {
-    front: Front,
+    /// `None`: the address is known.
+    front: Option<Box<Front>>,
     source: Option<SocketAddr>,
     // boxed: rustls' state is a kilobyte, and a WebSocket alone has none
     tls: Option<Box<Tls>>,
@@ -116,11 +117,12 @@ impl Transport {
         }
         let tls = layers.tls.as_ref().map(|terms| Tls::new(terms));
         Ok(Some(Self {
-            front: if layers.proxy {
-                Front::Header(Vec::new())
-            } else {
-                Front::Done
-            },
+            front: layers.proxy.then(|| {
+                Box::new(Front {
+                    header: Some(Vec::new()),
+                    forwarding: None,
+                })
+            }),
             source: None,
             tls: tls.transpose()?.map(Box::new),
             websocket: layers.websocket.clone().map(WebSocket::new),
@@ -128,11 +130,26 @@ impl Transport {
         }))
     }
 
+    /// Before the socket's first byte: believes `X-Forwarded-For` in the WebSocket request of one of `proxies`. The sender
+    /// is `peer`, or whom the PROXY header names.
+    #[must_use]
+    pub fn with_reverse_proxies(
+        mut self,
+        proxies: Arc<dyn ReverseProxies>,
+        peer: SocketAddr,
+    ) -> Self {
+        let forwarding = Forwarding::new(proxies, peer);
+        if self.websocket.is_some() && (self.front.is_some() || forwarding.is_trusted()) {
+            self.front.get_or_insert_default().forwarding = Some(forwarding);
+        }
+        self
+    }
+
     /// Plain bytes of a client whose TLS was terminated elsewhere, with the certificate (DER) that was verified there.
     #[must_use]
     pub const fn terminated_elsewhere(certificate: Box<[u8]>) -> Self {
         Self {
-            front: Front::Done,
+            front: None,
             source: None,
             tls: None,
             websocket: None,
@@ -153,17 +170,32 @@ impl Transport {
         workspace: &mut Workspace,
         wall_ms: u64,
     ) -> Result<(), TransportError> {
-        let Front::Header(header) = &mut self.front else {
+        let Some(front) = &mut self.front else {
             return self.handle_layers(socket, mqtt, socket_out, workspace, wall_ms);
         };
-        header.extend_from_slice(socket);
-        let Some(parsed) = proxy::parse(header)? else {
-            return Ok(());
-        };
-        self.source = parsed.source;
-        let mut rest = header.split_off(parsed.bytes);
-        self.front = Front::Done;
-        self.handle_layers(&mut rest, mqtt, socket_out, workspace, wall_ms)
+        let mut behind_header = None;
+        if let Some(header) = &mut front.header {
+            header.extend_from_slice(socket);
+            let Some(parsed) = proxy::parse(header)? else {
+                return Ok(());
+            };
+            behind_header = Some(header.split_off(parsed.bytes));
+            front.header = None;
+            let is_forwarded = front.forwarding.as_mut().is_some_and(|forwarding| {
+                forwarding.peer = parsed.source.unwrap_or(forwarding.peer);
+                forwarding.is_trusted()
+            });
+            if !is_forwarded {
+                (self.source, self.front) = (parsed.source, None);
+            }
+        }
+        let socket = behind_header.as_deref_mut().unwrap_or(socket);
+        let handled = self.handle_layers(socket, mqtt, socket_out, workspace, wall_ms);
+        let front = self.front.as_ref();
+        if let Some(client) = front.and_then(|front| front.forwarding.as_ref()?.client()) {
+            (self.source, self.front) = (Some(client), None);
+        }
+        handled
     }
 
     fn handle_layers(
@@ -174,9 +206,13 @@ impl Transport {
         workspace: &mut Workspace,
         wall_ms: u64,
     ) -> Result<(), TransportError> {
+        let front = self.front.as_mut();
+        let forwarding = front.and_then(|front| front.forwarding.as_mut());
         match (&mut self.tls, &mut self.websocket) {
             (None, None) => mqtt.extend_from_slice(socket),
-            (None, Some(websocket)) => websocket.handle_bytes(socket, mqtt, socket_out)?,
+            (None, Some(websocket)) => {
+                websocket.handle_forwarded_bytes(socket, mqtt, socket_out, forwarding)?
+            }
             (Some(tls), None) => tls.handle_bytes(socket, mqtt, socket_out, wall_ms)?,
             (Some(tls), Some(websocket)) => {
                 let plain = &mut workspace.plain;
@@ -187,7 +223,8 @@ impl Transport {
                     return Ok(decrypted?);
                 }
                 let mut answer = Vec::new();
-                let handled = websocket.handle_bytes(plain, mqtt, &mut answer);
+                let handled =
+                    websocket.handle_forwarded_bytes(plain, mqtt, &mut answer, forwarding);
                 if !answer.is_empty() {
                     tls.wrap(&answer, socket_out)?;
                 }
@@ -257,7 +294,7 @@ impl Transport {
         }
     }
 
-    /// The client for whom a load balancer speaks, once.
+    /// The client for whom a load balancer or a reverse proxy speaks, once.
     pub fn poll_source(&mut self) -> Option<SocketAddr> {
         self.source.take()
     }
@@ -290,7 +327,7 @@ impl Transport {
     /// Every layer is done: the socket carries plain MQTT from here on, and this may be thrown away.
     #[must_use]
     pub const fn is_transparent(&self) -> bool {
-        matches!(self.front, Front::Done)
+        self.front.is_none()
             && self.tls.is_none()
             && self.websocket.is_none()
             && self.certificate.is_none()
@@ -306,11 +343,8 @@ impl Transport {
     /// Bytes of memory that wait for their rest.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
-        let front = match &self.front {
-            Front::Header(header) => header.capacity(),
-            Front::Done => 0,
-        };
-        front
+        let header = self.front.as_ref().and_then(|front| front.header.as_ref());
+        header.map_or(0, Vec::capacity)
             + self.tls.as_ref().map_or(0, |tls| tls.memory_bytes())
             + self.websocket.as_ref().map_or(0, WebSocket::memory_bytes)
     }

@@ -17,6 +17,11 @@ use rustls::unbuffered::{
 };
 use rustls::{CertificateError, Error, HandshakeKind, InvalidMessage};
 
+pub use self::record_size::max_fragment_size;
+use self::record_size::{Request, align_messages};
+
+mod record_size;
+
 /// What a listener's TLS stands on; exchanged as a whole when certificates are read again.
 #[derive(Debug)]
 pub struct Terms {
@@ -74,6 +79,8 @@ pub struct Tls {
     connection: UnbufferedServerConnection,
     /// What of the peer's bytes cannot be handled yet. Must stand in front of what comes next.
     partial: Vec<u8>,
+    /// The listener's configuration, until the ClientHello has come. rustls has not seen `partial` before that.
+    before_hello: Option<Arc<ServerConfig>>,
     clients: Option<Arc<dyn ClientCertVerifier>>,
     is_established: bool,
     is_ended: bool,
@@ -107,6 +114,7 @@ impl Tls {
         Ok(Self {
             connection: UnbufferedServerConnection::new(terms.config.clone())?,
             partial: Vec::new(),
+            before_hello: Some(terms.config.clone()),
             clients: terms.clients.clone(),
             is_established: false,
             is_ended: false,
@@ -130,6 +138,42 @@ impl Tls {
         if self.has_failed {
             return Ok(());
         }
+        let Some(config) = self.before_hello.take() else {
+            return self.handle_records(socket, plain, answer, wall_ms);
+        };
+        let mut hello = std::mem::take(&mut self.partial);
+        hello.extend_from_slice(socket);
+        let mut fragment_size = config.max_fragment_size;
+        match record_size::request(&hello) {
+            Request::Incomplete => {
+                (self.partial, self.before_hello) = (hello, Some(config));
+                return Ok(());
+            }
+            Request::None => {}
+            Request::Bytes(bytes) => {
+                let asked = max_fragment_size(bytes);
+                fragment_size = Some(fragment_size.map_or(asked, |own| own.min(asked)));
+                let mut config = Arc::unwrap_or_clone(config);
+                config.max_fragment_size = fragment_size;
+                self.connection = UnbufferedServerConnection::new(Arc::new(config))?;
+            }
+        }
+        let flight = answer.len();
+        self.handle_records(&mut hello, plain, answer, wall_ms)?;
+        if let Some(size) = fragment_size {
+            let aligned = align_messages(&answer[flight..], size);
+            answer.splice(flight.., aligned);
+        }
+        Ok(())
+    }
+
+    fn handle_records(
+        &mut self,
+        socket: &mut [u8],
+        plain: &mut Vec<u8>,
+        answer: &mut Vec<u8>,
+        wall_ms: u64,
+    ) -> Result<(), TlsError> {
         let before = plain.len();
         if self.partial.is_empty() {
             let (used, result) = self.process(socket, Aim::Read, plain, answer);
@@ -216,8 +260,8 @@ impl Tls {
 
     /// An act of ours, with what is left of the peer's bytes: rustls must see it in front of what comes next.
     fn act(&mut self, aim: Aim<'_>, socket: &mut Vec<u8>) -> Result<(), TlsError> {
-        // nobody listens behind an alert
-        if self.has_failed {
+        // nobody listens behind an alert, or before the ClientHello
+        if self.has_failed || self.before_hello.is_some() {
             return Ok(());
         }
         let mut partial = std::mem::take(&mut self.partial);

@@ -18,6 +18,7 @@
 use std::sync::Arc;
 
 mod error;
+mod forwarded;
 mod frame;
 mod handshake;
 mod origins;
@@ -25,6 +26,8 @@ mod origins;
 mod tests;
 
 pub use error::WebSocketError;
+pub(crate) use forwarded::Forwarding;
+pub use forwarded::ReverseProxies;
 pub use frame::HEADER_BYTES_MAX;
 pub use handshake::HEAD_BYTES_MAX;
 pub use origins::{InvalidOrigin, Origins};
@@ -72,9 +75,20 @@ impl WebSocket {
         mqtt: &mut Vec<u8>,
         answer: &mut Vec<u8>,
     ) -> Result<(), WebSocketError> {
+        self.handle_forwarded_bytes(socket, mqtt, answer, None)
+    }
+
+    /// As [`WebSocket::handle_bytes`]. `forwarding`: the request comes from a reverse proxy.
+    pub(crate) fn handle_forwarded_bytes(
+        &mut self,
+        socket: &mut [u8],
+        mqtt: &mut Vec<u8>,
+        answer: &mut Vec<u8>,
+        forwarding: Option<&mut Forwarding>,
+    ) -> Result<(), WebSocketError> {
         let mut frames_bytes = socket;
         if let Stage::Handshake(handshake) = &mut self.stage {
-            match handshake.handle_bytes(frames_bytes, answer) {
+            match handshake.handle_bytes(frames_bytes, answer, forwarding) {
                 Ok(Some(head_bytes)) => {
                     self.stage = Stage::Open(Frames::new());
                     frames_bytes = &mut frames_bytes[head_bytes..];

@@ -17,6 +17,7 @@ fn admission(connections: usize, listeners: &[usize], per_ip: u32, rate: u64) ->
         connect_due_ns: AtomicU64::new(0),
         heard: AtomicU32::new(1),
         packet_bytes_max_before_login: u32::MAX,
+        reverse_proxies: Vec::new(),
         lines: Lines::default(),
         shares: Shares::new(1),
     }

@@ -52,6 +52,9 @@ pub enum WebSocketError {
     CloseCode,
     /// The reason in a Close frame is not UTF-8.
     CloseReason,
+
+    /// The request comes from a trusted reverse proxy, and its X-Forwarded-For is not a list of addresses.
+    ForwardedFor,
 }
 
 impl WebSocketError {
@@ -59,9 +62,12 @@ impl WebSocketError {
     #[must_use]
     pub const fn http_status(self) -> Option<u16> {
         match self {
-            Self::Request | Self::HeaderCount | Self::Body | Self::Key | Self::Subprotocol => {
-                Some(400)
-            }
+            Self::Request
+            | Self::HeaderCount
+            | Self::Body
+            | Self::Key
+            | Self::Subprotocol
+            | Self::ForwardedFor => Some(400),
             Self::Origin => Some(403),
             Self::Method => Some(405),
             Self::NoUpgrade | Self::Version => Some(426),
@@ -116,6 +122,7 @@ impl fmt::Display for WebSocketError {
             Self::Subprotocol => {
                 "the subprotocol mqtt is not among those offered in Sec-WebSocket-Protocol"
             }
+            Self::ForwardedFor => "X-Forwarded-For is not a list of IP addresses",
             Self::ReservedBits => "a WebSocket frame has a reserved bit set",
             Self::Opcode => "a WebSocket frame with an opcode that does not exist",
             Self::Text => "a WebSocket text frame; MQTT is sent in binary ones",

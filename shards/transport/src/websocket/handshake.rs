@@ -10,7 +10,7 @@ use std::sync::Arc;
 use httparse::{EMPTY_HEADER, Request, Status};
 use tungstenite::handshake::derive_accept_key;
 
-use super::{Origins, WebSocketError};
+use super::{Forwarding, Origins, WebSocketError};
 
 /// Bytes of the request head, from its method to its empty line. Browsers send all cookies of a site.
 pub const HEAD_BYTES_MAX: usize = 32 * 1024;
@@ -48,6 +48,7 @@ impl Handshake {
         &mut self,
         socket: &[u8],
         answer: &mut Vec<u8>,
+        forwarding: Option<&mut Forwarding>,
     ) -> Result<Option<usize>, WebSocketError> {
         let Some(end) = self.end_of_head(socket)? else {
             self.keep(socket);
@@ -59,7 +60,7 @@ impl Handshake {
             self.keep(&socket[..end]);
             &self.head
         };
-        accept(head, &self.origins, answer)?;
+        accept(head, &self.origins, forwarding, answer)?;
         Ok(Some(end))
     }
 
@@ -95,7 +96,12 @@ impl Handshake {
     }
 }
 
-fn accept(head: &[u8], origins: &Origins, answer: &mut Vec<u8>) -> Result<(), WebSocketError> {
+fn accept(
+    head: &[u8],
+    origins: &Origins,
+    forwarding: Option<&mut Forwarding>,
+    answer: &mut Vec<u8>,
+) -> Result<(), WebSocketError> {
     let mut headers = [EMPTY_HEADER; HEADERS_MAX];
     let mut request = Request::new(&mut headers);
     match request.parse(head) {
@@ -140,6 +146,9 @@ fn accept(head: &[u8], origins: &Origins, answer: &mut Vec<u8>) -> Result<(), We
         .iter()
         .find(|name| headers.offers_subprotocol(name))
         .ok_or(WebSocketError::Subprotocol)?;
+    if let Some(forwarding) = forwarding {
+        forwarding.follow(headers.elements("X-Forwarded-For"))?;
+    }
     put(
         answer,
         format_args!(
@@ -188,7 +197,7 @@ fn put(answer: &mut Vec<u8>, text: std::fmt::Arguments<'_>) {
 struct Headers<'a>(&'a [httparse::Header<'a>]);
 
 impl<'a> Headers<'a> {
-    fn all(&self, name: &'static str) -> impl Iterator<Item = &'a [u8]> {
+    fn all(&self, name: &'static str) -> impl DoubleEndedIterator<Item = &'a [u8]> {
         let with_name =
             move |header: &&httparse::Header<'a>| header.name.eq_ignore_ascii_case(name);
         self.0.iter().filter(with_name).map(|header| header.value)
@@ -203,7 +212,7 @@ impl<'a> Headers<'a> {
     }
 
     /// A list may go on in further headers of its name (RFC 9110 5.6.1).
-    fn elements(&self, name: &'static str) -> impl Iterator<Item = &'a [u8]> {
+    fn elements(&self, name: &'static str) -> impl DoubleEndedIterator<Item = &'a [u8]> {
         self.all(name)
             .flat_map(|value| value.split(|&byte| byte == b','))
             .map(<[u8]>::trim_ascii)
