@@ -81,6 +81,10 @@ mqtt:
   # MQTT over QUIC
   # takes HOST:PORT, :PORT for all interfaces, or off; flag --quic; default: none
   #quic:
+  # reverse proxies whose X-Forwarded-For gives the client's address on mqtt.ws and --wss, as addresses or
+  # ranges
+  # takes a list of address ranges like 10.0.0.0/8; flag --forwarded-from; default: none
+  #forwarded-from:
   tls:
     # PEM file; when named, clients must show a certificate of this CA
     # takes a path; default: none
@@ -91,6 +95,10 @@ mqtt:
     # PEM file with the server's private key
     # takes a path; default: none
     #server-key:
+    # largest TLS record sent, with header and tag, also in the handshake; for devices with small buffers
+    # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes, from 64 to 16384 bytes; default: full
+    # records, unless the client asks for smaller ones
+    #max-record-bytes:
     # whether QUIC clients may send early data
     # takes true or false
     #zero-rtt: false
@@ -117,9 +125,16 @@ mqtt:
         # PEM file with revoked client certificates
         # takes a path; default: none
         #crl:
+        # as mqtt.tls.max-record-bytes
+        # takes a size like 512KiB, 64MiB or 1GiB, or a number of bytes, from 64 to 16384 bytes; default:
+        # mqtt.tls.max-record-bytes
+        #max-record-bytes:
       # load balancers that send a PROXY header, as address ranges
       # takes a list of address ranges like 10.0.0.0/8; default: none
       #proxy-protocol-from:
+      # reverse proxies whose X-Forwarded-For gives the address of a WebSocket client, as addresses or ranges
+      # takes a list of address ranges like 10.0.0.0/8; default: none
+      #forwarded-from:
       # connections at once on this listener; 0 = only the global limit
       # takes a whole number
       #max-connections: 0
@@ -316,6 +331,11 @@ mqtt:
   # member had is given up
   # takes true or false; flag --replace-dead
   #replace-dead: false
+  # file with the names of the nodes that the cluster is meant to have, one per line, read again while the
+  # node runs; a stopping node hands over all its sessions, and is removed once the file no longer names it; a
+  # removed node that the file names joins again as a new member
+  # takes a path; flag --roster-file; default: none
+  #roster-file:
   # accepted and unused (Raft events appear in the broker's own log): how much comqtt's raft logs
   # takes -4 debug, 0 info, 4 warn, 8 error, or debug, info, warn, error, off; flag --raft-log-level
   #raft-log-level: warn

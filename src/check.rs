@@ -11,7 +11,7 @@ use corqtt_transport::websocket::Origins;
 use crate::edge::Http;
 use crate::redis_client::Connector;
 use crate::settings::{
-    Level, Limit, ListenerSocket, Settings, SettingsError, StorageSync, StorageWay,
+    ExtendedSettings, Level, Limit, Settings, SettingsError, StorageSync, StorageWay,
 };
 use crate::{auth, bridge, tls, wiring};
 
@@ -19,6 +19,12 @@ use crate::{auth, bridge, tls, wiring};
 /// certificates are read; no address is bound, no server is contacted and no store is opened.
 #[must_use]
 pub fn report(read: &Result<Settings, SettingsError>) -> (String, u8) {
+    report_extended(&read.clone().map(Into::into))
+}
+
+/// As [`report`], with all keys.
+#[must_use]
+pub fn report_extended(read: &Result<ExtendedSettings, SettingsError>) -> (String, u8) {
     let problems: Vec<String> = match read {
         Ok(settings) => {
             let mut missing = wiring::missing_here(settings);
@@ -58,10 +64,7 @@ fn start_errors(settings: &Settings) -> Vec<anyhow::Error> {
     let mut errors = Vec::new();
     for listener in &settings.listeners {
         let id = &listener.id;
-        if let ListenerSocket::Tls(_, files)
-        | ListenerSocket::Wss(_, files)
-        | ListenerSocket::Quic(_, files) = &listener.socket
-        {
+        if let Some(files) = listener.socket.tls() {
             errors.extend(
                 tls::terms(files, None)
                     .with_context(|| format!("listener {id}"))
@@ -116,7 +119,7 @@ fn start_errors(settings: &Settings) -> Vec<anyhow::Error> {
 }
 
 fn would_run(
-    settings: &Settings,
+    settings: &ExtendedSettings,
     auth: Option<&auth::Config>,
     bridge: Option<&bridge::Config>,
 ) -> String {
@@ -140,10 +143,15 @@ fn would_run(
         ),
     }
     for listener in &settings.listeners {
-        item(
-            "listener",
-            format_args!("{} {}", listener.id, listener.socket.address()),
-        );
+        let mut text = format!("{} {}", listener.id, listener.socket.address());
+        if let Some(bytes) = settings.record_bytes_max.get(&listener.id) {
+            text.push_str(&format!(", records of at most {bytes} bytes"));
+        }
+        if let Some(ranges) = settings.forwarded_from.get(&listener.id) {
+            let ranges: Vec<_> = ranges.iter().map(ToString::to_string).collect();
+            text.push_str(&format!(", X-Forwarded-For from {}", ranges.join(" ")));
+        }
+        item("listener", format_args!("{text}"));
     }
     if let Some(http) = &settings.http {
         item("http", format_args!("{}", http.address));
@@ -241,17 +249,20 @@ fn would_run(
             );
         }
     }
-    let notices = settings.notices.iter().map(|notice| notice.text.as_str());
+    let notices = settings.notices.iter().map(|notice| &notice.text);
+    let notices = notices.filter(|text| !settings.access_warnings.contains(text));
     let expiring = tls::expiry::warnings();
-    let notes: Vec<_> = notices
-        .chain(expiring.iter().map(String::as_str))
-        .chain(auth.into_iter().flat_map(auth::Config::warnings))
-        .collect();
+    let notes: Vec<_> = notices.chain(&expiring).collect();
     if !notes.is_empty() {
         text.push_str("notes:\n");
         for note in notes {
             line(&mut text, format_args!("  {note}"));
         }
+    }
+    // last, where the reader's eye is
+    let of_settings = settings.access_warnings.iter().map(String::as_str);
+    for warning in of_settings.chain(auth.into_iter().flat_map(auth::Config::warnings)) {
+        line(&mut text, format_args!("WARNING: {warning}"));
     }
     text
 }

@@ -30,4 +30,5 @@ mod signals;
 pub mod simulation;
 mod store;
 pub mod tls;
+mod watch;
 pub mod wiring;

@@ -4,16 +4,19 @@
 use std::io::Write;
 use std::process::ExitCode;
 use std::sync::Arc;
+use std::time::{Instant, SystemTime};
 
 use nix::sys::signal::Signal;
 
 use crate::args::Args;
 use crate::notify::{Notifier, SERVING};
-use crate::settings::Settings;
+use crate::reload::Outcome;
+use crate::settings::{ExtendedSettings, Settings};
 pub use crate::signals::Signals;
-use crate::wiring::{Broker, Edges};
+use crate::wiring::{Broker, Edges, Watcher};
 use crate::{
     args, auth, check, logging, memory, recover, reload, restart, settings, signals, store, tls,
+    watch,
 };
 
 /// Runs the broker until a signal ends it. The exit code is 0 after a drain, and where it had not started yet; 1 if it could
@@ -45,9 +48,9 @@ pub fn main(edges: Edges) -> ExitCode {
     if args.version {
         return print(&version(), 0);
     }
-    let read = Settings::load(&args, std::env::vars_os());
+    let read = ExtendedSettings::load(&args, std::env::vars_os());
     if args.check {
-        let (text, code) = check::report(&read);
+        let (text, code) = check::report_extended(&read);
         return print(&text, code);
     }
     let settings = match read {
@@ -95,6 +98,11 @@ pub fn main(edges: Edges) -> ExitCode {
     }));
     log::info!(version = env!("CARGO_PKG_VERSION"), node = settings.node_name; "server initializing");
     settings.log_notices();
+    if !settings.log.console || settings.log.level < settings::Level::Warn {
+        for warning in &settings.access_warnings {
+            logging::tell_console(&format!("WARNING: {warning}"));
+        }
+    }
     let notifier = Arc::new(Notifier::from_environment());
     let signals = match Signals::take(signals, &log) {
         Ok(signals) => signals,
@@ -104,7 +112,8 @@ pub fn main(edges: Edges) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
-    let code = match Broker::start(&settings, edges, &notifier, &signals, &log) {
+    let started = SystemTime::now();
+    let code = match Broker::start_extended(&settings, edges, &notifier, &signals, &log) {
         Ok(broker) => {
             let around = Around {
                 args: &args,
@@ -112,7 +121,7 @@ pub fn main(edges: Edges) -> ExitCode {
                 notifier: &notifier,
                 log: &log,
             };
-            run(broker, &signals, &around)
+            run(broker, started, &signals, &around)
         }
         Err(error) => {
             log::error!("{error:#}");
@@ -159,9 +168,16 @@ struct Around<'a> {
     log: &'a logging::LogHandle,
 }
 
-fn run(broker: Broker, signals: &Signals, around: &Around<'_>) -> ExitCode {
-    while let Some(signal) = signals.next(tls::expiry::WARNING_INTERVAL, tls::expiry::log_warnings)
-    {
+fn run(broker: Broker, started: SystemTime, signals: &Signals, around: &Around<'_>) -> ExitCode {
+    let mut watcher = Watcher::new(&broker, started);
+    let mut warned_at = Instant::now();
+    while let Some(signal) = signals.next(watch::POLL_INTERVAL, || {
+        watcher.reload_changed().iter().for_each(Outcome::log);
+        if warned_at.elapsed() >= tls::expiry::WARNING_INTERVAL {
+            warned_at = Instant::now();
+            tls::expiry::log_warnings();
+        }
+    }) {
         if signal != Signal::SIGHUP {
             // a node that its cluster excludes sends SIGTERM to itself
             match broker.exclusion() {
@@ -170,7 +186,7 @@ fn run(broker: Broker, signals: &Signals, around: &Around<'_>) -> ExitCode {
             }
             break;
         }
-        reload(&broker, around);
+        reload(&broker, &mut watcher, around);
     }
     let drain_max = around.settings.limits.drain_timeout;
     around.notifier.stopping(drain_max);
@@ -187,7 +203,7 @@ fn run(broker: Broker, signals: &Signals, around: &Around<'_>) -> ExitCode {
 }
 
 /// SIGHUP: every file that may change under a running broker is read again, and what cannot be used changes nothing.
-fn reload(broker: &Broker, around: &Around<'_>) {
+fn reload(broker: &Broker, watcher: &mut Watcher<'_>, around: &Around<'_>) {
     // to the service manager a node that waits for its cluster is still starting
     let is_serving = broker.is_serving();
     if is_serving {
@@ -195,7 +211,7 @@ fn reload(broker: &Broker, around: &Around<'_>) {
     }
     log::info!("reading files again (SIGHUP)");
     around.log.reopen();
-    let outcomes = broker.reload();
+    let outcomes = watcher.reload_all();
     let of_settings = reload::settings(around.args, around.settings);
     for outcome in outcomes.iter().chain(&of_settings) {
         outcome.log();

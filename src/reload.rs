@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What came of a reload (SIGHUP), thing by thing: taken over, or kept as it was and why.
+//! What came of a reload, thing by thing: taken over, or kept as it was and why.
 
 use std::collections::BTreeSet;
 
@@ -77,7 +77,7 @@ pub fn settings(args: &Args, in_force: &Settings) -> Option<Outcome> {
     Some(outcome)
 }
 
-/// Names of the settings whose meaning differs.
+/// Names of the settings whose meaning differs. `in_force` covers the keys that [`Settings`] has no field for.
 fn changed(before: &Settings, now: &Settings) -> Option<String> {
     let meaning = |settings: &Settings| Settings {
         named: Vec::new(),
@@ -128,6 +128,14 @@ mod tests {
         let (_, now) = with(&["--tcp=:1002", "--runtime=epoll"]);
         let changed = changed(&before, &now);
         assert_eq!(changed.as_deref(), Some("mqtt.tcp, runtime, shards"));
+    }
+
+    #[test]
+    fn a_key_of_the_extended_settings_is_named_too() {
+        let (_, before) = with(&["--forwarded-from=10.0.0.1"]);
+        let (_, now) = with(&["--forwarded-from=10.0.0.2"]);
+        let changed = changed(&before, &now);
+        assert_eq!(changed.as_deref(), Some("mqtt.forwarded-from"));
     }
 
     #[test]

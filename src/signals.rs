@@ -27,7 +27,7 @@ impl Signals {
 
     /// Waits for the next signal, and calls `tick` each time that `interval` passes without one. `None`: the thread that
     /// receives them has ended.
-    pub(crate) fn next(&self, interval: Duration, tick: impl Fn()) -> Option<Signal> {
+    pub(crate) fn next(&self, interval: Duration, mut tick: impl FnMut()) -> Option<Signal> {
         loop {
             match self.came.recv_timeout(interval) {
                 Err(mpsc::RecvTimeoutError::Timeout) => tick(),

@@ -4,6 +4,7 @@
 mod diagnosis;
 pub(crate) mod expiry;
 mod pem;
+mod shown;
 
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
@@ -11,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 use corqtt_cluster::Identity;
-use corqtt_transport::tls::Terms;
+use corqtt_transport::tls::{Terms, max_fragment_size};
 use rustls::client::danger::HandshakeSignatureValid;
 use rustls::crypto::{CipherSuiteCommon, CryptoProvider, ring};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
@@ -24,6 +25,7 @@ use rustls::{
     SignatureScheme, SupportedCipherSuite, Tls12CipherSuite,
 };
 
+pub(crate) use self::shown::Shown;
 use crate::settings::{LinkTlsSettings, TlsSettings, TlsVersion};
 
 /// A shard serves nobody else while it signs, and no turn is to take longer.
@@ -70,6 +72,15 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
 /// # Errors
 /// A file cannot be read, holds something else, or does not fit the others: the error names the file and the next step.
 pub fn terms(settings: &TlsSettings, earlier: Option<&Terms>) -> anyhow::Result<Terms> {
+    limited_terms(settings, None, earlier)
+}
+
+/// As [`terms`], for a listener whose records have at most `record_bytes_max`.
+fn limited_terms(
+    settings: &TlsSettings,
+    record_bytes_max: Option<usize>,
+    earlier: Option<&Terms>,
+) -> anyhow::Result<Terms> {
     let provider = PROVIDER.clone();
     let (chain, key) = chain_and_key(&settings.server_cert, &settings.server_key)?;
     if let Some(took) = signature(&key, &provider).filter(|took| *took > SIGNATURE_MAX) {
@@ -95,6 +106,7 @@ pub fn terms(settings: &TlsSettings, earlier: Option<&Terms>) -> anyhow::Result<
         None => ring::Ticketer::new().context("no random numbers for TLS tickets")?,
     };
     config.send_tls13_tickets = TICKETS;
+    config.max_fragment_size = record_bytes_max.map(max_fragment_size);
     expiry::record_chain(&settings.server_cert, &chain);
     Ok(Terms {
         config: Arc::new(config),
@@ -238,7 +250,7 @@ pub(crate) fn client(
     Ok(Arc::new(builder.with_client_auth_cert(certificates, key)?))
 }
 
-fn system_roots() -> anyhow::Result<RootCertStore> {
+pub(crate) fn system_roots() -> anyhow::Result<RootCertStore> {
     let mut roots = RootCertStore::empty();
     roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
     if roots.is_empty() {
@@ -247,7 +259,7 @@ fn system_roots() -> anyhow::Result<RootCertStore> {
     Ok(roots)
 }
 
-fn roots(path: &Path) -> anyhow::Result<RootCertStore> {
+pub(crate) fn roots(path: &Path) -> anyhow::Result<RootCertStore> {
     let certificates = pem::certificates(path)?;
     let mut roots = RootCertStore::empty();
     for certificate in &certificates {
@@ -259,7 +271,7 @@ fn roots(path: &Path) -> anyhow::Result<RootCertStore> {
 }
 
 /// Reads a certificate chain and its key, and puts the key's certificate first. The error names the real cause.
-fn chain_and_key(
+pub(crate) fn chain_and_key(
     chain_path: &Path,
     key_path: &Path,
 ) -> anyhow::Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)> {

@@ -8,15 +8,14 @@ use anyhow::Context;
 use corqtt_shards::Certificates;
 
 use super::http::{Login, LoginTask};
-use crate::reload::Outcome;
-use crate::settings::{LoginSettings, TlsSettings};
-use crate::tls;
+use crate::settings::LoginSettings;
+use crate::tls::Shown;
 
 /// What the files hold. Clones share it.
 #[derive(Clone)]
 pub(crate) struct Guard {
     login: Arc<Login>,
-    tls: Option<(TlsSettings, Arc<Certificates>)>,
+    tls: Option<Shown>,
 }
 
 impl Guard {
@@ -25,10 +24,7 @@ impl Guard {
     /// # Errors
     /// A file that the settings name cannot be used.
     pub(super) fn open(settings: &LoginSettings) -> anyhow::Result<(Self, LoginTask)> {
-        let read = |files: &TlsSettings| {
-            let terms = tls::terms(files, None).context("dashboard.tls")?;
-            anyhow::Ok((files.clone(), Arc::new(Certificates::new(Arc::new(terms)))))
-        };
+        let read = |files| Shown::read("http", files, None).context("dashboard.tls");
         let tls = settings.tls.as_ref().map(read).transpose()?;
         let (login, task) = Login::open(settings)?;
         Ok((
@@ -40,28 +36,17 @@ impl Guard {
         ))
     }
 
-    pub(super) fn login(&self) -> Arc<Login> {
-        self.login.clone()
+    pub(super) const fn login(&self) -> &Arc<Login> {
+        &self.login
     }
 
     /// `None`: plain HTTP.
     pub(super) fn certificates(&self) -> Option<Arc<Certificates>> {
-        self.tls.as_ref().map(|(_, shown)| shown.clone())
+        self.tls.as_ref().map(Shown::certificates)
     }
 
-    /// Reads the files again. A bad file leaves the old one in force.
-    pub(super) fn reload(&self) -> Vec<Outcome> {
-        let mut outcomes = self.login.reload();
-        if let Some((files, shown)) = &self.tls {
-            outcomes.push(match tls::terms(files, Some(&shown.current())) {
-                Ok(terms) => {
-                    shown.exchange(Arc::new(terms));
-                    Outcome::taken_over("certificates", "http")
-                }
-                Err(error) => Outcome::kept("certificates", "http", format!("{error:#}")),
-            });
-        }
-        outcomes
+    pub(super) const fn shown(&self) -> Option<&Shown> {
+        self.tls.as_ref()
     }
 }
 

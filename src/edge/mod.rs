@@ -34,9 +34,9 @@ use crate::logging::LogHandle;
 use crate::notify::Notifier;
 use crate::numbers::{Lasting, Node};
 use crate::ports::Edges;
-use crate::reload::Outcome;
 use crate::settings::{AuthWay, HttpSettings, Settings};
 use crate::store::StoreNumbers;
+use crate::tls::Shown;
 
 /// How long the end of the thread may take; what it still does then is dropped with the process.
 const END_MAX: Duration = Duration::from_secs(2);
@@ -169,6 +169,11 @@ impl Http {
         })
     }
 
+    /// `None`: plain HTTP.
+    pub(crate) const fn certificates(&self) -> Option<&Shown> {
+        self.guard.shown()
+    }
+
     /// Where it listens.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
         self.listeners.iter().map(|(_, address)| *address)
@@ -260,9 +265,9 @@ impl Edge {
         })
     }
 
-    /// Reads the certificate, users and tokens of the HTTP interface again.
-    pub(crate) fn reload(&self) -> Vec<Outcome> {
-        self.guard.iter().flat_map(Guard::reload).collect()
+    /// `None`: HTTP is off.
+    pub(crate) fn login(&self) -> Option<&Login> {
+        self.guard.as_ref().map(|guard| &**guard.login())
     }
 
     /// Tells the thread that clients may come, on a thread of its own. False: the broker is on its way down already.
@@ -353,7 +358,7 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
     if let Some((admin, cluster)) = parts.auth_admin.clone().zip(parts.cluster.clone()) {
         tokio::spawn(admin.follow(cluster));
     }
-    let login = parts.http.as_ref().map(|http| http.guard.login());
+    let login = parts.http.as_ref().map(|http| http.guard.login().clone());
     let sources = Arc::new(Sources {
         queries: queries.clone(),
         history: http::History::start(queries.clone(), parts.store.clone()),

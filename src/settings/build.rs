@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Builds [`Settings`] from the values that were read, with the checks that span several values.
+//! Builds [`ExtendedSettings`] from the values that were read, with the checks that span several values.
 //!
 //! A value that could not be read has left a problem and counts as unset here. Building therefore always finishes, and
 //! one run reports every problem.
 
+mod access;
 mod auth;
 mod cluster;
 mod listeners;
@@ -25,7 +26,8 @@ use super::layers::{Named, Origin, Sources, Values};
 use super::parts::{Part, Parts};
 use super::value::Value;
 use super::{
-    BridgeSettings, DashboardSettings, Missing, Notice, Settings, SettingsError, shared_addresses,
+    BridgeSettings, DashboardSettings, ExtendedSettings, Missing, Notice, Settings, SettingsError,
+    shared_addresses,
 };
 
 impl Sources<'_> {
@@ -35,7 +37,7 @@ impl Sources<'_> {
         parts: Parts,
         host_name: &str,
         problems: Vec<Problem>,
-    ) -> Result<Settings, SettingsError> {
+    ) -> Result<ExtendedSettings, SettingsError> {
         let layered = self.layered(problems);
         Builder {
             values: &layered.values,
@@ -62,17 +64,23 @@ pub(super) struct Builder<'a> {
 }
 
 impl Builder<'_> {
-    pub(super) fn settings(mut self) -> Result<Settings, SettingsError> {
+    pub(super) fn settings(mut self) -> Result<ExtendedSettings, SettingsError> {
         let mut missing = Vec::new();
         self.check_parts_and_unused();
         let node_name = self.node_name();
         let storage = self.storage(&node_name, &mut missing);
         let auth = self.auth();
         let blocks = std::mem::take(&mut self.listeners);
-        let listeners = self.listeners(&blocks, &auth, &mut missing);
+        let (listeners, of_listeners) = self.listeners(&blocks, &auth, &mut missing);
+        let forwarded_from = self.forwarded_from(&listeners, &of_listeners);
+        let record_bytes_max = self.record_bytes_max(&listeners, &of_listeners);
+        let access_warnings = self.access_warnings(&auth, &listeners);
         let http = self.http(&mut missing);
         let bridge = self.bridge();
         let cluster = self.cluster();
+        let roster_file = cluster
+            .as_ref()
+            .and(self.values.path("cluster.roster-file"));
         let shared = self.shared();
         let limits = self.limits();
         let login = self.login(&storage.path);
@@ -152,7 +160,13 @@ impl Builder<'_> {
         }
         match SettingsError::of(self.problems) {
             Some(error) => Err(error),
-            None => Ok(settings),
+            None => Ok(ExtendedSettings {
+                base: settings,
+                forwarded_from,
+                record_bytes_max,
+                roster_file,
+                access_warnings,
+            }),
         }
     }
 

@@ -13,6 +13,8 @@ use super::{ListenerSettings, Settings};
 /// What keys of one listener begin with.
 const LISTENER: &str = "mqtt.listeners[].";
 
+const FORWARDED_FROM: &str = "mqtt.forwarded-from";
+
 /// Flags without a key that each open a listener.
 const LISTENERS: [(&str, &str); 3] = [("--tls", "tls"), ("--wss", "wss"), ("--unix", "unix")];
 
@@ -48,7 +50,11 @@ pub(super) fn document<'a>(
         let named = values
             .named(flag)
             .filter(|named| named.value != Value::Off)?;
-        Some(json!({"kind": kind, "address": named.shown}))
+        let mut listener = json!({"kind": kind, "address": named.shown});
+        if let Some(proxies) = values.named(FORWARDED_FROM).filter(|_| kind == "wss") {
+            listener["forwarded-from"] = json!(proxies.shown);
+        }
+        Some(listener)
     });
     let listeners: Vec<_> = listeners.map(of_listener).chain(by_flag).collect();
     put(&mut document, "mqtt.listeners", Json::Array(listeners));

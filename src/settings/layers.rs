@@ -9,12 +9,13 @@ use std::net::IpAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::encoding::{Comments, decode};
 use super::error::Problem;
 use super::nearest::nearest;
 use super::table::{self, Preset, ROWS, Row};
 use super::value::{Address, Cidr, Dialect, Kind, Level, Raw, Value};
 use super::yaml;
-use super::{NamedSetting, Notice, paths, side_file};
+use super::{NamedSetting, Notice, paths};
 use crate::command_line::Args;
 
 /// A settings file is small; something larger is another file.
@@ -93,7 +94,7 @@ fn read_text(path: &str) -> std::io::Result<String> {
             "it is larger than 1 MiB",
         ));
     }
-    side_file::decode(&bytes)
+    decode(&bytes, Comments::Yaml)
 }
 
 /// All sources, read but not understood.

@@ -3,18 +3,21 @@
 //!
 //! ```text
 //! argv ──────────┐
-//! CORQTT_* ──────┼─> layers ─> values (one per row of the table) ─> build ─> Settings
+//! CORQTT_* ──────┼─> layers ─> values (one per row of the table) ─> build ─> ExtendedSettings
 //! file (YAML) ───┘                 │                                  │
 //!                                  └──> every problem, with its origin ┴─> SettingsError
 //! ```
 //!
-//! `table` is the only place where keys, flags, kinds and defaults are written down.
+//! `table` is the only place where keys, flags, kinds and defaults are written down. A new key gets its field in
+//! [`ExtendedSettings`], which wraps the exhaustive [`Settings`].
 
 mod auth_mode;
 mod build;
 mod choices;
 mod document;
+mod encoding;
 mod error;
+mod extended;
 mod in_force;
 mod layers;
 mod nearest;
@@ -46,6 +49,7 @@ pub use choices::{
 };
 pub use document::{help, manual, reference};
 pub use error::{Problem, SettingsError};
+pub use extended::ExtendedSettings;
 pub use parts::{Part, Parts};
 pub use value::{Address, Cidr, Host, Level, Secret};
 
@@ -150,6 +154,14 @@ impl ListenerSocket {
             | Self::Tls(address, _)
             | Self::Wss(address, _) => Some(address),
             Self::Unix(_) | Self::Quic(..) => None,
+        }
+    }
+
+    /// Its certificates, if it is encrypted.
+    pub(crate) const fn tls(&self) -> Option<&TlsSettings> {
+        match self {
+            Self::Tls(_, tls) | Self::Wss(_, tls) | Self::Quic(_, tls) => Some(tls),
+            Self::Tcp(_) | Self::Ws(_) | Self::Unix(_) => None,
         }
     }
 
@@ -481,7 +493,7 @@ impl Settings {
         sockets.any(|socket| matches!(socket, ListenerSocket::Quic(..)))
     }
 
-    /// Reads every source for this build: these flags, these environment variables, the file that they name.
+    /// The `base` of [`ExtendedSettings::load`]. The other keys are checked, and their values are dropped.
     ///
     /// # Errors
     ///
@@ -490,15 +502,7 @@ impl Settings {
         args: &Args,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<Self, SettingsError> {
-        let mut problems = Vec::new();
-        let environment = layers::corqtt_variables(environment, &mut problems);
-        let file = layers::read_file(args, &environment, &mut problems);
-        let sources = layers::Sources {
-            flags: &args.flags,
-            environment: &environment,
-            file: file.as_ref(),
-        };
-        sources.settings(Parts::BUILT, &host_name(), problems)
+        ExtendedSettings::load(args, environment).map(|settings| settings.base)
     }
 
     /// What the listener of this name speaks.

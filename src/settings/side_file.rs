@@ -13,6 +13,7 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+pub(crate) use super::encoding::{Comments, decode};
 use super::error::{Problem, SettingsError};
 use super::syntax::{self, Content, Node};
 use super::value::{Dialect, Kind, Raw, Unit, Value};
@@ -29,7 +30,7 @@ const PROBLEMS_MAX: usize = 20;
 /// The file cannot be read, is not YAML, or has a wrong or unknown key.
 pub fn read<T>(path: &Path, build: impl FnOnce(&mut Block<'_>) -> T) -> Result<T, SettingsError> {
     let name = path.display().to_string();
-    match read_text(path) {
+    match read_commented(path, Comments::Yaml) {
         Ok(text) => parse(&name, &text, build),
         Err(error) => Err(Problem::new(format!("cannot read {name}: {error}"), false).into()),
     }
@@ -61,32 +62,12 @@ pub fn parse<T>(
 /// # Errors
 /// The file cannot be read, is larger than 64 MiB, or has another encoding.
 pub fn read_text(path: &Path) -> io::Result<String> {
-    decode(&read_bytes(path)?)
+    read_commented(path, Comments::None)
 }
 
-/// As [`read_text`], for bytes that are at hand.
-pub(crate) fn decode(bytes: &[u8]) -> io::Result<String> {
-    let utf16 = |bytes: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units = bytes.as_chunks().0.iter().map(|pair| unit(*pair));
-        let text: Result<String, _> = char::decode_utf16(units).collect();
-        text.map_err(|_| io::Error::other("it is not valid UTF-16; save it as UTF-8"))
-    };
-    let text = match bytes {
-        [0xFF, 0xFE, 0, 0, ..] | [0, 0, 0xFE, 0xFF, ..] => {
-            Err(io::Error::other("it is UTF-32; save it as UTF-8"))
-        }
-        [0xFF, 0xFE, ..] | [1..=255, 0, 1..=255, 0, ..] => utf16(bytes, u16::from_le_bytes),
-        [0xFE, 0xFF, ..] | [0, 1..=255, 0, 1..=255, ..] => utf16(bytes, u16::from_be_bytes),
-        _ => str::from_utf8(bytes).map(str::to_owned).map_err(|error| {
-            let line = bytes[..error.valid_up_to()].split(|&b| b == b'\n').count();
-            io::Error::other(format!("line {line} is not UTF-8; save the file as UTF-8"))
-        }),
-    }?;
-    // files that were joined have byte order marks in the middle, and `copy` on Windows ends them with Ctrl-Z
-    let text = text
-        .trim_start_matches('\u{feff}')
-        .trim_end_matches('\u{1a}');
-    Ok(text.replace("\n\u{feff}", "\n"))
+/// As [`read_text`], for a file whose comments may also be Latin-1. Those are returned in UTF-8.
+pub(crate) fn read_commented(path: &Path, comments: Comments) -> io::Result<String> {
+    decode(&read_bytes(path)?, comments)
 }
 
 /// The bytes of a file.

@@ -114,6 +114,15 @@ pub(super) fn parse(text: &str) -> Result<Option<Node>, YamlError> {
     }
 }
 
+/// The line in which the first key or value with `wanted` begins. What is not YAML ends the search; [`parse`] reports it.
+pub(super) fn line_of_value_with(text: &str, wanted: char) -> Option<usize> {
+    let mut events = Parser::new_from_str(text).map_while(Result::ok);
+    events.find_map(|(event, span)| match event {
+        Event::Scalar(value, ..) if value.contains(wanted) => Some(span.start.line()),
+        _ => None,
+    })
+}
+
 struct Reader<'text> {
     text: &'text str,
     events: Parser<'text, StrInput<'text>>,

@@ -201,6 +201,8 @@ const ANY: u64 = u64::MAX;
 const PORT: Kind = number(1, 65_535);
 const COUNT: Kind = number(0, ANY);
 const SIZE: Kind = bytes(0, ANY);
+/// RFC 8449 allows no lower limit.
+const RECORD: Kind = bytes(64, 16 << 10);
 const MIB: u64 = 1 << 20;
 const WITH_CREDENTIALS: &[(&str, Part)] = &[
     ("username", Part::AccessControl),
@@ -270,10 +272,16 @@ pub(super) const ROWS: &[Row] = &[
     flag("tls", Kind::Listen, Preset::None, "MQTT over TLS, with the certificate of mqtt.tls").needs(&[Part::Tls]),
     flag("wss", Kind::Listen, Preset::None, "MQTT over WebSocket over TLS").needs(&[Part::WebSocket, Part::Tls]),
     flag("unix", Kind::Path, Preset::None, "MQTT over a Unix socket at this path").needs(&[Part::Unix]),
+    key("mqtt.forwarded-from", Kind::Cidrs, Preset::None,
+        "reverse proxies whose X-Forwarded-For gives the client's address on mqtt.ws and --wss, as addresses or ranges")
+        .flag("forwarded-from").needs(&[Part::WebSocket]),
     key("mqtt.tls.ca-cert", Kind::Path, Preset::None, "PEM file; when named, clients must show a certificate of this CA")
         .needs(&[Part::Tls]),
     key("mqtt.tls.server-cert", Kind::Path, Preset::None, "PEM file with the server's certificate chain").needs(&[Part::Tls]),
     key("mqtt.tls.server-key", Kind::Path, Preset::None, "PEM file with the server's private key").needs(&[Part::Tls]),
+    key("mqtt.tls.max-record-bytes", RECORD, Derived("full records, unless the client asks for smaller ones"),
+        "largest TLS record sent, with header and tag, also in the handshake; for devices with small buffers")
+        .needs(&[Part::Tls]).zero_is_default(),
     key("mqtt.tls.zero-rtt", Kind::Bool, Is("false"), "whether QUIC clients may send early data").needs(&[Part::Quic]),
 
     key("mqtt.listeners[].kind", Kind::Choice(ListenerKind::CHOICES), Is("tcp"), "transport of the listener")
@@ -288,8 +296,13 @@ pub(super) const ROWS: &[Row] = &[
     key("mqtt.listeners[].tls.min-version", Kind::Choice(TlsVersion::CHOICES), Is("1.2"), "oldest TLS version accepted")
         .needs(&[Part::Tls]),
     key("mqtt.listeners[].tls.crl", Kind::Path, Preset::None, "PEM file with revoked client certificates").needs(&[Part::Tls]),
+    key("mqtt.listeners[].tls.max-record-bytes", RECORD, Derived("mqtt.tls.max-record-bytes"), "as mqtt.tls.max-record-bytes")
+        .needs(&[Part::Tls]).zero_is_default(),
     key("mqtt.listeners[].proxy-protocol-from", Kind::Cidrs, Preset::None,
         "load balancers that send a PROXY header, as address ranges").needs(&[Part::ProxyProtocol]),
+    key("mqtt.listeners[].forwarded-from", Kind::Cidrs, Preset::None,
+        "reverse proxies whose X-Forwarded-For gives the address of a WebSocket client, as addresses or ranges")
+        .needs(&[Part::WebSocket]),
     key("mqtt.listeners[].max-connections", COUNT, Is("0"), "connections at once on this listener; 0 = only the global limit"),
     key("mqtt.listeners[].auth", Kind::Choice(AuthWay::CHOICES), Derived("auth-mode of the data source"),
         "what identifies a client on this listener; 0 allows everything here").values_need(WITH_CREDENTIALS),
@@ -389,6 +402,10 @@ pub(super) const ROWS: &[Row] = &[
     key("cluster.replace-dead", Kind::Bool, Is("false"),
         "a node with an empty raft-dir removes a dead member of its own name and joins in its place; what only that member \
          had is given up").flag("replace-dead"),
+    key("cluster.roster-file", Kind::Path, Preset::None,
+        "file with the names of the nodes that the cluster is meant to have, one per line, read again while the node runs; a \
+         stopping node hands over all its sessions, and is removed once the file no longer names it; a removed node that the \
+         file names joins again as a new member").flag("roster-file"),
     key("cluster.raft-log-level", Kind::Level, Is("warn"), "how much comqtt's raft logs").flag("raft-log-level")
         .unused("Raft events appear in the broker's own log"),
     key("cluster.secret-file", Kind::Path, Preset::None,

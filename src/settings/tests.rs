@@ -23,6 +23,15 @@ fn resolve(
     yaml: &str,
     parts: Parts,
 ) -> Result<Settings, SettingsError> {
+    resolve_extended(flags, variables, yaml, parts).map(|settings| settings.base)
+}
+
+fn resolve_extended(
+    flags: &[Flag<'_>],
+    variables: &[(&str, &str)],
+    yaml: &str,
+    parts: Parts,
+) -> Result<ExtendedSettings, SettingsError> {
     let flags: Vec<_> = flags
         .iter()
         .map(|&(flag, text)| (flag, text.to_owned()))
@@ -197,6 +206,7 @@ fn other_value(row: &Row, now: Option<&str>) -> String {
     match row.key {
         Some("cluster.lease") => return "3s".into(),
         Some("cluster.will-row-max") => return "1MiB".into(),
+        Some(key) if key.ends_with("max-record-bytes") => return "1KiB".into(),
         Some("mqtt.listeners[].address") => return "\":4321\"".into(),
         _ => {}
     }
@@ -371,9 +381,14 @@ fn a_revocation_list_needs_an_authority() {
 
 #[test]
 fn every_setting_works_through_the_file_and_through_its_flag_alike() {
-    let base_flags = [("tls", ":8883")];
-    let base =
-        resolve(&base_flags, &[], &full().yaml(), Parts::ALL).expect("the full settings are good");
+    let meaning = |settings: ExtendedSettings| ExtendedSettings {
+        base: meaning(settings.base),
+        access_warnings: Vec::new(),
+        ..settings
+    };
+    let base_flags = [("tls", ":8883"), ("wss", ":8085")];
+    let base = resolve_extended(&base_flags, &[], &full().yaml(), Parts::ALL)
+        .expect("the full settings are good");
     for row in ROWS
         .iter()
         .filter(|row| row.unused.is_none() && row.flag != Some("conf"))
@@ -385,7 +400,7 @@ fn every_setting_works_through_the_file_and_through_its_flag_alike() {
         let mut seen = Vec::new();
         for key in [row.key, row.also].into_iter().flatten() {
             let yaml = rest.clone().with(key, &value).yaml();
-            let settings = resolve(&base_flags, &[], &yaml, Parts::ALL)
+            let settings = resolve_extended(&base_flags, &[], &yaml, Parts::ALL)
                 .unwrap_or_else(|error| panic!("{yaml}\n{error}"));
             let shown: Vec<_> = settings
                 .named
@@ -405,12 +420,12 @@ fn every_setting_works_through_the_file_and_through_its_flag_alike() {
             let mut flags = base_flags.to_vec();
             flags.retain(|&(other, _)| other != flag);
             flags.push((flag, text));
-            let settings = resolve(&flags, &[], &rest.yaml(), Parts::ALL)
+            let settings = resolve_extended(&flags, &[], &rest.yaml(), Parts::ALL)
                 .unwrap_or_else(|error| panic!("--{flag}={text}\n{error}"));
             seen.push(meaning(settings));
             let variable = row.variable().expect("a flag has a variable");
-            let settings = resolve(
-                &base_flags[usize::from(flag == "tls")..],
+            let settings = resolve_extended(
+                &flags[..flags.len() - 1],
                 &[(&variable, text)],
                 &rest.yaml(),
                 Parts::ALL,

@@ -41,7 +41,7 @@ impl Validity {
         let (now, until) = (wall_ms() / 1000, shown(self.until_secs));
         if self.until_secs < now {
             Some(format!(
-                "the certificate in {file} expired on {until}; renew it and send SIGHUP"
+                "the certificate in {file} expired on {until}; renew it"
             ))
         } else if now < self.from_secs {
             let from = shown(self.from_secs);
@@ -50,9 +50,7 @@ impl Validity {
             ))
         } else {
             let is_near = self.until_secs - now < WARNING_AHEAD_SECS;
-            is_near.then(|| {
-                format!("the certificate in {file} expires on {until}; renew it and send SIGHUP")
-            })
+            is_near.then(|| format!("the certificate in {file} expires on {until}; renew it"))
         }
     }
 }

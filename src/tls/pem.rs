@@ -12,7 +12,7 @@ use base64::prelude::BASE64_STANDARD;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use x509_parser::{parse_x509_certificate, parse_x509_crl};
 
-use crate::settings::side_file;
+use crate::settings::side_file::{self, Comments};
 
 const BEGIN: &str = "-----BEGIN ";
 const DASHES: &str = "-----";
@@ -98,8 +98,8 @@ impl<'a> File<'a> {
     fn read(path: &'a Path) -> anyhow::Result<Self> {
         let bytes = side_file::read_bytes(path)
             .with_context(|| format!("{} cannot be read", path.display()))?;
-        // the text between the sections may have any encoding
-        let text = side_file::decode(&bytes)
+        // DER may look like damaged UTF-16
+        let text = side_file::decode(&bytes, Comments::Pem)
             .unwrap_or_else(|_| String::from_utf8_lossy(&bytes).into_owned());
         let text = text.replace("\\n", "\n").replace("\\r", "\n");
         let lines = text.split_inclusive(['\n', '\r']);

@@ -1,27 +1,24 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The running broker: the threads that it owns, and reloading of their files.
-
-use std::sync::Arc;
+//! The running broker: the threads that it owns.
 
 use corqtt_port::lane::Sender;
 use corqtt_shards::{Driven, ToShard};
 
-use super::listeners::Shown;
 use crate::auth::Authority;
 use crate::bridge::Bridge;
 use crate::cluster::Cluster;
 use crate::edge::Edge;
 use crate::quic_listener::QuicListeners;
-use crate::reload::Outcome;
 use crate::settings::Leave;
 use crate::store::Keeper;
-use crate::tls;
+use crate::tls::Shown;
 
 /// The running broker.
 #[derive(Debug)]
 pub struct Broker {
     pub(super) shards: Vec<Driven>,
     pub(super) inboxes: Vec<Sender<ToShard>>,
+    /// Of the MQTT listeners and of HTTPS.
     pub(super) certificates: Vec<Shown>,
     pub(super) edge: Edge,
     /// Dropped after the shards have ended, so that their last packets reach the clients.
@@ -48,28 +45,5 @@ impl Broker {
     /// Why this node cannot stay in its cluster, if that is what stops the broker.
     pub(crate) fn exclusion(&self) -> Option<&str> {
         self.cluster.as_ref()?.exclusion()
-    }
-
-    /// Reads every file again that may change under a running broker. What cannot be used changes nothing, and nobody is
-    /// disconnected.
-    #[must_use]
-    pub fn reload(&self) -> Vec<Outcome> {
-        let certificates = self.certificates.iter().map(|shown| {
-            let (what, of) = ("certificates", shown.id.as_str());
-            match tls::terms(&shown.files, Some(&shown.certificates.current())) {
-                Ok(terms) => {
-                    shown.certificates.exchange(Arc::new(terms));
-                    Outcome::taken_over(what, of)
-                }
-                Err(error) => Outcome::kept(what, of, format!("{error:#}")),
-            }
-        });
-        let of_cluster = self.cluster.as_ref().and_then(Cluster::reload);
-        let of_auth = self.authority.iter().flat_map(Authority::reload);
-        certificates
-            .chain(of_cluster)
-            .chain(of_auth)
-            .chain(self.edge.reload())
-            .collect()
     }
 }

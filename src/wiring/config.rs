@@ -10,11 +10,12 @@ use corqtt_shards::{Capabilities, Compatibilities, Config, Limits, NameHasher, R
 use corqtt_topics::Strategy;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use super::listeners::{Shown, listen};
+use super::listeners::listen;
 use super::placement::{placement, runtime};
 use crate::settings::{
-    self, Limit, MinorityPublish, OutboxFull, Settings, StorageSync, StorageWay,
+    self, ExtendedSettings, Limit, MinorityPublish, OutboxFull, Settings, StorageSync, StorageWay,
 };
+use crate::tls::Shown;
 use crate::{cluster, memory, random};
 
 /// File descriptors that are not for connections.
@@ -25,12 +26,16 @@ const QUIC_HEADROOM_BYTES: u64 = 16 << 20;
 const CONNECTIONS_FEW: usize = 500;
 
 /// What holds without a store: each start has a seed of its own.
-pub(crate) fn config(settings: &Settings, certificates: &mut Vec<Shown>) -> anyhow::Result<Config> {
+pub(crate) fn config(
+    settings: &ExtendedSettings,
+    certificates: &mut Vec<Shown>,
+) -> anyhow::Result<Config> {
     let descriptors = raise_descriptors();
     let (shards, cpus) = placement(settings)?;
     let mut listeners = Vec::new();
     for listener in &settings.listeners {
-        listeners.extend(listen(listener, certificates)?);
+        let record_bytes_max = settings.record_bytes_max.get(&listener.id).copied();
+        listeners.extend(listen(listener, record_bytes_max, certificates)?);
     }
     Ok(Config {
         shards,

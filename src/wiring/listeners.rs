@@ -4,21 +4,12 @@
 use std::sync::Arc;
 
 use anyhow::Context;
-use corqtt_shards::{Bound, Certificates, Listener, Network, bind, bind_udp, bind_unix, open_each};
+use corqtt_shards::{Bound, Listener, Network, bind, bind_udp, bind_unix, open_each};
 use corqtt_transport::websocket::Origins;
 
 use crate::edge::Http;
-use crate::settings::{self, Address, ListenerSettings, ListenerSocket, TlsSettings};
-use crate::tls;
-
-/// The certificates that a listener shows, and where they come from.
-#[derive(Debug)]
-pub(crate) struct Shown {
-    /// Of the listener.
-    pub(super) id: String,
-    pub(super) files: TlsSettings,
-    pub(super) certificates: Arc<Certificates>,
-}
+use crate::settings::{self, Address, Cidr, ListenerSettings, ListenerSocket};
+use crate::tls::Shown;
 
 /// The kernel lets one process bind an address twice, and would then deal out what connects to it. The settings were
 /// compared by their texts; here names are resolved.
@@ -37,6 +28,7 @@ pub(super) fn distinct(listeners: &[Listener], http: Option<&Http>) -> anyhow::R
 /// Opens a listener's addresses; a name may stand for several.
 pub(super) fn listen(
     listener: &ListenerSettings,
+    record_bytes_max: Option<usize>,
     certificates: &mut Vec<Shown>,
 ) -> anyhow::Result<Vec<Listener>> {
     let id = &listener.id;
@@ -56,33 +48,15 @@ pub(super) fn listen(
             open_each(resolve(address)?, |address| bind_udp(id, address))?
         }
     };
-    let shown = match &listener.socket {
-        ListenerSocket::Tls(_, files)
-        | ListenerSocket::Wss(_, files)
-        | ListenerSocket::Quic(_, files) => {
-            let terms = tls::terms(files, None).with_context(|| format!("listener {id}"))?;
-            let shown = Arc::new(Certificates::new(Arc::new(terms)));
-            certificates.push(Shown {
-                id: id.clone(),
-                files: files.clone(),
-                certificates: shown.clone(),
-            });
-            Some(shown)
-        }
-        _ => None,
-    };
+    let read = |files| Shown::read(id, files, record_bytes_max);
+    let shown = listener.socket.tls().map(read).transpose();
+    let shown = shown.with_context(|| format!("listener {id}"))?;
+    certificates.extend(shown.clone());
     let is_websocket = matches!(
         listener.socket,
         ListenerSocket::Ws(_) | ListenerSocket::Wss(..)
     );
-    let proxies: Vec<_> = listener
-        .proxy_protocol_from
-        .iter()
-        .map(|range| Network {
-            address: range.network,
-            prefix_bits: range.prefix_bits,
-        })
-        .collect();
+    let proxies = networks(&listener.proxy_protocol_from);
     let listeners = bound.into_iter().map(|bound| {
         let is_loopback = bound.ip().is_none_or(|address| address.ip().is_loopback());
         let allowed = listener.allowed_origins.iter().map(String::as_str);
@@ -92,7 +66,7 @@ pub(super) fn listen(
             id: id.clone(),
             bound: Arc::new(bound),
             proxies: proxies.clone(),
-            certificates: shown.clone(),
+            certificates: shown.as_ref().map(Shown::certificates),
             origins: is_websocket.then(|| Arc::new(origins)),
             connections_max: listener
                 .connections_max
@@ -100,4 +74,12 @@ pub(super) fn listen(
         })
     });
     listeners.collect()
+}
+
+pub(super) fn networks(ranges: &[Cidr]) -> Vec<Network> {
+    let network = |range: &Cidr| Network {
+        address: range.network,
+        prefix_bits: range.prefix_bits,
+    };
+    ranges.iter().map(network).collect()
 }

@@ -6,6 +6,7 @@ mod config;
 mod inboxes;
 mod listeners;
 mod placement;
+mod reload;
 mod shutdown;
 mod start;
 
@@ -13,5 +14,6 @@ pub use broker::Broker;
 #[cfg(feature = "doubles")]
 pub(crate) use config::{config, nothing, owner};
 pub use placement::missing_here;
+pub(crate) use reload::Watcher;
 
 pub use crate::ports::Edges;

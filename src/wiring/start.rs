@@ -19,7 +19,7 @@ use corqtt_topics::ShardId;
 use super::broker::Broker;
 use super::config::{config, nothing, owner};
 use super::inboxes::open_to_clients;
-use super::listeners::{Shown, distinct};
+use super::listeners::{distinct, networks};
 use super::placement::spare_cpu;
 use crate::auth::{self, Authority};
 use crate::bridge::{self, Bridge};
@@ -32,9 +32,10 @@ use crate::notify::{Notifier, SERVING};
 use crate::ports::Edges;
 use crate::quic_listener::QuicListeners;
 use crate::random;
-use crate::settings::{Settings, StorageWay};
+use crate::settings::{ExtendedSettings, Settings, StorageWay};
 use crate::signals::Signals;
 use crate::store::{self, Keeper, Opened};
+use crate::tls::Shown;
 
 impl Broker {
     /// Starts everything; clients can connect when it returns, or, in a cluster, when this node is in it.
@@ -43,6 +44,20 @@ impl Broker {
     /// When an address is taken, a CPU cannot be had, or the process runs out of something.
     pub fn start(
         settings: &Settings,
+        edges: Edges,
+        notifier: &Arc<Notifier>,
+        signals: &Signals,
+        log: &LogHandle,
+    ) -> anyhow::Result<Self> {
+        Self::start_extended(&settings.clone().into(), edges, notifier, signals, log)
+    }
+
+    /// As [`Broker::start`], with all keys.
+    ///
+    /// # Errors
+    /// When an address is taken, a CPU cannot be had, or the process runs out of something.
+    pub fn start_extended(
+        settings: &ExtendedSettings,
         edges: Edges,
         notifier: &Arc<Notifier>,
         signals: &Signals,
@@ -113,7 +128,7 @@ impl Broker {
 }
 
 /// Binds every address, and returns the shards' configuration with the listeners in it.
-fn bind(settings: &Settings) -> anyhow::Result<(Config, Vec<Shown>, Option<Http>)> {
+fn bind(settings: &ExtendedSettings) -> anyhow::Result<(Config, Vec<Shown>, Option<Http>)> {
     let mut certificates = Vec::new();
     let config = config(settings, &mut certificates)?;
     let http = settings
@@ -122,12 +137,13 @@ fn bind(settings: &Settings) -> anyhow::Result<(Config, Vec<Shown>, Option<Http>
         .map(|http| Http::bind(http, settings, &config.listeners))
         .transpose()?;
     distinct(&config.listeners, http.as_ref())?;
+    certificates.extend(http.as_ref().and_then(Http::certificates).cloned());
     Ok((config, certificates, http))
 }
 
 /// What the earlier phases of a start leave for the later ones.
 struct Node<'a> {
-    settings: &'a Settings,
+    settings: &'a ExtendedSettings,
     edges: Edges,
     config: Arc<Config>,
     inboxes: Vec<Sender<ToShard>>,
@@ -142,7 +158,7 @@ struct Node<'a> {
 impl<'a> Node<'a> {
     /// Opens the store and starts its thread. Also returns what each shard restores its sessions from.
     fn with_store(
-        settings: &'a Settings,
+        settings: &'a ExtendedSettings,
         edges: Edges,
         mut config: Config,
         inboxes: Vec<Sender<ToShard>>,
@@ -193,8 +209,13 @@ impl<'a> Node<'a> {
             config, inboxes, ..
         } = self;
         let before_login = self.settings.packet_bytes_max_before_login();
-        let admission =
-            Arc::new(Admission::new(config).with_packet_bytes_max_before_login(before_login));
+        let mut admission = Admission::new(config).with_packet_bytes_max_before_login(before_login);
+        for (number, listener) in (0..).zip(&config.listeners) {
+            if let Some(ranges) = self.settings.forwarded_from.get(&listener.id) {
+                admission = admission.with_reverse_proxies(number, networks(ranges));
+            }
+        }
+        let admission = Arc::new(admission);
         let to_others = lanes.map_or(&[][..], |lanes| &lanes.senders);
         let mut starting = Vec::new();
         let parts = (0..config.shards).zip(receivers).zip(restored);

@@ -329,7 +329,7 @@ impl Process {
         founds: bool,
         began_ns: u64,
     ) -> anyhow::Result<Self> {
-        let mut config = wiring::config(settings, &mut Vec::new())?;
+        let mut config = wiring::config(&settings.clone().into(), &mut Vec::new())?;
         let mut opened = node.disk.as_mut().map(Disk::open).transpose()?;
         let mut newest = 0;
         if let Some(opened) = &mut opened {

@@ -5,7 +5,6 @@ use super::Builder;
 use crate::settings::AuthSettings;
 use crate::settings::choices::{AuthSource, AuthWay, CertificateUser};
 use crate::settings::parts::Part;
-use crate::settings::value::Value;
 
 impl Builder<'_> {
     pub(super) fn auth(&mut self) -> AuthSettings {
@@ -13,31 +12,9 @@ impl Builder<'_> {
         let way = AuthWay::nth(values.choice("auth.way").unwrap_or_default());
         let source = AuthSource::nth(values.choice("auth.datasource").unwrap_or_default());
         let source_file = values.path("auth.conf-path");
-        let mut of_listeners = self
-            .listeners
-            .iter()
-            .filter_map(|(_, block)| block.choice("mqtt.listeners[].auth"));
-        let is_on_for_a_listener = of_listeners.any(|way| AuthWay::nth(way) != AuthWay::Anonymous);
-        if way == AuthWay::Anonymous {
-            for name in [
-                "auth.datasource",
-                "auth.conf-path",
-                "auth.blacklist-path",
-                "auth.certificate-user",
-            ] {
-                // the first choice of each is its "none"
-                if let Some(named) = values.named(name)
-                    && named.value != Value::Choice(0)
-                    && !is_on_for_a_listener
-                {
-                    let text = format!(
-                        "{} does nothing while clients are anonymous (auth-way 0)",
-                        named.origin
-                    );
-                    self.warn(text);
-                }
-            }
-        } else if let Some(named) = values.named("auth.way") {
+        if let Some(named) = values.named("auth.way")
+            && way != AuthWay::Anonymous
+        {
             if !self.parts.has(Part::AccessControl) {
                 // told with the other parts
             } else if source == AuthSource::Free {

@@ -1,28 +1,32 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Settings of the MQTT and HTTP listeners, with their certificates.
 
-use super::Builder;
+use std::collections::BTreeMap;
+
+use super::{Builder, to};
 use crate::settings::choices::{AuthSource, AuthWay, ListenerKind, TlsVersion};
 use crate::settings::error::Problem;
 use crate::settings::layers::{Origin, Values};
 use crate::settings::parts::Part;
 use crate::settings::paths;
-use crate::settings::value::Address;
+use crate::settings::value::{Address, Cidr};
 use crate::settings::{
     AuthSettings, HttpSettings, ListenerSettings, ListenerSocket, Missing, Notice, TlsSettings,
 };
 
 impl Builder<'_> {
-    pub(super) fn listeners(
+    /// The listeners, and the block of each that has one. Those come first.
+    pub(super) fn listeners<'b>(
         &mut self,
-        blocks: &[(Origin, Values)],
+        blocks: &'b [(Origin, Values)],
         auth: &AuthSettings,
         missing: &mut Vec<Missing>,
-    ) -> Vec<ListenerSettings> {
-        let mut found = Vec::new();
+    ) -> (Vec<ListenerSettings>, Vec<&'b Values>) {
+        let (mut found, mut of_found) = (Vec::new(), Vec::new());
         for (origin, values) in blocks {
             if let Some(listener) = self.listener(origin, values, auth) {
                 found.push(listener);
+                of_found.push(values);
             }
         }
         let mode = auth.effective_mode();
@@ -90,7 +94,61 @@ impl Builder<'_> {
             self.check_certificate_is_used();
         }
         self.warn_of_open(&found, mode);
+        (found, of_found)
+    }
+
+    /// `forwarded-from` by listener. Trust is not inherited: `mqtt.forwarded-from` is for those without a block.
+    pub(super) fn forwarded_from(
+        &mut self,
+        listeners: &[ListenerSettings],
+        blocks: &[&Values],
+    ) -> BTreeMap<String, Vec<Cidr>> {
+        let mut found = BTreeMap::new();
+        let mut unused = self.values.named("mqtt.forwarded-from");
+        for (place, listener) in listeners.iter().enumerate() {
+            let ranges = match (blocks.get(place), &listener.socket) {
+                (Some(block), _) => block.cidrs("mqtt.listeners[].forwarded-from"),
+                (None, ListenerSocket::Ws(_) | ListenerSocket::Wss(..)) => {
+                    unused = None;
+                    self.values.cidrs("mqtt.forwarded-from")
+                }
+                (None, _) => continue,
+            };
+            if let Some(all) = ranges.iter().find(|range| range.prefix_bits == 0) {
+                self.warn(format!(
+                    "forwarded-from of listener {} has {all}, so every client can choose its own address; list only the proxies",
+                    listener.id
+                ));
+            }
+            if !ranges.is_empty() {
+                found.insert(listener.id.clone(), ranges);
+            }
+        }
+        if let Some(named) = unused {
+            self.warn(format!(
+                "{} does nothing without --ws or --wss; a listener in mqtt.listeners takes a forwarded-from of its own",
+                named.origin
+            ));
+        }
         found
+    }
+
+    /// `max-record-bytes` by listener: its own, else that of `mqtt.tls`. QUIC has no records.
+    pub(super) fn record_bytes_max(
+        &self,
+        listeners: &[ListenerSettings],
+        blocks: &[&Values],
+    ) -> BTreeMap<String, usize> {
+        let of_all = self.values.number("mqtt.tls.max-record-bytes");
+        let limit = |(place, listener): (usize, &ListenerSettings)| {
+            let (ListenerSocket::Tls(..) | ListenerSocket::Wss(..)) = listener.socket else {
+                return None;
+            };
+            let block = blocks.get(place);
+            let own = block.and_then(|own| own.number("mqtt.listeners[].tls.max-record-bytes"));
+            Some((listener.id.clone(), to(own.or(of_all)?)))
+        };
+        listeners.iter().enumerate().filter_map(limit).collect()
     }
 
     /// Where a listener is open: to this machine only, if nobody named it and it has no login.
@@ -191,6 +249,15 @@ impl Builder<'_> {
             (
                 !is_websocket && !values.texts(&name("allowed-origins")).is_empty(),
                 "allowed-origins is for kind: ws or wss",
+            ),
+            (
+                !is_websocket && !values.cidrs(&name("forwarded-from")).is_empty(),
+                "forwarded-from is for kind: ws or wss; other kinds take proxy-protocol-from",
+            ),
+            (
+                !matches!(kind, ListenerKind::Tls | ListenerKind::Wss)
+                    && values.named(&name("tls.max-record-bytes")).is_some(),
+                "tls.max-record-bytes is for kind: tls or wss",
             ),
             (
                 kind == ListenerKind::Unix

@@ -4,6 +4,7 @@
 use maud::{Markup, html};
 
 use super::layout::{Column, Context, Page, error, password, search, select, submit, table, text};
+use crate::edge::http::login::PASSWORD_CHARS_MIN;
 
 const ACTIONS: Column = ("actions", "Actions", "end");
 
@@ -305,7 +306,7 @@ pub(super) fn profile(context: &Context) -> Page {
             (password("Current password", "old_password", "current-password"))
             (password("New password", "new_password", "new-password"))
             (password("Confirm password", "confirmation", "new-password"))
-            p class="hint" { "This ends your other logins, on all nodes." }
+            p class="hint" { "Use at least " (PASSWORD_CHARS_MIN) " characters. The change ends your other logins, on all nodes." }
             (submit("Change password"))
         }
     };

@@ -9,10 +9,9 @@ use std::process::ExitCode;
 use anyhow::{Context, ensure};
 use argh::FromArgs;
 
-use super::tokens::{Lasting, random, sha256};
+use super::tokens::{Lasting, random, read_text, sha256};
 use super::users::{self, Durability, Role, User};
 use crate::auth::passwd::{read_password, split_flags};
-use crate::settings::side_file::read_text;
 
 const HELP: &str = "\
 corqtt dashboard, for the users and tokens of the HTTP API and the dashboard
@@ -21,12 +20,13 @@ usage: corqtt dashboard passwd FILE USER [--role=ROLE] [--must-change] [--keep-p
        corqtt dashboard token FILE NAME [--role=ROLE] [--delete]
 
 passwd adds USER to a users file, or resets the user's password. The password is asked for at a terminal; otherwise it
-is the first line of standard input. FILE is dashboard.users-file, by default data/<node name>/dashboard/users.json.
+is the first line of standard input. It needs at least 8 characters. FILE is dashboard.users-file, by default
+data/<node name>/dashboard/users.json.
 
 token prints a new lasting token, and stores its SHA-256 in FILE, which is dashboard.tokens-file. It replaces an earlier
 token of the same NAME.
 
-FILE is created if it is missing. A running broker reads it again at SIGHUP.
+FILE is created if it is missing. A running broker reads it again within a few seconds.
 
   --role admin|viewer|metrics
         default: admin for a new user, metrics for a token
@@ -142,7 +142,9 @@ impl Command {
         }
         users::write(&self.file, &all, Durability::Synced)
             .with_context(|| format!("cannot write {file}"))?;
-        Ok(format!("wrote {file}; send SIGHUP to a running broker"))
+        Ok(format!(
+            "wrote {file}; a running broker reads it within a few seconds"
+        ))
     }
 
     fn edit_token(&self) -> anyhow::Result<String> {
@@ -168,7 +170,7 @@ impl Command {
                 lines.len() < old.lines().count(),
                 "{file} has no token {name:?}"
             );
-            format!("wrote {file}; send SIGHUP to a running broker")
+            format!("wrote {file}; a running broker reads it within a few seconds")
         } else {
             let (token, role) = (random::<32>(), self.role.unwrap_or(Role::Metrics));
             lines.push(format!("{name}:{}:{}\n", role.name(), sha256(&token)));

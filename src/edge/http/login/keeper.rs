@@ -47,8 +47,8 @@ pub(super) struct View {
 pub(super) enum Command {
     /// The answer is false if the change is outdated.
     Change(Change, oneshot::Sender<anyhow::Result<bool>>),
-    /// Reads the users file again.
-    Reload(std::sync::mpsc::Sender<anyhow::Result<()>>),
+    /// Reads the users file again. The answer is whether it has changed.
+    Reload(std::sync::mpsc::Sender<anyhow::Result<bool>>),
 }
 
 /// The state file.
@@ -130,6 +130,10 @@ impl Keeper {
         Ok(keeper)
     }
 
+    pub(super) fn users_file(&self) -> &Path {
+        &self.users_file
+    }
+
     pub(super) fn view(&self) -> watch::Receiver<Arc<View>> {
         self.view.subscribe()
     }
@@ -180,13 +184,13 @@ impl Keeper {
         }));
     }
 
-    async fn read_file(&mut self) -> anyhow::Result<()> {
+    async fn read_file(&mut self) -> anyhow::Result<bool> {
         let path = self.users_file.clone();
         let read = blocking(move || users::read(&path)).await;
-        self.is_file_bad = read.is_err();
-        self.file = read?;
+        let was_bad = std::mem::replace(&mut self.is_file_bad, read.is_err());
+        let before = std::mem::replace(&mut self.file, read?);
         self.publish();
-        Ok(())
+        Ok(was_bad || before != self.file)
     }
 
     /// Takes over a newer record. Returns the record's version on this node, 0 if there is none.
@@ -333,7 +337,7 @@ impl Keeper {
             let now = users::read(&path)?;
             ensure!(
                 now.is_none() || now == known,
-                "it was edited; send SIGHUP to read it"
+                "it has an edit that is not read yet"
             );
             Ok(users::write(&path, &users, durability)?)
         });

@@ -12,7 +12,7 @@ mod tokens;
 mod users;
 mod verifier;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,6 +26,7 @@ use utoipa::ToSchema;
 use self::accounts::{Account, Change};
 use self::keeper::{Command, Keeper, View};
 use self::tokens::{Claims, Lasting};
+pub(super) use self::users::PASSWORD_CHARS_MIN;
 pub(crate) use self::users::Role;
 use self::verifier::Verifier;
 use super::error::Failure;
@@ -96,9 +97,17 @@ fn read_key(path: &Path) -> anyhow::Result<Option<Vec<u8>>> {
     Ok(Some(key))
 }
 
+fn outcome<T>(what: &'static str, read: anyhow::Result<T>) -> Outcome {
+    match read {
+        Ok(_) => Outcome::taken_over(what, "dashboard"),
+        Err(error) => Outcome::kept(what, "dashboard", format!("{error:#}")),
+    }
+}
+
 /// Checks passwords and tokens.
 pub(crate) struct Login {
     settings: LoginSettings,
+    users_file: PathBuf,
     secrets: watch::Sender<Secrets>,
     view: watch::Receiver<Arc<View>>,
     commands: mpsc::Sender<Command>,
@@ -131,6 +140,7 @@ impl Login {
         let (commands, received) = mpsc::channel(CHANGES_MAX);
         let login = Self {
             settings: settings.clone(),
+            users_file: keeper.users_file().to_owned(),
             secrets: watch::Sender::new(Secrets::read(settings)?),
             view: keeper.view(),
             commands,
@@ -143,6 +153,7 @@ impl Login {
     pub(crate) fn closed() -> Self {
         Self {
             settings: LoginSettings::default(),
+            users_file: PathBuf::new(),
             secrets: watch::Sender::default(),
             view: watch::Sender::default().subscribe(),
             commands: mpsc::channel(1).0,
@@ -152,21 +163,47 @@ impl Login {
 
     /// Reads the files again. A bad file leaves the old one in force. It blocks, so the edge thread must not call it.
     pub(crate) fn reload(&self) -> Vec<Outcome> {
-        let outcome = |what, read: anyhow::Result<()>| match read {
-            Ok(()) => Outcome::taken_over(what, "dashboard"),
-            Err(error) => Outcome::kept(what, "dashboard", format!("{error:#}")),
-        };
-        let mut outcomes = Vec::new();
-        if self.settings.secret_file.is_some() || self.settings.tokens_file.is_some() {
-            let read =
-                Secrets::read(&self.settings).map(|new| drop(self.secrets.send_replace(new)));
-            outcomes.push(outcome("key and tokens", read));
-        }
+        let of_users = self.read_users().map(|read| outcome("users", read));
+        self.reload_secrets().into_iter().chain(of_users).collect()
+    }
+
+    pub(crate) fn users_file(&self) -> &Path {
+        &self.users_file
+    }
+
+    /// Reads the users file after it has changed. `None`: there is nothing new, as after the keeper's own write. It blocks.
+    pub(crate) fn reload_changed_users(&self) -> Option<Outcome> {
+        // the keeper would write a missing or empty file again, which the operator has removed for the next start
+        self.users_file
+            .metadata()
+            .ok()
+            .filter(|file| file.len() > 0)?;
+        let read = self.read_users().filter(|read| !matches!(read, Ok(false)));
+        read.map(|read| outcome("users", read))
+    }
+
+    /// Whether the users file has changed. `None`: the keeper has ended.
+    fn read_users(&self) -> Option<anyhow::Result<bool>> {
         let (reply, read) = std::sync::mpsc::channel();
-        if self.commands.blocking_send(Command::Reload(reply)).is_ok() {
-            outcomes.extend(read.recv().map(|read| outcome("users", read)));
-        }
-        outcomes
+        self.commands.blocking_send(Command::Reload(reply)).ok()?;
+        read.recv().ok()
+    }
+
+    /// The files of the signing key and of the lasting tokens.
+    pub(crate) fn secret_files(&self) -> Vec<PathBuf> {
+        let files = [&self.settings.secret_file, &self.settings.tokens_file];
+        files.into_iter().flatten().cloned().collect()
+    }
+
+    /// Reads the [`secret_files`](Self::secret_files) again. `None`: there are none.
+    pub(crate) fn reload_secrets(&self) -> Option<Outcome> {
+        (!self.secret_files().is_empty()).then(|| {
+            let read = Secrets::read(&self.settings);
+            outcome(
+                "key and tokens",
+                read.map(|new| self.secrets.send_replace(new)),
+            )
+        })
     }
 
     /// Who holds this token; `None` if it is wrong, expired or revoked.

@@ -11,7 +11,7 @@ use ring::rand::{self, SystemRandom};
 use serde::{Deserialize, Serialize};
 
 use super::users::Role;
-use crate::settings::side_file::read_text;
+use crate::settings::side_file::{Comments, read_commented};
 
 /// How long a login lasts.
 pub(super) const LOGIN_SECS: i64 = 24 * 3600;
@@ -90,6 +90,12 @@ fn parse(line: &str) -> Result<(String, (String, Role)), String> {
         }
         _ => Err("expected NAME:ROLE:SHA-256-HEX, as `corqtt dashboard token` writes it".into()),
     }
+}
+
+/// The text of a tokens file, with every kind of line end as `\n`.
+pub(super) fn read_text(path: &Path) -> std::io::Result<String> {
+    let text = read_commented(path, Comments::HashLines)?;
+    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 pub(super) fn sha256(text: &str) -> String {

@@ -18,6 +18,8 @@ use crate::settings::side_file::read_text;
 const BCRYPT_COST: u32 = 10;
 /// bcrypt ignores the rest of a longer password.
 const PASSWORD_BYTES_MAX: usize = 72;
+/// Of a new password; an existing one may be shorter.
+pub(crate) const PASSWORD_CHARS_MIN: usize = 8;
 /// The password of comqtt's sample file.
 pub(super) const SAMPLE_PASSWORD: &str = "admin";
 
@@ -89,13 +91,20 @@ pub(super) fn now() -> i64 {
 
 /// # Errors
 /// Why `password` cannot become a user's password.
-pub(super) const fn check_new_password(password: &str) -> Result<(), &'static str> {
-    match password.as_bytes() {
-        [] => Err("the new password is empty"),
-        b"admin" => Err("the password admin is public; choose another one"),
-        bytes if bytes.len() > PASSWORD_BYTES_MAX => Err("the new password exceeds 72 bytes"),
-        _ => Ok(()),
-    }
+pub(super) fn check_new_password(password: &str) -> Result<(), String> {
+    Err(match password {
+        "" => "the new password is empty".to_owned(),
+        SAMPLE_PASSWORD => "the password admin is public; choose another one".to_owned(),
+        _ if password.chars().count() < PASSWORD_CHARS_MIN => {
+            format!(
+                "the new password is too short; it needs at least {PASSWORD_CHARS_MIN} characters"
+            )
+        }
+        _ if password.len() > PASSWORD_BYTES_MAX => {
+            format!("the new password exceeds {PASSWORD_BYTES_MAX} bytes")
+        }
+        _ => return Ok(()),
+    })
 }
 
 /// Takes about 0.1 s of CPU.

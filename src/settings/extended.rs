@@ -1,0 +1,69 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The type that new settings go into. [`Settings`] and its structs are exhaustive, so they can gain no field.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::ops::Deref;
+use std::path::PathBuf;
+
+use super::parts::Parts;
+use super::{Cidr, Settings, SettingsError, host_name, layers};
+use crate::command_line::Args;
+
+/// [`Settings`], and the keys that it has no field for. Its `named`, `notices` and `in_force` cover all keys.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct ExtendedSettings {
+    pub base: Settings,
+    /// By the id of a WebSocket listener: the reverse proxies whose `X-Forwarded-For` is believed.
+    pub forwarded_from: BTreeMap<String, Vec<Cidr>>,
+    /// By the id of a TLS listener: the largest record that it sends, with header and tag.
+    pub record_bytes_max: BTreeMap<String, usize>,
+    /// The names of the nodes that the cluster is meant to have. `None` outside cluster mode.
+    pub roster_file: Option<PathBuf>,
+    /// The texts of those `notices` that say that clients get more access than a named setting suggests.
+    pub access_warnings: Vec<String>,
+}
+
+impl ExtendedSettings {
+    /// Reads every source for this build: these flags, these environment variables, the file that they name.
+    ///
+    /// # Errors
+    ///
+    /// Everything that is wrong, at once.
+    pub fn load(
+        args: &Args,
+        environment: impl IntoIterator<Item = (OsString, OsString)>,
+    ) -> Result<Self, SettingsError> {
+        let mut problems = Vec::new();
+        let environment = layers::corqtt_variables(environment, &mut problems);
+        let file = layers::read_file(args, &environment, &mut problems);
+        let sources = layers::Sources {
+            flags: &args.flags,
+            environment: &environment,
+            file: file.as_ref(),
+        };
+        sources.settings(Parts::BUILT, &host_name(), problems)
+    }
+}
+
+/// The other keys have their defaults.
+impl From<Settings> for ExtendedSettings {
+    fn from(base: Settings) -> Self {
+        Self {
+            base,
+            forwarded_from: BTreeMap::new(),
+            record_bytes_max: BTreeMap::new(),
+            roster_file: None,
+            access_warnings: Vec::new(),
+        }
+    }
+}
+
+impl Deref for ExtendedSettings {
+    type Target = Settings;
+
+    fn deref(&self) -> &Settings {
+        &self.base
+    }
+}

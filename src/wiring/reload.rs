@@ -1,0 +1,118 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Reads the files of a running broker again: all of them at SIGHUP, and those of one part when they have changed.
+//!
+//! The cluster secret is read at SIGHUP only. Its rotation goes in steps that the operator times across the nodes.
+
+use std::path::PathBuf;
+use std::time::{Instant, SystemTime};
+
+use super::broker::Broker;
+use crate::auth::Authority;
+use crate::cluster::Cluster;
+use crate::edge::http::Login;
+use crate::reload::Outcome;
+use crate::tls::Shown;
+use crate::watch::FileSet;
+
+/// What is reloaded as a whole.
+#[derive(Clone, Copy)]
+enum Part<'a> {
+    Listener(&'a Shown),
+    Links(&'a Cluster),
+    DashboardUsers(&'a Login),
+    DashboardSecrets(&'a Login),
+}
+
+impl Part<'_> {
+    fn files(self) -> Vec<PathBuf> {
+        match self {
+            Self::Listener(shown) => shown.files(),
+            Self::Links(cluster) => cluster.certificate_files(),
+            Self::DashboardUsers(login) => vec![login.users_file().to_owned()],
+            Self::DashboardSecrets(login) => login.secret_files(),
+        }
+    }
+
+    fn reload_changed(self) -> Vec<Outcome> {
+        match self {
+            Self::Listener(shown) => vec![shown.reload()],
+            Self::Links(cluster) => Vec::from_iter(cluster.reload_certificates()),
+            Self::DashboardUsers(login) => Vec::from_iter(login.reload_changed_users()),
+            Self::DashboardSecrets(login) => Vec::from_iter(login.reload_secrets()),
+        }
+    }
+}
+
+impl Broker {
+    /// Reads every file again that may change under a running broker. What cannot be used changes nothing, and nobody is
+    /// disconnected.
+    #[must_use]
+    pub fn reload(&self) -> Vec<Outcome> {
+        let certificates = self.certificates.iter().map(Shown::reload);
+        let of_cluster = self.cluster.as_ref().and_then(Cluster::reload);
+        let of_auth = self.authority.iter().flat_map(Authority::reload);
+        let of_dashboard = self.edge.login().into_iter().flat_map(Login::reload);
+        certificates
+            .chain(of_cluster)
+            .chain(of_auth)
+            .chain(of_dashboard)
+            .collect()
+    }
+}
+
+/// The files of a broker, by part. The main thread owns it.
+pub(crate) struct Watcher<'a> {
+    broker: &'a Broker,
+    parts: Vec<(Part<'a>, FileSet)>,
+}
+
+impl<'a> Watcher<'a> {
+    /// `started`: before the broker read its first file.
+    pub(crate) fn new(broker: &'a Broker, started: SystemTime) -> Self {
+        let login = broker.edge.login();
+        let parts = (broker.certificates.iter().map(Part::Listener))
+            .chain(broker.cluster.as_ref().map(Part::Links))
+            .chain(login.map(Part::DashboardUsers))
+            .chain(login.map(Part::DashboardSecrets));
+        let parts = parts.map(|part| {
+            let mut files = FileSet::default();
+            files.follow(part.files(), started);
+            (part, files)
+        });
+        Self {
+            broker,
+            parts: parts.collect(),
+        }
+    }
+
+    /// Reloads each part whose files have changed and come to rest. A bad file is therefore reported once.
+    pub(crate) fn reload_changed(&mut self) -> Vec<Outcome> {
+        let mut outcomes = Vec::new();
+        for (part, files) in &mut self.parts {
+            if !files.poll_changed(Instant::now()) {
+                continue;
+            }
+            if let Some(pipe) = files.pipe() {
+                log::warn!(pipe:% = pipe.display(); "a changed file is not read, because a pipe would be read with it; send SIGHUP");
+                continue;
+            }
+            let began = SystemTime::now();
+            outcomes.extend(part.reload_changed());
+            files.follow(part.files(), began);
+        }
+        outcomes
+    }
+
+    /// [`Broker::reload`]. What it reads is not read a second time.
+    pub(crate) fn reload_all(&mut self) -> Vec<Outcome> {
+        let began = SystemTime::now();
+        for (_, files) in &mut self.parts {
+            files.forget_changes();
+        }
+        let outcomes = self.broker.reload();
+        for (part, files) in &mut self.parts {
+            files.follow(part.files(), began);
+        }
+        outcomes
+    }
+}
