@@ -21,11 +21,15 @@ RULES, GRAFANA = ROOT / "configs/prometheus-alerts.yml", ROOT / "configs/grafana
 
 @pytest.fixture(scope="module")
 def node(tmp_path_factory):
-    """A node with a peer, a store and an auth source, and a token for it."""
+    """A node with a peer, a store, an auth source and a bridge, and a token for it."""
     directory = tmp_path_factory.mktemp("scraped")
     token = dashboard_command("token", directory / "tokens", "prometheus")
     (directory / "users.yml").write_text("users: {}\n")
+    options = {"brokers": [f"127.0.0.1:{free_ports(1)[0]}"], "topic": "t", "async": True}
+    (directory / "bridge.yml").write_text(yaml.safe_dump({"kafka-options": options, "buffer": {"disk-bytes": 0}}))
     more = {
+        "bridge-way": 1,
+        "bridge-path": str(directory / "bridge.yml"),
         "auth": {"way": 1, "datasource": "file", "conf-path": str(directory / "users.yml")},
         "dashboard": {"tokens-file": str(directory / "tokens"), "require-login": True},
     }
