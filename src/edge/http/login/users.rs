@@ -122,9 +122,12 @@ pub(super) fn read(path: &Path) -> anyhow::Result<Option<Vec<User>>> {
         }
         _ => return Ok(None),
     };
-    // Go writes an empty list as `null`. serde's own message may quote a hash.
+    // Go writes an empty list as `null`. serde's own message may quote a hash, unless it is about the syntax.
     let users: Option<Vec<User>> = serde_json::from_str(&text).map_err(|error| {
         let line = error.line();
+        if error.is_syntax() || error.is_eof() {
+            return anyhow::anyhow!("{shown}:{line}: not JSON: {error}");
+        }
         anyhow::anyhow!(
             "{shown}:{line}: expected a JSON array of objects with username, hash and role"
         )
