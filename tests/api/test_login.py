@@ -214,6 +214,22 @@ def test_check_reads_the_files(tmp_path, key):
     assert (done.returncode, f"dashboard.{key}" in done.stdout) == (1, True), done.stdout
 
 
+def test_a_new_password_needs_eight_characters_and_an_old_one_does_not(tmp_path):
+    users = tmp_path / "users.json"
+    of_a = "$2b$04$abcdefghijklmnopqrstuuMFdJu9yVgmagVAIC24fOZkaFqd3s9JC"
+    users.write_text(json.dumps([{"username": "admin", "role": "admin", "hash": of_a}]))
+    with pytest.raises(subprocess.CalledProcessError) as refused:
+        dashboard_command("passwd", users, "admin", stdin="1234567")
+    assert "at least 8 characters" in refused.value.stderr
+    with running({"users-file": str(users)}) as broker:
+        api = log_in(broker, password="a")
+        for short in ("b", "1234567", "äöüäöüä"):
+            answer = api.request("POST", CHANGE_PASSWORD, {"old_password": "a", "new_password": short})
+            assert "at least 8 characters" in str(answer.expect(400))
+        api.post(CHANGE_PASSWORD, {"old_password": "a", "new_password": "12345678"})
+        log_in(broker, password="12345678")
+
+
 def test_https_has_a_secure_cookie_and_reloads_its_certificate(tmp_path, files):
     authority = Authority(tmp_path)
     authority.issue_server()

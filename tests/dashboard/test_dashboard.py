@@ -99,6 +99,7 @@ def first_login(page, nodes):
     press(page, "Log in")
     # The form is there before the script that handles it. This waits for the page's load event.
     page.wait_for_url("**/dashboard/profile")
+    expect(page.get_by_text("Use at least 8 characters")).to_be_visible()
     fill(page, Current_password=password, New_password=PASSWORD, Confirm_password=PASSWORD)
     press(page, "Change password")
     expect(page.get_by_role("region", name="Health")).to_contain_text("Healthy")

@@ -128,7 +128,7 @@ def test_check_names_the_cause(tmp_path, text, cause):
         "x-a: &a {tcp: ':1'}\nx-b: &b {tcp: '127.0.0.1:1999'}\nshards: 2\nmqtt: {<<: [*b, *a], limits: {connections: 1000000}}",
         json.dumps({"shards": 2, "mqtt": {"tcp": "127.0.0.1:1999", "limits": {"connections": 1e6}}}, indent="\t"),
     ],
-    ids=["bom-crlf", "cr", "utf-16", "utf-16-without-bom", "joined", "documents", "helm", "go", "merge", "json"],
+    ids=["bom-crlf", "cr", "utf-16", "latin-1", "utf-16-without-bom", "joined", "documents", "helm", "go", "merge", "json"],
 )
 def test_a_variant_means_the_same_as_the_clean_file(tmp_path, text):
     status, report = check_text(tmp_path, text)
