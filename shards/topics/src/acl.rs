@@ -86,13 +86,13 @@ impl Acl {
     #[must_use]
     pub fn judge_subscription(&self, filter: &str, names: Names<'_>) -> Decision<'_> {
         let decision = self.judge(Action::Read, filter, names);
-        if decision.rule.is_some() {
+        if decision.allowed || decision.by_list {
             return decision;
         }
-        let rule = self.source.grant_of_a_part(filter, names);
+        let grant = self.source.grant_of_a_part(filter, decision.rule, names);
         Decision {
-            allowed: rule.is_some(),
-            rule,
+            allowed: grant.is_some(),
+            rule: grant.or(decision.rule),
             by_list: false,
         }
     }

@@ -49,13 +49,35 @@ pub struct Names<'a> {
     pub username: &'a str,
 }
 
+impl<'a> Names<'a> {
+    const fn of(self, letter: u8) -> &'a str {
+        match letter {
+            b'u' => self.username,
+            _ => self.client_id,
+        }
+    }
+}
+
+/// Whether a name can stand in a level of a rule without changing which levels the rule has or reaches.
+pub(super) fn fits_a_level(name: &str) -> bool {
+    let is_special = |byte| matches!(byte, b'/' | b'+' | b'#');
+    !name.is_empty() && !name.starts_with('$') && !name.bytes().any(is_special)
+}
+
 /// A topic filter and a permission.
+///
+/// A malformed rule, whose text is no topic filter, grants nothing. It refuses the most that it could mean: all topics below its
+/// well-formed leading levels.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Rule {
     filter: Box<str>,
     permission: Permission,
     /// `%u` and `%c` stand for names.
     has_names: bool,
+    /// It is a `pattern` line of mosquitto, which counts only where no other rule decides.
+    is_pattern: bool,
+    /// The first level that a topic filter cannot have.
+    malformed_level: Option<u16>,
     /// Bytes of the leading levels that match only themselves, without the `/` behind them.
     prefix_bytes: usize,
 }
@@ -83,9 +105,18 @@ impl Rule {
         Self::build(filter, permission, false)
     }
 
+    /// A `pattern` line of mosquitto: as [`Rule::new`], but any other rule of the source goes before it.
+    #[must_use]
+    pub fn pattern(filter: &str, permission: Permission) -> Self {
+        Self {
+            is_pattern: true,
+            ..Self::new(filter, permission)
+        }
+    }
+
     fn build(filter: &str, permission: Permission, has_names: bool) -> Self {
         let is_plain = |level: &&str| {
-            !matches!(*level, "+" | "#") && (!has_names || split_at_name(level).is_none())
+            !level.contains(['+', '#', '\0']) && (!has_names || split_at_name(level).is_none())
         };
         let plain = filter.split('/').take_while(is_plain);
         let with_separators: usize = plain.map(|level| level.len() + 1).sum();
@@ -93,8 +124,36 @@ impl Rule {
             filter: filter.into(),
             permission,
             has_names,
+            is_pattern: false,
+            malformed_level: malformed_level(filter),
             prefix_bytes: with_separators.saturating_sub(1),
         }
+    }
+
+    /// Whether its text is no topic filter.
+    #[must_use]
+    pub const fn is_malformed(&self) -> bool {
+        self.malformed_level.is_some()
+    }
+
+    pub(super) const fn is_pattern(&self) -> bool {
+        self.is_pattern
+    }
+
+    /// This pattern with the names put in, as mosquitto does it. `None`: it does not apply to this client.
+    pub(super) fn substituted(&self, names: Names<'_>) -> Option<Self> {
+        let (mut filter, mut rest) = (String::new(), &*self.filter);
+        while let Some((before, letter, behind)) = split_at_name(rest) {
+            let name = Some(names.of(letter)).filter(|name| !name.is_empty())?;
+            filter.extend([before, name]);
+            rest = behind;
+        }
+        filter.push_str(rest);
+        // a client must not name its way into `$SYS`
+        (filter.starts_with('$') == self.filter.starts_with('$')).then(|| Self {
+            is_pattern: true,
+            ..Self::literal(&filter, self.permission)
+        })
     }
 
     /// The filter as it was written.
@@ -127,12 +186,11 @@ impl Rule {
             return false;
         }
         let denies = self.permission == Permission::Deny;
-        let mut levels = self.filter.split('/');
+        let malformed_level = self.malformed_level.map(usize::from);
         let mut others = subject.split('/');
-        while let Some(level) = levels.next() {
-            if level == "#" {
-                // `a/#/b` is no filter: it grants nothing, and denies the most that it could mean
-                return denies || levels.next().is_none();
+        for (at, level) in self.filter.split('/').enumerate() {
+            if level == "#" || Some(at) == malformed_level {
+                return true;
             }
             match others.next() {
                 None => return false,
@@ -155,8 +213,24 @@ impl Rule {
 
 impl fmt::Display for Rule {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", self.filter, self.permission as u8)
+        write!(f, "{}: {}", self.filter, self.permission as u8)?;
+        if self.is_malformed() {
+            f.write_str(" (not a topic filter)")?;
+        }
+        Ok(())
     }
+}
+
+/// The index of the first level that breaks the rules for topic filters `[MQTT-4.7.1-2] [MQTT-4.7.1-3] [MQTT-4.7.3-1]`.
+fn malformed_level(filter: &str) -> Option<u16> {
+    let last = filter.matches('/').count();
+    let is_malformed = |(at, level): (usize, &str)| match level {
+        "+" => false,
+        "#" => at != last,
+        _ => filter.is_empty() || level.contains(['+', '#', '\0']),
+    };
+    let at = filter.split('/').enumerate().position(is_malformed)?;
+    Some(u16::try_from(at).unwrap_or(u16::MAX))
 }
 
 /// The text before the first `%u` or `%c`, its letter, and the text behind it.
@@ -170,12 +244,8 @@ fn split_at_name(text: &str) -> Option<(&str, u8, &str)> {
 fn matches_with_names(mut level: &str, other: &str, names: Names<'_>) -> Option<bool> {
     let mut rest = Some(other);
     while let Some((before, letter, behind)) = split_at_name(level) {
-        let name = match letter {
-            b'u' => names.username,
-            _ => names.client_id,
-        };
-        let is_special = |byte| matches!(byte, b'/' | b'+' | b'#');
-        if name.is_empty() || name.starts_with('$') || name.bytes().any(is_special) {
+        let name = names.of(letter);
+        if !fits_a_level(name) {
             return None;
         }
         rest = rest.and_then(|rest| rest.strip_prefix(before)?.strip_prefix(name));

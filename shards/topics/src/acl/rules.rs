@@ -2,7 +2,7 @@
 //! A set of rules, compiled to find the one that decides.
 
 use super::Action;
-use super::rule::{Names, Permission, Relation, Rule};
+use super::rule::{Names, Permission, Relation, Rule, fits_a_level};
 
 /// Up to so many rules, looking at each is quicker than searching.
 const SCAN_MAX: usize = 16;
@@ -14,8 +14,8 @@ pub enum Matching {
     Longest,
     /// As `Longest`, and a rule also matches all topics below it (`prefix-match`).
     LongestPrefix,
-    /// As in mosquitto: a `deny` wins, otherwise any rule that allows the action. A leading wildcard matches no `$` topic, and
-    /// a subscription is granted if a part of it may be read.
+    /// As in mosquitto: a `deny` wins, otherwise any rule that allows the action; patterns come last. A leading wildcard matches
+    /// no `$` topic, and a subscription is granted if a part of it may be read.
     Mosquitto,
 }
 
@@ -56,6 +56,32 @@ impl Rules {
         &self.rules
     }
 
+    /// Which of the matching rules decides.
+    #[must_use]
+    pub const fn matching(&self) -> Matching {
+        self.matching
+    }
+
+    /// The rules for a client whose names mosquitto's patterns treat differently than `%u` and `%c` are treated elsewhere: `/`
+    /// adds levels, and `+` or `#` switches all patterns off. `None`: these rules serve the client as they are.
+    #[must_use]
+    pub fn for_names(&self, names: Names<'_>) -> Option<Self> {
+        let both = [names.client_id, names.username];
+        if both.into_iter().all(fits_a_level) || !self.rules.iter().any(Rule::is_pattern) {
+            return None;
+        }
+        let has_wildcard = both.iter().any(|name| name.contains(['+', '#']));
+        let rules = self
+            .rules
+            .iter()
+            .filter_map(|rule| match rule.is_pattern() {
+                false => Some(rule.clone()),
+                true if has_wildcard => None,
+                true => rule.substituted(names),
+            });
+        Some(Self::new(rules, self.matching))
+    }
+
     /// The deciding one among the rules that cover a topic or a filter.
     pub(super) fn decide(&self, action: Action, subject: &str, names: Names<'_>) -> Option<&Rule> {
         let mut best: Option<(&Rule, (usize, bool))> = None;
@@ -85,13 +111,20 @@ impl Rules {
         })
     }
 
-    /// With mosquitto's meaning: a rule that lets the client read some topic of `filter`.
-    pub(super) fn grant_of_a_part(&self, filter: &str, names: Names<'_>) -> Option<&Rule> {
+    /// With mosquitto's meaning: a rule that outranks `covering`, and lets the client read some topic of `filter`.
+    pub(super) fn grant_of_a_part(
+        &self,
+        filter: &str,
+        covering: Option<&Rule>,
+        names: Names<'_>,
+    ) -> Option<&Rule> {
         if self.matching != Matching::Mosquitto {
             return None;
         }
+        let to_beat = covering.and_then(|rule| self.rank(rule, Action::Read));
         self.rules.iter().find(|rule| {
             rule.permission().allows(Action::Read)
+                && self.rank(rule, Action::Read) > to_beat
                 && self.relates(rule, Relation::Overlaps, filter, names)
         })
     }
@@ -99,10 +132,13 @@ impl Rules {
     /// Of two matching rules the higher one decides. `None`: this one has no say on `action`.
     fn rank(&self, rule: &Rule, action: Action) -> Option<(usize, bool)> {
         let refuses = !rule.permission().allows(action);
+        let denies = rule.permission() == Permission::Deny;
         match self.matching {
+            _ if rule.is_malformed() && denies => Some((usize::MAX, true)),
+            _ if rule.is_malformed() && !refuses => None,
             Matching::Longest | Matching::LongestPrefix => Some((rule.filter().len(), refuses)),
-            Matching::Mosquitto if refuses && rule.permission() != Permission::Deny => None,
-            Matching::Mosquitto => Some((0, refuses)),
+            Matching::Mosquitto if refuses && !denies => None,
+            Matching::Mosquitto => Some((usize::from(!rule.is_pattern()), refuses)),
         }
     }
 

@@ -104,6 +104,52 @@ fn a_filter_with_levels_behind_its_hash_grants_nothing() {
 }
 
 #[test]
+fn a_malformed_rule_refuses_all_below_its_leading_levels() {
+    for filter in ["door/# ", "door/# # staff only", "door/a+", "door/\0"] {
+        let denied = acl(&[("#", 3), ("door/open/for/a/long/time", 3), (filter, 0)]);
+        assert!(!writes(&denied, "door/open/for/a/long/time") && writes(&denied, "hall"));
+        assert!(subscribes(&denied, "#") && !denied.reads_all_of("#", ANN));
+        let read_only = acl(&[("#", 3), (filter, 1)]);
+        assert!(reads(&read_only, "door/open") && !writes(&read_only, "door/open"));
+        assert!(!reads(&acl(&[(filter, 3)]), "door/open"));
+    }
+    for filter in ["door#", ""] {
+        assert!(!writes(&acl(&[("#", 3), (filter, 0)]), "hall"));
+    }
+}
+
+#[test]
+fn mosquittos_patterns_come_last_and_take_names_with_levels() {
+    let rules = Rules::new(
+        [
+            Rule::literal("door/front", Permission::Read),
+            Rule::pattern("door/#", Permission::Deny),
+            Rule::pattern("data/%u", Permission::Write),
+            Rule::pattern("%c/#", Permission::Read),
+        ],
+        Matching::Mosquitto,
+    );
+    let judge = |client_id, username, action, topic| {
+        let names = Names {
+            client_id,
+            username,
+        };
+        let rules = rules.for_names(names).unwrap_or_else(|| rules.clone());
+        let acl = Acl::new(Vec::new(), Arc::new(rules));
+        acl.judge(action, topic, names).allowed
+    };
+    assert!(judge("c", "ann", Action::Read, "door/front"));
+    assert!(!judge("door", "ann", Action::Read, "door/back"));
+    assert!(judge("c", "hall/1", Action::Write, "data/hall/1"));
+    assert!(!judge("c+", "ann", Action::Write, "data/ann"));
+    assert!(!judge("c", "", Action::Write, "data/"));
+    assert!(!judge("$SYS", "ann", Action::Read, "$SYS/x"));
+    let acl = Acl::new(Vec::new(), Arc::new(rules));
+    assert!(subscribes(&acl, "door/#") && !acl.reads_all_of("door/#", ANN));
+    assert!(!subscribes(&acl, "door/back"));
+}
+
+#[test]
 fn the_order_of_rules_makes_no_difference() {
     assert_eq!(
         acl(&[("a", 1), ("b", 2)]),
