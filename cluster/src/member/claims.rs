@@ -15,7 +15,7 @@ use super::{Member, RETRY};
 use crate::core::Proposer;
 use crate::entry::{Claim, ClientEntry, Delta};
 use crate::level::ProtocolLevel;
-use crate::machine::{Answer, Verdict};
+use crate::machine::{Answer, ClientRow, Kind, Verdict};
 use crate::own::{Way, Wish};
 use crate::raft::{Agreed, BatchError};
 use crate::threads::lock;
@@ -30,37 +30,55 @@ impl Member {
         asked: claims::Claim,
         has_will: bool,
     ) {
-        if !self.has_to_wait(proposer, &asked, has_will) {
-            return self.decide(proposer, asked, has_will);
+        let (row, applied) = proposer.client(&asked.client_id);
+        if !self.has_to_wait(proposer, &asked, row.as_ref(), has_will) {
+            return self.decide(proposer, asked, (row, applied), has_will);
         }
         let (member, asking) = (self.clone(), proposer.clone());
         proposer.spawn(async move {
             let until = Instant::now() + member.queued_max();
-            while member.has_to_wait(&asking, &asked, has_will) && Instant::now() < until {
+            let row = || asking.client(&asked.client_id).0;
+            while member.has_to_wait(&asking, &asked, row().as_ref(), has_will)
+                && Instant::now() < until
+            {
                 sleep(WAIT_PERIOD).await;
             }
             member.answer(&asked, claims::Verdict::Again);
         });
     }
 
-    /// Whether a claim would be refused now for a reason that passes: an earlier claim of its client is open, or the lease
-    /// has lapsed so recently that a new leader may be on its way.
-    fn has_to_wait(&self, proposer: &Proposer, asked: &claims::Claim, has_will: bool) -> bool {
-        let needs_lease = || {
-            has_will
-                || !asked.clean_start
-                || asked.expiry_secs > 0
-                || proposer.client(&asked.client_id).0.is_some()
-        };
+    /// Whether a claim would be refused now for a reason that passes: an earlier claim of its client is open, another
+    /// user's clean session has just ended here, or the lease has lapsed so recently that a new leader may be on its way.
+    fn has_to_wait(
+        &self,
+        proposer: &Proposer,
+        asked: &claims::Claim,
+        row: Option<&ClientRow>,
+        has_will: bool,
+    ) -> bool {
+        let needs_lease = has_will || !asked.clean_start || asked.expiry_secs > 0 || row.is_some();
+        // a shard claims no client id that another user has on that shard, so the end of that connection is being announced
+        let is_ending = row.is_some_and(|row| {
+            row.kind == Kind::Clean
+                && row.connected.is_some_and(|(node, _)| node == proposer.me())
+                && row.user.is_some()
+                && row.user.as_deref() != asked.username.as_deref()
+        });
         lock(&self.clients).is_claimed(&asked.client_id)
-            || proposer.expects_lease(&self.lease) && needs_lease()
+            || is_ending
+            || needs_lease && proposer.expects_lease(&self.lease)
     }
 
-    fn decide(self: &Arc<Self>, proposer: &Proposer, asked: claims::Claim, has_will: bool) {
+    fn decide(
+        self: &Arc<Self>,
+        proposer: &Proposer,
+        asked: claims::Claim,
+        (row, applied): (Option<ClientRow>, u64),
+        has_will: bool,
+    ) {
         if proposer.is_behind() {
             return self.answer(&asked, claims::Verdict::Behind);
         }
-        let (row, applied) = proposer.client(&asked.client_id);
         // below that level a row without a login key refuses every client that has one
         let stays_keyless = row.as_ref().is_some_and(|row| row.user.is_none())
             && proposer.protocol_level() < ProtocolLevel::LOGIN_KEYS;

@@ -212,6 +212,17 @@ pub trait Auth: Send {
     fn knows_method(&self, method: &str) -> bool;
     /// Asks. The verdict at once, or `None` and later an [`Answer`] in the shard's inbox.
     fn ask(&mut self, question: Question) -> Option<Verdict>;
+    /// Asks whether the user who owns a session was deleted, so that a Clean Start by another user may end the session.
+    /// `owner` has only a client id if the session is on another node.
+    ///
+    /// It is answered like [`Auth::ask`]. Yes is a [`Grant`] whose user name is the owner's login key.
+    fn ask_owner_deleted(
+        &mut self,
+        _connection: ConnectionKey,
+        _owner: Identity,
+    ) -> Option<Verdict> {
+        Some(Verdict::Deny(ReasonCode::NOT_AUTHORIZED))
+    }
 }
 
 /// Everybody may do everything: no credentials are set up.

@@ -3,12 +3,12 @@
 
 use corqtt_codec::{Connect, ReasonCode};
 use corqtt_port::auth::{Grant, Identity, Login, LoginKey, Owner, Proof, Question, Verdict, Wish};
-use corqtt_topics::acl::{Action, Names};
+use corqtt_topics::acl::{Action, Matching, Names};
 
 use crate::access::judge::Ruling;
 use crate::access::table::{Granted, Judged, Terms, at_ms};
 use crate::mqtt::connect::will_of;
-use crate::mqtt::pending::{Admitted, Pending};
+use crate::mqtt::pending::{Admitted, Pending, Replacing};
 use crate::net::reason::{Denial, Why};
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
@@ -116,6 +116,7 @@ impl Shard {
             granted: self.access.is_on().then(|| Box::new(granted)),
             earlier_wills: Vec::new(),
             number: 0,
+            replacing: Replacing::NotAsked,
         };
         match self.forbidden_will(connect, &admitted) {
             None => self.open_session(slot, connect, packet, admitted),
@@ -164,12 +165,16 @@ impl Shard {
             username: admitted.owner(connect).username.unwrap_or_default(),
         };
         let decision = acl.judge(Action::Write, topic, names);
+        // mosquitto admits such a client, and judges its will only when it is sent
+        if !decision.by_list && acl.source().matching() == Matching::Mosquitto {
+            return None;
+        }
         let is_allowed = self.access.count(Judged::Will, decision.allowed);
         let ruling = Ruling::Of(decision);
         (!is_allowed).then(|| format!("its will for {topic} is forbidden, rule: {ruling}").into())
     }
 
-    fn deny(
+    pub(super) fn deny(
         &mut self,
         slot: ConnectionSlot,
         connect: &Connect<'_>,

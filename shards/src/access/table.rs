@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use corqtt_port::ConnectionKey;
 use corqtt_port::admin::ByReason;
-use corqtt_port::auth::{Auth, Lease, Login, Question, Verdict};
+use corqtt_port::auth::{Auth, Identity, Lease, Login, Question, Verdict};
 use corqtt_topics::acl::{Acl, Action, Names};
 
 use crate::access::ban_list::Bans;
@@ -168,6 +168,15 @@ impl Access {
     /// The verdict at once, or `None` and later an answer in the inbox.
     pub(crate) fn ask(&mut self, question: Question) -> Option<Verdict> {
         self.auth.ask(question)
+    }
+
+    /// As [`Auth::ask_owner_deleted`].
+    pub(super) fn ask_owner_deleted(
+        &mut self,
+        connection: ConnectionKey,
+        owner: Identity,
+    ) -> Option<Verdict> {
+        self.auth.ask_owner_deleted(connection, owner)
     }
 
     pub(crate) fn method(&mut self, connection: ConnectionSlot) -> Option<&mut Method> {

@@ -10,8 +10,7 @@ use corqtt_port::claims::{Claim, FromCluster, ToCluster, Verdict};
 use corqtt_session::DropReason;
 
 use crate::limits::limited::Limited;
-use crate::mqtt::accept::OTHER_USER;
-use crate::mqtt::pending::{Admitted, Claiming, Pending, connect_of};
+use crate::mqtt::pending::{Admitted, Claiming, Pending, Replacing, connect_of};
 use crate::mqtt::will::WillOwner;
 use crate::net::connection::Stage;
 use crate::net::reason::{Close, Why};
@@ -30,7 +29,9 @@ impl Shard {
         admitted: Admitted,
     ) {
         let client_id = admitted.client_id(connect);
-        let said = if connect.will.is_some() {
+        // a claim for a deleted user only ends that user's session, and leaves none
+        let is_own = !matches!(admitted.replacing, Replacing::ClaimingAs(_));
+        let said = if is_own && connect.will.is_some() {
             ToCluster::ClaimWithWill
         } else {
             ToCluster::Claim
@@ -39,9 +40,13 @@ impl Shard {
             shard: self.me,
             connection: self.connections.key(slot),
             client_id: client_id.into(),
-            username: admitted.owner(connect).key(client_id).map(Into::into),
+            username: admitted.claim_key(connect).map(Into::into),
             clean_start: connect.clean_start,
-            expiry_secs: self.expiry_secs(connect).0,
+            expiry_secs: if is_own {
+                self.expiry_secs(connect).0
+            } else {
+                0
+            },
         }));
         let connection = &mut self.connections[slot];
         connection.pending = Some(Box::new(Pending::Claim(Claiming {
@@ -178,10 +183,19 @@ impl Shard {
                 number,
                 clean_start,
             } => {
-                let lives = claiming
-                    .is_some_and(|(slot, claiming)| self.claim_granted(slot, claiming, number));
-                if !lives {
-                    self.give_back(client_id, number, clean_start);
+                match claiming {
+                    Some((slot, claiming))
+                        if matches!(claiming.admitted.replacing, Replacing::ClaimingAs(_)) =>
+                    {
+                        self.give_back(client_id, number, clean_start);
+                        self.session_replaced(slot, claiming);
+                    }
+                    Some((slot, claiming)) => {
+                        if !self.claim_granted(slot, claiming, number) {
+                            self.give_back(client_id, number, clean_start);
+                        }
+                    }
+                    None => self.give_back(client_id, number, clean_start),
                 }
                 return;
             }
@@ -193,7 +207,7 @@ impl Shard {
                 if let Some((slot, Claiming { packet, admitted })) = claiming
                     && let Some(connect) = connect_of(&packet)
                 {
-                    self.claim(slot, &connect, &packet, admitted);
+                    self.take_client_id(slot, &connect, &packet, admitted);
                 }
                 return;
             }
@@ -201,7 +215,14 @@ impl Shard {
                 ReasonCode::SERVER_UNAVAILABLE,
                 "another node holds its session, and cannot hand it over now",
             ),
-            Verdict::OtherUser => (ReasonCode::NOT_AUTHORIZED, OTHER_USER),
+            Verdict::OtherUser => {
+                if let Some((slot, Claiming { packet, admitted })) = claiming
+                    && let Some(connect) = connect_of(&packet)
+                {
+                    self.meet_other_user(slot, &connect, &packet, admitted);
+                }
+                return;
+            }
             Verdict::Unknown => (
                 ReasonCode::SERVER_UNAVAILABLE,
                 "the cluster did not agree on its client id in time",

@@ -98,12 +98,26 @@ impl Shard {
                 LastWords::BehindStore => self.persistence.wait(Waiter::Connect(key)),
             };
         }
-        if !self.cluster.is_on() {
-            self.admit_client(slot, connect, admitted);
-        } else if let Some(refused) = self.refusal(connect, &admitted) {
-            self.refuse(slot, connect, refused.reason, refused.why);
-        } else {
-            self.claim(slot, connect, packet, admitted);
+        self.take_client_id(slot, connect, packet, admitted);
+    }
+
+    /// Admits the client, or in a cluster claims its client id, unless it is refused.
+    pub(crate) fn take_client_id(
+        &mut self,
+        slot: ConnectionSlot,
+        connect: &Connect<'_>,
+        packet: &[u8],
+        admitted: Admitted,
+    ) {
+        match self.refusal(connect, &admitted) {
+            Some(refused) if refused.why == OTHER_USER => {
+                self.meet_other_user(slot, connect, packet, admitted);
+            }
+            Some(refused) => self.refuse(slot, connect, refused.reason, refused.why),
+            None if self.cluster.is_on() => self.claim(slot, connect, packet, admitted),
+            None => {
+                self.admit_client(slot, connect, admitted);
+            }
         }
     }
 
@@ -125,7 +139,7 @@ impl Shard {
         if self.access.is_on()
             && let Some(existing) = self.sessions.find(client_id)
             && let Some(key) = self.login_key(existing)
-            && Some(key) != admitted.owner(connect).key(client_id)
+            && Some(key) != admitted.claim_key(connect)
         {
             return refused(ReasonCode::NOT_AUTHORIZED, OTHER_USER);
         }

@@ -179,6 +179,7 @@ impl Shard {
             Pending::Connect { packet, assigned } => {
                 self.connect_answered(slot, &packet, assigned, answer.verdict)
             }
+            Pending::Owner(claiming) => self.owner_answered(slot, claiming, answer.verdict),
             Pending::Auth => self.auth_verdict(slot, answer.verdict),
             Pending::Subscribe(under_way) => {
                 self.continue_subscribing(slot, under_way, Some(&answer.verdict))

@@ -1,6 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What a connection waits for before its next packet is decoded.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use corqtt_codec::{Connect, Packet, Version, decode};
 use corqtt_port::auth::Owner;
@@ -22,6 +24,8 @@ pub(crate) enum Pending {
         packet: Box<[u8]>,
         admitted: Admitted,
     },
+    /// CONNECT waits to hear whether the user who owns its session was deleted.
+    Owner(Claiming),
     /// CONNECT waits for the cluster.
     Claim(Claiming),
     /// CONNACK waits for the store.
@@ -46,7 +50,7 @@ impl Pending {
         let packet = match self {
             Self::Refused(client_id) => return Some(client_id),
             Self::Connect { packet, .. } | Self::Behind { packet, .. } => packet,
-            Self::Claim(claiming) => claiming.packet(),
+            Self::Owner(claiming) | Self::Claim(claiming) => claiming.packet(),
             Self::Open(_)
             | Self::Auth
             | Self::Subscribe(_)
@@ -85,11 +89,32 @@ pub(crate) struct Admitted {
     pub(crate) number: u64,
     /// Ids of the client's earlier wills, which must not follow its CONNACK.
     pub(crate) earlier_wills: Vec<u64>,
+    pub(crate) replacing: Replacing,
+}
+
+/// How far a Clean Start has come with ending the session of another user.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) enum Replacing {
+    #[default]
+    NotAsked,
+    /// The client id is being claimed under this login key of a deleted user, which ends that user's session on any node.
+    ClaimingAs(Arc<str>),
+    Done,
 }
 
 impl Admitted {
     pub(crate) fn client_id<'a>(&'a self, connect: &Connect<'a>) -> &'a str {
         self.assigned.as_deref().unwrap_or(connect.client_id)
+    }
+
+    /// The login key under which its client id is claimed.
+    pub(crate) fn claim_key<'a>(&'a self, connect: &Connect<'a>) -> Option<&'a str> {
+        match &self.replacing {
+            Replacing::ClaimingAs(key) => Some(key),
+            Replacing::NotAsked | Replacing::Done => {
+                self.owner(connect).key(self.client_id(connect))
+            }
+        }
     }
 
     /// As whom the client of `connect` comes.
