@@ -2,3 +2,4 @@
 
 mosquitto-passwords: /etc/mosquitto/passwd  # its password_file
 mosquitto-acl: /etc/mosquitto/acl           # its acl_file; without it, every user may use every topic
+# allow-anonymous: true                     # its allow_anonymous

@@ -4,7 +4,7 @@
 mod replica;
 
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, OnceLock};
 
 use corqtt_cluster::Proposer;
 use corqtt_port::auth::Identity;
@@ -12,40 +12,49 @@ use corqtt_port::lane::Sender;
 use corqtt_topics::acl::Action;
 use tokio::sync::{Mutex, oneshot};
 
-use super::config::SourceFile;
 use super::edit::{Edit, EditError};
-use super::passwd::edit::{self as file, Entry};
+use super::loader::Loader;
+use super::passwd::edit as file;
 use super::password::NewHash;
 use super::policy::{Explanation, Reply, Request};
 use super::service::Command;
 use crate::blocking::blocking;
-use crate::settings::{AuthSettings, AuthSource};
+use crate::settings::{AuthSource, Settings};
 
 /// A handle to the source of users and rules.
 pub(crate) struct Admin {
-    settings: AuthSettings,
-    checks_logins: bool,
+    loader: Arc<Loader>,
     commands: Sender<Command>,
+    /// For the auth thread, once the node has joined.
+    cluster: Arc<OnceLock<Proposer>>,
+    raft_dir: PathBuf,
+    minority_start: bool,
     /// One change, hash or reading of the users file at a time.
     turn: Mutex<()>,
 }
 
 impl Admin {
     pub(super) fn new(
-        settings: AuthSettings,
-        checks_logins: bool,
+        settings: &Settings,
+        loader: Arc<Loader>,
         commands: Sender<Command>,
+        cluster: Arc<OnceLock<Proposer>>,
     ) -> Self {
         Self {
-            settings,
-            checks_logins,
+            loader,
             commands,
+            cluster,
+            raft_dir: settings.raft_dir.clone(),
+            minority_start: settings
+                .cluster
+                .as_ref()
+                .is_some_and(|it| it.minority_start),
             turn: Mutex::new(()),
         }
     }
 
-    pub(crate) const fn source(&self) -> AuthSource {
-        self.settings.source
+    pub(crate) fn source(&self) -> AuthSource {
+        self.loader.settings().source
     }
 
     pub(crate) async fn is_writable(&self) -> bool {
@@ -114,9 +123,12 @@ impl Admin {
                     Some(replica::edit_file(cluster, path, key, edit).await?)
                 }
                 (Some(path), None) => {
-                    let of = key.clone();
-                    let entry = blocking(move || file::edited(&path, &of, edit)).await?;
-                    self.write_file(vec![(key, entry)]).await?;
+                    let loader = self.loader.clone();
+                    blocking(move || {
+                        file::edit(&path, &key, edit)?;
+                        loader.reload(None).map_err(EditError::Failed)
+                    })
+                    .await?;
                     None
                 }
                 (None, _) => self.edit_server(key, edit, cluster.as_ref()).await?,
@@ -159,33 +171,9 @@ impl Admin {
         let _ = forgotten.await;
     }
 
-    /// Writes entries to the users file, and puts the file in force.
-    async fn write_file(&self, entries: Vec<(String, Entry)>) -> Result<(), EditError> {
-        let Some(path) = self.users_file() else {
-            return Ok(());
-        };
-        let (settings, checks_logins) = (self.settings.clone(), self.checks_logins);
-        let commands = self.commands.clone();
-        blocking(move || {
-            file::write(&path, &entries)?;
-            let source =
-                SourceFile::read_again(&settings, checks_logins).map_err(EditError::Failed)?;
-            let (done, in_force) = mpsc::channel();
-            commands.push(Command::Reload {
-                source: Some(Box::new(source)),
-                list: None,
-                done,
-            });
-            in_force.recv().map_err(|_| stopping())
-        })
-        .await
-    }
-
     fn users_file(&self) -> Option<PathBuf> {
-        self.settings
-            .source_file
-            .clone()
-            .filter(|_| self.source() == AuthSource::File)
+        let path = self.loader.settings().source_file.clone();
+        path.filter(|_| self.source() == AuthSource::File)
     }
 
     async fn read<T: Send + 'static>(

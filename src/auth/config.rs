@@ -1,16 +1,20 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The files that `auth.conf-path` and `auth.blacklist-path` name.
 
-use std::path::Path;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
+use corqtt_topics::acl::{Matching, Rules};
+
+use super::file_rules::{Warnings, read_rules};
 use super::list::List;
+use super::passwd::edit::Entries;
 use super::source::{self, Source};
 use super::{cache, one_line};
-use crate::settings::side_file::{self, Block};
-use crate::settings::{
-    AuthSettings, AuthSource, AuthWay, CertificateUser, Settings, SettingsError,
-};
+use crate::settings::side_file::{self, Block, Comments, Field};
+use crate::settings::{AuthSettings, AuthSource, AuthWay, CertificateUser, Settings};
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 const TIMEOUT_MAX_SECS: u64 = 600;
@@ -37,11 +41,12 @@ impl Config {
             return Ok(None);
         }
         let list = auth.blacklist_file.as_deref().map(List::read).transpose();
+        let list = list.map_err(|error| one_line(&error));
         let (source, list) = match (SourceFile::read(auth), list) {
             (Ok(source), Ok(list)) => (source, list.unwrap_or_default()),
             (source, list) => {
                 let errors = [source.err(), list.err()];
-                let errors: Vec<_> = errors.iter().flatten().map(one_line).collect();
+                let errors: Vec<_> = errors.into_iter().flatten().collect();
                 anyhow::bail!("{}", errors.join("; "));
             }
         };
@@ -71,7 +76,12 @@ impl Config {
     pub(crate) fn summary(&self) -> String {
         let file = &self.source;
         let (place, auth, acl) = (file.source.place(), file.auth_mode, file.acl_mode);
-        format!("{place}, auth-mode {auth}, acl-mode {acl}")
+        let anonymous = if file.allows_anonymous {
+            ", anonymous clients allowed"
+        } else {
+            ""
+        };
+        format!("{place}, auth-mode {auth}, acl-mode {acl}{anonymous}")
     }
 }
 
@@ -85,41 +95,62 @@ pub(super) struct SourceFile {
     /// Bounds one lookup, and the wait for a password hash.
     pub(super) timeout: Duration,
     pub(super) source: Box<dyn Source>,
+    /// Clients without a user name are admitted.
+    pub(super) allows_anonymous: bool,
+    /// `None`: their rules are those that the source has under the empty key.
+    pub(super) anonymous_rules: Option<Arc<Rules>>,
     pub(super) warnings: Vec<String>,
+    /// The files that it names.
+    pub(super) paths: Vec<PathBuf>,
+    /// Its text, if the users are in it.
+    users_text: Option<String>,
 }
 
 impl SourceFile {
-    pub(super) fn read(settings: &AuthSettings) -> Result<Self, SettingsError> {
+    pub(super) fn path(settings: &AuthSettings) -> &Path {
         let path = settings.source_file.as_deref();
-        let path = path.expect("the settings require a file when authentication is on");
-        let build = |root: &mut Block<'_>| Self::build(root, settings, path);
+        path.expect("the settings require a file when authentication is on")
+    }
+
+    pub(super) fn read(settings: &AuthSettings) -> Result<Self, String> {
+        let path = Self::path(settings);
         let may_be_missing = settings.users_optional && settings.source == AuthSource::File;
-        let file = if may_be_missing && matches!(path.try_exists(), Ok(false)) {
-            side_file::parse(&path.display().to_string(), "", build)?
-        } else {
-            side_file::read(path, build)?
+        let text = match side_file::read_commented(path, Comments::Yaml) {
+            Err(error) if may_be_missing && error.kind() == io::ErrorKind::NotFound => {
+                String::new()
+            }
+            read => read.map_err(|error| format!("cannot read {}: {error}", path.display()))?,
         };
-        Ok(file.expect("a source that cannot be built records a problem"))
+        Self::parse(settings, text, &Entries::new())
     }
 
-    /// Reads the file of a running broker. `checks_logins`: it had a non-zero `auth-mode` at start.
-    pub(super) fn read_again(settings: &AuthSettings, checks_logins: bool) -> Result<Self, String> {
-        // a file that was truncated is valid, but would delete every user or let everybody in
-        if let Some(path) = &settings.source_file
-            && path.metadata().is_ok_and(|file| file.len() == 0)
-        {
-            return Err(format!("{} is empty", path.display()));
+    /// `overrides` count instead of the entries of a users file.
+    pub(super) fn parse(
+        settings: &AuthSettings,
+        text: String,
+        overrides: &Entries,
+    ) -> Result<Self, String> {
+        let name = Self::path(settings).display().to_string();
+        let file = side_file::parse(&name, &text, |root| Self::build(root, settings, overrides));
+        let file = file.map_err(|error| one_line(&error))?;
+        let mut file = file.expect("a source that cannot be built records a problem");
+        // the only files that a users file names are mosquitto's
+        if settings.source == AuthSource::File && file.paths.is_empty() {
+            file.users_text = Some(text);
         }
-        let source = Self::read(settings).map_err(|error| one_line(&error))?;
-        if checks_logins && source.auth_mode == AuthWay::Anonymous {
-            return Err(
-                "auth-mode would become 0, which admits everybody; that needs a restart".into(),
-            );
-        }
-        Ok(source)
+        Ok(file)
     }
 
-    fn build(root: &mut Block<'_>, settings: &AuthSettings, path: &Path) -> Option<Self> {
+    pub(super) fn checks_logins(&self) -> bool {
+        self.auth_mode != AuthWay::Anonymous
+    }
+
+    pub(super) const fn take_users_text(&mut self) -> Option<String> {
+        self.users_text.take()
+    }
+
+    fn build(root: &mut Block<'_>, settings: &AuthSettings, overrides: &Entries) -> Option<Self> {
+        let path = Self::path(settings);
         let kind = settings.source;
         let (auth_mode, acl_mode) = (kind.mode(root, "auth-mode"), kind.mode(root, "acl-mode"));
         let cache = cache::Settings::read(&mut root.take("cache").block());
@@ -129,6 +160,14 @@ impl SourceFile {
             field.refuse("must be longer than 0");
         }
         let mut warnings = mode_warnings(auth_mode, acl_mode, settings);
+        let allows_anonymous = root.take("allow-anonymous").bool().unwrap_or(false);
+        let mut located = Vec::new();
+        let mut anonymous_rules = read_anonymous_rules(
+            root,
+            allows_anonymous && acl_mode != AuthWay::Anonymous,
+            path,
+            &mut located,
+        );
         let source: Box<dyn Source> = match kind {
             AuthSource::Redis => Box::new(source::Redis::read(root, timeout)?),
             AuthSource::Mysql => Box::new(source::mysql(root, timeout)),
@@ -140,12 +179,25 @@ impl SourceFile {
                 timeout,
                 &mut warnings,
             )?),
-            AuthSource::File => Box::new(source::Users::read(root, path, &mut warnings)),
+            AuthSource::File => {
+                let users = source::Users::read(root, path, overrides, &mut warnings, &mut located);
+                anonymous_rules.get_or_insert_with(|| users.anonymous_rules());
+                Box::new(users)
+            }
             AuthSource::Jwt => Box::new(source::Jwt::read(root, &mut warnings)?),
             AuthSource::Free => {
                 unreachable!("the settings require a source when authentication is on")
             }
         };
+        let has_no_rules = anonymous_rules
+            .as_ref()
+            .map_or(kind == AuthSource::Jwt, |rules| rules.rules().is_empty());
+        if allows_anonymous && acl_mode != AuthWay::Anonymous && has_no_rules {
+            warnings.push(
+                "anonymous clients have no rules, and may use no topic; add anonymous-acl"
+                    .to_owned(),
+            );
+        }
         let named = |text| format!("{}: {text}", path.display());
         Some(Self {
             auth_mode,
@@ -153,9 +205,34 @@ impl SourceFile {
             cache,
             timeout,
             source,
-            warnings: warnings.into_iter().map(named).collect(),
+            allows_anonymous,
+            anonymous_rules,
+            warnings: warnings.into_iter().map(named).chain(located).collect(),
+            paths: root.paths(),
+            users_text: None,
         })
     }
+}
+
+/// Reads `anonymous-acl`. `applies`: anonymous clients are admitted, and rules are judged.
+fn read_anonymous_rules(
+    root: &mut Block<'_>,
+    applies: bool,
+    path: &Path,
+    located: &mut Vec<String>,
+) -> Option<Arc<Rules>> {
+    let field = Some(root.take("anonymous-acl")).filter(Field::is_present)?;
+    let mut warnings = Warnings::default();
+    if !applies {
+        warnings.add(
+            path,
+            field.line(),
+            "anonymous-acl has no effect without allow-anonymous: true and an acl-mode of 1 or 2",
+        );
+    }
+    let rules = read_rules(field, path, &mut warnings);
+    located.extend(warnings.into_lines());
+    Some(Arc::new(Rules::new(rules, Matching::Longest)))
 }
 
 fn mode_warnings(auth_mode: AuthWay, acl_mode: AuthWay, settings: &AuthSettings) -> Vec<String> {

@@ -31,6 +31,8 @@ pub(super) enum Purpose {
     Renewal,
     /// As a login; while the source fails, the last value counts until its rules lapse.
     Will,
+    /// A session is to be ended if its owner does not exist; no cached value counts.
+    Owner,
 }
 
 /// The lookups in flight. Each gives its value and the time at which it began.
@@ -81,6 +83,7 @@ impl Directory {
     ) -> Result<Aged<Arc<Rules>>, Refusal> {
         let fetch = async || {
             let rules = self.file.source.rules(key).await?;
+            self.warn_of_malformed(key, &rules);
             Ok(interner.borrow_mut().intern(rules))
         };
         self.get(&self.rules_flights, key, purpose, fetch).await
@@ -140,6 +143,7 @@ impl Directory {
             Purpose::Login | Purpose::Will => settings.ttl,
             Purpose::WrongPassword => settings.negative_ttl,
             Purpose::Renewal => settings.ttl / 2,
+            Purpose::Owner => Duration::ZERO,
         };
         if let Some(found) = self.cached(key, age_max) {
             return Ok(found);
@@ -168,6 +172,19 @@ impl Directory {
                 self.cached(key, settings.ttl * 2).ok_or(refusal)
             }
             Err(refusal) => Err(refusal),
+        }
+    }
+
+    /// The rules of a file are checked when it is read.
+    fn warn_of_malformed(&self, key: &str, rules: &Rules) {
+        if self.file.source.is_remote()
+            && let Some(rule) = rules.rules().iter().find(|rule| rule.is_malformed())
+            && self
+                .health
+                .borrow_mut()
+                .handle_malformed_rule(Instant::now())
+        {
+            log::warn!(source = self.file.source.place(), key = key, rule = rule.filter(); "a rule is not a topic filter: it grants nothing, and refuses all that it could mean; correct it");
         }
     }
 

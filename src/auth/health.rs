@@ -17,6 +17,7 @@ pub(super) struct Health {
     /// The log's last word on the source is that it fails.
     is_logged_as_failing: bool,
     logged_at: Option<Instant>,
+    rule_logged_at: Option<Instant>,
 }
 
 impl Health {
@@ -32,6 +33,11 @@ impl Health {
         let is_news = !self.is_logged_as_failing && is_due(&mut self.logged_at, LOG_INTERVAL, now);
         self.is_logged_as_failing |= is_news;
         is_news
+    }
+
+    /// Notes a rule that is no topic filter. True: log it.
+    pub(super) fn handle_malformed_rule(&mut self, now: Instant) -> bool {
+        is_due(&mut self.rule_logged_at, LOG_INTERVAL, now)
     }
 
     /// Whether a renewal may ask the source now.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use corqtt_port::auth::Identity;
 use corqtt_topics::acl::{Matching, Rules};
 
-use super::file_rules::read_rules;
+use super::file_rules::{Warnings, read_rules};
 use crate::settings::SettingsError;
 use crate::settings::side_file::{self, Block};
 
@@ -50,10 +50,8 @@ impl List {
 
     fn build(root: &mut Block<'_>, path: &Path) -> Self {
         let mut list = Self::default();
-        let mut unused = |line, text| {
-            list.warnings
-                .push(format!("{}:{line}: {text}", path.display()))
-        };
+        let mut warnings = Warnings::default();
+        let mut unused = |line, text| warnings.add(path, line, text);
         let users = root.take("users");
         if users.is_present() {
             unused(
@@ -78,12 +76,13 @@ impl List {
         }
         for item in root.take("acl").items() {
             let mut entry = item.block();
-            let rules = read_rules(entry.take("filters"));
+            let rules = read_rules(entry.take("filters"), path, &mut warnings);
             list.rules.push(RulesEntry {
                 clients: Selector::read(&mut entry),
                 rules: (!rules.is_empty()).then(|| Arc::new(Rules::new(rules, Matching::Longest))),
             });
         }
+        list.warnings = warnings.into_lines();
         list
     }
 
@@ -96,6 +95,13 @@ impl List {
         self.logins
             .iter()
             .find(|entry| entry.clients.matches(client))
+    }
+
+    /// Whether an entry could admit this client without a password, from some address.
+    pub(super) fn may_admit(&self, client_id: &str, username: &str) -> bool {
+        let admits =
+            |entry: &LoginEntry| entry.allows && entry.clients.matches_names(client_id, username);
+        self.logins.iter().any(admits)
     }
 
     pub(super) fn layers(&self, client: &Identity) -> Layers {
@@ -138,17 +144,19 @@ impl Selector {
     }
 
     fn matches(&self, client: &Identity) -> bool {
-        let pairs = [
-            (&self.client_id, &*client.client_id),
-            (&self.username, client.username.as_deref().unwrap_or("")),
-            (&self.remote, &*client.remote),
-        ];
-        pairs.into_iter().all(|(pattern, value)| {
-            pattern
-                .as_deref()
-                .is_none_or(|pattern| matches(pattern, value))
-        })
+        let username = client.username.as_deref().unwrap_or("");
+        self.matches_names(&client.client_id, username) && selects(&self.remote, &client.remote)
     }
+
+    fn matches_names(&self, client_id: &str, username: &str) -> bool {
+        selects(&self.client_id, client_id) && selects(&self.username, username)
+    }
+}
+
+fn selects(pattern: &Option<String>, value: &str) -> bool {
+    pattern
+        .as_deref()
+        .is_none_or(|pattern| matches(pattern, value))
 }
 
 /// comqtt's patterns: `ab*` needs at least one byte behind `ab`, and a leading `*` is no wildcard.

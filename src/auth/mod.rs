@@ -21,6 +21,7 @@ mod fingerprint;
 mod health;
 mod interner;
 mod list;
+mod loader;
 mod metrics;
 pub(crate) mod passwd;
 mod password;
@@ -30,17 +31,21 @@ mod port;
 mod refusal;
 mod scram;
 mod service;
+mod shared_users;
 mod source;
+mod verified;
 
-use std::sync::{Arc, mpsc};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
 
 use anyhow::Context;
 use corqtt_port::auth::Auth;
 use corqtt_port::lane::Sender;
 use corqtt_shards::{Listener, ToShard};
+use tokio::sync::watch;
 
 use crate::reload::Outcome;
-use crate::settings::{AuthSettings, AuthWay, Settings, SettingsError};
+use crate::settings::{Settings, SettingsError};
 
 pub(crate) use admin::Admin;
 pub(crate) use config::Config;
@@ -48,18 +53,17 @@ pub(crate) use edit::{Edit, EditError};
 pub(crate) use metrics::Metrics;
 pub(crate) use policy::Explanation;
 
-use config::SourceFile;
 use list::List;
+use loader::Loader;
 use policy::Listeners;
 use port::Port;
-use service::Command;
+use service::{ClusterView, Command, Thread};
 
 /// The running auth thread. It ends when this is dropped.
 #[derive(Debug)]
 pub(crate) struct Authority {
-    settings: AuthSettings,
-    /// The source's file had a non-zero `auth-mode` at start, so listeners may have left loopback.
-    checks_logins: bool,
+    loader: Arc<Loader>,
+    admin: Arc<Admin>,
     listeners: Listeners,
     commands: Sender<Command>,
     metrics: Arc<Metrics>,
@@ -71,20 +75,40 @@ impl Authority {
     /// # Errors
     /// When the process has no thread or file descriptor left.
     pub(crate) fn start(
-        config: Config,
+        mut config: Config,
         settings: &Settings,
         listeners: &[Listener],
         inboxes: &[Sender<ToShard>],
     ) -> anyhow::Result<Self> {
         config.warnings().for_each(|text| log::warn!("{text}"));
-        let checks_logins = config.source.auth_mode != AuthWay::Anonymous;
         let listeners = Listeners::new(settings, listeners);
         let metrics = Arc::new(Metrics::default());
-        let commands = service::start(config, listeners.clone(), inboxes.to_vec(), metrics.clone())
-            .context("the auth thread cannot be started")?;
+        let (thread, commands) = Thread::new().context(CANNOT_START)?;
+        let (has_users, awaits_users) = watch::channel(false);
+        let loader = Arc::new(Loader::new(
+            settings,
+            &mut config.source,
+            commands.clone(),
+            has_users,
+        ));
+        let proposer = Arc::new(OnceLock::new());
+        let admin = Admin::new(settings, loader.clone(), commands.clone(), proposer.clone());
+        let cluster = ClusterView {
+            proposer,
+            has_users: awaits_users,
+        };
+        thread
+            .start(
+                config,
+                listeners.clone(),
+                cluster,
+                inboxes.to_vec(),
+                metrics.clone(),
+            )
+            .context(CANNOT_START)?;
         Ok(Self {
-            settings: settings.auth.clone(),
-            checks_logins,
+            loader,
+            admin: Arc::new(admin),
             listeners,
             commands,
             metrics,
@@ -103,37 +127,31 @@ impl Authority {
 
     /// Through this, the HTTP API reads and changes users and rules.
     pub(crate) fn admin(&self) -> Arc<Admin> {
-        Arc::new(Admin::new(
-            self.settings.clone(),
-            self.checks_logins,
-            self.commands.clone(),
-        ))
+        self.admin.clone()
     }
 
     pub(crate) fn metrics(&self) -> Arc<Metrics> {
         self.metrics.clone()
     }
 
+    /// The files that [`Self::reload`] reads.
+    pub(crate) fn files(&self) -> Vec<PathBuf> {
+        self.loader.files()
+    }
+
     /// Reads the files again, empties the cache, and has the shards renew all clients. A bad file leaves the old one in force.
     pub(crate) fn reload(&self) -> Vec<Outcome> {
-        let mut outcomes = Vec::new();
-        let source = SourceFile::read_again(&self.settings, self.checks_logins)
-            .map_err(|why| Outcome::kept(SOURCE, "auth", why));
-        let source = note(source, SOURCE, &mut outcomes);
-        let list = self.settings.blacklist_file.as_deref().and_then(|path| {
-            let list =
-                List::read(path).map_err(|error| Outcome::kept(LIST, "auth", one_line(&error)));
-            note(list, LIST, &mut outcomes)
-        });
-        let warnings = source.iter().flat_map(|source| &source.warnings);
-        let warnings = warnings.chain(list.iter().flat_map(List::warnings));
-        warnings.for_each(|text| log::warn!("{text}"));
-        let (done, in_force) = mpsc::channel();
-        let source = source.map(Box::new);
-        self.commands.push(Command::Reload { source, list, done });
-        // an error means that the thread has ended, and the process with it
-        let _ = in_force.recv();
-        outcomes
+        let path = self.loader.settings().blacklist_file.as_deref();
+        let (list, of_list) = match path.map(read_list_again) {
+            None => (None, None),
+            Some(Err(why)) => (None, Some(outcome(LIST, Err(why)))),
+            Some(Ok(list)) => {
+                let warnings = list.warnings().to_vec();
+                (Some(list), Some(outcome(LIST, Ok(warnings))))
+            }
+        };
+        let of_source = outcome(SOURCE, self.loader.reload(list));
+        [of_source].into_iter().chain(of_list).collect()
     }
 }
 
@@ -143,17 +161,31 @@ impl Drop for Authority {
     }
 }
 
+const CANNOT_START: &str = "the auth thread cannot be started";
 /// The subjects of a reload's log lines.
 const SOURCE: &str = "the source's settings and users";
 const LIST: &str = "the entries of the black and white list";
 
-fn note<T>(read: Result<T, Outcome>, what: &'static str, outcomes: &mut Vec<Outcome>) -> Option<T> {
-    let (value, outcome) = match read {
-        Ok(value) => (Some(value), Outcome::taken_over(what, "auth")),
-        Err(kept) => (None, kept),
-    };
-    outcomes.push(outcome);
-    value
+fn read_list_again(path: &Path) -> Result<List, String> {
+    // a file that was truncated is valid, but would lift every bar
+    if path.metadata().is_ok_and(|file| file.len() == 0) {
+        let path = path.display();
+        return Err(format!(
+            "{path} is empty; write `auth: []` for a list without entries"
+        ));
+    }
+    List::read(path).map_err(|error| one_line(&error))
+}
+
+/// Logs the warnings of a file that was read.
+fn outcome(what: &'static str, read: Result<Vec<String>, String>) -> Outcome {
+    match read {
+        Ok(warnings) => {
+            warnings.iter().for_each(|text| log::warn!("{text}"));
+            Outcome::taken_over(what, "auth")
+        }
+        Err(why) => Outcome::kept(what, "auth", why),
+    }
 }
 
 fn one_line(error: &SettingsError) -> String {

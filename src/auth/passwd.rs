@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! `corqtt passwd`: adds, changes and removes the users of a users file.
 
-mod document;
+pub(super) mod document;
 pub(super) mod edit;
+mod ownership;
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -15,8 +16,9 @@ use anyhow::{Context, ensure};
 use argh::FromArgs;
 use corqtt_topics::acl::Permission;
 
+use super::fingerprint;
 use super::password::{NewHash, Scheme};
-use crate::settings::side_file;
+use crate::settings::side_file::{self, Comments};
 
 use document::Document;
 
@@ -29,10 +31,12 @@ corqtt passwd, for the users file of --auth-ds=file
 usage: corqtt passwd FILE USER [--flag=value]...
 
 Adds USER to FILE, or changes the user's password. The password is asked for at a terminal; otherwise it is the first
-line of standard input. FILE is created if it is missing. A running broker reads it again at SIGHUP.
+line of standard input. FILE is created if it is missing. A running broker notices the change by itself.
 
   --acl FILTER=ACCESS
         add or replace a rule; ACCESS is 0 deny, 1 read, 2 write or 3 both; may be repeated
+  --generate
+        make a random secret and print it once; the broker checks it at once, so use it for devices
   --hash argon2id|bcrypt|scram
         how the password is stored, in a file with password-hash auto; default: argon2id
   --keep-password
@@ -55,6 +59,8 @@ struct Command {
     acl: Vec<(String, Permission)>,
     #[argh(option, from_str_fn(new_hash))]
     hash: Option<NewHash>,
+    #[argh(switch)]
+    generate: bool,
     #[argh(switch)]
     keep_password: bool,
     #[argh(switch)]
@@ -86,7 +92,18 @@ fn new_hash(text: &str) -> Result<NewHash, String> {
 pub(crate) fn main(words: impl Iterator<Item = OsString>) -> ExitCode {
     let (text, code) = match parse(words) {
         Ok(command) => match command.run() {
-            Ok(done) => (done, 0),
+            Ok((done, None)) => (done, 0),
+            // scripts take the secret from standard output
+            Ok((done, Some(secret))) => {
+                let _ = writeln!(io::stderr(), "{done}");
+                match writeln!(io::stdout(), "{secret}") {
+                    Ok(()) => return ExitCode::SUCCESS,
+                    Err(error) => (
+                        format!("cannot print the secret: {error}; generate another one"),
+                        1,
+                    ),
+                }
+            }
             Err(error) => (format!("{error:#}"), 1),
         },
         Err(exit) if exit.status.is_ok() => (HELP.to_owned(), 0),
@@ -124,9 +141,17 @@ fn parse(words: impl Iterator<Item = OsString>) -> Result<Command, argh::EarlyEx
     let words: Vec<_> = words.iter().map(String::as_str).collect();
     let command = Command::from_args(&["corqtt", "passwd"], &words)?;
     if command.delete
-        && (command.keep_password || command.hash.is_some() || !command.acl.is_empty())
+        && (command.keep_password
+            || command.generate
+            || command.hash.is_some()
+            || !command.acl.is_empty())
     {
         return Err("--delete cannot be combined with other flags"
+            .to_owned()
+            .into());
+    }
+    if command.generate && command.keep_password {
+        return Err("--generate cannot be combined with --keep-password"
             .to_owned()
             .into());
     }
@@ -134,25 +159,20 @@ fn parse(words: impl Iterator<Item = OsString>) -> Result<Command, argh::EarlyEx
 }
 
 impl Command {
-    /// Returns what to tell the operator.
-    fn run(&self) -> anyhow::Result<String> {
+    /// Returns what to tell the operator, and the secret of `--generate`.
+    fn run(&self) -> anyhow::Result<(String, Option<String>)> {
         let name = &self.user;
         ensure!(
             !name.is_empty() && !name.contains(char::is_control),
             "a user name must not be empty or hold control characters"
         );
-        // a link keeps pointing at the file
-        let path = fs::canonicalize(&self.file).unwrap_or_else(|_| self.file.clone());
-        let directory = path
-            .parent()
-            .filter(|parent| !parent.as_os_str().is_empty())
-            .unwrap_or_else(|| Path::new("."));
+        let secret = self.generate.then(|| hex::encode(fingerprint::random()));
         // a bad file is reported before the prompt, and the lock is not held while somebody types
-        let stored = self.new_password(&self.read(&path)?)?;
-        let lock = File::open(directory).and_then(|lock| lock.lock().map(|()| lock));
-        let lock =
-            lock.with_context(|| format!("cannot lock the directory {}", directory.display()))?;
-        let document = self.read(&path)?;
+        let stored = self.new_password(&self.read()?, secret.as_deref())?;
+        let path = &self.file;
+        let _lock = lock(path)
+            .with_context(|| format!("cannot lock the directory of {}", path.display()))?;
+        let (is_new, document) = (!path.exists(), self.read()?);
         let (file, old) = (self.file.display(), document.user(name));
         ensure!(old.is_some() || !self.delete, "{file} has no user {name:?}");
         let user = (!self.delete).then(|| {
@@ -164,9 +184,7 @@ impl Command {
             user
         });
         let text = document.with_user(name, user.as_ref())?;
-        replace(&path, directory, &text)
-            .and_then(|()| lock.sync_all())
-            .with_context(|| format!("cannot write {file}"))?;
+        replace(path, &text).with_context(|| format!("cannot write {file}"))?;
         let mut done = match (old, &user) {
             (_, None) => format!("removed {name:?} from {file}"),
             (None, _) => format!("added {name:?} to {file}"),
@@ -177,11 +195,14 @@ impl Command {
                 "\nthis user has no rules and may use no topic; --acl 'FILTER=3' adds a rule",
             );
         }
-        Ok(done)
+        if let Some(note) = ownership::make_readable(path, is_new) {
+            done = format!("{done}\n{note}");
+        }
+        Ok((done, secret))
     }
 
-    fn read(&self, path: &Path) -> anyhow::Result<Document> {
-        let text = match side_file::read_text(path) {
+    fn read(&self) -> anyhow::Result<Document> {
+        let text = match side_file::read_commented(&self.file, Comments::Yaml) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             read => read.with_context(|| format!("cannot read {}", self.file.display()))?,
         };
@@ -189,7 +210,11 @@ impl Command {
     }
 
     /// The value to store; `None` if the password stays.
-    fn new_password(&self, document: &Document) -> anyhow::Result<Option<String>> {
+    fn new_password(
+        &self,
+        document: &Document,
+        secret: Option<&str>,
+    ) -> anyhow::Result<Option<String>> {
         if self.delete || self.keep_password {
             return Ok(None);
         }
@@ -198,6 +223,12 @@ impl Command {
             self.hash.is_none() || matches!(scheme, Scheme::Auto),
             "--hash is for a file with password-hash auto; this file names its own kind"
         );
+        if let Some(secret) = secret {
+            // nobody can guess 128 random bits, however fast the hash is
+            return scheme
+                .hash(secret, self.hash.unwrap_or(NewHash::Sha512))
+                .map(Some);
+        }
         let password = read_password()?;
         ensure!(!password.is_empty(), "the password is empty");
         ensure!(
@@ -228,9 +259,17 @@ pub(crate) fn read_password() -> anyhow::Result<String> {
     Ok(line.trim_start_matches('\u{feff}').to_owned())
 }
 
-/// Replaces the file in one step. It keeps its owner and mode; a new one is for its owner only.
-fn replace(path: &Path, directory: &Path, text: &str) -> io::Result<()> {
-    let mut new = tempfile::NamedTempFile::new_in(directory)?;
+/// Keeps other writers of this file out, in all processes, until the result is dropped.
+fn lock(path: &Path) -> io::Result<File> {
+    let directory = File::open(directory_of(&behind_links(path)))?;
+    directory.lock()?;
+    Ok(directory)
+}
+
+/// Replaces the file in one step. It keeps its owner and mode; a new one is for its owner only. A link keeps pointing at it.
+pub(super) fn replace(path: &Path, text: &str) -> io::Result<()> {
+    let path = &behind_links(path);
+    let mut new = tempfile::NamedTempFile::new_in(directory_of(path))?;
     if let Ok(old) = fs::metadata(path) {
         fchown(&new, Some(old.uid()), Some(old.gid()))?;
         new.as_file().set_permissions(old.permissions())?;
@@ -238,5 +277,16 @@ fn replace(path: &Path, directory: &Path, text: &str) -> io::Result<()> {
     new.write_all(text.as_bytes())?;
     new.as_file().sync_all()?;
     new.persist(path)?;
-    Ok(())
+    File::open(directory_of(path))?.sync_all()
+}
+
+fn behind_links(path: &Path) -> PathBuf {
+    fs::canonicalize(path).unwrap_or_else(|_| path.to_owned())
+}
+
+fn directory_of(path: &Path) -> &Path {
+    let parent = path
+        .parent()
+        .filter(|parent| !parent.as_os_str().is_empty());
+    parent.unwrap_or_else(|| Path::new("."))
 }

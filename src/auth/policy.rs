@@ -6,13 +6,16 @@ mod enhanced;
 mod lease;
 mod listeners;
 mod login;
+mod owner;
+mod password;
 
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use corqtt_port::auth::{Identity, LoginKey, Question, Verdict, Wish};
-use corqtt_topics::acl::{Acl, Rules};
+use corqtt_topics::acl::{Acl, Names, Rules};
 
 use super::config::{Config, SourceFile};
 use super::directory::{Directory, Purpose};
@@ -23,6 +26,7 @@ use super::password::Stored;
 use super::pool::Pool;
 use super::refusal::Refusal;
 use super::source::Logins;
+use super::verified::Verified;
 use crate::settings::{AuthWay, CertificateUser};
 
 pub(crate) use admin::Explanation;
@@ -46,6 +50,7 @@ struct Common {
     listeners: Listeners,
     certificate_user: CertificateUser,
     pool: Pool,
+    verified: Verified,
     exchanges: RefCell<Exchanges>,
     rules: RefCell<Interner<Rules>>,
     acls: RefCell<Interner<Acl>>,
@@ -63,6 +68,7 @@ impl Policy {
             listeners,
             certificate_user: config.certificate_user,
             pool,
+            verified: Verified::default(),
             exchanges: RefCell::default(),
             rules: RefCell::default(),
             acls: RefCell::default(),
@@ -83,6 +89,7 @@ impl Policy {
     }
 
     fn with(file: Rc<SourceFile>, list: Rc<List>, common: Rc<Common>) -> Self {
+        common.verified.shrink_to(file.cache.size);
         Self {
             directory: Directory::new(file.clone(), common.metrics.clone()),
             decoy: RefCell::default(),
@@ -105,10 +112,7 @@ impl Policy {
                 Ok(None) if method.is_some() => {
                     self.begin_scram(connection, client, data.as_deref()).await
                 }
-                Ok(None) => {
-                    self.admit(client, password.as_deref().unwrap_or_default())
-                        .await
-                }
+                Ok(None) => self.admit(client, password.as_deref()).await,
                 Ok(Some(verdict)) => Ok(verdict),
                 Err(refusal) => Err(refusal),
             },
@@ -133,6 +137,11 @@ impl Policy {
         {
             let _ = self.directory.account(accounts, "", Purpose::Login).await;
         }
+    }
+
+    /// Bounds the wait of a login.
+    pub(super) fn timeout(&self) -> Duration {
+        self.file.timeout
     }
 
     /// Frees what has expired.
@@ -162,6 +171,14 @@ const fn key_of(mode: AuthWay) -> LoginKey {
 fn name(key: LoginKey, client: &Identity) -> &str {
     key.of(&client.client_id, client.username.as_deref())
         .unwrap_or("")
+}
+
+/// What `%c` and `%u` stand for.
+fn names(client: &Identity) -> Names<'_> {
+    Names {
+        client_id: &client.client_id,
+        username: client.username.as_deref().unwrap_or(""),
+    }
 }
 
 /// The client, with the user name that a certificate or a SCRAM exchange gives it.

@@ -4,7 +4,8 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-use corqtt_port::auth::{Auth, Grant, Lease, LoginKey, Proof, Question, Verdict, Wish};
+use corqtt_port::ConnectionKey;
+use corqtt_port::auth::{Auth, Grant, Identity, Lease, LoginKey, Proof, Question, Verdict, Wish};
 use corqtt_port::lane::Sender;
 
 use super::metrics::Metrics;
@@ -56,6 +57,15 @@ impl Auth for Port {
         });
         None
     }
+
+    fn ask_owner_deleted(&mut self, connection: ConnectionKey, owner: Identity) -> Option<Verdict> {
+        self.commands.push(Command::AskOwner {
+            shard: self.shard,
+            connection,
+            owner,
+        });
+        None
+    }
 }
 
 impl Port {
@@ -99,8 +109,7 @@ fn weight(Question { identity, wish, .. }: &Question) -> usize {
 #[cfg(test)]
 mod tests {
     use corqtt_codec::ReasonCode;
-    use corqtt_port::auth::Identity;
-    use corqtt_port::{ConnectionKey, lane};
+    use corqtt_port::lane;
 
     use super::*;
 

@@ -5,13 +5,16 @@ use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, mpsc};
+use std::sync::{Arc, OnceLock, mpsc};
 use std::time::Duration;
 
-use corqtt_port::auth::{Answer, Question, Verdict, Wish};
+use corqtt_cluster::Proposer;
+use corqtt_port::ConnectionKey;
+use corqtt_port::auth::{Answer, Identity, Question, Verdict, Wish};
 use corqtt_port::lane::Sender;
 use corqtt_shards::ToShard;
-use tokio::sync::{Notify, Semaphore, oneshot};
+use tokio::runtime::Runtime;
+use tokio::sync::{Notify, Semaphore, oneshot, watch};
 use tokio::task::{LocalSet, spawn_local};
 
 use super::config::{Config, SourceFile};
@@ -19,6 +22,7 @@ use super::list::List;
 use super::metrics::Metrics;
 use super::policy::{Listeners, Policy, Request};
 use super::pool::Pool;
+use super::refusal::Refusal;
 use crate::polled::Polled;
 
 /// How often expired cache entries and unused rules are freed.
@@ -35,7 +39,13 @@ pub(super) enum Command {
         weight: usize,
         question: Question,
     },
-    /// SIGHUP. `None` keeps what is in force.
+    /// From a shard, which gets one [`Answer`]: was the user who owns a session deleted?
+    AskOwner {
+        shard: u8,
+        connection: ConnectionKey,
+        owner: Identity,
+    },
+    /// A reload. `None` keeps what is in force.
     Reload {
         source: Option<Box<SourceFile>>,
         list: Option<List>,
@@ -58,51 +68,77 @@ impl std::fmt::Debug for Command {
     }
 }
 
-/// Starts the thread and the pool.
-pub(super) fn start(
-    config: Config,
-    listeners: Listeners,
-    inboxes: Vec<Sender<ToShard>>,
-    metrics: Arc<Metrics>,
-) -> io::Result<Sender<Command>> {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .enable_all()
-        .build()?;
-    let (sender, commands) = {
-        let _context = runtime.enter();
-        Polled::lane()?
-    };
-    let pool = Pool::start()?;
-    let run = move || {
-        let service = Rc::new(Service {
-            policy: RefCell::new(Rc::new(Policy::new(
-                config,
-                listeners,
-                pool,
-                metrics.clone(),
-            ))),
-            answers: RefCell::new(inboxes.iter().map(|_| Vec::new()).collect()),
-            has_answers: Notify::new(),
-            wills: Semaphore::new(WILLS_MAX),
-            inboxes,
-            metrics,
-        });
-        LocalSet::new().block_on(&runtime, service.run(commands));
-        runtime.shutdown_background();
-    };
-    std::thread::Builder::new()
-        .name("auth".to_owned())
-        .spawn(run)?;
-    Ok(sender)
+/// The auth thread, before it runs.
+pub(super) struct Thread {
+    runtime: Runtime,
+    commands: Polled<Command>,
+}
+
+/// What the thread knows of the node's cluster.
+pub(super) struct ClusterView {
+    /// Empty on a single broker, and until the node has joined.
+    pub(super) proposer: Arc<OnceLock<Proposer>>,
+    /// False until the cluster's changes of users are in force.
+    pub(super) has_users: watch::Receiver<bool>,
+}
+
+impl Thread {
+    /// Returns the way to the thread too.
+    pub(super) fn new() -> io::Result<(Self, Sender<Command>)> {
+        let runtime = tokio::runtime::Builder::new_current_thread()
+            .enable_all()
+            .build()?;
+        let (sender, commands) = {
+            let _context = runtime.enter();
+            Polled::lane()?
+        };
+        Ok((Self { runtime, commands }, sender))
+    }
+
+    /// Starts the thread and the pool.
+    pub(super) fn start(
+        self,
+        config: Config,
+        listeners: Listeners,
+        cluster: ClusterView,
+        inboxes: Vec<Sender<ToShard>>,
+        metrics: Arc<Metrics>,
+    ) -> io::Result<()> {
+        let Self { runtime, commands } = self;
+        let pool = Pool::start()?;
+        let run = move || {
+            let service = Rc::new(Service {
+                policy: RefCell::new(Rc::new(Policy::new(
+                    config,
+                    listeners,
+                    pool,
+                    metrics.clone(),
+                ))),
+                answers: RefCell::new(inboxes.iter().map(|_| Vec::new()).collect()),
+                has_answers: Notify::new(),
+                wills: Semaphore::new(WILLS_MAX),
+                cluster,
+                inboxes,
+                metrics,
+            });
+            LocalSet::new().block_on(&runtime, service.run(commands));
+            runtime.shutdown_background();
+        };
+        std::thread::Builder::new()
+            .name("auth".to_owned())
+            .spawn(run)?;
+        Ok(())
+    }
 }
 
 struct Service {
-    /// Replaced as a whole at SIGHUP; a task keeps the one that it began with.
+    /// Replaced as a whole by a reload; a task keeps the one that it began with.
     policy: RefCell<Rc<Policy>>,
     /// Per shard, the answers that wait for the next flush.
     answers: RefCell<Vec<Vec<Answer>>>,
     has_answers: Notify,
     wills: Semaphore,
+    cluster: ClusterView,
     inboxes: Vec<Sender<ToShard>>,
     metrics: Arc<Metrics>,
 }
@@ -129,6 +165,13 @@ impl Service {
                         question,
                     } => {
                         spawn_local(self.clone().answer(shard, weight, question));
+                    }
+                    Command::AskOwner {
+                        shard,
+                        connection,
+                        owner,
+                    } => {
+                        spawn_local(self.clone().answer_owner(shard, connection, owner));
                     }
                     Command::Reload { source, list, done } => {
                         self.reload(source.map(|source| *source), list);
@@ -182,10 +225,15 @@ impl Service {
             Wish::Publish(_) => self.wills.acquire().await.ok(),
             _ => None,
         };
+        let may_decide = weight == 0 || self.await_users().await;
         let policy = self.policy();
         let changes = policy.changes();
-        // boxed, so that a will that waits for its turn is small
-        let mut verdict = Box::pin(policy.decide(shard, &question)).await;
+        let mut verdict = if may_decide {
+            // boxed, so that a will that waits for its turn is small
+            Box::pin(policy.decide(shard, &question)).await
+        } else {
+            Refusal::unavailable("the cluster's users are not in force on this node yet").into()
+        };
         if !Rc::ptr_eq(&policy, &self.policy()) || changes != policy.changes() {
             renew_at_once(&mut verdict);
         }
@@ -193,7 +241,26 @@ impl Service {
             self.metrics.pending.fetch_sub(weight, Relaxed);
             self.metrics.count_login(&verdict);
         }
-        let connection = question.connection;
+        self.reply(shard, question.connection, verdict);
+    }
+
+    async fn answer_owner(self: Rc<Self>, shard: u8, connection: ConnectionKey, owner: Identity) {
+        let (policy, cluster) = (self.policy(), self.cluster.proposer.get());
+        let judged = policy.judge_owner(&owner, cluster).await;
+        self.reply(shard, connection, judged.unwrap_or_else(Verdict::from));
+    }
+
+    /// False: the cluster's users have not come into force within the timeout.
+    async fn await_users(&self) -> bool {
+        if *self.cluster.has_users.borrow() {
+            return true;
+        }
+        let (mut has_users, timeout) = (self.cluster.has_users.clone(), self.policy().timeout());
+        let waited = tokio::time::timeout(timeout, has_users.wait_for(|has| *has)).await;
+        matches!(waited, Ok(Ok(_)))
+    }
+
+    fn reply(&self, shard: u8, connection: ConnectionKey, verdict: Verdict) {
         self.answers.borrow_mut()[usize::from(shard)].push(Answer {
             connection,
             verdict,

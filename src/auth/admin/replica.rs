@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Carries changes of users and rules to all nodes, through the cluster's records.
 //!
-//! With a users file, a key's record holds its whole entry, and each node writes that to its own file. With a server, a
+//! With a users file, a key's record holds its whole entry (see [`crate::auth::shared_users`]). With a server, a
 //! record only names a key for the nodes to drop from their caches. Each node also has a record with the highest version
 //! that it has put in force. A node that was down continues from there.
 
@@ -10,16 +10,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use corqtt_cluster::{NodeId, Proposer, RecordError};
-use serde::{Deserialize, Serialize};
-use tokio::time::{sleep, timeout};
+use futures_util::stream::{self, StreamExt, TryStreamExt};
+use tokio::time::{Instant, sleep, timeout};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Admin;
 use crate::auth::edit::{Edit, EditError};
-use crate::auth::passwd::edit::{self as file, Entry};
+use crate::auth::passwd::edit as file;
+use crate::auth::shared_users::{CHANGE, Change, Proposal, SharedUsers, user_key};
 use crate::blocking::blocking;
 
-const CHANGE: &str = "auth/change/";
 /// Records that name changed keys of a server. Keys share them, so that their number is bounded.
 const SLOTS: u64 = 4096;
 /// How long a change waits for the other nodes.
@@ -27,19 +27,12 @@ const SPREAD_MAX: Duration = Duration::from_secs(10);
 const RETRY: Duration = Duration::from_millis(500);
 /// Attempts while other nodes change the same record.
 const TRIES: usize = 8;
-
-/// The value of a record, as JSON.
-#[derive(Serialize, Deserialize)]
-enum Change {
-    File(String, Entry),
-    Server(String),
-}
-
-impl Change {
-    fn encode(&self) -> Vec<u8> {
-        serde_json::to_vec(self).expect("it has no map")
-    }
-}
+/// Records that are proposed at a time, when a file has many edits.
+const PROPOSING_MAX: usize = 64;
+/// Between two looks at whether a starting node has its lease. Logins wait meanwhile.
+const LEASE_POLL: Duration = Duration::from_millis(20);
+/// With `minority-start`, a node without a lease takes clients after this time.
+const CUT_OFF_AFTER: Duration = Duration::from_secs(10);
 
 impl From<RecordError> for EditError {
     fn from(error: RecordError) -> Self {
@@ -70,7 +63,7 @@ pub(super) async fn edit_file(
     key: String,
     edit: Edit,
 ) -> Result<u64, EditError> {
-    let record = format!("{CHANGE}file/{key}");
+    let record = user_key(&key);
     for _ in 0..TRIES {
         cluster.catch_up().await?;
         let replaces = version_of(cluster, &record);
@@ -147,50 +140,82 @@ async fn await_nodes(
     })
 }
 
+/// Sets records. One that another node has changed meanwhile is left to the next merge.
+async fn propose(cluster: &Proposer, proposals: Vec<Proposal>) -> Result<(), RecordError> {
+    let set = |it: Proposal| async move {
+        cluster
+            .set_record(&it.key, it.value, it.replaces)
+            .await
+            .map(drop)
+    };
+    let setting = stream::iter(proposals).map(set);
+    setting.buffer_unordered(PROPOSING_MAX).try_collect().await
+}
+
 impl Admin {
-    /// Puts the changes of all nodes in force on this one, until the runtime ends.
+    /// Puts the changes of all nodes in force on this one, and tells them of its file's edits, until the runtime ends.
     pub(crate) async fn follow(self: Arc<Self>, cluster: Proposer) {
-        let (mut records, mut is_failing) = (cluster.watch_records(), false);
-        while records.changed().await.is_ok() {
-            while let Err(error) = self.apply_changes(&cluster).await {
-                if !std::mem::replace(&mut is_failing, true) {
-                    log::warn!(
-                        "a change of users is not in force on this node yet, retrying: {error}"
-                    );
+        let _ = self.cluster.set(cluster.clone());
+        self.await_lease(&cluster).await;
+        let mut records = cluster.watch_records();
+        retry(|| self.share_users(&cluster)).await;
+        loop {
+            retry(|| self.apply_changes(&cluster)).await;
+            let has_changes = async {
+                while records.changed().await.is_ok() {
+                    let applied = progress(&cluster, cluster.me());
+                    if !cluster.records_after(CHANGE, applied).is_empty() {
+                        return;
+                    }
                 }
-                sleep(RETRY).await;
+                std::future::pending().await
+            };
+            tokio::select! {
+                () = has_changes => {}
+                () = self.loader.reloaded() => {}
             }
-            is_failing = false;
         }
     }
 
+    /// After a start, Raft replays records that are long outdated.
+    async fn await_lease(&self, cluster: &Proposer) {
+        let began = Instant::now();
+        while !cluster.status().is_current() {
+            if self.minority_start && began.elapsed() >= CUT_OFF_AFTER {
+                self.loader.trust_file();
+            }
+            sleep(LEASE_POLL).await;
+        }
+    }
+
+    async fn share_users(&self, cluster: &Proposer) -> Result<(), EditError> {
+        let (loader, raft_dir) = (self.loader.clone(), self.raft_dir.clone());
+        let (applied, cluster) = (progress(cluster, cluster.me()), cluster.clone());
+        let share =
+            move || SharedUsers::open(cluster, &raft_dir, applied).map(|it| loader.share(it));
+        blocking(share).await.map_err(EditError::Failed)
+    }
+
     async fn apply_changes(&self, cluster: &Proposer) -> Result<(), EditError> {
-        let pending = || cluster.records_after(CHANGE, progress(cluster, cluster.me()));
-        if pending().is_empty() {
-            return Ok(());
-        }
-        // after a restart, raft replays changes that this node has long had
-        while cluster.catch_up().await.is_err() {
-            sleep(RETRY).await;
-        }
-        let (mut entries, mut keys, mut latest) = (Vec::new(), Vec::new(), None);
-        for (_, record) in pending() {
-            match serde_json::from_slice(&record.value) {
-                Ok(Change::File(key, entry)) => entries.push((key, entry)),
-                Ok(Change::Server(key)) => keys.push(key),
-                Err(_) => {
-                    return Err(EditError::Failed(
-                        "it comes from a later release".to_owned(),
-                    ));
-                }
+        let (mut keys, mut latest) = (Vec::new(), None);
+        for (_, record) in cluster.records_after(CHANGE, progress(cluster, cluster.me())) {
+            if let Change::Server(key) = Change::decode(&record.value).map_err(EditError::Failed)? {
+                keys.push(key);
             }
             latest = latest.max(Some(record.version));
         }
-        if !entries.is_empty() {
-            self.write_file(entries).await?;
-        }
         if !keys.is_empty() {
             self.forget(keys).await;
+        }
+        loop {
+            let loader = self.loader.clone();
+            let outstanding = blocking(move || loader.merge()).await;
+            let outstanding = outstanding.map_err(EditError::Failed)?;
+            if outstanding.is_empty() {
+                break;
+            }
+            propose(cluster, outstanding.retirements).await?;
+            propose(cluster, outstanding.edits).await?;
         }
         if let Some(latest) = latest {
             let own = progress_key(cluster.me());
@@ -199,5 +224,15 @@ impl Admin {
                 .await?;
         }
         Ok(())
+    }
+}
+
+async fn retry<F: Future<Output = Result<(), EditError>>>(attempt: impl Fn() -> F) {
+    let mut is_logged = false;
+    while let Err(error) = attempt().await {
+        if !std::mem::replace(&mut is_logged, true) {
+            log::warn!("a change of users is not in force on all nodes yet, retrying: {error}");
+        }
+        sleep(RETRY).await;
     }
 }

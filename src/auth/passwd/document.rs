@@ -16,9 +16,9 @@ use crate::settings::{AuthSource, AuthWay};
 /// A user's entry, with its values as they are written.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(in crate::auth) struct User {
-    pub(super) password: Option<String>,
-    pub(super) allow: Option<bool>,
-    pub(super) acl: Vec<(String, i64)>,
+    pub(in crate::auth) password: Option<String>,
+    pub(in crate::auth) allow: Option<bool>,
+    pub(in crate::auth) acl: Vec<(String, i64)>,
 }
 
 impl User {
@@ -37,6 +37,11 @@ impl User {
     /// False for a key that only has rules, such as a client id.
     pub(super) const fn is_account(&self) -> bool {
         self.password.is_some() || self.allow.is_some()
+    }
+
+    /// An empty entry is no user.
+    pub(in crate::auth) const fn is_empty(&self) -> bool {
+        !self.is_account() && self.acl.is_empty()
     }
 
     pub(super) fn set_rule(&mut self, filter: &str, permission: Permission) {
@@ -63,7 +68,7 @@ impl User {
 }
 
 /// A users file, parsed.
-pub(super) struct Document {
+pub(in crate::auth) struct Document {
     name: String,
     text: String,
     contents: Contents,
@@ -75,6 +80,7 @@ struct Contents {
     users: BTreeMap<String, (User, usize)>,
     /// Whether a user needs rules of its own to use a topic.
     needs_own_rules: bool,
+    restores_users: bool,
 }
 
 impl Contents {
@@ -96,9 +102,17 @@ impl Contents {
             scheme: Scheme::read(root, Scheme::Auto),
             users: root.take("users").entries().into_iter().map(user).collect(),
             needs_own_rules: root.take("acl").entries().is_empty() && checks_rules,
+            restores_users: root.take("restore-users").bool().unwrap_or(false),
         };
         // not edited here; any other key shows that this is not a users file
-        for key in ["auth-mode", "prefix-match", "cache", "timeout"] {
+        for key in [
+            "auth-mode",
+            "prefix-match",
+            "cache",
+            "timeout",
+            "allow-anonymous",
+            "anonymous-acl",
+        ] {
             root.take(key);
         }
         contents
@@ -106,7 +120,7 @@ impl Contents {
 }
 
 impl Document {
-    pub(super) fn parse(name: &str, text: String) -> anyhow::Result<Self> {
+    pub(in crate::auth) fn parse(name: &str, text: String) -> anyhow::Result<Self> {
         Ok(Self {
             contents: side_file::parse(name, &text, Contents::read)?,
             name: name.to_owned(),
@@ -118,39 +132,58 @@ impl Document {
         &self.contents.scheme
     }
 
-    pub(super) fn users(&self) -> impl Iterator<Item = (&str, &User)> {
+    pub(in crate::auth) fn users(&self) -> impl Iterator<Item = (&str, &User)> {
         self.contents
             .users
             .iter()
             .map(|(name, (user, _))| (name.as_str(), user))
     }
 
-    pub(super) fn user(&self, name: &str) -> Option<&User> {
+    pub(in crate::auth) fn user(&self, name: &str) -> Option<&User> {
         self.contents.users.get(name).map(|(user, _)| user)
+    }
+
+    /// Whether a cluster takes retired passwords from this file.
+    pub(in crate::auth) const fn restores_users(&self) -> bool {
+        self.contents.restores_users
     }
 
     pub(super) const fn denies_everything_to(&self, user: &User) -> bool {
         self.contents.needs_own_rules && user.acl.is_empty()
     }
 
-    /// The text in which `name` has this entry, or none.
+    /// As [`Self::with_users`], for one user.
+    pub(super) fn with_user(&self, name: &str, user: Option<&User>) -> anyhow::Result<String> {
+        self.with_users(&[(name.to_owned(), user.cloned())].into())
+    }
+
+    /// The text in which each of these names has its entry, or none.
     ///
     /// # Errors
     /// The layout is one that cannot be edited by lines, such as JSON.
-    pub(super) fn with_user(&self, name: &str, user: Option<&User>) -> anyhow::Result<String> {
-        let (text, lines) = (self.edit(name, user), self.text.lines().collect::<Vec<_>>());
+    pub(super) fn with_users(
+        &self,
+        entries: &BTreeMap<String, Option<User>>,
+    ) -> anyhow::Result<String> {
+        let (text, lines) = (self.edit(entries), self.text.lines().collect::<Vec<_>>());
         // an entry at the margin shares its line with `users:` or with other keys
         let is_indented = |(_, index): &(User, usize)| {
             lines.get(*index).is_some_and(|line| line.starts_with(' '))
         };
         let is_as_intended = |edited: Self| {
-            let mut names = self
+            let names = self
                 .contents
                 .users
                 .keys()
                 .chain(edited.contents.users.keys());
-            edited.user(name) == user
-                && names.all(|other| other == name || edited.user(other) == self.user(other))
+            let intended = |name: &String| {
+                entries
+                    .get(name)
+                    .map_or_else(|| self.user(name), Option::as_ref)
+            };
+            names
+                .chain(entries.keys())
+                .all(|name| edited.user(name) == intended(name))
         };
         ensure!(
             self.contents.users.values().all(is_indented)
@@ -161,35 +194,41 @@ impl Document {
         Ok(text)
     }
 
-    fn edit(&self, name: &str, user: Option<&User>) -> String {
+    fn edit(&self, entries: &BTreeMap<String, Option<User>>) -> String {
         let mut lines: Vec<String> = self.text.lines().map(str::to_owned).collect();
         let users = &self.contents.users;
         let last = users.values().map(|(_, index)| *index).max();
         let indent = last
             .and_then(|last| lines.get(last))
             .map_or(2, |line| indentation(line));
-        let replaced = match (users.get(name), last) {
-            (Some((_, index)), _) => extent(&lines, *index),
-            (None, Some(last)) => {
-                let end = extent(&lines, last).end;
-                end..end
-            }
-            (None, None) => {
-                let end = open_users_block(&mut lines);
-                end..end
-            }
+        let end = match last {
+            Some(last) => extent(&lines, last).end,
+            None => open_users_block(&mut lines),
         };
-        lines.splice(
-            replaced,
-            user.into_iter()
-                .flat_map(|user| user.lines(name, &" ".repeat(indent))),
-        );
+        let place = |name| {
+            users
+                .get(name)
+                .map_or(end..end, |(_, index)| extent(&lines, *index))
+        };
+        let mut changes: Vec<_> = entries
+            .iter()
+            .map(|(name, user)| (place(name), name, user))
+            .collect();
+        changes.sort_by_key(|(replaced, ..)| replaced.start);
+        let (mut edited, mut copied, indent) = (Vec::new(), 0, " ".repeat(indent));
+        for (replaced, name, user) in changes {
+            // entries that share a line overlap; the caller refuses that layout
+            edited.extend_from_slice(&lines[copied..replaced.start.max(copied)]);
+            edited.extend(user.iter().flat_map(|user| user.lines(name, &indent)));
+            copied = replaced.end.max(copied);
+        }
+        edited.extend_from_slice(&lines[copied..]);
         let line_end = if self.text.contains("\r\n") {
             "\r\n"
         } else {
             "\n"
         };
-        lines
+        edited
             .iter()
             .flat_map(|line| [line.as_str(), line_end])
             .collect()
@@ -257,6 +296,18 @@ mod tests {
         assert_eq!(
             edited(FILE, "a: \"#", Some("new")).expect("added"),
             FILE.replace("b\n", added)
+        );
+    }
+
+    #[test]
+    fn many_users_change_in_one_pass() {
+        let document = Document::parse("users.yml", FILE.to_owned()).expect("a valid file");
+        let empty = Some(User::default());
+        let entries = [("abe", empty.clone()), ("ann", None), ("bob", empty)];
+        let entries = entries.map(|(name, user)| (name.to_owned(), user));
+        assert_eq!(
+            document.with_users(&entries.into()).expect("edited"),
+            "# plant\nusers:\n    # night shift\n    \"bob\":\n    \"abe\":\n\nacl: {\"x/#\": 1}\n"
         );
     }
 

@@ -1,22 +1,24 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Lists and changes the users and rules of a users file for the HTTP API. Every function here blocks.
 
-use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
 
 use anyhow::Context;
 
 use super::document::{Document, User};
-use super::replace;
+use super::{directory_of, lock, replace};
 use crate::auth::edit::{Edit, EditError};
-use crate::settings::side_file;
+use crate::settings::side_file::{self, Comments};
 
 /// What a file has under a key; `None` if it has nothing.
 pub(in crate::auth) type Entry = Option<User>;
+pub(in crate::auth) type Entries = BTreeMap<String, Entry>;
 
 fn read(path: &Path) -> anyhow::Result<Document> {
-    let text =
-        side_file::read_text(path).with_context(|| format!("cannot read {}", path.display()))?;
+    let text = side_file::read_commented(path, Comments::Yaml)
+        .with_context(|| format!("cannot read {}", path.display()))?;
     Document::parse(&path.display().to_string(), text)
 }
 
@@ -44,7 +46,8 @@ pub(in crate::auth) fn own_rules(path: &Path, key: &str) -> Result<Vec<(String, 
 pub(in crate::auth) fn check_writable(path: &Path) -> Result<(), EditError> {
     let check = || {
         read(path)?;
-        let made = place(path).and_then(|(_, directory)| tempfile::tempfile_in(directory));
+        let made =
+            fs::canonicalize(path).and_then(|path| tempfile::tempfile_in(directory_of(&path)));
         made.map(drop)
             .with_context(|| format!("cannot write beside {}", path.display()))
     };
@@ -54,6 +57,24 @@ pub(in crate::auth) fn check_writable(path: &Path) -> Result<(), EditError> {
 /// The entry that `key` has after `edit`. The file does not change.
 pub(in crate::auth) fn edited(path: &Path, key: &str, edit: Edit) -> Result<Entry, EditError> {
     let document = read(path).map_err(|error| unsupported(&error))?;
+    apply(&document, key, edit).map(|(entry, _)| entry)
+}
+
+/// Changes the file.
+pub(in crate::auth) fn edit(path: &Path, key: &str, edit: Edit) -> Result<(), EditError> {
+    let failed =
+        |error| EditError::Unsupported(format!("cannot write {}: {error}", path.display()));
+    let _lock = lock(path).map_err(failed)?;
+    let document = read(path).map_err(|error| unsupported(&error))?;
+    let (entry, text) = apply(&document, key, edit)?;
+    if document.user(key) == entry.as_ref() {
+        return Ok(());
+    }
+    replace(path, &text).map_err(failed)
+}
+
+/// The entry of `key` and the text of the file after `edit`.
+fn apply(document: &Document, key: &str, edit: Edit) -> Result<(Entry, String), EditError> {
     let mut user = document.user(key).cloned().unwrap_or_default();
     match edit {
         Edit::PutUser { password, allow } => {
@@ -73,41 +94,24 @@ pub(in crate::auth) fn edited(path: &Path, key: &str, edit: Edit) -> Result<Entr
         }
         Edit::DeleteRule { filter } => user.acl.retain(|(other, _)| *other != filter),
     }
-    let entry = Some(user).filter(|user| *user != User::default());
-    document
-        .with_user(key, entry.as_ref())
-        .map_err(|error| unsupported(&error))?;
-    Ok(entry)
+    let entry = Some(user).filter(|user| !user.is_empty());
+    let text = document.with_user(key, entry.as_ref());
+    Ok((entry, text.map_err(|error| unsupported(&error))?))
 }
 
-/// Gives each key its entry, with one write.
-pub(in crate::auth) fn write(path: &Path, entries: &[(String, Entry)]) -> Result<(), EditError> {
-    let name = path.display().to_string();
-    let write = || {
-        let (path, directory) = place(path)?;
-        // `corqtt passwd` takes the same lock
-        let lock = File::open(&directory)?;
-        lock.lock()?;
-        let (mut document, mut changed) = (read(&path)?, None);
-        for (key, entry) in entries {
-            if document.user(key) != entry.as_ref() {
-                let text = document.with_user(key, entry.as_ref())?;
-                document = Document::parse(&name, text.clone())?;
-                changed = Some(text);
-            }
-        }
-        if let Some(text) = changed {
-            replace(&path, &directory, &text)?;
-            lock.sync_all()?;
-        }
-        anyhow::Ok(())
-    };
-    write().map_err(|error| unsupported(&error.context(format!("cannot write {name}"))))
-}
-
-/// The file behind any links, and its directory.
-fn place(path: &Path) -> std::io::Result<(PathBuf, PathBuf)> {
-    let path = fs::canonicalize(path)?;
-    let directory = path.parent().unwrap_or(&path).to_owned();
-    Ok((path, directory))
+/// Gives each key its entry, and returns the new text. `None`: the file no longer holds `text`, and is left alone.
+pub(in crate::auth) fn write_if_unchanged(
+    path: &Path,
+    text: &str,
+    entries: &Entries,
+) -> anyhow::Result<Option<String>> {
+    let cannot_write = || format!("cannot write {}", path.display());
+    let _lock = lock(path).with_context(cannot_write)?;
+    if side_file::read_commented(path, Comments::Yaml).with_context(cannot_write)? != text {
+        return Ok(None);
+    }
+    let text =
+        Document::parse(&path.display().to_string(), text.to_owned())?.with_users(entries)?;
+    replace(path, &text).with_context(cannot_write)?;
+    Ok(Some(text))
 }

@@ -26,7 +26,7 @@ pub(super) const ARGON2ID_DECOY: &str = "$argon2id$v=19$m=19456,t=2,p=1$AAAAAAAA
 pub(in crate::auth) enum Salted<'a> {
     Bcrypt(&'a str),
     Argon2id(Box<PasswordHash>),
-    /// mosquitto 1: SHA-512 of the password, then the salt.
+    /// mosquitto 1 and generated secrets: SHA-512 of the password, then the salt.
     Sha512 {
         salt: Vec<u8>,
         hash: Vec<u8>,
@@ -74,15 +74,22 @@ impl<'a> Salted<'a> {
         })
     }
 
+    /// Whether checking `text` takes only microseconds.
+    pub(in crate::auth) fn is_fast(text: &str) -> bool {
+        text.starts_with("$6$")
+    }
+
+    /// Parses `text` and checks `password`.
+    pub(in crate::auth) fn matches(text: &'a str, password: &[u8]) -> bool {
+        Self::parse(text).is_some_and(|hash| hash.verify(password))
+    }
+
     /// Checks `password`; this may take a large part of a second.
     pub(in crate::auth) fn verify(&self, password: &[u8]) -> bool {
         match self {
             Self::Bcrypt(text) => bcrypt::verify(password, text).unwrap_or(false),
             Self::Argon2id(hash) => Argon2::default().verify_password(password, &**hash).is_ok(),
-            Self::Sha512 { salt, hash } => {
-                let actual = digest::digest(&digest::SHA512, &[password, salt].concat());
-                actual.as_ref().ct_eq(hash).into()
-            }
+            Self::Sha512 { salt, hash } => sha512(password, salt).as_ref().ct_eq(hash).into(),
             Self::Pbkdf2 { rounds, salt, hash } => {
                 pbkdf2::verify(pbkdf2::PBKDF2_HMAC_SHA512, *rounds, salt, password, hash).is_ok()
             }
@@ -91,12 +98,18 @@ impl<'a> Salted<'a> {
     }
 }
 
+fn sha512(password: &[u8], salt: &[u8]) -> digest::Digest {
+    digest::digest(&digest::SHA512, &[password, salt].concat())
+}
+
 /// The forms in which new passwords are stored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::auth) enum NewHash {
     Argon2id,
     Bcrypt,
     Scram,
+    /// Fast, and therefore only for random secrets.
+    Sha512,
 }
 
 impl NewHash {
@@ -108,6 +121,14 @@ impl NewHash {
                 hash.map_err(anyhow::Error::msg)?.to_string()
             }
             Self::Bcrypt => bcrypt::hash(password, BCRYPT_COST)?,
+            Self::Sha512 => {
+                let salt = fingerprint::random();
+                format!(
+                    "$6${}${}",
+                    BASE64.encode(salt),
+                    BASE64.encode(sha512(password, &salt))
+                )
+            }
             Self::Scram => {
                 scram::Verifier::derive(password, &fingerprint::random(), scram::ROUNDS).to_string()
             }

@@ -1,11 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Answers the HTTP API's requests on the auth thread, which owns the source.
 
+use std::borrow::Cow;
+
 use corqtt_port::auth::{Identity, LoginKey, Proof};
-use corqtt_topics::acl::{Action, Names};
+use corqtt_topics::acl::Action;
 use tokio::sync::oneshot;
 
-use super::{Policy, name};
+use super::{Policy, names};
 use crate::auth::directory::Purpose;
 use crate::auth::edit::{Edit, EditError};
 use crate::auth::password::Scheme;
@@ -102,21 +104,24 @@ impl Policy {
     ) -> Result<Explanation, EditError> {
         let failed = |refusal: Refusal| EditError::Failed(refusal.cause().to_owned());
         let key = self.login_key(client);
+        let is_anonymous =
+            self.file.allows_anonymous && client.username.is_none() && key != LoginKey::ClientId;
+        let mut client = Cow::Borrowed(client);
         match self.file.source.logins() {
+            _ if is_anonymous => {}
             Logins::Token(_) => {
                 return Err(EditError::Unsupported(
                     "a client's rules are in its token".to_owned(),
                 ));
             }
             Logins::Stored(accounts)
-                if key != LoginKey::None && self.list.login(client).is_none() =>
+                if key != LoginKey::None && self.list.login(&client).is_none() =>
             {
-                let account = self
-                    .directory
-                    .account(accounts, name(key, client), Purpose::Login)
-                    .await;
+                let found = self.find(accounts, &client, key, Purpose::Login).await;
+                let (found, account) = found.map_err(failed)?;
+                client = Cow::Owned(found.into_owned());
                 // the holder of a certificate needs no account
-                if account.map_err(failed)?.value == Account::Unknown
+                if account.value == Account::Unknown
                     && self.common.certificate_user == CertificateUser::Off
                 {
                     return Ok(Explanation::without_rule(
@@ -127,20 +132,20 @@ impl Policy {
             }
             _ => {}
         }
+        let proof = if is_anonymous {
+            Proof::Unchecked
+        } else {
+            Proof::Certificate
+        };
+        let client = &*client;
         if let Err(refusal) = self
-            .standing(
-                client,
-                key,
-                Proof::Certificate,
-                Purpose::Login,
-                Refusal::login,
-            )
+            .standing(client, key, proof, Purpose::Login, Refusal::login)
             .await
         {
             return Ok(Explanation::without_rule(false, refusal.cause()));
         }
         let Some(acl) = self
-            .lease(client, None, Purpose::Login)
+            .lease(client, proof, None, Purpose::Login)
             .await
             .map_err(failed)?
             .acl
@@ -150,10 +155,7 @@ impl Policy {
                 "no rules apply to this client",
             ));
         };
-        let names = Names {
-            client_id: &client.client_id,
-            username: client.username.as_deref().unwrap_or(""),
-        };
+        let names = names(client);
         let decision = match action {
             Action::Write => acl.judge(action, topic, names),
             Action::Read => acl.judge_subscription(topic, names),

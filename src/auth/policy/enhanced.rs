@@ -15,6 +15,7 @@ use super::{Policy, name, with_user};
 use crate::auth::directory::Purpose;
 use crate::auth::fingerprint::{self, Fingerprint};
 use crate::auth::password::{Salted, Scheme, Stored};
+use crate::auth::pool::Flow;
 use crate::auth::refusal::Refusal;
 use crate::auth::scram::{self, ClientFirst, Exchange, Verifier};
 use crate::auth::source::{Accounts, Logins};
@@ -52,7 +53,7 @@ impl Policy {
     ) -> Result<Verdict, Refusal> {
         let key = self.login_key(client);
         if key == LoginKey::None {
-            return self.admit(client, &[]).await;
+            return self.admit(client, None).await;
         }
         let accounts = self.scram_accounts()?;
         let Some(message) = message else {
@@ -64,11 +65,10 @@ impl Policy {
         let client = &with_user(client, first.user.clone());
         // a whitelisted client proves its password too: it expects the server's proof in return
         self.is_whitelisted(client, Refusal::login)?;
-        let name = name(key, client);
-        let account = self
-            .directory
-            .account(accounts, name, Purpose::WrongPassword)
+        let (client, account) = self
+            .find(accounts, client, key, Purpose::WrongPassword)
             .await?;
+        let name = name(key, &client);
         let stored = account.value.password().ok();
         let (salt, rounds) = match stored.and_then(stored_verifier) {
             Some(verifier) => {
@@ -121,17 +121,22 @@ impl Policy {
         let (key, accounts) = (self.login_key(client), self.scram_accounts()?);
         let client = &with_user(client, exchange.user.clone());
         self.is_whitelisted(client, Refusal::login)?;
-        let name = name(key, client);
-        let account = self
-            .directory
-            .account(accounts, name, Purpose::Login)
-            .await?;
+        let (client, account) = self.find(accounts, client, key, Purpose::Login).await?;
+        // the source may spell the name as the list does
+        let (client, name) = (&*client, name(key, &client));
+        self.is_whitelisted(client, Refusal::login)?;
         let stored = account.value.password();
         let verifier = match stored.cloned().unwrap_or_else(|_| self.decoy(accounts)) {
             Stored::Plain(password) => {
                 let salt = salt_for(name);
                 let derive = move || Verifier::derive(&password, &salt, scram::ROUNDS);
-                Some(self.common.pool.run(self.file.timeout, derive).await?)
+                let flow = Flow::new(&client.remote, name);
+                Some(
+                    self.common
+                        .pool
+                        .run(flow, self.file.timeout, derive)
+                        .await?,
+                )
             }
             other => stored_verifier(&other),
         };

@@ -1,13 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The rules of an admitted client, for how long they hold, and whether the client may stay.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
 use corqtt_port::auth::{Identity, Lease, LoginKey, Proof};
-use corqtt_topics::acl::{Acl, Action, Names, Rules};
+use corqtt_topics::acl::{Acl, Action, Rules};
 
-use super::{Policy, key_of, name};
+use super::{Policy, key_of, name, names};
 use crate::auth::directory::Purpose;
 use crate::auth::list::Layers;
 use crate::auth::refusal::Refusal;
@@ -38,11 +39,7 @@ impl Policy {
         else {
             return Ok(());
         };
-        let names = Names {
-            client_id: &client.client_id,
-            username: client.username.as_deref().unwrap_or(""),
-        };
-        let decision = acl.judge(Action::Write, topic, names);
+        let decision = acl.judge(Action::Write, topic, names(client));
         let cause = match decision.rule {
             _ if decision.allowed => return Ok(()),
             Some(rule) if decision.by_list => format!("rule {rule} of the black and white list"),
@@ -63,50 +60,53 @@ impl Policy {
         if proof == Proof::OpenListener {
             return Ok(Lease::default());
         }
-        let age = self
+        let (client, age) = self
             .standing(client, key, proof, purpose, Refusal::revoked)
             .await?;
         match proof {
-            Proof::Token => Ok(self.token_lease(client, of_token())),
-            _ => self.lease(client, age, purpose).await,
+            Proof::Token => Ok(self.token_lease(&client, of_token())),
+            _ => self.lease(&client, proof, age, purpose).await,
         }
     }
 
-    /// Checks that neither the list nor the source bars a client whose proof stands. Returns the age of its account, if
-    /// one was looked up.
-    pub(super) async fn standing(
+    /// Checks that neither the list nor the source bars a client whose proof stands. Returns the client under the name that its
+    /// rules have, and the age of its account if one was looked up.
+    pub(super) async fn standing<'a>(
         &self,
-        client: &Identity,
+        client: &'a Identity,
         key: LoginKey,
         proof: Proof,
         purpose: Purpose,
         refuse: fn(String) -> Refusal,
-    ) -> Result<Option<Duration>, Refusal> {
+    ) -> Result<(Cow<'a, Identity>, Option<Duration>), Refusal> {
+        let without_account = Ok((Cow::Borrowed(client), None));
         // a will has no listener, whose `auth` may have had its login checked
         let is_checked = self.login_key(client) != LoginKey::None || proof == Proof::Password;
         if !is_checked || self.is_whitelisted(client, refuse)? {
-            return Ok(None);
+            return without_account;
         }
         if proof == Proof::List {
             let cause = "the black and white list no longer admits it";
             return Err(refuse(cause.to_owned()));
         }
+        if client.login.is_some() && is_anonymous(client, proof) && !self.file.allows_anonymous {
+            return Err(refuse("anonymous clients are no longer allowed".to_owned()));
+        }
         let (Logins::Stored(accounts), Proof::Password | Proof::Certificate) =
             (self.file.source.logins(), proof)
         else {
-            return Ok(None);
+            return without_account;
         };
-        let account = self
-            .directory
-            .account(accounts, name(key, client), purpose)
-            .await?;
+        let (found, account) = self.find(accounts, client, key, purpose).await?;
+        if let Cow::Owned(found) = &found {
+            self.is_whitelisted(found, refuse)?;
+        }
         match account.value {
             Account::Forbidden(cause) => Err(refuse(cause.text().to_owned())),
-            // the holder of a certificate needs no account
-            Account::Unknown | Account::Alias(_) if proof == Proof::Password => {
-                Err(refuse("the user was deleted".to_owned()))
-            }
-            Account::Unknown | Account::Alias(_) | Account::Allowed(_) => Ok(Some(account.age)),
+            // a certificate needs no account, and proves its own spelling of the name only
+            _ if proof == Proof::Certificate => Ok((Cow::Borrowed(client), Some(account.age))),
+            Account::Unknown | Account::Alias(_) => Err(refuse("the user was deleted".to_owned())),
+            Account::Allowed(_) => Ok((found, Some(account.age))),
         }
     }
 
@@ -114,6 +114,7 @@ impl Policy {
     pub(super) async fn lease(
         &self,
         client: &Identity,
+        proof: Proof,
         account_age: Option<Duration>,
         purpose: Purpose,
     ) -> Result<Lease, Refusal> {
@@ -121,15 +122,13 @@ impl Policy {
             Layers::AllowAll => (None, None),
             Layers::Complete(layers) => (Some(self.acl(layers, no_rules())), None),
             Layers::Partial(layers) => {
-                let key = name(key_of(self.file.acl_mode), client);
-                let rules = self
-                    .directory
-                    .rules(key, purpose, &self.common.rules)
-                    .await?;
-                (Some(self.acl(layers, rules.value)), Some(rules.age))
+                let (rules, age) = self.rules(client, proof, purpose).await?;
+                let own = rules.for_names(names(client));
+                let rules = own.map_or(rules, |own| self.common.rules.borrow_mut().intern(own));
+                (Some(self.acl(layers, rules)), age)
             }
         };
-        // files change at SIGHUP only, and then the shards are told to recheck
+        // files change at a reload only, and then the shards are told to recheck
         let is_remote = self.file.source.is_remote();
         let ttl = self.file.cache.ttl.max(LEASE_MIN);
         let left = |span: Duration, age: Option<Duration>| {
@@ -142,6 +141,28 @@ impl Policy {
             renew_in: left(ttl - ttl / 10, account_age.max(rules_age)),
             lapses_in: left(ttl * 2, rules_age),
         })
+    }
+
+    /// The source's rules for the client, and their age if they were looked up.
+    async fn rules(
+        &self,
+        client: &Identity,
+        proof: Proof,
+        purpose: Purpose,
+    ) -> Result<(Arc<Rules>, Option<Duration>), Refusal> {
+        let key = match &self.file.anonymous_rules {
+            _ if !self.file.allows_anonymous || !is_anonymous(client, proof) => {
+                name(key_of(self.file.acl_mode), client)
+            }
+            Some(rules) => return Ok((rules.clone(), None)),
+            // not its client id, which nothing proves
+            None => "",
+        };
+        let rules = self
+            .directory
+            .rules(key, purpose, &self.common.rules)
+            .await?;
+        Ok((rules.value, Some(rules.age)))
     }
 
     /// The list, then the rules of a token. They are kept even while the list overrides them, since they are nowhere else.
@@ -172,4 +193,8 @@ impl Policy {
             .borrow_mut()
             .intern(Acl::new(layers, source))
     }
+}
+
+fn is_anonymous(client: &Identity, proof: Proof) -> bool {
+    proof == Proof::Unchecked && client.username.is_none()
 }

@@ -8,9 +8,9 @@ use corqtt_port::auth::{Grant, Identity, LoginKey, Proof, Verdict};
 use super::{Policy, key_of, name, with_user};
 use crate::auth::certificate;
 use crate::auth::directory::Purpose;
-use crate::auth::password::{Salted, Stored};
+use crate::auth::pool::Flow;
 use crate::auth::refusal::Refusal;
-use crate::auth::source::{Account, Accounts, Attempt, Jwt, Logins};
+use crate::auth::source::{Attempt, Jwt, Logins};
 
 impl Policy {
     /// `None`: no certificate gives this client its user name.
@@ -27,7 +27,7 @@ impl Policy {
         let client = &with_user(client, user);
         // whatever `auth-mode` is, the user name is what the certificate proves
         let (key, proof) = (LoginKey::Username, Proof::Certificate);
-        let age = self
+        let (_, age) = self
             .standing(client, key, proof, Purpose::Login, Refusal::login)
             .await?;
         let mut grant = self.grant(client, key, proof, age).await?;
@@ -38,9 +38,13 @@ impl Policy {
     pub(super) async fn admit(
         &self,
         client: &Identity,
-        password: &[u8],
+        password: Option<&[u8]>,
     ) -> Result<Verdict, Refusal> {
         let key = self.login_key(client);
+        // where the client id is the key, a password is a login even without a user name
+        let is_anonymous =
+            client.username.is_none() && (key == LoginKey::Username || password.is_none());
+        let password = password.unwrap_or_default();
         let grant = match self.file.source.logins() {
             logins if key == LoginKey::None => {
                 self.admit_unchecked(client, logins, password).await?
@@ -48,11 +52,13 @@ impl Policy {
             _ if self.is_whitelisted(client, Refusal::login)? => {
                 self.grant(client, key, Proof::List, None).await?
             }
+            _ if is_anonymous && self.file.allows_anonymous => {
+                self.grant(client, LoginKey::None, Proof::Unchecked, None)
+                    .await?
+            }
             Logins::Stored(accounts) => {
-                let age = self
-                    .check_password(accounts, name(key, client), password)
-                    .await?;
-                self.grant(client, key, Proof::Password, Some(age)).await?
+                self.admit_by_password(accounts, client, key, password)
+                    .await?
             }
             Logins::Service(service) => {
                 let attempt = Attempt {
@@ -93,8 +99,13 @@ impl Policy {
         token: &[u8],
     ) -> Result<Box<Grant>, Refusal> {
         let (jwt, name, token) = (jwt.clone(), name(key, client).to_owned(), token.to_vec());
+        let flow = Flow::new(&client.remote, &name);
         let verify = move || jwt.verify(&name, &token);
-        let token = self.common.pool.run(self.file.timeout, verify).await??;
+        let token = self
+            .common
+            .pool
+            .run(flow, self.file.timeout, verify)
+            .await??;
         let rules = self.common.rules.borrow_mut().intern(token.rules);
         Ok(Box::new(Grant {
             username: None,
@@ -124,61 +135,6 @@ impl Policy {
         }
     }
 
-    /// Returns the age of the account that the password matches.
-    async fn check_password(
-        &self,
-        accounts: &dyn Accounts,
-        key: &str,
-        password: &[u8],
-    ) -> Result<Duration, Refusal> {
-        let first = self
-            .directory
-            .account(accounts, key, Purpose::Login)
-            .await?;
-        let Err(cause) = self.verify(accounts, &first.value, password).await? else {
-            return Ok(first.age);
-        };
-        // A changed password works after `negative-ttl`. Also, the source is now asked as often about an existing user as
-        // about an unknown one, so the time of a refusal does not tell them apart.
-        if first.age > self.file.cache.negative_ttl
-            && let Ok(second) = self
-                .directory
-                .account(accounts, key, Purpose::WrongPassword)
-                .await
-            && second.value != first.value
-        {
-            let verified = self.verify(accounts, &second.value, password).await?;
-            return verified.map(|()| second.age).map_err(Refusal::login);
-        }
-        Err(Refusal::login(cause))
-    }
-
-    /// Checks the password, or else a decoy, so that every account takes the same time. The inner error is the cause.
-    async fn verify(
-        &self,
-        accounts: &dyn Accounts,
-        account: &Account,
-        password: &[u8],
-    ) -> Result<Result<(), &'static str>, Refusal> {
-        let stored = account.password();
-        let matches = match stored.cloned().unwrap_or_else(|_| self.decoy(accounts)) {
-            Stored::Salted(text) => {
-                self.decoy.replace(Some(Stored::Salted(text.clone())));
-                let password = password.to_vec();
-                let verify =
-                    move || Salted::parse(&text).is_some_and(|hash| hash.verify(&password));
-                self.common.pool.run(self.file.timeout, verify).await?
-            }
-            unsalted => accounts.scheme().verify_unsalted(&unsalted, password),
-        };
-        Ok(stored.and_then(|_| matches.then_some(()).ok_or("wrong password")))
-    }
-
-    pub(super) fn decoy(&self, accounts: &dyn Accounts) -> Stored {
-        let seen = self.decoy.borrow().clone();
-        seen.unwrap_or_else(|| accounts.decoy())
-    }
-
     /// Admits the client with the rules of the source. `account_age` is `Some` if a renewal checks its account.
     pub(super) async fn grant(
         &self,
@@ -191,7 +147,9 @@ impl Policy {
             username: None,
             key,
             proof,
-            lease: self.lease(client, account_age, Purpose::Login).await?,
+            lease: self
+                .lease(client, proof, account_age, Purpose::Login)
+                .await?,
             expires_in: None,
             data: Box::default(),
         }))

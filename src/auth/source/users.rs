@@ -11,6 +11,7 @@ use super::contents::Contents;
 use super::{Account, Accounts, Logins, Lookup, Source, mosquitto, read_matching};
 use crate::auth::file_rules::read_rules;
 use crate::auth::interner::Interner;
+use crate::auth::passwd::edit::Entries;
 use crate::auth::password::{Scheme, Stored};
 use crate::settings::side_file::Block;
 
@@ -22,13 +23,18 @@ pub(in crate::auth) struct Users {
     rules: HashMap<Box<str>, Arc<Rules>>,
     /// For a key without rules of its own.
     common: Arc<Rules>,
+    /// The rules of the empty key, without the top-level `acl`.
+    anonymous: Arc<Rules>,
 }
 
 impl Users {
+    /// `overrides` count instead of the file's entries. `located` gets the warnings that name their own file and line.
     pub(in crate::auth) fn read(
         root: &mut Block<'_>,
         path: &Path,
+        overrides: &Entries,
         warnings: &mut Vec<String>,
+        located: &mut Vec<String>,
     ) -> Self {
         let scheme = Scheme::read(root, Scheme::Auto);
         let mut matching = read_matching(root);
@@ -37,12 +43,15 @@ impl Users {
         if users.is_present() && (passwords.is_present() || acl.is_present()) {
             users.refuse("cannot be combined with mosquitto-passwords or mosquitto-acl");
         }
-        let mut contents = Contents {
-            common: read_rules(root.take("acl")),
-            ..Contents::default()
-        };
+        // `corqtt passwd` and the cluster read it
+        let _ = root.take("restore-users").bool();
+        let mut contents = Contents::default();
+        contents.common = read_rules(root.take("acl"), path, &mut contents.warnings);
         for (name, user) in users.entries() {
-            contents.add_user(&name, user, &scheme);
+            contents.read_user(&name, user, &scheme, path);
+        }
+        for (name, user) in overrides {
+            contents.override_user(name, user.as_ref(), &scheme);
         }
         mosquitto::read_passwords(&passwords, &scheme, &mut contents);
         mosquitto::read_acl(&acl, &mut contents);
@@ -53,7 +62,7 @@ impl Users {
                 "there is no mosquitto-acl, so every user may use every topic, as in mosquitto"
                     .to_owned(),
             );
-            contents.common = Rules::allow_all().rules().to_vec();
+            contents.patterns = Rules::allow_all().rules().to_vec();
         }
         if let Some(first) = contents.unusable.first() {
             let count = contents.unusable.len();
@@ -63,22 +72,32 @@ impl Users {
         }
         if contents.accounts.is_empty() {
             warnings.push(format!(
-                "there are no users; add one with `corqtt passwd {} USER --acl '#=3'` and send SIGHUP, or allow anonymous clients with CORQTT_AUTH_WAY=anonymous",
+                "there are no users; add one with `corqtt passwd {} USER --acl '#=3'`, or allow anonymous clients with CORQTT_AUTH_WAY=anonymous",
                 path.display()
             ));
         }
+        located.extend(std::mem::take(&mut contents.warnings).into_lines());
         Self::compile(contents, scheme, matching, path)
+    }
+
+    pub(in crate::auth) fn anonymous_rules(&self) -> Arc<Rules> {
+        self.anonymous.clone()
     }
 
     fn compile(contents: Contents, scheme: Scheme, matching: Matching, path: &Path) -> Self {
         let mut interner = Interner::<Rules>::default();
         let mut join = |own: Vec<Rule>| {
             interner.intern(Rules::new(
-                own.into_iter().chain(contents.common.clone()),
+                own.into_iter()
+                    .chain(contents.common.clone())
+                    .chain(contents.patterns.clone()),
                 matching,
             ))
         };
+        let nameless = contents.rules.get("").into_iter().flatten();
+        let anonymous = Rules::new(nameless.chain(&contents.patterns).cloned(), matching);
         Self {
+            anonymous: Arc::new(anonymous),
             place: format!("{} users of {}", contents.accounts.len(), path.display()),
             common: join(Vec::new()),
             rules: contents

@@ -1,0 +1,180 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The users of a users file in a cluster: the latest change of a user wins, whether the API or an editor made it.
+//!
+//! A user who was ever changed has a record in the cluster, which counts instead of the file's entry. A node finds the edits of
+//! its file by comparing it with its [`Baseline`], and turns them into records. A stored password that was replaced or deleted is
+//! *retired*, and is not taken from a file again.
+
+mod baseline;
+mod merge;
+mod records;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+
+use corqtt_cluster::Proposer;
+
+use super::passwd::document::Document;
+use super::passwd::edit::{Entries, Entry};
+
+use baseline::{Baseline, Seen};
+use merge::{Ignored, Sides};
+use records::{PasswordDigest, Recorded, Retired};
+
+pub(super) use records::{CHANGE, Change, Proposal, user_key};
+
+/// One node's part in sharing the users.
+pub(super) struct SharedUsers {
+    cluster: Proposer,
+    baseline_path: PathBuf,
+    /// `None` until the first merge of a node that has stored none.
+    baseline: Option<Baseline>,
+    /// The highest version that this node had put in force before this start.
+    progress: u64,
+    /// Edits that were proposed: the file's entry, and the record's.
+    proposed: BTreeMap<String, (Entry, Entry)>,
+    /// Passwords that the cluster has yet to retire.
+    retiring: BTreeMap<String, BTreeSet<PasswordDigest>>,
+    has_warned_of_file: bool,
+}
+
+/// The outcome of comparing the file with the baseline and the records.
+#[derive(Default)]
+pub(super) struct Merged {
+    /// The users for which another entry counts than the file's.
+    pub(super) overrides: Entries,
+    /// Each with the file's entry, the entry to record, and the version that it replaces.
+    edits: Vec<(String, Entry, Entry, u64)>,
+    ignored: Vec<(String, Ignored)>,
+    recorded: BTreeMap<String, Recorded>,
+}
+
+/// Records that are to be set. Passwords are retired first, so that none is replaced without being retired.
+#[derive(Default)]
+pub(super) struct Outstanding {
+    pub(super) retirements: Vec<Proposal>,
+    pub(super) edits: Vec<Proposal>,
+}
+
+impl SharedUsers {
+    /// # Errors
+    /// The baseline in `raft_dir` cannot be read.
+    pub(super) fn open(cluster: Proposer, raft_dir: &Path, progress: u64) -> Result<Self, String> {
+        let baseline_path = raft_dir.join(baseline::FILE_NAME);
+        Ok(Self {
+            baseline: Baseline::read(&baseline_path)?,
+            baseline_path,
+            cluster,
+            progress,
+            proposed: BTreeMap::new(),
+            retiring: BTreeMap::new(),
+            has_warned_of_file: false,
+        })
+    }
+
+    /// Compares `text`, the users file at `path`, with the baseline and the records.
+    pub(super) fn merge(&mut self, path: &Path, text: &str) -> Result<Merged, String> {
+        let (file, recorded) = (parse(path, text)?, records::users(&self.cluster)?);
+        let baseline = self
+            .baseline
+            .get_or_insert_with(|| Baseline::first(&file, &recorded, self.progress));
+        let names = file.users().map(|(name, _)| name);
+        let names = names.chain(recorded.keys().map(String::as_str));
+        let names: BTreeSet<String> = names.chain(baseline.names()).map(Into::into).collect();
+        let mut merged = Merged::default();
+        for name in names {
+            let (in_file, record) = (file.user(&name).cloned(), recorded.get(&name));
+            let (seen, version) = (baseline.seen(&name), record.map_or(0, |it| it.version));
+            if let Some((edited, proposed)) = self.proposed.get(&name)
+                && version != seen.version
+                && record.is_some_and(|record| record.entry == *proposed)
+            {
+                let entry = edited.clone();
+                *seen = Seen { entry, version };
+            }
+            // a file that is missing (`users-optional`) has deleted nobody
+            if text.is_empty() {
+                seen.entry = None;
+            }
+            let sides = Sides {
+                file: &in_file,
+                seen,
+                record,
+            };
+            let is_retired = |password: &str| {
+                !file.restores_users() && Retired::of(&self.cluster, &name).has(password)
+            };
+            let outcome = merge::merge(&sides, is_retired);
+            for password in &outcome.replaced_passwords {
+                let retiring = self.retiring.entry(name.clone()).or_default();
+                retiring.insert(PasswordDigest::of(password));
+            }
+            if !outcome.is_edited {
+                // from now on an edit is later than this record
+                seen.version = version;
+            }
+            if !merge::is_same(&outcome.entry, &in_file) {
+                merged.overrides.insert(name.clone(), outcome.entry.clone());
+            }
+            merged
+                .ignored
+                .extend(outcome.ignored.map(|why| (name.clone(), why)));
+            if outcome.is_new {
+                merged.edits.push((name, in_file, outcome.entry, version));
+            }
+        }
+        Ok(Merged { recorded, ..merged })
+    }
+
+    /// The records that `merged` calls for. The caller proposes them before it asks again.
+    pub(super) fn outstanding(&mut self, merged: &mut Merged) -> Outstanding {
+        let mut outstanding = Outstanding::default();
+        self.retiring.retain(|name, passwords| {
+            let proposal = Retired::of(&self.cluster, name).with(passwords);
+            let is_missing = proposal.is_some();
+            outstanding.retirements.extend(proposal);
+            is_missing
+        });
+        for (name, in_file, entry, replaces) in merged.edits.drain(..) {
+            outstanding.edits.push(Proposal {
+                key: user_key(&name),
+                value: Change::File(name.clone(), entry.clone()).encode(),
+                replaces,
+            });
+            self.proposed.insert(name, (in_file, entry));
+        }
+        outstanding
+    }
+
+    /// Makes `text` the baseline. `merged` must have left nothing outstanding.
+    pub(super) fn settle(
+        &mut self,
+        path: &Path,
+        text: &str,
+        merged: &Merged,
+    ) -> Result<(), String> {
+        if let Some((first, why)) = merged.ignored.first() {
+            log::warn!(user = first.as_str(), users = merged.ignored.len(); "an edit of the users file is ignored: {why}");
+        }
+        self.proposed.clear();
+        let baseline = Baseline::of(&parse(path, text)?, &merged.recorded);
+        self.baseline.insert(baseline).write(&self.baseline_path)
+    }
+
+    pub(super) fn warn_of_outdated_file(&mut self, overrides: &Entries, error: &anyhow::Error) {
+        if !std::mem::replace(&mut self.has_warned_of_file, true) {
+            log::warn!(users = overrides.len(); "the users file lacks changes from other nodes, which are in force all the same: {error:#}");
+        }
+    }
+}
+
+impl Outstanding {
+    pub(super) const fn is_empty(&self) -> bool {
+        self.retirements.is_empty() && self.edits.is_empty()
+    }
+}
+
+fn parse(path: &Path, text: &str) -> Result<Document, String> {
+    let parsed = Document::parse(&path.display().to_string(), text.to_owned());
+    parsed.map_err(|error| format!("{error:#}"))
+}

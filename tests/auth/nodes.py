@@ -1,0 +1,88 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A cluster whose nodes each have a users file."""
+
+import contextlib
+
+from auth.deployment import ACCEPTED, SOURCE, UNAVAILABLE, eventually
+from auth.test_files import passwd
+from cluster.sessions import attempt
+from harness import V5, Deadline, unique
+from harness.cluster import Cluster
+from harness.login import bearer, dashboard_command
+
+USERS = "/api/v1/auth/users"
+
+
+class Nodes:
+    """`users` maps names to passwords. `count` nodes start, and one more can join."""
+
+    def __init__(self, directory, users, count=3):
+        self._directory = directory
+        self._token = dashboard_command("token", directory / "tokens", "test", "--role=admin")
+        for name, password in users.items():
+            self.passwd(0, name, "--acl=#=3", password=password)
+        self.first_text = self.file(0).read_text()
+        self.cluster = Cluster(0, places=count + 1, directory=directory, at_once=True)
+        try:
+            for _ in range(count):
+                self.join(self.first_text)
+            self.cluster.await_votes()
+        except BaseException:
+            self.close()
+            raise
+
+    def __getitem__(self, place):
+        return self.cluster.nodes[place]
+
+    def file(self, place):
+        folder = self._directory / f"users{place}"
+        folder.mkdir(exist_ok=True)
+        return folder / "users.yml"
+
+    def spawn(self, place):
+        auth = {"way": 1, "datasource": "file", "conf-path": str(self.file(place))}
+        return self.cluster.spawn(place, more={"auth": auth, "dashboard": {"tokens-file": str(self._directory / "tokens")}})
+
+    def join(self, text):
+        place = len(self.cluster.nodes)
+        self.file(place).write_text(text)
+        self.cluster.nodes.append(self.spawn(place))
+        self.cluster.await_ready(place)
+
+    def start_again(self, place):
+        self.cluster.nodes[place] = self.spawn(place)
+        self.cluster.await_ready(place)
+
+    def api(self, place=0):
+        return bearer(self[place], self._token)
+
+    def passwd(self, place, *arguments, **options):
+        done = passwd(self.file(place), *arguments, **options)
+        assert done.returncode == 0, done.stderr
+
+    def reload(self, place):
+        mark = self[place].log_mark()
+        self[place].reload()
+        assert "read again" in self[place].await_line(SOURCE, "of=auth", since=mark)
+
+    def connect(self, place, name, password, client_id, **settings):
+        """The connection and CONNACK of the first attempt that is not told to retry."""
+        deadline = Deadline("a definite answer")
+        while True:
+            wire, connack = attempt(self[place], V5, client_id, username=name, password=password.encode(), **settings)
+            if connack.reason != UNAVAILABLE:
+                return wire, connack
+            wire.close()
+            deadline.pause()
+
+    def admits(self, place, name, password):
+        wire, connack = self.connect(place, name, password, unique("c"), clean=True, block=None)
+        with contextlib.closing(wire):
+            return connack.reason == ACCEPTED
+
+    def await_all(self, name, password, *, admit):
+        for place in range(len(self.cluster.nodes)):
+            eventually(lambda place=place: self.admits(place, name, password) == admit, f"node{place + 1} agrees on {name}")
+
+    def close(self):
+        self.cluster.kill()
