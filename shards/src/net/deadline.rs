@@ -75,7 +75,10 @@ impl Shard {
             Stage::Connecting
                 if !connection.closing
                     && connection.asking
-                    && matches!(connection.pending.as_deref(), Some(Pending::Connect { .. })) =>
+                    && matches!(
+                        connection.pending.as_deref(),
+                        Some(Pending::Connect { .. } | Pending::Owner(_))
+                    ) =>
             {
                 let why = Why::Broker("its login was not checked in time");
                 self.refuse_why(slot, None, ReasonCode::SERVER_UNAVAILABLE, why);
