@@ -19,6 +19,7 @@ use crate::watch::FileSet;
 enum Part<'a> {
     Listener(&'a Shown),
     Links(&'a Cluster),
+    Auth(&'a Authority),
     DashboardUsers(&'a Login),
     DashboardSecrets(&'a Login),
 }
@@ -28,6 +29,7 @@ impl Part<'_> {
         match self {
             Self::Listener(shown) => shown.files(),
             Self::Links(cluster) => cluster.certificate_files(),
+            Self::Auth(authority) => authority.files(),
             Self::DashboardUsers(login) => vec![login.users_file().to_owned()],
             Self::DashboardSecrets(login) => login.secret_files(),
         }
@@ -37,6 +39,7 @@ impl Part<'_> {
         match self {
             Self::Listener(shown) => vec![shown.reload()],
             Self::Links(cluster) => Vec::from_iter(cluster.reload_certificates()),
+            Self::Auth(authority) => authority.reload(),
             Self::DashboardUsers(login) => Vec::from_iter(login.reload_changed_users()),
             Self::DashboardSecrets(login) => Vec::from_iter(login.reload_secrets()),
         }
@@ -72,6 +75,7 @@ impl<'a> Watcher<'a> {
         let login = broker.edge.login();
         let parts = (broker.certificates.iter().map(Part::Listener))
             .chain(broker.cluster.as_ref().map(Part::Links))
+            .chain(broker.authority.as_ref().map(Part::Auth))
             .chain(login.map(Part::DashboardUsers))
             .chain(login.map(Part::DashboardSecrets));
         let parts = parts.map(|part| {
