@@ -1,12 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
 """A verified client certificate as the user name."""
 
+import contextlib
+
 import pytest
+from cryptography import x509
+from cryptography.x509.name import _ASN1Type
+from cryptography.x509.oid import NameOID
 
 from auth.deployment import ACCEPTED, BAD_LOGIN, NOT_AUTHORIZED, may_publish
 from auth.sources import BOTH, WRITE
-from harness import certificates
+from harness import V5, certificates, unique
 from harness.transport import listener
+from harness.wire import CONNACK, Wire, connect
 
 COMMON = {"acl": {"devices/%u": WRITE}}
 
@@ -51,6 +57,42 @@ def test_a_certificate_without_that_name_is_refused(certificate_site):
     opened = authority.context("nameless").wrap_socket(site.broker.endpoint.connect(), server_hostname="localhost")
     reason, line = site.cause((None, None), opened=opened)
     assert reason == BAD_LOGIN and "no usable DNS name" in line
+
+
+def common_name(text, kind=_ASN1Type.UTF8String):
+    return x509.NameAttribute(NameOID.COMMON_NAME, text, kind)
+
+
+def socket_of(site, subject, raw=(b"", b"")):
+    """A TLS socket whose certificate has this subject. `raw` replaces bytes that the library would not write."""
+    authority, name = certificates.authority(), unique("subject")
+    authority.issue_client(name)
+    authority.change_subject(name, x509.Name(subject), raw)
+    return authority.context(name).wrap_socket(site.broker.endpoint.connect(), server_hostname="localhost")
+
+
+def test_a_common_name_of_any_string_type(certificate_site):
+    site = certificate_site()
+    kinds = (_ASN1Type.T61String, _ASN1Type.BMPString, _ASN1Type.UniversalString)
+    for subject, raw, user in [
+        *(([common_name("tür_1", kind)], (b"", b""), "tür_1") for kind in kinds),
+        ([common_name("t?r_1", _ASN1Type.T61String)], (b"t?r_1", "tür_1".encode("latin-1")), "tür_1"),
+        ([common_name("first"), common_name("second")], (b"", b""), "first"),
+    ]:
+        with contextlib.closing(Wire(site.broker, V5, opened=socket_of(site, subject, raw))) as wire:
+            wire.send(connect(V5, unique("c")))
+            assert wire.expect(CONNACK).reason == ACCEPTED, subject
+            assert wire.publish(f"devices/{user}", qos=1).reason < 0x80, subject
+
+
+def test_a_common_name_that_cannot_be_a_user_name_is_refused_with_its_cause(certificate_site):
+    site = certificate_site()
+    for subject, cause in [
+        ([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "plant")], "its subject has no CN"),
+        ([common_name("admin\0.example.com", _ASN1Type.BMPString), common_name("second")], "NUL character"),
+    ]:
+        reason, line = site.cause((None, None), opened=socket_of(site, subject))
+        assert reason == BAD_LOGIN and cause in line
 
 
 def test_the_source_can_bar_the_holder_of_a_certificate(certificate_site):

@@ -96,6 +96,17 @@ class Authority:
         names = [x509.DNSName(each) for each in ([name] if dns_names is None else dns_names)]
         return self._issue(name, ExtendedKeyUsageOID.CLIENT_AUTH, names or [x509.RFC822Name("a@example.com")], *valid)
 
+    def change_subject(self, name, subject, raw=(b"", b"")):
+        """Issues `name` again. `raw` replaces bytes by as many others, for a subject that the library would not write."""
+        made = self._builder(subject, self._issued[name].public_key(), -DAY, DAY)
+        made = made.add_extension(key_usage(signs=False), critical=True).sign(self._key, hashes.SHA256())
+        signed = made.tbs_certificate_bytes.replace(*raw)
+        # a signature of the same length leaves the lengths in the DER valid
+        while len(signature := self._key.sign(signed, ec.ECDSA(hashes.SHA256()))) != len(made.signature):
+            pass
+        der = made.public_bytes(serialization.Encoding.DER).replace(*raw).replace(made.signature, signature)
+        self._write(f"{name}.pem", ssl.DER_cert_to_PEM_cert(der).encode())
+
     def revoke(self, *names, file="crl.pem"):
         """Writes the list of revoked certificates, with just these names on it."""
         now = datetime.datetime.now(datetime.timezone.utc)
