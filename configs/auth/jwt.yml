@@ -7,6 +7,6 @@ secret-file: /etc/corqtt/jwt.secret
 #jwks-file: /etc/corqtt/jwks.json
 
 #issuer: https://login.example.com
-#audience: mqtt
+#audience: mqtt  # without it, the issuer's tokens for other services log in too
 user-claim: sub
 acl-claim: acl

@@ -6,16 +6,18 @@ mod http;
 mod jwt;
 mod mosquitto;
 mod mysql;
+mod patience;
 mod postgres;
 mod redis;
 mod sql;
+mod stored_rules;
 mod users;
 
 use std::error::Error;
 use std::fmt;
 use std::sync::{Arc, LazyLock};
 
-use corqtt_topics::acl::{Matching, Permission, Rule, Rules};
+use corqtt_topics::acl::{Matching, Rules};
 use futures_util::future::LocalBoxFuture;
 
 use super::edit::Edit;
@@ -36,6 +38,10 @@ pub(super) type Lookup<'a, T> = LocalBoxFuture<'a, Result<T, Failure>>;
 pub(super) trait Source: Send {
     /// What and where it is, for the log. It holds no secret.
     fn place(&self) -> String;
+    /// What an operator should know about its settings.
+    fn warning(&self) -> Option<&'static str> {
+        None
+    }
     /// Whether it is a server, whose answers are cached and change without SIGHUP.
     fn is_remote(&self) -> bool;
     fn logins(&self) -> Logins<'_>;
@@ -167,30 +173,4 @@ fn read_matching(root: &mut Block<'_>) -> Matching {
         Some(true) => Matching::LongestPrefix,
         Some(false) | None => Matching::Longest,
     }
-}
-
-/// A rule from a filter and a decimal access; `None` if either is unreadable.
-fn rule_of_bytes(filter: &[u8], access: &[u8]) -> Option<Rule> {
-    let access = str::from_utf8(access).ok()?.trim().parse().ok()?;
-    Some(Rule::new(
-        str::from_utf8(filter).ok()?,
-        Permission::from_number(access),
-    ))
-}
-
-/// As [`rule_of_bytes`], with the values as they are stored.
-fn listed_rule(filter: &[u8], access: &[u8]) -> Option<(String, i64)> {
-    let access = str::from_utf8(access).ok()?.trim().parse().ok()?;
-    Some((str::from_utf8(filter).ok()?.to_owned(), access))
-}
-
-/// Rules from a JSON object from filter to integer. Any other shape gives no rules, which denies.
-fn rules_of_json(value: &serde_json::Value, matching: Matching) -> Arc<Rules> {
-    let rule = |(filter, access): (&String, &serde_json::Value)| {
-        Some(Rule::new(filter, Permission::from_number(access.as_i64()?)))
-    };
-    let rules: Option<Vec<Rule>> = value
-        .as_object()
-        .and_then(|object| object.iter().map(rule).collect());
-    Arc::new(Rules::new(rules.unwrap_or_default(), matching))
 }

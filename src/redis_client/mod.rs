@@ -83,6 +83,8 @@ impl Connector {
         if login.db() == 0 {
             login = login.set_db(i64::from(settings.database));
         }
+        // twemproxy closes a connection that sends CLIENT SETINFO
+        login = login.set_skip_set_lib_name();
         let has_tls = matches!(info.addr(), ConnectionAddr::TcpTls { .. });
         let tls = settings.tls.clone();
         let tcp = info.tcp_settings().clone().set_nodelay(true);
@@ -203,7 +205,7 @@ fn certificates(tls: &RedisTlsSettings) -> Result<TlsCertificates, Error> {
 
 /// A PEM file without a byte order mark, and with each block on lines of its own.
 fn pem(path: &Path) -> Result<Vec<u8>, Error> {
-    let text = side_file::read_text(path)
+    let text = side_file::read_commented(path, side_file::Comments::Pem)
         .map_err(|error| Error::settings(format!("cannot read {}: {error}", path.display())))?;
     Ok(text.replace("-----BEGIN", "\n-----BEGIN").into_bytes())
 }

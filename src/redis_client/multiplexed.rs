@@ -3,23 +3,36 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::HashMap;
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
+use std::time::Duration;
 
 use redis::aio::MultiplexedConnection;
 use redis::{AsyncConnectionConfig, Cmd, FromRedisValue};
 use tokio::sync::OnceCell;
+use tokio::time::timeout;
 
 use super::{Cause, Connector, Error, REDIRECTIONS_MAX, Server};
 
-/// One attempt to connect, whose outcome all commands share.
-type Link = Arc<OnceCell<Result<MultiplexedConnection, Error>>>;
+#[derive(Default)]
+struct Link {
+    /// One attempt to connect, whose outcome all commands share.
+    connection: OnceCell<Result<MultiplexedConnection, Error>>,
+    /// Counts the commands that have ended. It tells a long queue from a dead connection.
+    replies: AtomicU64,
+}
+
 /// A node of a cluster; `None`: the configured address, or Sentinel's master.
 type Target = Option<Server>;
 
 /// Connects on demand. The caller has the timeout.
 pub(crate) struct Multiplexed {
     connector: Connector,
-    links: RefCell<HashMap<Target, Link>>,
+    links: RefCell<HashMap<Target, Arc<Link>>>,
+    /// How long an open connection may be silent before a command tries a new one.
+    patience: Duration,
     /// Where a command goes first: the node that the last redirection named.
     preferred: RefCell<Target>,
     /// Index of the Sentinel to ask first: the last one that answered.
@@ -27,10 +40,11 @@ pub(crate) struct Multiplexed {
 }
 
 impl Multiplexed {
-    pub(crate) fn new(connector: Connector) -> Self {
+    pub(crate) fn new(connector: Connector, patience: Duration) -> Self {
         Self {
             connector,
             links: RefCell::default(),
+            patience,
             preferred: RefCell::default(),
             sentinel: Cell::new(0),
         }
@@ -45,6 +59,7 @@ impl Multiplexed {
     pub(crate) async fn query<T: FromRedisValue>(&self, command: &Cmd) -> Result<T, Error> {
         let mut target = self.preferred.borrow().clone();
         let mut is_asking = false;
+        let mut was_silent = false;
         let mut tries_left = REDIRECTIONS_MAX;
         loop {
             let mut attempt = Attempt {
@@ -53,8 +68,13 @@ impl Multiplexed {
                 target,
                 is_answered: false,
             };
-            let was_open = attempt.link.initialized();
-            let answer = self.send(&attempt, command, is_asking).await;
+            let was_open = attempt.link.connection.initialized();
+            let patience = (was_open && !was_silent).then_some(self.patience);
+            let sending = self.send(&attempt, command, is_asking);
+            let answer = attempt.link.unless_silent(patience, sending).await;
+            // a firewall or a failover can drop a connection without a reset
+            was_silent |= answer.is_none();
+            let answer = answer.unwrap_or_else(|| Err(Error::new(Cause::Network, "no reply")));
             let is_stale = answer.as_ref().is_err_and(|error| {
                 !matches!(error.cause, Cause::Moved(_) | Cause::Ask(_) | Cause::Data)
             });
@@ -81,7 +101,7 @@ impl Multiplexed {
         }
     }
 
-    fn link(&self, target: &Target) -> Link {
+    fn link(&self, target: &Target) -> Arc<Link> {
         let mut links = self.links.borrow_mut();
         links.entry(target.clone()).or_default().clone()
     }
@@ -94,7 +114,7 @@ impl Multiplexed {
     ) -> Result<T, Error> {
         // the handshake is large and rare, so it is not part of every command's future
         let connect = || Box::pin(self.connect(attempt.target.as_ref()));
-        let mut connection = attempt.link.get_or_init(connect).await.clone()?;
+        let mut connection = attempt.link.connection.get_or_init(connect).await.clone()?;
         if !is_asking {
             return Ok(command.query_async(&mut connection).await?);
         }
@@ -133,11 +153,35 @@ impl Multiplexed {
     }
 }
 
+impl Link {
+    /// `None`: no command on this connection got a reply for as long as `patience`.
+    async fn unless_silent<T>(
+        &self,
+        patience: Option<Duration>,
+        command: impl Future<Output = T>,
+    ) -> Option<T> {
+        let mut command = pin!(command);
+        let outcome = loop {
+            let Some(patience) = patience else {
+                break command.await;
+            };
+            let replies = self.replies.load(Relaxed);
+            match timeout(patience, &mut command).await {
+                Ok(outcome) => break outcome,
+                Err(_) if self.replies.load(Relaxed) == replies => return None,
+                Err(_) => {}
+            }
+        };
+        self.replies.fetch_add(1, Relaxed);
+        Some(outcome)
+    }
+}
+
 /// A command on a connection. If it fails or is dropped at its timeout, the next command connects anew.
 struct Attempt<'a> {
     of: &'a Multiplexed,
     target: Target,
-    link: Link,
+    link: Arc<Link>,
     is_answered: bool,
 }
 

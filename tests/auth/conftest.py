@@ -8,6 +8,7 @@ import pytest
 
 from auth.deployment import Site
 from auth.sources import SOURCES, UsersFile
+from harness.login import bearer, dashboard_command
 
 
 @pytest.fixture(scope="session")
@@ -36,3 +37,17 @@ def open_site(tmp_path_factory):
             return stack.enter_context(contextlib.closing(site))
 
         yield start
+
+
+@pytest.fixture
+def open_editable(open_site, tmp_path):
+    """As `open_site`, for an SQL source. Also returns an administrator's client of the HTTP API."""
+    tokens = tmp_path / "tokens"
+    token = dashboard_command("token", tokens, "test", "--role=admin")
+
+    def start(source, more):
+        source.server.allow_changes()
+        site = open_site(source, more, dashboard={"tokens-file": str(tokens)})
+        return site, bearer(site.broker, token)
+
+    return start

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Real SQL servers on free loopback ports, each with the sample tables and a user who may only read them."""
 
+import contextlib
 import os
 import shutil
 import signal
@@ -30,6 +31,8 @@ class Database:
 
     # Whom the server runs as; None is the user of the tests.
     user = None
+    # The files of its certificate and key.
+    tls = None
 
     def __init__(self):
         # not in TMPDIR, which another user may be unable to enter, and which may be too long for a socket's path
@@ -74,6 +77,36 @@ class Database:
                 deadline.pause()
         raise ChildProcessError(log.read_text())
 
+    def sql(self, text, database=DATABASE):
+        """Runs statements as the administrator, and returns the values that they select."""
+        return self.run(self.client(database), input=text)
+
+    def locked(self, table):
+        return self.holding(self.LOCK.format(table))
+
+    @contextlib.contextmanager
+    def holding(self, statements):
+        """Another session has run these statements, and holds their locks meanwhile."""
+        pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+        with subprocess.Popen(self.client(DATABASE), cwd=self.directory, **pipes) as session:
+            print(f"{statements}; SELECT 'locked';", file=session.stdin, flush=True)
+            assert session.stdout.readline() == "locked\n"
+            yield
+
+    def own_copy(self, path, name):
+        """A copy of a file that only the server's user can read, as servers want their keys."""
+        copy = Path(shutil.copyfile(path, self.directory / name))
+        copy.chmod(0o600)
+        if self.user:
+            shutil.chown(copy, user=self.user)
+        return copy
+
+    def use_certificate(self, certificate, key):
+        """Restarts the server with TLS."""
+        self.kill()
+        self.tls = self.own_copy(certificate, "tls.pem"), self.own_copy(key, "tls.key")
+        self.start()
+
     def kill(self):
         self.process.kill()
         self.process.wait()
@@ -87,6 +120,7 @@ class Database:
 class Postgres(Database):
     # It refuses to run as root.
     user = "nobody" if os.geteuid() == 0 else None
+    LOCK = "BEGIN; LOCK TABLE {}"
 
     def initialise(self):
         self.folders = sorted(Path("/usr/lib/postgresql").glob("*/bin"), reverse=True)
@@ -95,16 +129,25 @@ class Postgres(Database):
 
     def command(self):
         options = ["-h", LOOPBACK, "-p", str(self.port), "-k", self.directory, "-F", "-c", "shared_buffers=16MB"]
+        if self.tls:
+            options += ["--ssl=on", f"--ssl_cert_file={self.tls[0]}", f"--ssl_key_file={self.tls[1]}"]
         return [program("postgres", *self.folders), "-D", "data", *options]
 
     def create_tables(self):
         self.sql(f"CREATE DATABASE {DATABASE}; CREATE USER {LOGIN} PASSWORD '{PASSWORD}'", database=None)
         self.sql((ROOT / "configs/auth/postgresql.sql").read_text() + f"GRANT pg_read_all_data TO {LOGIN}")
 
-    def sql(self, text, database=DATABASE):
-        options = ["-X", "-v", "ON_ERROR_STOP=1", "-h", self.directory, "-p", str(self.port), "-U", "postgres"]
-        command = [program("psql", *self.folders), *options, database or "postgres"]
-        return self.run(command, input=text, env={**os.environ, "PGCLIENTENCODING": "UTF8"})
+    def client(self, database):
+        options = ["-XqAt", "-v", "ON_ERROR_STOP=1", "-h", self.directory, "-p", str(self.port), "-U", "postgres"]
+        return [program("psql", *self.folders), *options, f"dbname={database or 'postgres'} client_encoding=UTF8"]
+
+    def sessions(self):
+        """For each session of the broker's login, whether it runs a statement."""
+        states = self.sql(f"SELECT state = 'active' FROM pg_stat_activity WHERE usename = '{LOGIN}'")
+        return [state == "t" for state in states.split()]
+
+    def allow_changes(self):
+        self.sql(f"GRANT pg_write_all_data TO {LOGIN}")
 
     def kill(self):
         """As a crash: SIGKILL would leave the server's children behind."""
@@ -117,6 +160,8 @@ class Postgres(Database):
 
 
 class MariaDb(Database):
+    LOCK = "LOCK TABLES {} WRITE"
+
     def options(self):
         small = ["--innodb-buffer-pool-size=16M", "--innodb-log-file-size=8M", "--skip-log-bin", "--skip-name-resolve"]
         as_root = ["--user=root"] if os.geteuid() == 0 else []
@@ -128,16 +173,25 @@ class MariaDb(Database):
 
     def command(self):
         network = [f"--bind-address={LOOPBACK}", f"--port={self.port}", f"--socket={self.directory}/socket"]
-        return [self.server, *self.options(), *network]
+        tls = [f"--ssl-cert={self.tls[0]}", f"--ssl-key={self.tls[1]}"] if self.tls else []
+        return [self.server, *self.options(), *network, *tls]
 
     def create_tables(self):
         user = f"CREATE USER {LOGIN} IDENTIFIED BY '{PASSWORD}'; GRANT SELECT ON *.* TO {LOGIN}"
         self.sql(f"CREATE DATABASE {DATABASE}; {user}", database=None)
         self.sql((ROOT / "configs/auth/mysql.sql").read_text())
 
-    def sql(self, text, database=DATABASE):
+    def client(self, database):
         options = ["--no-defaults", f"--socket={self.directory}/socket", "--user=root", "--default-character-set=utf8mb4"]
-        return self.run([program("mariadb"), *options, *filter(None, [database])], input=text)
+        return [program("mariadb"), *options, "--skip-column-names", "--unbuffered", *filter(None, [database])]
+
+    def sessions(self):
+        """For each session of the broker's login, whether it runs a statement."""
+        commands = self.sql(f"SELECT command FROM information_schema.processlist WHERE user = '{LOGIN}'")
+        return [command == "Query" for command in commands.split()]
+
+    def allow_changes(self):
+        self.sql(f"GRANT INSERT, UPDATE, DELETE ON *.* TO {LOGIN}")
 
     @staticmethod
     def literal(text):
@@ -153,3 +207,31 @@ class MySql(MariaDb):
 
     def command(self):
         return [*super().command(), "--mysqlx=OFF", "--performance-schema=OFF"]
+
+
+class PgBouncer(Database):
+    """In front of `postgres`, with `size` server connections. `mode` is its pool_mode."""
+
+    user = Postgres.user
+
+    def __init__(self, postgres, mode, size):
+        self.postgres, self.mode, self.size = postgres, mode, size
+        super().__init__()
+
+    def initialise(self):
+        (self.directory / "users").write_text(f'"{LOGIN}" "{PASSWORD}"\n')
+
+    def command(self):
+        (self.directory / "pgbouncer.ini").write_text(
+            f"[databases]\n{DATABASE} = host={LOOPBACK} port={self.postgres.port}\n"
+            f"[pgbouncer]\nlisten_addr = {LOOPBACK}\nlisten_port = {self.port}\nunix_socket_dir =\n"
+            f"auth_type = scram-sha-256\nauth_file = users\npool_mode = {self.mode}\ndefault_pool_size = {self.size}\n"
+        )
+        return [program("pgbouncer"), "pgbouncer.ini"]
+
+    def create_tables(self):
+        """They are those of `postgres`."""
+
+    def client(self, _database):
+        login = f"host={LOOPBACK} port={self.port} dbname={DATABASE} user={LOGIN} password='{PASSWORD}'"
+        return [program("psql", *self.postgres.folders), "-XqAt", login]

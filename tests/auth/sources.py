@@ -2,6 +2,7 @@
 """Every source of users and rules behind one interface, so that one suite of cases runs against all of them.
 
 `put` replaces a user, and `delete` removes one. `settings` is the source's file, and `server` can be killed and started.
+`through` gives the keys that reach the server at another port.
 """
 
 import hashlib
@@ -14,8 +15,10 @@ import yaml
 
 from auth import databases
 from auth.service import Service
+from harness import unique
 from harness.broker import ROOT
 from harness.redis import Redis
+from harness.transport import LOOPBACK
 
 DENY, READ, WRITE, BOTH = range(4)
 PEPPER = "0123"
@@ -56,6 +59,9 @@ class RedisSource(Source):
     def delete(self, name):
         self.server.command("HDEL", "comqtt:auth", name)
 
+    def through(self, port):
+        return {"redis-options": {**self.settings["redis-options"], "addr": f"{LOOPBACK}:{port}"}}
+
 
 class SqlSource(Source):
     def __init__(self, _directory):
@@ -75,6 +81,18 @@ class SqlSource(Source):
 
     def delete(self, name):
         self.server.sql(f"DELETE FROM auth WHERE username = {self.server.literal(name)}")
+
+    def through(self, port, **more):
+        return {"dsn": {**self.settings["dsn"], "port": port, **more}}
+
+    def own_tables(self, key, rules_key=None, topic="varchar(40)"):
+        """Makes tables with these column types and plain passwords. Returns their names, and the keys that select them."""
+        users, rules = unique("users"), unique("rules")
+        self.server.sql(f"""
+            CREATE TABLE {users} (username {key}, password varchar(40), allow integer DEFAULT 1);
+            CREATE TABLE {rules} (username {rules_key or key}, topic {topic}, access varchar(9));
+        """)
+        return users, rules, {"auth": {"table": users}, "acl": {"table": rules}}
 
 
 class PostgresSource(SqlSource):
@@ -102,6 +120,9 @@ class HttpSource(Source):
 
     def delete(self, name):
         del self.server.passwords[name]
+
+    def through(self, port):
+        return {f"{path}-url": f"http://{LOOPBACK}:{port}/{path}" for path in ("auth", "acl")}
 
 
 class UsersFile(Source):

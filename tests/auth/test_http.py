@@ -3,15 +3,18 @@
 
 import contextlib
 import ssl
+import threading
+import time
 
 import pytest
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, killed, may_publish
+from auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, eventually, killed, may_publish
 from auth.service import Reply, Service
-from auth.sources import Settings
-from harness import certificates, unique
+from auth.sources import BOTH, Settings
+from harness import V311, certificates, unique
 
 JSON, FORM = "application/json", "application/x-www-form-urlencoded"
+PAGE = "<!DOCTYPE html>\n<html><body>Try again later</body></html>"
 
 
 @pytest.fixture
@@ -61,7 +64,14 @@ def test_the_answers_to_a_login(open_site, service, allow_204):
         (Reply(200), BAD_LOGIN),
         (Reply(200, '{"result": "deny"}'), BAD_LOGIN),
         (Reply(401, '{"result": "allow"}'), BAD_LOGIN),
-        (Reply(503, "1"), UNAVAILABLE),
+        (Reply(403, PAGE), BAD_LOGIN),
+        (Reply(404, "no such user"), BAD_LOGIN),
+        (Reply(200, "0", {"Content-Type": "text/html"}), BAD_LOGIN),
+        *((Reply(status, "1"), UNAVAILABLE) for status in (302, 407, 408, 421, 425, 429, 503)),
+        (Reply(403, "slow down", {"Retry-After": 3}), UNAVAILABLE),
+        (Reply(200, PAGE), UNAVAILABLE),
+        (Reply(404, PAGE), UNAVAILABLE),
+        (Reply(200, '{"result": "al'), UNAVAILABLE),
         (Reply(200, "1" * 5_000_000), UNAVAILABLE),
     ]:
         service.reply = lambda _, reply=reply: reply
@@ -75,11 +85,58 @@ def test_rules_of_another_shape_deny(open_site, service):
         assert may_publish(site.connect((unique("u"), "")), "t") == (body == '{"#": 3}'), body
 
 
+def test_only_a_definite_answer_means_no_rules(open_site, service):
+    site = open_site(source(service), {"auth-mode": 0})
+    for reply in [Reply(204), Reply(200, "null"), Reply(404), Reply(404, "no such user"), Reply(403, '{"error": "no"}')]:
+        service.reply = lambda _, reply=reply: reply
+        assert not may_publish(site.connect((unique("u"), "")), "t"), reply
+    assert site.broker.metric("corqtt_auth_source_failures_total") == 0
+    cut = Reply(200, "{}", {"Content-Length": 99, "Connection": "close"})
+    pages = [Reply(status, PAGE) for status in (200, 403, 404)]
+    for reply in [Reply(429, "{}"), Reply(408), Reply(425), Reply(302), *pages, cut, Reply(200, '{"#": 3'), Reply(200, "busy")]:
+        service.reply = lambda _, reply=reply: reply
+        assert site.login((unique("u"), "")) == UNAVAILABLE, reply
+
+
+def test_a_rate_limit_loses_no_acknowledged_message(open_site, service):
+    service.rules["ann"] = {"#": BOTH}
+    site = open_site(source(service), {"cache": {"ttl": "2s"}})
+    publisher, subscriber = site.connect(("ann", "pw"), version=V311), site.connect(("ann", "pw"))
+    subscriber.subscribe("t", qos=1)
+
+    def message_arrives_and_source_is(state):
+        publisher.publish("t", qos=1)
+        assert subscriber.receive().topic == "t"
+        return site.broker.metric("corqtt_auth_source_up") == state
+
+    service.reply = lambda _: Reply(429, '{"error": "too many requests"}')
+    eventually(lambda: message_arrives_and_source_is(0), "a renewal has failed")
+    assert site.login(("ann", "pw")) == UNAVAILABLE
+    del service.reply
+    eventually(lambda: message_arrives_and_source_is(1), "a renewal has worked")
+
+
+def test_a_slow_service_may_use_up_a_password_and_is_not_asked_twice_for_long(open_site, service):
+    site = open_site(source(service), {"acl-mode": 0, "timeout": "4s"})
+    assert site.login(("ann", "pw")) == ACCEPTED
+    unused = {"first": threading.Lock(), "second": threading.Lock()}
+
+    def slowly_once(request):
+        if not unused[request.fields["password"]].acquire(blocking=False):
+            return Reply(200, "0")
+        time.sleep(1.2)
+        return Reply(200, "1")
+
+    service.reply = slowly_once
+    assert [site.login(("ann", password)) for password in unused] == [ACCEPTED, ACCEPTED]
+    assert [request.fields["password"] for request in service.requests].count("second") == 1
+
+
 def test_a_redirect_is_followed_within_its_origin_only(open_site, service):
     site = open_site(source(service), {"acl-mode": 0, "method": "get"})
     with contextlib.closing(Service()) as other:
         other.reply = lambda _: Reply(200, "1")
-        for target, reason in [("/moved", ACCEPTED), (other.url("/moved"), BAD_LOGIN), ("/auth", BAD_LOGIN)]:
+        for target, reason in [("/moved", ACCEPTED), (other.url("/moved"), UNAVAILABLE), ("/auth", UNAVAILABLE)]:
             moved = Reply(307, headers={"Location": target})
             service.reply = lambda request, moved=moved: Reply(200, "1") if request.path == "/moved" else moved
             assert site.login(("ann", "pw")) == reason, target
@@ -118,4 +175,6 @@ def test_https_with_an_own_authority_and_a_client_certificate(open_site):
             ({"tls-enable": False}, UNAVAILABLE),
             ({"tls-ca": str(authority.file("another-ca.pem"))}, UNAVAILABLE),
         ]:
-            assert open_site(source(service), {**good, **change}).login(("ann", "pw")) == reason, change
+            # the system trusts the service's authority, which must not count beside tls-ca
+            site = open_site(source(service), {**good, **change}, env={"SSL_CERT_FILE": str(authority.ca)})
+            assert site.login(("ann", "pw")) == reason, change

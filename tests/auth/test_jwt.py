@@ -10,7 +10,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
 from auth.deployment import ACCEPTED, BAD_LOGIN, eventually, may_publish
-from auth.sources import DENY, WRITE, Settings
+from auth.sources import BOTH, DENY, WRITE, Settings
 
 SECRET = "s3cret" * 11
 MAXIMUM_CONNECT_TIME = 0xA0
@@ -42,6 +42,48 @@ def test_only_a_valid_token_of_this_user_logs_in(jwt_site):
     for password in (None, "", "a.b.c", token(**good)[:-2]):
         assert site.login(("ann", password)) == BAD_LOGIN
     assert "eyJ" not in "".join(site.broker.lines)
+
+
+def test_a_source_without_an_audience_warns(jwt_site):
+    assert "WARN" in jwt_site().broker.await_line("audience is not set").upper()
+    assert "audience is not set" not in "".join(jwt_site({"audience": "mqtt"}).broker.lines)
+
+
+def test_claims_are_read_as_issuers_write_them(jwt_site):
+    site = jwt_site({"audience": "mqtt"})
+
+    def login(name="ann", **claims):
+        return site.login((name, token(**{"aud": "mqtt", **claims})))
+
+    # fractions from 0 to 0.9 come up within a second
+    end = time.time() + 1
+    while (now := time.time()) < end:
+        assert (login(nbf=now), login(nbf=int(now)), login(exp=now - 0.001)) == (ACCEPTED, ACCEPTED, BAD_LOGIN)
+    assert login(exp=now + 60.5, iat=now, aud=["web", "mqtt"]) == ACCEPTED
+    assert [login(name, sub=42) for name in ("42", "042", "42.0")] == [ACCEPTED, BAD_LOGIN, BAD_LOGIN]
+    for claim, value in [("nbf", "soon"), ("exp", "9999999999"), ("sub", True), ("aud", 5)]:
+        reason, line = site.cause(("ann", token(**{"aud": "mqtt", claim: value})))
+        assert reason == BAD_LOGIN and f"no valid claim {claim}" in line
+
+
+def test_a_deny_that_cannot_be_read_fails_closed(jwt_site):
+    site = jwt_site()
+    for deny in ({"door/# ": DENY}, {"door#": DENY}, {"door/#": None}):
+        assert not may_publish(site.connect(("ann", token(acl={"#": BOTH, **deny}))), "door/open"), deny
+    twice = b'{"sub": "ann", "exp": 9999999999, "acl": {"#": 3, "door/#": 0, "door/#": 3}}'
+    client = site.connect(("ann", jwt.api_jws.encode(twice, SECRET, "HS256")))
+    assert (may_publish(client, "door/open"), may_publish(client, "hall")) == (False, True)
+
+
+def test_a_secret_that_an_editor_saved_as_utf_16(open_site, tmp_path):
+    (tmp_path / "secret").write_text(SECRET + "\r\n", encoding="utf-16")
+    assert open_site(Settings("jwt", {"secret-file": str(tmp_path / "secret")})).login(("ann", token())) == ACCEPTED
+
+
+def test_a_secret_with_an_empty_line_behind_it_warns(jwt_site):
+    site = jwt_site(contents=SECRET + "\n\n")
+    site.broker.await_line("the secret ends with blanks or empty lines")
+    assert site.login(("ann", token(SECRET + "\n"))) == ACCEPTED
 
 
 def test_the_rules_are_in_the_token_and_outlast_a_reload(jwt_site):
@@ -108,3 +150,19 @@ def test_a_key_set_is_searched_by_key_id_and_read_again_at_sighup(jwt_site, tmp_
     (tmp_path / "jwks-file").write_text(key_set(new=new))
     site.reload()
     assert [login(old, "old"), login(new, "new")] == [BAD_LOGIN, ACCEPTED]
+
+
+def test_a_key_set_as_issuers_publish_it(jwt_site):
+    signing, encrypting = KEYS["RS256"](), KEYS["RS256"]()
+    own, other = (jwt.algorithms.RSAAlgorithm.to_jwk(key.public_key(), as_dict=True) for key in (signing, encrypting))
+    del other["key_ops"]
+    p521 = jwt.algorithms.ECAlgorithm.to_jwk(ec.generate_private_key(ec.SECP521R1()).public_key(), as_dict=True)
+    keys = [
+        *({**other, **mark} for mark in ({"use": "enc"}, {"alg": "RSA-OAEP"}, {"key_ops": ["wrapKey"]})),
+        {**p521, "kid": "large"},
+        {**own, "n": own["n"] + "==", "use": "sig", "x5c": "not a list", "issuer": "https://login.example.com"},
+    ]
+    site = jwt_site(key="jwks-file", contents=json.dumps({"keys": keys}))
+    assert [site.login(("ann", token(key, "RS256"))) for key in (signing, encrypting)] == [ACCEPTED, BAD_LOGIN]
+    [warning] = [line for line in list(site.broker.lines) if "of jwks-file" in line]
+    assert "key 4" in warning and "large" in warning

@@ -9,6 +9,7 @@ from threading import Event
 import pytest
 
 from auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, eventually, killed, may_publish
+from auth.relay import Relay
 from auth.sources import BOTH, each
 from harness import V311, unique
 
@@ -79,6 +80,20 @@ def test_a_restart_of_the_source_costs_no_login(open_site, sources, name):
     with killed(site.source.server):
         pass
     assert site.login(after) == ACCEPTED
+
+
+@servers
+@pytest.mark.parametrize("fate", ["silent", "closed"])
+def test_dead_connections_cost_no_login(open_site, sources, name, fate):
+    source = sources(name)
+    with contextlib.closing(Relay(source.server.port)) as relay, ThreadPoolExecutor(4) as pool:
+        site = open_site(source, {**source.through(relay.port), "timeout": "5s", "cache": {"ttl": 0}})
+        users = [site.user() for _ in range(4)]
+        assert set(pool.map(site.login, users * 5)) == {ACCEPTED}
+        relay.lose_connections(fate)
+        assert list(pool.map(site.login, [*users[:2], (users[2].name, "wrong")])) == [ACCEPTED, ACCEPTED, BAD_LOGIN]
+        assert set(pool.map(site.login, users * 5)) == {ACCEPTED}
+        assert site.broker.metric("corqtt_auth_source_failures_total") == 0
 
 
 def test_a_source_that_hangs_is_given_up_at_the_timeout(open_site, sources):

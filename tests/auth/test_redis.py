@@ -3,13 +3,15 @@
 
 import contextlib
 import json
+import socket
 
 import pytest
 
 from auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, eventually, may_publish
-from auth.sources import BOTH, DENY, Settings
-from harness import V5, unique
+from auth.sources import BOTH, DENY, RedisSource, Settings
+from harness import V5, certificates, unique
 from harness.redis import Redis
+from harness.transport import LOOPBACK
 from harness.wire import CONNACK, Wire, connect
 
 
@@ -27,16 +29,40 @@ def test_records_are_read_as_comqtt_reads_them(open_site, redis):
         ('{"password":"pw"}', "pw", BAD_LOGIN),
         ('{"password":"pw","allow":1}', "pw", BAD_LOGIN),
         ('{"password":123,"allow":true}', "123", BAD_LOGIN),
+        ('{"password":"pw","allow":true,"Allow":false}', "pw", BAD_LOGIN),
         ("pw", "pw", BAD_LOGIN),
     ]:
         redis.server.command("HSET", "comqtt-auth", name := unique("u"), record)
         assert site.login((name, password)) == reason, record
 
 
-def test_an_access_that_is_no_number_is_skipped_and_another_number_denies(open_site, redis):
-    site = open_site(redis)
-    client = site.connect(site.user({"#": BOTH, "text": "none", "seven": 7, "negative": -1}))
-    assert [may_publish(client, topic) for topic in ("text", "seven", "negative")] == [True, False, False]
+def test_an_error_of_redis_is_a_failing_source(open_site):
+    with contextlib.closing(RedisSource(None)) as redis:
+        site, command = open_site(redis), redis.server.command
+        for name, begin, end in [
+            ("NOPERM", "ACL SETUSER default -hgetall", "ACL SETUSER default +hgetall"),
+            ("WRONGTYPE", "SET comqtt:acl:{} text", "DEL comqtt:acl:{}"),
+            ("MASTERDOWN", "CONFIG SET replica-serve-stale-data no; REPLICAOF 127.0.0.1 0", "REPLICAOF NO ONE"),
+        ]:
+            ann = site.user()
+            for line in begin.format(ann.name).split(";"):
+                assert command(*line.split()) == b"+OK\r\n"
+            reason, line = site.cause(ann)
+            assert reason == UNAVAILABLE and name in line
+            command(*end.format(ann.name).split())
+            assert site.login(ann) == ACCEPTED
+
+
+def test_only_the_named_authority_is_trusted(open_site):
+    authority = certificates.authority()
+    with socket.create_server((LOOPBACK, 0)) as free:
+        port = free.getsockname()[1]
+    files = ["--tls-cert-file", authority.file("server.pem"), "--tls-key-file", authority.file("server.key")]
+    with contextlib.closing(Redis(options=["--tls-port", str(port), "--tls-auth-clients", "no", *files])):
+        for named, reason in [("ca.pem", BAD_LOGIN), ("another-ca.pem", UNAVAILABLE)]:
+            options = {"addr": f"{LOOPBACK}:{port}", "tls": {"ca-cert": str(authority.file(named))}}
+            source = Settings("redis", {"redis-options": options, "auth-mode": 1})
+            assert open_site(source, env={"SSL_CERT_FILE": str(authority.ca)}).login(("ann", "pw")) == reason
 
 
 @pytest.mark.parametrize("prefix_match", [False, True])

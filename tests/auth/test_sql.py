@@ -25,7 +25,7 @@ def test_own_names_and_column_types(open_site, sources, name, layout):
         CREATE TABLE {schema}.grants (login {text}, pattern text, level {number});
         INSERT INTO {schema}.people VALUES
             ('ann', 'pw', {yes}), ('barred', 'pw', {no}), ('undecided', 'pw', NULL), ('without', NULL, {yes});
-        INSERT INTO {schema}.grants VALUES ('ann', NULL, 0), ('ann', 'a/b', NULL), ('ann', 'a/#', 3), ('ann', 'a/seven', 7);
+        INSERT INTO {schema}.grants VALUES ('ann', NULL, 3), ('ann', 'a/null', NULL), ('ann', 'a/#', 3), ('ann', 'a/seven', 7);
     """)
     auth = {"table": f"{schema}.people", "user-column": "login", "password-column": "secret", "allow-column": "enabled"}
     acl = {"table": f"{schema}.grants", "user-column": "login", "topic-column": "pattern", "access-column": "level"}
@@ -33,7 +33,7 @@ def test_own_names_and_column_types(open_site, sources, name, layout):
     site = open_site(source, {"dsn": dsn, "auth": auth, "acl": {**acl, "publish": 1, "subscribe": 2, "pubsub": 3}})
 
     client = site.connect(("ann", "pw"))
-    assert [may_publish(client, topic) for topic in ("a/b", "a/seven", "b")] == [True, False, False]
+    assert [may_publish(client, topic) for topic in ("a/b", "a/null", "a/seven", "b")] == [True, False, False, False]
     for user in [("barred", "pw"), ("undecided", "pw"), ("without", None), ("密码🔑", "pw")]:
         assert site.login(user) == BAD_LOGIN, user
 

@@ -3,18 +3,23 @@
 //!
 //! With `method: get` the URL holds the password, so no error and no header repeats the URL.
 
+mod answer;
+mod connections;
+
 use std::fmt::Write;
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use corqtt_port::auth::Identity;
 use corqtt_topics::acl::{Matching, Rules};
 use reqwest::header::CONTENT_TYPE;
-use reqwest::{Client, RequestBuilder, StatusCode, Url, redirect};
+use reqwest::{Client, RequestBuilder, Url};
 use serde_json::Value;
-use tokio::sync::Semaphore;
 
-use super::{Failure, Logins, Lookup, Source, read_matching, rules_of_json};
+use self::answer::Answer;
+use self::connections::Connections;
+use super::{Failure, Logins, Lookup, Source, read_matching};
 use crate::auth::fingerprint::Fingerprint;
 use crate::auth::refusal::Refusal;
 use crate::settings::AuthWay;
@@ -23,14 +28,9 @@ use crate::tls;
 
 const JSON: &str = "application/json";
 const FORM: &str = "application/x-www-form-urlencoded";
-/// Each request in flight takes a connection.
-const REQUESTS_MAX: usize = 128;
-const REDIRECTS_MAX: usize = 10;
-const BODY_BYTES_MAX: usize = 4 << 20;
 
 pub(in crate::auth) struct Http {
-    client: Client,
-    permits: Semaphore,
+    connections: Connections,
     auth_url: Option<Url>,
     acl_url: Option<Url>,
     encoding: Encoding,
@@ -61,7 +61,7 @@ impl Http {
         root: &mut Block<'_>,
         auth_mode: AuthWay,
         acl_mode: AuthWay,
-        _timeout: std::time::Duration,
+        timeout: Duration,
         warnings: &mut Vec<String>,
     ) -> Option<Self> {
         let auth_url = read_url(root.take("auth-url"), auth_mode);
@@ -81,17 +81,17 @@ impl Http {
             .iter()
             .chain(&acl_url)
             .any(|url| url.scheme() == "https");
-        let client = read_client(root, is_encrypted);
-        let client = client.inspect_err(|error| root.refuse(format_args!("{error:#}")));
+        let connections =
+            read_tls(root, is_encrypted).and_then(|tls| Ok(Connections::new(tls, timeout)?));
+        let connections = connections.inspect_err(|error| root.refuse(format_args!("{error:#}")));
         Some(Self {
-            permits: Semaphore::new(REQUESTS_MAX),
             auth_url,
             acl_url,
             encoding,
             has_extra_fields: root.take("extra-fields").bool().unwrap_or(false),
             allows_204: root.take("allow-204").bool().unwrap_or(false),
             matching: read_matching(root),
-            client: client.ok()?,
+            connections: connections.ok()?,
         })
     }
 
@@ -106,17 +106,15 @@ impl Http {
                 "there is no auth-url, or the password is not UTF-8, which JSON needs",
             )));
         };
-        let (status, body) = self.send(request).await?;
-        let says_allow = || {
-            serde_json::from_slice::<Value>(&body).is_ok_and(|answer| answer["result"] == "allow")
-        };
-        let is_allowed = body == b"1"
-            || (status == StatusCode::OK && says_allow())
-            || (status == StatusCode::NO_CONTENT && self.allows_204);
+        let allows = |answer: &Answer| answer.allows(self.allows_204);
+        let is_final = |answer: &Answer| matches!(allows(answer), Ok(true));
+        let send = |client: &Client| request.build(client);
+        let answer = self.connections.send(send, is_final).await?;
+        let is_allowed = allows(&answer)?;
         let refusal = || {
             Refusal::login(format!(
                 "the service did not allow it (status {})",
-                status.as_u16()
+                answer.status().as_u16()
             ))
         };
         Ok(is_allowed.then_some(()).ok_or_else(refusal))
@@ -153,20 +151,16 @@ impl Http {
     }
 
     /// `None`: there is no URL, or JSON cannot carry a value.
-    fn request(&self, url: Option<&Url>, fields: &Fields) -> Option<RequestBuilder> {
+    fn request(&self, url: Option<&Url>, fields: &Fields) -> Option<Request> {
         let mut url = url?.clone();
-        Some(match self.encoding {
+        let body = match self.encoding {
             Encoding::Query => {
                 let own = url.query().filter(|query| !query.is_empty());
                 let own = own.map(|query| format!("{query}&")).unwrap_or_default();
                 url.set_query(Some(&format!("{own}{}", form(fields))));
-                self.client.get(url)
+                None
             }
-            Encoding::Form => self
-                .client
-                .post(url)
-                .header(CONTENT_TYPE, FORM)
-                .body(form(fields)),
+            Encoding::Form => Some((FORM, form(fields))),
             Encoding::Json => {
                 let member = |(name, value): &(&str, Vec<u8>)| {
                     Some(format!(
@@ -175,29 +169,32 @@ impl Http {
                     ))
                 };
                 let members: Vec<String> = fields.iter().map(member).collect::<Option<_>>()?;
-                let body = format!("{{{}}}", members.join(","));
-                self.client.post(url).header(CONTENT_TYPE, JSON).body(body)
+                Some((JSON, format!("{{{}}}", members.join(","))))
             }
-        })
+        };
+        Some(Request { url, body })
     }
+}
 
-    async fn send(&self, request: RequestBuilder) -> Result<(StatusCode, Vec<u8>), Failure> {
-        let failure = |error: reqwest::Error| Failure::of(&error.without_url());
-        let _permit = self.permits.acquire().await;
-        let mut response = request.send().await.map_err(failure)?;
-        let status = response.status();
-        if status.is_server_error() {
-            return Err(Failure::new(format!("status {status}")));
+/// A request that can be sent more than once.
+struct Request {
+    url: Url,
+    /// The content type and the body of a POST; `None` for GET.
+    body: Option<(&'static str, String)>,
+}
+
+impl Request {
+    fn build(&self, client: &Client) -> RequestBuilder {
+        let url = self.url.clone();
+        match self.body.clone() {
+            Some((kind, body)) => client.post(url).header(CONTENT_TYPE, kind).body(body),
+            None => client.get(url),
         }
-        let mut body = Vec::new();
-        while let Some(chunk) = response.chunk().await.map_err(failure)? {
-            if body.len() + chunk.len() > BODY_BYTES_MAX {
-                return Err(Failure::new("the answer is larger than 4 MiB".to_owned()));
-            }
-            body.extend_from_slice(&chunk);
-        }
-        Ok((status, body))
     }
+}
+
+fn failure(error: reqwest::Error) -> Failure {
+    Failure::of(&error.without_url())
 }
 
 impl Source for Http {
@@ -220,11 +217,9 @@ impl Source for Http {
         Box::pin(async move {
             let request = self.request(self.acl_url.as_ref(), &vec![("user", key.into())]);
             let request = request.ok_or_else(|| Failure::new("there is no acl-url".to_owned()))?;
-            let (_, body) = self.send(request).await?;
-            Ok(rules_of_json(
-                &serde_json::from_slice(&body).unwrap_or_default(),
-                self.matching,
-            ))
+            let send = |client: &Client| request.build(client);
+            let answer = self.connections.send(send, |_| true).await?;
+            answer.rules(self.matching)
         })
     }
 }
@@ -241,7 +236,7 @@ fn read_url(field: Field<'_>, mode: AuthWay) -> Option<Url> {
     })
 }
 
-fn read_client(root: &mut Block<'_>, is_encrypted: bool) -> anyhow::Result<Client> {
+fn read_tls(root: &mut Block<'_>, is_encrypted: bool) -> anyhow::Result<rustls::ClientConfig> {
     let is_enabled = root.take("tls-enable").bool().unwrap_or(false);
     let [certificate, key, authority] =
         ["tls-cert", "tls-key", "tls-ca"].map(|key| root.take(key).path());
@@ -253,29 +248,10 @@ fn read_client(root: &mut Block<'_>, is_encrypted: bool) -> anyhow::Result<Clien
         }
         _ => None,
     };
-    let tls = match is_encrypted {
-        true => Arc::unwrap_or_clone(tls::client(authority.as_deref(), identity)?),
-        false => unused_tls()?,
-    };
-    let redirects = redirect::Policy::custom(|attempt| {
-        let visited = attempt.previous();
-        let is_same_origin = visited
-            .first()
-            .is_some_and(|first| first.origin() == attempt.url().origin());
-        if is_same_origin && visited.len() <= REDIRECTS_MAX {
-            attempt.follow()
-        } else {
-            attempt.stop()
-        }
-    });
-    let builder = Client::builder()
-        .tls_backend_preconfigured(tls)
-        .user_agent(concat!("corqtt/", env!("CARGO_PKG_VERSION")))
-        .redirect(redirects)
-        .referer(false)
-        // passwords go to the named service, not to a proxy that the environment happens to name
-        .no_proxy();
-    Ok(builder.build()?)
+    match is_encrypted {
+        true => tls::client(authority.as_deref(), identity).map(Arc::unwrap_or_clone),
+        false => unused_tls(),
+    }
 }
 
 /// reqwest wants TLS settings even for `http://`, and its own need the system's authorities, which a container may lack.

@@ -1,117 +1,128 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The SQL source on MySQL and MariaDB.
+//!
+//! A lookup needs only two settings of the session, the character set and autocommit. Proxies that share server
+//! connections track both.
 
-use sqlx::mysql::{
-    MySqlConnectOptions, MySqlConnection, MySqlDatabaseError, MySqlRow, MySqlSslMode,
-};
-use sqlx::{ConnectOptions, Row as _, SqlStr};
+mod connection;
+mod login;
 
-use super::sql::{Dialect, Dsn, Row, Sql};
+use std::time::Duration;
+
+use self::connection::Connection;
+use super::sql::{Answer, Database, Dsn, Error, Sql, SslMode, Tls, TlsFiles};
 use crate::settings::side_file::Block;
 
-/// Errors for a name that the column's character set cannot hold. No row has that name, and the source is well.
-const UNCOMPARABLE_NAME: [u16; 4] = [1267, 1300, 3854, 3988];
+const MODES: &str = "disable, prefer, require, verify-ca or verify-full";
+const UTF8: &str = "utf8mb4";
 
-pub(in crate::auth) fn read(
-    root: &mut Block<'_>,
-    _timeout: std::time::Duration,
-) -> Sql<MySqlConnection> {
+pub(in crate::auth) struct MySql {
+    dsn: Dsn,
+    charset: String,
+    tls: Tls,
+}
+
+pub(in crate::auth) fn read(root: &mut Block<'_>, timeout: Duration) -> Sql<MySql> {
     let mut block = root.take("dsn").block();
     let dsn = Dsn::read(&mut block, 3306);
-    let mut options = MySqlConnectOptions::new()
-        .host(&dsn.host)
-        .port(dsn.port)
-        .database(&dsn.database)
-        .username(&dsn.user)
-        // proxies and hosted variants refuse these changes to the session, and the lookups need none of them
-        .pipes_as_concat(false)
-        .no_engine_substitution(false)
-        .timezone(None)
-        .disable_statement_logging();
-    if let Some(password) = &dsn.password {
-        options = options.password(password);
-    }
-    if let Some(charset) = block
+    let charset = block
         .take("charset")
-        .parse("a character set like utf8mb4", charset)
-    {
-        options = options.charset(&charset);
-    }
-    let modes = "disable, prefer, require, verify-ca or verify-full";
-    if let Some(mode) = block.take("sslmode").parse(modes, ssl_mode) {
-        options = options.ssl_mode(mode);
-    }
-    if let Some(authority) = block.take("sslrootcert").path() {
-        options = options.ssl_ca(authority);
-    }
-    Sql::read(root, &mut block, options)
+        .parse("a character set like utf8mb4", charset);
+    let mode = block.take("sslmode").parse(MODES, |name| {
+        SslMode::parse(name).filter(|mode| *mode != SslMode::Allow)
+    });
+    let mode = mode.unwrap_or(SslMode::Prefer);
+    let database = MySql {
+        dsn,
+        charset: charset.unwrap_or_else(|| UTF8.to_owned()),
+        tls: Tls::read(&mut block, mode, TlsFiles::default()),
+    };
+    Sql::read(root, &mut block, database, timeout)
 }
 
 /// The first of a list, as Go's driver takes it.
 fn charset(list: &str) -> Option<String> {
-    let first = list.split(',').next()?.trim();
+    let first = list.split(',').next()?.trim().to_ascii_lowercase();
+    // in these two, the server would send `?` for a character of four bytes, and a deny would miss its topic
+    if matches!(first.as_str(), "utf8" | "utf8mb3") {
+        return Some(UTF8.to_owned());
+    }
     let is_name = !first.is_empty() && first.bytes().all(|byte| byte.is_ascii_alphanumeric());
-    is_name.then(|| first.to_owned())
+    is_name.then_some(first)
 }
 
-/// The values of libpq, so that both databases have the same key.
-fn ssl_mode(name: &str) -> Option<MySqlSslMode> {
-    Some(match name {
-        "disable" => MySqlSslMode::Disabled,
-        "prefer" => MySqlSslMode::Preferred,
-        "require" => MySqlSslMode::Required,
-        "verify-ca" => MySqlSslMode::VerifyCa,
-        "verify-full" => MySqlSslMode::VerifyIdentity,
-        _ => return None,
-    })
-}
+impl Database for MySql {
+    type Connection = Connection;
 
-impl Dialect for MySqlConnection {
-    const BEGIN: &str = "SET autocommit = 0";
+    fn place(&self) -> String {
+        format!("MySQL at {}:{}", self.dsn.host, self.dsn.port)
+    }
 
-    fn parameter(_number: usize) -> String {
-        "?".to_owned()
+    fn tls(&self) -> &Tls {
+        &self.tls
+    }
+
+    fn literal(&self, text: &str) -> String {
+        format!("_{} x'{}'", self.charset, hex::encode(text))
     }
 
     fn number(value: i64) -> String {
         value.to_string()
     }
 
+    /// The text protocol sends every type as text. A cast would replace the bytes of a binary column that are not UTF-8.
     fn text(column: &str) -> String {
-        format!("CAST({column} AS CHAR)")
-    }
-
-    fn comparable(column: &str) -> String {
         column.to_owned()
     }
 
-    async fn run(&mut self, statement: SqlStr, parameters: &[&str]) -> sqlx::Result<Vec<Row>> {
-        let columns = |row: MySqlRow| Ok((row.try_get_unchecked(0)?, row.try_get_unchecked(1)?));
-        let query = parameters
-            .iter()
-            .fold(sqlx::query(statement), |query, text| query.bind(*text));
-        query.try_map(columns).fetch_all(self).await
+    fn is_exactly(&self, column: &str, text: &str) -> String {
+        let (charset, bytes) = (&self.charset, hex::encode(text));
+        format!("CAST(CONVERT({column} USING {charset}) AS BINARY) = x'{bytes}'")
     }
 
-    fn select([first, second]: [&str; 2], table: &str, key: &str) -> String {
-        format!("SELECT CAST({first} AS CHAR), CAST({second} AS CHAR) FROM {table} WHERE {key} = ?")
+    async fn connect(&self) -> Result<Connection, Error> {
+        login::open(&self.dsn, &self.tls).await
     }
 
-    fn place(options: &MySqlConnectOptions) -> String {
-        format!("MySQL at {}:{}", options.get_host(), options.get_port())
+    async fn prepare(&self, connection: &mut Connection) -> Result<(), Error> {
+        let names = format!("SET NAMES {}", self.charset);
+        connection.query(&names).await?;
+        // on a server whose default is 0, the connection would keep reading the snapshot of its first lookup
+        connection.query("SET autocommit = 1").await.map(drop)
     }
 
-    async fn fetch(&mut self, statement: SqlStr, key: &str) -> sqlx::Result<Vec<Row>> {
-        match self.run(statement, &[key]).await {
-            Err(error) if is_uncomparable_name(&error) && !key.is_ascii() => Ok(Vec::new()),
-            rows => rows,
+    /// MariaDB reads the first comment and MySQL the second.
+    async fn select(
+        connection: &mut Connection,
+        body: &str,
+        limit: Duration,
+    ) -> Result<Answer, Error> {
+        let limit_ms = limit.as_millis().max(1);
+        let limit_secs = format!("{}.{:03}", limit_ms / 1000, limit_ms % 1000);
+        let query = format!(
+            "/*M!100102 SET STATEMENT max_statement_time = {limit_secs} FOR */ SELECT /*+ MAX_EXECUTION_TIME({limit_ms}) */ {body}"
+        );
+        connection.query(&query).await
+    }
+
+    async fn change(
+        connection: &mut Connection,
+        statements: &[String],
+        limit: Duration,
+    ) -> Result<(), Error> {
+        let limit_secs = limit.as_secs().max(1);
+        for variable in ["lock_wait_timeout", "innodb_lock_wait_timeout"] {
+            let set = format!("SET SESSION {variable} = {limit_secs}");
+            connection.query(&set).await?;
         }
+        connection.query("START TRANSACTION").await?;
+        for statement in statements {
+            connection.query(statement).await?;
+        }
+        connection.query("COMMIT").await.map(drop)
     }
-}
 
-fn is_uncomparable_name(error: &sqlx::Error) -> bool {
-    let error = error
-        .as_database_error()
-        .and_then(|error| error.try_downcast_ref::<MySqlDatabaseError>());
-    error.is_some_and(|error| UNCOMPARABLE_NAME.contains(&error.number()))
+    async fn close(connection: Connection) {
+        connection.quit().await;
+    }
 }

@@ -4,14 +4,15 @@
 mod edit;
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use corqtt_topics::acl::{Matching, Rules};
-use redis::{Cmd, FromRedisValue, cmd};
+use redis::{Cmd, FromRedisValue, Value as Reply, cmd};
 use serde_json::Value;
 
-use super::{
-    Account, Accounts, Failure, Forbidden, Logins, Lookup, Source, read_matching, rule_of_bytes,
-};
+use super::patience::Patience;
+use super::stored_rules::{self, Members, StoredRule};
+use super::{Account, Accounts, Failure, Forbidden, Logins, Lookup, Source, read_matching};
 use crate::auth::password::Scheme;
 use crate::redis_client::{Connector, Multiplexed};
 use crate::settings::side_file::Block;
@@ -26,10 +27,7 @@ pub(in crate::auth) struct Redis {
 }
 
 impl Redis {
-    pub(in crate::auth) fn read(
-        root: &mut Block<'_>,
-        _timeout: std::time::Duration,
-    ) -> Option<Self> {
+    pub(in crate::auth) fn read(root: &mut Block<'_>, timeout: Duration) -> Option<Self> {
         let mut options = root.take("redis-options").block();
         let address = options.take("addr");
         let settings = RedisSettings {
@@ -55,7 +53,7 @@ impl Redis {
             acl_prefix: prefix("acl-prefix", "comqtt:acl"),
             scheme: Scheme::read(root, Scheme::Plain),
             matching: read_matching(root),
-            connection: Multiplexed::new(connector.ok()?),
+            connection: Multiplexed::new(connector.ok()?, Patience::new(timeout).base()),
         })
     }
 
@@ -63,6 +61,41 @@ impl Redis {
         let answer = self.connection.query(command).await;
         answer.map_err(|error| Failure::of(&error))
     }
+
+    fn rules_key(&self, key: &str) -> String {
+        format!("{}:{key}", self.acl_prefix)
+    }
+
+    /// A user's JSON. The library would also convert the reply to another command into bytes.
+    async fn record(&self, key: &str) -> Result<Option<Vec<u8>>, Failure> {
+        match self
+            .query(cmd("HGET").arg(&self.auth_prefix).arg(key))
+            .await?
+        {
+            Reply::Nil => Ok(None),
+            Reply::BulkString(record) => Ok(Some(record)),
+            _ => Err(foreign_reply("HGET")),
+        }
+    }
+
+    /// The library would also take nil for a hash without fields.
+    async fn stored_rules(&self, key: &str) -> Result<Vec<StoredRule>, Failure> {
+        let reply: Reply = self.query(cmd("HGETALL").arg(self.rules_key(key))).await?;
+        let rule = |field: (&Reply, &Reply)| match field {
+            (Reply::BulkString(filter), Reply::BulkString(access)) => {
+                Some(stored_rules::of_bytes(Some(filter), Some(access)))
+            }
+            _ => None,
+        };
+        let rules = reply.as_map_iter().and_then(|all| all.map(rule).collect());
+        rules.ok_or_else(|| foreign_reply("HGETALL"))
+    }
+}
+
+fn foreign_reply(command: &str) -> Failure {
+    Failure::new(format!(
+        "the reply does not fit {command}; check the proxy in front of Redis"
+    ))
 }
 
 fn read_sentinel(block: &mut Block<'_>) -> Option<SentinelSettings> {
@@ -113,12 +146,8 @@ impl Source for Redis {
 
     fn rules<'a>(&'a self, key: &'a str) -> Lookup<'a, Arc<Rules>> {
         Box::pin(async move {
-            let name = format!("{}:{key}", self.acl_prefix);
-            let fields: Vec<(Vec<u8>, Vec<u8>)> = self.query(cmd("HGETALL").arg(name)).await?;
-            let rules = fields
-                .iter()
-                .filter_map(|(filter, access)| rule_of_bytes(filter, access));
-            Ok(Arc::new(Rules::new(rules, self.matching)))
+            let stored = self.stored_rules(key).await?;
+            Ok(stored_rules::compile(&stored, self.matching))
         })
     }
 }
@@ -130,9 +159,7 @@ impl Accounts for Redis {
 
     fn account<'a>(&'a self, key: &'a str) -> Lookup<'a, Account> {
         Box::pin(async move {
-            let record: Option<Vec<u8>> = self
-                .query(cmd("HGET").arg(&self.auth_prefix).arg(key))
-                .await?;
+            let record = self.record(key).await?;
             Ok(record.map_or(Account::Unknown, |record| {
                 parse_record(&record, &self.scheme)
                     .unwrap_or(Account::Forbidden(Forbidden::Malformed))
@@ -141,15 +168,12 @@ impl Accounts for Redis {
     }
 }
 
-/// Reads `{"password": ..., "allow": ...}` as Go does: names in any case, and `null` as absent.
+/// Reads `{"password": ..., "allow": ...}` as Go does: names in any case, the last of equal names, and
+/// `null` as absent.
 fn parse_record(record: &[u8], scheme: &Scheme) -> Option<Account> {
-    let record: Value = serde_json::from_slice(record).ok()?;
+    let Members::<Value>(members) = serde_json::from_slice(record).ok()?;
     let (mut password, mut is_allowed) = ("", false);
-    for (name, value) in record
-        .as_object()?
-        .iter()
-        .filter(|(_, value)| !value.is_null())
-    {
+    for (name, value) in members.iter().filter(|(_, value)| !value.is_null()) {
         if name.eq_ignore_ascii_case("password") {
             password = value.as_str()?;
         } else if name.eq_ignore_ascii_case("allow") {

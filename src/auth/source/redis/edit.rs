@@ -8,15 +8,11 @@ use serde_json::{Map, Value};
 
 use super::{Redis, parse_record};
 use crate::auth::edit::Edit;
-use crate::auth::source::{Account, Editable, Failure, Lookup, listed_rule};
+use crate::auth::source::{Account, Editable, Failure, Lookup};
 
 type Fields = Vec<(Vec<u8>, Vec<u8>)>;
 
 impl Redis {
-    fn rules_key(&self, key: &str) -> String {
-        format!("{}:{key}", self.acl_prefix)
-    }
-
     /// Sets fields of a user's record, and keeps its others. Returns false if the user must exist and does not.
     async fn set_user(
         &self,
@@ -24,9 +20,7 @@ impl Redis {
         fields: [(&str, Option<Value>); 2],
         must_exist: bool,
     ) -> Result<bool, Failure> {
-        let old: Option<Vec<u8>> = self
-            .query(cmd("HGET").arg(&self.auth_prefix).arg(key))
-            .await?;
+        let old = self.record(key).await?;
         if must_exist && old.is_none() {
             return Ok(false);
         }
@@ -78,13 +72,7 @@ impl Editable for Redis {
     }
 
     fn own_rules<'a>(&'a self, key: &'a str) -> Lookup<'a, Vec<(String, i64)>> {
-        Box::pin(async move {
-            let fields: Fields = self.query(cmd("HGETALL").arg(self.rules_key(key))).await?;
-            Ok(fields
-                .iter()
-                .filter_map(|(filter, access)| listed_rule(filter, access))
-                .collect())
-        })
+        Box::pin(self.stored_rules(key))
     }
 
     fn edit<'a>(&'a self, key: &'a str, edit: &'a Edit) -> Lookup<'a, bool> {

@@ -1,0 +1,51 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A TCP relay on loopback that can lose its connections as a firewall or a failover does."""
+
+import contextlib
+import socket
+import threading
+
+from harness.transport import LOOPBACK
+
+
+class Relay:
+    """Forwards `port` to the port `target`. New connections always work."""
+
+    def __init__(self, target):
+        self._target, self._pairs, self._fates = target, [], {}
+        self._listener = socket.create_server((LOOPBACK, 0))
+        self.port = self._listener.getsockname()[1]
+        threading.Thread(target=self._accept, daemon=True).start()
+
+    def lose_connections(self, fate):
+        """The open connections become "silent", or are "closed" when their next bytes arrive."""
+        self._fates.update(dict.fromkeys(self._pairs, fate))
+
+    def _accept(self):
+        with contextlib.suppress(OSError):
+            while True:
+                pair = (self._listener.accept()[0], socket.create_connection((LOOPBACK, self._target)))
+                self._pairs.append(pair)
+                for source, sink in (pair, pair[::-1]):
+                    sink.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                    threading.Thread(target=self._forward, args=(pair, source, sink), daemon=True).start()
+
+    def _forward(self, pair, source, sink):
+        with contextlib.suppress(OSError):
+            while (data := source.recv(1 << 16)) and self._fates.get(pair) != "closed":
+                if pair not in self._fates:
+                    sink.sendall(data)
+        if self._fates.get(pair) != "silent":
+            shut(pair)
+
+    def close(self):
+        sockets = [self._listener, *(end for pair in self._pairs for end in pair)]
+        shut(sockets)
+        for end in sockets:
+            end.close()
+
+
+def shut(sockets):
+    for end in sockets:
+        with contextlib.suppress(OSError):
+            end.shutdown(socket.SHUT_RDWR)
