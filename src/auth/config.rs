@@ -189,6 +189,7 @@ impl SourceFile {
                 unreachable!("the settings require a source when authentication is on")
             }
         };
+        warnings.extend(source.warning().map(str::to_owned));
         let has_no_rules = anonymous_rules
             .as_ref()
             .map_or(kind == AuthSource::Jwt, |rules| rules.rules().is_empty());
