@@ -1,8 +1,9 @@
 #!/usr/bin/env bash
 # SPDX-License-Identifier: Apache-2.0
 #
-# 2,000 bcrypt logins at once, beside a connected client: scripts/login-storm.sh [--logins=N]
-# Prints the answers, the broker's memory and the client's latency. Fails on a wrong answer, or a p99 of 50 ms or more.
+# Fleets that log in at once: scripts/login-storm.sh [--logins=N] [--own-logins=N] [--rounds=N]
+# Fails on a wrong answer, or if a fleet takes more than twice the time of anonymous devices, a reconnect more than 3 s, a right
+# login beside wrong ones more than 2 s, or a connected client's p99 50 ms or more.
 #
 # CORQTT_BIN and CORQTT_BENCH name the binaries; otherwise they are built.
 

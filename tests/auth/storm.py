@@ -1,27 +1,118 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Many bcrypt logins at once, every other one with a wrong password, beside a connected client that measures its latency."""
+"""Fleets that log in at once with the README's users file, and a right login beside a flood of wrong ones."""
 
 import argparse
+import base64
 import collections
 import contextlib
+import hashlib
+import heapq
 import multiprocessing
+import os
+import random
 import re
+import selectors
+import socket
 import statistics
+import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from multiprocessing.connection import Connection
 from pathlib import Path
 
-from auth.deployment import ACCEPTED, BAD_LOGIN, BUSY, Site
-from auth.sources import BOTH, Settings
+from auth.deployment import ACCEPTED, BAD_LOGIN, BUSY, UNAVAILABLE
 from harness import V5
+from harness.broker import SpawnedBroker, binary, cpu_ns
 from harness.transport import Endpoint
 from harness.wire import CONNACK, Wire, connect
 
-PASSWORD, STORED = b"correct horse", "$2a$10$MUwLMywGMSIHxtRSAudPne2SWsr5p1ncdpRMv/Q6qI/vH6QjO5uNy"
+Login = tuple[str | None, bytes | None]
+
+PASSWORD = b"change-me"
+# A device that is told to retry comes back within this range (s).
+RETRY_SECS = (1, 2)
+GIVE_UP_SECS = 120
 PROBE_INTERVAL_SECS = 0.005
-P99_MAX_MS = 50
+WRONG_PER_SEC = 200
+# Longer than `timeout`, so that the flood's queue has its full length.
+FLOOD_LEAD_SECS = 6
+
+
+def passwd(file: Path, name: str, *flags: str) -> str:
+    command = [binary(), "passwd", str(file), name, "--acl=#=3", *flags]
+    return subprocess.run(command, input=PASSWORD, capture_output=True, check=True).stdout.decode().strip()
+
+
+def generated_users(file: Path, count: int) -> list[Login]:
+    """The first secret is made by `corqtt passwd --generate`, the others in its form: each run rewrites the whole file."""
+    logins: list[Login] = [("device0", passwd(file, "device0", "--generate").encode())]
+    assert '"$6$' in file.read_text()
+    with file.open("a") as out:
+        for number in range(1, count):
+            secret, salt = os.urandom(16).hex().encode(), os.urandom(16)
+            stored = b"$".join([b"$6", base64.b64encode(salt), base64.b64encode(hashlib.sha512(secret + salt).digest())])
+            out.write(f'  device{number}: {{password: "{stored.decode()}", acl: {{"#": 3}}}}\n')
+            logins.append((f"device{number}", secret))
+    return logins
+
+
+@contextlib.contextmanager
+def started(users: Path | None) -> Iterator[SpawnedBroker]:
+    auth = ["--auth-way=1", "--auth-ds=file", f"--auth-path={users}"] if users else []
+    broker = SpawnedBroker(level="info", arguments=["--storage-way=memory", *auth])
+    try:
+        yield broker
+    finally:
+        broker.kill()
+
+
+def storm(broker: SpawnedBroker, logins: list[Login]) -> float:
+    """Seconds until all devices are connected at the same time."""
+    packets = [connect(V5, f"c{at}", username=name, password=password) for at, (name, password) in enumerate(logins)]
+    with contextlib.ExitStack() as stack, selectors.DefaultSelector() as selector:
+        began, missing = time.monotonic(), len(logins)
+        due = [(began, at) for at in range(len(logins))]
+        while missing:
+            assert time.monotonic() < began + GIVE_UP_SECS, f"{missing} devices are still out"
+            while due and due[0][0] <= time.monotonic():
+                _, at = heapq.heappop(due)
+                device = stack.enter_context(socket.create_connection((broker.host, broker.port)))
+                device.send(packets[at])
+                selector.register(device, selectors.EVENT_READ, at)
+            for key, _ in selector.select(0.05):
+                selector.unregister(key.fileobj)
+                reason = key.fileobj.recv(256)[3]
+                if reason == ACCEPTED:
+                    missing -= 1
+                else:
+                    assert reason in (BUSY, UNAVAILABLE), f"a right login got {reason:#x}"
+                    key.fileobj.close()
+                    heapq.heappush(due, (time.monotonic() + random.uniform(*RETRY_SECS), key.data))
+        return time.monotonic() - began
+
+
+def compare_fleets(directory: Path, count: int, rounds: int) -> bool:
+    shared, generated = directory / "shared.yml", directory / "generated.yml"
+    passwd(shared, "fleet")
+    fleets: dict[str, tuple[Path | None, list[Login]]] = {
+        "anonymous": (None, [(None, None)] * count),
+        "one Argon2id login": (shared, [("fleet", PASSWORD)] * count),
+        "generated secrets": (generated, generated_users(generated, count)),
+    }
+    runs = collections.defaultdict(list)
+    for _ in range(rounds):
+        for name, (users, logins) in fleets.items():
+            with started(users) as broker:
+                before_ns = cpu_ns(broker.process.pid)
+                runs[name].append((storm(broker, logins), (cpu_ns(broker.process.pid) - before_ns) / 1e9))
+    medians = {name: [statistics.median(column) for column in zip(*each, strict=True)] for name, each in runs.items()}
+    limit = 2 * medians["anonymous"][0]
+    for name, (secs, cpu_secs) in medians.items():
+        print(f"{count} devices, {name}, after a start: {secs:.2f} s ({2 * secs / limit:.2f} x), broker CPU {cpu_secs:.2f} s")
+    return all(secs <= limit for secs, _ in medians.values())
 
 
 def probe(endpoint: Endpoint, parent: Connection) -> None:
@@ -39,55 +130,80 @@ def probe(endpoint: Endpoint, parent: Connection) -> None:
     parent.send(round_trips)
 
 
-def log_in_at_once(site: Site, count: int) -> list[int]:
-    """The reason code of each login. The even ones have the right password."""
-    with contextlib.ExitStack() as stack:
-        wires = [stack.enter_context(contextlib.closing(Wire(site.broker, V5))) for _ in range(count)]
-        for number, wire in enumerate(wires):
-            wire.send(connect(V5, f"c{number}", username=f"user{number}", password=b"wrong" if number % 2 else PASSWORD))
-        return [wire.expect(CONNACK).reason for wire in wires]
+def flood(broker: SpawnedBroker, source: str, name: str, parent: Connection) -> None:
+    """Sends wrong logins from `source` until the parent asks for the numbers of their reason codes."""
+    reasons: collections.Counter[int] = collections.Counter()
+    with selectors.DefaultSelector() as selector:
+        began, sent = time.monotonic(), 0
+        parent.send("begun")
+        while not parent.poll():
+            while sent < (time.monotonic() - began) * WRONG_PER_SEC:
+                wire = Wire(broker, V5, source=source)
+                wire.send(connect(V5, f"w{sent}", username=name.format(sent), password=f"guess{sent}".encode()))
+                selector.register(wire.socket, selectors.EVENT_READ, wire)
+                sent += 1
+            for key, _ in selector.select(1 / WRONG_PER_SEC):
+                selector.unregister(key.fileobj)
+                reasons[key.data.expect(CONNACK).reason] += 1
+                key.data.close()
+    parent.send(reasons)
 
 
-def memory_mib(site: Site, field: str) -> float:
-    status = Path(f"/proc/{site.broker.process.pid}/status").read_text()
-    return int(re.findall(rf"{field}:\s+(\d+)", status)[0]) / 1024
+@contextlib.contextmanager
+def beside(target: Callable[..., None], *arguments: object) -> Iterator[list]:
+    """Runs `target` in another process meanwhile. The list gets its result."""
+    ours, theirs = multiprocessing.Pipe()
+    process = multiprocessing.Process(target=target, args=(*arguments, theirs), daemon=True)
+    process.start()
+    theirs.close()
+    ours.recv()
+    result: list = []
+    yield result
+    ours.send("stop")
+    result.append(ours.recv())
+    process.join()
 
 
-def measure(site: Site, count: int) -> bool:
-    to_probe, from_parent = multiprocessing.Pipe()
-    prober = multiprocessing.Process(target=probe, args=(site.broker.endpoint, from_parent), daemon=True)
-    prober.start()
-    from_parent.close()
-    to_probe.recv()
-    before_mib, began = memory_mib(site, "VmRSS"), time.monotonic()
-    reasons = log_in_at_once(site, count)
-    took = time.monotonic() - began
-    to_probe.send("stop")
-    round_trips = to_probe.recv()
-    prober.join()
+def own_logins(users: Path, logins: list[Login]) -> bool:
+    with started(users) as broker:
+        with beside(probe, broker.endpoint) as round_trips:
+            first = storm(broker, logins)
+        again = storm(broker, logins)
+        peak_mib = int(re.findall(r"VmHWM:\s+(\d+)", Path(f"/proc/{broker.process.pid}/status").read_text())[0]) / 1024
+    p99 = statistics.quantiles(round_trips[0], n=100, method="inclusive")[98]
+    print(f"{len(logins)} own Argon2id logins: {first:.1f} s at first, {again:.2f} s to reconnect")
+    print(f"  meanwhile: a connected client's p99 {p99:.1f} ms, the broker's peak memory {peak_mib:.0f} MiB")
+    return again <= 3 and p99 < 50
 
-    counts, percentiles = collections.Counter(reasons), statistics.quantiles(round_trips, n=100, method="inclusive")
-    wrong = sum(reason not in (BAD_LOGIN if number % 2 else ACCEPTED, BUSY) for number, reason in enumerate(reasons))
-    print(f"{count} logins answered in {took:.1f} s: {counts[ACCEPTED]} accepted, {counts[BAD_LOGIN]} refused, ", end="")
-    print(f"{counts[BUSY]} told to retry, {wrong} wrong answers")
-    print(f"broker memory: {before_mib:.1f} MiB before, {memory_mib(site, 'VmHWM'):.1f} MiB at the peak")
-    print(f"connected client, {len(round_trips)} round trips: ", end="")
-    print(f"p50 {percentiles[49]:.2f} ms, p99 {percentiles[98]:.2f} ms, max {max(round_trips):.2f} ms")
-    return wrong == 0 and percentiles[98] < P99_MAX_MS
+
+def beside_floods(users: Path, logins: list[Login]) -> bool:
+    holds = True
+    for what, source, name in (
+        ("another address, the same user", "127.0.0.2", "user1"),
+        ("the same address, another user", "127.0.0.1", "user0"),
+        ("the same address, unknown users", "127.0.0.1", "nobody{}"),
+    ):
+        with started(users) as broker, beside(flood, broker, source, name) as reasons:
+            time.sleep(FLOOD_LEAD_SECS)
+            slowest = max(storm(broker, [login]) for login in logins[1:11])
+        print(f"beside {WRONG_PER_SEC} wrong logins a second ({what}): the slowest of ten first logins took {slowest:.2f} s")
+        holds &= slowest <= 2 and set(reasons[0]) <= {BAD_LOGIN, BUSY}
+    return holds
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="scripts/login-storm.sh", description=__doc__)
-    parser.add_argument("--logins", type=int, default=2000)
-    count = parser.parse_args().logins
-    users = {f"user{number}": {"password": STORED} for number in range(count)}
-    source = Settings("file", {"users": users, "acl": {"probe": BOTH}})
-    default_timeout, options = {"timeout": None}, {"level": "info", "arguments": ["--storage-way=memory"]}
-    with (
-        tempfile.TemporaryDirectory() as directory,
-        contextlib.closing(Site(Path(directory), source, default_timeout, **options)) as site,
-    ):
-        return 0 if measure(site, count) else 1
+    parser.add_argument("--logins", type=int, default=10_000, help="devices of a fleet")
+    parser.add_argument("--own-logins", type=int, default=500, help="devices with passwords of their own")
+    parser.add_argument("--rounds", type=int, default=3)
+    options = parser.parse_args()
+    with tempfile.TemporaryDirectory() as name:
+        own, names = Path(name) / "own.yml", [f"user{number}" for number in range(options.own_logins)]
+        with ThreadPoolExecutor(os.cpu_count()) as pool:
+            list(pool.map(lambda user: passwd(own, user), names))
+        logins: list[Login] = [(user, PASSWORD) for user in names]
+        results = [compare_fleets(Path(name), options.logins, options.rounds), own_logins(own, logins), beside_floods(own, logins)]
+    return 0 if all(results) else 1
 
 
 if __name__ == "__main__":

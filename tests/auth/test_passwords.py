@@ -31,7 +31,7 @@ def users_file(open_site, tmp_path, passwords, more=None):
 
 def begin(stack, site, logins, source=None):
     wires = [stack.enter_context(contextlib.closing(Wire(site.broker, V5, source=source))) for _ in logins]
-    for wire, (name, password) in zip(wires, logins):
+    for wire, (name, password) in zip(wires, logins, strict=True):
         wire.send(connect(V5, unique("c"), username=name, password=password.encode()))
     return wires
 
