@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Operations of shards as rows of one commit.
+//! Turns the shards' operations into the rows of one commit.
 //!
-//! A [`Group`] is what batches change together: made from the rows that are there, and thrown away if it can't be
-//! committed. The [`Book`] learns of it when it was.
+//! A [`WriteBatch`] collects the row changes of one commit, and can be discarded if that commit fails. The
+//! [`StoreIndex`] holds facts about the committed rows, and changes only after a commit has succeeded.
 
 use std::borrow::Cow;
 use std::collections::btree_map::Entry;
@@ -25,7 +25,7 @@ use super::rows::{
 };
 use super::tombstones::{self, Tombstones};
 
-/// Rows of one client, beside that of its session and its will.
+/// The tables whose keys begin with a client id and which end with its session. Sessions and wills have the bare id as key.
 const OF_CLIENT: [Table; 4] = [
     Table::Subscriptions,
     Table::Queue,
@@ -33,31 +33,31 @@ const OF_CLIENT: [Table; 4] = [
     Table::Received,
 ];
 
-/// There may be millions, and nobody else chooses their names.
+/// Uses a fast hash: there may be millions of message ids, and clients cannot choose them.
 pub(crate) type ByMessage<T> = HashMap<MessageId, T, foldhash::fast::RandomState>;
 
-/// The newest stamp of a retained message: a row of [`Table::Meta`].
+/// The key in [`Table::Meta`] of the time of the newest retained-message stamp.
 pub(crate) const STAMP: &[u8] = b"stamp";
 
-/// A row that a group writes, or removes.
+/// A row that a write batch sets, or removes if `value` is `None`.
 #[derive(Debug)]
 struct Pending {
     value: Option<Vec<u8>>,
-    /// There is none on the disk: if it goes again nothing was changed.
+    /// The store has no row with this key, so removing the row in the same batch writes nothing.
     is_new: bool,
 }
 
-/// What one commit writes and removes; the last word on each row counts.
+/// The rows that one commit sets and removes. The last change to a key wins.
 #[derive(Debug, Default)]
 pub(crate) struct Group {
     tables: [BTreeMap<Key, Pending>; Table::ALL.len()],
-    /// How many entries of queues have a body after it.
+    /// The new reference count of each message body whose count this batch changes.
     references: ByMessage<u32>,
-    /// The newest stamp after it.
+    /// The time of the newest retained-message stamp if this batch raises it, else 0.
     stamp: u64,
-    /// Records that it adds of messages that a shard is still to retain.
+    /// The intent records in this batch whose message a shard has yet to retain.
     retaining: BTreeSet<Record>,
-    /// Retained messages that it removes: hash of the topic, newest stamp.
+    /// The retained messages that this batch removes: the newest removal's stamp by topic hash.
     removals: HashMap<u64, Stamp>,
 }
 
@@ -66,12 +66,12 @@ impl Group {
         self.tables.iter().all(BTreeMap::is_empty)
     }
 
-    /// Rows in it.
+    /// The number of rows.
     pub(crate) fn len(&self) -> usize {
         self.tables.iter().map(BTreeMap::len).sum()
     }
 
-    /// Keys and values in it (bytes).
+    /// The size of all keys and values.
     pub(crate) fn bytes(&self) -> u64 {
         let bytes = |(_, key, value): Row<'_>| (key.len() + value.map_or(0, <[u8]>::len)) as u64;
         self.rows().map(bytes).sum()
@@ -90,7 +90,7 @@ impl Group {
         Some(row.value.as_deref())
     }
 
-    /// It writes that row, and there is none on the disk.
+    /// Whether this batch sets a row that the store does not have.
     fn is_new(&self, table: Table, key: &[u8]) -> bool {
         let row = self.tables[table as usize].get(&Key::new(key));
         row.is_some_and(|row| row.is_new)
@@ -100,7 +100,7 @@ impl Group {
         self.write(table, key, value, false);
     }
 
-    /// A row of which there is none on the disk.
+    /// Sets a row whose key the store is known not to have.
     fn set_new(&mut self, table: Table, key: &[u8], value: Vec<u8>) {
         self.write(table, key, value, true);
     }
@@ -119,7 +119,7 @@ impl Group {
         self.take(table, key);
     }
 
-    /// Removes a row. True: only this group had it.
+    /// Removes a row. Returns true if the row existed only in this batch.
     fn take(&mut self, table: Table, key: &[u8]) -> bool {
         let gone = Pending {
             value: None,
@@ -134,25 +134,25 @@ impl Group {
     }
 }
 
-/// What is known of the rows without reading them.
+/// Facts about the committed rows, held in memory so that a commit need not read them.
 #[derive(Debug, Default)]
 pub(crate) struct Book {
-    /// How many entries of queues have a body: one for each that there is.
+    /// For each message body, the number of queue rows that refer to it. No count is 0.
     references: ByMessage<u32>,
-    /// The newest stamp of a retained message.
+    /// The time of the newest stamp that any retained message has had.
     pub(crate) stamp: u64,
-    /// Of topics.
+    /// Hashes topics for `retain_intents` and `removals`.
     hasher: RandomState,
     retaining: Retaining,
     removals: Removals,
-    /// `None`: a node by itself, whose removals nobody can undo.
+    /// `None` without a cluster, where no peer can undo a removal.
     tombstones: Option<Tombstones>,
 }
 
-/// The record of a message that a shard is still to retain: hash of the topic, stamp, name.
+/// An intent record whose message a shard has yet to retain: topic hash, stamp and message id.
 type Record = (u64, Stamp, MessageId);
 
-/// All of them.
+/// The committed intent records that would retain a message, ordered by topic and stamp.
 #[derive(Debug, Default)]
 struct Retaining {
     records: BTreeSet<Record>,
@@ -172,7 +172,7 @@ impl Retaining {
     }
 }
 
-/// Those of a topic that came after `after` and up to `upto`.
+/// The message ids of a topic's intent records with `after < stamp <= upto`.
 fn records_of(
     records: &BTreeSet<Record>,
     topic: u64,
@@ -187,11 +187,13 @@ fn records_of(
         .map(|(.., id)| *id)
 }
 
-/// So many removals are remembered in any case, and up to twice as many.
+/// At least this many removals are remembered, and at most twice as many.
 const REMOVALS_MIN: usize = 1 << 16;
 
-/// The last removals of retained messages. What came before a removal may be recorded behind it: by its publisher's shard, in
-/// the first batch that the store has of that one from then on.
+/// The stamps of recent removals of retained messages, by topic hash.
+///
+/// The intent record of an older message can reach the store after the removal, in the next batch of its publisher's
+/// shard. That record must not retain the message again.
 #[derive(Debug, Default)]
 struct Removals {
     newer: HashMap<u64, Stamp>,
@@ -223,7 +225,7 @@ pub(crate) fn read_all<E: From<EngineError>>(
     try_each(|each| engine.scan_prefix(table, prefix, each), each)
 }
 
-/// Calls `each` with every row that is read, until the first error.
+/// Runs `scan` and calls `each` with every row, until the first error.
 pub(crate) fn try_each<E: From<EngineError>>(
     scan: impl FnOnce(Each<'_>) -> Result<()>,
     mut each: impl FnMut(&[u8], &[u8]) -> std::result::Result<(), E>,
@@ -241,12 +243,12 @@ pub(crate) fn try_each<E: From<EngineError>>(
 }
 
 impl Book {
-    /// Reads what has to be known.
+    /// Builds the index from the engine's rows.
     pub(crate) fn open(engine: &dyn Engine) -> Result<Self> {
         Self::read(engine, RandomState::new())
     }
 
-    /// Reads it anew, where rows may be others than before. What was removed lately stays known.
+    /// Rebuilds the index after the engine's rows may have changed. Recent removals have no rows, and are carried over.
     pub(crate) fn reopen(&mut self, engine: &dyn Engine) -> Result<()> {
         let mut book = Self::read(engine, self.hasher.clone())?;
         if self.tombstones.is_some() {
@@ -257,7 +259,7 @@ impl Book {
         Ok(())
     }
 
-    /// Reads the tombstones, and writes one for each removal from now on.
+    /// Loads the tombstones, and makes each later removal of a retained message write one.
     pub(crate) fn keep_tombstones(&mut self, engine: &dyn Engine) -> Result<()> {
         let mut tombstones = Tombstones::default();
         read_all(engine, Table::Meta, tombstones::PREFIX, |key, time| {
@@ -299,17 +301,17 @@ impl Book {
         Ok(book)
     }
 
-    /// How many entries of queues have that body.
+    /// The number of queue rows that refer to a message body.
     pub(crate) fn references(&self, id: MessageId) -> u32 {
         self.references.get(&id).copied().unwrap_or(0)
     }
 
-    /// How many bodies entries of queues have.
+    /// The number of distinct message bodies that queue rows refer to.
     pub(crate) fn bodies(&self) -> usize {
         self.references.len()
     }
 
-    /// A group as it would be changed further.
+    /// Begins to add operations to `writes`.
     pub(crate) fn edit<'a>(&'a self, engine: &'a dyn Engine, group: &'a mut Group) -> Edit<'a> {
         Edit {
             engine,
@@ -318,10 +320,10 @@ impl Book {
         }
     }
 
-    /// The group is on the disk.
+    /// Updates the index after `writes` has been committed.
     pub(crate) fn committed(&mut self, group: Group) {
         for record in &group.retaining {
-            // else it has gone again
+            // the same batch may have removed the record again
             if matches!(group.get(Table::Owed, &record.2.to_bytes()), Some(Some(_))) {
                 self.retaining.add(*record);
             }
@@ -355,7 +357,7 @@ impl Book {
     }
 }
 
-/// Whether an operation needs no more room than it gives back.
+/// Whether an operation frees space or needs next to none, so that it is worth trying on a full disk.
 pub(crate) fn only_takes_away(op: &Op) -> bool {
     match op {
         Op::Left { .. }
@@ -369,7 +371,7 @@ pub(crate) fn only_takes_away(op: &Op) -> bool {
         // one small row for each stream
         Op::Marked { .. } => true,
         Op::Changed { change, .. } => match change {
-            // a packet id is small, and without it what is in the queue can't leave it
+            // a packet id is small, and a message cannot leave its queue without one
             Change::Begun { .. }
             | Change::Released { .. }
             | Change::Dequeued { .. }
@@ -377,7 +379,7 @@ pub(crate) fn only_takes_away(op: &Op) -> bool {
             Change::Enqueued { .. } | Change::Received { .. } => false,
         },
         Op::Retained { message, .. } => message.payload.is_empty(),
-        // an operator's order, and small
+        // a ban is small, and an operator asked for it
         Op::Ban { .. } => true,
         Op::Session { .. }
         | Op::Will { .. }
@@ -388,10 +390,9 @@ pub(crate) fn only_takes_away(op: &Op) -> bool {
     }
 }
 
-/// A row or two.
 type Keys = SmallVec<[(Table, Vec<u8>); 2]>;
 
-/// The rows that are looked at where an operation is applied, if they are known before.
+/// The rows that applying `op` reads, so that a remote engine can prefetch them.
 pub(crate) fn read_for(op: &Op) -> Option<Keys> {
     let client = |client_id: &str| client_id.as_bytes().to_vec();
     if let Some(client_id) = ended_by(op) {
@@ -421,13 +422,13 @@ pub(crate) fn read_for(op: &Op) -> Option<Keys> {
     })
 }
 
-/// The prefixes that are scanned where an operation is applied.
+/// The key prefixes that applying `op` scans, so that a remote engine can prefetch them.
 pub(crate) fn scanned_for(op: &Op) -> Option<[(Table, Vec<u8>); OF_CLIENT.len()]> {
     let prefix = client_key(ended_by(op)?, &[]);
     Some(OF_CLIENT.map(|table| (table, prefix.clone())))
 }
 
-/// The client whose rows an operation removes.
+/// The client whose session `op` deletes.
 fn ended_by(op: &Op) -> Option<&str> {
     match op {
         Op::Session {
@@ -440,7 +441,7 @@ fn ended_by(op: &Op) -> Option<&str> {
     }
 }
 
-/// A group, and what it is made from.
+/// Adds operations to a write batch. Reads see the batch's rows first, then the engine's.
 pub(crate) struct Edit<'a> {
     engine: &'a dyn Engine,
     book: &'a Book,
@@ -455,7 +456,7 @@ impl Edit<'_> {
         }
     }
 
-    /// Adds what an operation changes.
+    /// Adds the row changes of one operation.
     pub(crate) fn apply(&mut self, op: &Op) -> Result<()> {
         match op {
             Op::Session {
@@ -501,7 +502,7 @@ impl Edit<'_> {
             Op::Changed { client_id, change } => self.change(client_id, change)?,
             Op::Owed { publisher, owed } => {
                 if let Some((client_id, packet_id)) = publisher
-                    // as its changes, one of which ends this
+                    // the same limit as in `change`, which could not remove this row otherwise
                     && rows::fits(client_id, size_of::<u64>())
                 {
                     let key = client_key(client_id, &packet_id.value().to_be_bytes());
@@ -590,12 +591,12 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// A topic retains nothing any more. Nor is an older message to be retained that is recorded.
+    /// Removes a topic's retained message, and stops the intent records of older messages from retaining theirs.
     fn clear(&mut self, topic: &str, stamp: Stamp) -> Result<()> {
         self.group.remove(Table::Retained, topic.as_bytes());
         self.add_tombstone(topic, stamp);
         let topic = self.book.hasher.hash_one(topic);
-        // what is as old as the last removal was dealt with then, or when it was recorded
+        // records up to the previous removal's stamp were handled by that removal, or when they arrived
         let last = self.removed(topic);
         let newest = self.group.removals.entry(topic).or_default();
         *newest = stamp.max(*newest);
@@ -615,7 +616,8 @@ impl Edit<'_> {
         Ok(())
     }
 
-    /// Removes a retained message that expired while the node was down. A peer may still have the one before it.
+    /// Removes a retained message that expired while the node was down. In a cluster that leaves a tombstone, because a
+    /// peer may still have the topic's previous message.
     pub(crate) fn expire(&mut self, topic: &[u8]) -> Result<()> {
         if self.book.tombstones.is_some()
             && let Some(row) = self.engine.get(Table::Retained, topic)?
@@ -631,7 +633,7 @@ impl Edit<'_> {
         let Some(tombstones) = &self.book.tombstones else {
             return;
         };
-        // the first removal of each commit makes room
+        // the first removal in each commit evicts the tombstones that exceed the limits
         if self.group.removals.is_empty() {
             for key in tombstones.excess() {
                 self.group.remove(Table::Meta, key);
@@ -652,13 +654,13 @@ impl Edit<'_> {
         }
     }
 
-    /// The stamp of the last removal from a topic with that hash, if it is remembered.
+    /// The stamp of the newest remembered removal for a topic hash.
     fn removed(&self, topic: u64) -> Option<Stamp> {
         let here = self.group.removals.get(&topic).copied();
         here.max(self.book.removals.last(topic))
     }
 
-    /// The stamp of what a topic retains, or of its removal.
+    /// The stamp of a topic's retained message or of its last remembered removal, whichever is newer.
     pub(crate) fn newest(&self, topic: &str) -> Result<Option<Stamp>> {
         let removed = self.removed(self.book.hasher.hash_one(topic));
         let retained = match self.get(Table::Retained, topic.as_bytes())? {
@@ -668,7 +670,7 @@ impl Edit<'_> {
         Ok(retained.max(removed))
     }
 
-    /// The session, if there is one, has no connection since `at_ms` (by the calendar).
+    /// Notes that a session lost its connection at `at_ms` (calendar time). Does nothing if there is no such session.
     pub(crate) fn leave(&mut self, client_id: &str, at_ms: u64) -> Result<()> {
         let key = client_id.as_bytes();
         let left = match self.get(Table::Sessions, key)? {
@@ -722,7 +724,7 @@ impl Edit<'_> {
             }
             Change::Received { packet_id } => {
                 let key = of(packet_id.value());
-                // the record of what is owed under it may be there already
+                // an `Op::Owed` in this batch may have set the row already, with a link to its intent record
                 if !matches!(self.group.get(Table::Received, &key), Some(Some(_))) {
                     let row = encode(&ReceivedRow::new(None));
                     self.group.set(Table::Received, &key, row);
@@ -767,7 +769,7 @@ impl Edit<'_> {
         changed.map_or_else(|| self.book.references(id), |references| *references)
     }
 
-    /// One entry less has that body.
+    /// Removes one reference to a message body, and the body with the last reference.
     fn forget(&mut self, id: MessageId) {
         let references = self.references(id).saturating_sub(1);
         self.group.references.insert(id, references);
@@ -776,7 +778,7 @@ impl Edit<'_> {
         }
     }
 
-    /// Of the message only its packet id is left.
+    /// Handles PUBREC: the queue row gives up its message body and keeps only the packet id.
     fn release(&mut self, key: &[u8]) -> Result<()> {
         let mut flight: FlightRow = match self.get(Table::Flights, key)? {
             Some(row) => decode(&row)?,
@@ -818,7 +820,7 @@ impl Edit<'_> {
         self.group.remove(Table::Received, key);
     }
 
-    /// The rows of a client in a table, those of the group too.
+    /// A table's rows under a client's key prefix, with the write batch's changes applied.
     fn of_client(&self, table: Table, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
         let mut found = Vec::new();
         read_all(self.engine, table, prefix, |key, value| {
@@ -836,7 +838,7 @@ impl Edit<'_> {
         Ok(found)
     }
 
-    /// A client's queue has messages of shared groups.
+    /// Whether a client's committed queue holds a message that came through a shared subscription.
     pub(crate) fn has_shared(&self, client_id: &str) -> Result<bool> {
         let prefix = client_key(client_id, &[]);
         let mut found = false;
@@ -852,7 +854,7 @@ impl Edit<'_> {
         Ok(found)
     }
 
-    /// Everything of a client goes.
+    /// Removes a session with its will, subscriptions, queue and packet ids.
     pub(crate) fn end(&mut self, client_id: &str) -> Result<()> {
         let prefix = client_key(client_id, &[]);
         for table in OF_CLIENT {

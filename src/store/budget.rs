@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The engines' share of `memory-max`.
 
-/// The part of `memory-max` for an engine's caches and buffers.
+/// An engine's caches and buffers get `memory-max` divided by this.
 const MEMORY_PART: u64 = 8;
 const MIB: u64 = 1 << 20;
 
@@ -26,17 +26,17 @@ impl Budget {
         }
     }
 
-    /// Pages or blocks that were read. Most values are read only once, at a start.
+    /// The cache of pages or blocks. It is small, because most values are read only once, at start.
     pub(crate) fn cache_bytes(self) -> usize {
         (self.bytes / 2).clamp(MIB, 64 * MIB) as usize
     }
 
-    /// fjall's active memtables together. Sealed ones take as much again, and small rows take more than fjall counts.
+    /// The limit for fjall's active memtables together. Sealed ones take as much again, and fjall undercounts small rows.
     pub(crate) fn memtable_bytes(self) -> u64 {
         (self.bytes / 6).clamp(MIB, 128 * MIB)
     }
 
-    /// Commits that can be sent to Redis again. With `appendfsync everysec` Redis may lose those of a second or two.
+    /// The buffer of commits that can be replayed to Redis. With `appendfsync everysec`, Redis may lose a second or two.
     pub(crate) fn replay_bytes(self) -> usize {
         self.bytes.clamp(MIB, 16 * MIB) as usize
     }

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! How the time by which things expire goes on from one process to the next.
+//! Carries the calendar, the clock for expiry times, from one process to the next.
 //!
-//! * While the machine runs its own clock counts, which nobody sets.
-//! * Beyond that the wall clock says how long ago the last sign of life was. Where it is behind that, or had not been set then,
-//!   it says nothing, and nothing has expired meanwhile.
+//! * Without a reboot in between, the calendar follows the machine's monotonic clock, which nobody can set.
+//! * After a reboot, the wall clock gives the time since the last heartbeat. No time has passed if the wall clock is
+//!   now behind that heartbeat, or was not set then.
 
 use corqtt_port::calendar::Calendar;
 use corqtt_port::kernel::wall_ms;
@@ -11,17 +11,17 @@ use corqtt_port::kernel::wall_ms;
 use super::engine::{Engine, Result};
 use super::stored_number;
 
-/// Rows of `Table::Meta`: when the process last said that it lives (ms), by the calendar and by the wall clock.
+/// Keys in `Table::Meta`: the last heartbeat, by the calendar and by the wall clock (ms).
 pub(super) const ALIVE: &[u8] = b"alive";
 pub(super) const ALIVE_WALL: &[u8] = b"alive-wall";
-/// On which start of a machine that was, and what the calendar had said when that began.
+/// Keys in `Table::Meta`: the machine's boot id at the last start, and the calendar's time at that boot.
 pub(super) const BOOT: &[u8] = b"boot";
 pub(super) const ORIGIN: &[u8] = b"origin";
 
-/// A wall clock that says less was never set (ms): 2020.
+/// 1 January 2020. A wall clock that shows an earlier time has never been set.
 const SET_MS: u64 = 1_577_836_800_000;
 
-/// This start of the machine; 0: that is not known.
+/// The first 64 bits of the kernel's boot id; 0 if it is unknown.
 pub(super) fn boot() -> u64 {
     let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     let digits: String = id.chars().filter(char::is_ascii_hexdigit).collect();
@@ -29,7 +29,7 @@ pub(super) fn boot() -> u64 {
     first.map_or(0, |first| u64::from_str_radix(first, 16).unwrap_or(0))
 }
 
-/// What the last process on a store has left of it.
+/// The clock rows that the previous process left in the store.
 #[derive(Clone, Copy, Debug)]
 struct Last {
     alive_ms: u64,
@@ -55,14 +55,14 @@ impl Last {
     }
 }
 
-/// That of a store; one that nobody has used yet begins with the wall clock.
+/// The calendar that continues a store's. For a new store it begins at the wall clock's time.
 pub(super) fn of_store(engine: &dyn Engine) -> Result<Calendar> {
     let Some(alive_ms) = stored_number(engine, ALIVE)? else {
         return Ok(Calendar::begin());
     };
     let last = Last {
         alive_ms,
-        // both were the same in an earlier build
+        // earlier builds have no such row: their calendar was the wall clock
         alive_wall_ms: stored_number(engine, ALIVE_WALL)?.unwrap_or(alive_ms),
         boot: stored_number(engine, BOOT)?.unwrap_or(0),
         origin_ms: stored_number(engine, ORIGIN)?.unwrap_or(0),
@@ -91,7 +91,7 @@ mod tests {
         }
         let passed = |last: Last, boot, wall_ms| {
             let ms = last.goes_on(boot, wall_ms).now_ms() - last.alive_ms;
-            // the test takes some time itself
+            // whole hours, because the test itself takes some time
             ms / HOUR_MS
         };
         for boot in [0, 8] {

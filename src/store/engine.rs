@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What the store needs of a key-value engine: ordered tables, and commits of many changes at once.
+//! What the store needs from a key-value engine: ordered tables and atomic commits.
 
 use std::fmt;
 use std::fs::File;
@@ -12,33 +12,33 @@ use rustix::fs::{Advice, fadvise};
 /// One kind of row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Table {
-    /// By name: format version, starts, hash seed, newest stamp, last sign of life, tombstones.
+    /// By name: format version, start count, hash seed, newest stamp, heartbeat, counters and tombstones.
     Meta,
-    /// By client id: terms, and since when the client is away.
+    /// By client id: the session's terms, and when the client disconnected.
     Sessions,
     /// By client id.
     Wills,
     /// By client id and filter.
     Subscriptions,
-    /// By client id and sequence number: which message, and how to deliver it.
+    /// By client id and sequence number: a queued message's id and delivery options.
     Queue,
     /// By client id and sequence number: packet id, and whether PUBREC came.
     Flights,
-    /// By message id.
+    /// By message id: the message, stored once for all queues that refer to it.
     Bodies,
-    /// By client id and packet id of the client.
+    /// By client id and packet id: inbound QoS 2 messages that await PUBREL.
     Received,
-    /// By message id: QoS 2 messages that shards are still to get.
+    /// By message id: intent records, for messages that some shards have yet to receive.
     Owed,
     /// By topic.
     Retained,
-    /// By client id: who may not connect.
+    /// By client id: banned clients.
     Bans,
-    /// By peer and message id: what other nodes are still to get.
+    /// By peer and message id: messages that other nodes have yet to receive.
     Outbox,
-    /// By stream: up to which message a peer's have had their effects here.
+    /// By stream: the number of the last message received from a peer, for deduplication.
     Marks,
-    /// By client id and index: what is still expected for sessions that have moved.
+    /// By client id and Raft index: which late messages to forward for sessions that have moved.
     Tenures,
 }
 
@@ -60,7 +60,7 @@ impl Table {
         Self::Tenures,
     ];
 
-    /// Its name in an engine and in a dump.
+    /// The table's name in an engine and in a dump. These names are stored, and never change.
     pub(crate) const fn name(self) -> &'static str {
         match self {
             Self::Meta => "meta",
@@ -86,23 +86,23 @@ impl Table {
     }
 }
 
-/// Longest key that every engine takes (bytes); none is empty.
+/// The longest key that every engine accepts. No key is empty.
 pub(crate) const KEY_BYTES_MAX: usize = 65_535;
 
 /// A row to write, or to remove (`None`).
 pub(crate) type Row<'a> = (Table, &'a [u8], Option<&'a [u8]>);
 
-/// Why an engine did not do what it was told.
+/// Why an engine call failed.
 #[derive(Debug)]
 pub(crate) enum EngineError {
-    /// No room on the disk, or no more than is allowed. Nothing was changed, and it may be tried again; where it is the
-    /// sync that failed, the rows may be there all the same.
+    /// The disk is full or a quota is reached; the call may be retried. Nothing has changed, unless only the sync
+    /// failed: then the rows may be on disk.
     Full(String),
-    /// It can't be reached. What it was told is told again, word for word.
+    /// The server cannot be reached. A commit has an unknown outcome, and must be repeated with the same rows.
     Away(String),
-    /// It can't go on.
+    /// A failure that no retry can mend.
     Broken(String),
-    /// Another node took this one for dead, and has written to its store: what the process remembers is not true any more.
+    /// Another node took this node for dead and adopted its store, so this process's sessions are stale.
     Inherited,
 }
 
@@ -124,7 +124,7 @@ impl From<EngineError> for std::io::Error {
 }
 
 impl EngineError {
-    /// An I/O error, told apart by whether it is one of room, on the disk or among the process's descriptors.
+    /// `Full` if the error is a lack of disk space or of file descriptors, else `Broken`.
     pub(crate) fn of_io(error: &std::io::Error) -> Self {
         use std::io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
         if let Some(libc::EMFILE | libc::ENFILE) = error.raw_os_error() {
@@ -142,7 +142,7 @@ pub(crate) type Result<T> = std::result::Result<T, EngineError>;
 /// What a scan calls with the key and the value of each row.
 pub(crate) type Each<'a> = &'a mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>;
 
-/// Reads the rows of one table, in the order of their keys, until what it is given breaks.
+/// Reads one table in key order, until the callback breaks. It may run on another thread.
 pub(crate) type Walk = Box<dyn FnOnce(Each<'_>) -> Result<()> + Send>;
 
 /// Passes rows to `each` until a key does not begin with `prefix`.
@@ -161,22 +161,22 @@ pub(crate) fn within<'a>(
 
 /// A key-value engine, used by one thread.
 ///
-/// After an error nothing works before [`Engine::ready`]; what is read then is what the disk has. Only a commit that ended
-/// with [`EngineError::Away`] may be there or not, and is made again before anything else is.
+/// After an error, [`Engine::ready`] must succeed before any other call; reads then return what is on disk. A commit
+/// that failed with [`EngineError::Unreachable`] has an unknown outcome, and is repeated before any other commit.
 pub(crate) trait Engine: Send {
-    /// Opens it again after an error, which may take reading all of it; whether its rows may be others than before.
+    /// Reopens or reconnects after an error, which may read the whole store. Returns true if the rows may have changed.
     fn ready(&mut self) -> Result<bool>;
 
-    /// Before its first commit: from now on nobody else writes to it. Who did so until now, where no lock keeps processes apart,
-    /// ends with its next commit.
+    /// Makes this process the only writer; called before the first commit. An engine without a lock file fences the
+    /// previous writer, whose next commit fails.
     fn take_over(&mut self) -> Result<()> {
         Ok(())
     }
 
-    /// From now on clients are told what is committed.
+    /// Signals that the restore is over: from now on, commits release acknowledgements to clients.
     fn serve(&mut self) {}
 
-    /// Whether the disk takes something, as far as that can be known without [`Engine::ready`].
+    /// Fails with `Full` if a test write does not fit. Works without [`Engine::ready`].
     fn room(&self) -> Result<()>;
 
     /// Whether the engine is full, and commits succeed only by exceeding its limit.
@@ -184,83 +184,83 @@ pub(crate) trait Engine: Send {
         false
     }
 
-    /// All of the rows or none. If `durable` they are on the disk when it returns, else the kernel has them.
+    /// Writes all rows atomically. If `durable`, they are synced on return; otherwise the kernel has them.
     fn commit(&mut self, rows: &mut dyn Iterator<Item = Row<'_>>, durable: bool) -> Result<()>;
 
-    /// Everything that was committed is on the disk when it returns.
+    /// Makes all earlier commits durable.
     fn sync(&mut self) -> Result<()>;
 
-    /// It cannot write without syncing: who wants fewer syncs makes fewer commits.
+    /// Whether every commit syncs, whatever its `durable` says. Fewer syncs then need fewer commits.
     fn always_syncs(&self) -> bool;
 
-    /// Rows that will be asked for one by one, before the next commit: an engine that is far away gets them at once.
+    /// Announces rows that [`Engine::get`] will read before the next commit. A remote engine fetches them in one round trip.
     fn fetch(&self, _keys: &mut dyn Iterator<Item = (Table, Vec<u8>)>) -> Result<()> {
         Ok(())
     }
 
-    /// The same for calls of [`Engine::scan_prefix`].
+    /// Like [`Engine::fetch`], for calls of [`Engine::scan_prefix`].
     fn fetch_prefixes(&self, _prefixes: Vec<(Table, Vec<u8>)>) -> Result<()> {
         Ok(())
     }
 
-    /// A row's value.
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Vec<u8>>>;
 
     /// All rows from the key `from` on, in the order of their keys, until `each` breaks.
     fn scan(&self, table: Table, from: &[u8], each: Each<'_>) -> Result<()>;
 
-    /// All rows whose key begins so, in the order of their keys, until `each` breaks.
+    /// All rows whose key begins with `prefix`, in key order, until `each` breaks.
     fn scan_prefix(&self, table: Table, prefix: &[u8], each: Each<'_>) -> Result<()> {
         self.scan(table, prefix, &mut within(prefix, each))
     }
 
-    /// For another thread, to read a table while this one goes on; `None` where there is one way in.
+    /// A reader with which another thread can scan a table; `None` if the engine allows only one reader.
     fn walk(&self, _table: Table) -> Result<Option<Walk>> {
         Ok(None)
     }
 
-    /// What it takes on the disk (bytes).
+    /// The store's size on disk.
     fn bytes(&self) -> u64;
 
-    /// What its rows take of that (bytes): room that deleted ones left and new ones will use is not counted. An estimate.
+    /// An estimate of the part of [`Engine::bytes`] that live rows take.
     fn used_bytes(&self) -> u64;
 
-    /// What deleted rows left in its files, which it uses before it takes more of the disk (bytes). An estimate, not above
-    /// what there is.
+    /// A low estimate of the space that deleted rows left in the engine's files, which it reuses before the files grow.
     fn free_bytes(&self) -> u64 {
         0
     }
 
-    /// Begins to give back what deleted rows took, where that does not happen by itself; does not wait for it.
+    /// Takes one step towards freeing the space of deleted rows, for an engine that needs a push. Does not wait.
     fn tidy(&mut self) -> Result<()>;
 
-    /// Something that is another after each commit, where no lock keeps others from making one.
+    /// A value that changes with each commit, for an engine without a lock file. Offline tools detect a running broker
+    /// by it.
     fn version(&self) -> Result<Option<(u64, u64)>> {
         Ok(None)
     }
 
-    /// Gives back what deleted rows took, and waits for it. For a store that nobody uses.
+    /// Frees the space of deleted rows and waits for the result. Only for a store that no broker uses.
     fn compact(&mut self) -> Result<()>;
 }
 
-/// A file of this size must fit in the directory before an engine whose disk was full is tried again (bytes).
+/// A file of this size must fit before an engine whose disk was full is tried again.
 const PROBE_BYTES: usize = 1 << 20;
 
-/// Whether the disk takes something.
+/// Writes and removes a test file. Fails with `Full` if the file does not fit.
 pub(crate) fn probe(directory: &Path) -> Result<()> {
     let path = directory.join("PROBE");
     let written = File::create(&path).and_then(|mut file| {
         file.write_all(&vec![1; PROBE_BYTES])?;
         file.sync_data()
     });
-    // it is overwritten by the next one
+    // a file that stays is overwritten by the next probe
     let _ = std::fs::remove_file(&path);
     written.map_err(|error| EngineError::of_io(&error))
 }
 
-/// For files in which a write or a sync has failed: pages that the kernel could not write stay in its cache as if it had,
-/// and no later sync writes them. It forgets all that it has of the file, or of those in the directory, so that what is read is what
-/// the disk has. Nobody may have them open.
+/// Drops a file, or all files in a directory, from the page cache, so that later reads see what is on disk.
+///
+/// After a failed write or sync, the kernel marks the unwritten pages clean: reads still return them, and no later sync
+/// writes them. The files must not be open.
 pub(crate) fn forget_unwritten(path: &Path) -> std::io::Result<()> {
     if path.is_dir() {
         for entry in std::fs::read_dir(path)? {
@@ -269,7 +269,7 @@ pub(crate) fn forget_unwritten(path: &Path) -> std::io::Result<()> {
         return Ok(());
     }
     let file = File::open(path)?;
-    // what can still be written is not forgotten
+    // write the dirty pages first, so that only the failed ones are lost
     file.sync_data()?;
     Ok(fadvise(&file, 0, None, Advice::DontNeed)?)
 }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The store of a dead node in the hands of its heir ([`corqtt_port::estate`]).
+//! The orphaned store of a dead node, as its adopter reads and changes it.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -31,13 +31,13 @@ use super::writer::ALIVE_INTERVAL;
 use super::{FORMAT, Opened, begin, stored_number};
 use crate::settings::{RedisSettings, Settings, StorageWay};
 
-/// Those of the other nodes, where they can be opened from here.
+/// Access to the other nodes' stores; `None` unless the store is Redis.
 pub(crate) fn estates(settings: &Settings) -> Option<Arc<dyn Estates>> {
     let is_shared = settings.storage.way == StorageWay::Redis;
     is_shared.then(|| Arc::new(InRedis(settings.redis.clone())) as _)
 }
 
-/// Under the same prefix as this node's own.
+/// The stores of all nodes that share this node's Redis and `redis.prefix`.
 pub(super) struct InRedis(pub(super) RedisSettings);
 
 impl Estates for InRedis {
@@ -64,16 +64,16 @@ impl Estates for InRedis {
     }
 }
 
-/// A store that its heir has taken over.
+/// An orphaned store that this node has taken over.
 pub(super) struct Inherited {
     store: Opened,
-    /// Of the serials that are given here, and the last number.
+    /// The stream of the serials that this adoption assigns; chosen at random.
     stream: u64,
     named: u64,
 }
 
 impl Inherited {
-    /// Counts a start on it, so that the names given here are no others'.
+    /// Counts a start on the store, so that the message ids assigned here are unique.
     pub(super) fn open(engine: Box<dyn Engine>, node: &str) -> anyhow::Result<Box<dyn Estate>> {
         Ok(Box::new(Self {
             store: begin(engine, node, Former::default())?,
@@ -89,7 +89,7 @@ impl Inherited {
         }
     }
 
-    /// Fails if the store is somebody else's by now, also without operations.
+    /// Commits `ops`. Even without any, it writes a row, and so fails if another process has taken the store over.
     fn commit(&mut self, ops: impl IntoIterator<Item = Op>) -> Result<()> {
         let mut group = Group::default();
         group.set(
@@ -111,7 +111,7 @@ impl Inherited {
         }
     }
 
-    /// A message for the heir's outbox, and for nobody there yet.
+    /// An outbox entry for the adopter, without receivers yet.
     fn parcel(&mut self, message: Arc<Message>, onward: &Onward) -> Parcel {
         let (id, stream) = (self.name(), self.stream);
         Parcel {
@@ -191,7 +191,8 @@ impl Inherited {
         Ok(Some(copy))
     }
 
-    /// All at once: each question waits for what redis writes for the living.
+    /// Prefetches the message bodies of a client's queue in one round trip. Each request to Redis waits behind the
+    /// commits of the running nodes.
     fn fetch_bodies(&self, client_id: &str) -> Result<()> {
         let (engine, mut keys) = (&*self.store.engine, Vec::new());
         read_all(
@@ -206,7 +207,8 @@ impl Inherited {
         engine.fetch(&mut keys.into_iter())
     }
 
-    /// What comes for a session from below that index is relayed from now on.
+    /// A forwarding record for the session's messages from its last record's end up to the Raft index `until`. `None`
+    /// if that range is empty.
     fn end_tenure(&mut self, client_id: &str, until: u64) -> io::Result<Option<Op>> {
         let mut since = 0;
         read_all(
@@ -225,7 +227,7 @@ impl Inherited {
     }
 }
 
-/// One of the operations that a store gives a session back with.
+/// Adds a restored operation to the copy of its session.
 fn add_to(copy: &mut SessionCopy, op: Op) {
     match op {
         Op::Will { will, .. } => copy.will = will,
@@ -244,7 +246,7 @@ fn add_to(copy: &mut SessionCopy, op: Op) {
                     packet_id,
                 });
             }
-            // it follows its message
+            // a restore sends `Released` right after the `Enqueued` of its message
             Change::Released { .. } => {
                 if let Some(last) = copy.messages.last_mut() {
                     last.message = None;
@@ -317,7 +319,7 @@ impl Estate for Inherited {
             .iter()
             .map(|stream| (Table::Marks, stream.to_be_bytes().into()));
         self.store.engine.fetch(&mut keys)?;
-        // a will may be in one outbox twice
+        // an outbox may hold the same will twice
         let mut seen = BTreeSet::new();
         for item in std::mem::take(&mut batch.items) {
             let Item::Publish(mut publish) = item else {
@@ -345,7 +347,7 @@ impl Estate for Inherited {
                 ops.push(self.pass_on(message.clone(), group, onward));
             }
             if publish.plain {
-                // as if the node had one shard
+                // the record treats the dead node as having a single shard
                 let owed = Box::new(Owed {
                     id: self.name(),
                     message,
@@ -417,7 +419,7 @@ impl Estate for Inherited {
         } else {
             self.end_tenure(client_id, cut)?
         };
-        // behind the reading: nobody else has added to it meanwhile
+        // a commit after the read proves that no other process has written to the store meanwhile
         self.commit(tenure)?;
         Ok(copy)
     }

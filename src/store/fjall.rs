@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! fjall: a log-structured merge tree in a directory. A commit is one batch in its journal; a torn one at the end of that
-//! is cut off before it is opened.
+//! The fjall engine: a log-structured merge tree in a directory. A commit is one batch in its journal. A torn batch at
+//! the journal's end is cut off before the database is opened.
 
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
@@ -18,19 +18,19 @@ use super::reserve::{RESERVE_BYTES, Reserve};
 
 pub(crate) const DIRECTORY: &str = "fjall";
 
-/// How long a commit waits for memtables to be written. A full disk may keep that from ever happening.
+/// How long a commit waits for memtables to be flushed. On a full disk the flush may never finish.
 const FLUSH_PATIENCE: Duration = Duration::from_secs(1);
-/// Journals beyond this are written into tables (bytes): a start reads them all.
+/// fjall flushes journals beyond this size into tables. A start has to read all journals.
 const JOURNALS_BYTES_MAX: u64 = 128 << 20;
-/// So often its threads may fail while there is room, without a commit in between.
+/// How often fjall's background threads may fail on a disk with free space, without a successful commit in between.
 const POISONINGS_MAX: u32 = 5;
-/// Its files that stay open: the process keeps 512 descriptors for what is no client.
+/// The most files that fjall keeps open. The process reserves 512 descriptors for everything but clients.
 const FILES_MAX: usize = 256;
-/// One flushes while another compacts.
+/// One thread flushes while the other compacts.
 const WORKERS: usize = 2;
-/// So many times as long as it took to write the tables anew they are left alone after it.
+/// After a table's major compaction, the next one waits this many times as long as it took.
 const TIDY_PAUSES: u32 = 3;
-/// The same where the disk has no room for a copy.
+/// The pause after a major compaction was skipped because the disk had no space for the table's copy.
 const NO_ROOM_PAUSE: Duration = Duration::from_secs(60);
 
 struct Open {
@@ -69,21 +69,21 @@ impl Open {
 
 pub(crate) struct Fjall {
     directory: PathBuf,
-    /// `None` after an error: it takes nothing more, and is opened again.
+    /// `None` after an error, until [`Engine::ready`] reopens the database.
     open: Option<Open>,
-    /// Failures of its threads since the last commit that was one.
+    /// Failures of fjall's background threads since the last successful commit.
     poisonings: u32,
     tidying: Tidying,
     budget: Budget,
 }
 
-/// How far it is with giving back what deleted rows took.
+/// The progress of reclaiming the space of deleted rows, by a major compaction of one table after another.
 struct Tidying {
-    /// Rows have changed since all of them went into their tables.
+    /// Rows have changed since the current round of compactions began.
     is_behind: bool,
-    /// Those that are to be written anew, the largest last.
+    /// The tables that this round has yet to compact, the largest last.
     left: Vec<Table>,
-    /// Does so with one of them, beside everything else; how long it took.
+    /// Compacts one table in the background, and returns how long that took.
     thread: Option<JoinHandle<Duration>>,
     rests_until: Instant,
 }
@@ -111,7 +111,7 @@ impl From<fjall::Error> for EngineError {
 }
 
 impl Fjall {
-    /// `synced`: each commit in it was on the disk before the next one was written.
+    /// `synced` says that the previous process synced each commit before it wrote the next one.
     pub(crate) fn open(directory: &Path, synced: bool, budget: Budget) -> Result<Self> {
         Ok(Self {
             directory: directory.to_owned(),
@@ -132,7 +132,7 @@ impl Fjall {
         self.open.as_ref().ok_or_else(closed)
     }
 
-    /// What was deleted does not come with it. Both copies are there until it is done.
+    /// Starts a major compaction, which copies a table without its deleted rows. The disk must hold both copies meanwhile.
     fn write_anew(&mut self, keyspace: Keyspace) {
         let needed = keyspace.disk_space() + RESERVE_BYTES;
         if Reserve::new(&self.directory, RESERVE_BYTES).lacks(needed) {
@@ -154,8 +154,10 @@ impl Fjall {
         }
     }
 
-    /// After an error it has to be opened again: the end of its journal may be torn. One of its own threads may have met
-    /// the full disk, whatever room there is by now; if that is not what happened to them it happens again.
+    /// Closes the database, whose journal may be torn now, and classifies the error.
+    ///
+    /// `Poisoned` does not say why a background thread failed. The disk may have been full for a moment, so the error
+    /// counts as `Full` until it has recurred [`POISONINGS_MAX`] times on a disk with free space.
     fn failed(&mut self, error: fjall::Error) -> EngineError {
         self.open = None;
         if !matches!(error, fjall::Error::Poisoned) {
@@ -218,7 +220,7 @@ impl Engine for Fjall {
             }
             let directory = self.directory.join(DIRECTORY);
             forget_unwritten(&directory).map_err(|error| EngineError::of_io(&error))?;
-            // what was not acknowledged yet may lie in any order
+            // not `synced`: a failed write may have left several bad batches, none of them acknowledged
             self.open = Some(open(&self.directory, false, self.budget)?);
             self.tidying.is_behind = true;
         }
@@ -236,8 +238,8 @@ impl Engine for Fjall {
             keyspaces,
             database,
         } = self.opened()?;
-        // without any the batch would stay in a buffer of this process. The size of a file and where it lies are synced
-        // with its data
+        // Without a persist mode, the batch would stay in a buffer of this process. `SyncData` also syncs the file's
+        // size and extents.
         let mode = if durable {
             PersistMode::SyncData
         } else {
@@ -246,7 +248,7 @@ impl Engine for Fjall {
         let mut batch = database.batch().durability(Some(mode));
         let mut changes = false;
         for (table, key, value) in rows {
-            // each commit says something of the process itself
+            // every commit has a heartbeat in the meta table, which is no reason to compact
             changes |= table != Table::Meta;
             let keyspace = &keyspaces[table as usize];
             match value {
@@ -281,7 +283,7 @@ impl Engine for Fjall {
     }
 
     fn scan(&self, table: Table, from: &[u8], each: Each<'_>) -> Result<()> {
-        // it panics at longer keys; a key that there is lies behind a longer one if it lies behind its beginning
+        // fjall panics at longer keys; the stored keys after a longer `from` are those after its truncation
         let start = match from.get(..KEY_BYTES_MAX) {
             Some(begin) if from.len() > KEY_BYTES_MAX => Bound::Excluded(begin),
             _ => Bound::Included(from),
@@ -289,7 +291,7 @@ impl Engine for Fjall {
         scan(&self.opened()?.keyspaces[table as usize], start, each)
     }
 
-    /// It would look for the next row among all that were deleted behind the last one, were it not told where to end.
+    /// Uses fjall's bounded prefix scan. An unbounded scan would step over all deleted rows after the prefix's last row.
     fn scan_prefix(&self, table: Table, prefix: &[u8], each: Each<'_>) -> Result<()> {
         if prefix.len() > KEY_BYTES_MAX {
             return Ok(());
@@ -313,7 +315,7 @@ impl Engine for Fjall {
     }
 
     fn used_bytes(&self) -> u64 {
-        // its journal is as large as it was made, whatever is in it: what is not in tables yet counts instead
+        // the journal is preallocated, so the memtables' size counts instead of the journal's
         let bytes = |open: &Open| {
             let tables: u64 = open.keyspaces.iter().map(|table| table.disk_space()).sum();
             tables + open.database.write_buffer_size()
@@ -322,7 +324,7 @@ impl Engine for Fjall {
     }
 
     fn tidy(&mut self) -> Result<()> {
-        // compaction drops what was deleted when enough new tables have come, and while there is no room hardly any do
+        // fjall compacts only when enough new tables have been flushed, and a full store flushes hardly any
         let tidying = &mut self.tidying;
         if tidying.is_running() {
             return Ok(());
@@ -330,7 +332,7 @@ impl Engine for Fjall {
         let now = Instant::now();
         if let Some(Ok(took)) = tidying.thread.take().map(JoinHandle::join) {
             tidying.rests_until = now + TIDY_PAUSES * took;
-            // the old tables go with the next memtable
+            // fjall deletes the replaced files when the next memtable is rotated
             self.opened()?.keyspaces[Table::Meta as usize].rotate_memtable()?;
             return Ok(());
         }

@@ -1,11 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The end of fjall's newest journal after a power cut.
+//! Repairs the end of fjall's newest journal after a power cut.
 //!
-//! fjall cuts off a batch whose form shows that it is torn, and refuses to open one whose form is whole and whose checksum
-//! is wrong. A batch that was never synced may look like that: any of its sectors may be missing, also one in the
-//! middle of a value. What was synced lies before what was not, so from the first torn batch on nothing was promised, and
-//! all of it is cut. Not so where each commit was synced before the next one was written: a whole batch behind one that is not
-//! is then what a disk or somebody else has damaged, and was acknowledged.
+//! fjall drops a batch whose structure is torn, but refuses to open a journal with a well-formed batch whose checksum
+//! is wrong. An unsynced batch can look like that, because any of its sectors may be missing, even in the middle of a
+//! value. Synced batches precede unsynced ones, so nothing from the first bad batch on was durable, and all of it is
+//! cut off.
+//!
+//! If every commit was synced before the next was written, only the last batch can be torn. A good batch after a bad
+//! one then means damage to acknowledged data, and the journal is left alone.
 //!
 //! ```text
 //!   batch = 1, items u32, number u64 | items | 3, checksum of the items u64, MAGIC
@@ -28,11 +30,11 @@ const CLEAR: u8 = 4;
 const READ_BYTES: usize = 1 << 20;
 const MAGIC: &[u8] = b"FJL\x03";
 
-/// Cuts what is torn off the end of the newest journal; a copy of it stays beside the journal. `synced`: each commit was on the
-/// disk before the next one was written.
+/// Cuts the torn end off the newest journal, and saves that end in a file beside it. `synced` says that the previous
+/// process synced each commit before it wrote the next one.
 ///
 /// # Errors
-/// If the disk fails, or something else than a crash has damaged the journal.
+/// When the disk fails, or the journal has damage that a crash cannot explain.
 pub(crate) fn cut_torn_end(directory: &Path, synced: bool) -> io::Result<()> {
     let Some(path) = newest(directory)? else {
         return Ok(());
@@ -51,7 +53,7 @@ pub(crate) fn cut_torn_end(directory: &Path, synced: bool) -> io::Result<()> {
     let copy = path.with_extension("torn");
     log::warn!(path:% = path.display(), bytes = torn.len(), copy:% = copy.display(); "the journal ends in the middle of a commit, which was never acknowledged as kept: it is cut off");
     if let Err(error) = std::fs::write(&copy, torn) {
-        // a full disk may be what tore it
+        // a full disk may be the reason why the journal is torn
         log::warn!(copy:% = copy.display(), error:% = error; "there is no copy of what is cut off");
         drop(std::fs::remove_file(&copy));
     }
@@ -61,7 +63,7 @@ pub(crate) fn cut_torn_end(directory: &Path, synced: bool) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// That with the highest number.
+/// The journal file with the highest number.
 fn newest(directory: &Path) -> io::Result<Option<PathBuf>> {
     let entries = match std::fs::read_dir(directory) {
         Ok(entries) => entries,
@@ -78,7 +80,7 @@ fn newest(directory: &Path) -> io::Result<Option<PathBuf>> {
     Ok(newest.map(|(_, path)| path))
 }
 
-/// Where the whole batches end, and what is written behind them.
+/// The offset at which the intact batches end, and the bytes written after that offset.
 fn torn_end(journal: &File) -> io::Result<(u64, Vec<u8>)> {
     let end = written_bytes(journal)?;
     let (mut whole, mut rest) = (0, Vec::new());
@@ -97,7 +99,7 @@ fn torn_end(journal: &File) -> io::Result<(u64, Vec<u8>)> {
     }
 }
 
-/// The journal's length without the zeros that wait for the next batches.
+/// The journal's length without its preallocated trailing zeros.
 fn written_bytes(journal: &File) -> io::Result<u64> {
     let mut end = journal.metadata()?.len();
     let mut buffer = vec![0; READ_BYTES];
@@ -113,7 +115,7 @@ fn written_bytes(journal: &File) -> io::Result<u64> {
     Ok(0)
 }
 
-/// Up to the end of the last batch before the first that is not whole.
+/// The length of the intact batches at the beginning of `journal`.
 fn whole_bytes(journal: &[u8]) -> usize {
     let mut left = journal;
     while let Some(behind) = batch(left) {
@@ -122,14 +124,14 @@ fn whole_bytes(journal: &[u8]) -> usize {
     journal.len() - left.len()
 }
 
-/// Whether there is a whole batch behind the end of another one.
+/// Whether an intact batch follows any end marker in `bytes`.
 fn has_whole(bytes: &[u8]) -> bool {
     let ends = bytes.windows(MAGIC.len()).enumerate();
     let mut ends = ends.filter(|(_, found)| *found == MAGIC);
     ends.any(|(at, _)| batch(&bytes[at + MAGIC.len()..]).is_some())
 }
 
-/// What is behind a batch, if the bytes begin with a whole one.
+/// The bytes after the first batch; `None` unless `bytes` begins with an intact batch.
 fn batch(bytes: &[u8]) -> Option<&[u8]> {
     let (head, mut left) = bytes.split_at_checked(13)?;
     let items = u32::from_le_bytes(head[1..5].try_into().ok()?);

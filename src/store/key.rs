@@ -1,19 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The key of a row while a commit is put together. A message changes up to ten rows, so their keys are neither allocated nor
-//! compared by a call of `memcmp`.
+//! The key of a row in a write batch. One message changes up to ten rows, so short keys need no allocation and are
+//! compared without a call of `memcmp`.
 
 use std::cmp::Ordering;
 use std::ops::Deref;
 
 use super::rows::client_key;
 
-/// The bytes that a key holds itself: a UUID as client id, with a sequence number, fits.
+/// The longest inline key. A UUID as client id, with a sequence number, fits.
 const HEAD_BYTES: usize = 47;
 
-/// Sorts as its bytes do.
+/// Sorts in the order of its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Key {
-    /// The first bytes, filled up with zeros, and then the length or [`u8::MAX`]. A prefix thus sorts first.
+    /// The first bytes, padded with zeros, then the length or [`u8::MAX`] for a long key. A prefix thus sorts first.
     head: [u8; HEAD_BYTES + 1],
     /// All bytes, if the head cannot hold them.
     long: Option<Box<[u8]>>,

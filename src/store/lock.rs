@@ -1,8 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! One process at a time has a store: a locked file in its directory that names the process, and says when that last lived.
+//! The lock file of an embedded store. It keeps other processes out, and holds the owner's process id and last heartbeat.
+//!
+//! The file has three lines of fixed length:
 //!
 //! ```text
-//!   process id | by the calendar (ms) | always, if each commit was synced before the next one     (a line each, of fixed length)
+//!   process id
+//!   last heartbeat, as calendar time in ms
+//!   "always" if each commit is synced before the next one is written, else "later"
 //! ```
 
 use std::fs::{File, OpenOptions};
@@ -17,15 +21,15 @@ use rustix::fs::{FlockOperation, flock};
 const FILE: &str = "LOCK";
 const TEXT_BYTES: u64 = 39;
 
-/// How often the process says that it lives. Nothing waits for the disk then: only a stop of the machine takes it back.
+/// How often the heartbeat is written. It is not synced: it survives a killed process, but perhaps not a power cut.
 pub(super) const PULSE: Duration = Duration::from_secs(1);
 
-/// What the last process has left there.
+/// What the previous process left in the lock file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Former {
-    /// When it last lived (by the calendar, ms); 0: that is not known.
+    /// The last heartbeat (calendar time); 0 if unknown.
     pub(super) alive_at_ms: u64,
-    /// Each of its commits was on the disk before the next one was written.
+    /// The process synced each commit before it wrote the next one.
     pub(super) synced: bool,
 }
 
@@ -40,7 +44,7 @@ impl Former {
     }
 }
 
-/// Held as long as it lives.
+/// An exclusive lock on a store's directory, held until it is dropped.
 #[derive(Debug)]
 pub(super) struct Lock {
     file: File,
@@ -56,7 +60,7 @@ impl Drop for Lock {
 
 impl Lock {
     /// # Errors
-    /// If another process has it, which is named, or the file cannot be had.
+    /// When another process holds the lock, or the file cannot be opened or written.
     pub(super) fn take(directory: &Path) -> anyhow::Result<Self> {
         let path = directory.join(FILE);
         let mut file = OpenOptions::new()
@@ -73,7 +77,7 @@ impl Lock {
             })?;
         let locked = flock(&file, FlockOperation::NonBlockingLockExclusive);
         let mut text = String::new();
-        // what a power cut left of it is no text
+        // a power cut may have left bytes that are not UTF-8; the text then stays empty
         let _ = file.read_to_string(&mut text);
         match locked {
             Ok(()) => {}
@@ -105,7 +109,7 @@ impl Lock {
         self.file.write_all_at(text.as_bytes(), 0)
     }
 
-    /// How this process commits, from now on.
+    /// Records durably whether this process syncs each commit.
     pub(super) fn begin(&self, synced: bool) -> std::io::Result<()> {
         self.write(Former {
             synced,
@@ -114,9 +118,9 @@ impl Lock {
         self.file.sync_all()
     }
 
-    /// It lives (by the calendar, ms).
+    /// `alive_at_ms` is calendar time.
     pub(super) fn says_alive(&self, synced: bool, alive_at_ms: u64) {
-        // the next one says it, too
+        // the next heartbeat makes up for a failed one
         let _ = self.write(Former {
             alive_at_ms,
             synced,
@@ -142,14 +146,14 @@ mod tests {
         assert!(refused.contains(&process), "{refused}");
         lock.begin(true).expect("a file");
         lock.says_alive(true, 1234);
-        // as a child has it between fork and exec
+        // like the copy that a child process has between fork and exec
         let _copy = lock.file.try_clone().expect("a descriptor");
         drop(lock);
         let former = Former {
             alive_at_ms: 1234,
             synced: true,
         };
-        // also if it was only looked at in between
+        // taking the lock without a heartbeat leaves the previous one in place
         assert_eq!(take_free().former, former);
         assert_eq!(take_free().former, former);
         std::fs::write(directory.join(FILE), b"77\n\xFF").expect("a file");

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `corqtt store`: what can be done with a store that no broker uses.
+//! `corqtt store`: checks, dumps, loads and compacts a store that no broker uses.
 //!
-//! A dump is text: a line that names the format, then one JSON object per row, keys and values in hexadecimal, then a
-//! line with the number of rows: without it the dump was cut off. It is of the rows, not of the engine: what redb dumped
-//! fjall can load.
+//! A dump is text. The first line names the format. Each row is one JSON object with key and value in hexadecimal. The
+//! last line has the number of rows, which reveals a truncated dump. Rows are the same in all engines, so any engine
+//! loads any dump.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
@@ -34,17 +34,17 @@ use super::{
 use crate::args::StoreCommand;
 use crate::settings::StorageWay;
 
-/// Rows that one commit of a load writes, and their bytes.
+/// A load commits after this many rows, or after [`LOADED_BYTES`].
 const LOADED_ROWS: usize = 10_000;
 const LOADED_BYTES: usize = 16 << 20;
-/// The store that reads from standard input or writes to standard output has this file name.
+/// The file name that stands for standard input.
 const STANDARD: &str = "-";
 
-/// Does what the command says with the store of the settings, and writes what it found to `out`. The exit code: 1 if a
-/// check found something.
+/// Runs `command` on the store and writes its report to `out`. Returns the exit code: 1 if a check found problems or a
+/// load left rows out.
 ///
 /// # Errors
-/// When there is no such store, a process uses it, it is of another version, or the disk fails.
+/// When the store is missing, in use or of another format, or the disk fails.
 pub(crate) fn run(
     command: &StoreCommand,
     location: Location<'_>,
@@ -77,7 +77,7 @@ pub(crate) fn run(
         _ => None,
     };
     become_owner(way, &names, loads)?;
-    // as long as the engine is open
+    // declared before the engine, so that it is held until the engine is closed
     let lock = match location.directory() {
         Some(path) if loads || exists(way, path) => Some(lock(way, path)?),
         Some(path) => bail!(
@@ -87,7 +87,7 @@ pub(crate) fn run(
         None => None,
     };
     if let Some(path) = location.directory() {
-        // an engine writes when it is opened, and the next start takes it again
+        // opening an engine needs disk space; the broker's next start allocates the reserve again
         Reserve::new(path, RESERVE_BYTES).give_back();
     }
     let care = Care {
@@ -116,7 +116,7 @@ pub(crate) fn run(
         }
         StoreCommand::Dump => {
             let rows = dump(&*engine, out)?;
-            // without its last line a dump is none
+            // checked before the last line, without which no load accepts the dump
             ensure_still(&*engine)?;
             writeln!(out, "{}", serde_json::to_string(&End { rows })?)?;
         }
@@ -140,8 +140,8 @@ pub(crate) fn run(
     Ok(code)
 }
 
-/// The broker could not open what root writes in its store, so this thread goes on as the store's owner; where a store is new,
-/// as that of the directory in which it is made.
+/// Switches this thread from root to the store's owner, because the broker could not open files that root creates. For
+/// a new store, that is the owner of the nearest existing directory.
 fn become_owner(way: StorageWay, directories: &[PathBuf], loads: bool) -> anyhow::Result<()> {
     let (Some(path), Some(above)) = (directories.first(), directories.last()) else {
         return Ok(());
@@ -162,7 +162,7 @@ fn become_owner(way: StorageWay, directories: &[PathBuf], loads: bool) -> anyhow
     set_thread_res_gid(None::<Gid>, gid, None::<Gid>)
         .and_then(|()| set_thread_res_uid(None::<Uid>, uid, None::<Uid>))
         .and_then(|()| {
-            // the way to a store may be root's alone: systemd's is, for a service without a user of its own
+            // keep root's file access: with systemd's DynamicUser, only root may enter a directory above the store
             let mut sets = capabilities(None)?;
             let reads = CapabilitySet::DAC_OVERRIDE | CapabilitySet::DAC_READ_SEARCH;
             sets.effective = sets.permitted & reads;
@@ -171,7 +171,7 @@ fn become_owner(way: StorageWay, directories: &[PathBuf], loads: bool) -> anyhow
         .with_context(|| format!("run this as the store's owner, user {}", owner.uid()))
 }
 
-/// A key as somebody would read it.
+/// A key in readable form.
 fn about(table: Table, key: &[u8]) -> String {
     let plain = || String::from_utf8_lossy(key).into_owned();
     let of_client = |rest: fn(&[u8]) -> Option<String>| {
@@ -197,7 +197,7 @@ fn about(table: Table, key: &[u8]) -> String {
     readable.unwrap_or_else(plain)
 }
 
-/// Whether the row can be read.
+/// Fails unless the row's key and value can be decoded.
 fn read(table: Table, key: &[u8], value: &[u8]) -> Result<(), Unreadable> {
     let of_client = |rest_bytes: usize| match rows::split_key(key)? {
         (_, rest) if rest.len() == rest_bytes => Ok(()),
@@ -260,13 +260,14 @@ fn session_of(table: Table, key: &[u8]) -> Option<&[u8]> {
     }
 }
 
-/// Reads every row and counts them; how many cannot be read, or refer to nothing.
+/// Reads every row, and prints each table's row count and each problem. Returns the number of problems: rows that
+/// cannot be decoded, and broken references.
 pub(super) fn check(engine: &dyn Engine, out: &mut dyn Write) -> anyhow::Result<u64> {
     let mut problems = 0;
     let mut bodies: HashMap<MessageId, u32> = HashMap::new();
     for table in Table::ALL {
         let mut count = 0_u64;
-        // rows of one client lie together
+        // the last client id and whether it has a session; a client's rows are adjacent
         let mut known = (Vec::new(), true);
         read_all(engine, table, &[], |key, value| {
             count += 1;
@@ -328,25 +329,25 @@ struct Head {
     format: u64,
 }
 
-/// The last one.
+/// The last line of a dump.
 #[derive(Debug, Serialize, Deserialize)]
 struct End {
     #[serde(rename = "corqtt-store-rows")]
     rows: u64,
 }
 
-/// The others.
+/// One row of a dump.
 #[derive(Debug, Serialize, Deserialize)]
 struct Line {
     table: String,
-    /// For people; not read again.
+    /// The key in readable form; a load ignores it.
     #[serde(default)]
     about: String,
     key: String,
     value: String,
 }
 
-/// Writes all but the last line; how many rows there are.
+/// Writes a dump without its last line. Returns the number of rows.
 fn dump(engine: &dyn Engine, out: &mut dyn Write) -> anyhow::Result<u64> {
     let head = Head {
         format: rows::FORMAT,
@@ -373,7 +374,7 @@ fn ensure_empty(engine: &dyn Engine) -> anyhow::Result<()> {
     for table in Table::ALL {
         let mut is_empty = true;
         engine.scan(table, &[], &mut |key, _| {
-            // a new one has that
+            // a newly created store has only this row
             is_empty = table == Table::Meta && key == FORMAT;
             if is_empty {
                 ControlFlow::Continue(())
@@ -389,7 +390,7 @@ fn ensure_empty(engine: &dyn Engine) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// How many rows were written, and how many left out since they cannot be read.
+/// Loads a dump into an empty store. Returns the numbers of rows written and of rows left out as unreadable.
 fn load(
     engine: &mut dyn Engine,
     from: &mut dyn BufRead,
@@ -399,7 +400,7 @@ fn load(
     let mut lines = from.lines();
     let head = lines.next().context("the dump is empty")??;
     let head: Head = serde_json::from_str(&head).context("line 1 is not that of a dump")?;
-    // rows of the former one that are others now are told of, as all that cannot be read
+    // intent records of the previous format are reported and left out like any unreadable row
     ensure!(
         [rows::FORMAT, rows::FORMER_FORMAT].contains(&head.format),
         "the dump has format {}, and this build knows {}",
@@ -408,7 +409,7 @@ fn load(
     );
     engine.take_over()?;
     let mut group = Group::default();
-    // the format of the store comes last: until then nobody can use what was written
+    // the format row is committed last, so that no broker opens a half-loaded store
     let mut meta = vec![(FORMAT.to_vec(), rows::FORMAT.to_be_bytes().to_vec())];
     let (mut count, mut left_out, mut bytes) = (0, 0, 0);
     let mut end = None;
@@ -440,7 +441,7 @@ fn load(
         } else if read(table, &key, &value).is_err() {
             left_out += 1;
             if table == Table::Sessions {
-                // nobody would ever take out what belongs to it
+                // leave out the session's other rows too, because nothing would ever remove them
                 without.insert(key.clone());
             }
             let (table, about) = (table.name(), about(table, &key));

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The rows that a node has because of its peers: outboxes, marks, tenures.
+//! The rows that only a cluster node has: outbox entries, deduplication watermarks and forwarding records.
 
 use std::sync::Arc;
 
@@ -14,10 +14,9 @@ use serde::{Deserialize, Serialize};
 use super::engine::Table;
 use super::rows::{self, MessageRow, Read, Unreadable, client_key, decode, encode};
 
-/// Their tables.
 pub(crate) const TABLES: [Table; 3] = [Table::Outbox, Table::Marks, Table::Tenures];
 
-/// The operation that made a row of one of them.
+/// The operation that restores a row of one of [`TABLES`].
 pub(crate) fn op_of(table: Table, key: &[u8], value: &[u8]) -> Read<Op> {
     match table {
         Table::Outbox => Ok(Op::Posted(Box::new(parcel(key, value)?))),
@@ -35,7 +34,7 @@ pub(crate) fn op_of(table: Table, key: &[u8], value: &[u8]) -> Read<Op> {
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct MarkRow {
     pub(crate) number: u64,
-    /// By the calendar.
+    /// When the watermark was last raised (calendar time).
     pub(crate) at_ms: u64,
 }
 
@@ -56,7 +55,7 @@ struct ParcelRow<'a> {
     at_ms: u64,
 }
 
-/// Those of a peer sort in the order in which they are sent.
+/// A peer's entries sort in the order in which they are sent.
 pub(crate) fn parcel_key(peer: u64, id: MessageId) -> Vec<u8> {
     [&peer.to_be_bytes()[..], &id.to_bytes()].concat()
 }

@@ -27,7 +27,7 @@ pub(super) fn warn_of_directories(settings: &Settings, is_store: Option<fn(&Path
     }
 }
 
-/// The nodes of a cluster share a prefix, so only sessions that no running node has are worth a warning there.
+/// Warns of other nodes' stores. A cluster's nodes share a prefix, so there only sessions that no running node serves count.
 pub(super) fn warn_of_redis_stores(settings: &Settings, place: &str, others: &[OtherStore]) {
     let is_hidden = |other: &&OtherStore| match &settings.cluster {
         None => true,

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Room that an embedded store keeps for the time when its disk has no other: what is under way then, and what takes little,
-//! is still kept while publishes are refused.
+//! Disk space that an embedded store sets aside and releases when the disk is full. Batches in flight and small changes
+//! can then still be committed while new publishes are refused.
 
 use std::fs::File;
 use std::io;
@@ -12,13 +12,13 @@ use super::engine::EngineError;
 
 const FILE: &str = "RESERVE";
 
-/// What a store keeps (bytes): more than all shards have under way, but for very large messages.
+/// More than all shards have in flight, unless their messages are very large.
 pub(crate) const RESERVE_BYTES: u64 = 32 << 20;
 
-/// What others have beside it, at least, when it is taken (bytes).
+/// The least free space that must remain on the disk after the reserve is allocated.
 pub(crate) const BESIDE_BYTES: u64 = RESERVE_BYTES / 8;
 
-/// A file without content beside the store.
+/// A preallocated file without content in the store's directory.
 #[derive(Debug)]
 pub(crate) struct Reserve {
     path: PathBuf,
@@ -33,12 +33,12 @@ impl Reserve {
         }
     }
 
-    /// Takes the room where that is not done yet. False: the disk has not so much, and `beside` (bytes) for others.
+    /// Allocates the reserve unless it exists. Returns false if the disk has no space for it plus `headroom` bytes.
     pub(crate) fn take(&self, beside: u64) -> bool {
         if self.is_taken() {
             return true;
         }
-        // trying would take what is left from everybody for a moment
+        // a failing fallocate would fill the disk for a moment, for other processes too
         if self.has_no_place(beside, 0) {
             return false;
         }
@@ -48,16 +48,17 @@ impl Reserve {
         if taken.is_err() {
             self.give_back();
         }
-        // some file systems keep no room for anybody: nothing is waited for there
+        // a file system without fallocate can never have a reserve, so other errors count as success
         !taken.is_err_and(|error| matches!(EngineError::of_io(&error), EngineError::Full(_)))
     }
 
-    /// The store in `place` goes on without one.
+    /// Logs that the store in `place` runs without a reserve.
     pub(crate) fn warn_of_none(place: &str) {
         log::warn!(store = place, bytes = RESERVE_BYTES; "the disk has no room for a reserve: once it is full clients may wait until there is some");
     }
 
-    /// Whether the disk has less than that, and `beside` (bytes) for others, where the store has `own` in its files (bytes).
+    /// Whether the disk lacks space for the reserve plus `headroom` bytes. `own` bytes of free space in the store's
+    /// files count as free.
     pub(crate) fn has_no_place(&self, beside: u64, own: u64) -> bool {
         self.lacks(self.bytes.saturating_add(beside).saturating_sub(own))
     }
@@ -66,7 +67,8 @@ impl Reserve {
         std::fs::metadata(&self.path).is_ok_and(|file| file.len() == self.bytes)
     }
 
-    /// Whether the disk has less than that (bytes), beside the reserve where it is taken. False where it does not say.
+    /// Whether the disk has fewer than `bytes` free, not counting the reserve file. False if the file system reports no
+    /// size.
     pub(crate) fn lacks(&self, bytes: u64) -> bool {
         let directory = self.path.parent().unwrap_or(&self.path);
         let is_less = |disk: StatVfs| {
@@ -75,7 +77,7 @@ impl Reserve {
         statvfs(directory).is_ok_and(is_less)
     }
 
-    /// The room is there for others. False: there was none.
+    /// Deletes the reserve file. Returns false if there was none.
     pub(crate) fn give_back(&self) -> bool {
         std::fs::remove_file(&self.path).is_ok()
     }

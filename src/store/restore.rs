@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A start on a store: what is owed is settled, what is over goes, and everything else is given back.
+//! Restores a store at start: replays the intent records, removes what has expired, and reads the rest as operations.
 
 use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, HashSet};
@@ -21,38 +21,38 @@ use super::rows::{
     SubscriptionRow, Unreadable, WillRow, body_of, client_key, decode, has_expired,
 };
 
-/// Rows that are looked for at once, and about as many that are changed by one commit.
+/// A sweep collects at most this many rows per scan, and changes about as many per commit.
 const STEP_ROWS: usize = 10_000;
 
-/// Messages that are read in the order in which they lie on the disk, before their entries (bytes). All of them will be in
-/// memory soon.
+/// Message bodies up to this total size are read in key order before the queues, which saves random reads. The shards
+/// will hold all of them in memory anyway.
 const AHEAD_BYTES_MAX: usize = 512 << 20;
 
-/// Room is made for so many of them at once.
+/// The most entries that [`PreloadedBodies`] allocates up front.
 const AHEAD_MESSAGES: usize = 1 << 20;
 
-/// Streams whose marks are remembered. Each shard of each peer begins one at each start.
+/// The most streams whose watermarks survive a restore. Each shard of each peer begins a stream at each start.
 const MARKS_MAX: usize = 1 << 14;
 
-/// Bodies that were read, and how many entries are still to get each.
+/// Decoded message bodies, each with the number of queue rows that have yet to be restored with it.
 pub(crate) type Ahead = ByMessage<(Arc<Message>, u32)>;
 
-/// Takes what is given back.
+/// Receives restored operations.
 pub(crate) type Take<'a> = &'a mut dyn FnMut(Op) -> anyhow::Result<()>;
 
-/// What a start takes out of the store.
+/// Counts what a restore removed or replayed.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Cleared {
     pub(crate) sessions: u64,
     pub(crate) messages: u64,
-    /// Entries of queues whose message was not there.
+    /// Queue rows whose message body was missing.
     pub(crate) lost: u64,
     pub(crate) retained: u64,
-    /// Messages that shards were still to get, and have got now.
+    /// Intent records that were replayed.
     pub(crate) settled: u64,
 }
 
-/// A store that no shard writes to.
+/// A store that no shard writes to: during a restore, or after an adoption.
 pub(crate) struct Quiet<'a> {
     pub(crate) engine: &'a mut dyn Engine,
     pub(crate) book: &'a mut Book,
@@ -67,7 +67,7 @@ impl Quiet<'_> {
         Ok(())
     }
 
-    /// Changes what `pick` finds among all rows of a table, in commits of some thousand rows.
+    /// Scans a table and calls `change` for each row that `pick` selects, in commits of about [`STEP_ROWS`] rows.
     fn sweep<T>(
         &mut self,
         table: Table,
@@ -98,15 +98,16 @@ impl Quiet<'_> {
             }
             self.commit(group)?;
             let Some(mut last) = last else { return Ok(()) };
-            // the next key that there can be
+            // the smallest key after `last`
             last.push(0);
             from = last;
         }
     }
 
-    /// Takes out what is over by now, and notes that nobody is connected: since `alive_at_ms`, which is when the process
-    /// last said that it lives (by the calendar). Bodies of what is left, as far as they were read ahead. Without
-    /// `ends_sessions` those that have expired stay for their shards to end.
+    /// Removes sessions and queued messages that have expired by `now_ms`, and returns the bodies that it preloaded.
+    ///
+    /// Sessions that were connected count as disconnected since `alive_at_ms`, the previous process's last heartbeat.
+    /// Without `ends_sessions`, expired sessions stay for their shards to end.
     pub(crate) fn clear(
         &mut self,
         alive_at_ms: u64,
@@ -125,8 +126,8 @@ impl Quiet<'_> {
                 Ok(is_wrong.then_some((client_id, row.left_at_ms, is_over)))
             },
             |edit, (client_id, left_at_ms, is_over)| {
-                // one with a will ends when its shard has it: the will is published then, and others of a shared group get
-                // what it leaves
+                // a session with a will or with shared messages is left to its shard, which publishes the will and
+                // passes the messages to other members of the group
                 if is_over
                     && edit.get(Table::Wills, client_id.as_bytes())?.is_none()
                     && !edit.has_shared(&client_id)?
@@ -184,7 +185,7 @@ impl Quiet<'_> {
             Table::Queue,
             |_, key, value| {
                 let body = body_of(value)?.filter(|id| expired.contains(id));
-                // [MQTT5-4.3.3-7] [MQTT5-4.3.3-13] what was begun goes on
+                // [MQTT5-4.3.3-7] [MQTT5-4.3.3-13] a delivery that has begun is finished even if the message has expired
                 let goes = body.is_some() && !begun.contains(key);
                 Ok(goes.then(|| (key.to_vec(), body)))
             },
@@ -197,12 +198,12 @@ impl Quiet<'_> {
         Ok(ahead)
     }
 
-    /// Takes out the marks of the streams that have been silent longest, where there are too many.
+    /// Removes the watermarks of the longest silent streams, beyond the newest [`WATERMARKS_MAX`].
     fn forget_marks(&mut self) -> Result<()> {
         let mut marks = Vec::new();
         read_all(&*self.engine, Table::Marks, &[], |key, value| {
             let row: MarkRow = decode(value)?;
-            // the shards forget those of wills
+            // number 0 is the watermark of a will, which the shards remove themselves
             marks.extend((row.number > 0).then(|| (row.at_ms, key.to_vec())));
             Result::Ok(())
         })?;
@@ -214,7 +215,7 @@ impl Quiet<'_> {
         self.commit(group)
     }
 
-    /// Takes out entries whose message is gone: a store that has lost what it was told last may have them.
+    /// Removes queue rows whose message body is missing. An engine that has lost its last commits can have such rows.
     fn clear_lost(&mut self, cleared: &mut Cleared) -> Result<()> {
         self.sweep(
             Table::Queue,
@@ -229,8 +230,8 @@ impl Quiet<'_> {
         )
     }
 
-    /// Messages that shards of an earlier start were still to get go to their sessions, in one commit: what each of those
-    /// shards would have done.
+    /// Replays all intent records in one commit. Each message is queued and retained as the shards that the record
+    /// still names would have done before the crash.
     pub(crate) fn settle(&mut self, hash_seed: u64, cleared: &mut Cleared) -> Result<()> {
         let mut all = Vec::new();
         read_all(&*self.engine, Table::Owed, &[], |key, value| {
@@ -274,7 +275,7 @@ impl Quiet<'_> {
                         new.insert(known)
                     }
                 };
-                // another session of its shard refused it, so it is still owed to all of them
+                // already queued: the record still names the shard because another of its sessions refused the message
                 if queue.messages.contains(&(owed.id, delivery.group.clone())) {
                     continue;
                 }
@@ -301,11 +302,11 @@ impl Quiet<'_> {
         self.commit(group)
     }
 
-    /// Takes out what is over by now, and gives everything else back: each session with all that belongs to it, and bans, to
-    /// `each`; retained messages to `retain`, from another thread if the engine can be read by two.
+    /// Removes what has expired by `now_ms` and reads the rest. Retained messages and tombstones go to `retain`, on a
+    /// second thread if the engine allows two readers. All other operations go to `each`.
     ///
     /// # Errors
-    /// What those said, or that a row can't be read.
+    /// When a callback fails, a row cannot be read, or a commit fails.
     pub(crate) fn give_back(
         &mut self,
         alive_at_ms: u64,
@@ -351,10 +352,10 @@ impl Quiet<'_> {
         Ok(())
     }
 
-    /// Gives back each session with all that belongs to it, what is kept because of peers, and bans.
+    /// Passes to `each` every session with its rows, then outboxes, watermarks, forwarding records and bans.
     ///
     /// # Errors
-    /// What `each` said, or that a row can't be read.
+    /// When `each` fails or a row cannot be read.
     pub(crate) fn stream(&self, mut ahead: Ahead, each: Take<'_>) -> anyhow::Result<()> {
         read_all(&*self.engine, Table::Sessions, &[], |key, value| {
             let client_id: Arc<str> = rows::text(key)?.into();
@@ -460,7 +461,7 @@ impl Quiet<'_> {
         let row = self.engine.get(Table::Bodies, &id.to_bytes())?;
         let row = row.context("a queue has a message that is not there")?;
         let message = Arc::new(decode::<MessageRow<'_>>(&row)?.message()?);
-        // others are given the same one
+        // the other queue rows with this body share the allocation
         let others = self.book.references(id).saturating_sub(1);
         if others > 0 {
             ahead.insert(id, (message.clone(), others));
@@ -469,7 +470,7 @@ impl Quiet<'_> {
     }
 }
 
-/// Gives back what is retained. The topics of what is over by now.
+/// Passes each retained message to `retain`. Returns the topics of the expired ones, which it skips.
 pub(crate) fn stream_retained(
     walk: impl FnOnce(Each<'_>) -> Result<()>,
     now_ms: u64,
@@ -489,22 +490,22 @@ pub(crate) fn stream_retained(
     Ok(expired)
 }
 
-/// A message that shards are owed, and who gets it.
+/// An intent record, and the sessions that its message goes to.
 struct Debt {
-    /// `None`: the broker itself.
+    /// The publisher's client id; `None` for the broker itself.
     publisher: Option<String>,
-    /// Key of the packet id under which it came.
+    /// The key of the publisher's packet id in [`Table::Received`].
     received: Option<Vec<u8>>,
     owed: Owed,
-    /// By client id.
+    /// The receivers through non-shared subscriptions, by client id.
     plain: BTreeMap<String, Delivery>,
-    /// By place in [`Owed::groups`]; whether it belonged to the shard that was chosen. Others are there for the case that it
-    /// has no member left.
+    /// One receiver per shared group, by position in the record's `groups`. The flag says that the receiver is on the
+    /// shard that was chosen for the group. A member on another shard is the fallback if that shard has none.
     members: BTreeMap<usize, (bool, String, Delivery)>,
 }
 
-/// Looks through all subscriptions once. Topics are found by name for filters without wildcards, and one by one for the
-/// others.
+/// Fills in the receivers of all intent records, with one scan of the subscriptions. A filter without wildcards is
+/// looked up by topic; one with wildcards is matched against every record.
 fn find_receivers(engine: &dyn Engine, all: &mut [Debt], hasher: &NameHasher) -> Result<()> {
     let mut by_topic: HashMap<String, Vec<usize>> = HashMap::new();
     let mut by_group: HashMap<String, Vec<(usize, usize)>> = HashMap::new();
@@ -582,7 +583,8 @@ fn find_receivers(engine: &dyn Engine, all: &mut [Debt], hasher: &NameHasher) ->
     })
 }
 
-/// What was matched before a session moved is not for that session here; a tenure that expects it has it relayed.
+/// Applies the forwarding records to the intent records. A message that was matched before a session moved away is not
+/// queued here. If the forwarding record covers it, it joins that record's late messages.
 fn settle_tenures(
     engine: &dyn Engine,
     all: &mut [Debt],
@@ -616,23 +618,23 @@ fn settle_tenures(
     })
 }
 
-/// Whether the plain subscriptions of a client, whose id has that hash, are still to get a message.
+/// Whether an intent record still covers the non-shared subscriptions of a client whose id has this `hash`.
 fn is_owed_to(owed: &Owed, client_id: &str, hash: u64) -> bool {
     owed.shards & owed.plain & shard_of(hash, owed).bit() != 0
         && owed.only.as_deref().is_none_or(|only| only == client_id)
 }
 
-/// The shard that a client id or a topic of that hash belonged to.
+/// The shard that owned a client id or topic with this `hash` when the intent record was written.
 fn shard_of(hash: u64, owed: &Owed) -> ShardId {
     ShardId((hash % u64::from(owed.of.max(1))) as u8)
 }
 
-/// The queue of a client that is owed something.
+/// The committed queue of a client that an intent record delivers to.
 struct Known {
     prefix: Vec<u8>,
-    /// The highest sequence number in it.
+    /// The highest sequence number in the queue.
     last: u64,
-    /// What was in it at the start, each with the shared group that it was for.
+    /// The messages that were queued before the replay, each with its shared group.
     messages: HashSet<(MessageId, Option<Arc<str>>)>,
 }
 

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! How the port's operations look as rows. Values are postcard, in the format of [`FORMAT`]; keys are bytes that sort as
-//! they should.
+//! The encoding of rows. Values are postcard, in the version [`FORMAT`]. Numbers in keys are big-endian, so that keys
+//! sort in numeric order.
 
 use std::fmt;
 use std::num::NonZeroU16;
@@ -17,13 +17,13 @@ use serde::{Deserialize, Serialize};
 
 use super::engine::{EngineError, KEY_BYTES_MAX};
 
-/// The format of all rows. A store of a later one is refused.
+/// The version of the row encoding. A store with a later version is refused.
 pub(crate) const FORMAT: u64 = 3;
 
-/// The one before it: only rows of [`Table::Owed`](super::engine::Table::Owed) were others.
+/// The previous version, which differs only in the rows of [`Table::Intents`](super::engine::Table::Intents).
 pub(crate) const FORMER_FORMAT: u64 = 2;
 
-/// A row that does not hold what it should.
+/// A row's key or value cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Unreadable;
 
@@ -43,21 +43,21 @@ impl From<Unreadable> for EngineError {
 
 pub(crate) type Read<T> = Result<T, Unreadable>;
 
-/// Most rows fit into so many bytes, and are encoded without a second allocation.
+/// Most rows fit into this many bytes, and are encoded without a second allocation.
 const ROW_BYTES_USUAL: usize = 24;
 
 pub(crate) fn encode(row: &impl Serialize) -> Vec<u8> {
     encode_sized(row, 0)
 }
 
-/// A row that holds so many bytes of a message.
+/// Encodes a row that contains a message of `message_bytes`, with one allocation.
 pub(crate) fn encode_sized(row: &impl Serialize, message_bytes: usize) -> Vec<u8> {
     // fails for sequences of unknown length only, and no row has any
     postcard::to_extend(row, Vec::with_capacity(ROW_BYTES_USUAL + message_bytes))
         .expect("rows are plain structs")
 }
 
-/// All of the bytes as one row.
+/// Decodes a row; trailing bytes are an error.
 pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Read<T> {
     match postcard::take_from_bytes(bytes) {
         Ok((row, [])) => Ok(row),
@@ -65,7 +65,7 @@ pub(crate) fn decode<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Read<T> {
     }
 }
 
-/// Client id and what follows; no client id holds a NUL `[MQTT-1.5.3-2] [MQTT5-1.5.4-2]`.
+/// The client id, a NUL, then `rest`. No client id contains a NUL `[MQTT-1.5.3-2] [MQTT5-1.5.4-2]`.
 pub(crate) fn client_key(client_id: &str, rest: &[u8]) -> Vec<u8> {
     let mut key = Vec::with_capacity(client_id.len() + 1 + rest.len());
     key.extend_from_slice(client_id.as_bytes());
@@ -76,7 +76,7 @@ pub(crate) fn client_key(client_id: &str, rest: &[u8]) -> Vec<u8> {
 
 const _: () = assert!(NAMES_BYTES_MAX + 1 == KEY_BYTES_MAX);
 
-/// Whether a key of that client with so many bytes behind its id is one. Shards refuse what has none.
+/// Whether a [`client_key`] with `rest_bytes` after the id is short enough for every engine. Shards refuse longer ones.
 pub(crate) const fn fits(client_id: &str, rest_bytes: usize) -> bool {
     client_id.len() + 1 + rest_bytes <= KEY_BYTES_MAX
 }
@@ -110,7 +110,7 @@ fn qos(bits: u8) -> Read<QoS> {
     QoS::from_bits(bits).ok_or(Unreadable)
 }
 
-/// Bytes that are read in place; written at once instead of one by one, in the same form.
+/// Serializes a slice with one copy instead of byte by byte. The encoding is the same.
 fn raw<S: serde::Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
     to.serialize_bytes(bytes)
 }
@@ -121,7 +121,7 @@ pub(crate) struct SessionRow<'a> {
     username: Option<&'a str>,
     version: u8,
     expiry_secs: u32,
-    /// By the calendar, ms; `None`: connected.
+    /// When the client disconnected (calendar time); `None` while it is connected.
     pub(crate) left_at_ms: Option<u64>,
 }
 
@@ -148,7 +148,7 @@ impl<'a> SessionRow<'a> {
         })
     }
 
-    /// Whether the session is over, if its connection ended at `left_at_ms` (by the calendar, ms).
+    /// Whether the session has expired by `now_ms` if its connection ended at `left_at_ms`. Both are calendar times.
     pub(crate) fn is_over(&self, left_at_ms: u64, now_ms: u64) -> bool {
         let expires = self.expiry_secs != u32::MAX;
         expires && left_at_ms.saturating_add(u64::from(self.expiry_secs) * 1000) <= now_ms
@@ -157,7 +157,7 @@ impl<'a> SessionRow<'a> {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct MessageRow<'a> {
-    /// First, so that it is read alone ([`has_expired`]).
+    /// The first field, so that [`has_expired`] can decode it alone.
     expires_at_ms: Option<u64>,
     qos: u8,
     retain: bool,
@@ -193,7 +193,7 @@ impl<'a> MessageRow<'a> {
     }
 }
 
-/// Whether the message that a row begins with has expired.
+/// Whether the message has expired, for any row that begins with a [`MessageRow`].
 pub(crate) fn has_expired(row: &[u8], now_ms: u64) -> Read<bool> {
     let expires: (Option<u64>, _) = postcard::take_from_bytes(row).map_err(|_| Unreadable)?;
     Ok(expires.0.is_some_and(|at_ms| at_ms <= now_ms))
@@ -232,7 +232,7 @@ pub(crate) struct SubscriptionRow {
     no_local: bool,
     retain_as_published: bool,
     retain_handling: u8,
-    /// 0: none.
+    /// The subscription identifier, 0 for none.
     pub(crate) id: u32,
 }
 
@@ -266,7 +266,7 @@ type MessageKey = [u8; MessageId::BYTES];
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct QueueRow<'a> {
-    /// `None` once PUBREC came: the message is not needed any more.
+    /// The key in the table of bodies; `None` after PUBREC, when the message is no longer needed.
     body: Option<MessageKey>,
     qos: u8,
     retain: bool,
@@ -290,7 +290,7 @@ impl<'a> QueueRow<'a> {
         self.body.map(MessageId::from_bytes)
     }
 
-    /// It came by a shared group.
+    /// Whether the message came through a shared subscription.
     pub(crate) const fn is_shared(&self) -> bool {
         self.group.is_some()
     }
@@ -309,7 +309,7 @@ impl<'a> QueueRow<'a> {
     }
 }
 
-/// The body of a row of a queue.
+/// The id of the message body that a [`QueueRow`] refers to, without decoding the rest of the row.
 pub(crate) fn body_of(row: &[u8]) -> Read<Option<MessageId>> {
     let body: (Option<MessageKey>, _) = postcard::take_from_bytes(row).map_err(|_| Unreadable)?;
     Ok(body.0.map(MessageId::from_bytes))
@@ -334,7 +334,7 @@ impl FlightRow {
     }
 }
 
-/// Which message is owed under a packet id of a client, if one still is.
+/// The packet id of an inbound QoS 2 message that awaits PUBREL. Its value links to the message's intent record, if any.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ReceivedRow {
     owed: Option<MessageKey>,
@@ -356,7 +356,7 @@ impl ReceivedRow {
 pub(crate) struct OwedRow<'a> {
     #[serde(borrow)]
     message: MessageRow<'a>,
-    /// Client id and packet id.
+    /// The publisher's client id and packet id, for a QoS 2 message.
     #[serde(borrow)]
     publisher: Option<(&'a str, NonZeroU16)>,
     publisher_hash: u64,
@@ -393,7 +393,7 @@ impl<'a> OwedRow<'a> {
         self.message.topic
     }
 
-    /// The stamp with which it is still to be retained.
+    /// The message's stamp, if a shard has yet to retain the message.
     pub(crate) fn retained(&self) -> Option<Stamp> {
         self.retained.map(|(time, origin)| Stamp { time, origin })
     }
@@ -405,7 +405,7 @@ impl<'a> OwedRow<'a> {
         }
     }
 
-    /// Client id and packet id, unless it is the broker's own.
+    /// The publisher's client id and packet id; `None` if the broker itself published the message.
     pub(crate) fn publisher(&self) -> Option<(&'a str, PacketId)> {
         self.publisher
             .map(|(client_id, id)| (client_id, PacketId(id)))
@@ -432,7 +432,7 @@ impl<'a> OwedRow<'a> {
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct RetainedRow<'a> {
-    /// First, see [`has_expired`].
+    /// The first field, so that [`has_expired`] works on this row.
     #[serde(borrow)]
     pub(crate) message: MessageRow<'a>,
     time: u64,

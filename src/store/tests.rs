@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The stores against the neutral suite, and what is theirs alone.
+//! Tests of the engines against the shared store suite, and of the restore, the writer and the offline commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::TcpListener;
@@ -29,10 +29,10 @@ use crate::settings::Secret;
 #[cfg(feature = "doubles")]
 mod estates;
 
-/// The embedded ones.
+/// The embedded engines.
 const WAYS: [StorageWay; 2] = [StorageWay::Redb, StorageWay::Fjall];
 
-/// A directory that goes with its test.
+/// A temporary directory, removed on drop.
 struct Directory(PathBuf);
 
 impl Directory {
@@ -61,7 +61,7 @@ impl Drop for Directory {
     }
 }
 
-/// A redis-server of its own, which goes with its test.
+/// A redis-server for one test, killed on drop.
 struct Server {
     process: Child,
     address: String,
@@ -93,7 +93,7 @@ impl Server {
                 address: format!("127.0.0.1:{port}"),
                 _directory: directory,
             };
-            // somebody else may have taken the port meanwhile
+            // the server exits if another process has taken the port meanwhile; then try another port
             while server.process.try_wait().expect("a child").is_none() {
                 if redis::Redis::open(&server.settings(), "probe").is_ok() {
                     return server;
@@ -131,15 +131,15 @@ impl Drop for Server {
     }
 }
 
-/// When the process was last alive, and when the next one starts (by the calendar, ms).
+/// The previous process's last heartbeat, and the time of the restore (calendar time).
 const ALIVE_AT_MS: u64 = 5;
 const NOW_MS: u64 = 10;
 const HASH_SEED: u64 = 7;
 
-/// A store that is opened anew whenever something is asked back.
+/// A store that is closed and reopened for every restore.
 struct Reopened {
     way: StorageWay,
-    /// Opens one that is in no directory.
+    /// Opens an engine that has no directory: Redis or the simulated disk.
     remote: Option<Box<dyn Fn() -> Box<dyn Engine>>>,
     directory: Directory,
     open: Option<(Box<dyn Engine>, Book)>,
@@ -203,7 +203,7 @@ fn rows(engine: &dyn Engine, table: Table) -> Vec<(Vec<u8>, Vec<u8>)> {
     all
 }
 
-/// What a start gives back, in the order of the model: sessions, retained messages, bans.
+/// Restores the store. Returns the operations in the model's order: sessions, retained messages, bans.
 fn give_back(
     quiet: &mut Quiet<'_>,
     alive_at_ms: u64,
@@ -232,7 +232,7 @@ fn in_order(mut ops: Vec<Op>, retained: Vec<Op>) -> Vec<Op> {
     ops
 }
 
-/// The same once more, as it lies there.
+/// Reads the store like `restore_all`, but without removing or preloading anything.
 fn given_back(quiet: &Quiet<'_>) -> Vec<Op> {
     let (mut ops, mut retained) = (Vec::new(), Vec::new());
     let mut each = |op| {
@@ -272,7 +272,7 @@ impl Kept for Reopened {
         let ops = give_back(&mut quiet, ALIVE_AT_MS, NOW_MS, &mut cleared);
         let again = given_back(&quiet);
         assert_eq!(again, ops, "the same, whether it is read ahead or not");
-        // bodies are there for entries of queues only, once each
+        // the store has exactly the bodies that queue rows refer to
         let bodies: BTreeSet<MessageId> = ops
             .iter()
             .filter_map(|op| match op {
@@ -319,7 +319,7 @@ fn redis_does_a_commit_once_and_for_its_last_writer_only() {
     engine.lose_answers(1);
     assert!(matches!(add(&mut engine, b"2"), Err(EngineError::Away(_))));
     engine.ready().expect("it is there");
-    // the first one was there, whatever is said now
+    // Redis has already applied this commit number, so it ignores the new value
     add(&mut engine, b"2").expect("a repeat");
     let value = |engine: &redis::Redis| engine.get(Table::Bans, b"key").expect("it answers");
     assert_eq!(value(&engine), Some(b"1".into()));
@@ -328,7 +328,7 @@ fn redis_does_a_commit_once_and_for_its_last_writer_only() {
         (value(&engine), engine.used_bytes()),
         (Some(b"333".into()), 6)
     );
-    // a commit from before, brought late by a connection that was given up
+    // an old commit that arrives late, over an abandoned connection
     engine.lose_answers(2);
     engine.ready().expect("it is there");
     add(&mut engine, b"late").expect("it is over");
@@ -348,7 +348,7 @@ fn redis_does_a_commit_once_and_for_its_last_writer_only() {
         .expect("a commit");
     assert_eq!((value(&next), next.used_bytes()), (None, 0));
     assert_eq!(rows(&next, Table::Bans), []);
-    // nobody else's
+    // another node's store is untouched
     assert_eq!(rows(&server.open("other"), Table::Bans), []);
 }
 
@@ -377,7 +377,7 @@ fn a_broker_that_cannot_use_a_redis_does_not_end_the_one_that_does() {
     assert!(matches!(set_format(0), Err(EngineError::Broken(_))));
 }
 
-/// Copies all of a node's keys, or comes back with the copies instead.
+/// Scripts that copy all of a node's keys, and that roll the keys back to those copies.
 const SNAPSHOT: &str = r"
 for _, key in ipairs(redis.call('KEYS', 'test:node:*')) do redis.call('COPY', key, 'old:' .. key) end
 ";
@@ -414,7 +414,7 @@ fn redis_is_given_again_what_it_had_answered_and_lost() {
     engine.lose_answers(0);
     assert!(engine.ready().expect("it is there"));
     assert_eq!(rows(&engine, Table::Bans), expected);
-    // behind something that keeps the connection: what was read for a commit meanwhile counts for nothing
+    // Redis loses commits while the connection stays open, as behind a proxy: the next commit notices
     run(COME_BACK);
     let again = |engine: &mut redis::Redis| set(engine, b"new", Some(b"after"));
     assert!(matches!(again(&mut engine), Err(EngineError::Away(_))));
@@ -423,7 +423,7 @@ fn redis_is_given_again_what_it_had_answered_and_lost() {
     assert!(!engine.ready().expect("it is there"));
     assert_eq!(rows(&engine, Table::Bans), expected);
     assert_eq!(engine.used_bytes(), used_bytes);
-    // more than is kept for it
+    // a commit that is larger than the replay buffer
     let large = vec![b'x'; 65 << 20];
     set(&mut engine, b"large", Some(&large)).expect("a commit");
     for script in [COME_BACK, "redis.call('FLUSHDB')"] {
@@ -462,7 +462,7 @@ fn rows_of_a_client_are_found_whatever_was_deleted_behind_them() {
             .expect("it can be read");
         assert_eq!(found, [b"a1"]);
     }
-    // each would take some milliseconds
+    // stepping over the deleted rows would take some milliseconds per scan
     assert!(
         begun.elapsed() < Duration::from_secs(2),
         "{:?}",
@@ -579,7 +579,7 @@ fn enqueued(client_id: &str, seq: u64, message: Arc<Message>, packet_id: Option<
     }
 }
 
-/// To the one shard that there is.
+/// An intent record for a node with a single shard.
 fn owed(number: u64) -> Owed {
     Owed {
         id: id(number),
@@ -671,7 +671,7 @@ fn what_expired_meanwhile_is_gone() {
             enqueued("there", 1, message("expired", Some(15_000)), None),
             enqueued("there", 2, message("begun", Some(15_000)), Some(1)),
             enqueued("there", 3, message("lasts", Some(90_000)), None),
-            // its will is published when its shard ends it
+            // an expired session with a will is restored, so that its shard publishes the will
             session("testator", 10),
             Op::Will {
                 client_id: "testator".into(),
@@ -714,7 +714,7 @@ fn what_expired_meanwhile_is_gone() {
         );
         let expected = [(2, "begun".to_owned()), (3, "lasts".to_owned())];
         assert_eq!(messages_of(&ops, "there"), expected);
-        // its clock does not begin anew at each start
+        // the time of the disconnection is stored, so that a later start does not restart the expiry
         let left_at_ms = ops.iter().find_map(|op| match op {
             Op::Left { client_id, at_ms } if **client_id == *"connected" => Some(*at_ms),
             _ => None,
@@ -776,7 +776,7 @@ fn what_a_shard_was_owed_goes_to_its_sessions_and_nobody_elses() {
                 ..owed(99)
             }),
         });
-        // the first shard had it
+        // the first shard has received the message
         ops.push(Op::Settled {
             id: id(99),
             shard: ShardId(0),
@@ -802,7 +802,7 @@ fn what_a_shard_was_owed_goes_to_its_sessions_and_nobody_elses() {
         assert_eq!(copies, 1, "one member of the group");
         let is_received = |op: &&Op| matches!(op, Op::Changed { client_id, change: Change::Received { .. } } if **client_id == *"publisher");
         assert_eq!(ops.iter().filter(is_received).count(), 1);
-        // and not once more
+        // a second restore delivers nothing more
         let again = store.restored();
         assert_eq!(again, ops);
     }
@@ -839,7 +839,7 @@ fn a_shared_message_for_a_shard_without_members_goes_to_another_one() {
 
 #[test]
 fn who_has_a_message_already_is_not_owed_it() {
-    // [MQTT-4.3.3-2] another session of the shard refused it, and the process ended before its publisher heard
+    // [MQTT-4.3.3-2] another session of the shard refused the message, and the process ended before the publisher's ack
     for way in WAYS {
         let mut store = Reopened::new(way);
         store.keep(vec![
@@ -861,8 +861,7 @@ fn who_has_a_message_already_is_not_owed_it() {
     }
 }
 
-/// [MQTT-3.3.1-10] [MQTT5-3.3.1-6] A shard was still to be told that its message is recorded, or the record comes behind the
-/// removal.
+/// [MQTT-3.3.1-10] [MQTT5-3.3.1-6] The intent record may reach the store before the removal or after it.
 #[test]
 fn a_message_that_was_cleared_is_not_retained_again_by_its_record() {
     let at = |time| corqtt_topics::Stamp { time, origin: 0 };
@@ -978,7 +977,7 @@ fn a_journal_that_no_crash_has_damaged_is_not_cut() {
     let error = format!("{:#}", refused());
     assert!(error.contains("0.jnl is damaged at byte "), "{error}");
     assert_eq!(std::fs::read(&journal).expect("a journal"), damaged);
-    // nothing is left of it
+    // an emptied journal
     std::fs::write(&journal, []).expect("a file");
     let error = format!("{:#}", refused());
     assert!(error.contains("has lost its beginning"), "{error}");
@@ -986,7 +985,7 @@ fn a_journal_that_no_crash_has_damaged_is_not_cut() {
     drop(open(&settings, 0).expect("it is whole again"));
 }
 
-/// A store with its thread, and what two shards are answered.
+/// A running store thread for two shards, with their answers and restored operations.
 struct Running {
     keeper: Keeper,
     answers: Vec<lane::Receiver<Answer>>,
@@ -1073,7 +1072,7 @@ fn what_the_node_has_counted_is_there_at_the_next_start() {
         let counted = [9, 8, 7, 6, 5, 4, 3, 2, 1];
         let running = run(&settings, 0);
         assert_eq!(running.keeper.lasting().values(), [0; 9]);
-        // nothing else is written in this start
+        // only the counters change in this run
         running.keeper.lasting().set(counted);
         running.keeper.stop();
         let running = run(&settings, 0);
@@ -1101,7 +1100,7 @@ fn a_store_above_its_limit_says_so_and_when_it_is_not() {
     running.keeper.stop();
 }
 
-/// Every file below a directory, by its path in it.
+/// The contents of every file below `directory`, by relative path.
 fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     let mut all = BTreeMap::new();
     let mut left = vec![directory.to_owned()];
@@ -1119,7 +1118,7 @@ fn files(directory: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
     all
 }
 
-/// What the disk may have if the power goes while `after` is written over `before`: of each sector the old or the new.
+/// A file after a power cut while `after` was written over `before`: each sector is old or new, at random.
 fn torn(before: &[u8], after: &[u8], dice: &mut Dice) -> Vec<u8> {
     const SECTOR_BYTES: usize = 512;
     let mut torn = after.to_vec();
@@ -1166,34 +1165,33 @@ fn a_commit_that_the_power_cut_tore_is_whole_or_none() {
     }
 }
 
-/// An engine in memory that does as it is told.
+/// An engine in memory whose failures the test controls.
 #[derive(Clone, Default)]
 struct Double(Arc<(Mutex<Told>, Condvar)>);
 
 #[derive(Default)]
 struct Told {
     tables: BTreeMap<(Table, Vec<u8>), Vec<u8>>,
-    /// Rows beside those of meta in each commit, and whether it was to be durable.
+    /// For each commit, the number of rows outside the meta table, and its `durable` flag.
     commits: Vec<(usize, bool)>,
     syncs: usize,
     always_syncs: bool,
-    /// A commit waits until this is over.
+    /// Commits block while this is set.
     holds: bool,
-    /// Commits that were begun.
+    /// Commits attempted, including those that failed.
     begun: usize,
-    /// To reach it while it was away.
+    /// Calls of `ready` while the engine was unreachable.
     tries: usize,
-    /// Nothing can be added, and with `stuck` nothing removed either.
+    /// With `is_full` no row can be added. With `is_stuck` none can be removed either.
     is_full: bool,
     is_stuck: bool,
-    /// This file takes all the room that there is.
+    /// While this file exists, a full disk stays full.
     reserve: Option<PathBuf>,
     is_broken: bool,
-    /// It can't be reached.
     is_away: bool,
     is_closed: bool,
     used_bytes: u64,
-    /// Questions after its room and its size.
+    /// Calls of `probe_space` and of `used_bytes`.
     asked_room: usize,
     asked_size: usize,
 }
@@ -1210,7 +1208,7 @@ impl Double {
         self.0.1.notify_all();
     }
 
-    /// What `look` finds once it finds something.
+    /// Polls the engine's state until `look` returns a value.
     fn wait_for<T>(&self, look: impl Fn(&Told) -> Option<T>) -> T {
         let deadline = Instant::now() + Duration::from_secs(10);
         loop {
@@ -1327,7 +1325,7 @@ impl Engine for Double {
     }
 }
 
-/// A writer on a double, and what its shards are answered.
+/// A writer thread on a [`FakeEngine`], with the answers to its four shards.
 struct Writing {
     double: Double,
     to: Sender<ToWriter>,
@@ -1392,7 +1390,7 @@ impl Writing {
         assert_eq!(all, expected, "shard {shard}");
     }
 
-    /// No shard was told anything more.
+    /// Asserts that no shard has an unread answer.
     fn expect_nothing(&self) {
         for (shard, answers) in self.answers.iter().enumerate() {
             let mut all = Vec::new();
@@ -1493,7 +1491,7 @@ fn who_is_not_refused_while_the_disk_is_full_has_the_reserve() {
     let directory = Directory::new();
     let file = directory.0.join("RESERVE");
     std::fs::write(&file, b"").expect("a file");
-    // no disk has so much: it is not taken again
+    // a reserve too large for any disk, so that it is never allocated again
     let reserve = Reserve::new(&directory.0, 1 << 62);
     let double = Double::default();
     double.tell(|told| (told.is_full, told.reserve) = (true, Some(file)));
@@ -1530,7 +1528,7 @@ fn a_full_disk_leaves_what_was_answered_in_its_order() {
     writing.put(1, 1, vec![Op::Settled { id, shard }]);
     writing.expect(1, &[kept(1)]);
     writing.double.tell(|told| told.is_full = true);
-    // more than is held until the next sync
+    // more operations than may wait for the next sync
     let many = (0..=100_000).map(|seq| dequeued("a", seq));
     writing.put(0, 3, many.collect());
     writing.expect(0, &[kept(3), Answer::Full(true)]);
@@ -1559,7 +1557,7 @@ fn a_disk_that_takes_nothing_loses_nothing() {
     for shard in 0..4 {
         writing.expect(shard, &[Answer::Full(true)]);
     }
-    // what only takes away was tried by itself too, and room was asked for again after it
+    // wait until the deletion has been tried alone, and the disk has been probed again
     writing
         .double
         .wait_for(|told| (told.begun >= 3 && told.asked_room >= 2).then_some(()));
@@ -1614,7 +1612,7 @@ fn everybody_hears_that_a_store_is_there_again_before_anything_goes_on() {
 #[test]
 fn an_engine_that_has_lost_rows_gets_all_that_is_referred_to() {
     let writing = Writing::new(Double::default(), StorageSync::Always, 0);
-    // the same message
+    // both queue rows refer to the same message id
     let entry = |client_id| enqueued(client_id, 1, message("topic", None), None);
     writing.put(0, 1, vec![session("a", u32::MAX), entry("a")]);
     writing.expect(0, &[kept(1)]);
@@ -1658,7 +1656,7 @@ fn each_way_of_syncing_syncs_when_it_says() {
     writing.double.tell(|told| assert_eq!(told.syncs, 0));
     writing.stop().tell(|told| assert_eq!(told.syncs, 1));
 
-    // an engine that syncs with each commit is given fewer
+    // an engine that syncs every commit gets fewer commits
     let double = Double::default();
     double.tell(|told| told.always_syncs = true);
     let writing = Writing::new(double, StorageSync::Every(Duration::from_secs(60)), 0);
@@ -1690,7 +1688,7 @@ fn a_commit_counts_when_replicas_have_it() {
     for _ in 0..2 {
         let error = commit(&mut engine, b"b").expect_err("there is none");
         assert!(matches!(error, EngineError::Away(_)), "{error}");
-        // the same again, by another connection
+        // the second round repeats the commit over a new connection
         engine.lose_answers(0);
     }
     let port = server.address.rsplit(':').next().expect("a port");
@@ -1761,7 +1759,7 @@ fn the_size_is_looked_at_as_soon_as_it_may_have_reached_the_limit() {
     writing.stop();
 }
 
-/// The session of a client with so many messages of that content.
+/// A session with `count` queued messages of this payload.
 fn queue_of(count: u64, payload: Vec<u8>) -> Vec<Op> {
     let message = Arc::new(Message {
         payload: payload.into(),
@@ -1800,7 +1798,7 @@ fn what_was_deleted_gives_its_room_back_to_a_store_that_is_used() {
     for way in WAYS {
         let mut store = Reopened::new(way);
         store.keep(queue_of(5, random.clone()));
-        // in tables that no others push down any more
+        // compact into the lowest level, which fjall would not compact again by itself
         store.open().engine.compact().expect("it compacts");
         assert!(store.open().engine.used_bytes() > 4_000_000, "{way}");
         store.keep((1..=5).map(|seq| dequeued("client", seq)).collect());
@@ -1885,7 +1883,7 @@ fn what_one_engine_dumped_another_loads() {
     std::fs::write(&file, &dump).expect("a file");
     let load = || StoreCommand::Load(file.display().to_string());
     let (_, told) = offline(load(), &settings).expect("it loads");
-    // a dump has two lines more
+    // a dump has a first and a last line beside its rows
     assert_eq!(told, format!("{} rows loaded\n", dump.lines().count() - 2));
     let (_, again) = offline(StoreCommand::Dump, &settings).expect("a dump");
     assert_eq!(again, dump);
@@ -1938,7 +1936,7 @@ fn a_row_that_cannot_be_read_does_not_keep_the_others_out() {
     let directory = Directory::new();
     let settings = directory.settings(StorageWay::Redb);
     let file = directory.0.join("dump");
-    // a ban has no value
+    // a ban's row must have an empty value
     let lines = [
         r#"{"corqtt-store-format":2}"#,
         r#"{"table":"bans","key":"61","value":"00"}"#,
@@ -1991,7 +1989,7 @@ fn what_root_does_to_a_store_leaves_it_to_its_owner() {
             StoreCommand::Load(dump.display().to_string()),
             StoreCommand::Compact,
         ] {
-            // its thread is somebody else from then on
+            // on a thread of its own, because the command changes the thread's user
             let run = || offline(command, &settings).expect("it works");
             std::thread::scope(|scope| scope.spawn(run).join()).expect("no panic");
         }
@@ -2005,7 +2003,7 @@ fn nobody_uses_a_store_with_a_part_of_a_dump() {
         let directory = Directory::new();
         let settings = directory.settings(way);
         let file = directory.0.join("dump");
-        // more than one commit of a load
+        // more rows than a load writes in one commit
         let rows = (0..10_001).map(|number| {
             let digits = format!("{number:05}");
             let key: String = digits.chars().flat_map(|digit| ['3', digit]).collect();
@@ -2114,7 +2112,7 @@ fn a_start_gives_back_and_then_writes() {
     }
 }
 
-/// Answers for a shard until one of them is as wanted.
+/// Collects a shard's answers until one satisfies `wanted`.
 fn answers_until(from: &lane::Receiver<Answer>, wanted: impl Fn(&Answer) -> bool) -> Vec<Answer> {
     let deadline = Instant::now() + Duration::from_secs(60);
     let mut all = Vec::new();
@@ -2137,7 +2135,7 @@ fn a_disk_that_is_really_full_loses_nothing_and_recovers() {
         std::fs::create_dir_all(&directory.0).expect("a directory");
         let settings = directory.settings(way);
         let ballast = Path::new(&disk).join("ballast");
-        // more than what is taken of the reserve
+        // larger than the reserve, so that removing it ends the full state
         std::fs::write(&ballast, vec![1; 64 << 20]).expect("a file");
         let running = run(&settings, 0);
         let mut store = running.keeper.store(0);
@@ -2177,7 +2175,7 @@ fn a_disk_that_is_really_full_loses_nothing_and_recovers() {
             token,
             ops: ops.collect(),
         });
-        // the reserve is there for them, and for what was under way
+        // the released reserve has space for the deletions and for the batch in flight
         answers_until(&running.answers[1], |answer| *answer == kept(1));
         if !all.contains(&kept(number)) {
             all.extend(answers_until(&running.answers[0], |answer| {
@@ -2200,7 +2198,7 @@ fn a_disk_that_is_really_full_loses_nothing_and_recovers() {
     }
 }
 
-/// What a start costs: a million messages in a thousand queues, and a million retained ones.
+/// Measures a restore of a million messages in a thousand queues, and a million retained messages.
 #[test]
 #[ignore = "takes long"]
 fn restoring_a_million() {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The removals of retained messages that a cluster node stores, so that a peer that was away cannot undo them.
+//! Tombstones: the stored removals of retained messages, which keep a returning peer from undoing a removal.
 //!
 //! A tombstone is a row of [`Table::Meta`]: the key is [`PREFIX`] and the topic, the value the time of the removal's
 //! stamp. Like every row of that table it is a name with a number, so releases without tombstones read the store too.
@@ -21,7 +21,7 @@ use super::engine::Table;
 /// What the key of each tombstone begins with.
 pub(super) const PREFIX: &[u8] = b"removed/";
 const TOMBSTONES_MAX: usize = 1 << 17;
-/// Bytes of all their keys.
+/// The limit for all their keys together.
 const BYTES_MAX: usize = 16 << 20;
 
 /// The key of a topic's tombstone. `None`: the topic is too long to have one.
@@ -38,7 +38,7 @@ pub(super) struct Tombstones {
 }
 
 impl Tombstones {
-    /// A row was committed with that time, or removed.
+    /// Records a committed change: the tombstone `key` now has this `time`, or is removed.
     pub(super) fn set(&mut self, key: &[u8], time: Option<u64>) {
         if let Some((key, before)) = self.times.remove_entry(key) {
             self.bytes -= key.len();
@@ -56,7 +56,7 @@ impl Tombstones {
         self.times.contains_key(key)
     }
 
-    /// The keys of the oldest tombstones, without which the others are within the limits.
+    /// The keys of the oldest tombstones that have to go for the rest to be within the limits.
     pub(super) fn excess(&self) -> impl Iterator<Item = &[u8]> {
         let (mut count, mut bytes) = (self.times.len(), self.bytes);
         self.by_age.iter().map_while(move |(_, key)| {
@@ -66,7 +66,7 @@ impl Tombstones {
         })
     }
 
-    /// The removals, oldest first, as the shards get them at a start.
+    /// The tombstones as operations for a restore, oldest first.
     pub(super) fn removals(&self) -> impl Iterator<Item = Op> {
         self.by_age.iter().filter_map(|(time, key)| {
             let message = Arc::new(Message {
@@ -95,7 +95,7 @@ mod tests {
             for number in 0..count {
                 tombstones.set(&key(number), Some(number as u64));
             }
-            // removed again, which takes no more room
+            // a second removal of a topic replaces its tombstone
             tombstones.set(&key(0), Some(u64::MAX));
             assert_eq!(tombstones.excess().count(), 0);
             tombstones.set(&key(count), Some(u64::MAX));

@@ -1,16 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The thread that writes: what waits when a commit ends is the next commit, of all shards together.
+//! The store thread's loop. All batches that arrive during one commit, from any shard, form the next commit.
 //!
 //! ```text
-//!                 ┌───────────────── a batch comes ─────────────────┐
-//!                 ▼                                                 │
-//!   waiting ──► group ──► commit ──► "kept" to every shard in it ───┘
-//!      ▲                    │ no room
-//!      └──── retry ◄────────┘   in the room of the reserve; else what only takes away goes first, if it can
+//!                 ┌──────────────────── a batch arrives ─────────────────────┐
+//!                 ▼                                                          │
+//!   waiting ──► write batch ──► commit ──► "durable" to each shard in it ────┘
+//!      ▲                          │ disk full
+//!      └─────── retry ◄───────────┘   in the space of the reserve; if that fails, deletions go first
 //! ```
 //!
-//! An engine that can't be reached is asked again and again, with the commit that it may have got or not; what comes
-//! meanwhile waits, and is refused once it is too much.
+//! While the engine is unreachable, the commit with the unknown outcome is retried and later batches wait. After
+//! [`OUTAGE_PATIENCE`] the shards are told to refuse what needs the store.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -33,43 +33,43 @@ use crate::logging::Ended;
 use crate::numbers::{LASTING, Lasting};
 use crate::settings::StorageSync;
 
-/// How long a full disk is left alone.
+/// The pause between attempts to commit on a full disk.
 const FULL_RETRY: Duration = Duration::from_millis(200);
-/// How long it is left alone when not even deletions fit: each try opens the engine again.
+/// The pause between attempts to commit only deletions, once even those have failed. Each attempt reopens the engine.
 const TAKE_RETRY: Duration = Duration::from_secs(5);
-/// How often a store that has nothing to do says that its process lives.
+/// How often an idle store commits a heartbeat.
 pub(super) const ALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// How often the size on the disk is looked at, unless what is written may reach the limit before.
+/// How often the store's size is measured. Writes that may reach `store-bytes` cause an earlier check.
 const LOOK_INTERVAL: Duration = Duration::from_secs(1);
-/// Looks after which a store that is above its limit is told to give room back, again and again.
+/// A store above `store-bytes` is asked to reclaim space at every so many size checks.
 const LOOKS_UNTIL_TIDY: u32 = 5;
-/// Below this part of `store-bytes` there is room again.
+/// A store that has reached `store-bytes` counts as full until it is below this percentage of the limit.
 const ROOM_PERCENT: u64 = 95;
-/// With `storage-sync: never`, an engine that syncs with each commit is given one so often.
+/// With `storage-sync: never`, the interval between commits to an engine that syncs every commit.
 const NEVER_INTERVAL: Duration = Duration::from_secs(1);
-/// What an engine may write for a changed row beside the row itself (bytes): a page.
+/// An engine may write one page for each changed row, in addition to the row.
 const PAGE_BYTES: u64 = 4096;
-/// All such pages of a commit (bytes): rows of one queue share theirs.
+/// Caps that estimate for a whole commit, because the rows of one queue share pages.
 const PAGES_BYTES_MAX: u64 = RESERVE_BYTES / 2;
-/// Operations that are held for the next sync at most; with more it comes early.
+/// With more answered but uncommitted operations than this, the commit does not wait for the sync interval.
 const HELD_OPS_MAX: usize = 100_000;
 
-/// An engine that can't be reached is tried again after this, then twice as long, and so on.
+/// The first pause before an unreachable engine is tried again. Each failure doubles the pause.
 const AWAY_RETRY: Duration = Duration::from_millis(100);
 const AWAY_RETRY_MAX: Duration = Duration::from_secs(1);
-/// How long clients wait for it before what would have to be kept is refused.
+/// After an outage of this length, the shards refuse what needs the store.
 const AWAY_PATIENCE: Duration = Duration::from_secs(10);
 
-/// To the writer.
+/// A message to the store thread.
 #[derive(Debug)]
 pub(crate) enum ToWriter {
-    /// From a shard.
+    /// A shard's number and its batch.
     Batch(u8, Batch),
-    /// From main, when all shards have ended.
+    /// Commit what is waiting, then end the thread.
     Stop,
 }
 
-/// A shard's way to the writer.
+/// A shard's end of the store thread's mailbox.
 #[derive(Debug)]
 pub(crate) struct Handle {
     pub(crate) shard: u8,
@@ -87,49 +87,48 @@ impl Store for Handle {
     }
 }
 
-/// How a shard is answered.
+/// Delivers an answer to one shard.
 pub(crate) type Tell = Box<dyn Fn(Answer) + Send>;
 
-/// What the writer says of itself, since start. Written by its thread only.
+/// The store's metrics since start. Only the store thread writes them.
 #[derive(Debug, Default)]
 pub(crate) struct StoreNumbers {
     pub(crate) commits: AtomicU64,
-    /// Batches of shards in them.
+    /// Batches of shards in those commits.
     pub(crate) batches: AtomicU64,
-    /// Operations in those.
+    /// Operations in those batches.
     pub(crate) operations: AtomicU64,
     /// Rows written and removed.
     pub(crate) rows: AtomicU64,
-    /// Keys and values of those (bytes).
+    /// Keys and values of those rows.
     pub(crate) written_bytes: AtomicU64,
-    /// What the commits took, with their sync (ns).
+    /// Total duration of the commits, including their syncs.
     pub(crate) commit_ns: AtomicU64,
-    /// Commits by that: those up to each bound of [`Histogram::BOUNDS_NS`], and those above the last.
+    /// A histogram of commit durations: one bucket per bound of [`Histogram::BOUNDS_NS`], and one above the last bound.
     pub(crate) commits_by_ns: [AtomicU64; Histogram::BOUNDS_NS.len() + 1],
-    /// The longest (ns).
     pub(crate) commit_max_ns: AtomicU64,
     /// Operations that wait for the next commit.
     pub(crate) backlog: AtomicU64,
-    /// What the store takes on the disk (bytes), a second ago at most while it changes.
+    /// The store's size on disk, at most about a second old.
     pub(crate) bytes: AtomicU64,
-    /// What its rows take of that (bytes).
+    /// The part of `bytes` that live rows take.
     pub(crate) used_bytes: AtomicU64,
-    /// 1 while there is no room.
+    /// 1 while the shards are told to refuse what needs the store.
     pub(crate) full: AtomicU64,
     /// 1 while the engine cannot be reached.
     pub(crate) unreachable: AtomicU64,
-    /// What had expired when the process began.
+    /// What the restore found expired.
     pub(crate) expired_sessions: AtomicU64,
     pub(crate) expired_messages: AtomicU64,
     pub(crate) expired_retained: AtomicU64,
 }
 
 fn add(to: &AtomicU64, more: u64) {
-    // one writer
+    // a single writer needs no atomic read-modify-write
     to.store(to.load(Ordering::Relaxed) + more, Ordering::Relaxed);
 }
 
-/// Operations of batches.
+/// The number of operations in `batches`.
 fn operations(batches: &[Waiting]) -> usize {
     batches.iter().map(|waiting| waiting.batch.ops.len()).sum()
 }
@@ -161,7 +160,7 @@ impl StoreNumbers {
     }
 }
 
-/// A batch that is not committed.
+/// A shard's batch that is not committed yet.
 #[derive(Debug)]
 struct Waiting {
     shard: u8,
@@ -169,31 +168,32 @@ struct Waiting {
     is_answered: bool,
 }
 
-/// The disk has no room.
+/// The retry state while the disk is full.
 #[derive(Debug)]
 struct Full {
     retry_at: Instant,
-    /// When to try whether at least deletions fit.
+    /// When to try a commit of deletions only.
     take_at: Instant,
-    /// What came last has found room in the reserve, or in the store's own files: what comes is tried at once.
+    /// The last commit fitted into the released reserve or into free space in the store's files. New batches are then
+    /// tried without a pause.
     fits: bool,
-    /// Those have room for much more.
+    /// The store's files have so much free space that the shards need not refuse anything.
     has_own_room: bool,
 }
 
-/// The engine can't be reached.
+/// The retry state while the engine is unreachable.
 struct Away {
     since: Instant,
     retry_at: Instant,
     pause: Duration,
-    /// What the log was told last.
+    /// The error that was logged last.
     why: String,
     batches: Vec<Waiting>,
-    /// What was sent of them and may be there.
+    /// The rows that were sent for `batches`. The engine may or may not have committed them.
     group: Option<Box<Group>>,
 }
 
-/// Why batches were not committed, and what they change together, if it was sent.
+/// A failed commit: the error, its batches, and their rows if those were sent to the engine.
 type NotCommitted = (EngineError, Vec<Waiting>, Option<Box<Group>>);
 
 pub(crate) struct Writer {
@@ -202,43 +202,43 @@ pub(crate) struct Writer {
     from: Receiver<ToWriter>,
     tell: Vec<Tell>,
     sync: StorageSync,
-    /// 0: no limit.
+    /// `store-bytes`, 0 for no limit.
     bytes_max: u64,
     calendar: Calendar,
     numbers: Arc<StoreNumbers>,
     lasting: Arc<Lasting>,
-    /// What of it is in the store.
+    /// The values of `counters` that the store has.
     kept_lasting: [u64; LASTING.len()],
-    /// For messages.
+    /// The store's directory or Redis address, for logs and errors.
     place: String,
-    /// In the order in which they came.
+    /// In order of arrival.
     waiting: Vec<Waiting>,
-    /// Something that was answered is not on the disk since then.
+    /// Since when an answered batch has been waiting for a sync.
     unsynced_since: Option<Instant>,
     committed_at: Instant,
     /// When the last attempt to commit began.
     begun: Instant,
     full: Option<Full>,
-    /// Given back while the disk is full.
+    /// Released while the disk is full.
     reserve: Option<Reserve>,
-    /// What the disk has beside it when it is taken again (bytes).
+    /// The free space that must remain beside the reserve when it is allocated again.
     beside_bytes: u64,
     away: Option<Away>,
-    /// Looks since the store is above its limit.
+    /// Size checks since the store reached `store-bytes`; `None` while it is below.
     looks_above: Option<u32>,
-    /// When the size was last looked at; `None`: something has changed since, and it was long ago.
+    /// `None` before the first size check.
     looked_at: Option<Instant>,
     is_looked_at: bool,
-    /// At so many written bytes since start it is looked at in any case: then the limit may be reached.
+    /// The value of `written_bytes` that forces a size check, because the store may have reached its limit by then.
     looks_at_bytes: u64,
-    /// The shards know that there is no room.
+    /// The last [`Answer::Full`] that the shards got.
     told_full: bool,
-    /// Said in it that the process lives, and when.
+    /// The lock file, which takes the heartbeats. `None` for Redis.
     lock: Option<Lock>,
     pulsed_at: Instant,
 }
 
-/// What a [`Writer`] is made of.
+/// The arguments of [`Writer::new`].
 pub(crate) struct Parts {
     pub(crate) engine: Box<dyn Engine>,
     pub(crate) book: Book,
@@ -250,10 +250,10 @@ pub(crate) struct Parts {
     pub(crate) reserve: Option<Reserve>,
     pub(crate) numbers: Arc<StoreNumbers>,
     pub(crate) lasting: Arc<Lasting>,
-    /// What the store has of it.
+    /// The values of `counters` that the store has.
     pub(crate) kept_lasting: [u64; LASTING.len()],
     pub(crate) place: String,
-    /// Of an embedded one.
+    /// `None` for Redis.
     pub(crate) lock: Option<Lock>,
 }
 
@@ -289,8 +289,7 @@ impl Writer {
         }
     }
 
-    /// Until it is told to stop, or the engine breaks, which ends the process: nothing that is acknowledged from then on
-    /// would be kept.
+    /// Runs until [`ToWriter::Stop`]. A broken engine ends the process, since nothing could be made durable any more.
     pub(crate) fn run(mut self) {
         self.engine.serve();
         if self.engine.is_overdrawn() {
@@ -307,7 +306,7 @@ impl Writer {
         }
     }
 
-    /// Takes what has come and does what is due; whether it was told to stop.
+    /// Queues the received batches and does the work that is due. Returns true if the thread is to stop.
     pub(super) fn turn(&mut self, messages: &mut Vec<ToWriter>) -> bool {
         let mut stops = false;
         for message in messages.drain(..) {
@@ -336,7 +335,8 @@ impl Writer {
         stops
     }
 
-    /// Says now and then that the process lives: from then on sessions expire that had a connection, if it is killed.
+    /// Writes a heartbeat to the lock file. After a crash, sessions that were connected count their expiry from the
+    /// last one.
     fn pulse(&mut self) {
         if let Some(lock) = &self.lock
             && self.pulsed_at.elapsed() >= PULSE
@@ -347,7 +347,7 @@ impl Writer {
         }
     }
 
-    /// How long to wait for something to do.
+    /// The time until the next retry, sync, heartbeat commit or size check.
     fn patience(&self) -> Duration {
         let now = Instant::now();
         if let Some(away) = &self.away {
@@ -366,12 +366,13 @@ impl Writer {
         until.saturating_duration_since(now)
     }
 
-    /// Batches are answered before they are committed: the engine would sync.
+    /// Whether batches are answered first and committed later. That is how an engine that syncs every commit syncs less
+    /// often.
     fn holds(&self) -> bool {
         self.sync != StorageSync::Always && self.engine.always_syncs()
     }
 
-    /// When what was answered is to be on the disk.
+    /// When the answered batches have to be synced; `None` if no sync is pending.
     fn sync_at(&self) -> Option<Instant> {
         let interval = match self.sync {
             StorageSync::Every(interval) => interval,
@@ -408,13 +409,13 @@ impl Writer {
                 if commits {
                     self.commit_waiting()?;
                     if stops && self.full.is_some() {
-                        // in the room of the reserve
+                        // the reserve has just been released, so a retry may fit
                         self.retry(Instant::now())?;
                     }
                 } else if is_silent && self.waiting.is_empty() {
                     self.say_alive()?;
                 }
-                // the last commit may have found no room, or no server
+                // the last commit may have found the disk full or the engine unreachable
                 let takes_more = self.full.is_none() && self.away.is_none();
                 if stops && takes_more && self.lasting.values() != self.kept_lasting {
                     self.commit_alone()?;
@@ -431,7 +432,7 @@ impl Writer {
                 Err(EngineError::Full(why)) => {
                     self.disk_is_full(&why);
                     if stops {
-                        // in the room of the reserve
+                        // the reserve has just been released, so a retry may fit
                         self.retry(Instant::now())?;
                         if !self.is_stuck() && self.engine.sync().is_ok() {
                             self.unsynced_since = None;
@@ -471,16 +472,16 @@ impl Writer {
         }
     }
 
-    /// Everything that waits, as one commit.
+    /// Commits all waiting batches together.
     fn commit_waiting(&mut self) -> Result<()> {
         let waiting = std::mem::take(&mut self.waiting);
         let left = self.try_commit(waiting)?;
-        // an engine that can't be reached keeps its own
+        // after a full disk the batches wait again, ahead of newer ones; after an outage `self.outage` holds them
         self.waiting.splice(0..0, left);
         Ok(())
     }
 
-    /// What the batches change together.
+    /// Applies the operations of `batches` to a new write batch.
     fn gather(&self, batches: &[Waiting]) -> Result<Group> {
         let ops = || batches.iter().flat_map(|waiting| waiting.batch.ops.iter());
         self.engine
@@ -495,7 +496,7 @@ impl Writer {
         Ok(group)
     }
 
-    /// The engine could not be reached; now it may be.
+    /// Tries to reach the engine again and to finish the interrupted commit.
     fn reach(&mut self, away: Away) -> Result<()> {
         let Away {
             since,
@@ -512,7 +513,7 @@ impl Writer {
             Ok(has_changed)
         });
         let outcome = match reached {
-            // what the batches change is found anew in what is left
+            // the engine's rows have changed, so the write batch is built again
             Ok(true) => self.commit_group(batches, None),
             Ok(false) => self.commit_group(batches, group),
             Err(error) => Err((error, batches, group)),
@@ -524,7 +525,7 @@ impl Writer {
                 Ok(())
             }
             Err((EngineError::Away(why), batches, group)) => {
-                // another cause wants another answer: a password, say
+                // a new cause, such as a wrong password, needs the operator's attention
                 let level = if why == told {
                     log::Level::Debug
                 } else {
@@ -550,8 +551,7 @@ impl Writer {
         }
     }
 
-    /// Batches were not committed: they go with what can't be reached, or are given back where there is no room, which
-    /// is noted.
+    /// Handles a failed commit. An outage keeps the batches; a full disk returns them. Any other error is fatal.
     fn put_off(&mut self, (error, batches, group): NotCommitted) -> Result<Vec<Waiting>> {
         match error {
             EngineError::Away(why) => {
@@ -566,7 +566,7 @@ impl Writer {
         }
     }
 
-    /// What is left of the batches: all of them if there is no room, which is noted, else none.
+    /// Commits `batches`. Returns them all if the disk is full, and none otherwise.
     fn try_commit(&mut self, batches: Vec<Waiting>) -> Result<Vec<Waiting>> {
         match self.commit_group(batches, None) {
             Ok(()) => Ok(Vec::new()),
@@ -574,8 +574,7 @@ impl Writer {
         }
     }
 
-    /// Commits batches and tells their shards; `group`: what they change, where that was sent before. Gives both back
-    /// with an error.
+    /// Commits `batches` and answers their shards. `writes` holds their rows if an earlier attempt has already sent those.
     fn commit_group(
         &mut self,
         mut batches: Vec<Waiting>,
@@ -594,7 +593,7 @@ impl Writer {
         } else if let Err((error, group)) = self.commit(&batches, group) {
             return Err((error, batches, Some(group)));
         }
-        // a store that is reached again has room for what follows from the answers
+        // after an outage, the shards must stop refusing before they act on the answers
         self.tell_full();
         for waiting in &mut batches {
             Self::answer(&self.tell, waiting);
@@ -639,8 +638,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Whether a commit fits beside the reserve, as long as that is there to go on with: an engine that meets the end of the disk
-    /// has to be opened again, and may read all that it has for that.
+    /// Fails with `Full` if the commit may not fit while the reserve is allocated. Releasing the reserve early is
+    /// cheaper than a failed write, after which the engine has to be reopened and may read all its files.
     fn leaves_room(&mut self, group: &Group, bytes: u64) -> Result<()> {
         let Some(reserve) = self.reserve.as_ref().filter(|_| self.full.is_none()) else {
             return Ok(());
@@ -657,7 +656,7 @@ impl Writer {
         Ok(())
     }
 
-    /// The clock of those who are connected goes on at the next start from here.
+    /// Commits a heartbeat, unless the store has no session or retained message that could expire.
     fn say_alive(&mut self) -> Result<()> {
         self.begun = Instant::now();
         let mut has_clocks = false;
@@ -677,7 +676,7 @@ impl Writer {
         }
     }
 
-    /// Only what each commit says of the process itself.
+    /// Commits only the heartbeat and the node's counters.
     fn commit_alone(&mut self) -> Result<()> {
         self.begun = Instant::now();
         match self.commit(&[], Group::default()) {
@@ -718,15 +717,15 @@ impl Writer {
         self.tell_full();
     }
 
-    /// There was no room a while ago. If there is some now everything goes on, else what only takes away does, if that
-    /// can be written.
+    /// Retries on a full disk: first all waiting batches, then those that only free space. Ends the full state once the
+    /// batches are committed and there is space for the reserve.
     fn retry(&mut self, now: Instant) -> Result<()> {
         let Some(Full { take_at, fits, .. }) = self.full else {
             return Ok(());
         };
         if self.opens(!fits)? {
             self.commit_while_full()?;
-            // who is connected stays so, however long there is no more room
+            // heartbeats go on while the disk is full, or a crash would expire connected sessions early
             if !self.is_stuck() && self.away.is_none() && self.committed_at + ALIVE_INTERVAL <= now
             {
                 self.say_alive()?;
@@ -748,8 +747,8 @@ impl Writer {
         Ok(())
     }
 
-    /// The reserve is there again, or the disk and the store's own files have as much together: on a small disk there may never be
-    /// more.
+    /// Allocates the reserve again, and returns whether the store may leave the full state. On a small disk the reserve
+    /// may never fit, so half of the free space in the store's own files counts too.
     fn has_reserve(&self) -> bool {
         let Some(reserve) = &self.reserve else {
             return !self.engine.is_overdrawn();
@@ -765,32 +764,33 @@ impl Writer {
         has_room
     }
 
-    /// The disk is full, and nothing fits.
+    /// Whether the disk is full and the last commit did not fit.
     fn is_stuck(&self) -> bool {
         self.full.as_ref().is_some_and(|full| !full.fits)
     }
 
-    /// Commits what waits where the store has room left, and notes whether it had.
+    /// Commits the waiting batches on a full disk, and notes whether they fitted.
     fn commit_while_full(&mut self) -> Result<()> {
         self.commit_waiting()?;
         let fits = self.waiting.is_empty();
         let own_bytes = if fits { self.engine.free_bytes() } else { 0 };
         if let Some(full) = &mut self.full {
             full.fits = fits;
-            // the reserve is for those who are not refused
+            // one reserve's worth stays free for operations that are never refused; needing two at first avoids flapping
             let least = if full.has_own_room { 1 } else { 2 };
             full.has_own_room = own_bytes >= least * RESERVE_BYTES;
         }
         Ok(())
     }
 
-    /// Whether the engine works; it is opened again if something fits on the disk, or without asking.
+    /// Reopens the engine if an error closed it, and returns whether it is usable. With `probes`, a test write must
+    /// succeed first.
     fn opens(&mut self, asks: bool) -> Result<bool> {
         let room = if asks { self.engine.room() } else { Ok(()) };
         match room.and_then(|()| self.engine.ready()) {
             Ok(was_closed) => {
                 if was_closed {
-                    // a commit whose sync failed may be there
+                    // a commit whose sync failed may be on disk after all
                     self.book.reopen(&*self.engine)?;
                 }
                 Ok(true)
@@ -801,7 +801,8 @@ impl Writer {
     }
 
     fn take_away(&mut self, now: Instant) -> Result<()> {
-        // shards wait for each other's answers: the order of their batches is free, but for those that were answered before
+        // Batches of different shards may be reordered, because a shard that depends on another's batch waits for its
+        // answer. So no batch may overtake one of its own shard, or one that has been answered.
         let mut held_up = 0;
         let all = std::mem::take(&mut self.waiting);
         let (takes, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|waiting| {
@@ -828,7 +829,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Looks at the size now and then, and compares it with the limit.
+    /// Measures the store's size when that is due, and compares it with `store-bytes`.
     fn look(&mut self, now: Instant) -> Result<()> {
         let written = self.numbers.written_bytes.load(Ordering::Relaxed);
         let is_due = self.looked_at.is_none_or(|at| at + LOOK_INTERVAL <= now)
@@ -865,7 +866,7 @@ impl Writer {
             }
             None => {}
         }
-        // what gives room back may go on by itself
+        // above the limit the checks go on without commits, because compaction frees space in the background
         self.is_looked_at = self.looks_above.is_none();
         self.looks_at_bytes = match self.looks_above {
             // on the disk rows take up to twice their bytes

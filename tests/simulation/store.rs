@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The store as it is shipped, without its thread, over rows in memory that outlive a simulated process.
+//! The real store without its thread, on an engine in memory that outlives a simulated process.
 //!
-//! It is compiled as a module of `store`, whose parts it needs, and knows no operation and no table by name.
+//! This file is compiled as a module of `store`, because it needs that module's private items. It names no operation
+//! and no table, so new ones need no change here.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -24,26 +25,27 @@ use crate::numbers::Lasting;
 use crate::simulation::lock;
 use crate::wiring;
 
-/// The commits of a process take up to one of these (ms), and now and then much longer.
+/// Each process draws one of these as the longest duration of its ordinary commits. One commit in [`STALL_ONE_IN`] may
+/// take up to [`STALL_MS`].
 const COMMIT_MS: [u64; 3] = [2, 10, 30];
 const STALL_MS: u64 = 300;
 const STALL_ONE_IN: u64 = 100;
-/// Room for all that a shard is given at a start: it takes nothing before all is there.
+/// Holds all chunks of a restore, because a simulated shard reads none before the restore has ended.
 const PORTIONS_MAX: usize = 1024;
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
-/// What a node has committed.
+/// A node's committed rows. Clones share them.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Disk {
     tables: Arc<Mutex<BTreeMap<Table, Arc<Rows>>>>,
-    /// As in redis: the epoch of who may commit, and the commits so far.
+    /// As in Redis: the epoch that may commit, and the number of commits so far.
     writer: Arc<Mutex<(u64, u64)>>,
-    /// Of who has this.
+    /// The epoch of this handle.
     epoch: u64,
 }
 
-/// Those of all nodes, where each can open the others'.
+/// The disks of all nodes, for scenarios in which a node can adopt another's store.
 pub(crate) struct Disks(pub(crate) Vec<Disk>);
 
 impl Disks {
@@ -56,7 +58,7 @@ impl Disks {
 }
 
 impl Estates for Disks {
-    /// A store with nothing to write is silent here, so nodes that live are inherited too.
+    /// An idle simulated store writes no heartbeat, so running nodes get adopted too.
     fn pulse_period(&self) -> Duration {
         Duration::from_millis(500)
     }
@@ -73,18 +75,18 @@ impl Estates for Disks {
 }
 
 impl Disk {
-    /// Counts a start on it.
+    /// Takes the disk over and counts a start on it.
     pub(crate) fn open(&mut self) -> anyhow::Result<Opened> {
         self.take_over()?;
         super::begin(Box::new(self.clone()), "simulated", Former::default())
     }
 
-    /// Somebody else has opened it since.
+    /// Whether another handle has taken the disk over.
     pub(crate) fn is_fenced(&self) -> bool {
         lock(&self.writer).0 != self.epoch
     }
 
-    /// Not locked while it is read: who scans one table looks into others.
+    /// A snapshot of a table. It holds no lock, because a scan's callback may read other tables.
     fn rows(&self, table: Table) -> Arc<Rows> {
         lock(&self.tables).entry(table).or_default().clone()
     }
@@ -161,23 +163,23 @@ impl Engine for Disk {
     }
 }
 
-/// In place of the store's thread: what waits when a commit ends is the next commit.
+/// Stands in for the store thread. The batches that arrive during one commit form the next commit.
 pub(crate) struct Writing {
     writer: Writer,
     disk: Disk,
-    /// A commit was refused: the process begins anew.
+    /// A commit was refused because the disk is fenced, so the process has to restart.
     pub(crate) is_refused: bool,
     to: Sender<ToWriter>,
     from: Receiver<ToWriter>,
     dice: Dice,
     commit_max_ms: u64,
-    /// The commit that is under way, and when it ends (ms).
+    /// The batches of the commit in progress, and the time at which it ends.
     begun: Vec<ToWriter>,
     due_ms: u64,
 }
 
 impl Writing {
-    /// Restores the store; what each shard takes its part from.
+    /// Restores the store. Also returns each shard's channel of restored operations.
     pub(crate) fn start(
         mut opened: Opened,
         disk: Disk,
@@ -194,7 +196,7 @@ impl Writing {
         let writer = Writer::new(Parts {
             engine: opened.engine,
             book: opened.book,
-            // it never waits: it is handed what has come
+            // unused: `turn` hands the batches to the writer
             from: lane::blocking().1,
             tell: inboxes.iter().cloned().map(tell).collect(),
             sync: opened.sync,
@@ -222,13 +224,13 @@ impl Writing {
         Ok((writing, restored))
     }
 
-    /// A shard's way to it.
+    /// The interface through which `shard` sends its batches.
     pub(crate) fn store(&self, shard: u8) -> Box<dyn Store> {
         let to = self.to.clone();
         Box::new(Handle { shard, to })
     }
 
-    /// A moment passes.
+    /// Begins a commit if none is in progress, and finishes it when it is due.
     pub(crate) fn turn(&mut self, now_ms: u64) {
         if self.begun.is_empty() {
             self.from.drain(&mut self.begun);
@@ -241,7 +243,7 @@ impl Writing {
         }
     }
 
-    /// The process ends: of the batches that were not answered the first few are on the disk, or all, or none.
+    /// Simulates a crash: a random prefix of the unanswered batches is committed, and the rest is lost.
     pub(crate) fn kill(mut self) {
         let mut waiting = Vec::new();
         self.from.drain(&mut waiting);
@@ -261,7 +263,7 @@ impl Writing {
         for batch in &self.begun {
             log::debug!("store commits {batch:?}");
         }
-        // with nothing to write it would go by the kernel's clock
+        // an idle turn would schedule heartbeats by the real clock, which is not deterministic
         if !self.begun.is_empty() {
             self.writer.turn(&mut self.begun);
         }

@@ -19,9 +19,9 @@ type WriteTable<'t> = redb::Table<'t, &'static [u8], &'static [u8]>;
 pub(super) struct Editor<'t, 'k> {
     table: Table,
     handle: WriteTable<'t>,
-    /// Rows that are still to be written, or removed if they have no value; ascending.
+    /// Pending rows in ascending key order. A row without a value is a removal.
     run: Vec<(&'k [u8], Option<&'k [u8]>)>,
-    /// Keys and values that were removed or replaced.
+    /// The size of the keys and values that were removed or replaced.
     freed_bytes: usize,
 }
 
@@ -93,7 +93,7 @@ impl<'t, 'k> Editor<'t, 'k> {
             while let Some(&(key, value)) = rows.peek() {
                 match cursor.insert_before(key, value) {
                     Ok(()) => _ = rows.next(),
-                    // a row that is not of the run lies before it
+                    // another row of the table lies before this key, so the cursor has to seek again
                     Err(CursorError::UnorderedKey) if key != first => break,
                     Err(CursorError::Storage(error)) => return Err(error.into()),
                     Err(other) => {
@@ -107,9 +107,9 @@ impl<'t, 'k> Editor<'t, 'k> {
     }
 }
 
-/// Whether `key` comes so closely behind `previous` that a pass over both meets few other rows. Only the speed depends on that.
+/// Whether `key` follows `previous` so closely that a pass over both meets few other rows. Only speed depends on this.
 fn is_next(table: Table, previous: &[u8], key: &[u8]) -> bool {
-    // the lowest byte of the counter in the key; a message id has its shard behind that
+    // the position of the counter's lowest byte; a message id ends with its shard's byte
     let from_end = match table {
         Table::Queue | Table::Flights | Table::Received => 1,
         Table::Bodies | Table::Owed | Table::Outbox => 2,
@@ -147,7 +147,7 @@ mod tests {
         assert!(!is_next(Table::Retained, b"a/1", b"a/2"));
     }
 
-    /// The runs have rows of other shards between their keys, keys without a row, and inserts in their middle.
+    /// The runs include keys without a row, other shards' rows between their keys, and inserts among removals.
     #[test]
     fn a_table_and_its_freed_bytes_are_those_of_a_map() -> anyhow::Result<()> {
         let database = Builder::new().create_with_backend(InMemoryBackend::new())?;

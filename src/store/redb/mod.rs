@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! redb: a copy-on-write B-tree in one file.
+//! The redb engine: a copy-on-write B-tree in one file.
 //!
-//! Each commit is one sync: pages and the header of the other slot are written, and a header is believed after a crash
-//! only if the checksums of all that it names are right. So a torn commit is none, and the one before it counts. Without
-//! a sync a commit would exist in this process alone, which is why there is no such thing here.
+//! A commit writes its pages and the inactive header slot, and syncs once. After a crash, redb trusts a header only if
+//! all its checksums match, so a torn commit falls back to the previous one. An unsynced redb commit would not even
+//! survive a killed process, so every commit here syncs.
 
 mod editor;
 
@@ -24,12 +24,12 @@ use super::budget::Budget;
 use super::engine::{Each, Engine, EngineError, Result, Row, Table, Walk, forget_unwritten, probe};
 use editor::Editor;
 
-/// What the kernel is asked to read at once (bytes): of more than a disk's `read_ahead_kb` it may leave out the rest.
+/// The size of one read-ahead request. The kernel may ignore what exceeds the disk's `read_ahead_kb`.
 const READ_AHEAD_BYTES: NonZeroU64 = NonZeroU64::new(128 << 10).expect("not zero");
 
 pub(crate) const FILE: &str = "corqtt.redb";
 
-/// What all rows together take: keys and values (bytes).
+/// A table with one row: the total size of all keys and values in the other tables.
 const USED: TableDefinition<'static, &'static str, u64> = TableDefinition::new("used");
 const USED_KEY: &str = "bytes";
 
@@ -37,15 +37,15 @@ type ReadTable = ReadOnlyTable<&'static [u8], &'static [u8]>;
 
 pub(crate) struct Redb {
     directory: PathBuf,
-    /// All tables as of the last commit, made by the first read after it; gone before the next one, so that pages which
-    /// that one frees can be used again.
+    /// A snapshot of all tables, opened by the first read after a commit. It is dropped before the next commit, so that
+    /// redb can reuse the pages that this commit frees.
     reader: OnceCell<Vec<ReadTable>>,
-    /// `None` after an error: it takes nothing more, and is opened again.
+    /// `None` after an error, until [`Engine::ready`] reopens the database.
     database: Option<Database>,
     used_bytes: u64,
-    /// Clients are told what is committed: the start is over.
+    /// The restore is over.
     serves: bool,
-    /// All pages are looked at when it is opened.
+    /// Verify all pages when the database is opened.
     checks: bool,
     budget: Budget,
 }
@@ -63,7 +63,7 @@ impl From<StorageError> for EngineError {
     }
 }
 
-/// The errors of redb's calls are that of its storage, or one that this use of it does not meet.
+/// Converts redb's error types. Their variants other than `Storage` are not expected here, and count as `Broken`.
 macro_rules! of_storage {
     ($($error:ident)+) => {
         $(impl From<$error> for EngineError {
@@ -79,8 +79,8 @@ macro_rules! of_storage {
 
 of_storage!(CommitError DatabaseError TableError TransactionError);
 
-/// All of the file will be read, page by page in an order that no disk is quick at: the kernel reads it from front to back
-/// meanwhile, unless it takes much of the memory.
+/// Asks the kernel to read the file sequentially in the background, because a restore reads all pages in random order.
+/// Skips a file that is larger than half of the available memory.
 fn read_ahead(path: &Path) {
     let path = path.to_owned();
     let run = move || -> std::io::Result<()> {
@@ -138,7 +138,7 @@ impl Redb {
 
     fn open_database(&mut self) -> Result<()> {
         let path = self.path();
-        // redb would begin anew in it, as if nothing had been there
+        // redb would silently create a new database in an empty file
         if std::fs::metadata(&path).is_ok_and(|file| file.len() == 0) {
             let text = format!("{FILE} is empty, and was not when it was made");
             return Err(EngineError::Broken(text));
@@ -149,7 +149,7 @@ impl Redb {
             .set_check_integrity_on_open(self.checks)
             .create(path)?;
         let _pinned = (!self.serves).then(|| database.begin_read()).transpose()?;
-        // every table is there from the beginning, so that reading never finds one missing
+        // create all tables now, so that no read finds one missing
         let transaction = database.begin_write()?;
         for table in Table::ALL {
             transaction.open_table(definition(table))?;
@@ -181,11 +181,11 @@ impl Redb {
         Ok(self.reader.get_or_init(|| tables))
     }
 
-    /// The bytes that are used from then on.
+    /// Commits `rows`. Returns the new total size of all keys and values.
     fn write(&self, rows: &mut dyn Iterator<Item = Row<'_>>) -> Result<u64> {
         let database = self.database()?;
-        // behind a commit redb frees what that one has left over, and keeps pages of its own in memory for that, which it looks
-        // for at each read from then on: a start, which reads everything, has half as much to do if somebody still reads those
+        // After a commit, redb frees the replaced pages and keeps bookkeeping pages in memory, which every later read
+        // has to look up. An open reader prevents that, and halves the work of a restore.
         let _pinned = (!self.serves).then(|| database.begin_read()).transpose()?;
         let transaction = database.begin_write()?;
         let mut used_bytes = self.used_bytes;
@@ -262,12 +262,12 @@ impl Engine for Redb {
     }
 
     fn bytes(&self) -> u64 {
-        // the file has holes
+        // the file is sparse
         std::fs::metadata(self.path()).map_or(0, |file| file.blocks() * 512)
     }
 
     fn used_bytes(&self) -> u64 {
-        // pages are between half full and full
+        // B-tree pages are between half full and full
         self.bytes().min(self.used_bytes / 2 * 3)
     }
 

@@ -13,14 +13,14 @@ use crate::settings::RedisSettings;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Long enough for a large commit while Redis rewrites its file, and over before clients are refused.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
-/// Nodes of a Redis Cluster that are remembered for the case that the configured one is down.
+/// The most nodes of a Redis Cluster to remember, in case the configured node is down.
 const KNOWN_MAX: usize = 16;
-/// How often that list is read again: nodes come and go while a connection lasts.
+/// How often the list of those nodes is refreshed, because nodes come and go while a connection lasts.
 const LEARN_INTERVAL: Duration = Duration::from_secs(10);
 const COMMANDS: &str =
     "EVAL, EVALSHA, HDEL, HGET, HINCRBY, HMGET, HSET, HSTRLEN, ZADD, ZRANGEBYLEX and ZREM";
 
-/// `KEYS`: two of the store's. `ARGV`: 1 to try a write that changes nothing, which a replica refuses.
+/// `KEYS`: two of the store's keys. `ARGV`: 1 to try a write that changes nothing, which a replica refuses.
 static PROBE: LazyLock<Lua> = LazyLock::new(|| {
     Lua::new("if ARGV[1] == '1' then redis.call('HDEL', KEYS[1], 'none') end return 1")
 });
@@ -41,7 +41,7 @@ impl Lua {
 pub(super) struct Link {
     connector: Connector,
     prefix: String,
-    /// Two keys of the store, which show a cluster where the store belongs.
+    /// Two of the store's keys, with which a probe makes a Redis Cluster redirect to their owner.
     keys: [String; 2],
     /// A replica will not do.
     needs_master: bool,
@@ -115,7 +115,7 @@ impl Link {
                 Err(error) => errors.push(error),
             }
         }
-        // a server that answered tells more than one that is down
+        // the error of a server that answered says more than that of one that is down
         let telling = errors
             .into_iter()
             .min_by_key(|error| error.cause == Cause::Network);
@@ -136,7 +136,7 @@ impl Link {
                 }
                 (_, None) => return Err(error),
                 (cause, Some(server)) => {
-                    // a server that Redis itself names is down only until its failover
+                    // a server that Redis itself named is down only until its failover, so callers should wait
                     let is_down = cause == Cause::Network;
                     let cause = if is_down { Cause::Busy } else { cause };
                     return Err(Error::new(cause, format!("{server}: {error}")));

@@ -1,18 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
-//! redis: a hash per table, and beside it a sorted set of its keys, since a hash has no order.
+//! The Redis engine: a hash per table, and a sorted set of that hash's keys for ordered scans.
 //!
 //! ```text
-//!   <prefix>:<node>:writer        start, commit, bytes, heir   who writes, and how far that one came
+//!   <prefix>:<node>:writer        start, commit, bytes, heir   the writer's epoch, last commit, total size, adoption flag
 //!   <prefix>:<node>:<table>       key -> value
 //!   <prefix>:<node>:<table>:keys  every key, with score 0
 //! ```
 //!
-//! * A commit is one script: all of it or nothing. It is refused for a writer of a lower epoch (`start`), so that a
-//!   process which was taken for dead changes nothing any more. A number that is not above the last one is a repeat: a
-//!   commit whose answer was lost is sent again, and what an old connection brings late changes nothing.
-//! * Where redis has a lower number than it had answered it has lost commits: it came back with an older file, or a
-//!   replica that lagged took over. The last ones are still here, and are sent again.
-//! * What "kept" means beyond that is up to redis: `appendonly` and `appendfsync`.
+//! * A commit is one atomic script. Redis refuses it from a writer with an older epoch (`start`), which fences a
+//!   process that was taken for dead.
+//! * Commits are numbered, and the script ignores a number that is not above the last one. A commit whose answer was
+//!   lost can thus be sent again, and a late one from an old connection changes nothing.
+//! * If Redis has a lower number than it had confirmed, it has lost commits: it restarted from an older file, or a
+//!   lagging replica took over. This process buffers its recent commits and replays them.
+//! * Beyond that, durability depends on Redis's `appendonly` and `appendfsync`.
 
 mod link;
 mod pages;
@@ -38,33 +39,33 @@ use super::reserve::RESERVE_BYTES;
 use crate::redis_client::{Cause, Connector, Error};
 use crate::settings::RedisSettings;
 
-/// How long a start waits for a failover to end, and how often it looks.
+/// How long a start waits for a failover to end, and the pause between its attempts.
 const START_PATIENCE: Duration = Duration::from_secs(15);
 const START_RETRY: Duration = Duration::from_millis(250);
 /// How long replicas may take to confirm a commit (ms).
 const REPLICAS_TIMEOUT_MS: u64 = 5_000;
-/// Rows of one page of a scan at most.
+/// The most rows in one page of a scan.
 const PAGE_ROWS: usize = 4096;
-/// The same for the first page while clients are served: most scans want the few rows of one client.
+/// The most rows in a scan's first page after the restore. Most scans then want the few rows of one client.
 const FIRST_PAGE_ROWS: usize = 16;
-/// Prefixes of one round trip, and rows that it brings of each at most.
+/// The most prefixes that one round trip fetches, and the most rows that it fetches of each.
 const PREFIXES_MAX: usize = 4096;
 const PREFIX_ROWS: usize = 64;
-/// A page ends with the row that brings it to so many bytes.
+/// A page ends with the row that takes it to this size.
 const PAGE_BYTES: usize = 1 << 20;
-/// An argument of a commit ends with the row that brings it to so many bytes: redis takes 512 MiB for one.
+/// A commit's argument ends with the row that takes it to this size. Redis accepts at most 512 MiB per argument.
 const PART_BYTES: usize = 64 << 20;
 
-/// What was read for the next commit, by table and key or prefix.
+/// Rows that were prefetched for the next commit, by table and key or prefix.
 type Fetched<T> = RefCell<HashMap<(Table, Vec<u8>), T>>;
 
-/// Commits that were answered.
+/// The latest confirmed commits, buffered for a replay if Redis loses them.
 #[derive(Default)]
 struct Recent {
-    /// The number of each, and its rows as they were sent; ascending.
+    /// Each commit's number and packed rows, in ascending order.
     commits: VecDeque<(u64, Vec<Vec<u8>>)>,
     bytes: usize,
-    /// The last one that is not among them any more.
+    /// The number of the last commit that was dropped from the buffer.
     forgotten: u64,
 }
 
@@ -87,24 +88,24 @@ impl Recent {
 
 pub(crate) struct Redis {
     link: Link,
-    /// Where it is, without what is secret.
+    /// The server's address without credentials, for logs and errors.
     place: String,
     prefix: String,
-    /// All of this node's keys begin so.
+    /// `<prefix>:<node>`, with which all of this store's keys begin.
     base: String,
-    /// The writer's key, then hash and keys of each table.
+    /// The writer key, then each table's hash and sorted set.
     keys: Vec<String>,
-    /// What the log was told last.
+    /// The settings of Redis that were last checked for warnings.
     durability: Option<Durability>,
     budget: Budget,
-    /// The epoch of this writer; 0: it only reads.
+    /// This writer's epoch; 0 for a reader.
     start: u64,
-    /// Commits that were answered, or refused.
+    /// The last commit number that is used up: confirmed, or refused because Redis was full.
     commits: u64,
-    /// The number of the last one that was answered.
+    /// The number of the last confirmed commit.
     answered: u64,
     recent: Recent,
-    /// What was read for the last one may have been without what redis had lost.
+    /// Lost commits were replayed, so earlier reads may have missed their rows.
     is_misled: Cell<bool>,
     /// Set while Redis is full: the size of all rows up to which commits exceed `maxmemory` (bytes). Like the reserve of an
     /// embedded store, this lets clients connect and empty their queues.
@@ -112,13 +113,13 @@ pub(crate) struct Redis {
     used_bytes: Cell<u64>,
     fetched: Fetched<Option<Vec<u8>>>,
     fetched_prefixes: Fetched<Arc<[Entry]>>,
-    /// Only until clients are served.
+    /// A read cache for the restore; `None` afterwards.
     pages: RefCell<Option<PageCache>>,
-    /// So many replicas have a commit before clients are told.
+    /// How many replicas must have a commit before it counts as durable.
     replicas: u8,
-    /// They are: what a start does it does again.
+    /// The restore is over. A restore's commits do not wait for replicas, because the next restore would repeat them.
     serves: bool,
-    /// It is another node's.
+    /// This is the orphaned store of another node.
     is_heir: bool,
 }
 
@@ -132,7 +133,7 @@ impl From<Error> for EngineError {
     }
 }
 
-/// Where a redis of these settings is, for people.
+/// The address and database of Redis, for logs and errors.
 pub(crate) fn place(settings: &RedisSettings) -> String {
     Connector::new(settings).map_or_else(
         |_| "redis".to_owned(),
@@ -141,7 +142,7 @@ pub(crate) fn place(settings: &RedisSettings) -> String {
 }
 
 impl Redis {
-    /// Connects to the store of that node, to read.
+    /// Connects to the store of `node`, as a reader.
     pub(crate) fn open(settings: &RedisSettings, node: &str) -> Result<Self> {
         let mut redis = Self::new(settings, node)?;
         redis.link.connect()?;
@@ -149,7 +150,7 @@ impl Redis {
         Ok(redis)
     }
 
-    /// Connects to this node's own store, to read all of it. Waits for a Redis that is loading or failing over.
+    /// Connects to this node's own store, with a cache for reading all of it. Waits while Redis is loading or failing over.
     pub(crate) fn open_own(
         settings: &RedisSettings,
         node: &str,
@@ -244,7 +245,7 @@ impl Redis {
         others
     }
 
-    /// Takes it over from a node that is taken for dead.
+    /// Takes the store over from a node that is taken for dead.
     pub(crate) fn inherit(&mut self) -> Result<()> {
         self.is_heir = true;
         self.begin_epoch()
@@ -267,7 +268,7 @@ impl Redis {
         }
     }
 
-    /// Why this writer's epoch is over.
+    /// The error for a writer that has been fenced, by an adopter or by another process with the same node name.
     fn fenced(&self) -> Result<EngineError> {
         let writer = self.writer();
         let heir: Option<bool> =
@@ -281,7 +282,7 @@ impl Redis {
         )))
     }
 
-    /// Logs dangerous settings of Redis when they are new: another master may have others.
+    /// Warns of settings of Redis that can lose data, if they have changed. A new master may have other settings.
     fn warn_of_settings(&mut self) {
         let durability = Durability::of(&self.link);
         if self.link.is_connected() && self.durability.as_ref() != Some(&durability) {
@@ -290,11 +291,11 @@ impl Redis {
         }
     }
 
-    /// Looks whether it still has what it had answered: with `appendfsync everysec` it may come back without, and so may a
-    /// replica take over. What it lacks it gets again.
+    /// Replays the confirmed commits that Redis has lost, after a restart with `appendfsync everysec` or a failover.
+    /// Fails with `Broken` if the buffer does not reach back far enough.
     fn look_for_loss(&self) -> Result<()> {
         let (start, held) = self.position()?;
-        // the numbers of another writer say nothing, and the next commit is refused
+        // a newer epoch has its own commit numbers, and the next commit will find this writer fenced
         if start > self.start || start == self.start && held >= self.answered {
             return Ok(());
         }
@@ -306,7 +307,7 @@ impl Redis {
         }
         let commits = &self.recent.commits;
         let from = commits.partition_point(|(number, _)| *number <= held);
-        // what was read for the next one may have been without them
+        // the next commit may have been built from reads that missed the lost rows
         self.is_misled.set(true);
         let mut last = held;
         for (number, parts) in commits.range(from..) {
@@ -317,8 +318,8 @@ impl Redis {
         Ok(())
     }
 
-    /// Sends a commit behind the one with the number `after`. Answers what all rows take (bytes); `None`: another process writes
-    /// now.
+    /// Sends commit `number`, which Redis applies only if it has commit `after`. Returns the size of all rows in bytes,
+    /// or `None` if another process has taken the store over.
     fn send(
         &self,
         number: u64,
@@ -329,7 +330,7 @@ impl Redis {
         let arguments = (self.start, number, after, overdraws, parts);
         let bytes: Option<i64> = self.link.run(&COMMIT, &self.keys, arguments)?;
         if bytes.is_some_and(|bytes| bytes < 0) {
-            // it is completed when it is reached again
+            // reconnecting replays the lost commits
             self.link.disconnect();
             return Err(EngineError::Away(format!(
                 "{} has lost what it had taken last",
@@ -339,7 +340,7 @@ impl Redis {
         Ok(bytes.map(i64::unsigned_abs))
     }
 
-    /// A replica that takes over has what was acknowledged only if it had it by then.
+    /// Waits until `redis.replicas` replicas have the last commit, so that a failover cannot lose it.
     fn await_replicas(&self) -> Result<()> {
         if self.replicas == 0 || !self.serves {
             return Ok(());
@@ -358,7 +359,7 @@ impl Redis {
                     self.place, self.replicas
                 )))
             }
-            // the commit is there, whatever this says
+            // the commit has been applied, and `Full` would claim that nothing changed
             Err(EngineError::Full(why)) => Err(EngineError::Away(why)),
             Err(error) => Err(error),
         }
@@ -434,7 +435,7 @@ impl Redis {
     }
 }
 
-/// Pairs the keys and values that a script answers in turn.
+/// Pairs up a script's answer of alternating keys and values.
 fn entries(flat: Vec<Vec<u8>>) -> Vec<Entry> {
     let mut flat = flat.into_iter();
     std::iter::from_fn(|| flat.next().zip(flat.next())).collect()
@@ -450,7 +451,7 @@ fn bound_above(prefix: &[u8]) -> Vec<u8> {
 
 #[cfg(test)]
 impl Redis {
-    /// As if the connection had broken between the last commits and their answers.
+    /// Acts as if the connection had broken before the answers to the last `count` commits arrived.
     pub(crate) fn lose_answers(&mut self, count: u64) {
         self.commits -= count;
         self.answered -= count;
@@ -467,14 +468,14 @@ impl Engine for Redis {
             self.forget_reads(Table::ALL);
             self.link.connect()?;
             if let Err(error) = self.look_for_loss() {
-                // the next attempt looks again
+                // without a connection, the next attempt checks again
                 self.link.disconnect();
                 return Err(error);
             }
             log::debug!(place = self.place; "connected to redis service");
             self.warn_of_settings();
         }
-        // mostly nothing has to be read again: it has what it had, and what was sent is sent once more
+        // unless commits were replayed, Redis has the same rows, and the pending commit can be sent unchanged
         Ok(self.is_misled.get())
     }
 
@@ -521,11 +522,11 @@ impl Engine for Redis {
         let answer = self.send(number, self.answered, overdraws, &parts);
         if matches!(answer, Err(EngineError::Full(_))) {
             self.allow_overdraft();
-            // what is sent instead may be something else, and an old connection may still bring this
+            // use up the number: the next commit may have other rows, and this one may still arrive on an old connection
             self.commits = number;
         }
         let Some(bytes) = answer? else {
-            // or it is another redis than before, or has become a replica
+            // the epoch also differs if Redis has lost data or has become a replica
             self.link.check()?;
             self.look_for_loss()?;
             return Err(self.fenced()?);
@@ -599,7 +600,7 @@ impl Engine for Redis {
         if let Some(page) = self.cached_page(table, key) {
             return Ok(page.value(key));
         }
-        // messages are large, and are asked for in no order
+        // bodies and retained messages are large and read in random order, so a whole page would be wasted
         if self.pages.borrow().is_some() && !matches!(table, Table::Bodies | Table::Retained) {
             return Ok(self.page(table, key, PAGE_ROWS)?.value(key));
         }
@@ -617,7 +618,7 @@ impl Engine for Redis {
             let Some((last, _)) = page.rows.last().filter(|_| !page.is_last) else {
                 return Ok(());
             };
-            // the next key that there can be
+            // the smallest key after `last`
             from = [last.as_slice(), &[0]].concat();
             rows_max = PAGE_ROWS.min(rows_max * 4);
         }
@@ -653,11 +654,11 @@ impl Engine for Redis {
     }
 }
 
-/// Rows as MessagePack arrays: `array 32`, then numbers, `str 32` and `false`.
+/// Packs rows into MessagePack arrays (`array 32`). A row is its table's number, its key, and its value or `false`.
 #[derive(Default)]
 struct Packed {
     parts: Vec<Vec<u8>>,
-    /// Of the last part, whose length is written at the end.
+    /// The rows in the last part, whose length is written when the part ends.
     rows: u32,
 }
 
@@ -674,7 +675,7 @@ impl Packed {
         let Some(part) = self.parts.last_mut() else {
             return;
         };
-        // below 128: a number is itself
+        // MessagePack encodes a number below 128 as itself
         part.push(table as u8);
         push_text(part, key);
         match value {

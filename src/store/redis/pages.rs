@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Pages of tables that a start has read. A start asks for the rows of one client after another, in the order of their keys,
-//! so one page answers thousands of questions.
+//! A cache of table pages for the restore. A restore reads one client after another in key order, so one page answers
+//! thousands of reads.
 
 use std::sync::Arc;
 
@@ -9,7 +9,7 @@ use crate::store::engine::Table;
 /// A key and its value.
 pub(super) type Entry = (Vec<u8>, Vec<u8>);
 
-/// What the allocator and the vector spend on a row (bytes).
+/// The memory that the allocator and the vector spend on a row.
 const ROW_OVERHEAD_BYTES: usize = 96;
 
 /// Consecutive rows of a table.
@@ -58,7 +58,7 @@ impl PageCache {
         }
     }
 
-    /// The page that has `key`, if the table has it.
+    /// The cached page whose range covers `key`.
     pub(super) fn find(&self, table: Table, key: &[u8]) -> Option<Arc<Page>> {
         let pages = self.tables[table as usize].iter().rev();
         let mut pages = pages.map(|(page, _)| page);
@@ -76,7 +76,7 @@ impl PageCache {
         }
     }
 
-    /// The table has changed.
+    /// Drops the pages of a table that has changed.
     pub(super) fn forget(&mut self, table: Table) {
         self.tables[table as usize].clear();
     }

@@ -5,9 +5,11 @@ use std::sync::LazyLock;
 
 use super::link::Lua;
 
-/// `KEYS`: the writer's, then hash and keys of each table. `ARGV`: epoch, number of the commit, that of the last one that was
-/// answered, 1 to exceed `maxmemory`, rows in one or more MessagePack arrays of table, key and value or false. Answers what all rows take (bytes), -1 if
-/// a commit before it is lost, or false if the epoch is over.
+/// Applies one commit.
+///
+/// `KEYS`: the writer key, then each table's hash and sorted set. `ARGV`: the epoch, the commit's number, the last
+/// confirmed number, 1 to exceed `maxmemory`, then the rows as MessagePack arrays of table, key, and value or false.
+/// Returns the size of all rows in bytes, -1 if an earlier commit is lost, or false if the epoch differs.
 ///
 /// Redis checks `maxmemory` only at a script's first write, and not for a deletion. Redis cannot roll back, so each command is
 /// first tried without effect: one that is denied must not fail in the middle.
@@ -49,8 +51,8 @@ return bytes
     )
 });
 
-/// `KEYS`: the writer's. `ARGV`: whether the writer adopts the store. Answers the new epoch, in which commits count from zero.
-/// Begins with a deletion, so that it works at `maxmemory`.
+/// `KEYS`: the writer key. `ARGV`: whether the writer adopts the store. Returns the new epoch, in which commits count
+/// from zero. Begins with a deletion, so that it works at `maxmemory`.
 pub(super) static BEGIN_EPOCH: LazyLock<Lua> = LazyLock::new(|| {
     Lua::new(
         r"
@@ -63,19 +65,19 @@ return epoch
     )
 });
 
-/// `KEYS`: hash and keys of a table. Changes nothing, and fails while Redis is full.
+/// `KEYS`: a table's hash and sorted set. Changes nothing, and fails while Redis is full.
 pub(super) static ROOM: LazyLock<Lua> =
     LazyLock::new(|| Lua::new("return redis.call('ZADD', KEYS[2], 'XX', 0, '')"));
 
-/// `KEYS`: the writer's. Writes something, since replicas are awaited only for what a connection wrote, and a repeated commit
-/// writes nothing. A script that began with a deletion goes on however full the memory is.
+/// `KEYS`: the writer key. Makes a dummy write: `WAIT` covers only this connection's writes, and a repeated commit
+/// writes nothing. Begins with a deletion, so that it works at `maxmemory`.
 pub(super) const TOUCH: &str = r"
 redis.call('HDEL', KEYS[1], 'awaited')
 return redis.call('HSET', KEYS[1], 'awaited', 1)
 ";
 
-/// `KEYS`: hash and keys of a table. `ARGV`: the first key in the form of ZRANGEBYLEX, rows and bytes of a page at most.
-/// Answers keys and values in turn.
+/// `KEYS`: a table's hash and sorted set. `ARGV`: the first key in the form of ZRANGEBYLEX, then the page's limits in
+/// rows and bytes. Returns alternating keys and values.
 pub(super) static PAGE: LazyLock<Lua> = LazyLock::new(|| {
     Lua::new(
         r"
@@ -92,8 +94,8 @@ return found
     )
 });
 
-/// `KEYS`: as for [`COMMIT`]. `ARGV`: rows of a range and bytes of the answer at most, then the table and both bounds of each
-/// range. Answers the keys and values of each range that it came to.
+/// `KEYS`: as for [`COMMIT`]. `ARGV`: the row limit per range, the byte limit of the answer, then each range's table
+/// and both bounds. Returns the keys and values of each range, until the byte limit is reached.
 pub(super) static RANGES: LazyLock<Lua> = LazyLock::new(|| {
     Lua::new(
         r"

@@ -15,7 +15,7 @@ use crate::store::rows;
 const SCANS_MAX: usize = 100;
 const SCAN_KEYS: usize = 10_000;
 const OTHERS_MAX: usize = 64;
-/// A running broker with sessions writes at least every 10 s (ms).
+/// A store without a heartbeat for this long has no running broker, which would write one every 10 s if it has sessions.
 const SILENCE_MS: u64 = 30_000;
 
 /// The settings of Redis that can lose data; `None` where Redis does not tell.
@@ -64,7 +64,7 @@ impl Durability {
 pub(in crate::store) struct OtherStore {
     pub(in crate::store) node: String,
     pub(in crate::store) has_sessions: bool,
-    /// Its broker wrote a moment ago.
+    /// The store's last heartbeat is younger than [`SILENCE_MS`].
     pub(in crate::store) is_recent: bool,
 }
 
@@ -88,7 +88,7 @@ pub(super) fn other_stores(link: &Link, prefix: &str, place: &str) -> Vec<OtherS
         };
         let names = keys.iter().filter_map(|key| {
             let rest = key.strip_prefix(prefix)?.strip_prefix(':')?;
-            // a colon belongs to a longer prefix
+            // a name with a colon belongs to a longer prefix
             rest.strip_suffix(":writer")
                 .filter(|node| !node.contains(':'))
         });

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Stores that an heir can open: redis, and what stands for it in the simulation. Both have to do the same.
+//! Tests of adoption, run against both Redis and the simulation's disk to show that the two behave alike.
 
 use corqtt_port::estate::{Estates, Onward};
 use corqtt_port::outbox::Parcel;
@@ -17,7 +17,7 @@ const ONWARD: Onward = Onward {
     index: 9,
 };
 
-/// Each as its own node has it, and as the others do.
+/// For Redis and for the simulated disk: a store as its own node uses it, and the other nodes' access to it.
 fn both() -> [(Reopened, Box<dyn Estates>); 2] {
     let (server, disk) = (Arc::new(Server::start()), Disk::default());
     let disks = Disks(vec![disk.clone()]);
@@ -35,14 +35,14 @@ fn both() -> [(Reopened, Box<dyn Estates>); 2] {
     ]
 }
 
-/// A commit that makes it a store of this build.
+/// Commits the format row, without which no adopter opens the store.
 fn write_format(store: &mut Reopened) -> engine::Result<()> {
     let mut group = Group::default();
     group.set(Table::Meta, FORMAT, rows::FORMAT.to_be_bytes().into());
     store.open().commit(group)
 }
 
-/// A message for each serial, whose topic says its stream and number.
+/// A batch with one message per serial. Each topic is `STREAM/NUMBER`.
 fn parcels(serials: &[(u64, u64)]) -> routes::Batch {
     let mut batch = routes::Batch::new(ShardId(0), 1);
     for &(stream, number) in serials {
