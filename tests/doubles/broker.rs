@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The broker with edges that answer late and out of order: auth, store, and the marks between shards. The behaviour
-//! suites run against it as they do against the broker itself. `CORQTT_DOUBLES_SEED` repeats a run.
+//! The broker with test doubles that answer late and out of order: auth, the store, and the cumulative acks between
+//! shards. The behaviour suites run against it as against the real broker. `CORQTT_DOUBLES_SEED` repeats a run.
 
 use std::process::ExitCode;
 

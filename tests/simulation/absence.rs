@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! One node is killed and stays away while the others work on. Nothing may wait for it, and it may undo nothing.
+//! One node is killed and stays away while the others work on. No message may wait for that node, and its return may
+//! undo nothing.
 //!
 //! ```text
 //!  retain, subscribe ─► kill ─► publish to a group, remove ─► the others may restart ─► it returns
@@ -15,7 +16,7 @@ const GROUP: &str = "$share/g/jobs";
 const REMOVED: [&str; 3] = ["r/0", "r/1", "r/2"];
 const KEPT: &str = "r/kept";
 const JOBS: usize = 30;
-/// A lost link is noticed, and its messages are rerouted, within so long (ms).
+/// The time within which a lost link must be noticed and its messages rerouted.
 const REROUTED_MS: u64 = 8_000;
 
 /// A world in which one node is absent.
@@ -34,12 +35,12 @@ impl Absence {
         }
     }
 
-    /// Lives through it: what there was to see, and what was wrong.
+    /// Runs the scenario. Returns a summary and the violations.
     pub(super) fn run(mut self) -> anyhow::Result<(String, Vec<String>)> {
         self.world.found_with_stores()?;
         let others = [1, 2].map(|step| (self.absent + step) % NODES);
         let publisher = self.connect("publisher", others[0], false)?;
-        // the publisher's node may have no member of its own
+        // in half of the seeds, the publisher's node has no member of the group
         let first = usize::from(self.world.chance(2));
         for node in others[first..].iter().copied().chain([self.absent]) {
             let is_kept = self.world.chance(3);

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A client's end of a connection: MQTT 5 in bytes, as far as simulated clients speak it.
+//! A client's socket, with a minimal MQTT 5 encoder and decoder that is independent of the broker's.
 
 use std::io::{ErrorKind, Read, Write};
 use std::os::unix::net::UnixStream;
 
-/// What a client reads at a time (bytes).
+/// The size of one read.
 const READ_BYTES: usize = 16 << 10;
 
 /// A packet from the broker.
@@ -41,11 +41,11 @@ pub(super) const UNSUBACK: u8 = 11;
 pub(super) struct Wire {
     stream: UnixStream,
     come: Vec<u8>,
-    /// What the kernel has not taken yet.
+    /// Bytes that the kernel has not accepted yet.
     left: Vec<u8>,
 }
 
-/// What a CONNECT says.
+/// The fields of a CONNECT.
 #[derive(Clone, Debug)]
 pub(super) struct Hello<'a> {
     pub(super) client_id: &'a str,
@@ -90,7 +90,7 @@ impl Wire {
         self.flush();
     }
 
-    /// What cannot be sent is lost with the connection, whose end is read next.
+    /// Ignores write errors, because the next read reports the closed connection.
     fn flush(&mut self) {
         while !self.left.is_empty()
             && let Ok(sent) = self.stream.write(&self.left)
@@ -136,7 +136,7 @@ impl Wire {
         self.publish_with(u8::from(retain), packet_id, topic, qos, of);
     }
 
-    /// With DUP.
+    /// Publishes with the DUP flag.
     pub(super) fn publish_again(&mut self, packet_id: u16, topic: &str, qos: u8, of: &str) {
         self.publish_with(0b1000, packet_id, topic, qos, of);
     }
@@ -151,7 +151,7 @@ impl Wire {
         self.send(0x30 | qos << 1 | flags, &body);
     }
 
-    /// PUBACK, PUBREC, PUBREL or PUBCOMP.
+    /// Sends PUBACK, PUBREC, PUBREL or PUBCOMP.
     pub(super) fn answer(&mut self, kind: u8, packet_id: u16) {
         let flags = if kind == PUBREL { 2 } else { 0 };
         self.send(kind << 4 | flags, &packet_id.to_be_bytes());
@@ -161,7 +161,7 @@ impl Wire {
         self.send(0xE0, &[]);
     }
 
-    /// What has come; `None` behind it: the connection has ended.
+    /// The packets that have arrived. A final `None` means that the connection has ended.
     pub(super) fn receive(&mut self) -> Vec<Option<Packet>> {
         self.flush();
         let mut buffer = [0; READ_BYTES];
@@ -185,7 +185,7 @@ impl Wire {
     }
 }
 
-/// A number of variable length, and the bytes behind it.
+/// Decodes a Variable Byte Integer, and returns it with the remaining bytes.
 fn number(bytes: &[u8]) -> Option<(usize, &[u8])> {
     let mut value = 0;
     for (at, byte) in bytes.iter().enumerate() {
@@ -197,7 +197,7 @@ fn number(bytes: &[u8]) -> Option<(usize, &[u8])> {
     None
 }
 
-/// The first packet that is there as a whole, and its length.
+/// Decodes the first packet if it is complete, and returns it with its length.
 fn first_packet(bytes: &[u8]) -> Option<(Packet, usize)> {
     let (first, rest) = bytes.split_first()?;
     let (length, rest) = number(rest)?;

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! In place of raft: one log that all members get, each when it can. It stalls, elects whom it likes among those who can lead,
-//! and a leader that is cut off goes on thinking that it leads. What is written may be agreed on though its writer hears of
-//! no answer, as with raft.
+//! Stands in for Raft: one shared log, which each member applies at its own pace.
+//!
+//! The log stalls at random, and elects any voter that reaches a quorum. A leader that is cut off still believes that
+//! it leads. As in Raft, an entry may be committed although its proposer gets no answer.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex};
@@ -19,27 +20,28 @@ use tokio::sync::oneshot;
 use super::BoxFuture;
 use crate::simulation::lock;
 
-/// How long it takes to agree on something, and to say that a leader leads (ms).
+/// The longest time to commit an entry or to confirm the leadership.
 const AGREE_MS: u64 = 15;
-/// Followers are behind by so much (ms), and now and then by more.
+/// The longest usual lag of a follower. Now and then a follower lags by up to [`LAG_MAX_MS`].
 const LAG_MS: u64 = 30;
 const LAG_MAX_MS: u64 = 800;
-/// An election comes so long after the last leader was gone (ms).
+/// The range of the delay between the loss of a leader and the next election.
 const ELECTION_MS: (u64, u64) = (300, 900);
-/// A follower that hears nothing for so long knows no leader (ms).
+/// A follower forgets its leader after hearing nothing for this long.
 const FORGET_MS: u64 = 700;
-/// Nothing is agreed on for so long (ms), now and then.
+/// The longest random stall, in which nothing is committed.
 const STALL_MS: u64 = 1_000;
 const STALL_ONE_IN: u64 = 4_000;
-/// A leader gives way though nothing is wrong.
+/// The chance per step of an election although the leader is healthy.
 const GIVE_WAY_ONE_IN: u64 = 10_000;
-/// What another node has proposed may have been given up on its way, and come again later than what followed it (ms).
+/// A proposal from another node may be committed a second time, up to this much later. That models a retry whose first
+/// attempt arrives after later proposals.
 const AGAIN_MS: u64 = 1_500;
 const AGAIN_ONE_IN: u64 = 40;
 /// Entries between two snapshots of a node.
 const SNAPSHOT_ENTRIES: u64 = 30;
 
-/// Who votes, and who listens.
+/// The voters and learners of the Raft group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 struct Members {
     voters: BTreeSet<NodeId>,
@@ -62,7 +64,7 @@ impl Logged {
     }
 }
 
-/// Tables as a node has them on its disk.
+/// A snapshot of the state machine, as on a node's disk.
 #[derive(Clone, Debug)]
 struct Snapshot {
     index: u64,
@@ -70,37 +72,37 @@ struct Snapshot {
     members: Members,
 }
 
-/// The log, and what is known of it where.
+/// The committed log, and what each node has stored of it.
 #[derive(Debug)]
 struct Group {
     dice: Dice,
     now_ms: u64,
-    /// Entry 1 is the first.
+    /// The entry with index 1 comes first.
     log: Vec<Logged>,
     members: Members,
     term: u64,
     leader: Option<NodeId>,
-    /// When somebody is elected, while nobody can lead.
+    /// The time of the next election, while there is no working leader.
     election_ms: Option<u64>,
     stalled_until_ms: u64,
-    /// What each entry costs the leader, one after the other (ms); 0: its disk keeps up with anything.
+    /// The time that the leader needs to sync each entry, one after another; 0 for an infinitely fast disk.
     sync_ms: u64,
-    /// When the leader has synced all that it was given.
+    /// When the leader will have synced all entries that it has been given.
     synced_ms: u64,
     /// The most proposals that have waited at a leader.
     waiting_peak: usize,
-    /// What its leader was about to have agreed on, in order.
+    /// The leader's uncommitted entries, in order. A new leader may commit some of them.
     offered: Vec<Bytes>,
-    /// What comes again, and when (ms).
+    /// The entries that will be committed a second time, and when (ms).
     again: Vec<(u64, Bytes)>,
     snapshots: BTreeMap<NodeId, Snapshot>,
     /// The payload of each will that was announced, and when (ms).
     wills: Vec<(String, u64)>,
-    /// The members as each node's own log has them.
+    /// The membership according to each node's own log.
     known: BTreeMap<NodeId, Members>,
 }
 
-/// One for all nodes of a cluster.
+/// A handle to the log that all nodes share.
 #[derive(Clone, Debug)]
 pub(super) struct Log(Arc<Mutex<Group>>);
 
@@ -112,7 +114,7 @@ impl Group {
         self.log.len() as u64
     }
 
-    /// It is agreed on; its index.
+    /// Commits an entry and returns its index.
     fn agree(&mut self, what: Logged) -> u64 {
         self.log.push(what);
         let index = self.last();
@@ -164,7 +166,7 @@ impl Group {
         self.term += 1;
         self.synced_ms = self.now_ms;
         self.election_ms = None;
-        // the new one may have had some of what the former one had sent
+        // the new leader may have received some of the former leader's uncommitted entries
         let offered = std::mem::take(&mut self.offered);
         if self.leader != Some(chosen) {
             let kept = self.dice.roll() as usize % (offered.len() + 1);
@@ -173,7 +175,7 @@ impl Group {
             }
         }
         self.leader = Some(chosen);
-        // one of its own term, before anything is confirmed
+        // as in Raft, a new leader first commits an entry of its own term
         self.agree(Logged::Blank);
     }
 }
@@ -219,7 +221,7 @@ impl Log {
         })))
     }
 
-    /// Time goes on.
+    /// Advances the log by one step, which may begin a stall or hold an election.
     pub(super) fn turn(&self, now_ms: u64, reaches: Reach<'_>) {
         let mut group = lock(&self.0);
         group.now_ms = now_ms;
@@ -229,13 +231,13 @@ impl Log {
         group.elect(reaches);
     }
 
-    /// No more stalls, for a while.
+    /// Ends the current stall and the slow commits. Random stalls can still happen later.
     pub(super) fn go_on(&self) {
         lock(&self.0).stalled_until_ms = 0;
         self.set_sync_ms(0);
     }
 
-    /// From now on each entry takes the leader so long. What it was given before takes its time all the same.
+    /// Sets the time that the leader needs for each later entry. Entries that already wait keep their times.
     pub(super) fn set_sync_ms(&self, sync_ms: u64) {
         lock(&self.0).sync_ms = sync_ms;
     }
@@ -245,7 +247,7 @@ impl Log {
         lock(&self.0).wills.clone()
     }
 
-    /// The index of the last entry that is agreed on.
+    /// The index of the last committed entry.
     pub(super) fn last(&self) -> u64 {
         lock(&self.0).last()
     }
@@ -255,11 +257,11 @@ impl Log {
         lock(&self.0).waiting_peak
     }
 
-    /// A process of a node begins, with what it had on its disk.
+    /// Creates the replica for a new process of node `me`, from that node's last snapshot.
     pub(super) fn open(&self, me: NodeId, mut on_applied: OnApplied) -> Arc<Part> {
         let snapshot = {
             let mut group = lock(&self.0);
-            // who was killed does not lead by the vote that it had
+            // a restarted leader has to be elected again
             group.leader = group.leader.filter(|leader| *leader != me);
             group.snapshots.get(&me).cloned()
         };
@@ -291,14 +293,14 @@ impl Log {
     }
 }
 
-/// Something that a node that leads, or thinks so, is to have agreed on.
+/// A proposal at a node that leads, or believes so.
 #[derive(Debug)]
 struct Writing {
     what: Logged,
     due_ms: u64,
-    /// It came over a link.
+    /// Another node proposed the entry.
     is_anothers: bool,
-    /// Its index, once it is agreed on.
+    /// Set once the entry is committed.
     index: Option<u64>,
     answer: oneshot::Sender<Result<Agreed, RaftFailure>>,
 }
@@ -310,7 +312,7 @@ struct Confirming {
     answer: oneshot::Sender<Result<u64, RaftFailure>>,
 }
 
-/// What one process knows.
+/// One process's view of the Raft group.
 #[derive(Debug, Default)]
 struct View {
     applied: u64,
@@ -318,15 +320,15 @@ struct View {
     members: Members,
     leader: Option<NodeId>,
     term: u64,
-    /// When it heard of a leader last, or of a quorum as one.
+    /// When the process last heard from the leader, or as leader from a quorum.
     heard_ms: u64,
-    /// It gets nothing before (ms).
+    /// The process receives no entries before this time.
     lags_until_ms: u64,
     writing: Vec<Writing>,
     confirming: Vec<Confirming>,
 }
 
-/// A process of a member.
+/// One process's replica of the log, with its state machine.
 pub(super) struct Part {
     me: NodeId,
     log: Log,
@@ -336,7 +338,7 @@ pub(super) struct Part {
 }
 
 impl Part {
-    /// What has come meanwhile; on the node's thread.
+    /// Does one step's work as leader or follower, on the node's runtime.
     pub(super) fn turn(&self, reaches: Reach<'_>) {
         let mut group = lock(&self.log.0);
         let mut view = lock(&self.view);
@@ -378,10 +380,11 @@ impl Part {
         }
     }
 
-    /// As somebody who thinks that it leads.
+    /// Commits and confirms what is due if this node still leads. Fails the pending requests if it has learned of a new
+    /// leader.
     fn lead(&self, group: &mut Group, view: &mut View, reaches: Reach<'_>) {
         let now_ms = group.now_ms;
-        // one that was elected again without having noticed is another leader
+        // a re-election that the node has not noticed yet is a new term, and counts as a new leader
         let leads = group.leader == Some(self.me) && group.term == view.term;
         if leads && group.has_quorum(self.me, reaches) {
             view.heard_ms = now_ms;
@@ -389,7 +392,7 @@ impl Part {
                 return;
             }
             for writing in view.writing.iter_mut() {
-                // one after the other
+                // entries commit in order
                 if writing.due_ms > now_ms {
                     break;
                 }
@@ -438,7 +441,7 @@ impl Part {
     fn next_entries(&self, group: &mut Group, view: &mut View) -> Vec<Logged> {
         let from = view.applied as usize;
         let missing = group.log.len() - from;
-        // some at a time, or all
+        // a follower sometimes gets only a part of the missing entries
         let count = match group.dice.roll() % 4 {
             0 if missing > 1 && group.leader != Some(self.me) => {
                 1 + group.dice.roll() as usize % missing
@@ -448,7 +451,7 @@ impl Part {
         group.log[from..from + count].to_vec()
     }
 
-    /// Whoever is far behind may get another one's tables in place of the entries.
+    /// A follower that is far behind may get another node's snapshot in place of the entries.
     fn snapshot_from(&self, group: &mut Group, view: &View) -> Option<Snapshot> {
         let later = |each: &&Snapshot| each.index > view.applied + SNAPSHOT_ENTRIES / 2;
         let mut all = group.snapshots.values();
@@ -535,12 +538,12 @@ impl Part {
         }
         lock(&self.on_applied)(applied);
         for (to, agreed) in answers {
-            // whoever asked may have given up
+            // the proposer may have given up
             let _ = to.send(Ok(agreed));
         }
     }
 
-    /// Has something agreed on, as somebody who thinks that it leads.
+    /// Proposes an entry. Fails unless this node believes that it leads.
     fn decide(&self, what: Logged) -> Deciding<'static, Agreed> {
         let (answer, answered) = oneshot::channel();
         {
@@ -560,7 +563,7 @@ impl Part {
                     Ok(Entry::Claim(claim) | Entry::ClaimWithWill { claim, .. }) => {
                         claim.node != self.me
                     }
-                    // a leader's own batch is repeated too: this stands for the others'
+                    // a batch does not name its proposer, so every batch may be repeated, even the leader's own
                     Ok(Entry::Batch(_)) => true,
                     _ => false,
                 },
@@ -644,7 +647,7 @@ impl Consensus for Part {
             let leader = view.leader;
             return Box::pin(async move { Err(RaftFailure::NotLeader(leader)) });
         }
-        // its own log may be older than it thinks: then no quorum confirms it
+        // a deposed leader gets here too, but `lead` never confirms its request
         let due_ms = group.now_ms + 1 + group.sync_ms + group.dice.roll() % AGREE_MS;
         let index = group.last();
         view.confirming.push(Confirming {

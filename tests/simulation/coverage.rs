@@ -7,7 +7,7 @@ use std::ops::AddAssign;
 const FAULTS: &str = " faults fired";
 const ACKNOWLEDGED: &str = " acknowledged before healing";
 
-/// Of one seed, or the sum of several. A single seed may draw no fault.
+/// The counts of one seed, or the sum of several. A single seed may draw no fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Coverage {
     pub(super) faults: usize,
@@ -16,7 +16,7 @@ pub(super) struct Coverage {
 }
 
 impl Coverage {
-    /// Reads it from the output of a seed's process. A number that is missing there is 0.
+    /// Parses the counts from the output of a seed's process. A missing count is 0.
     pub(super) fn find(output: &str) -> Self {
         let number_before = |words| {
             let (before, _) = output.split_once(words)?;

@@ -6,15 +6,15 @@ use super::history::STATUS;
 use super::world::{NODES, Visit, World};
 
 const DEVICES: usize = 4;
-/// A device that is connected moves so often (ms), and one that is not tries so often.
+/// The mean intervals at which a connected device moves, and at which a disconnected one tries to connect.
 const MOVES_EVERY_MS: u64 = 700;
 const TRIES_EVERY_MS: u64 = 100;
 
 #[derive(Debug, Default)]
 pub(super) struct Devices {
-    /// The present connection of each device, and whether it has reported.
+    /// Each device's current connection, and whether the device has published its status on it.
     devices: [Option<(usize, bool)>; DEVICES],
-    /// The same of each node's watcher, and whether it has subscribed.
+    /// The current connection of each node's watcher, and whether the watcher has subscribed on it.
     watchers: [Option<(usize, bool)>; NODES],
 }
 

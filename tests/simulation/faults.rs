@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What goes wrong with nodes and between them, and when.
+//! Plans and injects the faults of nodes and of the network.
 
 use super::overload::Crowd;
 use super::world::{NODES, World, pairs};
@@ -7,29 +7,29 @@ use super::world::{NODES, World, pairs};
 const OVERLOAD_ONE_IN: u64 = 4;
 const SLOW_COMMIT_MS: (u64, u64) = (5, 100);
 
-/// What goes wrong, and is right again.
+/// A fault, or the repair of one.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Fault {
     Kill(usize),
     Start(usize),
-    /// It is killed for good.
+    /// Kills the node for good.
     Lose(usize),
-    /// As SIGSTOP does, for so long (ms).
+    /// Pauses the node as SIGSTOP does, for this many ms.
     Stop(usize, u64),
     Cut(usize, usize),
     Mend(usize, usize),
-    /// Of a hundred datagrams, as many are lost and as many come twice.
+    /// Drops this percentage of datagrams, and duplicates the same percentage.
     Trouble(u64),
-    /// All links end, with what was on its way.
+    /// Closes all links, which loses the frames in flight.
     Unlink,
-    /// Each entry takes the leader so long to commit (ms).
+    /// Each Raft entry takes the leader this many ms to commit.
     SlowCommits(u64),
     /// A crowd of persistent clients connects at once.
     Storm,
 }
 
 impl Fault {
-    /// Repairs are no faults, and every plan ends with an `Unlink`, whatever was drawn.
+    /// Whether the fault counts towards coverage. Repairs do not, nor does `Unlink`, with which every plan ends.
     const fn is_counted(self) -> bool {
         !matches!(
             self,
@@ -42,10 +42,10 @@ impl Fault {
     }
 }
 
-/// All of a run.
+/// The faults of one run.
 #[derive(Debug, Default)]
 pub(super) struct Faults {
-    /// Each with its time (ms); once all is healed, those that have happened.
+    /// Each fault with its time (ms). The healing removes those that have not happened.
     pub(super) planned: Vec<(u64, Fault)>,
     /// How many have happened; see [`Fault::is_counted`].
     pub(super) fired: usize,
@@ -53,7 +53,7 @@ pub(super) struct Faults {
 }
 
 impl Faults {
-    /// Draws what goes wrong before `end_ms`.
+    /// Draws the faults that happen before `end_ms`.
     pub(super) fn plan(&mut self, world: &mut World, end_ms: u64) {
         for _ in 0..world.dice.roll() % 5 {
             let at_ms = world.between((world.now_ms, end_ms));
@@ -98,12 +98,12 @@ impl Faults {
                 (until_ms, Fault::SlowCommits(0)),
             ]);
         }
-        // nothing comes behind it that would tell what was lost
+        // a last loss of frames, which no later traffic would reveal to the nodes
         self.planned.push((end_ms, Fault::Unlink));
         self.planned.sort_by_key(|(at_ms, _)| *at_ms);
     }
 
-    /// A moment, with what goes wrong in it.
+    /// Advances the world by one step, and injects the faults that are due.
     pub(super) fn turn(&mut self, world: &mut World) -> anyhow::Result<()> {
         let since_ms = world.now_ms;
         world.turn();

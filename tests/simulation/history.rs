@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What clients did and saw, in the world's time (ms). Invariants are looked for in it.
+//! What the clients did and saw, in simulated time. The invariants are checked against this record.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -12,34 +12,35 @@ pub(super) const STATUS: &str = "status/";
 pub(super) struct Connection {
     pub(super) client_id: String,
     pub(super) node: usize,
-    /// Which process of the node.
+    /// Which of the node's processes had the connection, counted from 1.
     pub(super) start: u64,
     pub(super) asked_ms: u64,
     /// CONNACK came, with success.
     pub(super) accepted_ms: Option<u64>,
     pub(super) ended_ms: Option<u64>,
-    /// The client said goodbye, so that there is no will if the broker has read it.
+    /// The client sent DISCONNECT, so there is no will if the broker has read it.
     pub(super) is_goodbye: bool,
-    /// The broker may not have read that: it ended the connection itself, or the client did with messages unanswered.
+    /// The broker may not have read the client's last packets: it sent DISCONNECT itself, or the client closed the
+    /// socket with requests unanswered.
     pub(super) is_unread: bool,
-    /// It has a will on a topic below `w/`.
+    /// The connection has a will on a topic below `w/`.
     pub(super) has_will: bool,
-    /// Its session stays without it.
+    /// The session outlives the connection.
     pub(super) is_kept: bool,
-    /// It is there for the sake of the invariants.
+    /// The connection was made after the healing, to check the final state.
     pub(super) is_probe: bool,
 }
 
 #[derive(Clone, Debug)]
 pub(super) struct Subscription {
-    /// Place of the connection.
+    /// An index into [`History::connections`].
     pub(super) connection: usize,
     pub(super) filter: String,
     pub(super) qos: u8,
     pub(super) asked_ms: u64,
     /// SUBACK came, with success.
     pub(super) accepted_ms: Option<u64>,
-    /// The node was cut off from its cluster meanwhile: others may not know of it yet.
+    /// The node had no lease at some time between SUBSCRIBE and SUBACK, so other nodes may not know the filter yet.
     pub(super) is_unsure: bool,
     /// UNSUBSCRIBE was sent.
     pub(super) ended_ms: Option<u64>,
@@ -51,14 +52,14 @@ pub(super) struct Publish {
     pub(super) topic: String,
     pub(super) qos: u8,
     pub(super) retain: bool,
-    /// It has no payload: nothing is retained any more.
+    /// The payload is empty, which removes the topic's retained message.
     pub(super) is_removal: bool,
     pub(super) sent_ms: u64,
-    /// PUBACK or PUBREC came.
+    /// The time and reason code of PUBACK or PUBREC.
     pub(super) answered: Option<(u64, u8)>,
 }
 
-/// A message that came; its payload says which: a publish by its number, or a connection's will.
+/// Identifies a received message: a publish by its index, or a will by the index of its connection.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum What {
     Publish(usize),
@@ -73,16 +74,16 @@ pub(super) struct Received {
     pub(super) retain: bool,
 }
 
-/// All of it; what belongs together names places in these.
+/// The events of a run. Entries refer to each other by their indexes in these vectors.
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
     pub(super) connections: Vec<Connection>,
     pub(super) subscriptions: Vec<Subscription>,
     pub(super) publishes: Vec<Publish>,
     pub(super) received: Vec<Received>,
-    /// Processes that were killed: node, which process, when.
+    /// The killed processes: node, process number and time.
     pub(super) kills: Vec<(usize, u64, u64)>,
-    /// Nodes that did not trust their tables, from when on, and until when.
+    /// The periods in which a node had no lease: node, first time and last time.
     cut_offs: Vec<(usize, u64, u64)>,
     /// The times at which some node had no link to a peer.
     pub(super) unlinked: Vec<Range<u64>>,
@@ -92,7 +93,7 @@ pub(super) struct History {
     pub(super) clocks_agree: bool,
     /// When the first fault happened.
     pub(super) first_fault_ms: u64,
-    /// From when on nothing is wrong any more.
+    /// The time from which there was no more fault.
     pub(super) healed_ms: u64,
 }
 
@@ -103,7 +104,7 @@ impl History {
         connection.accepted_ms.is_some() && connection.ended_ms.is_none()
     }
 
-    /// When the process that had the connection was killed, if it was (ms).
+    /// When the process that had the connection was killed, if it was.
     pub(super) fn killed_ms(&self, connection: usize) -> Option<u64> {
         let Connection { node, start, .. } = self.connections[connection];
         let mut kills = self.kills.iter();
@@ -111,7 +112,7 @@ impl History {
         Some(found.2)
     }
 
-    /// A node did not trust its tables at these moments.
+    /// Records a period in which a node had no lease.
     pub(super) fn note_cut_off(&mut self, node: usize, since_ms: u64, until_ms: u64) {
         let mut known = self.cut_offs.iter_mut().rev();
         match known.find(|(of, ..)| *of == node) {
@@ -120,7 +121,7 @@ impl History {
         }
     }
 
-    /// Some node had no link to a peer during this moment.
+    /// Records a step in which some node had no link to a peer.
     pub(super) fn note_unlinked(&mut self, moment: Range<u64>) {
         match self.unlinked.last_mut() {
             Some(last) if last.end == moment.start => last.end = moment.end,
@@ -128,7 +129,7 @@ impl History {
         }
     }
 
-    /// Since when a node did not trust its tables at one of these moments, if it did not.
+    /// The beginning of the node's first period without a lease that overlaps `at_ms`.
     pub(super) fn cut_off_since_ms(&self, node: usize, at_ms: Range<u64>) -> Option<u64> {
         let mut known = self.cut_offs.iter();
         let found = known.find(|(of, since_ms, until_ms)| {
@@ -137,7 +138,7 @@ impl History {
         found.map(|(_, since_ms, _)| *since_ms)
     }
 
-    /// How often a connection got a message.
+    /// How often a connection received a message, not counting deliveries with the RETAIN flag.
     pub(super) fn times(&self, connection: usize, what: &What) -> usize {
         let of = self.received.iter();
         of.filter(|each| each.connection == connection && each.what == *what && !each.retain)
@@ -145,7 +146,7 @@ impl History {
     }
 }
 
-/// A number that is the same for the same history.
+/// A hash of the history, by which two runs of one seed are compared.
 pub(super) fn trace(history: &impl std::fmt::Debug) -> u64 {
     // FNV-1a
     let step = |sum: u64, byte: u8| (sum ^ u64::from(byte)).wrapping_mul(0x100_0000_01B3);
@@ -154,7 +155,7 @@ pub(super) fn trace(history: &impl std::fmt::Debug) -> u64 {
         .fold(0xCBF2_9CE4_8422_2325, step)
 }
 
-/// Whether a filter matches a topic; shared groups by what is behind their name.
+/// Whether a filter matches a topic. A `$share/GROUP/` prefix is ignored.
 pub(super) fn matches(filter: &str, topic: &str) -> bool {
     let filter = match filter.strip_prefix("$share/") {
         Some(rest) => rest.split_once('/').map_or("", |(_, filter)| filter),

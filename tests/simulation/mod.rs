@@ -1,19 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Clusters of three nodes in one thread: shards, cluster's thread, frames and links as they are shipped, over sockets, clocks,
-//! gossip, stores and a raft log that one seed rules.
+//! Simulates a cluster of three nodes in one thread. Shards, cluster thread, frames and links are the shipped code.
+//! Sockets, clocks, gossip, disks and the Raft log are simulated, and one seed drives them all.
 //!
 //! ```text
-//!  World ─ a moment ─► Network  datagrams that are late, lost, come twice; ways that are cut
-//!                      Log      who leads, what is agreed on, who has heard of it
-//!                      Board    who is seen
-//!                      Node ... clocks, shards' turns, the cluster's tasks; killed, stopped, started again
-//!                      clients  connect, subscribe, publish, go ─► History ─► invariants
+//!  World ─ one step ─► Network  delays, drops and duplicates datagrams; cuts links
+//!                      Log      elects leaders, commits entries, lets followers lag
+//!                      Gossip   reports nodes as alive or gone
+//!                      Node ... clocks, shards' turns, the cluster's tasks; killed, paused, restarted
+//!                      clients  connect, subscribe, publish, disconnect ─► History ─► invariants
 //! ```
 //!
-//! First anything may go wrong; then all is healed, and the cluster has to come to rest. What is found names the seed, which
-//! gives the same run again, with everything that the nodes log.
+//! A run injects faults, heals them all, and expects the cluster to settle. A failure names its seed, which repeats the
+//! run with the nodes' logs.
 //!
-//! With `--keeping` nodes have stores that outlive them, and clients have sessions: see `keeping/`.
+//! With `--keeping`, stores outlive their nodes and clients have persistent sessions: see `durability/`.
 
 mod absence;
 mod client;
@@ -52,7 +52,7 @@ use world::World;
 
 type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// What a seed may take of a CPU (s): one that does not end is one that is wrong.
+/// The CPU time after which a seed counts as hung and is killed.
 const CPU_SECS_MAX: u64 = 60;
 
 /// Simulates clusters of three nodes, one per seed, and says what went wrong.
@@ -115,12 +115,12 @@ struct Asked {
 }
 
 impl Asked {
-    /// False if the flags ask for runs in which nothing need go wrong.
+    /// False if the flags ask for runs that may have no fault.
     fn expects_faults(&self) -> bool {
         self.faults != Some(false) || self.kills == Some(true) || self.outage == Some(true)
     }
 
-    /// The arguments that give one seed of this kind.
+    /// The command line that repeats one seed with the same flags.
     fn arguments(&self, seed: u64) -> Vec<String> {
         let mut words = Vec::new();
         words.extend(self.placement.then(|| "--placement".to_owned()));
@@ -165,7 +165,7 @@ fn one(seed: u64, asked: &Asked) -> ExitCode {
         current: Some(CPU_SECS_MAX),
         ..getrlimit(Resource::Cpu)
     };
-    // it is for seeds that never end
+    // best effort: the limit only ends seeds that hang
     let _ = setrlimit(Resource::Cpu, limit);
     if !asked.quiet {
         log::set_logger(&Log).expect("there is no other one");
@@ -193,7 +193,7 @@ fn one(seed: u64, asked: &Asked) -> ExitCode {
     }
 }
 
-/// Each seed is a process of its own: nothing is left of one for the next.
+/// Runs each seed in a process of its own, so that no state leaks from one seed to the next.
 fn all(asked: &Asked) -> ExitCode {
     let next = AtomicU64::new(asked.first);
     let end = asked.first + asked.seeds;
@@ -235,7 +235,7 @@ fn all(asked: &Asked) -> ExitCode {
     let failed = failed.into_inner().expect("nobody panics with it").len() as u64;
     let covered = covered.into_inner().expect("nobody panics with it");
     let mut gap = None;
-    // placement has no faults, and expects each of its messages itself
+    // placement has no faults, and checks the delivery of each message itself
     if !asked.placement {
         gap = covered.gap(asked.expects_faults());
         match gap {
@@ -252,18 +252,18 @@ fn all(asked: &Asked) -> ExitCode {
 }
 
 thread_local! {
-    /// Whose log lines are written, and when (ms).
+    /// The node and the simulated time (ms) with which log lines are labelled.
     static SPEAKER: Cell<(usize, u64)> = const { Cell::new((0, 0)) };
 }
 
-/// Who speaks where no node does.
+/// The log source for lines that come from no node.
 const WORLD: usize = usize::MAX;
 
 fn log_as(node: usize, now_ms: u64) {
     SPEAKER.set((node, now_ms));
 }
 
-/// Writes what nodes log, in the world's time.
+/// Prints the nodes' log lines with the simulated time.
 struct Log;
 
 impl log::Log for Log {
@@ -303,6 +303,6 @@ impl log::Log for Log {
 }
 
 pub(crate) fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
-    // a panic ends the run
+    // a panic ends the run, so poisoning does not matter
     of.lock().unwrap_or_else(PoisonError::into_inner)
 }

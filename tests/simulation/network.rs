@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Datagrams between nodes: they take their time, overtake each other, get lost and come twice, and whole ways are cut.
+//! The network between nodes: it delays, reorders, drops and duplicates datagrams, and can be cut between any two nodes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -10,7 +10,6 @@ use corqtt_port::doubles::Dice;
 use super::node::node_at;
 use crate::simulation::lock;
 
-/// Somebody's words to somebody.
 #[derive(Debug)]
 pub(super) struct Datagram {
     pub(super) from: SocketAddr,
@@ -18,7 +17,7 @@ pub(super) struct Datagram {
     pub(super) bytes: Vec<u8>,
 }
 
-/// Where sockets put what they send.
+/// The datagrams that all sockets have sent since the last step.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Outbox(Arc<Mutex<Vec<Datagram>>>);
 
@@ -35,19 +34,18 @@ impl Outbox {
     }
 }
 
-/// All ways.
 #[derive(Debug)]
 pub(super) struct Network {
     dice: Dice,
     pub(super) outbox: Outbox,
-    /// By when they arrive (ms), and in which order they were sent.
+    /// By arrival time (ms), then by order of sending.
     on_way: BTreeMap<(u64, u64), Datagram>,
     sent: u64,
-    /// A datagram takes up to so long (ms).
+    /// The longest delay of a datagram.
     delay_max_ms: u64,
-    /// Of a hundred, as many are lost, and as many come twice.
+    /// The percentage of datagrams that are dropped. The same percentage is duplicated.
     pub(super) troubled: u64,
-    /// Pairs, the smaller number first.
+    /// The pairs of nodes that cannot reach each other, the smaller number first.
     cut: BTreeSet<(usize, usize)>,
 }
 
@@ -64,7 +62,7 @@ impl Network {
         }
     }
 
-    /// Cuts the way between two nodes, or mends it.
+    /// Cuts or restores the network between two nodes, in both directions.
     pub(super) fn set_cut(&mut self, one: usize, other: usize, is_cut: bool) {
         let pair = (one.min(other), one.max(other));
         if is_cut {
@@ -79,12 +77,11 @@ impl Network {
         self.troubled = 0;
     }
 
-    /// There is a way.
     pub(super) fn reaches(&self, one: usize, other: usize) -> bool {
         !self.cut.contains(&(one.min(other), one.max(other)))
     }
 
-    /// What has been sent goes on its way; what arrives now.
+    /// Schedules the newly sent datagrams, and returns those that arrive by `now_ms`.
     pub(super) fn carry(&mut self, now_ms: u64) -> Vec<Datagram> {
         for datagram in self.outbox.take() {
             let is_lost = self.dice.roll() % 100 < self.troubled;
@@ -105,7 +102,7 @@ impl Network {
         }
         let later = self.on_way.split_off(&(now_ms + 1, 0));
         let due = std::mem::replace(&mut self.on_way, later).into_values();
-        // a way that was cut meanwhile
+        // a cut also drops the datagrams that were in flight
         due.filter(|each| !self.cut.contains(&pair(each))).collect()
     }
 }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A node: the broker's shards and its cluster's thread as they are, on a clock of its own, turn by turn.
+//! A simulated node: the real shards and cluster tasks, run turn by turn on the node's own clock.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::os::unix::net::UnixStream;
@@ -37,19 +37,19 @@ use crate::settings::{ListenerSettings, ListenerSocket, Settings};
 use crate::store::simulated::{Disk, Disks, Writing};
 use crate::wiring;
 
-/// All clocks begin far behind any that the kernel has: its timers, which a shard sets too, never fire.
+/// Simulated clocks start far in the future, so that the kernel timers that a shard sets never fire.
 const BEGAN_NS: u64 = 1 << 60;
 const WALL_NS: u64 = 1_766_000_000 * 1_000_000_000;
-/// Turns of a shard in a moment; what is left comes in the next one.
+/// The most turns that a shard takes in one step.
 const TURNS_MAX: usize = 16;
-/// How long a store may take (ms).
+/// The longest time that a [`SlowStore`] takes to answer.
 const STORE_MS: u64 = 20;
-/// No moment is so long.
+/// Longer than any step: a node that lags by more than this was paused.
 const STOPPED: Duration = Duration::from_millis(50);
 const GOSSIP_PORT: u16 = 7946;
 const LINKS_PORT: u16 = 8946;
 
-/// Which node has an address.
+/// The number of the node with this address.
 pub(super) fn node_at(address: SocketAddr) -> usize {
     match address.ip() {
         IpAddr::V4(ip) => usize::from(ip.octets()[3]),
@@ -69,40 +69,40 @@ pub(super) struct Shared {
     pub(super) log: Log,
     pub(super) identity: Identity,
     pub(super) settings: Settings,
-    /// How many others each node has.
+    /// The number of peers that each node has.
     pub(super) peers: usize,
-    /// Their wall clocks stay within a tenth of a lease, as the manual asks.
+    /// The nodes' wall clocks differ by less than a tenth of a lease, as the manual requires.
     pub(super) clocks_agree: bool,
 }
 
-/// A node, whether it runs or not.
+/// A node, with the state that outlives its processes.
 pub(super) struct Node {
     pub(super) number: usize,
     pub(super) id: NodeId,
     directory: PathBuf,
     shared: Shared,
     dice: Dice,
-    /// Nanoseconds of its clock in a millisecond of the world.
+    /// Nanoseconds on the node's clock per millisecond of simulated time.
     rate_ns: u64,
-    /// How far its wall clock is ahead.
+    /// How far the node's wall clock is ahead.
     pub(super) ahead_ns: u64,
-    /// It does nothing before (ms).
+    /// The node is paused until this time.
     pub(super) stopped_until_ms: u64,
-    /// When it did not trust its tables last (ms).
+    /// The last time at which the node had no valid lease.
     pub(super) cut_off_ms: u64,
     process: Option<Process>,
-    /// `None`: nothing of its sessions outlives a process.
+    /// `None`: sessions end with the process.
     disk: Option<Disk>,
-    /// The others', if it can open them.
+    /// All nodes' disks, if nodes can adopt each other's stores.
     disks: Option<Arc<Disks>>,
-    /// It never starts again.
+    /// The node is never started again.
     pub(super) is_lost: bool,
-    /// Processes that it had.
+    /// The number of processes that the node has had.
     pub(super) starts: u64,
 }
 
 impl Node {
-    /// One that has never run; its raft id is drawn.
+    /// Creates a node with a random Raft id, without starting it.
     pub(super) fn new(
         number: usize,
         directory: &Path,
@@ -114,7 +114,7 @@ impl Node {
         let id = dice.roll() | 1;
         let line = format!("{id:016x} 0 {:016x}\n", 0);
         std::fs::write(directory.join("node"), line)?;
-        // no clock is wrong by more than a fiftieth
+        // clocks that do not agree drift by up to 2 % and differ by up to a minute
         let (drift_ns, ahead_max_ns) = match shared.clocks_agree {
             true => (500, 60_000_000),
             false => (20_000, 60_000_000_000),
@@ -137,7 +137,7 @@ impl Node {
         })
     }
 
-    /// Its processes have a store that outlives them, and wait so long for a node that holds a session.
+    /// Gives the node a store that outlives its processes, and sets its `holder-timeout`.
     pub(super) fn keep(&mut self, disks: &Arc<Disks>, are_shared: bool, holder_timeout: Duration) {
         self.disk = Some(disks.0[self.number].clone());
         self.disks = are_shared.then(|| disks.clone());
@@ -146,7 +146,7 @@ impl Node {
         }
     }
 
-    /// This thread is this node's now.
+    /// Switches this thread's clocks and log label to this node. Returns the time on the node's clock since the run began.
     fn take_thread(&self, now_ms: u64) -> u64 {
         let passed_ns = now_ms * self.rate_ns;
         simulated::set(Clocks {
@@ -157,7 +157,7 @@ impl Node {
         passed_ns
     }
 
-    /// Begins a process.
+    /// Starts a new process of the node.
     pub(super) fn start(&mut self, now_ms: u64) -> anyhow::Result<()> {
         let began_ns = self.take_thread(now_ms);
         self.starts += 1;
@@ -179,7 +179,7 @@ impl Node {
         Ok(())
     }
 
-    /// Ends its process as `kill -9` does; whether there was one.
+    /// Ends the node's process as `kill -9` does. Returns whether it had one.
     pub(super) fn kill(&mut self, now_ms: u64) -> bool {
         let Some(process) = self.process.take() else {
             return false;
@@ -194,7 +194,7 @@ impl Node {
         true
     }
 
-    /// Its process has found that an heir has its store.
+    /// Whether the node's process has found out that another node adopted its store.
     pub(super) fn is_inherited(&self) -> bool {
         let writing = self.process.as_ref().and_then(|of| of.writing.as_ref());
         writing.is_some_and(|writing| writing.is_refused)
@@ -208,7 +208,7 @@ impl Node {
         self.process.is_some() && self.stopped_until_ms <= now_ms
     }
 
-    /// Clients can connect.
+    /// Whether clients can connect.
     pub(super) fn is_open(&self) -> bool {
         let process = self.process.as_ref();
         process.is_some_and(|process| matches!(process.opening, Opening::Open))
@@ -226,7 +226,7 @@ impl Node {
         }
     }
 
-    /// Ends the link that it has dialled to another node; it dials again.
+    /// Closes the link that this node dialled to `other`. The node will dial again.
     pub(super) fn unlink(&self, other: NodeId) {
         let peers = self.process.as_ref();
         let peers = peers.and_then(|process| lock(&process.around.peers).clone());
@@ -235,28 +235,28 @@ impl Node {
         }
     }
 
-    /// Asks its part in the cluster.
+    /// The handle for queries to the node's cluster state; `None` without a process.
     pub(super) fn proposer(&self) -> Option<&Proposer> {
         Some(&self.process.as_ref()?.proposer)
     }
 
-    /// Its process has no link to some peer.
+    /// Whether the node runs and lacks a link to some peer.
     pub(super) fn lacks_link(&self) -> bool {
         let linked = self.process.as_ref().map(|of| of.copies.linked());
         linked.is_some_and(|linked| (linked.count_ones() as usize) < self.shared.peers)
     }
 
-    /// What it retains, as a sum.
+    /// The digests of the node's retained messages.
     pub(super) fn retained(&self) -> Option<Vec<u64>> {
         let process = self.process.as_ref()?;
         Some(process.copies.digests()?.sums())
     }
 
-    /// A moment of its life.
+    /// Runs the node for one step.
     pub(super) fn turn(&mut self, now_ms: u64, reaches: Reach<'_>) {
         if !self.runs(now_ms) {
             if self.process.is_some() {
-                // it will not when it goes on
+                // a paused node cannot renew its lease
                 self.cut_off_ms = now_ms;
             }
             return;
@@ -271,12 +271,12 @@ impl Node {
     }
 }
 
-/// How far a process is with letting clients in.
+/// The phases of a process's start, up to accepting clients.
 enum Opening {
     Joining(mpsc::Receiver<()>),
-    /// The shards tell each other what their sessions want.
+    /// The shards exchange the subscriptions of their restored sessions.
     Restoring(Replies),
-    /// They begin to listen.
+    /// The shards open their listeners.
     Listening(Replies),
     Open,
 }
@@ -306,19 +306,19 @@ impl Replies {
 
 struct Process {
     runtime: Runtime,
-    /// When its clock began, as the runtime has it and as the node has it.
+    /// The process's start, on the runtime's clock and on the node's clock (ns).
     began: (Instant, u64),
     around: Arc<Around>,
     shards: Vec<Shard>,
     inboxes: Vec<Sender<ToShard>>,
     stores: Vec<Arc<Mutex<Keeping>>>,
-    /// In their place, where the node has a disk.
+    /// Replaces `stores` if the node has a disk.
     writing: Option<Writing>,
     copies: Arc<Copies>,
     lease: Arc<Lease>,
     proposer: Proposer,
     opening: Opening,
-    /// The node's part ends when this does.
+    /// The cluster task ends when this is dropped.
     _stop: oneshot::Sender<Farewell>,
 }
 
@@ -345,7 +345,7 @@ impl Process {
             .collect::<Result<Vec<_>, _>>()?
             .into_iter()
             .unzip();
-        // what each shard's store has not answered yet; in memory it answers at once
+        // without a disk, half of the processes get a `SlowStore`; the others get one that answers at once
         let is_late = node.dice.roll().is_multiple_of(2);
         let stores: Vec<Arc<Mutex<Keeping>>> = inboxes.iter().map(|_| Arc::default()).collect();
         let started = opened.zip(node.disk.clone()).map(|(opened, disk)| {
@@ -412,7 +412,7 @@ impl Process {
     }
 
     fn turn(&mut self, passed_ns: u64, now_ms: u64, reaches: Reach<'_>, dice: &mut Dice) {
-        // its threads run in any order
+        // the seed picks which of the process's threads runs first
         let count = self.shards.len() + 1;
         let first = dice.roll() as usize % count;
         for thread in (0..count).map(|place| (first + place) % count) {
@@ -446,7 +446,7 @@ impl Process {
         self.runtime.block_on(async {
             let passed = now.saturating_duration_since(Instant::now());
             if passed > STOPPED {
-                // it was stopped: all that is due comes at once
+                // the node was paused: all overdue timers fire at once
                 tokio::time::advance(passed).await;
             }
             if let Some(part) = part {
@@ -537,14 +537,14 @@ async fn join(
     Ok((opened, proposer))
 }
 
-/// What a store has been given and has not answered.
+/// The batch that a [`SlowStore`] has not answered yet.
 #[derive(Debug, Default)]
 struct Keeping {
     token: Option<Token>,
     due_ms: Option<u64>,
 }
 
-/// A store that takes its time; nothing outlives the process.
+/// A store that answers after a delay, and stores nothing.
 struct Late(Arc<Mutex<Keeping>>);
 
 impl Store for Late {
@@ -558,7 +558,7 @@ impl Store for Late {
     }
 }
 
-/// What a process reaches others by.
+/// A process's simulated socket, Raft and gossip.
 struct Around {
     number: usize,
     shared: Shared,

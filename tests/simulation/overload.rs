@@ -1,19 +1,20 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A crowd of clients that overloads the cluster, and what must hold afterwards.
 //!
-//! Each client begins a session, takes it to the next node, and ends it there. One that is refused tries again. In the end all
-//! were served, the log has come to rest, and the leader never had more than a few proposals of each node waiting.
+//! Each client begins a session, moves it to the next node, and ends it there. A refused client tries again. In the end
+//! all clients must have been served, the log must be idle, and the leader must never have had more than a few
+//! proposals per node waiting.
 
 use super::client::{Hello, Packet, Wire};
 use super::world::{NODES, World};
 
 const CLIENTS: usize = 90;
 const RETRY_MS: (u64, u64) = (200, 600);
-/// The log is at rest when it has had no entry for so long (ms).
+/// The log is idle once it has had no new entry for this long.
 const QUIET_MS: u64 = 1_500;
-/// It is so within this time after all was healed (ms).
+/// The time after the healing within which the crowd must be served and the log idle.
 pub(super) const RESTED_MS: u64 = 15_000;
-/// A node has a batch, its rows, and an entry about members in flight, and one that it gave up at a change of the leader.
+/// Per node, the leader may hold a batch, the node's rows, a membership entry, and one proposal given up at a leader change.
 const WAITING_MAX: usize = 4 * NODES;
 
 /// What a client's next connection is for.
@@ -28,7 +29,7 @@ enum Visit {
 struct Client {
     id: String,
     node: usize,
-    /// `None`: it is done.
+    /// `None` once the client has ended its session.
     visit: Option<Visit>,
     wire: Option<Wire>,
     comes_ms: u64,
@@ -39,7 +40,7 @@ struct Client {
 pub(super) struct Crowd {
     clients: Vec<Client>,
     sessions_lost: usize,
-    /// The log's last index, and since when it is (ms).
+    /// The log's last index, and when that entry was first seen (ms).
     log_end: (u64, u64),
 }
 
@@ -72,7 +73,7 @@ impl Crowd {
         self.sessions_lost
     }
 
-    /// What shows that the cluster has not got over the crowd; `None` also if none came.
+    /// Why the cluster has not recovered from the crowd. `None` if it has, or if no crowd came.
     pub(super) fn unrest(&self, world: &World) -> Option<String> {
         let waiting = self.clients.iter().filter(|of| of.visit.is_some()).count();
         let peak = world.log.waiting_peak();
@@ -90,7 +91,7 @@ impl Crowd {
 }
 
 impl Client {
-    /// Returns Session Present if it is let in now.
+    /// Returns Session Present if the client is accepted in this step.
     fn turn(&mut self, world: &mut World) -> Option<bool> {
         let visit = self.visit?;
         let Some(wire) = &mut self.wire else {

@@ -11,12 +11,12 @@ use super::history::What;
 use super::world::{FOUNDED_MS, LAST_MS, NODES, Visit, World};
 
 const TOPIC: &str = "readings";
-/// Messages before the move, and after it.
+/// The numbers of messages before and after the move.
 const MESSAGES: [usize; 2] = [5, 40];
-/// Between two messages after the move (ms). Together they outlast a new link and a new lease.
+/// The pause between two messages after the move. Together they last longer than a new link and a new lease take.
 const PAUSE_MS: u64 = 100;
 
-/// Lives through it: what there was to see, and what was wrong.
+/// Runs the scenario. Returns a summary and the violations.
 pub(super) fn run(mut world: World) -> anyhow::Result<(String, Vec<String>)> {
     world.found_with_stores()?;
     let silent = world.dice.roll() as usize % NODES;
@@ -61,7 +61,7 @@ fn subscriber_at(node: usize) -> Visit {
     }
 }
 
-/// The subscriber tries until it is let in: the cut may have cost the cluster its leader.
+/// Connects the subscriber, with retries, because the cut may have cost the cluster its leader.
 fn resume(world: &mut World, node: usize) -> anyhow::Result<()> {
     let end_ms = world.now_ms + FOUNDED_MS;
     loop {

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Every placement on three nodes, with nothing going wrong: who publishes where, who subscribes where and before which node
-//! joined, in each way there is. Each message has to come as it would in a single node.
+//! Tries every placement of publisher and subscribers on three nodes, and every order of subscribing and joining,
+//! without faults. Each message must arrive as it would on a single node.
 
 use anyhow::Context;
 
@@ -8,16 +8,16 @@ use super::history::What;
 use super::node::Node;
 use super::world::{FOUNDED_MS, LAST_MS, NODES, Visit, World};
 
-/// How a subscriber is to get a message.
+/// How a message reaches its subscribers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Way {
     Plain,
     Wildcard,
-    /// All subscribers are one group.
+    /// All subscribers are members of one shared group.
     Shared,
-    /// The publisher is the subscriber of its node, and does not want its own.
+    /// The publisher is also its node's subscriber, with No Local.
     NoLocal,
-    /// Who subscribes later gets it too.
+    /// The subscribers subscribe after the message was retained.
     Retained,
     Will,
 }
@@ -31,16 +31,16 @@ const WAYS: [Way; 6] = [
     Way::Will,
 ];
 
-/// One message, and who is to get it.
+/// One message and its subscribers.
 #[derive(Debug)]
 struct Case {
     way: Way,
     qos: u8,
     publisher: usize,
-    /// By node: how many nodes there are when its subscriber subscribes; 0: it does not.
+    /// By node: how many nodes have joined when its subscriber subscribes; 0 for no subscription.
     subscribed: [usize; NODES],
     topic: String,
-    /// What it got in the end.
+    /// The message, once it is published.
     what: Option<What>,
 }
 
@@ -57,7 +57,7 @@ impl Case {
         self.qos | u8::from(self.way == Way::NoLocal) << 2
     }
 
-    /// What is wrong with how often each subscriber got it.
+    /// Describes the violation, if `times` is not the right number of deliveries for each node.
     fn judge(&self, times: [usize; NODES]) -> Option<String> {
         let wants = |node: usize| {
             let is_own = self.way == Way::NoLocal && node == self.publisher;
@@ -73,7 +73,7 @@ impl Case {
     }
 }
 
-/// Every order of subscribing and joining: a node's subscriber is there once the node is.
+/// All values of [`Case::subscribed`]. A node's subscriber can subscribe only once that node has joined.
 fn orders() -> Vec<[usize; NODES]> {
     let mut orders = vec![[0; NODES]];
     for node in 0..NODES {
@@ -87,7 +87,7 @@ fn orders() -> Vec<[usize; NODES]> {
         let more: Vec<_> = more.collect();
         orders.extend(more);
     }
-    // nobody
+    // drop the case without any subscriber
     orders.remove(0);
     orders
 }
@@ -113,7 +113,7 @@ fn cases() -> Vec<Case> {
 }
 
 impl World {
-    /// Goes through all cases at once, each with a topic of its own.
+    /// Runs all cases in one cluster, each on a topic of its own.
     pub(super) fn place(mut self) -> anyhow::Result<(String, Vec<String>)> {
         let mut cases = cases();
         let mut subscribers = Vec::new();
@@ -174,7 +174,7 @@ impl World {
         Ok((format!("{} placements", cases.len()), wrong))
     }
 
-    /// A client that is connected; its will has a topic and a QoS.
+    /// Connects a new client and waits for its CONNACK. `will` is a topic and a QoS.
     fn client(&mut self, node: usize, will: Option<(&str, u8)>) -> anyhow::Result<usize> {
         let visit = Visit {
             client_id: format!("client{}", self.history.connections.len()),
@@ -189,7 +189,7 @@ impl World {
         Ok(connection)
     }
 
-    /// Until everything is answered, and what is on its way has come.
+    /// Runs until all requests are answered and the messages in flight have arrived.
     fn settle(&mut self) -> anyhow::Result<()> {
         let is_answered = |world: &Self| world.unanswered().is_none();
         if !self.turn_until(FOUNDED_MS, is_answered) {

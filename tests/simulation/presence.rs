@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! In place of gossip: who can be reached, over others too, is seen after a while, and who can not is gone after a longer one.
+//! Stands in for gossip. A node that is reachable, directly or through another node, is reported alive after a short
+//! delay. An unreachable node is reported gone after a longer one.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -14,18 +15,18 @@ use tokio::sync::mpsc;
 use super::BoxFuture;
 use crate::simulation::lock;
 
-/// How long news take (ms), and how long it takes to miss somebody.
+/// The longest delay before a node is reported alive, and the range of the delay before it is reported gone.
 const SEEN_MS: u64 = 300;
 const GONE_MS: (u64, u64) = (1_000, 4_000);
-/// What waits to be taken, as of memberlist.
+/// The capacity of a node's event queue, as with memberlist.
 const EVENTS_MAX: usize = 256;
 
-/// What one node tells, and what it has heard of others.
+/// What one node gossips, and what it knows of the other nodes.
 struct Here {
-    /// Its name and its card, among others.
+    /// Includes the node's name and metadata.
     settings: GossipSettings,
     address: SocketAddr,
-    /// Changes of the card.
+    /// Counts the changes of the node's metadata.
     version: u64,
     events: mpsc::Sender<Event>,
     known: BTreeMap<usize, Known>,
@@ -36,11 +37,11 @@ struct Known {
     card: Card,
     version: u64,
     is_alive: bool,
-    /// When what has changed is told (ms).
+    /// When the pending change will be reported.
     due_ms: Option<u64>,
 }
 
-/// All who gossip.
+/// The gossip state of all nodes.
 #[derive(Clone)]
 pub(super) struct Board(Arc<Mutex<Inner>>);
 
@@ -59,7 +60,7 @@ impl Board {
         lock(&self.0)
     }
 
-    /// A process begins; what it hears comes to the receiver.
+    /// Adds a new process of `node`. Returns its handle and its events.
     pub(super) fn join(
         &self,
         node: usize,
@@ -68,7 +69,7 @@ impl Board {
         let (sender, events) = mpsc::channel(EVENTS_MAX);
         let address = settings.advertise.unwrap_or(settings.bind);
         let mut inner = self.inner();
-        // another process of that node tells other things
+        // a restart counts as a change of the node's metadata
         let version = inner.here.get(&node).map_or(0, |before| before.version + 1);
         let here = Here {
             settings,
@@ -89,7 +90,7 @@ impl Board {
         )
     }
 
-    /// News are told; `reaches` says who has a way to whom, over others too.
+    /// Reports the changes that are due. `reaches` says whether two nodes are connected, directly or through a third.
     pub(super) fn tell(&self, now_ms: u64, reaches: impl Fn(usize, usize) -> bool) {
         let mut inner = self.inner();
         let Inner { dice, here } = &mut *inner;
@@ -144,7 +145,7 @@ impl Board {
                         card: known.card.clone(),
                     }
                 };
-                // nobody listens, or there is no room: later
+                // if the queue is closed or full, a later step tries again
                 if place.events.try_send(event).is_ok() {
                     if is_there {
                         (known.card, known.version) = (card.clone(), *version);
@@ -156,7 +157,7 @@ impl Board {
     }
 }
 
-/// A process among them.
+/// One process's handle to the gossip.
 struct Place {
     board: Board,
     node: usize,

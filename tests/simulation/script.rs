@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Steps that the scripted scenarios share. Each lives on until its result is there, and fails if it does not come.
+//! Steps that the scripted scenarios share. Each runs the world until its result is there, and fails after a timeout.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use super::history::trace;
 use super::world::{FOUNDED_MS, LAST_MS, NODES, Visit, World};
 use crate::store::simulated::{Disk, Disks};
 
-/// Longer than any scenario, so no session begins anew.
+/// Longer than any scenario, so that no session is given up and started afresh.
 const HOLDER_TIMEOUT: Duration = Duration::from_secs(600);
 
 impl World {

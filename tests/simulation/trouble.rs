@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Clients come and go while anything may go wrong; then all is healed, and the cluster has to come to rest.
+//! The default scenario: clients act at random while faults are injected. Then all faults are healed, and the cluster
+//! must settle.
 
 use anyhow::Context;
 
@@ -10,37 +11,37 @@ use super::history::{STATUS, matches, trace};
 use super::world::{LAST_MS, NODES, Visit, World};
 use super::{invariants, overload};
 
-/// All is as it should be within so long after it was healed (ms).
+/// The time after the healing within which the cluster must settle.
 const RESTED_MS: u64 = 5_000;
-/// It rests when nothing has changed for so long (ms).
+/// The cluster counts as settled once no check has found a difference for this long.
 const RESTS_MS: u64 = 200;
-/// Anything may go wrong for so long (ms).
+/// The range of the length of the fault phase.
 const TROUBLE_MS: (u64, u64) = (4_000, 10_000);
-/// Clients whose sessions end with their connections, and those with others.
+/// The first `CLEAN_CLIENTS` of the `CLIENTS` clients have clean sessions, the others persistent ones.
 const CLEAN_CLIENTS: usize = 5;
 const CLIENTS: usize = 8;
-/// A client does something so often (ms). Where little happens, nothing hides what was lost.
+/// The mean intervals between a client's actions that a seed draws from. With little traffic, no later message hides a loss.
 const ACTS_EVERY_MS: [u64; 4] = [30, 60, 120, 600];
-/// Of so many wishes to unsubscribe or to leave a client follows one: what is lost is noticed by who stays.
+/// A client unsubscribes or leaves only one time in so many, because only a subscriber that stays reveals a lost message.
 const STAYS: [u64; 3] = [1, 5, 25];
-/// Publishes of a client that are not answered.
+/// The most requests that a client leaves unanswered before it stops publishing.
 const UNANSWERED_MAX: usize = 10;
 const GROUPS: [&str; 2] = ["$share/g/s/0", "$share/g/s/1"];
-/// Many, so that nodes often have one that is new to the others.
+/// Many topics, so that a subscription often adds a route that the other nodes do not have yet.
 const TOPICS: [&str; 14] = [
     "t/0", "t/1", "t/2", "t/3", "t/4", "t/5", "t/6", "t/7", "t/8", "t/9", "t/10", "t/11", "s/0",
     "s/1",
 ];
 const RETAINED_TOPICS: [&str; 3] = ["r/0", "r/1", "r/2"];
 
-/// A world in which things go wrong.
+/// The state of the default scenario.
 pub(super) struct Trouble {
     world: World,
     acts_every_ms: u64,
     stays: u64,
     faults: Faults,
     devices: Devices,
-    /// The present connection of each client.
+    /// Each client's latest connection.
     clients: Vec<Option<usize>>,
 }
 
@@ -56,7 +57,7 @@ impl Trouble {
         }
     }
 
-    /// Lives through it: what there was to see, and what was wrong.
+    /// Runs the scenario. Returns a summary and the violations.
     pub(super) fn run(mut self) -> anyhow::Result<(String, Vec<String>)> {
         self.world.found()?;
         let founded_ms = self.world.now_ms;
@@ -77,7 +78,7 @@ impl Trouble {
         self.faults.heal(&mut self.world)?;
         let mut broken = Vec::from_iter(self.recover()?);
         let healed_ms = self.world.now_ms;
-        // deltas may wait for their next entry
+        // the tables must stay equal for a while, because a node's deltas may still wait for their Raft entry
         while self.world.history.healed_ms + RESTS_MS > self.world.now_ms {
             self.world.turn();
             if let Some(why) = self.world.unrest() {
@@ -104,7 +105,7 @@ impl Trouble {
         Ok((summary, broken))
     }
 
-    /// Lives on until the cluster has got over a crowd, if one came. Returns what is wrong if it does not.
+    /// Runs until the cluster has recovered from a crowd, if one came. Returns the violation if it does not recover.
     fn recover(&mut self) -> anyhow::Result<Option<String>> {
         let end_ms = self.world.now_ms + overload::RESTED_MS;
         while self.world.now_ms < end_ms && self.faults.crowd.unrest(&self.world).is_some() {
@@ -134,7 +135,7 @@ impl Trouble {
         of.get(at).copied()
     }
 
-    /// One client at each node publishes to all topics, and looks what is retained.
+    /// One new client on each node publishes to all topics, and subscribes to the retained ones.
     fn probe(&mut self) -> anyhow::Result<()> {
         let mut probes = Vec::new();
         for node in 0..NODES {
@@ -164,7 +165,8 @@ impl Trouble {
         Ok(())
     }
 
-    /// Every client comes once more, elsewhere maybe, and all go: nothing is left of them. What was not.
+    /// Replaces each client's session by a clean one on a random node, then disconnects all clients. Returns a
+    /// violation if any route, client or will row is left.
     fn farewell(&mut self) -> Option<String> {
         let end_ms = self.world.now_ms + RESTED_MS;
         let mut last = [None; CLIENTS];
@@ -175,7 +177,7 @@ impl Trouble {
                 return Some("rows: a client is not let in at the end".to_owned());
             }
             for (client, at) in last.iter_mut().enumerate() {
-                // a node that does not trust its tables at the moment sends it away
+                // retry, because a node without a lease may refuse the client
                 if at.is_none_or(|at: usize| self.world.history.connections[at].ended_ms.is_some())
                 {
                     let node = self.world.dice.roll() as usize % NODES;
@@ -195,7 +197,7 @@ impl Trouble {
         (!are_gone).then(|| format!("rows: {} are left at the end", self.world.rows()))
     }
 
-    /// Each client may do something.
+    /// Gives each client a chance to act.
     fn act(&mut self) {
         for client in 0..CLIENTS {
             if self.world.dice.roll() % self.acts_every_ms >= self.world.moment_ms {
@@ -205,7 +207,7 @@ impl Trouble {
                 Some(connection) if self.world.history.is_live(connection) => {
                     self.act_connected(client, connection);
                 }
-                // it is still asking
+                // the client still waits for its CONNACK
                 Some(connection)
                     if self.world.history.connections[connection]
                         .ended_ms
@@ -277,7 +279,7 @@ impl Trouble {
                 }
             }
             86..88 => self.world.leave(connection),
-            // elsewhere, before it has gone here
+            // a takeover: the client connects again while its old connection is open
             88..91 => self.come(client),
             _ => {}
         }

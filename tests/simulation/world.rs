@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Nodes, what is between them, and their clients, moment by moment.
+//! The simulated world: nodes, network and clients, advanced in steps of a few milliseconds.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -18,14 +18,14 @@ use super::presence::Board;
 use crate::settings::Settings;
 
 pub(super) const NODES: usize = 3;
-/// A cluster is founded, and each node in it, within so long (ms).
+/// The time within which all nodes must have formed a cluster.
 pub(super) const FOUNDED_MS: u64 = 30_000;
-/// Nodes have their turns so often (ms): longer moments are cheaper, and put more into another order.
+/// The step lengths that a seed draws from. Longer steps run faster and reorder more events.
 const MOMENTS_MS: [u64; 3] = [2, 5, 10];
-/// Messages arrive within so long (ms).
+/// The time within which a message must arrive when there is no fault.
 pub(super) const LAST_MS: u64 = 2_000;
 
-/// What a client waits for; what it names is a place in the history.
+/// A request that awaits its answer, with its index in the history.
 #[derive(Debug)]
 enum Pending {
     Subscribe(usize),
@@ -33,7 +33,7 @@ enum Pending {
     Publish(usize),
 }
 
-/// A connection as its client has it.
+/// The client's side of an open connection.
 #[derive(Debug)]
 pub(super) struct Open {
     pub(super) wire: Wire,
@@ -41,22 +41,22 @@ pub(super) struct Open {
     pending: BTreeMap<u16, Pending>,
 }
 
-/// How a client comes.
+/// The node that a client connects to, and what its CONNECT asks for.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Visit {
     pub(super) client_id: String,
     pub(super) node: usize,
-    /// Its session stays without it.
+    /// The session outlives the connection.
     pub(super) is_kept: bool,
-    /// It asks for the session that it had.
+    /// Clean Start is 0.
     pub(super) resumes: bool,
-    /// The topic of its will, and the QoS.
+    /// The will's topic and QoS.
     pub(super) will: Option<(String, u8)>,
     pub(super) is_probe: bool,
 }
 
 impl Open {
-    /// What its client waits for.
+    /// The number of requests that await their answer.
     pub(super) fn unanswered(&self) -> usize {
         self.pending.len()
     }
@@ -68,7 +68,7 @@ impl Open {
     }
 }
 
-/// Who reaches whom at a moment.
+/// Which nodes can reach each other in one step.
 struct Ways {
     ids: Vec<NodeId>,
     direct: [[bool; NODES]; NODES],
@@ -85,7 +85,7 @@ impl Ways {
     }
 }
 
-/// Each node with each other one.
+/// All ordered pairs of different nodes.
 pub(super) fn pairs() -> impl Iterator<Item = (usize, usize)> {
     let all = (0..NODES).flat_map(|one| (0..NODES).map(move |other| (one, other)));
     all.filter(|(one, other)| one != other)
@@ -111,7 +111,7 @@ impl Drop for World {
     }
 }
 
-/// Where files live: in memory, if there is such a place.
+/// The directory for the nodes' files, on a RAM disk if there is one.
 fn directory(seed: u64) -> PathBuf {
     let memory = PathBuf::from("/dev/shm");
     let parent = if memory.is_dir() {
@@ -122,7 +122,7 @@ fn directory(seed: u64) -> PathBuf {
     parent.join(format!("corqtt-simulation-{}-{seed}", std::process::id()))
 }
 
-/// Of each node, but for what is its own.
+/// The settings that all nodes share.
 fn settings(dice: &mut Dice) -> anyhow::Result<Settings> {
     let shards = 1 + dice.roll() % 2;
     let flags = [
@@ -143,7 +143,7 @@ fn settings(dice: &mut Dice) -> anyhow::Result<Settings> {
 }
 
 impl World {
-    /// Nodes that have not started; this thread is theirs from now on.
+    /// Creates the nodes without starting them, and switches this thread to simulated clocks and random numbers.
     pub(super) fn new(seed: u64) -> anyhow::Result<Self> {
         simulated::begin(seed);
         simulated::set(simulated::Clocks {
@@ -181,7 +181,7 @@ impl World {
         })
     }
 
-    /// Starts all nodes, and lives on until they let clients in.
+    /// Starts all nodes, and runs until they accept clients.
     pub(super) fn found(&mut self) -> anyhow::Result<()> {
         for number in 0..NODES {
             self.start(number)?;
@@ -233,7 +233,7 @@ impl World {
         }
     }
 
-    /// A moment passes.
+    /// Advances the world by one step.
     pub(super) fn turn(&mut self) {
         self.now_ms += self.moment_ms;
         super::log_as(super::WORLD, self.now_ms);
@@ -272,7 +272,7 @@ impl World {
         }
     }
 
-    /// Lives on until something is so, or for `limit_ms`; whether it is.
+    /// Runs until `is` holds, or for `limit_ms`. Returns whether `is` holds.
     pub(super) fn turn_until(&mut self, limit_ms: u64, is: impl Fn(&Self) -> bool) -> bool {
         let end_ms = self.now_ms + limit_ms;
         while !is(self) {
@@ -284,7 +284,7 @@ impl World {
         true
     }
 
-    /// Why the cluster is not at rest: tables that differ, clients that it does not know.
+    /// Why the cluster has not settled: a node is not ready, the nodes' tables differ, or a client awaits an answer.
     pub(super) fn unrest(&self) -> Option<String> {
         let live = (0..self.history.connections.len()).filter(|each| self.history.is_live(*each));
         let live = live.count();
@@ -325,7 +325,7 @@ impl World {
         self.unanswered()
     }
 
-    /// Rows that nodes have of routes, clients and wills.
+    /// The number of route, client and will rows on all nodes together.
     pub(super) fn rows(&self) -> usize {
         let proposers = self.nodes.iter().filter_map(Node::proposer);
         let rows = proposers.map(|proposer| {
@@ -335,7 +335,7 @@ impl World {
         rows.sum()
     }
 
-    /// Who waits for what.
+    /// Describes a connection that awaits answers, if there is one.
     pub(super) fn unanswered(&self) -> Option<String> {
         let mut open = self.open.iter();
         let waiting = open.find(|(_, open)| !open.pending.is_empty());
@@ -347,7 +347,8 @@ impl World {
         })
     }
 
-    /// A client comes; `None`: nobody listens there. Its will says which connection it was of.
+    /// Sends a CONNECT and returns the connection's index; `None` if the node does not listen. The will's payload is
+    /// `w` and that index.
     pub(super) fn connect(&mut self, visit: Visit) -> Option<usize> {
         let Visit {
             client_id,
@@ -393,7 +394,7 @@ impl World {
         Some(connection)
     }
 
-    /// Its number.
+    /// Returns the message's index in the history.
     pub(super) fn publish(
         &mut self,
         connection: usize,
@@ -404,7 +405,7 @@ impl World {
         self.send(connection, topic, qos, retain, false)
     }
 
-    /// Removes what is retained for a topic.
+    /// Removes a topic's retained message.
     pub(super) fn clear(&mut self, connection: usize, topic: &str, qos: u8) {
         self.send(connection, topic, qos, true, true);
     }
@@ -444,7 +445,7 @@ impl World {
         number
     }
 
-    /// With subscription options (section 3.8.3.1 of 5.0).
+    /// `options` is the Subscription Options byte (MQTT 5.0, section 3.8.3.1).
     pub(super) fn subscribe(&mut self, connection: usize, filter: &str, options: u8) {
         let Some(open) = self.open.get_mut(&connection) else {
             return;
@@ -463,7 +464,7 @@ impl World {
         });
     }
 
-    /// Ends a subscription, by its place.
+    /// Ends the subscription with this index in the history.
     pub(super) fn unsubscribe(&mut self, at: usize) {
         let subscription = &mut self.history.subscriptions[at];
         subscription.ended_ms = Some(self.now_ms);
@@ -476,7 +477,7 @@ impl World {
         }
     }
 
-    /// The client closes its connection without a word.
+    /// Closes the client's socket without DISCONNECT.
     pub(super) fn leave(&mut self, connection: usize) {
         let open = self.open.remove(&connection);
         let is_answered = open.is_none_or(|open| open.pending.is_empty());
@@ -513,7 +514,7 @@ impl World {
             Packet::Connected(0, _) => {
                 self.history.connections[connection].accepted_ms = Some(self.now_ms);
             }
-            // the end of the connection follows
+            // a refusal; the broker closes the connection next
             Packet::Connected(..) => {}
             Packet::Disconnect(_) => self.history.connections[connection].is_unread = true,
             Packet::Publish {

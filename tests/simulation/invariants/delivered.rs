@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! An acknowledged message reaches whoever had a SUBACK before it was published, and is still there. Once everything is
-//! healed QoS 0 does too.
+//! An acknowledged message reaches every subscriber that had its SUBACK before the publish and is still subscribed.
+//! After the healing, QoS 0 messages do too.
 
 use super::super::history::{History, Publish, What, matches};
 
-/// By when a message has found its member (ms).
+/// The time within which a message for a shared group has been assigned to a member.
 const CHOSEN_MS: u64 = 1_000;
 
 pub(super) fn check(history: &History) -> Vec<String> {
@@ -12,7 +12,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
     for (number, publish) in history.publishes.iter().enumerate() {
         let is_acknowledged = publish.answered.is_some_and(|(_, reason)| reason < 0x80);
         let is_rested = publish.sent_ms >= history.healed_ms;
-        // what is on its way to other nodes ends with the process
+        // this scenario has no disks, so messages for other nodes are lost when their publisher's node is killed
         let is_kept = history.killed_ms(publish.connection).is_none();
         let is_promised = is_rested || publish.qos > 0 && is_acknowledged && is_kept;
         if !is_promised {
@@ -53,8 +53,8 @@ pub(super) fn check(history: &History) -> Vec<String> {
     lost
 }
 
-/// Whether a member that went just then may have been the one that it was sent to. Only QoS 1 goes on to another one, once the
-/// session is over: QoS 2 must not [MQTT5-4.8.2-5], and nobody knows of QoS 0, which may be all that the member was granted.
+/// Whether the message may have gone to a member that left just then. Only QoS 1 is passed on to another member, once
+/// the session has ended. QoS 2 must not be [MQTT5-4.8.2-5], and a delivery at a granted QoS of 0 is not tracked.
 fn may_be_gone_with_member(history: &History, publish: &Publish) -> bool {
     let mut members = history.subscriptions.iter().filter(|subscription| {
         subscription.filter.starts_with("$share/") && matches(&subscription.filter, &publish.topic)
@@ -62,14 +62,14 @@ fn may_be_gone_with_member(history: &History, publish: &Publish) -> bool {
     members.any(|member| {
         let connection = &history.connections[member.connection];
         let was_killed = history.killed_ms(member.connection).is_some();
-        // a node that was cut off has matched it only then
+        // a node without a lease matches a message only when it answers
         let last_ms = publish.answered.map_or(publish.sent_ms, |(at_ms, _)| at_ms);
         let has_gone = connection.ended_ms.is_some_and(|at_ms| {
-            // and may not have noticed an earlier end
+            // a node without a lease may not have noticed that the member had left earlier
             let cut_off = || history.cut_off_since_ms(connection.node, at_ms..last_ms + 1);
             at_ms < last_ms + CHOSEN_MS && (at_ms >= publish.sent_ms || cut_off().is_some())
         });
-        // a session that stays is a member too, and may keep it for its client
+        // a persistent session is still a member, and may hold the message for its absent client
         let stays = connection.is_kept && connection.ended_ms.is_some();
         stays || has_gone && (publish.qos != 1 || member.qos == 0 || was_killed)
     })

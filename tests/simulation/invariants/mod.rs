@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What must hold in every history, a file each.
+//! The invariants of the default scenario, one per file.
 
 mod clients;
 mod delivered;
@@ -11,7 +11,7 @@ mod wills;
 
 use super::history::History;
 
-/// One of them: what broke it.
+/// Returns a description of each violation.
 type Invariant = fn(&History) -> Vec<String>;
 
 const ALL: [(&str, Invariant); 7] = [
@@ -24,7 +24,7 @@ const ALL: [(&str, Invariant); 7] = [
     ("wills", wills::check),
 ];
 
-/// What broke any of them, with its name.
+/// All violations, each prefixed with its invariant's name.
 pub(super) fn broken(history: &History) -> Vec<String> {
     let each = ALL.iter().flat_map(|(name, check)| {
         let found = check(history).into_iter();

@@ -1,15 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Nobody gets a message twice, and of a shared group only one gets it who is still there: no client here publishes again
-//! what was not acknowledged, and no subscriptions of a client overlap. The exception is QoS 1 for a group around a link that
-//! stays down: its sender cannot know whether the peer delivered it, and gives it to another member.
+//! No client gets a message twice, and at most one connected member of a shared group gets it. That holds because no
+//! client here repeats a publish, and no client's subscriptions overlap.
+//!
+//! The exception is QoS 1 for a group while a link stays down: the sending node cannot know whether the peer delivered
+//! the message, and gives it to another member.
 
 use std::collections::BTreeMap;
 
 use super::super::history::{History, What};
 
-/// No message is rerouted before its link has been down for so long (ms).
+/// No message is rerouted before its link has been down for this long.
 const REROUTED_AFTER_MS: u64 = 450;
-/// A link that carries nothing is given up within so long (ms).
+/// A silent link is given up within this time.
 const SILENCE_MS: u64 = 4_000;
 
 pub(super) fn check(history: &History) -> Vec<String> {

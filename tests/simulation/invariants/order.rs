@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Messages of one client to one topic with one QoS come in their order [MQTT5-4.6.0-5], [MQTT5-4.6.0-6]. Those to a shared
-//! group go to one member or another on different ways.
+//! One connection's messages with the same topic and QoS arrive in order [MQTT5-4.6.0-5], [MQTT5-4.6.0-6]. Messages for
+//! a shared group are exempt, because they take different paths to its members.
 
 use std::collections::BTreeMap;
 

@@ -4,7 +4,7 @@
 
 use super::super::history::{Connection, History, Received, STATUS, What};
 
-/// A node with a lease has applied all that was committed so long ago (ms).
+/// A node with a lease has applied every entry that was committed at least this long ago.
 const LEASE_MS: u64 = 1_200;
 
 pub(super) fn check(history: &History) -> Vec<String> {

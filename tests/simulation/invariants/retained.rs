@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! In the end all nodes retain the same, and of what one process of a node published nothing that was acknowledged before
-//! something later was sent.
+//! In the end all nodes have the same retained messages. Of two acknowledged messages from one process, the first does
+//! not survive if it was acknowledged before the second was sent.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use super::super::history::{History, STATUS, What};
 
 pub(super) fn check(history: &History) -> Vec<String> {
     let mut wrong = Vec::new();
-    // by topic: what each node gives to a new subscription
+    // by topic and node: the retained publish that a probe received
     let mut given: BTreeMap<&str, BTreeMap<usize, usize>> = BTreeMap::new();
     let probed = history
         .received
@@ -32,7 +32,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
         }
         let publish = &history.publishes[first];
         if history.killed_ms(publish.connection).is_some() {
-            // what its node had later may have been in its memory alone
+            // a later message may have existed only in the killed process's memory
             continue;
         }
         let own = &history.connections[publish.connection];
@@ -45,7 +45,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
                 && later.topic == *topic
                 && (other.node, other.start) == (own.node, own.start)
                 && later.sent_ms > acked_ms
-                // nor does who was killed know what was removed
+                // a killed node forgets removals, so they count only in runs without kills
                 && (!later.is_removal || history.kills.is_empty())
                 && later.answered.is_some_and(|(_, reason)| reason < 0x80)
         });

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A will is published once where a client or its node goes without a goodbye, and never where it says one.
+//! A will is published once if its client or node goes away without DISCONNECT, and never after a DISCONNECT.
 
 use super::super::history::{Connection, History, Subscription, What};
 
-/// Within so long the cluster has agreed on what a node says (ms).
+/// The time within which a node's announcement is committed.
 const SAID_MS: u64 = 200;
-/// How long a node does not know that it is cut off, at most (ms).
+/// The longest time for which a node does not notice that it is cut off.
 const LEASE_MS: u64 = 1_000;
 
 pub(super) fn check(history: &History) -> Vec<String> {
@@ -35,7 +35,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
     wrong
 }
 
-/// How often a will may come, at least and at most; `None`: its connection was never there, or goes on.
+/// The least and the most deliveries of a connection's will; `None` if the connection was never accepted or is still open.
 fn expected(
     history: &History,
     watcher: &Subscription,
@@ -44,21 +44,21 @@ fn expected(
 ) -> Option<(usize, usize)> {
     let (accepted_ms, ended_ms) = (connection.accepted_ms?, connection.ended_ms?);
     let killed_ms = history.killed_ms(number);
-    // a node that is cut off is not heard, and does not know it at first
+    // a node that is cut off cannot announce anything, and loses its lease only a while later
     let node = connection.node;
     let cut_off = |at_ms: u64| history.cut_off_since_ms(node, at_ms..at_ms + SAID_MS + LEASE_MS);
     let is_heard = !connection.is_unread && killed_ms.is_none() && cut_off(ended_ms).is_none();
     if connection.is_goodbye && is_heard {
         return Some((0, 0));
     }
-    // its node sent it itself, and ended with it on its way, or before it could say so, or was cut off: then another one does
-    // too
+    // if the node published the will but was killed or cut off before it could announce that, another node publishes it
+    // again
     let ended_before = killed_ms.is_some_and(|at_ms| ended_ms < at_ms);
     let is_unheard = ended_before || cut_off(ended_ms).is_some();
     let is_back = history.connections.iter().any(|other| {
         other.client_id == connection.client_id && other.asked_ms > connection.asked_ms
     });
-    // others may have sent it when its node was gone for them
+    // other nodes may have published the will as soon as they lost contact with its node
     let gone_ms = cut_off(ended_ms).map_or(ended_ms, |at_ms| at_ms.min(ended_ms));
     let is_certain = cut_off(accepted_ms).is_none()
         && ended_ms >= accepted_ms + SAID_MS

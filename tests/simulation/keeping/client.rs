@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A client from one connection to the next.
+//! A client across its connections.
 //!
-//! Its session is on one connection at a time. It waits for the outcome of every CONNECT that it has sent before it goes on
-//! with one of them; whatever comes on the others is lost, as if on its way.
+//! The session uses one connection at a time. The client waits for the outcome of every CONNECT that it has sent, then
+//! continues on one of those connections. Packets on the others are ignored, as if lost in transit.
 
 use super::super::client::{Hello, Packet, Wire};
 use super::super::world::World;
@@ -26,16 +26,17 @@ pub(super) enum Parting {
 #[derive(Debug)]
 pub(super) struct Client {
     number: usize,
-    /// Where it connects next, and not before when (ms).
+    /// The node that the client connects to next, and the earliest time for that.
     pub(super) node: usize,
     pub(super) comes_ms: u64,
-    /// It reads nothing before (ms), so that much is in flight.
+    /// The client reads nothing before this time, so that messages pile up in flight.
     pub(super) reads_ms: u64,
     session: Session,
     line: Option<Line>,
     asking: Vec<Line>,
     forsaken: Vec<Line>,
-    /// The first connection of the last attempt that was accepted: no node of an earlier one holds its session.
+    /// The first connection of the last attempt that was accepted. The nodes of earlier connections no longer hold the
+    /// session.
     accepted: Option<usize>,
 }
 
@@ -62,7 +63,7 @@ impl Client {
         !self.asking.is_empty()
     }
 
-    /// Why it is not at rest.
+    /// Why the client has not settled: it is not connected, is connected twice, or awaits an answer.
     pub(super) fn unrest(&self) -> Option<String> {
         if !self.is_connected() {
             return Some(format!("is not let in at n{}", self.node));
@@ -153,7 +154,7 @@ impl Client {
         }
     }
 
-    /// Reads what has come, and answers it.
+    /// Reads the packets that have arrived, and answers them.
     pub(super) fn receive(&mut self, record: &mut Record, now_ms: u64) {
         self.forsaken
             .retain_mut(|line| read(&self.session, line, record, now_ms));
@@ -176,7 +177,7 @@ impl Client {
         }
     }
 
-    /// Every CONNECT has had its outcome.
+    /// Picks the connection to continue on, once every CONNECT has had its outcome.
     fn go_on(&mut self, record: &mut Record, now_ms: u64) {
         let mut lines = std::mem::take(&mut self.asking);
         let (first, is_race) = (lines[0].connection, lines.len() > 1);
@@ -189,7 +190,7 @@ impl Client {
             self.accepted = Some(first);
         }
         lines.retain(|line| record.connections[line.connection].ended_ms.is_none());
-        // else one of the two may be of the session that is over
+        // after a race with a fresh start, either connection may belong to the discarded session, so both are abandoned
         if !(is_race && is_fresh)
             && let Some(mut line) = lines.pop()
         {
@@ -203,8 +204,8 @@ impl Client {
         }
     }
 
-    /// What the outcome of a CONNECT, of an attempt that began with `first`, says of the session; whether a persistent one may
-    /// have started fresh.
+    /// Updates the session by the outcome of a CONNECT, in the attempt that began with connection `first`. Returns
+    /// whether a persistent session may have started fresh.
     fn learn(&mut self, connection: usize, first: usize, record: &mut Record, now_ms: u64) -> bool {
         let of = &record.connections[connection];
         let Some(accepted) = self.accepted.filter(|_| !ROLES[self.number].is_clean) else {
@@ -244,7 +245,7 @@ impl Client {
     }
 }
 
-/// Notes what becomes of a connection, and puts everything else aside; whether it is still open.
+/// Records CONNACK, DISCONNECT and a close, and buffers all other packets. Returns whether the connection is still open.
 fn read(session: &Session, line: &mut Line, record: &mut Record, now_ms: u64) -> bool {
     let connection = &mut record.connections[line.connection];
     if connection.ended_ms.is_some() {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Acknowledged means kept: clients with sessions, on nodes whose stores outlive them.
+//! The `--keeping` scenario: no acknowledged message is lost, with persistent sessions and stores that outlive their nodes.
 //!
 //! ```text
 //!  all subscribe ─► they publish, go, come back, hop; faults ─► healed, all come back ─► last publishes ─► invariants
@@ -26,38 +26,38 @@ use client::{Client, Parting};
 use record::{Part, Record};
 use roles::{ROLES, TOPICS};
 
-/// Anything may go wrong for so long (ms).
+/// The range of the length of the fault phase.
 const TROUBLE_MS: (u64, u64) = (3_000, 8_000);
-/// All is as it should be within so long when nothing goes wrong (ms); it is looked at so often.
+/// The time within which the cluster must settle when there is no fault, and the interval between checks for that.
 const RESTED_MS: u64 = 15_000;
 const LOOK_MS: u64 = 250;
-/// What comes twice has come after so long (ms).
+/// How long the run goes on after the last publishes, so that duplicates can arrive.
 const ECHO_MS: u64 = 1_000;
-/// holder-timeout (ms): longer than a run, or on either side of dead-node-timeout.
+/// Values of `holder-timeout`: longer than any run, or just below or above `dead-node-timeout`.
 const LONG_TIMEOUT_MS: u64 = 600_000;
 const SHORT_TIMEOUTS_MS: [u64; 3] = [2_000, 2_000, 4_000];
-/// A client publishes, leaves its connection, and stops reading so often (ms).
+/// The mean intervals at which a client publishes, leaves its connection, and stops reading.
 const PUBLISHES_EVERY_MS: [u64; 3] = [40, 100, 400];
 const LEAVES_EVERY_MS: [u64; 3] = [500, 2_000, 5_000];
 const PAUSES_EVERY_MS: u64 = 1_000;
-/// How long it does not read, stays away, and waits between two attempts (ms).
+/// How long a client stops reading, stays away, and waits between two attempts to connect.
 const PAUSE_MS: (u64, u64) = (10, 300);
 const SLEEP_MS: (u64, u64) = (100, 3_000);
 const RETRY_MS: (u64, u64) = (50, 400);
-/// A kill that aims at a hop comes within one of these after the CONNECT (ms).
+/// A kill that targets a hand-over comes within one of these times after the CONNECT.
 const AIMS_MS: [u64; 3] = [30, 120, 400];
-/// A node that is killed is gone for a moment, or for long (ms).
+/// The ranges of a killed node's downtime: short or long.
 const GONE_MS: [(u64, u64); 2] = [(20, 500), (500, 5_000)];
 
-/// An outage lasts so long (ms): its node is dead after six seconds, and inherited soon after.
+/// The range of an outage's length. The node is declared dead after six seconds, and adopted soon after.
 const OUTAGE_MS: (u64, u64) = (6_500, 10_000);
 
-/// A node is cut off for so long that hand-overs bypass it, but mostly not for so long that it is dead (ms).
+/// The range of a cut that makes hand-overs bypass a node, but mostly ends before the node is declared dead.
 const BYPASS_MS: (u64, u64) = (2_000, 3_500);
-/// Its second link returns so long after the first (ms).
+/// After that cut, the node's second link returns this much later than its first.
 const SECOND_LINK_MS: (u64, u64) = (500, 2_000);
 
-/// What kind of run it is; see [`Asked`].
+/// The features of one run; [`Options`] describes each.
 #[derive(Clone, Copy, Debug)]
 struct Kind {
     hops: bool,
@@ -72,7 +72,7 @@ struct Kind {
 }
 
 impl Kind {
-    /// What is forced is drawn too, so that the rest of the seed stays as it is.
+    /// Also draws the features that a flag forces, so that the seed's later random numbers stay the same.
     fn draw(world: &mut World, asked: &Asked) -> Self {
         let [
             stays,
@@ -101,14 +101,14 @@ impl Kind {
     }
 }
 
-/// A world in which nothing may be lost.
+/// The state of the `--keeping` scenario.
 pub(super) struct Keeping {
     world: World,
     kind: Kind,
     publishes_every_ms: u64,
     leaves_every_ms: u64,
     faults: Faults,
-    /// The first hop after each of these (ms) has one of its nodes killed.
+    /// The first move of a session after each of these times (ms) has its old or new node killed.
     ambushes: Vec<u64>,
     clients: Vec<Client>,
     record: Record,
@@ -156,7 +156,7 @@ impl Keeping {
         }
     }
 
-    /// Lives through it: what there was to see, and what was wrong.
+    /// Runs the scenario. Returns a summary and the violations.
     pub(super) fn run(mut self) -> anyhow::Result<(String, Vec<String>)> {
         log::info!("{:?}", self.kind);
         self.world.found()?;
@@ -192,14 +192,14 @@ impl Keeping {
         Ok((self.summary(), broken.chain(overloaded).collect()))
     }
 
-    /// Lives on until the cluster has got over a crowd, if one came. Returns what is wrong with that.
+    /// Runs until the cluster has recovered from a crowd, if one came. Returns the violation, if any.
     fn recover(&mut self) -> anyhow::Result<Option<String>> {
         let end_ms = self.world.now_ms + overload::RESTED_MS;
         while self.world.now_ms < end_ms && self.faults.crowd.unrest(&self.world).is_some() {
             self.turn(Self::come_back)?;
         }
         let lost = self.faults.crowd.sessions_lost();
-        // with a short holder-timeout sessions may begin anew
+        // with a short holder-timeout, a session may rightly start fresh
         if lost > 0 && !self.kind.short_timeout {
             return Ok(Some(format!("overload: {lost} sessions were lost")));
         }
@@ -228,7 +228,7 @@ impl Keeping {
         )
     }
 
-    /// Draws what goes wrong before `end_ms`.
+    /// Draws the faults that happen before `end_ms`.
     fn plan(&mut self, end_ms: u64) {
         let during = (self.world.now_ms + 1, end_ms);
         self.faults.plan(&mut self.world, end_ms);
@@ -277,7 +277,7 @@ impl Keeping {
         }
     }
 
-    /// A node is killed, stopped or cut off for long. Where stores are shared it may never come back.
+    /// Kills, pauses or cuts off a node for a long time. If stores can be adopted, the node may never return.
     fn plan_outage(&mut self) {
         let (world, planned) = (&mut self.world, &mut self.faults.planned);
         let (node, for_ms) = (any_node(world), world.between(OUTAGE_MS));
@@ -305,7 +305,7 @@ impl Keeping {
         self.faults.planned.push((back_ms, Fault::Start(node)));
     }
 
-    /// A moment, in which each client does that before it reads.
+    /// Advances the world by one step. Each client runs `act`, then reads its packets.
     fn turn(&mut self, act: fn(&mut Self, usize)) -> anyhow::Result<()> {
         let since_ms = self.world.now_ms;
         self.faults.turn(&mut self.world)?;
@@ -330,7 +330,8 @@ impl Keeping {
         Ok(())
     }
 
-    /// Lives on, for `least_ms` in any case, until all are connected and have what they are owed; whether that came about.
+    /// Runs for at least `least_ms`, until all clients are connected and have all their messages. Returns false on a
+    /// timeout.
     fn rest(&mut self, least_ms: u64) -> anyhow::Result<bool> {
         let began_ms = self.world.now_ms;
         for client in &mut self.clients {
@@ -355,7 +356,7 @@ impl Keeping {
         Ok(false)
     }
 
-    /// Every publisher tries every topic: routes have to be right in the end, too.
+    /// Every publisher publishes to every topic, which checks the routes after the healing.
     fn probe(&mut self) {
         let all = self.clients.iter_mut().zip(&ROLES);
         for (client, _) in all.filter(|(_, role)| role.publishes) {
@@ -366,7 +367,7 @@ impl Keeping {
         }
     }
 
-    /// Whether a client tries to connect now; it will not again for a while.
+    /// Whether a client is due to try to connect. If so, its next attempt is scheduled.
     fn tries(&mut self, number: usize) -> bool {
         let client = &mut self.clients[number];
         let tries =
@@ -377,7 +378,7 @@ impl Keeping {
         tries
     }
 
-    /// A client insists on the node that it chose last.
+    /// Reconnects a client to the node that it chose last, unless that node is gone for good.
     fn come_back(&mut self, number: usize) {
         if self.tries(number) {
             let client = &mut self.clients[number];
@@ -388,14 +389,14 @@ impl Keeping {
         }
     }
 
-    /// A client may do anything.
+    /// Lets a client publish, pause, leave or connect, at random.
     fn act(&mut self, number: usize) {
         let (world, client, role) = (&mut self.world, &mut self.clients[number], &ROLES[number]);
         let now_ms = world.now_ms;
         let is_time = |world: &mut World, every_ms: u64| world.chance(every_ms / world.moment_ms);
         if role.publishes && is_time(world, self.publishes_every_ms) {
             let (topic, qos) = (pick(world, &TOPICS), pick(world, &[1, 2, 2]));
-            // only what is close together is easily put out of order
+            // bursts, because only messages that are close together are likely to be reordered
             for _ in 0..pick(world, &[1, 1, 1, 3]) {
                 client.publish(topic, qos, &mut self.record, now_ms);
             }
@@ -416,7 +417,7 @@ impl Keeping {
         }
     }
 
-    /// A client connects: elsewhere maybe, and maybe twice.
+    /// Connects a client, possibly to another node, and possibly with two racing CONNECTs.
     fn come(&mut self, number: usize) {
         let client = &mut self.clients[number];
         let from = client.node;

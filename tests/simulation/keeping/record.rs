@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What clients with sessions did and saw, in the world's time (ms). A client is its place among the roles.
+//! What the clients of the `--keeping` scenario did and saw, in simulated time. A client is an index into the roles.
 
 use std::ops::Range;
 
 use super::super::faults::Fault;
 use super::roles::{Audience, audiences};
 
-/// A node trusts its tables for so long after its last lease was granted, at most (ms).
+/// The longest time for which a node trusts its tables after its last lease was granted.
 pub(super) const TRUSTS_MS: u64 = 1_200;
-/// Within so long a node notices that a socket was closed (ms).
+/// The time within which a node notices a closed socket.
 const NOTICED_MS: u64 = 50;
 
 /// A connection, from its CONNECT on.
@@ -17,14 +17,14 @@ pub(super) struct Connection {
     pub(super) client: usize,
     pub(super) node: usize,
     pub(super) asked_ms: u64,
-    /// CONNACK came, with this reason code.
+    /// The time and reason code of CONNACK.
     pub(super) answered: Option<(u64, u8)>,
     pub(super) is_present: bool,
-    /// The client read and wrote nothing from then on.
+    /// When the client stopped reading and writing on the connection.
     pub(super) left_ms: Option<u64>,
-    /// Either side closed the socket.
+    /// When either side closed the socket.
     pub(super) ended_ms: Option<u64>,
-    /// The client said goodbye.
+    /// The client sent DISCONNECT.
     pub(super) is_goodbye: bool,
     /// The reason code of the broker's DISCONNECT.
     pub(super) dismissed: Option<u8>,
@@ -44,7 +44,7 @@ fn succeeded_ms(answered: Option<(u64, u8)>) -> Option<u64> {
     answered.and_then(|(at_ms, reason)| (reason < 0x80).then_some(at_ms))
 }
 
-/// A publish or a will. Its payload is its number, which grows in the order in which they are first sent.
+/// A publish or a will. Its payload holds its number, and messages are numbered in the order of their first sending.
 #[derive(Debug, Default)]
 pub(super) struct Message {
     pub(super) number: usize,
@@ -53,11 +53,11 @@ pub(super) struct Message {
     pub(super) qos: u8,
     pub(super) packet_id: u16,
     pub(super) is_will: bool,
-    /// When and on which connection, each time; never empty.
+    /// The time and connection of each attempt to send the message; never empty.
     pub(super) sent: Vec<(u64, usize)>,
-    /// PUBACK or PUBREC came, with this reason code.
+    /// The time and reason code of PUBACK or PUBREC.
     pub(super) answered: Option<(u64, u8)>,
-    /// It was sent again to a session that may have started fresh.
+    /// The message was sent again to a session that may have started fresh, so it may arrive twice.
     pub(super) is_doubted: bool,
     pub(super) arrivals: Vec<Arrival>,
 }
@@ -71,7 +71,7 @@ impl Message {
         succeeded_ms(self.answered)
     }
 
-    /// The times that an application got it.
+    /// The arrivals that a client of `to` passed to its application, which excludes QoS 2 repeats.
     pub(super) fn deliveries(&self, to: &Audience) -> impl Iterator<Item = &Arrival> {
         let all = self.arrivals.iter();
         all.filter(|each| each.taken_for.is_none() && to.clients.contains(&each.client))
@@ -84,36 +84,36 @@ pub(super) struct Arrival {
     pub(super) client: usize,
     pub(super) connection: usize,
     pub(super) at_ms: u64,
-    /// Its place among all that the client read.
+    /// The arrival's position among all messages that the client read.
     pub(super) place: usize,
     pub(super) packet_id: u16,
-    /// The message whose packet id it had, which was not released: it is no delivery.
+    /// The unreleased QoS 2 message that had the same packet id. The client took this arrival for a repeat of that one.
     pub(super) taken_for: Option<usize>,
 }
 
-/// A session that started fresh, or may have without its client hearing of it.
+/// A session that started fresh, or may have done so without a CONNACK that told its client.
 #[derive(Debug)]
 pub(super) struct Fresh {
     pub(super) client: usize,
-    /// The CONNECT that did it.
+    /// The connection whose CONNECT caused the fresh start.
     pub(super) connection: usize,
-    /// It was not before.
+    /// The earliest time at which the fresh start can have happened.
     pub(super) since_ms: u64,
     /// When the client had all its SUBACKs again; `u64::MAX` until then.
     pub(super) subscribed_ms: u64,
-    /// A node that may have held it was down for holder-timeout.
+    /// The fresh start was legitimate: a node that may have held the session was down for `holder-timeout`.
     pub(super) is_allowed: bool,
 }
 
-/// What may be out of order.
+/// A component that can have an outage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Part {
-    /// It has no process, or no lease.
+    /// A node without a process or without a lease.
     Node(usize),
     Way(usize, usize),
 }
 
-/// All of it; what belongs together names places in these.
+/// The events of a run. Entries refer to each other by their indexes in these vectors.
 #[derive(Debug, Default)]
 pub(super) struct Record {
     pub(super) holder_timeout_ms: u64,
@@ -132,7 +132,7 @@ pub(super) const fn overlap(one: &Range<u64>, other: &Range<u64>) -> bool {
 }
 
 impl Record {
-    /// Each message with each audience that wants it.
+    /// Each message, paired with each audience that subscribes to its topic.
     pub(super) fn owed(&self) -> impl Iterator<Item = (&Message, Audience)> {
         self.messages.iter().flat_map(|message| {
             let all = audiences(message.topic).into_iter();
@@ -140,7 +140,7 @@ impl Record {
         })
     }
 
-    /// With their places.
+    /// A client's connections with their indexes.
     pub(super) fn connections_of(
         &self,
         client: usize,
@@ -149,7 +149,7 @@ impl Record {
         all.filter(move |(_, of)| of.client == client)
     }
 
-    /// The fresh starts of a client that the broker was right to make.
+    /// A client's legitimate fresh starts.
     pub(super) fn fresh_of(&self, client: usize) -> impl Iterator<Item = &Fresh> {
         let all = self.fresh.iter();
         all.filter(move |of| of.client == client && of.is_allowed)
@@ -162,7 +162,8 @@ impl Record {
         }
     }
 
-    /// The times at which a part may count as down for holder-timeout: others hear late that it is back.
+    /// The periods in which a component may count as down for `holder-timeout`. Other nodes learn of its return with a
+    /// delay.
     pub(super) fn timeouts(&self) -> impl Iterator<Item = (Part, Range<u64>)> {
         self.outages.iter().filter_map(|(part, during)| {
             let since_ms = during.start + self.holder_timeout_ms - TRUSTS_MS;
@@ -170,7 +171,7 @@ impl Record {
         })
     }
 
-    /// Whether what is stranded may be handed on at one of these times: its node comes back, or an heir may have its store.
+    /// Whether the messages of a replaced session may be forwarded during `times`, by its returning node or by an adopter.
     fn hands_on(&self, times: &Range<u64>) -> bool {
         self.timeouts().any(|(_, during)| {
             let since_ms = if self.is_shared {
@@ -182,8 +183,8 @@ impl Record {
         })
     }
 
-    /// Whether a message that was matched at one of these times may be lost to fresh starts: nobody was subscribed, then or
-    /// when it was handed on, or it was in flight with QoS 2.
+    /// Whether a message that was matched during `matched` may rightly be lost to fresh starts. It may if no client of
+    /// `to` was subscribed then or when it was forwarded, or if it was in flight with QoS 2.
     pub(super) fn is_given_up(
         &self,
         message: &Message,

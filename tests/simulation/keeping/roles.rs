@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Who the clients are. No filters of one client overlap, so that each message is owed to it once.
+//! The clients of the scenario. No client's filters overlap, so each client should get each message once.
 
 use super::super::history::matches;
 
@@ -8,12 +8,12 @@ pub(super) const TOPICS: [&str; 4] = ["t/0", "t/1", "s/1", "s/2"];
 #[derive(Debug)]
 pub(super) struct Role {
     pub(super) client_id: &'static str,
-    /// Each with its QoS.
+    /// Each filter with its QoS.
     pub(super) filters: &'static [(&'static str, u8)],
     pub(super) publishes: bool,
-    /// Its session ends with its connection.
+    /// The session ends with its connection.
     pub(super) is_clean: bool,
-    /// It stays away for a while when it goes.
+    /// The client stays away for a while after it leaves.
     pub(super) sleeps: bool,
 }
 
@@ -59,12 +59,12 @@ impl Role {
     }
 }
 
-/// Who is owed one copy of a message: a client, or the members of a shared group together.
+/// The receiver of one copy of a message: a client, or the members of a shared group together.
 #[derive(Debug)]
 pub(super) struct Audience {
     pub(super) filter: &'static str,
     pub(super) qos: u8,
-    /// Places in [`ROLES`].
+    /// Indexes into [`ROLES`].
     pub(super) clients: Vec<usize>,
 }
 
@@ -74,7 +74,7 @@ impl Audience {
     }
 }
 
-/// All that want a topic.
+/// All audiences that subscribe to a topic.
 pub(super) fn audiences(topic: &str) -> Vec<Audience> {
     let mut all: Vec<Audience> = Vec::new();
     for (client, role) in ROLES.iter().enumerate() {

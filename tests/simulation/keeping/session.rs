@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A client's half of its session (section 4.1 of 5.0): what it goes on with on its next connection.
+//! The client's session state (MQTT 5.0, section 4.1), which it resumes on its next connection.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,29 +7,29 @@ use super::super::client::{PUBACK, PUBCOMP, PUBREC, PUBREL, Packet, SUBACK, Wire
 use super::record::{Arrival, Message, Record};
 use super::roles::ROLES;
 
-/// Publishes of a client that are not complete.
+/// The most unfinished publishes of a client.
 const INFLIGHT_MAX: usize = 10;
-/// The packet id of a client's first filter; no publish gets so far.
+/// The packet id of a client's first SUBSCRIBE. No publish reaches this id.
 const FILTER_ID: u16 = 60_000;
 
-/// A connection as its client has it.
+/// The client's side of a connection.
 #[derive(Debug)]
 pub(super) struct Line {
     pub(super) connection: usize,
     pub(super) wire: Wire,
-    /// What came behind CONNACK and has not been looked at.
+    /// Packets after CONNACK that the session has not handled yet.
     pub(super) come: Vec<Packet>,
 }
 
 #[derive(Debug, Default)]
 pub(super) struct Session {
     client: usize,
-    /// It takes the lowest packet id that is free, which a broker that remembers too much takes for a repeat.
+    /// The client takes the lowest free packet id, which exposes a broker that remembers released ids.
     reuses_ids: bool,
     last_id: u16,
-    /// Packet id and message, in the order in which they were first sent.
+    /// The packet id and message number of each unfinished publish, in the order of their first sending.
     inflight: Vec<(u16, usize)>,
-    /// QoS 2 messages that wait for PUBREL, by packet id, and whether the broker may have forgotten them.
+    /// QoS 2 messages that await PUBREL, by packet id. The flag says that the broker may have forgotten the message.
     received: BTreeMap<u16, (usize, bool)>,
     /// Packet ids of the filters that have no SUBACK.
     unsubscribed: BTreeSet<u16>,
@@ -45,7 +45,7 @@ impl Session {
         }
     }
 
-    /// What it waits for, if anything.
+    /// The first packet that the session still awaits, if any.
     pub(super) fn awaited(&self) -> Option<String> {
         if !self.unsubscribed.is_empty() {
             return Some("SUBACK".to_owned());
@@ -60,14 +60,14 @@ impl Session {
         Some(format!("PUBREL of m{number}, id {id}"))
     }
 
-    /// [MQTT5-3.2.2-5] The broker has no session.
+    /// [MQTT5-3.2.2-5] Discards the state, because the broker has no session.
     pub(super) fn reset(&mut self) {
         self.inflight.clear();
         self.received.clear();
         self.subscribe_again();
     }
 
-    /// A CONNACK that never came may have said that the broker has none, and the next one would not say so again.
+    /// Handles a lost CONNACK that may have had Session Present 0. The next CONNACK would not reveal that fresh start.
     pub(super) fn doubt(&mut self, record: &mut Record) {
         for (_, number) in &self.inflight {
             let message = &mut record.messages[*number];
@@ -85,7 +85,7 @@ impl Session {
             .collect();
     }
 
-    /// [MQTT5-4.4.0-1] [MQTT5-4.6.0-1] Sends again what was not answered, in its order.
+    /// [MQTT5-4.4.0-1] [MQTT5-4.6.0-1] Resends the unanswered packets in their original order.
     pub(super) fn resume(&self, line: &mut Line, record: &mut Record, now_ms: u64) {
         for id in &self.unsubscribed {
             let (filter, qos) = ROLES[self.client].filters[usize::from(id - FILTER_ID)];
@@ -105,7 +105,7 @@ impl Session {
         }
     }
 
-    /// Unless too many are in flight.
+    /// Publishes a new message, unless [`INFLIGHT_MAX`] are in flight.
     pub(super) fn publish(
         &mut self,
         line: &mut Line,
@@ -222,12 +222,12 @@ impl Session {
                     self.inflight.remove(at);
                 }
             }
-            // they belong to the connection
+            // `client::read` has already handled these
             Packet::Connected(..) | Packet::Disconnect(_) => {}
         }
     }
 
-    /// Answers it; the message of which it is taken for a repeat [MQTT5-4.3.3-10].
+    /// Acknowledges a PUBLISH. Returns the earlier message if this one counts as its repeat [MQTT5-4.3.3-10].
     fn handle_publish(
         &mut self,
         line: &mut Line,

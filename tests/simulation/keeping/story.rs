@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What happened around something that went wrong, in words. `m7` is a message and `c7` a connection, as in the log.
+//! Describes a violation with the events around it. As in the log, `m7` is a message and `c7` a connection.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -7,15 +7,15 @@ use std::ops::Range;
 use super::record::{Connection, Message, Record, overlap};
 use super::roles::{Audience, ROLES};
 
-/// So much is told of what was before and after (ms).
+/// A description covers this much time before and after the violation.
 const NEAR_MS: u64 = 1_500;
 
-/// Something that went wrong.
+/// A violation of an invariant.
 #[derive(Debug)]
 pub(super) struct Finding {
     what: String,
     messages: Vec<usize>,
-    /// To whom.
+    /// The clients that are affected.
     clients: Vec<usize>,
     at_ms: u64,
 }
@@ -41,13 +41,13 @@ impl Finding {
         }
     }
 
-    /// Another message has a part in it.
+    /// Adds another message that is involved.
     pub(super) fn with(mut self, message: &Message) -> Self {
         self.messages.push(message.number);
         self
     }
 
-    /// What it is, then a line for each message, for each client, and for the faults.
+    /// The violation, then a line for each message, for each client, for the faults and for the outages.
     pub(super) fn tell(&self, record: &Record) -> String {
         let mut lines = vec![self.what.clone()];
         let mut clients: BTreeSet<usize> = self.clients.iter().copied().collect();
@@ -100,7 +100,7 @@ fn tell_message(record: &Record, message: &Message) -> String {
     text
 }
 
-/// Its connections at those times, with the accepted ones before and after them.
+/// A client's connections during `near`, with the nearest accepted ones before and after.
 fn tell_client(record: &Record, client: usize, near: &Range<u64>) -> String {
     let all = || record.connections_of(client);
     let accepted = || all().filter(|(_, of)| of.accepted_ms().is_some());

@@ -1,16 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A node without a lease writes nothing to a persistent session, whose client may have begun anew elsewhere.
+//! A node without a lease sends nothing to a persistent session, whose client may have started a new one elsewhere.
 
 use super::super::record::{Part, Record};
 use super::super::roles::ROLES;
 use super::super::story::Finding;
 
-/// A node is seen without its lease a moment before or after its shards are (ms).
+/// The simulation may see a lease end or begin this much earlier or later than the node's shards do.
 const EDGE_MS: u64 = 50;
 
 pub(super) fn check(record: &Record) -> Vec<Finding> {
     let found = record.owed().filter_map(|(message, to)| {
-        // sent and read within one outage, so written in it; who is closed gets what waited
+        // A message that was published and read within one outage was also sent in it. A closing connection is exempt,
+        // because it gets the output that was waiting.
         let is_written = message.deliveries(&to).any(|arrival| {
             let connection = &record.connections[arrival.connection];
             let goes_on = connection

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What must hold for persistent sessions once all is healed, a file each.
+//! The invariants of the `--keeping` scenario, one per file. They are checked after the healing.
 
 mod connected;
 mod fenced;
@@ -13,17 +13,17 @@ mod wills;
 use super::client::Client;
 use super::record::Record;
 
-/// So many findings of one invariant are told; the others are counted.
+/// The most violations of one invariant that are described; the others are only counted.
 const TOLD_MAX: usize = 2;
 
-/// Nothing is missing that may still come.
+/// Whether all clients are connected and no message or will is still missing.
 pub(super) fn is_complete(record: &Record, clients: &[Client]) -> bool {
     connected::check(record, clients).is_empty()
         && kept::check(record).is_empty()
         && wills::lost(record).is_empty()
 }
 
-/// What broke any of them, with its name.
+/// The violations, each prefixed with its invariant's name.
 pub(super) fn broken(record: &Record, clients: &[Client]) -> Vec<String> {
     let all = [
         ("connected", connected::check(record, clients)),

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Messages of one connection to one topic with one QoS are first delivered in their order [MQTT5-4.6.0-5]. Those to a shared
-//! group go to one member or another on different ways.
+//! One connection's messages with the same topic and QoS are first delivered in order [MQTT5-4.6.0-5]. Messages for a
+//! shared group are exempt, because they take different paths to its members.
 
 use std::collections::BTreeMap;
 
@@ -31,8 +31,8 @@ pub(super) fn check(record: &Record) -> Vec<Finding> {
     found
 }
 
-/// On whichever connection the copy was sent that arrived, the earlier message was sent on it too. A repeat of QoS 2 is
-/// no message of its connection: the node that took it first sends it.
+/// Whether `earlier` was sent on every connection from which the arrived copy of `message` can have come. For QoS 2
+/// only its first connection counts, because the node that received it first delivers it.
 fn was_behind(message: &Message, arrival: &Arrival, earlier: &Message) -> bool {
     let mut sent = message
         .sent
@@ -48,12 +48,13 @@ fn was_behind(message: &Message, arrival: &Arrival, earlier: &Message) -> bool {
     })
 }
 
-/// It was stranded by a fresh start, or its session moved and what the old holder was to relay was not waited for any longer.
+/// Whether a message may rightly be late: a fresh start left it in the replaced session, or the session moved and the
+/// new holder stopped waiting for the old holder's forwarded messages.
 fn may_be_late(record: &Record, message: &Message, arrival: &Arrival) -> bool {
     let on_way = message.sent_ms()..arrival.at_ms;
     let mut fresh = record.fresh_of(arrival.client);
     let is_stranded = fresh.any(|of| overlap(&on_way, &(of.since_ms..of.subscribed_ms)));
-    // a node may match by a table from before the move as long as it trusts it
+    // a node may match by its table from before the move until its lease ends
     let since_ms = on_way.start.saturating_sub(TRUSTS_MS);
     let all = || record.connections_of(arrival.client);
     let before = all().rfind(|(_, of)| of.accepted_ms().is_some_and(|at_ms| at_ms < since_ms));

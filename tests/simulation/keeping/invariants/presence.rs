@@ -22,7 +22,7 @@ fn overtakes(record: &Record, message: &Message, will: &Message, arrival: &Arriv
     }
     let [old, new] = [will, message].map(|of| &record.connections[of.sent[0].1]);
     let is_ahead = |each: &Arrival| each.client == arrival.client && each.place < arrival.place;
-    // what a fresh start has stranded comes late and out of order
+    // messages that a fresh start left in the replaced session are forwarded late and out of order
     let is_stranded = || record.fresh_of(arrival.client).next().is_some();
     old.accepted_ms().is_some_and(|at_ms| at_ms <= new.asked_ms)
         && message.arrivals.iter().any(is_ahead)

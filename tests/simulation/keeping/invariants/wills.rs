@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The will of a connection that ends without a goodbye comes once; that of a refused one, or one that goes on, never. All have
-//! QoS 2 and no delay. A will that a fault holds up is dropped if its client connects again.
+//! The will of a connection that ends without DISCONNECT arrives once. That of a refused or open connection never
+//! arrives. All wills here have QoS 2 and no delay. A will that a fault holds up is dropped if its client connects
+//! again.
 
 use super::super::super::faults::Fault;
 use super::super::record::{Connection, Message, Part, Record, TRUSTS_MS, overlap};
@@ -10,7 +11,7 @@ pub(super) fn lost(record: &Record) -> Vec<Finding> {
     let found = record.owed().filter_map(|(message, to)| {
         let of = connection(record, message)?;
         let (accepted_ms, _) = of.accepted_ms().zip(of.ended_ms)?;
-        // CONNACK does not wait for the will's row
+        // CONNACK does not wait for the will's replication, so an outage just after it may lose the will
         let said = accepted_ms..accepted_ms + TRUSTS_MS;
         let mut outages = record.outages.iter();
         let is_unheard =
@@ -19,7 +20,7 @@ pub(super) fn lost(record: &Record) -> Vec<Finding> {
             && !is_unheard
             && !may_be_superseded(record, of)
             && message.deliveries(&to).next().is_none()
-            // no client is told when it is published
+            // the time of a will's publication is unknown, so any time after CONNACK counts
             && !record.is_given_up(message, &to, &(accepted_ms..u64::MAX));
         is_lost.then(|| Finding::of_message(message, "is a will that did not reach", &to))
     });
@@ -29,9 +30,9 @@ pub(super) fn lost(record: &Record) -> Vec<Finding> {
 pub(super) fn too_many(record: &Record) -> Vec<Finding> {
     let found = record.owed().filter_map(|(message, to)| {
         let of = connection(record, message)?;
-        // a goodbye may not have been read
+        // even after DISCONNECT a will may come, because the broker may not have read that packet
         let is_due = of.ended_ms.is_some() && !of.is_refused();
-        // a session that was stranded has its copy, and the one that began anew on another node may get the second
+        // after a fresh start, the replaced session and the new one may each get a copy
         let is_fresh = to
             .clients
             .iter()
@@ -44,7 +45,8 @@ pub(super) fn too_many(record: &Record) -> Vec<Finding> {
     found.collect()
 }
 
-/// Its client was accepted again while a fault could hold the will up. Without a fault the will arrives before that CONNACK.
+/// Whether the client was accepted again while a fault could hold up its will. Without a fault, the will precedes that
+/// CONNACK.
 fn may_be_superseded(record: &Record, of: &Connection) -> bool {
     let others = record.connections_of(of.client).map(|(_, other)| other);
     let others = others.filter(|other| !std::ptr::eq(*other, of));
@@ -66,7 +68,7 @@ fn may_be_superseded(record: &Record, of: &Connection) -> bool {
     })
 }
 
-/// Whose will it is, if it is one.
+/// The connection that set the will; `None` if the message is no will.
 fn connection<'a>(record: &'a Record, message: &Message) -> Option<&'a Connection> {
     let (_, connection) = message.sent[0];
     message.is_will.then(|| &record.connections[connection])
