@@ -12,7 +12,7 @@ use anyhow::{Context, Result, anyhow, bail};
 
 pub(crate) struct Flag {
     name: &'static str,
-    /// What stands for the value in the help; empty for a switch.
+    /// The value's placeholder in the help; empty for a switch.
     value: &'static str,
     default: &'static str,
     help: &'static str,
@@ -35,7 +35,7 @@ const fn flag(
 pub(crate) struct Command {
     pub(crate) name: &'static str,
     about: &'static str,
-    /// What stands for positional arguments in the help; empty where there are none.
+    /// The positional arguments' placeholder in the help; empty if there are none.
     positional: &'static str,
     flags: &'static [&'static [Flag]],
 }
@@ -700,7 +700,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     },
 ];
 
-/// What was given for one command.
+/// The parsed arguments of one command.
 pub(crate) struct Args {
     pub(crate) command: &'static Command,
     pub(crate) positional: Vec<String>,
@@ -763,7 +763,7 @@ impl Args {
         self.given.get(name).map_or(&[], Vec::as_slice)
     }
 
-    /// The last value given, or the default; `None` where neither is.
+    /// The last value given, or else the default; `None` if there is neither.
     pub(crate) fn text(&self, name: &str) -> Option<&str> {
         let default = || {
             self.command

@@ -19,7 +19,7 @@ pub(crate) fn write(dir: &Path) -> Result<()> {
     ca.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     ca.distinguished_name
         .push(DnType::CommonName, "corqtt-bench CA");
-    // the key of the CA is forgotten: nothing more is to be signed
+    // the CA's key is not written, because nothing more is signed with it
     let ca_key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?;
     let put = |name: &str, text: String| {
         let path = dir.join(name);

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Scenarios against targets: side by side, interleaved, in rounds, so that a slow minute of the machine hits all.
+//! Runs scenarios against targets in interleaved rounds, so that a slow minute of the machine affects all targets alike.
 
 use anyhow::{Context, Result, bail};
 
@@ -10,13 +10,13 @@ use crate::scenario::{Figures, Scenario};
 use crate::stats;
 use crate::target::{Running, Target, pin};
 
-/// One scenario to run, for each target or not at all.
+/// One scenario to run against the targets.
 pub(crate) struct Plan {
     pub(crate) name: String,
-    /// How to run it alone.
+    /// The command that runs the scenario alone.
     pub(crate) command: String,
     pub(crate) rounds: u32,
-    /// One per target; `None` where the target cannot do it.
+    /// One per target; `None` for a target that cannot run the scenario.
     pub(crate) scenarios: Vec<Option<Scenario>>,
 }
 
@@ -44,7 +44,7 @@ impl Cell {
     }
 }
 
-/// The targets that the flags name, and where everything is pinned.
+/// The targets that the flags name, and the CPUs for the brokers that are started here.
 pub(crate) struct Field {
     pub(crate) targets: Vec<Target>,
     broker_cpus: Vec<usize>,
@@ -67,7 +67,7 @@ impl Field {
             bail!("name a broker with --target=name=host:port[,pid=PID] or --spawn=name=COMMAND");
         }
         let cpus = std::thread::available_parallelism().map_or(1, usize::from);
-        // the defaults want two CPUs; on one there is nothing to keep apart
+        // the defaults need two CPUs; with one, nothing is pinned
         let wanted = |name| {
             if cpus < 2 && !args.is_given(name) {
                 Ok(Vec::new())
@@ -76,7 +76,7 @@ impl Field {
             }
         };
         let broker_cpus = wanted("broker-cpu")?;
-        // mqtt-stresser, whose flag --broker is, uses all CPUs
+        // --broker is mqtt-stresser's flag, and that tool uses all CPUs
         if args.is_given("cpu") || !args.is_given("broker") {
             pin(&wanted("cpu")?)?;
         }
@@ -93,7 +93,7 @@ impl Field {
             .collect()
     }
 
-    /// A line per target: its name and what runs there.
+    /// A line per target, with its name and its address or command.
     pub(crate) fn describe(&self) -> Vec<String> {
         self.targets
             .iter()
@@ -106,7 +106,7 @@ impl Field {
         found.with_context(|| format!("no target is named {name}"))
     }
 
-    /// The one target that there must be, started where it is ours to start.
+    /// Starts the only target if it is a `--spawn`; an error if there are several targets.
     pub(crate) fn start_one(&self) -> Result<Running> {
         let [target] = self.targets.as_slice() else {
             bail!("name one broker, not {}", self.targets.len());

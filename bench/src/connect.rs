@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The connect storm: handshakes of the transport, CONNECT, CONNACK, DISCONNECT, as many at once as asked for.
+//! The `connect` scenario: many concurrent clients do the transport's handshakes, CONNECT and DISCONNECT.
 //!
 //! With a rate it is an open loop: connection k is due at `start + k / rate` and its latency counts from there.
 
@@ -20,15 +20,14 @@ use crate::tls::Tickets;
 use crate::transport::{Dial, Way};
 use crate::wire::{Hello, Protocol};
 
-/// A storm in which nothing has been answered for this long is over.
+/// The run fails if nothing has been answered for this long.
 const STALL_NS: u64 = 10 * SECOND_NS;
 
-/// Tickets collected before a storm, where fewer connections are allowed at once fewer: each that is used brings another.
-/// No more clients than that are on their way at once, or one would have none; with a rate the others wait, as they do
-/// behind a pause of the machine, and that counts.
+/// The most TLS tickets that are collected before the run; each resumed session brings a new one. This also limits the
+/// concurrent connections, so that each has a ticket. With a rate, further ones wait, and that wait counts as latency.
 const TICKETS: usize = 1024;
 
-/// Of the sessions that were to be resumed, so many may have begun anew.
+/// The share of the resumptions that may fall back to a full handshake.
 const NOT_RESUMED_MAX: f64 = 0.01;
 
 #[derive(Clone, Debug)]
@@ -173,7 +172,7 @@ pub(crate) fn run(endpoint: &Endpoint, storm: &Storm) -> Result<Figures> {
     Ok(figures)
 }
 
-/// Where sessions are to be resumed: a way to the broker with tickets to begin with.
+/// Collects TLS tickets, and returns a dial that resumes with them. `None` if no session is to be resumed.
 fn prime(endpoint: &Endpoint, storm: &Storm, run: u32) -> Result<Option<Dial>> {
     if storm.resume <= 0.0 {
         return Ok(None);

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-/// Of one process, or of several that are one broker.
+/// Reads the cost of one process, or the sum of a cluster's processes.
 pub(crate) struct Cost {
     roots: Vec<PathBuf>,
 }
@@ -24,8 +24,8 @@ impl Cost {
         }
     }
 
-    /// CPU time of all living threads, user and system, with the scheduler's precision. A thread that ends takes its
-    /// share with it, so a difference of two readings may be too small, never too large.
+    /// The user and system CPU time of all living threads. The time of a thread that has ended is missing, so the
+    /// difference of two readings may be too small, never too large.
     pub(crate) fn cpu_ns(&self) -> Result<u64> {
         self.roots.iter().map(|root| cpu_ns(root)).sum()
     }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What a load does to others: the probe alone and beside the load, alternately, against one broker.
+//! Measures how a load delays other clients. A probe runs alternately alone and beside the load, against one broker.
 //!
 //! ```text
 //! round: probe ready -> go ------- quiet seconds ------- end -> latencies
@@ -25,23 +25,23 @@ use crate::report::{Table, number};
 use crate::stats;
 use crate::target::Endpoint;
 
-/// What a load may do to the p99 of others.
+/// Beside the load, the probe's p99 may be `MOST_TIMES` its quiet p99, or `ALWAYS_FINE_US` if that is more.
 const MOST_TIMES: f64 = 2.0;
 const ALWAYS_FINE_US: f64 = 5000.0;
 
-/// A p99 of fewer messages says nothing.
+/// The fewest messages that give a meaningful p99.
 const MESSAGES_MIN: f64 = 500.0;
 
-/// How long the probe may take to connect, and a load to say its line.
+/// How long the probe may take to connect, and the load to print its `--from` line.
 const READY_WITHIN: Duration = Duration::from_secs(60);
 
-/// How long a load that is not needed any more may take to end, and again after SIGTERM.
+/// How long a load may take to end by itself, and again after SIGTERM.
 const END_WITHIN: Duration = Duration::from_secs(60);
 
 const FIGURES: [&str; 4] = ["p50_us", "p99_us", "max_us", "late_p99_us"];
 
 pub(crate) struct Disturbance {
-    /// A shell command, its places filled in.
+    /// A shell command with its placeholders filled in.
     pub(crate) load: String,
     pub(crate) from: Option<String>,
     pub(crate) until: Option<String>,
@@ -110,7 +110,7 @@ impl Disturbance {
     }
 }
 
-/// A probe that waits for a word.
+/// A probe process that starts at a line on its stdin, and ends when its stdin closes.
 struct Attended {
     child: Child,
 }
@@ -139,7 +139,7 @@ impl Attended {
         stdin.write_all(b"go\n").context("the probe has ended")
     }
 
-    /// Ends it. Its latencies, or why they do not count.
+    /// Ends the probe. Returns its latencies, or an error if they do not count.
     fn finish(&mut self) -> Result<Value> {
         drop(self.child.stdin.take());
         let mut text = String::new();
@@ -168,7 +168,7 @@ impl Drop for Attended {
     }
 }
 
-/// A load in a process group of its own, which ends with this.
+/// A load in its own process group, which is killed on drop.
 struct Load {
     child: Child,
     lines: Lines,
@@ -199,7 +199,7 @@ impl Load {
         }
     }
 
-    /// Lets a load end that is over, ends one that has run for long enough.
+    /// Waits for a load that has finished, and terminates one that has used up its time.
     fn finish(mut self, heard: Heard) -> Result<()> {
         let over = heard != Heard::Nothing && self.read_until(None, END_WITHIN)? == Heard::End;
         if !over {
@@ -236,7 +236,7 @@ impl Drop for Load {
 enum Heard {
     Line,
     End,
-    /// In the time allowed.
+    /// The deadline passed.
     Nothing,
 }
 
@@ -285,7 +285,7 @@ impl Lines {
         }
     }
 
-    /// The pipe again; nothing of it may have been read ahead.
+    /// Returns the pipe; an error if bytes have been read ahead.
     fn into_pipe(self) -> Result<ChildStdout> {
         ensure!(
             self.pipe.buffer().is_empty() && self.partial.is_empty(),

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What the disk does by itself: small writes to one file, each with its fdatasync. Whoever waits for each commit can be
-//! no faster, and a store that gathers is measured by how many messages it brings into one of them.
+//! Measures the disk alone: small writes to one file, each followed by fdatasync. No store commits more often than
+//! that, so a store's throughput depends on its messages per commit.
 
 use std::fs::{self, OpenOptions};
 use std::io::{Seek, SeekFrom, Write};
@@ -12,7 +12,7 @@ use hdrhistogram::Histogram;
 
 use crate::clock::{self, SECOND_NS};
 
-/// The file goes round in this size, as a log that is cut does.
+/// Writes wrap around at this file size, as in a recycled log.
 const FILE_BYTES: u64 = 16 << 20;
 
 pub(crate) struct Outcome {
@@ -35,7 +35,7 @@ pub(crate) fn run(dir: &Path, bytes: usize, for_ns: u64) -> Result<Outcome> {
 fn write(path: &Path, bytes: usize, for_ns: u64) -> Result<Outcome> {
     let mut file = OpenOptions::new().write(true).create_new(true).open(path)?;
     let block = vec![0xA5; bytes];
-    // its blocks are there before: what is measured is no allocation
+    // preallocate the blocks, so that no allocation is measured
     file.write_all(&vec![0; FILE_BYTES as usize])?;
     file.sync_all()?;
     file.rewind()?;

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What connections cost that do nothing: memory each, CPU of all together.
+//! Measures idle connections: the broker's memory per connection, and its CPU time for all of them.
 
 use std::collections::HashMap;
 use std::thread;
@@ -16,7 +16,7 @@ use crate::target::Endpoint;
 use crate::transport::{Dial, Way};
 use crate::wire::{Hello, Protocol};
 
-/// No connection comes up for this long: the run is over.
+/// The run fails if no socket has an event for this long.
 const STALL_NS: u64 = 10 * SECOND_NS;
 
 #[derive(Clone, Debug)]
@@ -24,7 +24,7 @@ pub(crate) struct Idle {
     pub(crate) way: Way,
     pub(crate) protocol: Protocol,
     pub(crate) connections: u32,
-    /// On their way at once.
+    /// The most connections that are being opened at once.
     pub(crate) opening: u32,
     pub(crate) watch_ns: u64,
 }
@@ -35,7 +35,7 @@ pub(crate) fn run(endpoint: &Endpoint, idle: &Idle) -> Result<Figures> {
         .context("idle needs the broker's pid: spawn it or name pid=")?;
     let dial = idle.way.to(endpoint)?;
     let run = clock::now_ns() as u32;
-    // one connection first, so that what a broker allocates once is not counted as theirs
+    // open one connection first, so that the broker's one-time allocations are not counted
     let first = open(&dial, idle, run, 'f', 1)?;
     let (rss_before, cpu_before, started_ns) =
         (broker.rss_bytes()?, broker.cpu_ns()?, clock::now_ns());

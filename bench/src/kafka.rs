@@ -17,7 +17,7 @@ use rskafka::record::Record;
 use crate::clock;
 use crate::cost::Cost;
 
-/// As the bridge's batches under load.
+/// The size of the bridge's batches under load.
 const BATCH_BYTES: usize = 512 << 10;
 /// rskafka would try to connect for ever.
 const CONNECT_MAX: Duration = Duration::from_secs(10);

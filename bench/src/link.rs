@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! One connection to a broker, and the epoll set they all sit in.
+//! One connection to a broker, and the epoll set that holds all connections.
 //!
 //! Between MQTT bytes and socket lie the layers of the transport; on TCP there are none and nothing is copied. `open` and
 //! `subscribe` block, with a deadline; `begin`, and everything after `Poller::add`, only reads and writes what is ready.
@@ -23,7 +23,7 @@ use crate::credentials::Credentials;
 use crate::transport::{Dial, Layers};
 use crate::wire::{self, Hello, Protocol, kind};
 
-/// The code of a CONNACK that refuses.
+/// The code of a CONNACK that refuses the client.
 #[derive(Debug)]
 pub(crate) struct Refused(pub(crate) u8);
 
@@ -38,7 +38,7 @@ impl std::error::Error for Refused {}
 /// How long a broker may take to answer CONNECT or SUBSCRIBE.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
 
-/// Read at once while a link blocks: no answer to wait for is large.
+/// The size of a blocking read. No awaited answer is large.
 const ANSWER_BYTES: usize = 64 * 1024;
 
 pub(crate) struct Link {
@@ -53,9 +53,9 @@ pub(crate) struct Link {
     leftover: bool,
     /// Packets to be sent, in one batch.
     pub(crate) out: Vec<u8>,
-    /// What the layers made of packets; unused where there are none.
+    /// The packets after TLS and WebSocket encoding; unused on plain TCP.
     wire: Vec<u8>,
-    /// Bytes of `wire`, or of `out` where there are no layers, that are already gone.
+    /// The bytes of `wire`, or of `out` on plain TCP, that have been written.
     written: usize,
 }
 
@@ -65,7 +65,7 @@ pub(crate) enum Flushed {
 }
 
 impl Link {
-    /// Connects and introduces itself; an error when the broker does not accept.
+    /// Connects and waits for CONNACK; an error if the broker refuses.
     pub(crate) fn open(dial: &Dial, hello: &Hello) -> Result<Self> {
         let addr = dial.addr;
         let stream = TcpStream::connect_timeout(&addr, ANSWER_WITHIN)
@@ -92,8 +92,7 @@ impl Link {
         Ok(link)
     }
 
-    /// Begins to connect and returns; what the layers say first is queued. The socket turns writable when it is
-    /// connected, or has failed to: see `connected`.
+    /// Begins to connect without blocking. The socket turns writable when that has succeeded or failed: see `connected`.
     pub(crate) fn begin(dial: &Dial, protocol: Protocol) -> Result<Self> {
         let family = if dial.addr.is_ipv4() {
             AddressFamily::INET
@@ -113,7 +112,7 @@ impl Link {
         Self::over(socket.into(), dial, protocol)
     }
 
-    /// The result of `begin`.
+    /// Whether the connect that `begin` started has succeeded.
     pub(crate) fn connected(&self) -> io::Result<()> {
         rustix::net::sockopt::socket_error(&self.stream)??;
         Ok(())
@@ -141,12 +140,12 @@ impl Link {
         wire::connect(&mut self.out, hello, login);
     }
 
-    /// The layers are open: packets may be queued.
+    /// Whether the TLS and WebSocket handshakes are over, so that packets may be queued.
     pub(crate) fn is_open(&self) -> bool {
         self.layers.is_open()
     }
 
-    /// The TLS session is an old one.
+    /// Whether the TLS session was resumed.
     pub(crate) fn is_resumed(&self) -> bool {
         self.layers.is_resumed()
     }
@@ -206,9 +205,9 @@ impl Link {
         }
     }
 
-    /// Reads what is there behind the unfinished packet of the last read. The filled length of `scratch`, and whether
-    /// the socket may hold more. `None` when nothing was there. The layers may have something to say after it, which
-    /// counts as queued.
+    /// Fills `scratch` with the previous read's unfinished packet and the newly arrived bytes. Returns the filled
+    /// length and whether the socket may hold more; `None` if nothing had arrived. A read may queue output of the
+    /// layers, such as a pong.
     pub(crate) fn read(&mut self, scratch: &mut [u8]) -> io::Result<Option<(usize, bool)>> {
         let kept = self.rest.len();
         let room = scratch.len().saturating_sub(kept);
@@ -289,7 +288,7 @@ impl Link {
         self.out.len() + self.wire.len() - self.written
     }
 
-    /// Says goodbye with what is queued; as much as the socket takes.
+    /// Queues DISCONNECT and the layers' close messages, and writes as much as the socket takes.
     pub(crate) fn finish(&mut self) -> Result<()> {
         self.out.extend_from_slice(&wire::DISCONNECT);
         if !self.layers.is_plain() {
@@ -301,7 +300,7 @@ impl Link {
         Ok(())
     }
 
-    /// Says goodbye; the broker may have closed first, which is as good.
+    /// Sends DISCONNECT and closes. Errors are ignored, because the broker may have closed first.
     pub(crate) fn close(mut self) {
         let _ = self.stream.set_nonblocking(false);
         let _ = self.stream.set_write_timeout(Some(ANSWER_WITHIN));
@@ -352,7 +351,7 @@ impl Poller {
         )?)
     }
 
-    /// Waits for at most `timeout_ns`, rounded up to milliseconds. The number of events to read with `event`.
+    /// Waits for at most `timeout_ns`, rounded up to milliseconds. Returns the number of events to read with `event`.
     pub(crate) fn wait(&mut self, timeout_ns: u64) -> io::Result<usize> {
         let ms = timeout_ns.div_ceil(1_000_000);
         let timeout = Timespec {
@@ -366,7 +365,7 @@ impl Poller {
         }
     }
 
-    /// Token, readable (or at its end), writable.
+    /// An event's token, whether its socket is readable or closed, and whether it is writable.
     pub(crate) fn event(&self, at: usize) -> (usize, bool, bool) {
         let Event { flags, data } = self.events[at];
         let readable = flags

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Publishers and subscribers driven by one thread and one epoll set: the load of all message scenarios.
+//! The load of all message scenarios: publishers and subscribers driven by one thread and one epoll set.
 //!
 //! ```text
 //! epoll_wait -> every ready link: one read, all its packets  -> verify, credit publishers, queue acks
@@ -9,11 +9,11 @@
 //! ```
 //!
 //! Closed loop: `0 <= sent - completed <= window` messages per publisher, where a message is completed when all its
-//! subscribers have it. Open loop: message k of all publishers is due at `start + k / rate`; it carries that time, so
-//! latency counts every wait, also the one in a generator that was itself held up.
+//! subscribers have it. Open loop: message k of all publishers is due at `start + k / rate`. It carries that time, so
+//! its latency includes any delay in the generator itself.
 //!
-//! Subscribers that are away have subscribed and are gone: a message is completed when it is acknowledged. At the end
-//! they come back, and get all of it.
+//! With `--away`, subscribers disconnect after subscribing, and a message is completed when it is acknowledged. At the
+//! end they reconnect and must get every message.
 
 use std::collections::VecDeque;
 use std::mem;
@@ -30,16 +30,16 @@ use crate::transport::{Dial, Way};
 use crate::verify::{Faults, Tally};
 use crate::wire::{self, Hello, Protocol, Stamp, Template, WireError, kind};
 
-/// Read at once from one socket, unless the payload needs more.
+/// The size of one read, unless the payload needs more.
 const SCRATCH_BYTES: usize = 128 * 1024;
 
-/// An open-loop publisher encodes no more while this much waits for its socket; what is due stays a number.
+/// An open-loop publisher stops encoding while this much waits for its socket. Messages that fall due are only counted.
 const OUT_MAX_BYTES: usize = 256 * 1024;
 
-/// How often a run that waits looks whether anything still moves.
+/// How often a waiting run checks for a stall.
 const TICK_NS: u64 = SECOND_NS / 10;
 
-/// Latencies up to a minute, three significant digits.
+/// The largest latency that the histograms record.
 const LATENCY_MAX_NS: u64 = 60 * SECOND_NS;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -48,9 +48,9 @@ pub(crate) enum Shape {
     Pairs { pairs: u32, one_client: bool },
     /// One publisher, one topic, everyone subscribed.
     FanOut { subscribers: u32 },
-    /// Own topic each, one subscriber with a wildcard, or with all names where the broker knows no wildcards.
+    /// A topic per publisher, and one subscriber: with a wildcard, or with every topic's name if `exact`.
     FanIn { publishers: u32, exact: bool },
-    /// Own topic each, one shared group.
+    /// A topic per publisher, and one shared group.
     Shared { publishers: u32, members: u32 },
 }
 
@@ -70,24 +70,24 @@ pub(crate) struct Load {
     pub(crate) publish_qos: u8,
     pub(crate) subscribe_qos: u8,
     pub(crate) persistent: bool,
-    /// Persistent subscribers are not there while it is published.
+    /// The persistent subscribers are disconnected while the messages are published.
     pub(crate) away: bool,
     pub(crate) payload_bytes: usize,
     pub(crate) warmup_ns: u64,
     pub(crate) measure_ns: u64,
-    /// A run in which nothing has arrived for this long is over.
+    /// A run ends when nothing has arrived for this long.
     pub(crate) stall_ns: u64,
 }
 
 impl Load {
-    /// What the broker delivers with.
+    /// The QoS of the broker's deliveries.
     pub(crate) fn delivery_qos(&self) -> u8 {
         self.publish_qos.min(self.subscribe_qos)
     }
 }
 
-/// What one run measured. `delivered` and the costs belong to the measured window, `published` and `faults` to the run.
-/// Of subscribers that are away, `delivered` counts acknowledgements.
+/// What one run measured. `delivered` and the costs cover the measured window, `published` and `faults` the whole run.
+/// With `--away`, `delivered` counts acknowledgements.
 pub(crate) struct Outcome {
     pub(crate) window_ns: u64,
     pub(crate) delivered: u64,
@@ -98,9 +98,9 @@ pub(crate) struct Outcome {
     pub(crate) generator_cpu_ns: u64,
     pub(crate) broker_rss_bytes: Option<u64>,
     pub(crate) latency: Histogram<u64>,
-    /// Of PUBACK and PUBCOMP.
+    /// The latency of PUBACK and PUBCOMP.
     pub(crate) ack_latency: Histogram<u64>,
-    /// From the first CONNECT of a subscriber that was away to the last message of all.
+    /// With `--away`: the time from the first subscriber's reconnect until all have their messages.
     pub(crate) return_ns: u64,
     pub(crate) faults: Faults,
 }
@@ -152,7 +152,7 @@ struct Publisher {
     acked: u64,
     /// PUBRECs seen, QoS 2.
     received: u64,
-    /// When each unacknowledged message was to leave, QoS 1 and 2.
+    /// The intended send time of each unacknowledged message, for QoS 1 and 2.
     unacked: VecDeque<u64>,
     /// Messages that the open-loop schedule has asked for.
     due: u64,
@@ -162,7 +162,7 @@ struct Publisher {
     queued: bool,
 }
 
-/// Where this subscriber's streams and tallies start; one of each per publisher it hears.
+/// A subscriber's first indexes into `streams` and `tallies`. It has one entry in each per publisher that it hears.
 struct Subscriber {
     first_publisher: u32,
     publishers: u32,
@@ -184,7 +184,7 @@ struct Engine<'a> {
     conns: Vec<Conn>,
     publishers: Vec<Publisher>,
     subscribers: Vec<Subscriber>,
-    /// The next sequence number in order, per publisher and subscriber.
+    /// The next expected sequence number, per publisher and subscriber.
     streams: Vec<u64>,
     /// One per stream; in a shared group one per publisher.
     tallies: Vec<Tally>,
@@ -198,7 +198,7 @@ struct Engine<'a> {
     schedule_from_ns: u64,
     scheduled: u64,
     latency: Histogram<u64>,
-    /// Equal latencies of neighbouring messages are recorded at once.
+    /// A latency and how often it has occurred in a row, so that a run of equal values is recorded at once.
     latency_same: (u64, u64),
     latency_from_ns: u64,
     latency_until_ns: u64,
@@ -417,7 +417,7 @@ impl<'a> Engine<'a> {
                     Phase::Measure => {
                         self.latency_until_ns = now;
                         if let Pace::Rate(rate) = self.load.pace {
-                            // what became due since the last turn was not sent, and counts as that
+                            // messages that fell due since the last turn count as unsent
                             self.schedule(now, rate);
                         }
                         self.sending = false;
@@ -490,7 +490,7 @@ impl<'a> Engine<'a> {
         Ok(outcome)
     }
 
-    /// Messages that the run is about.
+    /// The run's progress: deliveries, or acknowledgements with `--away`.
     fn counted(&self) -> u64 {
         if self.load.away {
             self.acked
@@ -499,7 +499,7 @@ impl<'a> Engine<'a> {
         }
     }
 
-    /// Those who were away come for what has been kept for them.
+    /// Reconnects the subscribers that were away, so that they get their queued messages.
     fn bring_back(&mut self) -> Result<()> {
         for conn in 0..self.conns.len() {
             let Some(client_id) = self.conns[conn].persistent_id.clone() else {
@@ -514,13 +514,13 @@ impl<'a> Engine<'a> {
             let link = Link::open(self.of_subscribers, &hello)?;
             self.poller.add(&link, conn)?;
             self.conns[conn].link = link;
-            // what came right behind CONNACK is no event any more
+            // packets that arrived together with CONNACK cause no epoll event
             self.read(conn)?;
         }
         Ok(())
     }
 
-    /// Everything sent has arrived and is acknowledged.
+    /// Whether every sent message has been delivered and acknowledged.
     fn settled(&self) -> bool {
         let acked = self.load.publish_qos == 0 || self.acked >= self.sent;
         acked && self.delivered >= self.sent * self.copies
@@ -768,7 +768,7 @@ impl<'a> Engine<'a> {
         let (packet_id, reason) = wire::acked(first, body)?;
         let conn = &mut self.conns[index];
         let Some(publisher_index) = conn.publisher else {
-            // a subscriber's own PUBREC has no answer but PUBREL: anything else nobody asked for
+            // a pure subscriber has published nothing, so it should get no PUBACK, PUBREC or PUBCOMP
             self.faults.foreign += 1;
             return Ok(());
         };
@@ -818,7 +818,7 @@ impl<'a> Engine<'a> {
         Ok(())
     }
 
-    /// Ends all connections. The client ids whose sessions outlive them.
+    /// Closes all connections. Returns the client ids of the persistent sessions.
     fn disconnect(self) -> Vec<String> {
         let mut names = Vec::new();
         for conn in self.conns {
@@ -829,12 +829,12 @@ impl<'a> Engine<'a> {
     }
 }
 
-/// Ids go round from 1 to 65535; acknowledgements in order keep the next one free.
+/// Ids cycle from 1 to 65535. Acknowledgements arrive in order, so the next id is always free.
 pub(crate) fn packet_id(sequence: u64) -> u16 {
     (sequence % 65_535) as u16 + 1
 }
 
-/// When message `number` of all publishers is to leave.
+/// When message `number`, counted over all publishers, is due.
 fn due_ns(from_ns: u64, number: u64, rate: f64) -> u64 {
     from_ns + (number as f64 * (SECOND_NS as f64 / rate)) as u64
 }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Load for MQTT brokers that verifies what it measures, and the bare relay that is the floor.
+//! A load generator for MQTT brokers that verifies every message, and a bare relay that shows the lowest possible cost.
 //!
 //! ```text
 //! args -> compare / suite: targets x scenarios x rounds -> report (table, JSON)
@@ -11,12 +11,12 @@
 //!                       |
 //!           transport: nothing, tls, websocket           disturb -> probe, a load beside it
 //!
-//! overload: hiccup, burst, broadcast, each with clients that have no part in it
+//! overload: hiccup, burst, broadcast, each measured at unrelated clients
 //! disk-stall: how soon PUBACK recovers from a stall of the disk
 //! storm: a fleet connects to a cluster
-//! fsync: what the disk does by itself
-//! quic-stream: what a QUIC stream costs by itself
-//! kafka: what a producer does by itself
+//! fsync: the disk's sync rate, without a broker
+//! quic-stream: the cost of a QUIC stream, without a broker
+//! kafka: the cost of a Kafka producer, without a broker
 //! quic-tunnel: carries the TCP connections of any scenario over QUIC
 //! ```
 //!
@@ -234,7 +234,7 @@ fn run_disturb(args: &Args) -> Result<bool> {
         "--attended".into(),
         format!("--target={}", endpoint.describe("broker")),
     ];
-    // found out here rather than by the first probe
+    // fail now for a bad transport or CA, not in the first probe
     Way::parse(args)?.to(endpoint)?;
     for name in [
         "probe-rate",
@@ -277,7 +277,7 @@ fn run_disturb(args: &Args) -> Result<bool> {
     Ok(findings.holds())
 }
 
-/// One scenario by its own command, or several by `compare`.
+/// Runs the scenario that the command names, or those that `compare` lists.
 fn run_compare(args: &Args) -> Result<bool> {
     let names = match args.command.name {
         "compare" => args.positional.clone(),
@@ -341,7 +341,7 @@ fn run_suite(args: &Args) -> Result<bool> {
     Ok(passed && suite.holds())
 }
 
-/// Says what is measured where, and finds out before a long run whether its result can be written.
+/// Prints the machine and the targets, and checks before a long run that the JSON file can be written.
 fn begin(args: &Args, field: &Field) -> Result<()> {
     println!("{}", report::Machine::read());
     for line in field.describe() {
@@ -354,7 +354,7 @@ fn begin(args: &Args, field: &Field) -> Result<()> {
     }
 }
 
-/// True when there are none.
+/// Prints the failures of all runs. Returns true if there are none.
 fn print_failures(groups: &[Group], names: &[String]) -> bool {
     let mut passed = true;
     for group in groups {

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! A connection on its way: connect, the handshakes of its layers, CONNECT, and SUBSCRIBE where one is wanted.
+//! Opens one connection: TCP connect, the layers' handshakes, CONNECT, and optionally SUBSCRIBE.
 //!
-//! It never blocks, so that many can be on their way at once: `step` with every event of its socket until it is done.
+//! Nothing blocks, so that many connections can open at once. Call `step` with every event of the socket until it is done.
 
 use anyhow::{Context, Result, ensure};
 
@@ -10,13 +10,13 @@ use crate::link::{Link, Poller};
 use crate::transport::Dial;
 use crate::wire::{self, Hello, kind};
 
-/// What `step` reads with; an answer is small.
+/// The size of the read buffer for `step`. The answers are small.
 pub(crate) const SCRATCH_BYTES: usize = 64 * 1024;
 
 pub(crate) struct Opening {
     link: Link,
     hello: Hello,
-    /// What it subscribes to, QoS 0.
+    /// The filter to subscribe to, with QoS 0.
     filter: Option<String>,
     stage: Stage,
 }
@@ -24,7 +24,7 @@ pub(crate) struct Opening {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
     Connecting,
-    /// The layers have their handshakes.
+    /// The TLS or WebSocket handshake is in progress.
     Handshake,
     /// CONNECT is sent.
     Greeting,
@@ -34,7 +34,7 @@ enum Stage {
 }
 
 impl Opening {
-    /// Begins to connect; its events come with `token`.
+    /// Begins to connect, and registers the socket under `token`.
     pub(crate) fn begin(
         dial: &Dial,
         hello: Hello,
@@ -52,7 +52,7 @@ impl Opening {
         })
     }
 
-    /// True when the last answer has come.
+    /// Handles an event of the socket. Returns true once the last answer has arrived.
     pub(crate) fn step(
         &mut self,
         readable: bool,
@@ -70,7 +70,7 @@ impl Opening {
             self.link.greet(&self.hello);
             self.stage = Stage::Greeting;
         }
-        // a socket that takes no more turns writable again, which is the next step
+        // if the socket is full, its next writable event flushes the rest
         if self.link.queued_bytes() > 0 || self.stage == Stage::Handshake {
             self.link.flush()?;
         }

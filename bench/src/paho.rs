@@ -43,7 +43,7 @@ pub(crate) struct Outcome {
     pub(crate) received: u64,
     /// From before the first PUBLISH until the publisher has disconnected.
     pub(crate) publishing_ns: u64,
-    /// From then until the last message is received.
+    /// From the publisher's disconnect until the last message is received.
     pub(crate) receiving_ns: u64,
     pub(crate) error: Option<String>,
 }

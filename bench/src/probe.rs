@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! An open loop of a few messages per second through a broker, to find out what others suffer from a load beside it.
+//! A light open-loop load that measures the latency of ordinary clients while another load runs.
 //!
-//! A process of its own with a high priority, which sleeps between messages where the load's open loop spins. A message
-//! carries the time at which it was to leave; `late_p99_us` says how much of a latency the probe owes to itself.
+//! The probe is a high-priority process of its own. It sleeps between messages, whereas the load's open loop spins. A
+//! message carries its intended send time; `late_p99_us` shows how much of the latency is the probe's own delay.
 
 use std::io::{self, BufRead, Write};
 use std::os::fd::AsFd;
@@ -23,7 +23,7 @@ use crate::target::Endpoint;
 use crate::transport::Way;
 use crate::wire::{self, Hello, Protocol, STAMP_BYTES, Stamp, Template, kind};
 
-/// How long after the last one a message may arrive.
+/// How long the probe waits for messages after it has stopped sending.
 const DRAIN_NS: u64 = 10 * SECOND_NS;
 
 const SCRATCH_BYTES: usize = 64 * 1024;
@@ -42,13 +42,13 @@ pub(crate) struct Probe {
     /// Messages per second.
     pub(crate) rate: f64,
     pub(crate) duration_ns: u64,
-    /// Begin at a line on stdin, end with stdin.
+    /// Begin at a line on stdin, and end when stdin closes.
     pub(crate) attended: bool,
     pub(crate) nice: i32,
 }
 
 pub(crate) fn run(endpoint: &Endpoint, probe: &Probe) -> Result<Figures> {
-    // where it may not, the figures say so
+    // this may lack the privilege; the figure `nice` reports the actual priority
     let _ = rustix::process::setpriority_process(None, probe.nice);
     let dial = probe.way.to(endpoint)?;
     let run = rustix::process::getpid().as_raw_nonzero().get() as u32 ^ clock::now_ns() as u32;
@@ -114,7 +114,7 @@ pub(crate) fn run(endpoint: &Endpoint, probe: &Probe) -> Result<Figures> {
             until_ns + DRAIN_NS
         };
         arm(&timer, wake_ns)?;
-        // the timer ends the wait: that of epoll is too coarse
+        // the timerfd ends the wait, because epoll's timeout is too coarse
         for at in 0..poller.wait(DRAIN_NS)? {
             let (token, readable, _) = poller.event(at);
             match token {
@@ -130,7 +130,7 @@ pub(crate) fn run(endpoint: &Endpoint, probe: &Probe) -> Result<Figures> {
                             if stamp.run != run || stamp.sequence < received {
                                 bail!("the probe received a message twice, or one of others");
                             }
-                            // what was left out is lost
+                            // skipped sequence numbers count as lost
                             received = received.max(stamp.sequence) + 1;
                             let ns = now.saturating_sub(stamp.intended_ns);
                             latency.saturating_record(ns.max(1));
@@ -185,7 +185,7 @@ fn stamp_of(first: u8, body: &[u8], protocol: Protocol) -> Result<Stamp> {
     Stamp::read(delivery.payload).context("a message without stamp")
 }
 
-/// Sets the timer to a time of the generator's clock; that also takes back that it has run out.
+/// Sets the timer to an absolute time of the generator's clock, which also clears an earlier expiry.
 fn arm(timer: impl AsFd, at_ns: u64) -> io::Result<()> {
     let time = Itimerspec {
         it_interval: Timespec {
@@ -201,7 +201,7 @@ fn arm(timer: impl AsFd, at_ns: u64) -> io::Result<()> {
     Ok(())
 }
 
-/// Whether stdin has ended; what is written there after the first line means nothing.
+/// Whether stdin has closed. Input after the first line is discarded.
 fn is_at_end() -> io::Result<bool> {
     let stdin = io::stdin();
     loop {

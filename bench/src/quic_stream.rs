@@ -48,7 +48,7 @@ pub(crate) fn run(message_bytes: usize, for_ns: u64) -> Result<Outcome> {
     })
 }
 
-/// Both ends of one connection.
+/// Returns both ends of a new connection.
 async fn connect() -> Result<(Connection, Connection)> {
     let identity = rcgen::generate_simple_self_signed([SERVER_NAME.to_owned()])?;
     let certificate = identity.cert.der();

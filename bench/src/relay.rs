@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The bare relay: how little a broker could cost on this kernel. Nothing to run anything on.
+//! The bare relay, which shows the least that a broker could cost on this kernel. It is not for real use.
 //!
 //! One thread, one epoll set, one read per ready socket, one write per socket and turn; exact topics in a hash map.
 //! It answers CONNECT, SUBSCRIBE and PINGREQ and forwards PUBLISH packets of QoS 0 byte for byte, so publishers and
 //! subscribers must speak the same version. No sessions, no wildcards, no retained messages, no QoS 1 or 2: a client
 //! that asks for them is closed, so that nothing is measured that was not done.
 //!
-//! A second listener may speak TLS: one rustls connection per client and nothing around it, with tickets as a broker
-//! gives them out. Its CONNECTs are the floor of a handshake.
+//! A second listener may speak TLS, with one bare rustls connection per client and with session tickets. It shows the
+//! least that a handshake could cost.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -25,13 +25,13 @@ use crate::wire::{self, Protocol, kind};
 
 const SCRATCH_BYTES: usize = 128 * 1024;
 
-/// Read at once from a socket that speaks TLS.
+/// The size of one read from a TLS socket.
 const RECORDS_BYTES: usize = 20 * 1024;
 
 /// No packet is longer than this.
 const PACKET_MAX_BYTES: usize = SCRATCH_BYTES / 2;
 
-// a packet without its end, the plaintext of what was read and of a record that ends with it, and what was read
+// the scratch buffer holds an unfinished packet, the plaintext of a read and of one earlier record, and the read itself
 const _: () = assert!(PACKET_MAX_BYTES + 2 * RECORDS_BYTES + RECORD_MAX_BYTES < SCRATCH_BYTES);
 
 /// A subscriber with more than this waiting for its socket gets nothing new.
@@ -40,7 +40,7 @@ const OUT_MAX_BYTES: usize = 16 * 1024 * 1024;
 const STOP: u64 = u64::MAX;
 const LISTENERS_FROM: u64 = u64::MAX - LISTENERS as u64;
 
-/// Plain, and TLS where there is a certificate for it.
+/// One plain listener, and one for TLS.
 const LISTENERS: usize = 2;
 
 pub(crate) struct Relay {
@@ -67,7 +67,7 @@ struct Client {
     out: Vec<u8>,
     /// Records to be sent; unused without TLS.
     wire: Vec<u8>,
-    /// Bytes of `wire`, or of `out` without TLS, that are gone.
+    /// The bytes of `wire`, or of `out` without TLS, that have been written.
     written: usize,
     dirty: bool,
     subscribed: Vec<Vec<u8>>,
@@ -108,7 +108,7 @@ impl Relay {
         Ok(())
     }
 
-    /// Where it listens: plain, then TLS.
+    /// The listeners' addresses: plain, then TLS.
     pub(crate) fn addrs(&self) -> Result<Vec<SocketAddr>> {
         let addrs = self
             .listeners
@@ -117,7 +117,7 @@ impl Relay {
         addrs.collect()
     }
 
-    /// Relays until `stop` becomes readable; for ever without one. The number of messages shed.
+    /// Relays until `stop` becomes readable, or for ever without `stop`. Returns the number of messages dropped.
     pub(crate) fn run(mut self, stop: Option<impl AsFd>) -> Result<u64> {
         if let Some(stop) = &stop {
             epoll::add(&self.epoll, stop, EventData::new_u64(STOP), EventFlags::IN)?;
@@ -220,7 +220,7 @@ impl Relay {
         }
     }
 
-    /// Takes all whole packets and keeps the rest; `None` when the client is to be closed.
+    /// Handles all complete packets and keeps the rest. Returns `None` if the client is to be closed.
     fn handle(&mut self, slot: usize, bytes: &[u8]) -> Option<()> {
         let mut at = 0;
         while let Some(packet) = wire::split(&bytes[at..]).ok()? {
@@ -297,7 +297,7 @@ impl Relay {
         let (id, mut rest) = body.split_first_chunk::<2>()?;
         let mut answer = id.to_vec();
         if client.protocol == Protocol::V5 {
-            // SUBSCRIBE with properties is beyond the relay
+            // the relay does not support SUBSCRIBE with properties
             rest = rest.strip_prefix(&[0])?;
             answer.push(0);
         }

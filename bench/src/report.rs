@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 
 use crate::compare::{Cell, Group};
 
-/// Columns as wide as their widest cell; the first ones to the left, the others to the right.
+/// A text table. The first `left` columns are left-aligned, the others right-aligned.
 pub(crate) struct Table {
     left: usize,
     rows: Vec<Vec<String>>,
@@ -54,7 +54,7 @@ impl fmt::Display for Table {
     }
 }
 
-/// Three significant digits, no exponent; counts as they are.
+/// Formats about three significant digits without an exponent. Whole numbers are exact.
 pub(crate) fn number(value: f64) -> String {
     match value.abs() {
         size if size.fract() == 0.0 => format!("{value:.0}"),
@@ -65,7 +65,7 @@ pub(crate) fn number(value: f64) -> String {
     }
 }
 
-/// A ratio as the speed lines write it: 1/15 for what is far below, 0.80 otherwise.
+/// Formats a ratio below 0.4 as 1/15.0, and a larger one as 0.80.
 pub(crate) fn ratio(value: f64) -> String {
     if value > 0.0 && value < 0.4 {
         format!("1/{:.1}", 1.0 / value)
@@ -141,7 +141,7 @@ fn cell_json(cell: &Cell) -> Value {
     json!({ "runs": runs, "median": medians.collect::<Map<_, _>>(), "failures": cell.failures })
 }
 
-/// Where the figures were made.
+/// The machine on which the figures were measured.
 pub(crate) struct Machine {
     cpu: String,
     cpus: usize,
@@ -159,7 +159,7 @@ impl Machine {
             cpu: model
                 .map_or("unknown CPU", |(_, model)| model.trim())
                 .into(),
-            // not only those that this thread is pinned to
+            // all CPUs, not only those that this thread is pinned to
             cpus: cpuinfo
                 .lines()
                 .filter(|line| line.starts_with("processor"))
@@ -183,7 +183,7 @@ impl fmt::Display for Machine {
     }
 }
 
-/// A bar on stderr where that is a terminal; silent elsewhere.
+/// A progress bar on stderr, shown only on a terminal.
 pub(crate) struct Progress {
     total: usize,
     done: usize,

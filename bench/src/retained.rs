@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! A subscriber of `#` that joins many retained messages while they are being replaced.
+//! A subscriber of `#` joins while many retained messages are being replaced.
 //!
-//! Every topic has a number, every message of it a version. The subscriber keeps the version that came last, as any
-//! client would, and in the end that must be the newest of every topic: `behind` counts the topics where it is not.
-//! An older version behind a newer one is counted too (`went_back`): until the next message the subscriber is wrong.
-//! A subscriber of `#` hears others too, who are counted and otherwise ignored. Lines on stdout say when the join begins and ends, for whoever measures something beside it. A run leaves no
-//! retained message behind.
+//! Every topic has a number, and each of its messages a version. The subscriber keeps the version that arrived last, as
+//! any client would. In the end that must be the newest one: `behind` counts the topics where it is not. `went_back`
+//! counts older versions that arrived after newer ones. Messages of other clients are counted and otherwise ignored.
+//!
+//! Lines on stdout mark the beginning and end of the join, for `disturb`. A run leaves no retained message behind.
 
 use anyhow::{Context, Result, bail, ensure};
 use hdrhistogram::Histogram;
@@ -20,15 +20,15 @@ use crate::target::Endpoint;
 use crate::transport::{Dial, Way};
 use crate::wire::{self, Hello, Protocol, Stamp, Template, kind};
 
-/// A run in which nothing moves for this long is over.
+/// A run ends when nothing has arrived for this long.
 pub(crate) const STALL_NS: u64 = 10 * SECOND_NS;
 
-/// When all is as it should be, an older message may still be on its way for this long.
+/// How long the run waits for late older versions once every topic has its newest.
 const SETTLE_NS: u64 = SECOND_NS / 4;
 
 const SCRATCH_BYTES: usize = 256 * 1024;
 
-/// Publishes that wait for their PUBACK.
+/// The most publishes that may await their PUBACK.
 const UNACKED_MAX: u64 = 1000;
 
 const PUBLISHER: usize = 0;
@@ -116,11 +116,11 @@ pub(crate) fn run(endpoint: &Endpoint, retained: &Retained) -> Result<Figures> {
     Ok(figures)
 }
 
-/// `acked <= sent <= acked + unacked_max`; `behind` is the number of topics with `seen != newest + 1`.
+/// `acked <= sent <= acked + unacked_max`; `behind` is the number of topics with `held != newest`.
 struct Run<'a> {
     retained: &'a Retained,
     run: u32,
-    /// Of all its topics.
+    /// The prefix of all topics of this run.
     prefix: String,
     poller: Poller,
     /// Publisher and subscriber, by token.
@@ -129,9 +129,9 @@ struct Run<'a> {
     sent: u64,
     acked: u64,
     unacked_max: u64,
-    /// Versions sent per topic.
+    /// The newest version sent, per topic.
     newest: Vec<Option<u32>>,
-    /// Version that the subscriber holds per topic.
+    /// The version that the subscriber received last, per topic.
     held: Vec<Option<u32>>,
     arrived: u32,
     behind: u32,
@@ -248,7 +248,7 @@ impl<'a> Run<'a> {
         clock::now_ns().saturating_sub(self.moved_at_ns) > self.retained.stall_ns
     }
 
-    /// Subscribes, replaces messages until one of every topic has come, and waits for the newest of all.
+    /// Subscribes, keeps replacing messages until every topic has arrived, then waits for each topic's newest version.
     fn join(&mut self, qos: u8) -> Result<()> {
         wire::subscribe(
             &mut self.links[SUBSCRIBER].out,
@@ -358,7 +358,7 @@ impl<'a> Run<'a> {
             self.acked < self.sent && id == packet_id(self.acked),
             "the broker acknowledged packet {id} out of order"
         );
-        // 0x10: nobody has subscribed
+        // 0x10 No matching subscribers is a success too
         ensure!(
             reason < 0x80,
             "the broker refused a retained message with {reason:#04x}"
@@ -393,7 +393,7 @@ impl<'a> Run<'a> {
             return Ok(());
         };
         if delivery.payload.is_empty() {
-            // `clear` at work
+            // a removal that `clear` has published
             return Ok(());
         }
         self.received += 1;
@@ -414,7 +414,7 @@ impl<'a> Run<'a> {
             (true, false) => self.behind += 1,
             _ => {}
         }
-        // the first version is as old as the load
+        // version 0 was published before the subscription, so its age is no latency
         if version > 0 {
             let latency = now.saturating_sub(stamp.intended_ns);
             self.latency.saturating_record(latency.max(1));
@@ -423,7 +423,7 @@ impl<'a> Run<'a> {
     }
 }
 
-/// Knuth's, for topics in no order.
+/// Knuth's linear congruential generator, which picks the topics to update.
 fn next_random(seed: u64) -> u64 {
     seed.wrapping_mul(6_364_136_223_846_793_005)
         .wrapping_add(1_442_695_040_888_963_407)

@@ -28,7 +28,7 @@ pub(crate) enum Scenario {
     Stresser(Stresser),
 }
 
-/// The numbers of one run by name, unit at the end of the name, and why the run must not pass.
+/// The named results of one run, and its failures. Each name ends with its unit.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Figures {
     pub(crate) values: Vec<(&'static str, f64)>,
@@ -277,7 +277,7 @@ pub(crate) fn positive(args: &Args, name: &str) -> Result<u32> {
     Ok(number)
 }
 
-/// Per second; an error where one is given that is none.
+/// An optional rate per second; an error unless it is positive and finite.
 pub(crate) fn rate(args: &Args, name: &str) -> Result<Option<f64>> {
     let rate = args.optional::<f64>(name)?;
     ensure!(

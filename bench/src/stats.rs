@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The few statistics that noisy runs allow: medians.
+//! The median, which is the statistic that noisy runs allow.
 
-/// The middle value, of two middle values their mean; `None` of nothing.
+/// The middle value, or the mean of the two middle values; `None` for an empty slice.
 pub(crate) fn median(values: &[f64]) -> Option<f64> {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);

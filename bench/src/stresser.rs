@@ -27,7 +27,7 @@ use crate::wire::{self, Hello, Protocol, Stamp, Template, kind};
 const STALL_NS: u64 = 10 * SECOND_NS;
 const SCRATCH_BYTES: usize = 128 * 1024;
 
-/// As long as the "this is msg #42!" of the Go tool would be with room for the stamp.
+/// The smallest payload that holds a stamp, close in size to mqtt-stresser's "this is msg #42!".
 const PAYLOAD_BYTES: usize = wire::STAMP_BYTES;
 
 /// Messages that a client writes, one by one, before the next client does.
@@ -47,11 +47,11 @@ struct Run {
     sent: u64,
     received: u64,
     publishing: Throughput,
-    /// Of the clients that completed.
+    /// Covers only the clients that received all their messages.
     receiving: Throughput,
     /// The broker's CPU time, if its pid is known.
     cpu_ns: Option<u64>,
-    /// The same from the first PUBLISH on. Paho's clients connect while others publish, so with paho it includes the connects.
+    /// The broker's CPU time from the first PUBLISH on. It includes the connects with paho, whose clients start in groups.
     messages_cpu_ns: Option<u64>,
     failures: Vec<String>,
 }
@@ -224,7 +224,7 @@ fn run_builtin(endpoint: &Endpoint, stresser: &Stresser) -> Result<Run> {
                     break;
                 }
             }
-            // what the layers of a subscriber answer; a publisher's goes with its next write
+            // send the layers' own answers, such as pongs; a publisher's go out with its next write
             if token % 2 == 0 && links[token].queued_bytes() > 0 {
                 links[token].flush()?;
             }
@@ -236,7 +236,7 @@ fn run_builtin(endpoint: &Endpoint, stresser: &Stresser) -> Result<Run> {
     }
     let cpu_after = cpu()?;
     for client in clients.iter_mut().filter(|of| of.last_write_ns == 0) {
-        // all was delivered before its next turn
+        // all of the client's messages were delivered before its next turn could note the time
         client.last_write_ns = client.last_delivery_ns;
     }
     for link in links {

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The speed lines that the project promises, each with its command, its limit and whether it holds.
+//! The benchmark suite. Each line is a command with limits for its figures, and the suite reports whether those hold.
 
 use anyhow::{Result, bail, ensure};
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ use crate::load::Shape;
 use crate::report::{Table, number, ratio};
 use crate::scenario::Scenario;
 
-/// What one figure of a line may be.
+/// A limit for one figure of a line.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Limit {
     /// At most this share of the baseline's figure.
@@ -26,14 +26,14 @@ enum Limit {
 struct Line {
     name: &'static str,
     command: &'static str,
-    /// Instead of the asked for rounds, except in a quick suite.
+    /// Overrides `--rounds`, except with `--quick`.
     rounds: Option<u32>,
-    /// Only when asked for by name: it wants targets of its own.
+    /// The line runs only when it is named, because it needs targets of its own.
     apart: bool,
     limits: &'static [(&'static str, Limit)],
 }
 
-/// A driver on glommio pays for its ring when nothing is batched.
+/// The glommio driver's limit in the line `unbatched`: without batching, its io_uring costs extra.
 const GLOMMIO_UNBATCHED: f64 = 0.85;
 
 const LINES: &[Line] = &[
@@ -162,7 +162,7 @@ const LINES: &[Line] = &[
         apart: false,
         limits: &[("rss_bytes_per_connection", Limit::AtMost(9.0 * 1024.0))],
     },
-    // mosquitto looks after its WebSocket clients ten times a second: one after the other they would take an hour
+    // mosquitto serves its WebSocket clients ten times a second, so opening them one by one would take an hour
     Line {
         name: "ws-idle",
         command: "idle --transport=ws --connections=10000 --opening=200 --watch=5",
@@ -170,7 +170,7 @@ const LINES: &[Line] = &[
         apart: false,
         limits: &[("rss_bytes_per_connection", Limit::AtMost(1.5 * 1024.0))],
     },
-    // a broker with two shards against the same with one, half of the pairs crossing
+    // a broker with two shards against the same broker with one; half of the pairs cross shards
     Line {
         name: "two-shards",
         command: "p2p --pairs=50 --window=64 --crossing=half",
@@ -187,9 +187,9 @@ struct Verdict {
     limit: Limit,
     target: usize,
     value: Option<f64>,
-    /// Of the figure that the limit refers to, the baseline's or the floor's.
+    /// `value` divided by the baseline's or the floor's figure, whichever the limit refers to.
     share: Option<f64>,
-    /// The baseline and the floor are shown, and who does not speak the line's transport is not.
+    /// False for the baseline, the floor, and a target that lacks the line's transport.
     judged: bool,
     holds: bool,
 }
@@ -298,7 +298,7 @@ fn parse_line(line: &Line, seconds: &str, ca: Option<&str>) -> Result<Scenario> 
     }
 }
 
-/// The same load as far as the bare relay can carry it.
+/// The scenario adapted to the bare relay; `None` if the relay cannot run it.
 fn for_floor(scenario: &Scenario) -> Option<Scenario> {
     let mut scenario = scenario.clone();
     if let Scenario::Load(load) = &mut scenario {

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The brokers under test: one that runs already, or one that is started for each run, pinned, and ended after it.
+//! The brokers under test. A target either runs already, or is started and pinned for each run and ended after it.
 //!
-//! Each has a port for plain MQTT, and further ones, named by their transport, where it speaks more.
+//! Each target has a port for plain MQTT, and optionally one for each other transport.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, ToSocketAddrs};
@@ -24,7 +24,7 @@ use crate::wire::{Hello, Protocol};
 /// A started broker must accept CONNECT within this time, and end within it after SIGTERM.
 const READY_WITHIN: Duration = Duration::from_secs(20);
 
-/// Nodes of a cluster that can be named beside the first.
+/// The most further nodes of a cluster whose pids can be named.
 const PEERS_MAX: usize = 2;
 
 #[derive(Clone, Debug)]
@@ -36,7 +36,7 @@ pub(crate) struct Target {
 #[derive(Clone, Debug)]
 enum Source {
     Running(Endpoint),
-    /// `at` is `None` where free ports take the places of `{port}`, `{port.tls}`, `{port.ws}` and `{port.wss}`.
+    /// `at` is `None` if the command has placeholders for free ports: `{port}`, `{port.tls}`, `{port.ws}`, `{port.wss}`.
     Spawned {
         at: Option<Endpoint>,
         words: Vec<String>,
@@ -48,11 +48,11 @@ pub(crate) struct Endpoint {
     host: IpAddr,
     /// In the order of `Transport::ALL`; plain MQTT is always there.
     ports: [Option<u16>; Transport::ALL.len()],
-    /// Whose CPU time and memory are read; unknown for a broker elsewhere.
+    /// The process whose CPU time and memory are read; `None` for a remote broker.
     pub(crate) pid: Option<u32>,
-    /// Other nodes of its cluster, whose count too.
+    /// The pids of other nodes of the cluster, whose costs are added.
     peers: [Option<u32>; PEERS_MAX],
-    /// Where subscribers connect instead, for plain MQTT: another node.
+    /// The plain MQTT port of another node, to which subscribers connect instead.
     subscribers: Option<u16>,
 }
 
@@ -101,10 +101,10 @@ impl Endpoint {
         Ok(endpoint)
     }
 
-    /// Free ports on loopback for every transport that `command` has a place for.
+    /// Picks a free loopback port for every transport that `command` has a placeholder for.
     fn free(command: &str) -> Result<Self> {
         let draw = || TcpListener::bind((Ipv4Addr::LOCALHOST, 0));
-        // held until all are drawn, so that no port comes twice
+        // the listeners stay open until all ports are picked, so that no port is picked twice
         let tcp = draw()?;
         let mut endpoint = Self::tcp(tcp.local_addr()?, None);
         let mut held = vec![tcp];
@@ -118,7 +118,7 @@ impl Endpoint {
         Ok(endpoint)
     }
 
-    /// What it costs, with the other nodes of its cluster that are named.
+    /// A reader of the cost of the broker and its named peers; `None` without a pid.
     pub(crate) fn cost(&self) -> Option<Cost> {
         let pid = self.pid?;
         Some(Cost::of(
@@ -152,7 +152,7 @@ impl Endpoint {
         ports.map(|&port| SocketAddr::new(self.host, port))
     }
 
-    /// As `--target` takes it.
+    /// The endpoint in the syntax of `--target`.
     pub(crate) fn describe(&self, name: &str) -> String {
         let mut text = format!("{name}=");
         for transport in Transport::ALL {
@@ -171,7 +171,7 @@ impl Endpoint {
         text
     }
 
-    /// `text` with this binary, host, pid and ports in the places for them.
+    /// Replaces the placeholders in `text` by this binary's path and the endpoint's host, pid and ports.
     pub(crate) fn fill(&self, text: &str) -> Result<String> {
         let own = std::env::current_exe()?;
         let mut text = text
@@ -189,7 +189,7 @@ impl Endpoint {
     }
 }
 
-/// Where a command wants a port.
+/// The placeholder for a transport's port in a command.
 fn place(transport: Transport) -> String {
     match transport {
         Transport::Tcp => "{port}".into(),
@@ -236,7 +236,7 @@ impl Target {
         })
     }
 
-    /// A port for it is known.
+    /// Whether the target has a port for the transport.
     pub(crate) fn speaks(&self, transport: Transport) -> bool {
         match &self.source {
             Source::Running(endpoint)
@@ -249,7 +249,7 @@ impl Target {
         }
     }
 
-    /// What runs there, for the record.
+    /// The target's addresses or command, for the report.
     pub(crate) fn describe(&self) -> String {
         match &self.source {
             Source::Running(endpoint) => {
@@ -260,7 +260,7 @@ impl Target {
         }
     }
 
-    /// Starts the broker if it is ours to start, pinned to `cpus` where given, and waits until it accepts CONNECT.
+    /// Starts a spawned broker, pinned to `cpus`, and waits until it accepts CONNECT. A running target is returned as it is.
     pub(crate) fn start(&self, cpus: &[usize]) -> Result<Running> {
         let (at, words) = match &self.source {
             Source::Running(endpoint) => {
@@ -303,7 +303,7 @@ impl Target {
     }
 }
 
-/// A broker that accepts CONNECT. One that was started here is ended with it.
+/// A broker that accepts CONNECT. A spawned one is ended on drop.
 pub(crate) struct Running {
     pub(crate) endpoint: Endpoint,
     child: Option<Child>,
@@ -387,7 +387,7 @@ impl Drop for Running {
     }
 }
 
-/// Keeps the calling thread, and what it starts, on these CPUs. None: where it is.
+/// Pins the calling thread, and the threads and processes that it starts, to `cpus`. An empty list changes nothing.
 pub(crate) fn pin(cpus: &[usize]) -> Result<()> {
     if cpus.is_empty() {
         return Ok(());

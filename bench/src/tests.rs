@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The generator and the relay face to face, in this process.
+//! Runs the generator against the relay and against faulty brokers, all in this process.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -27,7 +27,7 @@ use crate::verify::Faults;
 use crate::wire::{self, Protocol, kind};
 use crate::{certificates, tls};
 
-/// Certificates in a directory of their own, which goes with them.
+/// Certificates in a temporary directory, removed on drop.
 pub(crate) struct Certificates(PathBuf);
 
 impl Certificates {
@@ -44,7 +44,7 @@ impl Certificates {
         self.0.join(name)
     }
 
-    /// The relay's other listener.
+    /// Adds a TLS listener with these certificates to the relay.
     fn add_to(&self, relay: &mut Relay) {
         let config = tls::server_config(&self.path("server.pem"), &self.path("server-key.pem"))
             .expect("certificate and key fit");
@@ -150,7 +150,7 @@ fn pairs_lose_nothing_in_either_version() {
             ..load(shape, Pace::Window(16))
         });
         assert!(outcome.delivered > 0);
-        // what was sent before the window and arrived in it is delivered there and has no latency there
+        // messages that were sent before the window count as delivered in it but have no latency, so the counts may differ
         assert!(!outcome.latency.is_empty());
     }
 }
@@ -204,7 +204,7 @@ fn an_open_loop_keeps_its_rate() {
         },
         Pace::Rate(2000.0),
     ));
-    // 0.15 s at least are scheduled; how much longer the run took, only the clock knows
+    // at least 0.15 s of messages are scheduled; the upper bound follows from the actual duration
     let most = 2000.0 * started.elapsed().as_secs_f64() + 1.0;
     assert!((300..=most as u64).contains(&(outcome.published + outcome.unsent)));
 }
@@ -231,7 +231,7 @@ fn what_the_relay_cannot_do_fails_the_run() {
     assert!(load::run(&Served::new().endpoint, &wildcard).is_err());
 }
 
-/// What an unfaithful broker does to the tenth message.
+/// What a faulty broker does to the tenth message.
 #[derive(Clone, Copy)]
 enum Lie {
     Drop,
@@ -239,7 +239,7 @@ enum Lie {
     Delay,
 }
 
-/// A broker for one subscriber, then one publisher, that forwards all messages but one as it should.
+/// A broker for one subscriber and then one publisher, which forwards all messages correctly except one.
 fn lie_once(listener: &TcpListener, lie: Lie) -> std::io::Result<()> {
     let (mut subscriber, _) = listener.accept()?;
     answer(&mut subscriber, &[kind::CONNACK << 4, 2, 0, 0])?;
@@ -484,7 +484,7 @@ fn a_probe_counts_what_it_sent_and_how_long_it_took() {
     assert!(value(&figures, "p50_us") <= value(&figures, "max_us"));
 }
 
-/// A probe as the driver sees it: quiet it says 100 us, beside the load, which leaves a file, what `beside` is.
+/// A disturbance with a fake probe. It reports a p99 of 100 µs when quiet, and `beside` once the load has created its file.
 fn disturbance(dir: &Path, load: &str, beside: u32) -> Disturbance {
     let file = dir.join("loaded").display().to_string();
     let script = format!(
@@ -526,17 +526,17 @@ fn a_disturbance_is_judged_by_what_the_probe_says_beside_the_load() {
     }
 }
 
-/// A broker for retained messages of QoS 1 and one subscriber of everything.
+/// A fake broker for retained QoS 1 messages and one subscriber of `#`.
 #[derive(Default)]
 struct Keeper {
     retained: BTreeMap<Vec<u8>, Vec<u8>>,
     subscriber: Option<TcpStream>,
-    /// What the subscriber gets a second time after so many live messages.
+    /// Old packets that the subscriber gets a second time after this many live messages.
     stale: Option<(u32, Vec<u8>)>,
 }
 
 impl Keeper {
-    /// Serves two clients, each on a thread; `stale_after`: old values come again behind new ones.
+    /// Serves two clients, each on a thread. With `stale_after`, old values are sent again after that many new ones.
     fn serve(stale_after: Option<u32>) -> Endpoint {
         let listener =
             TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("loopback has a free port");
@@ -553,7 +553,7 @@ impl Keeper {
         Endpoint::tcp(addr, None)
     }
 
-    /// Until the client goes.
+    /// Serves one client until it disconnects.
     fn serve_client(
         keeper: &Mutex<Self>,
         mut client: TcpStream,
@@ -569,7 +569,7 @@ impl Keeper {
                     let pages: Vec<u8> = keeper.retained.values().flatten().copied().collect();
                     client.write_all(&[kind::SUBACK << 4, 3, 0, 1, 1])?;
                     client.write_all(&pages)?;
-                    // someone else's, which a subscriber of everything hears too
+                    // another client's message, which a subscriber of `#` gets too
                     client.write_all(b"\x30\x06\x00\x03a/bx")?;
                     keeper.subscriber = Some(client.try_clone()?);
                     keeper.stale = stale_after.map(|after| (after, pages));

@@ -2,9 +2,9 @@
 
 //! TLS for clients and for the relay: rustls with ring, its buffered API fed with bytes instead of sockets.
 //!
-//! A client verifies the first certificate and signature of a run in full. After that it believes the same certificate:
-//! to check two signatures costs a client more than to make one costs the server, and the generator must not be what a
-//! storm waits for.
+//! A client verifies the first certificate and signature of a run in full, and from then on trusts the same
+//! certificate. Verifying two signatures costs a client more than making one costs the server, and the generator must
+//! not be the bottleneck.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, Read, Write};
@@ -30,17 +30,17 @@ use rustls::{
 /// The name that every broker's certificate must be valid for.
 pub(crate) const SERVER_NAME: &str = "localhost";
 
-/// Most plaintext that may come of bytes received earlier: one record whose end was missing.
+/// The most plaintext that earlier bytes can still yield: one incomplete record.
 pub(crate) const RECORD_MAX_BYTES: usize = 16 * 1024 + 256;
 
-/// More tickets than connections are ever made at once; what comes beyond is forgotten.
+/// More than the concurrent connections of any run. Further tickets are dropped.
 const TICKETS_MAX: usize = 16 * 1024;
 
 fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// A client that trusts the certificates in `ca`, and resumes sessions where it gets a place for their tickets.
+/// A client that trusts the certificates in `ca`, and resumes sessions if it gets a store for `tickets`.
 pub(crate) fn client_config(ca: &Path, tickets: Option<Arc<Tickets>>) -> Result<Arc<ClientConfig>> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(ca)? {
@@ -89,8 +89,8 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>> {
     Ok(certificates)
 }
 
-/// Takes TLS records as they arrive; the plaintext goes to `out`, which has room for `bytes` and a record. How much
-/// that is, and whether the peer has said that nothing follows.
+/// Decrypts `bytes` into `out`, which must have room for them plus one record. Returns the plaintext's length, and
+/// whether the peer has sent close_notify.
 pub(crate) fn decrypt(
     tls: &mut ConnectionCommon<impl SideData>,
     mut bytes: &[u8],
@@ -131,16 +131,16 @@ pub(crate) fn take_records(
     Ok(())
 }
 
-/// Seals `bytes`; before the handshake is over they wait for its end.
+/// Encrypts `bytes`. During the handshake, rustls buffers them.
 pub(crate) fn encrypt(tls: &mut ConnectionCommon<impl SideData>, bytes: &[u8]) -> io::Result<()> {
     tls.writer().write_all(bytes)
 }
 
-/// Verifies in full what it has not verified yet.
+/// Verifies a certificate and its signature once, and then trusts that certificate.
 #[derive(Debug)]
 struct FirstInFull {
     inner: Arc<WebPkiServerVerifier>,
-    /// Found good; and found to belong to who showed it.
+    /// The certificate whose chain has been verified, and the one whose handshake signature has been.
     certificate: OnceLock<CertificateDer<'static>>,
     signed: OnceLock<CertificateDer<'static>>,
 }
@@ -212,8 +212,8 @@ impl ServerCertVerifier for FirstInFull {
     }
 }
 
-/// The tickets of all clients of a run, each used once, oldest first. rustls' own store keeps eight per server.
-/// At first they are only collected.
+/// The tickets of all clients of a run, each used once, oldest first. rustls' own store keeps only eight per server.
+/// Until `give_out`, tickets are only collected.
 #[derive(Debug, Default)]
 pub(crate) struct Tickets {
     waiting: Mutex<VecDeque<Tls13ClientSessionValue>>,
@@ -225,7 +225,7 @@ impl Tickets {
         self.waiting.lock().expect("the generator has one thread")
     }
 
-    /// From here on clients resume.
+    /// Lets clients resume sessions from now on.
     pub(crate) fn give_out(&self) {
         self.given_out.store(true, Ordering::Relaxed);
     }

@@ -7,8 +7,8 @@
 //! socket -> handle_bytes -> [TLS records] -> [frames] -> packets, or the beginning of one
 //! ```
 //!
-//! `handle_bytes` may leave something to say (a handshake's next flight, a pong): `poll_output` after it, and once at
-//! the start. `send` only after `is_open`. After an error the connection is of no use.
+//! `handle_bytes` may produce output, such as a handshake's next flight or a pong. Call `poll_output` after it, and
+//! once at the start. Call `send` only after `is_open`. After an error the connection is unusable.
 
 use std::fmt;
 use std::io;
@@ -65,7 +65,7 @@ impl fmt::Display for Transport {
     }
 }
 
-/// How the clients of a scenario reach a broker, whichever it is.
+/// A scenario's transport, CA and credentials, independent of the broker.
 #[derive(Clone, Debug)]
 pub(crate) struct Way {
     pub(crate) transport: Transport,
@@ -107,7 +107,7 @@ impl Way {
         self.resuming(endpoint, None)
     }
 
-    /// With `tickets`: sessions are resumed while there are any.
+    /// Like [`Self::to`], but clients resume TLS sessions as long as `tickets` has any.
     pub(crate) fn resuming(
         &self,
         endpoint: &Endpoint,
@@ -130,7 +130,7 @@ impl Way {
     }
 }
 
-/// How clients reach one broker.
+/// The address, transport and credentials for connections to one broker.
 #[derive(Clone, Debug)]
 pub(crate) struct Dial {
     pub(crate) addr: SocketAddr,
@@ -142,7 +142,7 @@ pub(crate) struct Dial {
 pub(crate) struct Layers {
     tls: Option<Box<ClientConnection>>,
     web: Option<Box<WebSocket>>,
-    /// Frames on their way into records.
+    /// WebSocket frames that await their TLS encryption.
     frames: Vec<u8>,
     ended: bool,
 }
@@ -152,7 +152,7 @@ impl Layers {
         let connect = |config: &Arc<ClientConfig>| -> Result<_> {
             let name = ServerName::try_from(tls::SERVER_NAME)?;
             let mut tls = ClientConnection::new(Arc::clone(config), name)?;
-            // the generator bounds what it sends itself
+            // the generator limits its own output
             tls.set_buffer_limit(None);
             Ok(Box::new(tls))
         };
@@ -165,18 +165,18 @@ impl Layers {
         })
     }
 
-    /// MQTT bytes are socket bytes.
+    /// Whether there is no layer, so that MQTT bytes go to the socket unchanged.
     pub(crate) fn is_plain(&self) -> bool {
         self.tls.is_none() && self.web.is_none()
     }
 
-    /// All handshakes are over.
+    /// Whether all handshakes are over.
     pub(crate) fn is_open(&self) -> bool {
         self.tls.as_ref().is_none_or(|tls| !tls.is_handshaking())
             && self.web.as_ref().is_none_or(|web| web.is_open())
     }
 
-    /// The peer has said that nothing follows.
+    /// Whether the peer has sent TLS close_notify.
     pub(crate) fn is_ended(&self) -> bool {
         self.ended
     }
@@ -187,12 +187,13 @@ impl Layers {
             .is_some_and(|tls| tls.handshake_kind() == Some(HandshakeKind::Resumed))
     }
 
-    /// How many socket bytes may be taken at once, for `room` bytes of MQTT and themselves.
+    /// The most socket bytes to read at once, if they and their decoded MQTT bytes have to share `room` bytes.
     pub(crate) fn intake(room: usize) -> usize {
         room.saturating_sub(RECORD_MAX_BYTES + 1) / 2
     }
 
-    /// Takes socket bytes. MQTT bytes go to `out`, which has room for as many and a record; how many they are.
+    /// Decodes socket bytes into `out` and returns the number of MQTT bytes. `out` must have room for `bytes` plus one
+    /// TLS record.
     pub(crate) fn handle_bytes(&mut self, bytes: &[u8], out: &mut [u8]) -> io::Result<usize> {
         let mut filled = bytes.len();
         match &mut self.tls {
@@ -207,7 +208,7 @@ impl Layers {
         }
     }
 
-    /// A batch of packets to the end of `wire`: one frame, and as few records as hold it.
+    /// Appends a batch of packets to `wire`, as one WebSocket frame and as few TLS records as possible.
     pub(crate) fn send(&mut self, mqtt: &[u8], wire: &mut Vec<u8>) -> io::Result<()> {
         match (&mut self.web, &mut self.tls) {
             (None, None) => wire.extend_from_slice(mqtt),
@@ -222,7 +223,7 @@ impl Layers {
         self.poll_output(wire)
     }
 
-    /// What the layers have to say to the end of `wire`.
+    /// Appends the layers' own output, such as handshake messages, to `wire`.
     pub(crate) fn poll_output(&mut self, wire: &mut Vec<u8>) -> io::Result<()> {
         if let Some(output) = self.web.as_mut().and_then(|web| web.take_output()) {
             match &mut self.tls {
@@ -236,7 +237,7 @@ impl Layers {
         }
     }
 
-    /// Says goodbye on every layer.
+    /// Appends the WebSocket close frame and the TLS close_notify to `wire`.
     pub(crate) fn close(&mut self, wire: &mut Vec<u8>) -> io::Result<()> {
         let mut goodbye = Vec::new();
         if let Some(web) = &mut self.web {
@@ -266,7 +267,7 @@ mod tests {
     const UPGRADED: &[u8] = b"HTTP/1.1 101 Switching Protocols\r\nSec-WebSocket-Protocol: mqtt\r\n\
         Sec-WebSocket-Accept: s3pPLMBiTxaQ9kYGzzhZRbK+xOo=\r\n\r\n";
 
-    /// The other side: what rustls makes of records, and the little of WebSocket that a test needs.
+    /// A minimal server: rustls, and as much WebSocket as the tests need.
     struct Server {
         tls: Option<ServerConnection>,
         plain: Vec<u8>,
@@ -305,7 +306,7 @@ mod tests {
         }
     }
 
-    /// Carries bytes both ways in pieces until nobody has anything to say; what the client received.
+    /// Carries bytes both ways in pieces of `size` until neither side has output. Returns what the client received.
     fn pump(client: &mut Layers, server: &mut Server, mut wire: Vec<u8>, size: usize) -> Vec<u8> {
         let mut received = Vec::new();
         loop {

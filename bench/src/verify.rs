@@ -1,12 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! What was lost, doubled or out of order, told from sequence numbers while the load runs.
+//! Detects lost, duplicated and reordered messages by their sequence numbers while the load runs.
 
 use std::collections::VecDeque;
 
 /// The sequence numbers that arrived, for one publisher at one subscriber or one shared group.
 ///
-/// Everything below `base` was seen; above it one bit per number. In order arrival keeps it empty.
+/// Every number below `base` has arrived. `words` has one bit per higher number, and stays empty while arrivals are in
+/// order.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Tally {
     base: u64,
@@ -14,7 +15,7 @@ pub(crate) struct Tally {
 }
 
 impl Tally {
-    /// Notes an arrival; false when this number was here before.
+    /// Records an arrival. Returns false for a duplicate.
     #[inline]
     pub(crate) fn mark(&mut self, sequence: u64) -> bool {
         if sequence == self.base && self.words.is_empty() {
@@ -47,7 +48,7 @@ impl Tally {
         true
     }
 
-    /// Moves `base` past what has become whole.
+    /// Advances `base` past the numbers that have all arrived.
     fn settle(&mut self) {
         while self.words.front() == Some(&u64::MAX) {
             self.words.pop_front();
@@ -77,9 +78,9 @@ pub(crate) struct Faults {
 }
 
 impl Faults {
-    /// Why this run must not pass, for the quality of service it ran at.
+    /// The reasons why a run at this QoS has failed.
     ///
-    /// QoS 0 may lose; QoS 1 may double, though without a reconnect no broker has a reason to.
+    /// QoS 0 may lose messages. QoS 1 may duplicate them, though without a reconnect no broker has a reason to.
     pub(crate) fn verdict(&self, qos: u8) -> Vec<String> {
         let rules = [
             (self.lost, qos > 0, "lost"),

@@ -8,11 +8,11 @@
 
 use std::fmt;
 
-/// The nonce and its answer from RFC 6455, section 1.3: no server may tell a fixed key from a drawn one.
+/// The sample key and its answer from RFC 6455, section 1.3. A server cannot tell a fixed key from a random one.
 const KEY: &str = "dGhlIHNhbXBsZSBub25jZQ==";
 const ACCEPT: &str = "s3pPLMBiTxaQ9kYGzzhZRbK+xOo=";
 
-/// An answer to the upgrade that is longer than this is none.
+/// The longest HTTP response to the upgrade that is accepted.
 const RESPONSE_MAX_BYTES: usize = 8 * 1024;
 
 const FIN: u8 = 0x80;
@@ -71,7 +71,7 @@ struct Head {
 pub(crate) struct WebSocket {
     state: State,
     mask: u32,
-    /// The upgrade and pongs, until they are fetched by `take_output`.
+    /// The upgrade request and pongs, until `take_output` fetches them.
     output: Vec<u8>,
 }
 
@@ -88,12 +88,12 @@ impl WebSocket {
         }
     }
 
-    /// Data frames may be sent.
+    /// Whether data frames may be sent.
     pub(crate) fn is_open(&self) -> bool {
         !matches!(self.state, State::Upgrading(_))
     }
 
-    /// Takes what has arrived and leaves the payload of data frames at its front; how many bytes that is.
+    /// Decodes `bytes` in place, moving the payload of data frames to the front. Returns the payload's length.
     pub(crate) fn handle_bytes(&mut self, bytes: &mut [u8]) -> Result<usize, WebSocketError> {
         let (mut at, mut kept) = (0, 0);
         while at < bytes.len() {
@@ -145,7 +145,7 @@ impl WebSocket {
         Ok(kept)
     }
 
-    /// A frame without payload is over at once.
+    /// Enters the state after a frame's head. A frame without payload is complete at once.
     fn enter(&mut self, next: State) -> Result<(), WebSocketError> {
         self.state = next;
         match self.state {
@@ -174,7 +174,7 @@ impl WebSocket {
         }
     }
 
-    /// One frame with `payload`.
+    /// Appends one binary frame with `payload` to `out`.
     pub(crate) fn send(&mut self, payload: &[u8], out: &mut Vec<u8>) {
         self.put_frame(opcode::BINARY, payload, out);
     }
@@ -184,7 +184,7 @@ impl WebSocket {
         self.put_frame(opcode::CLOSE, &NORMAL.to_be_bytes(), out);
     }
 
-    /// What this side has to say of its own accord.
+    /// The pending upgrade request or pongs.
     pub(crate) fn take_output(&mut self) -> Option<Vec<u8>> {
         (!self.output.is_empty()).then(|| std::mem::take(&mut self.output))
     }
@@ -202,7 +202,7 @@ impl WebSocket {
                 out.extend_from_slice(&(length as u64).to_be_bytes());
             }
         }
-        // a new mask for each frame; it has nothing to hide from
+        // a new mask for each frame; it need not be unpredictable in a benchmark
         self.mask = self.mask.wrapping_mul(0x9e37_79b1).wrapping_add(1);
         let mask = self.mask.to_be_bytes();
         out.extend_from_slice(&mask);
@@ -213,7 +213,7 @@ impl WebSocket {
 }
 
 impl Head {
-    /// What follows the head, once it is whole.
+    /// The state that follows the head; `None` while the head is incomplete.
     fn next(&self) -> Result<Option<State>, WebSocketError> {
         let &[first, second, ..] = &self.bytes;
         if self.filled == 1 {
@@ -316,7 +316,7 @@ mod tests {
         web
     }
 
-    /// What `bytes` carry when they arrive in pieces of `size`.
+    /// The payload of the frames in `bytes` when they arrive in pieces of `size`.
     fn payload(web: &mut WebSocket, bytes: &[u8], size: usize) -> Result<Vec<u8>, WebSocketError> {
         let mut all = Vec::new();
         for piece in bytes.chunks(size) {

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The MQTT bytes that a load generator needs, for 3.1.1 and 5.0.
+//! Encodes and decodes the MQTT 3.1.1 and 5.0 packets that a load generator needs.
 //!
-//! Written apart from the broker's codec on purpose: a generator that shares the broker's encoder cannot see its
+//! This code is independent of the broker's codec on purpose: a generator that shared the codec could not see its
 //! mistakes. Nothing here allocates per message; a PUBLISH is a template that is copied and patched.
 
 use std::fmt;
@@ -37,7 +37,7 @@ pub(crate) enum Protocol {
     V5,
 }
 
-/// What the peer sent is not MQTT as this module knows it.
+/// The peer sent a malformed or unexpected packet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum WireError {
     RemainingLength,
@@ -141,7 +141,7 @@ fn put_packet(out: &mut Vec<u8>, first: u8, body: &[u8]) {
     out.extend_from_slice(body);
 }
 
-/// How a client introduces itself.
+/// The fields of a CONNECT.
 #[derive(Clone, Debug)]
 pub(crate) struct Hello {
     pub(crate) protocol: Protocol,
@@ -159,7 +159,7 @@ pub(crate) fn connect(out: &mut Vec<u8>, hello: &Hello, login: Option<(&str, Opt
     connect_with(out, hello, login, SESSION_EXPIRY_SECS, None);
 }
 
-/// `expiry_secs` is that of a persistent 5.0 session. `will` is topic and payload of a will with QoS 1.
+/// `expiry_secs` applies to a persistent 5.0 session. `will` is the topic and payload of a will with QoS 1.
 pub(crate) fn connect_with(
     out: &mut Vec<u8>,
     hello: &Hello,
@@ -295,7 +295,7 @@ pub(crate) fn suback(body: &[u8], protocol: Protocol) -> Result<&[u8], WireError
     }
 }
 
-/// The retained QoS 1 message without payload that takes a topic's retained message away.
+/// Encodes a retained QoS 1 PUBLISH without payload, which removes the topic's retained message.
 pub(crate) fn clear_retained(out: &mut Vec<u8>, protocol: Protocol, topic: &str, packet_id: u16) {
     let mut body = Vec::with_capacity(topic.len() + 5);
     put_text(&mut body, topic);
@@ -364,7 +364,7 @@ pub(crate) fn delivery(
     })
 }
 
-/// Who sent a message, as which one, and when it should have left.
+/// The header of every payload: the run, the publisher, the message's sequence number and its intended send time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Stamp {
     pub(crate) run: u32,
@@ -434,7 +434,7 @@ impl Template {
         }
     }
 
-    /// The same message, to be retained.
+    /// Sets the RETAIN flag.
     pub(crate) fn retained(mut self) -> Self {
         self.bytes[0] |= RETAIN;
         self

@@ -17,10 +17,10 @@ use crate::transport::Transport;
 use crate::wire::{Protocol, Template};
 use crate::{clock, stats};
 
-/// Its sessions expire, so those of a run do not stay for good.
+/// MQTT 5 sessions expire, so a run's sessions do not stay for good.
 const PROTOCOL: Protocol = Protocol::V5;
 const PAYLOAD_BYTES: usize = 64;
-/// Sessions that are made at once.
+/// The number of sessions that are created concurrently.
 const CONCURRENCY: u32 = 200;
 /// Sessions that come back at the end and must get every message.
 const CHECKED: u32 = 100;
@@ -79,7 +79,7 @@ pub(super) fn run(args: &Args, endpoint: &Endpoint, run: u32) -> Result<Figures>
     Ok(figures)
 }
 
-/// Client ids in no order, as serial numbers and UUIDs are: neighbours in a store are not neighbours in a fan-out.
+/// Scattered client ids, like serial numbers or UUIDs, so that the store's key order differs from the fan-out's order.
 fn session_name(run: u32, at: u32) -> String {
     let scattered = foldhash::quality::FixedState::default().hash_one((run, at));
     format!("b{scattered:016x}")

@@ -42,7 +42,7 @@ impl Sensor {
         })
     }
 
-    /// Sends one message after the other until the burst is over; the longest delay of one (ns).
+    /// Sends one message at a time until the burst is over. Returns the longest delay (ns).
     fn run(mut self, is_over: &AtomicBool) -> Result<u64> {
         let (mut sequence, mut longest_ns) = (0, 0);
         while sequence == 0 || !is_over.load(Ordering::Relaxed) {

@@ -11,7 +11,7 @@ use anyhow::{Context, Result, ensure};
 use crate::clock;
 use crate::wire::{self, Hello, Packet, Protocol, Stamp, Template, kind};
 
-/// A broker that sends or takes nothing for so long has failed.
+/// The read and write timeout.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(super) struct Client {
@@ -87,7 +87,7 @@ impl Client {
         Ok(stamp)
     }
 
-    /// Says goodbye and lets the broker close first, so that the local port is free again at once.
+    /// Sends DISCONNECT and lets the broker close first, so that the local port does not linger in TIME_WAIT.
     pub(super) fn close(mut self) -> Result<()> {
         self.stream.write_all(&wire::DISCONNECT)?;
         std::io::copy(&mut self.stream, &mut std::io::sink())?;
@@ -101,7 +101,7 @@ impl Client {
         written.context("the broker closed a connection, or stopped reading it")
     }
 
-    /// The first byte and the body of the next packet, which is of that kind.
+    /// The first byte and the body of the next packet; an error unless its type is `expected`.
     fn expect(&mut self, expected: u8) -> Result<(u8, &[u8])> {
         let Packet { first, body, end } = loop {
             match wire::split(&self.input[self.start..])? {

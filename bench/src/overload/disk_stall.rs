@@ -19,7 +19,7 @@ use crate::stats;
 use crate::target::Endpoint;
 use crate::timeline::{INTERVAL_NS, Timeline};
 
-/// The latency is back when its p99 is at most twice the former one, plus this (ms).
+/// The latency has recovered when its p99 is at most twice the former one, plus this.
 const SLACK_MS: f64 = 10.0;
 const INTERVALS_PER_SECOND: usize = (SECOND_NS / INTERVAL_NS) as usize;
 
@@ -61,7 +61,7 @@ pub(super) fn run(args: &Args, endpoint: &Endpoint) -> Result<Figures> {
     let before_ms = stats::median(before).unwrap_or(f64::INFINITY);
     let last = &after[after.len() - INTERVALS_PER_SECOND..];
 
-    // what never happened is null
+    // NaN, for something that never happened, is printed as null
     let mut figures = Figures::default();
     figures.put("published", outcome.published as f64);
     figures.put("unsent", outcome.unsent as f64);
@@ -80,7 +80,7 @@ fn stall(file: &Path, at_ns: u64, pause_ns: u64) -> Result<()> {
     fs::remove_file(file).with_context(|| format!("cannot remove {}", file.display()))
 }
 
-/// When the first whole second begins in which the p99 of every interval is back.
+/// The start of the first whole second in which the p99 of every interval has recovered.
 fn back_s(p99s_ms: &[f64], before_ms: f64) -> Option<f64> {
     let is_back = |p99: &f64| p99.is_finite() && *p99 <= 2.0 * before_ms + SLACK_MS;
     let mut seconds = p99s_ms.windows(INTERVALS_PER_SECOND);

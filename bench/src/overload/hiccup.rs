@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! A steady load from one node to persistent subscribers at another, which is paused once; beside it an unrelated pair.
+//! A steady load from one node to persistent subscribers on another node, which is paused once. An unrelated pair of
+//! clients measures the delay.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -23,11 +24,11 @@ use crate::transport::{Transport, Way};
 use crate::wire::{Protocol, Template};
 
 const PAYLOAD_BYTES: usize = 256;
-/// The load runs so long before the pause.
+/// How long the load runs before the pause.
 const BEFORE_NS: u64 = 5 * SECOND_NS;
-/// The pair's delay at the end is that of so many last seconds.
+/// The pair's delays before the pause and at the end are medians over this span.
 const LAST_NS: u64 = 3 * SECOND_NS;
-/// The pair's delay is back when the median of a second is at most twice the former one, plus this (ms).
+/// The pair's delay has recovered when the median of a second is at most twice the former one, plus this.
 const SLACK_MS: f64 = 10.0;
 const PAIR_PAUSE: Duration = Duration::from_millis(20);
 const LOOK_PAUSE: Duration = Duration::from_millis(200);
@@ -37,7 +38,7 @@ const HTTP_PATIENCE: Duration = Duration::from_secs(10);
 struct Delays(Vec<(u64, u64)>);
 
 impl Delays {
-    /// Of the messages that were on their way at some time within `span`.
+    /// The median delay of the messages that were in flight at some time within `span`.
     fn median_ms(&self, span: Range<u64>) -> f64 {
         let within = |(sent, delay): &&(u64, u64)| *sent < span.end && sent + delay >= span.start;
         let delays = self.0.iter().filter(within);
@@ -46,16 +47,16 @@ impl Delays {
     }
 }
 
-/// What was seen of the pause and the outbox; times in ns.
+/// The times of the pause (ns), and what the outbox did afterwards.
 struct Watched {
     paused_at: u64,
     resumed_at: u64,
     outbox_max: u64,
-    /// The first look after which the outbox stayed empty.
+    /// The first poll from which on the outbox stayed empty.
     emptied_at: Option<u64>,
 }
 
-/// A process that is stopped for as long as this lives.
+/// Stops a process with SIGSTOP, and continues it on drop.
 struct Paused(Pid);
 
 impl Paused {
@@ -95,7 +96,7 @@ pub(super) fn run(args: &Args, endpoint: &Endpoint, run: u32) -> Result<Figures>
         away: false,
         payload_bytes: PAYLOAD_BYTES,
         warmup_ns: 0,
-        // it begins a moment before that is seen in the metrics
+        // one extra second, because the load begins before the metrics show it
         measure_ns: BEFORE_NS + pause_ns + after_ns + SECOND_NS,
         stall_ns: pause_ns + 30 * SECOND_NS,
     };
@@ -124,7 +125,7 @@ pub(super) fn run(args: &Args, endpoint: &Endpoint, run: u32) -> Result<Figures>
     figures.put("published", outcome.published as f64);
     figures.put("unsent", outcome.unsent as f64);
     figures.put("outbox_max", watched.outbox_max as f64);
-    // what never happened is null
+    // NaN, for something that never happened, is printed as null
     figures.put(
         "outbox_empty_s",
         watched.emptied_at.map_or(f64::NAN, since_pause),
@@ -137,7 +138,7 @@ pub(super) fn run(args: &Args, endpoint: &Endpoint, run: u32) -> Result<Figures>
     Ok(figures)
 }
 
-/// One message at a time to a persistent subscriber, on the same way as the load.
+/// Sends one message at a time to a persistent subscriber, between the same nodes as the load.
 fn run_pair(
     endpoint: &Endpoint,
     protocol: Protocol,
@@ -167,7 +168,7 @@ fn run_pair(
         std::thread::sleep(PAIR_PAUSE);
     }
     subscriber.close()?;
-    // ends its session
+    // a clean connection ends the subscriber's session
     Client::open(to, protocol, name, true)?.close()?;
     Ok(Delays(delays))
 }

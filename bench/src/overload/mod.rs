@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! Overload, and what it does to clients that have no part in it.
+//! Overload scenarios, which measure the effect on unrelated clients.
 //!
-//! Each scenario prints its figures as one line of JSON. It fails when a message is lost or a client is refused or disconnected;
-//! whoever runs it judges the times.
+//! Each scenario prints its figures as one line of JSON. It fails when a message is lost or a client is refused or
+//! disconnected. The caller judges the times.
 
 mod broadcast;
 mod burst;
@@ -23,7 +23,7 @@ use crate::scenario::Figures;
 /// Runs the scenario that the command names.
 pub(crate) fn run(args: &Args) -> Result<Figures> {
     let broker = Field::parse(args)?.start_one()?;
-    // names of this run, which an earlier one on the same broker did not use
+    // makes client ids and topics differ from those of earlier runs on the same broker
     let run = std::process::id() ^ clock::now_ns() as u32;
     match args.command.name {
         "hiccup" => hiccup::run(args, &broker.endpoint, run),
@@ -33,7 +33,7 @@ pub(crate) fn run(args: &Args) -> Result<Figures> {
     }
 }
 
-/// The result of a client's thread; its panic goes on here.
+/// Joins a client's thread, and resumes its panic if it had one.
 fn joined<T>(thread: ScopedJoinHandle<'_, T>) -> T {
     let result = thread.join();
     result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))

@@ -17,14 +17,14 @@ use crate::transport::Dial;
 use crate::wire::{self, Hello, Protocol, STAMP_BYTES, Template, kind};
 
 const PROTOCOL: Protocol = Protocol::V311;
-/// Between two messages of a publisher. It is an open loop: latency counts from the time that a message was due.
+/// The interval between a publisher's messages. It is an open loop: latency counts from the time that a message was due.
 const PERIOD_NS: u64 = SECOND_NS / 100;
 /// How long the last PUBACKs are waited for.
 const PATIENCE_NS: u64 = 60 * SECOND_NS;
 
 struct Client {
     link: Link,
-    /// `None`: it subscribes.
+    /// `None` for a subscriber.
     message: Option<Template>,
     /// When each message without a PUBACK was due.
     unacknowledged: VecDeque<u64>,
@@ -61,7 +61,7 @@ impl Bystanders {
         Ok(Self { clients })
     }
 
-    /// Publishes until `is_over`, and waits for the last PUBACKs. Returns the latencies of all (ns).
+    /// Publishes until `is_over`, and waits for the last PUBACKs. Returns the PUBACK latencies (ns).
     pub(super) fn publish(mut self, is_over: &AtomicBool) -> Result<Histogram<u64>> {
         let mut latencies = Histogram::new_with_bounds(1, 10 * PATIENCE_NS, 3)?;
         let mut scratch = vec![0; SCRATCH_BYTES];

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 
-//! The devices of a storm: each connects, subscribes, and starts again if it is refused or cut off on the way.
+//! The devices of a storm. Each connects and subscribes, and starts again if it is refused or disconnected.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -17,7 +17,7 @@ use crate::transport::Dial;
 use crate::wire::{self, Hello, Protocol, kind};
 
 const PROTOCOL: Protocol = Protocol::V5;
-/// Sockets that are opened between two looks at those that are open.
+/// The most sockets that are opened between two polls.
 const OPENED_AT_ONCE: usize = 256;
 const RETRY_MIN_NS: u64 = SECOND_NS;
 const RETRY_SPREAD_NS: u64 = 2 * SECOND_NS;
@@ -26,9 +26,9 @@ const POLL_NS: u64 = SECOND_NS / 100;
 #[derive(Debug)]
 pub(super) struct Plan {
     pub(super) clients: usize,
-    /// Begins client ids and topics.
+    /// The prefix of client ids and topics.
     pub(super) name: String,
-    /// Of the sessions; 0: they are clean.
+    /// The Session Expiry Interval; 0 for clean sessions.
     pub(super) expiry_secs: u32,
     /// Device `n` connects to node `n + shift`.
     pub(super) shift: usize,
@@ -58,7 +58,7 @@ pub(super) struct Fleet<'a> {
     poller: Poller,
     /// By device; `None` while it waits for its next attempt.
     attempts: Vec<Option<(Link, Stage)>>,
-    /// When each device without a connection tries.
+    /// The time of the next attempt of each device without a connection.
     due: BinaryHeap<Reverse<(u64, usize)>>,
     scratch: Vec<u8>,
 }
@@ -102,14 +102,14 @@ impl<'a> Fleet<'a> {
         Ok(outcome)
     }
 
-    /// With DISCONNECT, so that no will is sent.
+    /// Closes each connection with DISCONNECT, so that no will is sent.
     pub(super) fn disconnect(self) {
         for (link, _) in self.attempts.into_iter().flatten() {
             link.close();
         }
     }
 
-    /// Whether more devices may be due than it has opened sockets for.
+    /// Opens sockets for the devices that are due. Returns whether more devices may be due.
     fn open_due(&mut self) -> Result<bool> {
         let now_ns = clock::now_ns();
         for _ in 0..OPENED_AT_ONCE {

@@ -43,7 +43,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
     let mut fleet = Fleet::new(&plan, &nodes)?;
     let is_over = AtomicBool::new(false);
     let (outcome, pubacks) = std::thread::scope(|scope| {
-        // a thread of their own, or the fleet's work would count as their latency
+        // the bystanders need their own thread, or the fleet's work would count as their latency
         let publishing = scope.spawn(|| bystanders.publish(&is_over));
         let outcome = fleet.connect();
         is_over.store(true, Ordering::Relaxed);
@@ -83,7 +83,7 @@ fn read_packets(
     scratch: &mut [u8],
     mut handle: impl FnMut(&mut Vec<u8>, u8, &[u8]) -> Result<()>,
 ) -> Result<()> {
-    // until the socket has nothing: its end may have come with the last packet, and has no event of its own
+    // read until the socket is empty: a close may have arrived with the last packet, and gets no event of its own
     while let Some((filled, _)) = link.read(scratch)? {
         let mut at = 0;
         while let Some(packet) = wire::split(&scratch[at..filled])? {
