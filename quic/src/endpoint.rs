@@ -16,9 +16,9 @@ use quinn_proto::HashedConnectionIdGenerator;
 use ring::hmac;
 
 use crate::error::{LEAVING_REASON, LinkError, REFUSED};
+use crate::handshake_slots::{HANDSHAKE_SLOTS_MAX, HandshakeSlot, HandshakeSlots};
 use crate::identity::Identity;
 use crate::link::{Arrivals, Link, read_short, write_short};
-use crate::places::{PLACES_MAX, Place, Places};
 
 /// A link is over when nothing comes for so long; each end says something three times within it.
 pub const SILENCE_MAX: Duration = Duration::from_secs(3);
@@ -55,7 +55,7 @@ pub struct Endpoint {
     quinn: quinn::Endpoint,
     /// For the next dial, with the name that peers are dialled as.
     client: Mutex<(ClientConfig, String)>,
-    places: Places,
+    slots: HandshakeSlots,
 }
 
 impl Endpoint {
@@ -91,7 +91,7 @@ impl Endpoint {
         Self {
             quinn,
             client: Mutex::new((client_config(identity), identity.name())),
-            places: Places::default(),
+            slots: HandshakeSlots::default(),
         }
     }
 
@@ -134,7 +134,7 @@ impl Endpoint {
         let (mut send, mut recv) = connection.open_bi().await?;
         write_short(&mut send, hello).await?;
         send.finish()?;
-        let said_at = tokio::time::Instant::now();
+        let sent_at = tokio::time::Instant::now();
         let answer = match read_short(&mut recv, "an answer to a hello", HELLO_BYTES_MAX).await {
             Ok(answer) => answer,
             // a refusal ends the link: its reason says more than the end of the stream
@@ -142,7 +142,7 @@ impl Endpoint {
             Err(error) => return Err(error),
         };
         // this process may have stood still with the answer in its socket: the peer has given the link up, and cannot say so
-        if said_at.elapsed() >= SILENCE_MAX {
+        if sent_at.elapsed() >= SILENCE_MAX {
             return Err(LinkError::Ended);
         }
         Ok(Link::new(connection, answer))
@@ -160,8 +160,8 @@ impl Endpoint {
                 let _ = incoming.retry();
                 continue;
             }
-            let place = self.places.take(incoming.remote_address().ip());
-            return Some(Caller { incoming, place });
+            let slot = self.slots.take(incoming.remote_address().ip());
+            return Some(Caller { incoming, slot });
         }
     }
 
@@ -176,7 +176,7 @@ impl Endpoint {
 #[derive(Debug)]
 pub struct Caller {
     incoming: quinn::Incoming,
-    place: Place,
+    slot: HandshakeSlot,
 }
 
 impl Caller {
@@ -190,33 +190,33 @@ impl Caller {
     ///
     /// # Errors
     /// When he does not know the identity, or says no hello, within 5 s, or others need his place.
-    pub async fn knock(self) -> Result<Knock, LinkError> {
-        let Self { incoming, place } = self;
+    pub async fn handshake(self) -> Result<PendingLink, LinkError> {
+        let Self { incoming, slot } = self;
         let greeting = async {
             let connection = incoming.accept()?.await?;
             let (send, mut recv) = connection.accept_bi().await?;
             let hello = read_short(&mut recv, "a hello", HELLO_BYTES_MAX).await?;
-            Ok::<_, LinkError>(Knock {
+            Ok::<_, LinkError>(PendingLink {
                 connection,
                 send,
                 hello,
             })
         };
-        let knock = place.prove(tokio::time::timeout(GREETING_MAX, greeting));
-        let knock = knock.await.and_then(Result::ok);
-        knock.unwrap_or(Err(LinkError::Ended))
+        let handshake = slot.prove(tokio::time::timeout(GREETING_MAX, greeting));
+        let handshake = handshake.await.and_then(Result::ok);
+        handshake.unwrap_or(Err(LinkError::Ended))
     }
 }
 
 /// A peer that has proved its identity and said its hello.
 #[derive(Debug)]
-pub struct Knock {
+pub struct PendingLink {
     connection: quinn::Connection,
     send: quinn::SendStream,
     hello: Bytes,
 }
 
-impl Knock {
+impl PendingLink {
     /// What it says of itself.
     #[must_use]
     pub fn hello(&self) -> &[u8] {
@@ -285,9 +285,9 @@ fn server_config(identity: &Identity) -> ServerConfig {
     let mut config = ServerConfig::with_crypto(Arc::new(tls));
     config
         .transport_config(transport())
-        .max_incoming(PLACES_MAX)
+        .max_incoming(HANDSHAKE_SLOTS_MAX)
         .incoming_buffer_size(EARLY_BYTES_MAX)
-        .incoming_buffer_size_total(EARLY_BYTES_MAX * PLACES_MAX as u64);
+        .incoming_buffer_size_total(EARLY_BYTES_MAX * HANDSHAKE_SLOTS_MAX as u64);
     config
 }
 

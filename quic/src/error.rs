@@ -8,7 +8,7 @@ use quinn::VarInt;
 
 use crate::frame::InvalidFrame;
 use crate::incoming::OutOfOrder;
-use crate::outgoing::InvalidMark;
+use crate::outgoing::InvalidAck;
 
 /// The close code of a refusal; its reason is a text.
 pub(crate) const REFUSED: VarInt = VarInt::from_u32(1);
@@ -41,7 +41,7 @@ pub enum LinkError {
     /// The peer begins something that this version does not know.
     Unknown(u8),
     /// The peer's marks are wrong.
-    Mark(InvalidMark),
+    Mark(InvalidAck),
     /// The peer's frames are wrong.
     Order(OutOfOrder),
 }
@@ -132,8 +132,8 @@ impl From<InvalidFrame> for LinkError {
     }
 }
 
-impl From<InvalidMark> for LinkError {
-    fn from(error: InvalidMark) -> Self {
+impl From<InvalidAck> for LinkError {
+    fn from(error: InvalidAck) -> Self {
         Self::Mark(error)
     }
 }

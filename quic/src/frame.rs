@@ -25,7 +25,7 @@ pub(crate) const VERDICTS_MAX: usize = 64 * 1024;
 pub(crate) const FRAME_HEADER_BYTES: usize = 32;
 /// Beyond this nothing is numbered: adding to a number cannot overflow.
 pub(crate) const ENTRY_MAX: u64 = u64::MAX >> 1;
-const MARK_HEADER_BYTES: usize = 20;
+const ACK_HEADER_BYTES: usize = 20;
 const VERDICT_BYTES: usize = 9;
 
 /// Some entries of a stream, in order. Without any it tells the applied index alone.
@@ -45,7 +45,7 @@ pub struct Frame {
 
 /// What a receiver says of a stream, cumulative.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Mark {
+pub struct CumulativeAck {
     /// The last entry that was handled.
     pub done: u64,
     /// The last entry of those whose effects are kept; at most `done`.
@@ -116,7 +116,7 @@ pub(crate) fn take_frame(from: &mut BytesMut) -> Result<Option<Frame>, InvalidFr
     let count = header.get_u32_le();
     let first = header.get_u64_le();
     let applied = header.get_u64_le();
-    let kept = header.get_u64_le();
+    let durable = header.get_u64_le();
     if !(1..=ENTRY_MAX).contains(&first) {
         return Err(InvalidFrame::Number(first));
     }
@@ -129,24 +129,24 @@ pub(crate) fn take_frame(from: &mut BytesMut) -> Result<Option<Frame>, InvalidFr
         first,
         count,
         applied,
-        kept,
+        kept: durable,
         body,
     }))
 }
 
-pub(crate) fn put_mark(mark: &Mark, into: &mut BytesMut) {
-    into.reserve(MARK_HEADER_BYTES + mark.verdicts.len() * VERDICT_BYTES);
-    into.put_u32_le(mark.verdicts.len() as u32);
-    into.put_u64_le(mark.done);
-    into.put_u64_le(mark.kept);
-    for (entry, code) in &mark.verdicts {
+pub(crate) fn put_ack(ack: &CumulativeAck, into: &mut BytesMut) {
+    into.reserve(ACK_HEADER_BYTES + ack.verdicts.len() * VERDICT_BYTES);
+    into.put_u32_le(ack.verdicts.len() as u32);
+    into.put_u64_le(ack.done);
+    into.put_u64_le(ack.kept);
+    for (entry, code) in &ack.verdicts {
         into.put_u64_le(*entry);
         into.put_u8(*code);
     }
 }
 
 /// Takes the first mark out of what has come; `None`: it is not whole.
-pub(crate) fn take_mark(from: &mut BytesMut) -> Result<Option<Mark>, InvalidFrame> {
+pub(crate) fn take_ack(from: &mut BytesMut) -> Result<Option<CumulativeAck>, InvalidFrame> {
     let mut header = &from[..];
     let Ok(verdicts) = header.try_get_u32_le() else {
         return Ok(None);
@@ -154,12 +154,12 @@ pub(crate) fn take_mark(from: &mut BytesMut) -> Result<Option<Mark>, InvalidFram
     if verdicts as usize > VERDICTS_MAX {
         return Err(InvalidFrame::TooManyVerdicts(verdicts));
     }
-    if from.len() < MARK_HEADER_BYTES + verdicts as usize * VERDICT_BYTES {
+    if from.len() < ACK_HEADER_BYTES + verdicts as usize * VERDICT_BYTES {
         return Ok(None);
     }
     from.advance(4);
     let done = from.get_u64_le();
-    let kept = from.get_u64_le();
+    let durable = from.get_u64_le();
     let verdicts: Vec<(u64, u8)> = (0..verdicts)
         .map(|_| (from.get_u64_le(), from.get_u8()))
         .collect();
@@ -169,9 +169,9 @@ pub(crate) fn take_mark(from: &mut BytesMut) -> Result<Option<Mark>, InvalidFram
     {
         return Err(InvalidFrame::Number(*entry));
     }
-    Ok(Some(Mark {
+    Ok(Some(CumulativeAck {
         done,
-        kept,
+        kept: durable,
         verdicts,
     }))
 }
@@ -199,15 +199,15 @@ mod tests {
             wire.put_slice(&frame.body);
         }
         for step in 1..=wire.len() {
-            let (mut come, mut out) = (BytesMut::new(), Vec::new());
+            let (mut buffer, mut out) = (BytesMut::new(), Vec::new());
             for piece in wire.chunks(step) {
-                come.put_slice(piece);
-                while let Some(frame) = take_frame(&mut come).expect("a frame") {
+                buffer.put_slice(piece);
+                while let Some(frame) = take_frame(&mut buffer).expect("a frame") {
                     out.push(frame);
                 }
             }
             assert_eq!(out, frames);
-            assert!(come.is_empty());
+            assert!(buffer.is_empty());
         }
     }
 
@@ -217,55 +217,58 @@ mod tests {
             frame(1, 1, &[7; OWN_BODY_BYTES_MIN]),
             frame(2, 1, b"behind it"),
         ];
-        let mut come = BytesMut::new();
+        let mut buffer = BytesMut::new();
         for frame in &frames {
-            frame.put_header(&mut come);
-            come.put_slice(&frame.body);
+            frame.put_header(&mut buffer);
+            buffer.put_slice(&frame.body);
         }
-        let long = take_frame(&mut come)
+        let long = take_frame(&mut buffer)
             .expect("a frame")
             .expect("it is whole");
         assert!(long.body.is_unique());
-        assert_eq!(take_frame(&mut come), Ok(Some(frames[1].clone())));
+        assert_eq!(take_frame(&mut buffer), Ok(Some(frames[1].clone())));
     }
 
     #[test]
     fn marks_come_out_as_they_went_in_however_they_are_cut() {
-        let marks = [
-            Mark {
+        let acks = [
+            CumulativeAck {
                 done: 9,
                 kept: 7,
                 verdicts: vec![(3, 1), (8, 2)],
             },
-            Mark {
+            CumulativeAck {
                 done: 10,
                 kept: 10,
                 verdicts: Vec::new(),
             },
         ];
         let mut wire = BytesMut::new();
-        for mark in &marks {
-            put_mark(mark, &mut wire);
+        for ack in &acks {
+            put_ack(ack, &mut wire);
         }
         for step in 1..=wire.len() {
-            let (mut come, mut out) = (BytesMut::new(), Vec::new());
+            let (mut buffer, mut out) = (BytesMut::new(), Vec::new());
             for piece in wire.chunks(step) {
-                come.put_slice(piece);
-                while let Some(mark) = take_mark(&mut come).expect("a mark") {
-                    out.push(mark);
+                buffer.put_slice(piece);
+                while let Some(ack) = take_ack(&mut buffer).expect("a mark") {
+                    out.push(ack);
                 }
             }
-            assert_eq!(out, marks);
+            assert_eq!(out, acks);
         }
     }
 
     #[test]
     fn announced_lengths_beyond_the_limits_are_refused_at_once() {
-        let mut come = BytesMut::new();
-        come.put_u32_le(u32::MAX);
-        assert_eq!(take_frame(&mut come), Err(InvalidFrame::TooLong(u32::MAX)));
+        let mut buffer = BytesMut::new();
+        buffer.put_u32_le(u32::MAX);
         assert_eq!(
-            take_mark(&mut come),
+            take_frame(&mut buffer),
+            Err(InvalidFrame::TooLong(u32::MAX))
+        );
+        assert_eq!(
+            take_ack(&mut buffer),
             Err(InvalidFrame::TooManyVerdicts(u32::MAX))
         );
     }
@@ -278,15 +281,15 @@ mod tests {
             assert_eq!(take_frame(&mut wire), Err(InvalidFrame::Number(first)));
             let mut wire = BytesMut::new();
             let verdicts = vec![(first, 1)];
-            put_mark(
-                &Mark {
+            put_ack(
+                &CumulativeAck {
                     done: 1,
                     kept: 1,
                     verdicts,
                 },
                 &mut wire,
             );
-            assert_eq!(take_mark(&mut wire), Err(InvalidFrame::Number(first)));
+            assert_eq!(take_ack(&mut wire), Err(InvalidFrame::Number(first)));
         }
     }
 }

@@ -4,16 +4,16 @@
 use std::collections::VecDeque;
 use std::fmt;
 
-use crate::frame::{ENTRY_MAX, Frame, Mark};
+use crate::frame::{CumulativeAck, ENTRY_MAX, Frame};
 
 /// The receiving end of one ordered stream; it outlives the links that carry it.
 ///
-/// `kept <= done <= received` (entries).
+/// `durable <= done <= received` (entries).
 #[derive(Clone, Debug, Default)]
 pub struct Incoming {
     received: u64,
     done: u64,
-    kept: u64,
+    durable: u64,
     /// Of entries whose mark the sender may not have got, ascending.
     verdicts: VecDeque<(u64, u8)>,
 }
@@ -37,13 +37,13 @@ impl fmt::Display for OutOfOrder {
 impl std::error::Error for OutOfOrder {}
 
 impl Incoming {
-    /// A stream of which all entries up to `kept` are kept.
+    /// A stream of which all entries up to `durable` are kept.
     #[must_use]
-    pub const fn new(kept: u64) -> Self {
+    pub const fn new(durable: u64) -> Self {
         Self {
-            received: kept,
-            done: kept,
-            kept,
+            received: durable,
+            done: durable,
+            durable,
             verdicts: VecDeque::new(),
         }
     }
@@ -54,12 +54,12 @@ impl Incoming {
         self.received
     }
 
-    /// A link brings the stream. Its sender has nothing up to `floor` any more, and knows that entries up to `kept` are kept:
+    /// A link brings the stream. Its sender has nothing up to `floor` any more, and knows that entries up to `durable` are kept:
     /// how many are missing for good.
     ///
     /// # Errors
     /// When no stream has such entries.
-    pub fn handle_opening(&mut self, floor: u64, kept: u64) -> Result<u64, OutOfOrder> {
+    pub fn handle_opening(&mut self, floor: u64, durable: u64) -> Result<u64, OutOfOrder> {
         if floor > ENTRY_MAX {
             let (first, received) = (floor, self.received);
             return Err(OutOfOrder { first, received });
@@ -67,8 +67,8 @@ impl Incoming {
         let missing = floor.saturating_sub(self.received);
         self.received += missing;
         self.done = self.done.max(floor);
-        self.kept = self.kept.max(floor);
-        self.handle_marked(kept);
+        self.durable = self.durable.max(floor);
+        self.forget_verdicts(durable);
         Ok(missing)
     }
 
@@ -93,39 +93,39 @@ impl Incoming {
     /// As there.
     pub fn handle_frame(&mut self, frame: &Frame) -> Result<u32, OutOfOrder> {
         let known = self.known(frame)?;
-        self.handle_marked(frame.kept);
+        self.forget_verdicts(frame.kept);
         self.received = self.received.max(frame.last());
         Ok(known)
     }
 
     /// The sender knows that entries up to that one are kept, and which of them were not taken: no verdict comes later than
     /// that. It may come later than the entry is done.
-    fn handle_marked(&mut self, kept: u64) {
+    fn forget_verdicts(&mut self, durable: u64) {
         while self
             .verdicts
             .front()
-            .is_some_and(|(entry, _)| *entry <= kept)
+            .is_some_and(|(entry, _)| *entry <= durable)
         {
             self.verdicts.pop_front();
         }
     }
 
-    /// All entries up to `done` are handled, and those up to `kept` kept, but for the verdicts, which ascend. Never less
+    /// All entries up to `done` are handled, and those up to `durable` kept, but for the verdicts, which ascend. Never less
     /// than before.
-    pub fn finish(&mut self, done: u64, kept: u64, verdicts: &[(u64, u8)]) {
-        debug_assert!(kept <= done, "what is kept was handled");
+    pub fn finish(&mut self, done: u64, durable: u64, verdicts: &[(u64, u8)]) {
+        debug_assert!(durable <= done, "what is kept was handled");
         debug_assert!(done <= self.received, "what is handled was received");
         self.done = self.done.max(done);
-        self.kept = self.kept.max(kept);
+        self.durable = self.durable.max(durable);
         self.verdicts.extend(verdicts);
     }
 
     /// What a new link's sender is told first: all that it may not know.
     #[must_use]
-    pub fn mark(&self) -> Mark {
-        Mark {
+    pub fn ack(&self) -> CumulativeAck {
+        CumulativeAck {
             done: self.done,
-            kept: self.kept,
+            kept: self.durable,
             verdicts: self.verdicts.iter().copied().collect(),
         }
     }
@@ -137,12 +137,12 @@ mod tests {
 
     use super::*;
 
-    fn frame(first: u64, count: u32, kept: u64) -> Frame {
+    fn frame(first: u64, count: u32, durable: u64) -> Frame {
         Frame {
             first,
             count,
             applied: 0,
-            kept,
+            kept: durable,
             body: Bytes::new(),
         }
     }
@@ -171,7 +171,7 @@ mod tests {
         let mut incoming = Incoming::new(3);
         assert_eq!(incoming.handle_opening(2, 0), Ok(0));
         assert_eq!(incoming.handle_opening(7, 7), Ok(4));
-        assert_eq!(incoming.mark().kept, 7);
+        assert_eq!(incoming.ack().kept, 7);
         assert_eq!(incoming.handle_frame(&frame(8, 1, 7)), Ok(0));
         let (first, received) = (u64::MAX, 8);
         assert_eq!(
@@ -191,7 +191,7 @@ mod tests {
         // and not this one
         incoming.finish(2, 2, &[(2, 0x97)]);
         assert_eq!(incoming.handle_opening(0, 0), Ok(0));
-        assert_eq!(incoming.mark().verdicts, [(2, 0x97)]);
+        assert_eq!(incoming.ack().verdicts, [(2, 0x97)]);
     }
 
     #[test]
@@ -202,13 +202,13 @@ mod tests {
             .expect("it is the first");
         incoming.finish(4, 2, &[(1, 0x97), (4, 0x80)]);
         incoming.finish(9, 9, &[(7, 0x97)]);
-        assert_eq!(incoming.mark().verdicts, [(1, 0x97), (4, 0x80), (7, 0x97)]);
+        assert_eq!(incoming.ack().verdicts, [(1, 0x97), (4, 0x80), (7, 0x97)]);
         assert_eq!(incoming.handle_opening(0, 1), Ok(0));
-        assert_eq!(incoming.mark().verdicts, [(4, 0x80), (7, 0x97)]);
+        assert_eq!(incoming.ack().verdicts, [(4, 0x80), (7, 0x97)]);
         incoming.handle_frame(&frame(10, 1, 6)).expect("it follows");
-        let mark = incoming.mark();
+        let ack = incoming.ack();
         assert_eq!(
-            (mark.done, mark.kept, &mark.verdicts[..]),
+            (ack.done, ack.kept, &ack.verdicts[..]),
             (9, 9, &[(7, 0x97)][..])
         );
     }

@@ -17,25 +17,27 @@
 //! The crate knows neither MQTT nor raft: hellos, headers, bodies and verdicts are its user's bytes and numbers.
 #![forbid(unsafe_code)]
 
+mod compat;
 #[cfg(feature = "doubles")]
 pub mod doubles;
 mod endpoint;
 mod error;
 mod frame;
+mod handshake_slots;
 mod identity;
 mod incoming;
 mod link;
 mod outgoing;
-mod places;
 
-pub use endpoint::{Caller, Endpoint, Knock, SILENCE_MAX};
+pub use compat::{InvalidMark, Knock, LinkNumbers, Mark, MarkSender, MarkWriter, Place, Places};
+pub use endpoint::{Caller, Endpoint, PendingLink, SILENCE_MAX};
 pub use error::LinkError;
-pub use frame::{FRAME_BYTES_MAX, Frame, InvalidFrame, Mark, OWN_BODY_BYTES_MIN};
+pub use frame::{CumulativeAck, FRAME_BYTES_MAX, Frame, InvalidFrame, OWN_BODY_BYTES_MIN};
+pub use handshake_slots::{HandshakeSlot, HandshakeSlots};
 pub use identity::{Identity, InvalidIdentity, SECRET_BYTES_MIN, keys_of_secrets};
 pub use incoming::{Incoming, OutOfOrder};
 pub use link::{
-    Accepted, Arrival, Arrivals, Begun, FrameReader, Link, LinkNumbers, MarkSender, MarkWriter,
+    Accepted, AckSender, AckWriter, Arrival, Arrivals, Begun, FrameReader, Link, LinkMetrics,
     Opening, Request, Stream,
 };
-pub use outgoing::{InvalidMark, Outgoing, PushError};
-pub use places::{Place, Places};
+pub use outgoing::{InvalidAck, Outgoing, PushError};

@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 
 use crate::error::LinkError;
 use crate::frame::{
-    FRAME_HEADER_BYTES, Frame, Mark, VERDICTS_MAX, put_mark, take_frame, take_mark,
+    CumulativeAck, FRAME_HEADER_BYTES, Frame, VERDICTS_MAX, put_ack, take_ack, take_frame,
 };
 use crate::incoming::Incoming;
 use crate::outgoing::{Outgoing, PushError};
@@ -78,9 +78,9 @@ impl Stream {
         pushed
     }
 
-    /// See [`Outgoing::tell_applied`].
-    pub fn tell_applied(&self, applied: u64) {
-        self.outgoing().tell_applied(applied);
+    /// See [`Outgoing::set_applied`].
+    pub fn set_applied(&self, applied: u64) {
+        self.outgoing().set_applied(applied);
         self.pushed.notify_one();
     }
 
@@ -108,9 +108,9 @@ impl Stream {
 }
 
 /// Closes the stream when the link that carried it is gone, also when whoever waited for that is.
-struct Carried<'a>(&'a Stream);
+struct CloseOnDrop<'a>(&'a Stream);
 
-impl Drop for Carried<'_> {
+impl Drop for CloseOnDrop<'_> {
     fn drop(&mut self) {
         self.0.outgoing().handle_closed();
     }
@@ -125,7 +125,7 @@ pub struct Link {
 
 /// What a link did so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-pub struct LinkNumbers {
+pub struct LinkMetrics {
     /// To the peer and back.
     pub round_trip: Duration,
     /// UDP payload sent (bytes).
@@ -151,9 +151,9 @@ impl Link {
 
     /// What it did so far.
     #[must_use]
-    pub fn numbers(&self) -> LinkNumbers {
+    pub fn metrics(&self) -> LinkMetrics {
         let stats = self.connection.stats();
-        LinkNumbers {
+        LinkMetrics {
             round_trip: stats.path.rtt,
             sent_bytes: stats.udp_tx.bytes,
             received_bytes: stats.udp_rx.bytes,
@@ -175,9 +175,9 @@ impl Link {
         &self,
         stream: &Stream,
         header: &[u8],
-        on_mark: impl FnMut(&Mark),
+        on_ack: impl FnMut(&CumulativeAck),
     ) -> LinkError {
-        match self.try_carry(stream, header, on_mark).await {
+        match self.try_carry(stream, header, on_ack).await {
             Ok(never) => match never {},
             Err(error) => error,
         }
@@ -187,24 +187,24 @@ impl Link {
         &self,
         stream: &Stream,
         header: &[u8],
-        mut on_mark: impl FnMut(&Mark),
+        mut on_ack: impl FnMut(&CumulativeAck),
     ) -> Result<Infallible, LinkError> {
         let (mut send, mut recv) = self.connection.open_bi().await?;
-        let (floor, kept) = {
+        let (floor, durable) = {
             let outgoing = stream.outgoing();
-            (outgoing.floor(), outgoing.kept())
+            (outgoing.floor(), outgoing.durable())
         };
         send.write_all(&[KIND_STREAM]).await?;
         send.write_all(&floor.to_le_bytes()).await?;
-        send.write_all(&kept.to_le_bytes()).await?;
+        send.write_all(&durable.to_le_bytes()).await?;
         write_short(&mut send, header).await?;
         let received = read_number(&mut recv).await?;
         stream.outgoing().handle_opened(received)?;
-        let _carried = Carried(stream);
+        let _close_on_drop = CloseOnDrop(stream);
         tokio::select! {
             biased;
             ended = write_frames(stream, &mut send) => ended,
-            ended = read_marks(stream, &mut recv, &mut on_mark) => ended,
+            ended = read_acks(stream, &mut recv, &mut on_ack) => ended,
         }
     }
 
@@ -250,18 +250,18 @@ async fn write_frames(stream: &Stream, send: &mut SendStream) -> Result<Infallib
     }
 }
 
-async fn read_marks(
+async fn read_acks(
     stream: &Stream,
     recv: &mut RecvStream,
-    on_mark: &mut impl FnMut(&Mark),
+    on_ack: &mut impl FnMut(&CumulativeAck),
 ) -> Result<Infallible, LinkError> {
-    let mut come = BytesMut::new();
+    let mut buffer = BytesMut::new();
     loop {
-        while let Some(mark) = take_mark(&mut come)? {
-            stream.outgoing().handle_mark(&mark)?;
-            on_mark(&mark);
+        while let Some(ack) = take_ack(&mut buffer)? {
+            stream.outgoing().handle_ack(&ack)?;
+            on_ack(&ack);
         }
-        read_some(recv, &mut come).await?;
+        read_some(recv, &mut buffer).await?;
     }
 }
 
@@ -317,11 +317,11 @@ impl Begun {
         self.recv.read_exact(&mut kind).await?;
         if kind == [KIND_STREAM] {
             let floor = read_number(&mut self.recv).await?;
-            let kept = read_number(&mut self.recv).await?;
+            let durable = read_number(&mut self.recv).await?;
             let header = read_short(&mut self.recv, "a stream's header", HEADER_BYTES_MAX).await?;
             return Ok(Arrival::Stream(Opening {
                 floor,
-                kept,
+                durable,
                 header,
                 begun: self,
             }));
@@ -339,7 +339,7 @@ impl Begun {
 #[derive(Debug)]
 pub struct Opening {
     floor: u64,
-    kept: u64,
+    durable: u64,
     header: Bytes,
     begun: Begun,
 }
@@ -357,23 +357,23 @@ impl Opening {
     /// When the link is over, or the peer says what cannot be.
     pub async fn accept(self, incoming: &mut Incoming) -> Result<Accepted, LinkError> {
         let Begun { mut send, recv } = self.begun;
-        let missing = incoming.handle_opening(self.floor, self.kept)?;
+        let missing = incoming.handle_opening(self.floor, self.durable)?;
         send.write_all(&incoming.received().to_le_bytes()).await?;
-        let marks = Arc::new(Marks {
-            next: Mutex::new(Some(incoming.mark())),
+        let acks = Arc::new(PendingAck {
+            next: Mutex::new(Some(incoming.ack())),
             set: Notify::new(),
         });
         Ok(Accepted {
             missing,
             frames: FrameReader {
                 recv,
-                come: BytesMut::new(),
+                buffer: BytesMut::new(),
             },
-            writer: MarkWriter {
+            writer: AckWriter {
                 send,
-                marks: marks.clone(),
+                acks: acks.clone(),
             },
-            marks: MarkSender(marks),
+            marks: AckSender(acks),
         })
     }
 }
@@ -386,16 +386,16 @@ pub struct Accepted {
     /// What comes.
     pub frames: FrameReader,
     /// What carries the marks.
-    pub writer: MarkWriter,
+    pub writer: AckWriter,
     /// What takes them.
-    pub marks: MarkSender,
+    pub marks: AckSender,
 }
 
 /// Reads the frames of a stream.
 #[derive(Debug)]
 pub struct FrameReader {
     recv: RecvStream,
-    come: BytesMut,
+    buffer: BytesMut,
 }
 
 impl FrameReader {
@@ -405,34 +405,34 @@ impl FrameReader {
     /// When the link is over, or the peer sends what is no frame.
     pub async fn next(&mut self) -> Result<Frame, LinkError> {
         loop {
-            if let Some(frame) = take_frame(&mut self.come)? {
+            if let Some(frame) = take_frame(&mut self.buffer)? {
                 return Ok(frame);
             }
-            read_some(&mut self.recv, &mut self.come).await?;
+            read_some(&mut self.recv, &mut self.buffer).await?;
         }
     }
 }
 
 #[derive(Debug)]
-struct Marks {
+struct PendingAck {
     /// What is to be sent; `None`: nothing new.
-    next: Mutex<Option<Mark>>,
+    next: Mutex<Option<CumulativeAck>>,
     set: Notify,
 }
 
 /// Says over one link how far a stream's receiver is, as [`Incoming::finish`] was told. What it says when the link is over
 /// is lost, and told anew over the next one.
 #[derive(Clone, Debug)]
-pub struct MarkSender(Arc<Marks>);
+pub struct AckSender(Arc<PendingAck>);
 
-impl MarkSender {
-    /// All entries up to `done` are handled, and those up to `kept` kept, but for the verdicts. Never less than before.
-    pub fn mark(&self, done: u64, kept: u64, verdicts: &[(u64, u8)]) {
+impl AckSender {
+    /// All entries up to `done` are handled, and those up to `durable` kept, but for the verdicts. Never less than before.
+    pub fn ack(&self, done: u64, durable: u64, verdicts: &[(u64, u8)]) {
         let mut next = self.0.next.lock().unwrap_or_else(PoisonError::into_inner);
-        let mark = next.get_or_insert_default();
-        mark.done = done;
-        mark.kept = kept;
-        mark.verdicts.extend_from_slice(verdicts);
+        let ack = next.get_or_insert_default();
+        ack.done = done;
+        ack.kept = durable;
+        ack.verdicts.extend_from_slice(verdicts);
         drop(next);
         self.0.set.notify_one();
     }
@@ -440,12 +440,12 @@ impl MarkSender {
 
 /// Writes a stream's marks.
 #[derive(Debug)]
-pub struct MarkWriter {
+pub struct AckWriter {
     send: SendStream,
-    marks: Arc<Marks>,
+    acks: Arc<PendingAck>,
 }
 
-impl MarkWriter {
+impl AckWriter {
     /// Writes marks until the link is over, and says why.
     pub async fn run(mut self) -> LinkError {
         loop {
@@ -453,7 +453,7 @@ impl MarkWriter {
             let written = match next {
                 Some(bytes) => self.send.write_chunk(bytes).await,
                 None => {
-                    self.marks.set.notified().await;
+                    self.acks.set.notified().await;
                     continue;
                 }
             };
@@ -465,24 +465,24 @@ impl MarkWriter {
 
     fn take(&self) -> Option<Bytes> {
         let mut next = self
-            .marks
+            .acks
             .next
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        let mut mark = next.take()?;
-        if mark.verdicts.len() > VERDICTS_MAX {
+        let mut ack = next.take()?;
+        if ack.verdicts.len() > VERDICTS_MAX {
             // a mark says what became of all entries that are kept: this one ends before those that are left
-            let rest = mark.verdicts.split_off(VERDICTS_MAX);
+            let rest = ack.verdicts.split_off(VERDICTS_MAX);
             let upto = rest[0].0.saturating_sub(1);
-            *next = Some(Mark {
-                done: mark.done,
-                kept: mark.kept,
+            *next = Some(CumulativeAck {
+                done: ack.done,
+                kept: ack.kept,
                 verdicts: rest,
             });
-            mark.kept = mark.kept.min(upto);
+            ack.kept = ack.kept.min(upto);
         }
         let mut bytes = BytesMut::new();
-        put_mark(&mark, &mut bytes);
+        put_ack(&ack, &mut bytes);
         Some(bytes.freeze())
     }
 }
@@ -515,9 +515,9 @@ impl Request {
 }
 
 /// Appends what has come; at least a byte.
-async fn read_some(recv: &mut RecvStream, come: &mut BytesMut) -> Result<(), LinkError> {
+async fn read_some(recv: &mut RecvStream, buffer: &mut BytesMut) -> Result<(), LinkError> {
     let chunk = recv.read_chunk(READ_BYTES, true).await?;
-    come.extend_from_slice(&chunk.ok_or(LinkError::Ended)?.bytes);
+    buffer.extend_from_slice(&chunk.ok_or(LinkError::Ended)?.bytes);
     Ok(())
 }
 

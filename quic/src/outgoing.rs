@@ -6,14 +6,14 @@ use std::fmt;
 
 use bytes::Bytes;
 
-use crate::frame::{FRAME_BYTES_MAX, FRAME_HEADER_BYTES, Frame, Mark};
+use crate::frame::{CumulativeAck, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, Frame};
 
 /// The sending end of one ordered stream.
 ///
 /// Entries are pushed at any time. While a link is there ([`Self::handle_opened`]) their frames are polled in order, each
 /// once; when it breaks ([`Self::handle_closed`]) nothing is lost: the next link begins behind what the receiver has.
 ///
-/// `floor <= kept <= done <= last` (entries).
+/// `floor <= durable <= done <= last` (entries).
 #[derive(Debug)]
 pub struct Outgoing {
     /// Not wholly kept yet, ascending.
@@ -23,13 +23,13 @@ pub struct Outgoing {
     is_open: bool,
     last: u64,
     done: u64,
-    kept: u64,
+    durable: u64,
     /// Of the frames, with their headers.
     bytes: usize,
     bytes_max: usize,
     /// The applied index that is to be told, and that was told over the present link.
     applied: u64,
-    told: u64,
+    applied_sent: u64,
     /// Bytes that links took of frames while these were the oldest.
     oldest_written_bytes: u64,
 }
@@ -88,7 +88,7 @@ impl std::error::Error for PushError {}
 /// A receiver said of a stream what cannot be.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum InvalidMark {
+pub enum InvalidAck {
     /// It has entries that were never sent.
     Ahead {
         /// What it says.
@@ -105,7 +105,7 @@ pub enum InvalidMark {
     },
 }
 
-impl fmt::Display for InvalidMark {
+impl fmt::Display for InvalidAck {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Ahead { upto, last } => {
@@ -121,7 +121,7 @@ impl fmt::Display for InvalidMark {
     }
 }
 
-impl std::error::Error for InvalidMark {}
+impl std::error::Error for InvalidAck {}
 
 impl Outgoing {
     /// A stream without entries that holds at most `bytes_max` bytes of what is not kept.
@@ -133,11 +133,11 @@ impl Outgoing {
             is_open: false,
             last: 0,
             done: 0,
-            kept: 0,
+            durable: 0,
             bytes: 0,
             bytes_max,
             applied: 0,
-            told: 0,
+            applied_sent: 0,
             oldest_written_bytes: 0,
         }
     }
@@ -182,7 +182,7 @@ impl Outgoing {
             first: sent.first,
             count: sent.count,
             applied: sent.applied,
-            kept: self.kept,
+            kept: self.durable,
             body: sent.body.clone(),
         })
     }
@@ -197,7 +197,7 @@ impl Outgoing {
     }
 
     /// The peer is to hear of this applied index, with the next entries or without.
-    pub fn tell_applied(&mut self, applied: u64) {
+    pub fn set_applied(&mut self, applied: u64) {
         self.applied = self.applied.max(applied);
     }
 
@@ -210,7 +210,9 @@ impl Outgoing {
     /// Entries up to this one are gone: kept by the peer.
     #[must_use]
     pub fn floor(&self) -> u64 {
-        self.frames.front().map_or(self.kept, |sent| sent.first - 1)
+        self.frames
+            .front()
+            .map_or(self.durable, |sent| sent.first - 1)
     }
 
     /// A number that changes while the oldest frame gets on: while the link takes its bytes, which may be many seconds for a
@@ -222,8 +224,8 @@ impl Outgoing {
 
     /// The last entry that the receiver has kept, as far as it said so.
     #[must_use]
-    pub const fn kept(&self) -> u64 {
-        self.kept
+    pub const fn durable(&self) -> u64 {
+        self.durable
     }
 
     /// Bytes of what the peer has not kept.
@@ -243,27 +245,27 @@ impl Outgoing {
     ///
     /// # Errors
     /// When that cannot be; the stream stays closed.
-    pub fn handle_opened(&mut self, received: u64) -> Result<(), InvalidMark> {
+    pub fn handle_opened(&mut self, received: u64) -> Result<(), InvalidAck> {
         self.handle_closed();
         if received > self.last {
-            return Err(InvalidMark::Ahead {
+            return Err(InvalidAck::Ahead {
                 upto: received,
                 last: self.last,
             });
         }
         let before = self.floor();
         if received < before {
-            return Err(InvalidMark::Behind {
+            return Err(InvalidAck::Behind {
                 upto: received,
                 before,
             });
         }
         // of a frame that it had kept in part it may have nothing now: that comes again as a whole, and is marked again
-        self.kept = self.kept.min(received);
+        self.durable = self.durable.min(received);
         self.done = self.done.min(received);
         let whole = |sent: &&Sent| sent.last() <= received;
         self.written = self.frames.iter().take_while(whole).count();
-        self.told = 0;
+        self.applied_sent = 0;
         self.is_open = true;
         Ok(())
     }
@@ -281,24 +283,24 @@ impl Outgoing {
         }
         if let Some(sent) = self.frames.get(self.written) {
             self.written += 1;
-            self.told = self.told.max(sent.applied);
+            self.applied_sent = self.applied_sent.max(sent.applied);
             return Some(Frame {
                 first: sent.first,
                 count: sent.count,
                 applied: sent.applied,
-                kept: self.kept,
+                kept: self.durable,
                 body: sent.body.clone(),
             });
         }
-        if self.told >= self.applied {
+        if self.applied_sent >= self.applied {
             return None;
         }
-        self.told = self.applied;
+        self.applied_sent = self.applied;
         Some(Frame {
             first: self.last + 1,
             count: 0,
             applied: self.applied,
-            kept: self.kept,
+            kept: self.durable,
             body: Bytes::new(),
         })
     }
@@ -315,23 +317,27 @@ impl Outgoing {
     ///
     /// # Errors
     /// When that cannot be: the link is to be closed.
-    pub fn handle_mark(&mut self, mark: &Mark) -> Result<(), InvalidMark> {
-        let Mark { done, kept, .. } = *mark;
-        if done > self.last || kept > done {
-            return Err(InvalidMark::Ahead {
-                upto: done.max(kept),
+    pub fn handle_ack(&mut self, ack: &CumulativeAck) -> Result<(), InvalidAck> {
+        let CumulativeAck {
+            done,
+            kept: durable,
+            ..
+        } = *ack;
+        if done > self.last || durable > done {
+            return Err(InvalidAck::Ahead {
+                upto: done.max(durable),
                 last: self.last.min(done),
             });
         }
-        for (upto, before) in [(done, self.done), (kept, self.kept)] {
+        for (upto, before) in [(done, self.done), (durable, self.durable)] {
             if upto < before {
-                return Err(InvalidMark::Behind { upto, before });
+                return Err(InvalidAck::Behind { upto, before });
             }
         }
         self.done = done;
-        self.kept = kept;
+        self.durable = durable;
         while let Some(sent) = self.frames.front()
-            && sent.last() <= kept
+            && sent.last() <= durable
         {
             self.bytes -= sent.wire_bytes();
             self.frames.pop_front();
@@ -357,11 +363,11 @@ mod tests {
         std::iter::from_fn(|| outgoing.poll_frame().map(|frame| frame.first)).collect()
     }
 
-    fn mark(done: u64, kept: u64) -> Mark {
-        Mark {
+    fn ack(done: u64, durable: u64) -> CumulativeAck {
+        CumulativeAck {
             done,
-            kept,
-            ..Mark::default()
+            kept: durable,
+            ..CumulativeAck::default()
         }
     }
 
@@ -375,12 +381,12 @@ mod tests {
         assert_eq!(polled(&mut outgoing), [1, 3]);
         assert_eq!(push(&mut outgoing, 3), 4);
         assert_eq!(polled(&mut outgoing), [4]);
-        outgoing.handle_mark(&mark(3, 2)).expect("a mark");
+        outgoing.handle_ack(&ack(3, 2)).expect("a mark");
         outgoing.handle_closed();
         assert_eq!(polled(&mut outgoing), []);
         outgoing.handle_opened(3).expect("two frames were received");
         assert_eq!(polled(&mut outgoing), [4]);
-        outgoing.handle_mark(&mark(6, 6)).expect("a mark");
+        outgoing.handle_ack(&ack(6, 6)).expect("a mark");
         assert_eq!(
             (outgoing.bytes(), outgoing.floor(), outgoing.outstanding()),
             (0, 6, 0)
@@ -399,7 +405,7 @@ mod tests {
             assert_eq!(outgoing.progress() > before, is_progress);
         }
         let before = outgoing.progress();
-        outgoing.handle_mark(&mark(1, 1)).expect("a mark");
+        outgoing.handle_ack(&ack(1, 1)).expect("a mark");
         assert!(outgoing.progress() > before);
     }
 
@@ -410,12 +416,12 @@ mod tests {
         push(&mut outgoing, 1);
         outgoing.handle_opened(0).expect("nothing was received");
         polled(&mut outgoing);
-        outgoing.handle_mark(&mark(3, 2)).expect("a mark");
+        outgoing.handle_ack(&ack(3, 2)).expect("a mark");
         outgoing.handle_opened(2).expect("it has what it kept");
         assert_eq!(polled(&mut outgoing), [3]);
         assert_eq!(outgoing.outstanding(), 1);
-        outgoing.handle_mark(&mark(2, 2)).expect("a mark");
-        outgoing.handle_mark(&mark(3, 3)).expect("a mark");
+        outgoing.handle_ack(&ack(2, 2)).expect("a mark");
+        outgoing.handle_ack(&ack(3, 3)).expect("a mark");
     }
 
     #[test]
@@ -424,7 +430,7 @@ mod tests {
         push(&mut outgoing, 4);
         outgoing.handle_opened(0).expect("nothing was received");
         polled(&mut outgoing);
-        outgoing.handle_mark(&mark(2, 2)).expect("a mark");
+        outgoing.handle_ack(&ack(2, 2)).expect("a mark");
         assert_eq!(outgoing.floor(), 0);
         outgoing.handle_opened(2).expect("a part was received");
         assert_eq!(polled(&mut outgoing), [1]);
@@ -436,11 +442,11 @@ mod tests {
         push(&mut outgoing, 10);
         outgoing.handle_opened(0).expect("nothing was received");
         polled(&mut outgoing);
-        outgoing.handle_mark(&mark(10, 9)).expect("a mark");
+        outgoing.handle_ack(&ack(10, 9)).expect("a mark");
         outgoing.handle_opened(0).expect("its floor");
         assert_eq!(polled(&mut outgoing), [1]);
-        outgoing.handle_mark(&mark(0, 0)).expect("a mark");
-        outgoing.handle_mark(&mark(10, 10)).expect("a mark");
+        outgoing.handle_ack(&ack(0, 0)).expect("a mark");
+        outgoing.handle_ack(&ack(10, 10)).expect("a mark");
         assert_eq!(outgoing.bytes(), 0);
     }
 
@@ -451,11 +457,11 @@ mod tests {
         push(&mut outgoing, 1);
         outgoing.handle_opened(0).expect("nothing was received");
         polled(&mut outgoing);
-        outgoing.handle_mark(&mark(2, 0)).expect("a mark");
+        outgoing.handle_ack(&ack(2, 0)).expect("a mark");
         let full = outgoing.push(1, 0, Bytes::from_static(b"xx"));
         let (wanted, free) = (FRAME, 0);
         assert_eq!(full, Err(PushError::Full { wanted, free }));
-        outgoing.handle_mark(&mark(2, 1)).expect("a mark");
+        outgoing.handle_ack(&ack(2, 1)).expect("a mark");
         assert_eq!(push(&mut outgoing, 1), 3);
     }
 
@@ -472,8 +478,8 @@ mod tests {
     fn the_applied_index_is_told_once_per_link_and_takes_no_room() {
         let mut outgoing = Outgoing::new(FRAME);
         outgoing.handle_opened(0).expect("nothing was received");
-        outgoing.tell_applied(5);
-        outgoing.tell_applied(4);
+        outgoing.set_applied(5);
+        outgoing.set_applied(4);
         let frame = outgoing.poll_frame().expect("something to tell");
         assert_eq!((frame.first, frame.count, frame.applied), (1, 0, 5));
         assert_eq!(outgoing.poll_frame(), None);
@@ -494,21 +500,21 @@ mod tests {
         push(&mut outgoing, 4);
         assert_eq!(
             outgoing.handle_opened(5),
-            Err(InvalidMark::Ahead { upto: 5, last: 4 })
+            Err(InvalidAck::Ahead { upto: 5, last: 4 })
         );
         assert_eq!(outgoing.poll_frame(), None);
         outgoing.handle_opened(0).expect("nothing was received");
         polled(&mut outgoing);
-        let invalid = outgoing.handle_mark(&mark(5, 0));
-        assert_eq!(invalid, Err(InvalidMark::Ahead { upto: 5, last: 4 }));
-        let invalid = outgoing.handle_mark(&mark(3, 4));
-        assert_eq!(invalid, Err(InvalidMark::Ahead { upto: 4, last: 3 }));
-        outgoing.handle_mark(&mark(4, 4)).expect("a mark");
+        let invalid = outgoing.handle_ack(&ack(5, 0));
+        assert_eq!(invalid, Err(InvalidAck::Ahead { upto: 5, last: 4 }));
+        let invalid = outgoing.handle_ack(&ack(3, 4));
+        assert_eq!(invalid, Err(InvalidAck::Ahead { upto: 4, last: 3 }));
+        outgoing.handle_ack(&ack(4, 4)).expect("a mark");
         assert_eq!(
             outgoing.handle_opened(3),
-            Err(InvalidMark::Behind { upto: 3, before: 4 })
+            Err(InvalidAck::Behind { upto: 3, before: 4 })
         );
-        let invalid = outgoing.handle_mark(&mark(3, 0));
-        assert_eq!(invalid, Err(InvalidMark::Behind { upto: 3, before: 4 }));
+        let invalid = outgoing.handle_ack(&ack(3, 0));
+        assert_eq!(invalid, Err(InvalidAck::Behind { upto: 3, before: 4 }));
     }
 }

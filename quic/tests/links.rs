@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use corqtt_quic::{
-    Accepted, Arrival, Arrivals, Endpoint, Identity, Incoming, Link, LinkError, Mark, Opening,
-    Stream,
+    Accepted, Arrival, Arrivals, CumulativeAck, Endpoint, Identity, Incoming, Link, LinkError,
+    Opening, Stream,
 };
 use rcgen::{BasicConstraints, Certificate, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls::RootCertStore;
@@ -30,9 +30,9 @@ fn endpoint(identity: &Identity) -> Arc<Endpoint> {
 /// Lets the next caller in; what he said.
 async fn admit(endpoint: &Endpoint) -> Result<(Bytes, Arrivals), LinkError> {
     let caller = endpoint.accept().await.expect("it is open");
-    let knock = caller.knock().await?;
-    let hello = Bytes::copy_from_slice(knock.hello());
-    Ok((hello, knock.admit(b"acceptor").await?))
+    let handshake = caller.handshake().await?;
+    let hello = Bytes::copy_from_slice(handshake.hello());
+    Ok((hello, handshake.admit(b"acceptor").await?))
 }
 
 /// A link from `dialer` to `acceptor`, and what comes over it.
@@ -168,7 +168,7 @@ fn who_is_refused_hears_why() {
         let refusing = async {
             let caller = acceptor.accept().await.expect("it is open");
             caller
-                .knock()
+                .handshake()
                 .await
                 .expect("it knows the secret")
                 .refuse("of another cluster");
@@ -227,7 +227,7 @@ fn a_peer_gets_its_link_however_many_at_its_address_say_nothing() {
             while let Some(caller) = acceptor.accept().await {
                 let _ = call.send(());
                 callers.spawn(async {
-                    let _arrivals = caller.knock().await.ok()?.admit(b"acceptor").await;
+                    let _arrivals = caller.handshake().await.ok()?.admit(b"acceptor").await;
                     std::future::pending::<Option<()>>().await
                 });
             }
@@ -250,13 +250,13 @@ fn a_peer_gets_its_link_however_many_at_its_address_say_nothing() {
 
 #[test]
 fn a_link_to_a_former_process_ends_with_the_next_packet() {
-    let (tell, address) = std::sync::mpsc::channel();
+    let (address_sender, address) = std::sync::mpsc::channel();
     let (stop, stopped) = tokio::sync::oneshot::channel();
     // it has a runtime of its own, and ends without a word, as a process does
     let former = std::thread::spawn(move || {
         runtime().block_on(async {
             let acceptor = endpoint(&secrets(&[SECRET]));
-            let _ = tell.send(acceptor.address().expect("it is bound"));
+            let _ = address_sender.send(acceptor.address().expect("it is bound"));
             let _admitted = admit(&acceptor).await.expect("a link");
             let _ = stopped.await;
         });
@@ -329,7 +329,7 @@ impl Receiver {
             missing,
             frames: mut reader,
             writer,
-            marks,
+            marks: acks,
         } = accepted;
         assert_eq!(missing, 0);
         let writing = tokio::spawn(writer.run());
@@ -341,9 +341,9 @@ impl Receiver {
                 self.bytes.extend_from_slice(&frame.body);
             }
             let received = self.incoming.received();
-            let kept = received.saturating_sub(3);
-            self.incoming.finish(received, kept, &[]);
-            marks.mark(received, kept, &[]);
+            let durable = received.saturating_sub(3);
+            self.incoming.finish(received, durable, &[]);
+            acks.ack(received, durable, &[]);
             if received == end {
                 break;
             }
@@ -386,11 +386,11 @@ fn every_entry_arrives_once_and_in_order_however_often_the_link_breaks() {
 async fn beside<T>(
     link: &Link,
     stream: &Stream,
-    on_mark: impl FnMut(&Mark),
+    on_ack: impl FnMut(&CumulativeAck),
     test: impl Future<Output = T>,
 ) -> T {
     tokio::select! {
-        error = link.carry(stream, b"stream 1", on_mark) => panic!("{error}"),
+        error = link.carry(stream, b"stream 1", on_ack) => panic!("{error}"),
         done = test => done,
     }
 }
@@ -403,9 +403,9 @@ fn marks_and_verdicts_come_back_and_make_room() {
         let outgoing = Stream::new(80);
         assert_eq!(outgoing.push(3, 9, Bytes::from_static(&[1; 40])), Ok(1));
         assert!(outgoing.push(1, 9, Bytes::new()).is_err());
-        let (seen, mut marks) = tokio::sync::mpsc::unbounded_channel::<Mark>();
-        let on_mark = |mark: &Mark| {
-            let _ = seen.send(mark.clone());
+        let (seen, mut acks) = tokio::sync::mpsc::unbounded_channel::<CumulativeAck>();
+        let on_ack = |ack: &CumulativeAck| {
+            let _ = seen.send(ack.clone());
         };
         let receiving = async {
             let mut incoming = Incoming::default();
@@ -413,14 +413,14 @@ fn marks_and_verdicts_come_back_and_make_room() {
             let mut accepted = accepted.expect("the link is there");
             let frame = accepted.frames.next().await.expect("a frame");
             assert_eq!((frame.first, frame.count, frame.applied), (1, 3, 9));
-            accepted.marks.mark(2, 1, &[(2, 0x97)]);
-            accepted.marks.mark(3, 3, &[(3, 0x80)]);
+            accepted.marks.ack(2, 1, &[(2, 0x97)]);
+            accepted.marks.ack(3, 3, &[(3, 0x80)]);
             let seen = async {
                 let mut verdicts = Vec::new();
                 loop {
-                    let mark = marks.recv().await.expect("a mark");
-                    verdicts.extend(mark.verdicts);
-                    if mark.kept == 3 {
+                    let ack = acks.recv().await.expect("a mark");
+                    verdicts.extend(ack.verdicts);
+                    if ack.kept == 3 {
                         break verdicts;
                     }
                 }
@@ -430,7 +430,7 @@ fn marks_and_verdicts_come_back_and_make_room() {
                 verdicts = seen => assert_eq!(verdicts, [(2, 0x97), (3, 0x80)]),
             }
         };
-        beside(&link, &outgoing, on_mark, receiving).await;
+        beside(&link, &outgoing, on_ack, receiving).await;
         assert_eq!(outgoing.outgoing().bytes(), 0);
         assert_eq!(outgoing.push(1, 9, Bytes::new()), Ok(4));
     });
@@ -458,21 +458,21 @@ fn a_verdict_whose_mark_was_lost_with_its_link_comes_with_the_next_one() {
             link.close("broken");
         }
         let (link, arrivals) = link(&dialer, &acceptor).await;
-        let (seen, mut marks) = tokio::sync::mpsc::unbounded_channel::<Mark>();
-        let on_mark = |mark: &Mark| {
-            let _ = seen.send(mark.clone());
+        let (seen, mut acks) = tokio::sync::mpsc::unbounded_channel::<CumulativeAck>();
+        let on_ack = |ack: &CumulativeAck| {
+            let _ = seen.send(ack.clone());
         };
         let receiving = async {
             let accepted = stream(&arrivals).await.accept(&mut incoming).await;
             let writer = accepted.expect("the link is there").writer;
             tokio::select! {
                 error = writer.run() => panic!("{error}"),
-                mark = marks.recv() => mark.expect("a mark"),
+                ack = acks.recv() => ack.expect("a mark"),
             }
         };
-        let mark = beside(&link, &outgoing, on_mark, receiving).await;
-        assert_eq!(mark, incoming.mark());
-        assert_eq!(mark.verdicts, [(2, 0x97)]);
+        let ack = beside(&link, &outgoing, on_ack, receiving).await;
+        assert_eq!(ack, incoming.ack());
+        assert_eq!(ack.verdicts, [(2, 0x97)]);
     });
 }
 
@@ -510,7 +510,7 @@ fn a_request_is_answered_while_no_shards_stream_is_read() {
         let asking = async {
             let mut are_full = false;
             while !are_full {
-                are_full = link.numbers().sent_bytes > SHARDS * WINDOW;
+                are_full = link.metrics().sent_bytes > SHARDS * WINDOW;
                 link.request(b"?").await.expect("an answer");
             }
         };
@@ -532,7 +532,7 @@ fn an_idle_stream_tells_the_applied_index() {
             let accepted = stream(&arrivals).await.accept(&mut incoming).await;
             let mut accepted = accepted.expect("the link is there");
             for applied in [7, 9] {
-                outgoing.tell_applied(applied);
+                outgoing.set_applied(applied);
                 let frame = accepted.frames.next().await.expect("a frame");
                 assert_eq!((frame.count, frame.applied), (0, applied));
                 assert_eq!(incoming.handle_frame(&frame), Ok(0));

@@ -227,14 +227,14 @@ pub struct PublishProperties<'a> {
 pub(crate) struct Own {
     count: u32,
     /// From where to where the first two are; a client has no right to more.
-    places: [(u32, u32); 2],
+    ranges: [(u32, u32); 2],
     subscription_ids: bool,
 }
 
 impl Own {
     const NONE: Self = Self {
         count: 0,
-        places: [(0, 0); 2],
+        ranges: [(0, 0); 2],
         subscription_ids: false,
     };
 
@@ -243,8 +243,8 @@ impl Own {
     fn note(&mut self, id: u8, raw: &[u8], left: usize, size: usize) {
         if is_own(id) {
             let end = raw.len() - left;
-            if let Some(place) = self.places.get_mut(self.count as usize) {
-                *place = ((end - size) as u32, end as u32);
+            if let Some(range) = self.ranges.get_mut(self.count as usize) {
+                *range = ((end - size) as u32, end as u32);
             }
             self.count += 1;
             self.subscription_ids |= id == id::SUBSCRIPTION_ID;
@@ -406,14 +406,14 @@ impl<'a> PublishProperties<'a> {
     #[must_use]
     pub fn forwarded(&self) -> Cow<'a, [u8]> {
         let all = self.raw.len() as u32;
-        let [first, second] = match (self.own.count, self.own.places) {
+        let [first, second] = match (self.own.count, self.own.ranges) {
             (0, _) => return Cow::Borrowed(self.raw),
             (1, [only, _]) => [only, (all, all)],
             (2, both) => both,
             _ => {
-                let kept = RawProperties(self.raw).filter(|property| !is_own(property.id));
-                let kept: Vec<_> = kept.map(|property| property.whole).collect();
-                return Cow::Owned(kept.concat());
+                let forwarded = RawProperties(self.raw).filter(|property| !is_own(property.id));
+                let forwarded: Vec<_> = forwarded.map(|property| property.whole).collect();
+                return Cow::Owned(forwarded.concat());
             }
         };
         let part = |from: u32, to: u32| self.raw.get(from as usize..to as usize);

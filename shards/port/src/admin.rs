@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use corqtt_codec::Message;
 
+pub use crate::compat::Numbers;
 use crate::histogram::Histogram;
 use crate::inspect::{Request, Response};
-use crate::lane::Sender;
+use crate::mailbox::Sender;
 
 /// Operator to shard. Bounded by the asker, which waits for each answer. If it is dropped the asker times out.
 #[derive(Debug)]
@@ -59,7 +60,7 @@ pub struct Reply {
 #[derive(Debug)]
 pub enum Answer {
     /// To [`Ask::Numbers`].
-    Numbers(Box<Numbers>),
+    Numbers(Box<ShardMetrics>),
     /// To [`Ask::Client`]; `None`: not here.
     Client(Option<Box<Client>>),
     /// It is done.
@@ -79,7 +80,7 @@ pub type ByReason = Vec<(&'static str, u64)>;
 
 /// Counters of one shard since start, and what it holds now.
 #[derive(Clone, Debug, Default)]
-pub struct Numbers {
+pub struct ShardMetrics {
     /// Bytes read from clients.
     pub bytes_received: u64,
     /// Bytes written to clients.

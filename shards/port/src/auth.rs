@@ -15,6 +15,7 @@ use corqtt_topics::acl::Acl;
 
 pub use self::owner::Owner;
 use crate::ConnectionKey;
+pub use crate::compat::{AuthLease as Lease, Wish};
 
 /// Who asks.
 #[derive(Clone, Debug)]
@@ -27,7 +28,7 @@ pub struct Identity {
     pub remote: Arc<str>,
     /// The listener of its connection, by its place in the configuration; `None` for a will.
     pub listener: Option<u16>,
-    /// The certificate that the client showed and the listener verified (DER); only with [`Wish::Connect`].
+    /// The certificate that the client showed and the listener verified (DER); only with [`Action::Connect`].
     pub certificate: Option<Box<[u8]>>,
     /// How it was admitted; `None` before CONNACK, and for a will that was left while nobody was authenticated.
     pub login: Option<Login>,
@@ -93,12 +94,12 @@ pub struct Question {
     /// Who wants it.
     pub identity: Identity,
     /// What.
-    pub wish: Wish,
+    pub wish: Action,
 }
 
 /// What a client wants to do.
 #[derive(Clone, Debug)]
-pub enum Wish {
+pub enum Action {
     /// To connect.
     Connect {
         /// Protocol version.
@@ -145,22 +146,22 @@ pub enum Verdict {
     Allow,
     /// No, for this reason.
     Deny(ReasonCode),
-    /// For [`Wish::Subscribe`]: per filter, `None` for yes.
+    /// For [`Action::Subscribe`]: per filter, `None` for yes.
     Filters(Vec<Option<ReasonCode>>),
-    /// For [`Wish::Connect`] and [`Wish::Continue`]: the next step of extended authentication, AUTH 0x18.
+    /// For [`Action::Connect`] and [`Action::Continue`]: the next step of extended authentication, AUTH 0x18.
     Continue {
         /// Data for the client.
         data: Box<[u8]>,
     },
-    /// For [`Wish::Connect`] and [`Wish::Continue`]: yes, with data for CONNACK.
+    /// For [`Action::Connect`] and [`Action::Continue`]: yes, with data for CONNACK.
     Authenticated {
         /// Data for the client.
         data: Box<[u8]>,
     },
-    /// For [`Wish::Connect`] and [`Wish::Continue`]: yes, on these terms.
+    /// For [`Action::Connect`] and [`Action::Continue`]: yes, on these terms.
     Grant(Box<Grant>),
-    /// For [`Wish::Renew`]: the client stays, with these rules.
-    Renew(Lease),
+    /// For [`Action::Renew`]: the client stays, with these rules.
+    Renew(Permissions),
     /// No.
     Refuse {
         /// For the client: 0x86 for a login (before 5.0 it is told 5), 0x88 if the source fails, 0x89 if it should retry.
@@ -180,7 +181,7 @@ pub struct Grant {
     /// What admitted it.
     pub proof: Proof,
     /// Its rules.
-    pub lease: Lease,
+    pub lease: Permissions,
     /// The connection ends after this time, with 0xA0 (Maximum connect time).
     pub expires_in: Option<Duration>,
     /// Authentication Data for CONNACK or AUTH.
@@ -189,10 +190,10 @@ pub struct Grant {
 
 /// A client's rules, and for how long they hold.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Lease {
+pub struct Permissions {
     /// `None`: it may do everything.
     pub acl: Option<Arc<Acl>>,
-    /// The shard asks [`Wish::Renew`] within this time; `None`: only when it is told to recheck.
+    /// The shard asks [`Action::Renew`] within this time; `None`: only when it is told to recheck.
     pub renew_in: Option<Duration>,
     /// Unless they were renewed, the rules deny everything after this time; `None`: never.
     pub lapses_in: Option<Duration>,

@@ -15,6 +15,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use corqtt_topics::ShardId;
 
 use crate::ConnectionKey;
+pub use crate::compat::{ClaimsLease as Lease, Said, Told};
 use crate::handover::{Ask, Fate, Reply};
 use crate::kernel::boottime_ns;
 use crate::routes::Serial;
@@ -22,12 +23,12 @@ use crate::store::Will;
 
 /// Until when a node may trust its copy of the cluster's tables. Written by the cluster's thread, read by the shards.
 #[derive(Debug, Default)]
-pub struct Lease {
+pub struct LeaseGrant {
     until_ns: AtomicU64,
     applied: AtomicU64,
 }
 
-impl Lease {
+impl LeaseGrant {
     /// Until that time of `CLOCK_BOOTTIME` (ns).
     pub fn extend(&self, until_ns: u64) {
         self.until_ns.fetch_max(until_ns, Ordering::Release);
@@ -173,9 +174,6 @@ pub enum ToCluster {
         index: u64,
     },
 }
-
-// The names of release 0.1.0.
-pub use self::{FromCluster as Told, ToCluster as Said};
 
 /// The answer to a claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

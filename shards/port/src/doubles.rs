@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use corqtt_codec::ReasonCode;
 
-use crate::auth::{Answer, Auth, Question, Verdict, Wish};
-use crate::lane::{self, Sender};
+use crate::auth::{Action, Answer, Auth, Question, Verdict};
+use crate::mailbox::{self, Sender};
 use crate::store::{self, Batch, Store, Token};
 
 /// Longest delay of an answer.
@@ -58,7 +58,7 @@ pub fn delaying<T: Send + 'static>(to: Sender<T>, seed: u64, in_order: bool) -> 
         }
     }
 
-    let (sender, receiver) = lane::blocking::<T>();
+    let (sender, receiver) = mailbox::blocking::<T>();
     let work = move || {
         let mut dice = Dice::new(seed);
         let mut waiting = BinaryHeap::<Late<T>>::new();
@@ -136,18 +136,18 @@ impl<T: Send + 'static> Auth for LateAuth<T> {
             "the client was too much"
         );
         let verdict = match question.wish {
-            Wish::Connect {
+            Action::Connect {
                 method: Some(_), ..
             } => Verdict::Continue {
                 data: (*b"who?").into(),
             },
-            Wish::Continue { data: Some(data) } if *data == *b"me" => Verdict::Authenticated {
+            Action::Continue { data: Some(data) } if *data == *b"me" => Verdict::Authenticated {
                 data: (*b"welcome").into(),
             },
-            Wish::Continue { data: Some(data) } if *data == *b"again" => Verdict::Continue {
+            Action::Continue { data: Some(data) } if *data == *b"again" => Verdict::Continue {
                 data: (*b"who?").into(),
             },
-            Wish::Continue { .. } => Verdict::Deny(ReasonCode::NOT_AUTHORIZED),
+            Action::Continue { .. } => Verdict::Deny(ReasonCode::NOT_AUTHORIZED),
             _ => Verdict::Allow,
         };
         let answer = Answer {

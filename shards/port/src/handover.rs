@@ -13,10 +13,11 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use corqtt_codec::{Message, MessageId, PacketId, QoS, SHARE_PREFIX};
-pub use corqtt_session::{Carried, Delivery};
+pub use corqtt_session::{Delivery, TransferredMessage};
 use corqtt_topics::Subscription;
 
-use crate::outbox::Parcel;
+pub use crate::compat::{Carried, Tenure};
+use crate::outbox::OutboxEntry;
 use crate::store::{Terms, Will};
 
 /// Cluster to shard, with a ticket; each has one [`Reply`]. Bounded by the hand-overs that may run at once. If one were dropped,
@@ -109,7 +110,7 @@ pub enum Reply {
     /// The rest of it.
     Copy(Box<SessionCopy>),
     /// In order; none: there are no more.
-    Parcels(Vec<Parcel>),
+    Parcels(Vec<OutboxEntry>),
     /// An index.
     Floor(u64),
     /// To [`Ask::Tidy`].
@@ -119,7 +120,7 @@ pub enum Reply {
 /// What a shard, or all of a node, still has to do with other nodes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Left {
-    /// The highest [`Tenure::until`]; 0: there is none.
+    /// The highest [`ForwardingRecord::until`]; 0: there is none.
     pub until: u64,
     /// There is something in its outboxes, or clients may still publish.
     pub may_send: bool,
@@ -148,7 +149,7 @@ pub struct SessionCopy {
     /// One that waits for its delay.
     pub will: Option<Will>,
     /// In the order in which its client gets them.
-    pub messages: Vec<Carried>,
+    pub messages: Vec<TransferredMessage>,
     /// Packet ids of the client's QoS 2 messages that wait for PUBREL.
     pub received: Vec<PacketId>,
 }
@@ -170,7 +171,7 @@ pub enum Fate {
 /// A span of the log that is over for a client on this node. No session of that client here takes what was matched below
 /// `until`: it has that from another node. What was matched from `since` on was this node's to take, and is relayed.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Tenure {
+pub struct ForwardingRecord {
     /// Whose.
     pub client_id: Arc<str>,
     /// Its first index.
@@ -183,20 +184,20 @@ pub struct Tenure {
     pub late: Vec<Arc<Message>>,
 }
 
-impl Tenure {
+impl ForwardingRecord {
     /// Of a session with these subscriptions.
     pub fn new<'a>(
         client_id: Arc<str>,
         span: Range<u64>,
         subscriptions: impl Iterator<Item = (&'a str, Subscription)>,
     ) -> Self {
-        let kept = subscriptions
+        let wanted = subscriptions
             .filter(|(filter, sub)| sub.qos > QoS::AtMostOnce && !filter.starts_with(SHARE_PREFIX));
         Self {
             client_id,
             since: span.start,
             until: span.end,
-            filters: kept.map(|(filter, _)| filter.into()).collect(),
+            filters: wanted.map(|(filter, _)| filter.into()).collect(),
             late: Vec::new(),
         }
     }

@@ -11,7 +11,7 @@
 //!              └──────────────► admin   (queries about clients and numbers)
 //! ```
 //!
-//! * Between threads travel batches through a [`lane`], with one wake-up per batch; never closures.
+//! * Between threads travel batches through a [`mailbox`], with one wake-up per batch; never closures.
 //! * An answer may come at once, as a return value, or later, through the shard's inbox. Nothing here blocks.
 //! * Each message says who sends it, who receives it, what is lost if it is dropped, and who retries.
 #![forbid(unsafe_code)]
@@ -21,23 +21,27 @@ pub mod auth;
 pub mod bridge;
 pub mod calendar;
 pub mod claims;
-pub mod copies;
+mod compat;
 pub mod departure;
 #[cfg(feature = "doubles")]
 pub mod doubles;
-pub mod estate;
 pub mod events;
 pub mod handover;
 pub mod histogram;
 pub mod inspect;
 pub mod kernel;
-pub mod lane;
+pub mod mailbox;
+pub mod orphan;
 pub mod outbox;
+pub mod replica;
 pub mod routes;
 pub mod store;
 #[cfg(feature = "doubles")]
 pub mod suite;
 pub mod superseded;
+
+#[expect(deprecated, reason = "the module names of release 0.2.0")]
+pub use compat::{copies, estate, lane};
 
 /// Names a connection of a shard: its slot, and how often the slot was used, so that a late answer to a connection
 /// that is gone finds nobody.

@@ -7,11 +7,12 @@ use std::sync::{Arc, Mutex, PoisonError};
 use corqtt_codec::{Message, MessageId};
 use corqtt_topics::{ShardId, Stamp};
 
+pub use crate::compat::Parcel;
 use crate::routes::{Batch, Item, Label, Publish, Serial};
 
 /// A message in the outbox for a peer.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Parcel {
+pub struct OutboxEntry {
     /// The peer's raft id.
     pub peer: u64,
     /// Its name on this node; those of one shard ascend.
@@ -38,7 +39,7 @@ pub struct Parcel {
     pub at_ms: u64,
 }
 
-impl Parcel {
+impl OutboxEntry {
     /// Appends what it holds to a batch; the item that is to follow. See [`Label::is_accepted`].
     pub fn put(&self, batch: &mut Batch, is_accepted: bool) -> Item {
         batch.is_awaited = true;
@@ -64,11 +65,11 @@ impl Parcel {
 }
 
 /// Says of one parcel after the other whether it is still part of a page: a thousand, or a megabyte and the one that ends it.
-pub fn page() -> impl FnMut(&Parcel) -> bool {
-    let (mut parcels, mut bytes) = (0, 0);
-    move |parcel| {
-        let fits = parcels < 1024 && bytes < 1 << 20;
-        (parcels, bytes) = (parcels + 1, bytes + parcel.message.size());
+pub fn page() -> impl FnMut(&OutboxEntry) -> bool {
+    let (mut entries, mut bytes) = (0, 0);
+    move |entry| {
+        let fits = entries < 1024 && bytes < 1 << 20;
+        (entries, bytes) = (entries + 1, bytes + entry.message.size());
         fits
     }
 }

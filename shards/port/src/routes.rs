@@ -13,6 +13,7 @@ use corqtt_codec::{Message, MessageId, MessageRef, Payload, QoS, TopicName};
 use corqtt_topics::{Cursor, Interest, ShardId, Stamp, Stamped};
 
 use crate::ConnectionKey;
+pub use crate::compat::{Mark, WILLS_MARKED_MAX};
 
 /// Payloads from this size on are counted instead of copied into the batch (bytes).
 pub const SHARED_PAYLOAD_BYTES_MIN: usize = 2048;
@@ -119,14 +120,14 @@ pub struct Serial {
 }
 
 /// So many wills are remembered, by which a second copy is known.
-pub const WILLS_MARKED_MAX: usize = 1 << 17;
+pub const WILL_WATERMARKS_MAX: usize = 1 << 17;
 
 impl Serial {
     /// A will is a stream of its own: its client's node may send it, and another one that takes that for dead.
     #[must_use]
-    pub const fn of_will(name: u64) -> Self {
+    pub const fn of_will(will_id: u64) -> Self {
         Self {
-            stream: name,
+            stream: will_id,
             number: 0,
         }
     }
@@ -301,7 +302,7 @@ impl Batch {
 /// there was something to keep, but for those that were refused. In order: a later mark says nothing of what an earlier one
 /// refused.
 #[derive(Clone, Debug)]
-pub struct Mark {
+pub struct CumulativeAck {
     /// Who marks.
     pub from: ShardId,
     /// Highest item number done.

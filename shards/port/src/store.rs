@@ -11,8 +11,9 @@ use corqtt_codec::{Message, MessageId, PacketId, SubscribeOptions, Version};
 use corqtt_session::Change;
 use corqtt_topics::{ShardId, Stamp};
 
-use crate::handover::Tenure;
-use crate::outbox::Parcel;
+pub use crate::compat::Owed;
+use crate::handover::ForwardingRecord;
+use crate::outbox::OutboxEntry;
 use crate::routes::Serial;
 
 /// What the client id of a session and the filter of one of its subscriptions take together at most (bytes): they are the key of
@@ -88,7 +89,7 @@ pub enum Op {
         /// itself, with a will or what a session left over, which is no longer kept elsewhere from this batch on.
         publisher: Option<(Arc<str>, PacketId)>,
         /// What, and for whom.
-        owed: Box<Owed>,
+        owed: Box<IntentRecord>,
     },
     /// A shard has the effects of an [`Op::Owed`] in this batch.
     Settled {
@@ -112,7 +113,7 @@ pub enum Op {
         banned: bool,
     },
     /// A message lies in the outbox for a peer.
-    Posted(Box<Parcel>),
+    Posted(Box<OutboxEntry>),
     /// It does no more.
     Unposted {
         /// For whom.
@@ -130,7 +131,7 @@ pub enum Op {
     /// The mark of a will is forgotten.
     Unmarked(Serial),
     /// A tenure is there, or is another.
-    Tenure(Box<Tenure>),
+    Tenure(Box<ForwardingRecord>),
     /// Nothing comes for it any more.
     TenureOver {
         /// Whose.
@@ -166,7 +167,7 @@ pub struct Will {
 
 /// Who is still to get a message.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Owed {
+pub struct IntentRecord {
     /// Its name.
     pub id: MessageId,
     /// What.
@@ -189,7 +190,7 @@ pub struct Owed {
     pub only: Option<Arc<str>>,
 }
 
-impl Owed {
+impl IntentRecord {
     /// The shards whose subscribers are to get it: another one may only have to retain it.
     #[must_use]
     pub fn receivers(&self) -> u64 {
@@ -244,19 +245,19 @@ impl Ops {
         if let Some(last) = self.pieces.last_mut() {
             last.ops.push(Some(op));
         }
-        self.places() - 1
+        self.slots() - 1
     }
 
     /// What was at a place is gone.
-    pub fn remove(&mut self, place: usize) {
-        self.take(place);
+    pub fn remove(&mut self, slot: usize) {
+        self.take(slot);
     }
 
     /// As [`Self::remove`], and returns what was there.
     #[inline]
-    pub fn take(&mut self, place: usize) -> Option<Op> {
-        let piece = self.pieces.get_mut(place / Self::PIECE)?;
-        let op = piece.ops.get_mut(place % Self::PIECE)?.take()?;
+    pub fn take(&mut self, slot: usize) -> Option<Op> {
+        let piece = self.pieces.get_mut(slot / Self::PIECE)?;
+        let op = piece.ops.get_mut(slot % Self::PIECE)?.take()?;
         self.gone += 1;
         piece.gone += 1;
         if piece.gone == Self::PIECE {
@@ -268,7 +269,7 @@ impl Ops {
 
     /// Those that are there and those that are gone.
     #[must_use]
-    pub fn places(&self) -> usize {
+    pub fn slots(&self) -> usize {
         let Some((last, full)) = self.pieces.split_last() else {
             return 0;
         };
@@ -283,7 +284,7 @@ impl Ops {
     /// Those that are there.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.places() - self.gone
+        self.slots() - self.gone
     }
 
     /// None is there.
@@ -352,14 +353,14 @@ mod tests {
         };
         for count in [0, 1, Ops::PIECE, 3 * Ops::PIECE + 1] {
             let mut ops: Ops = (0..count).map(op).collect();
-            assert_eq!((ops.places(), ops.len()), (count, count));
-            for place in (0..count).step_by(2) {
-                ops.remove(place);
+            assert_eq!((ops.slots(), ops.len()), (count, count));
+            for slot in (0..count).step_by(2) {
+                ops.remove(slot);
                 // it is gone already
-                ops.remove(place);
+                ops.remove(slot);
             }
             ops.remove(count);
-            assert_eq!((ops.places(), ops.len()), (count, count / 2));
+            assert_eq!((ops.slots(), ops.len()), (count, count / 2));
             assert!(
                 ops.iter()
                     .cloned()

@@ -12,14 +12,15 @@ use corqtt_codec::{
 use corqtt_session::{Change, Delivery};
 use corqtt_topics::{ShardId, Stamp};
 
+pub use crate::compat::Kept;
 use crate::doubles::Dice;
-use crate::handover::Tenure;
-use crate::outbox::Parcel;
+use crate::handover::ForwardingRecord;
+use crate::outbox::OutboxEntry;
 use crate::routes::Serial;
-use crate::store::{Op, Owed, Terms, Will};
+use crate::store::{IntentRecord, Op, Terms, Will};
 
 /// A store under test.
-pub trait Kept {
+pub trait StoreUnderTest {
     /// Keeps all of them or, if the process ended now, none.
     fn keep(&mut self, ops: Vec<Op>);
     /// What it would give back to a process that starts now, in its order.
@@ -56,10 +57,10 @@ pub struct Model {
     /// When a topic's last message was removed.
     removed: BTreeMap<String, Stamp>,
     bans: BTreeSet<Arc<str>>,
-    parcels: BTreeMap<(u64, MessageId), Op>,
-    marks: BTreeMap<u64, Op>,
-    tenures: BTreeMap<(Arc<str>, u64), Op>,
-    owed: BTreeMap<MessageId, (Publisher, Box<Owed>)>,
+    outbox: BTreeMap<(u64, MessageId), Op>,
+    watermarks: BTreeMap<u64, Op>,
+    forwarding_records: BTreeMap<(Arc<str>, u64), Op>,
+    intents: BTreeMap<MessageId, (Publisher, Box<IntentRecord>)>,
 }
 
 impl Model {
@@ -107,7 +108,7 @@ impl Model {
             Op::Changed { client_id, change } => {
                 if let Change::Freed { packet_id } = change {
                     let freed = Some((client_id.clone(), packet_id));
-                    self.owed.retain(|_, (publisher, _)| *publisher != freed);
+                    self.intents.retain(|_, (publisher, _)| *publisher != freed);
                 }
                 change_session(self.session(&client_id), change);
             }
@@ -128,21 +129,26 @@ impl Model {
                     self.bans.remove(&client_id);
                 }
             }
-            Op::Posted(parcel) => drop(self.parcels.insert((parcel.peer, parcel.id), op.clone())),
-            Op::Unposted { peer, id } => drop(self.parcels.remove(&(peer, id))),
-            Op::Marked { serial, .. } => drop(self.marks.insert(serial.stream, op.clone())),
-            Op::Unmarked(serial) => drop(self.marks.remove(&serial.stream)),
-            Op::Tenure(tenure) => {
-                self.tenures
-                    .insert((tenure.client_id, tenure.until), op.clone());
+            Op::Posted(entry) => drop(self.outbox.insert((entry.peer, entry.id), op.clone())),
+            Op::Unposted { peer, id } => drop(self.outbox.remove(&(peer, id))),
+            Op::Marked { serial, .. } => drop(self.watermarks.insert(serial.stream, op.clone())),
+            Op::Unmarked(serial) => drop(self.watermarks.remove(&serial.stream)),
+            Op::Tenure(record) => {
+                self.forwarding_records
+                    .insert((record.client_id, record.until), op.clone());
             }
-            Op::TenureOver { client_id, until } => drop(self.tenures.remove(&(client_id, until))),
-            Op::Owed { publisher, owed } => drop(self.owed.insert(owed.id, (publisher, owed))),
+            Op::TenureOver { client_id, until } => {
+                drop(self.forwarding_records.remove(&(client_id, until)))
+            }
+            Op::Owed {
+                publisher,
+                owed: intent,
+            } => drop(self.intents.insert(intent.id, (publisher, intent))),
             Op::Settled { id, shard } => {
-                if let Some((_, owed)) = self.owed.get_mut(&id) {
-                    owed.shards &= !shard.bit();
-                    if owed.shards == 0 {
-                        self.owed.remove(&id);
+                if let Some((_, intent)) = self.intents.get_mut(&id) {
+                    intent.shards &= !shard.bit();
+                    if intent.shards == 0 {
+                        self.intents.remove(&id);
                     }
                 }
             }
@@ -152,28 +158,28 @@ impl Model {
     fn end(&mut self, client_id: &str) {
         self.sessions.remove(client_id);
         let is_of = |(of, _): &(Arc<str>, PacketId)| **of == *client_id;
-        self.owed
+        self.intents
             .retain(|_, (publisher, _)| !publisher.as_ref().is_some_and(is_of));
     }
 
     /// What a start does with messages that the one shard there was is still to get.
     fn settle(&mut self) {
-        for (id, (publisher, owed)) in std::mem::take(&mut self.owed) {
+        for (id, (publisher, intent)) in std::mem::take(&mut self.intents) {
             let publisher = publisher.map(|(client_id, _)| client_id);
-            let mut groups = owed.groups.clone();
+            let mut groups = intent.groups.clone();
             for (client_id, session) in &mut self.sessions {
                 let (mut plain, mut all) = (Vec::new(), Vec::new());
                 for (full, (options, subscription_id)) in &session.subscriptions {
                     let filter = TopicFilter::trusted(full);
-                    let matches = filter.matches(TopicName::trusted(&owed.message.topic));
+                    let matches = filter.matches(TopicName::trusted(&intent.message.topic));
                     // [MQTT5-3.8.3-4] there is no such option for a shared one
                     let is_own = options.no_local && !filter.is_shared();
                     if !matches || (is_own && Some(client_id) == publisher.as_ref()) {
                         continue;
                     }
                     let mut delivery = Delivery {
-                        qos: options.qos.min(owed.message.qos),
-                        retain: owed.message.retain && options.retain_as_published,
+                        qos: options.qos.min(intent.message.qos),
+                        retain: intent.message.retain && options.retain_as_published,
                         ids: (*subscription_id != 0).then(|| [*subscription_id].into()),
                         group: None,
                     };
@@ -199,7 +205,7 @@ impl Model {
                     let last = session.entries.last_key_value().map_or(0, |(seq, _)| *seq);
                     let entry = Entry {
                         id,
-                        message: owed.message.clone(),
+                        message: intent.message.clone(),
                         delivery,
                         packet_id: None,
                         released: false,
@@ -207,13 +213,13 @@ impl Model {
                     session.entries.insert(last + 1, entry);
                 }
             }
-            if let Some(stamp) = owed.retained {
-                let topic = owed.message.topic.as_str();
+            if let Some(stamp) = intent.retained {
+                let topic = intent.message.topic.as_str();
                 let retained = self.retained.get(topic).map(|(_, stamp)| *stamp);
                 let removed = self.removed.get(topic).copied();
                 // what was removed stays so, also if it was recorded behind that
                 if retained.max(removed) < Some(stamp) {
-                    let message = owed.message;
+                    let message = intent.message;
                     self.apply(&Op::Retained { message, stamp });
                 }
             }
@@ -278,9 +284,9 @@ impl Model {
                 changed(Change::Received { packet_id });
             }
         }
-        ops.extend(self.parcels.values().cloned());
-        ops.extend(self.marks.values().cloned());
-        ops.extend(self.tenures.values().cloned());
+        ops.extend(self.outbox.values().cloned());
+        ops.extend(self.watermarks.values().cloned());
+        ops.extend(self.forwarding_records.values().cloned());
         for (message, stamp) in self.retained.values() {
             ops.push(Op::Retained {
                 message: message.clone(),
@@ -487,7 +493,7 @@ impl Maker {
     }
 
     /// A client publishes with QoS 2, or the broker something of its own, and another shard is to get it.
-    fn owe(&mut self, client_id: &Arc<str>, ops: &mut Vec<Op>) {
+    fn record_intent(&mut self, client_id: &Arc<str>, ops: &mut Vec<Op>) {
         self.seq += 1;
         let packet_id = self.free_packet_id();
         let groups = if self.below(2) == 0 {
@@ -507,9 +513,9 @@ impl Maker {
             client_id: client_id.clone(),
             change: Change::Received { packet_id },
         };
-        let owed = Op::Owed {
+        let intent = Op::Owed {
             publisher: (!is_own).then(|| (client_id.clone(), packet_id)),
-            owed: Box::new(Owed {
+            owed: Box::new(IntentRecord {
                 id,
                 message: Arc::new(Message {
                     topic: "a/b".into(),
@@ -526,12 +532,12 @@ impl Maker {
             }),
         };
         if is_own {
-            return ops.push(owed);
+            return ops.push(intent);
         }
         ops.extend(if self.below(2) == 0 {
-            [received, owed]
+            [received, intent]
         } else {
-            [owed, received]
+            [intent, received]
         });
     }
 
@@ -539,10 +545,12 @@ impl Maker {
         let from = ops.len();
         let client_id = self.client_id();
         match self.below(12) {
-            0 if self.model.sessions.contains_key(&client_id) => self.owe(&client_id, ops),
-            1 if !self.model.owed.is_empty() => {
-                let pick = self.below(self.model.owed.len());
-                let id = self.model.owed.keys().nth(pick).copied();
+            0 if self.model.sessions.contains_key(&client_id) => {
+                self.record_intent(&client_id, ops)
+            }
+            1 if !self.model.intents.is_empty() => {
+                let pick = self.below(self.model.intents.len());
+                let id = self.model.intents.keys().nth(pick).copied();
                 let shard = ShardId(0);
                 ops.extend(id.map(|id| Op::Settled { id, shard }));
             }
@@ -588,7 +596,7 @@ impl Maker {
     fn cluster_op(&mut self, client_id: Arc<str>) -> Op {
         self.number += 1;
         let (number, few) = (self.number, self.number % 3);
-        let oldest = self.model.parcels.keys().next().copied();
+        let oldest = self.model.outbox.keys().next().copied();
         match (self.below(5), oldest) {
             (0, Some((peer, id))) => Op::Unposted { peer, id },
             (1, _) => Op::Marked {
@@ -598,7 +606,7 @@ impl Maker {
                 },
                 at_ms: number,
             },
-            (2, _) => Op::Tenure(Box::new(Tenure {
+            (2, _) => Op::Tenure(Box::new(ForwardingRecord {
                 client_id,
                 since: 0,
                 until: few,
@@ -609,7 +617,7 @@ impl Maker {
                 client_id,
                 until: few,
             },
-            _ => Op::Posted(Box::new(Parcel {
+            _ => Op::Posted(Box::new(OutboxEntry {
                 peer: few,
                 id: MessageId {
                     start: 0,
@@ -667,7 +675,7 @@ fn comparable(ops: Vec<Op>) -> Vec<Op> {
 ///
 /// # Panics
 /// If the store gives back something else than the model.
-pub fn run(store: &mut dyn Kept, seed: u64, batches: usize) {
+pub fn run(store: &mut dyn StoreUnderTest, seed: u64, batches: usize) {
     let mut maker = Maker {
         dice: Dice::new(seed),
         model: Model::default(),

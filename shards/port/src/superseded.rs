@@ -6,15 +6,15 @@ use std::sync::{Mutex, PoisonError};
 
 use corqtt_codec::{Message, MessageRef, QoS};
 
-use crate::routes::WILLS_MARKED_MAX;
+use crate::routes::WILL_WATERMARKS_MAX;
 
 /// No client can publish below `$SYS`, and no node forwards such a topic to another.
 const NOTICE_TOPIC: &str = "$SYS/superseded-wills";
 
 /// The message that tells a peer of superseded wills. It is sent for no subscriber.
 #[must_use]
-pub fn notice(names: &[u64]) -> Message {
-    let payload: Vec<u8> = names.iter().flat_map(|name| name.to_le_bytes()).collect();
+pub fn notice(ids: &[u64]) -> Message {
+    let payload: Vec<u8> = ids.iter().flat_map(|id| id.to_le_bytes()).collect();
     Message {
         topic: NOTICE_TOPIC.into(),
         qos: QoS::AtMostOnce,
@@ -23,12 +23,12 @@ pub fn notice(names: &[u64]) -> Message {
     }
 }
 
-/// The ids of the last [`WILLS_MARKED_MAX`] such wills, shared by a node's shards. Only wills and reconnects take its lock.
+/// The ids of the last [`WILL_WATERMARKS_MAX`] such wills, shared by a node's shards. Only wills and reconnects take its lock.
 #[derive(Debug, Default)]
-pub struct SupersededWills(Mutex<Names>);
+pub struct SupersededWills(Mutex<WillIds>);
 
 #[derive(Debug, Default)]
-struct Names {
+struct WillIds {
     all: BTreeSet<u64>,
     oldest_first: VecDeque<u64>,
 }
@@ -36,15 +36,15 @@ struct Names {
 impl SupersededWills {
     /// No shard delivers these wills from now on.
     pub fn extend(&self, wills: impl IntoIterator<Item = u64>) {
-        let mut names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        for name in wills {
-            if names.all.insert(name) {
-                names.oldest_first.push_back(name);
+        let mut ids = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        for id in wills {
+            if ids.all.insert(id) {
+                ids.oldest_first.push_back(id);
             }
-            if names.oldest_first.len() > WILLS_MARKED_MAX
-                && let Some(oldest) = names.oldest_first.pop_front()
+            if ids.oldest_first.len() > WILL_WATERMARKS_MAX
+                && let Some(oldest) = ids.oldest_first.pop_front()
             {
-                names.all.remove(&oldest);
+                ids.all.remove(&oldest);
             }
         }
     }
@@ -52,15 +52,15 @@ impl SupersededWills {
     /// Takes in the wills of a peer's message, if that is a [`notice`].
     pub fn handle_notice(&self, message: &MessageRef<'_>) {
         if message.topic.as_str() == NOTICE_TOPIC {
-            let (names, _) = message.payload.bytes.as_chunks();
-            self.extend(names.iter().copied().map(u64::from_le_bytes));
+            let (ids, _) = message.payload.bytes.as_chunks();
+            self.extend(ids.iter().copied().map(u64::from_le_bytes));
         }
     }
 
     /// Whether a will is among them.
     #[must_use]
-    pub fn contains(&self, name: u64) -> bool {
-        let names = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        names.all.contains(&name)
+    pub fn contains(&self, id: u64) -> bool {
+        let ids = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        ids.all.contains(&id)
     }
 }

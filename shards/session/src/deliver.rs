@@ -8,7 +8,6 @@ use corqtt_codec::{
 };
 
 use crate::alias::OutboundAliases;
-use crate::carry::Carried;
 use crate::drops::{DropReason, Drops};
 use crate::held::{ENTRY_BYTES, Held, HeldIds};
 use crate::inbound::Violation;
@@ -16,6 +15,7 @@ use crate::journal::{Delivery, Effect};
 use crate::outgoing::{Frame, Outgoing, Receipt};
 use crate::packet_ids::next_id;
 use crate::session::{Filled, Fullness};
+use crate::transfer::TransferredMessage;
 use crate::{Limits, Now, Output, QueueFull, Session};
 
 const PUBREL: u8 = 6;
@@ -217,10 +217,10 @@ impl From<Unsent> for Queued {
 }
 
 impl Flight {
-    pub(crate) fn carried(&self, id: PacketId) -> Carried {
-        Carried {
+    pub(crate) fn to_transferred(&self, id: PacketId) -> TransferredMessage {
+        TransferredMessage {
             seq: self.seq,
-            message: self.message.as_ref().map(Held::keep),
+            message: self.message.as_ref().map(Held::to_shared),
             delivery: self.extra.delivery(self.qos, self.retain),
             packet_id: Some(id),
         }
@@ -278,10 +278,10 @@ impl Flight {
 }
 
 impl Queued {
-    pub(crate) fn carried(&self) -> Carried {
-        Carried {
+    pub(crate) fn to_transferred(&self) -> TransferredMessage {
+        TransferredMessage {
             seq: self.seq,
-            message: Some(self.message.keep()),
+            message: Some(self.message.to_shared()),
             delivery: self.extra.delivery(self.qos, self.retain),
             packet_id: None,
         }
@@ -406,7 +406,7 @@ impl Session {
             && self.queue.is_empty()
             && self.resend == 0
             // its packet id is kept before PUBLISH is written
-            && !(self.kept && qos == QoS::ExactlyOnce)
+            && !(self.durable && qos == QoS::ExactlyOnce)
             && self.may_begin(limits)
             && too_slow(out, limits).is_none()
         {
@@ -425,10 +425,10 @@ impl Session {
             );
             if sent == Delivered::Sent {
                 // a clean session never resends: its message needs no keeping
-                let keep = self.is_persistent() || grant.group.is_some();
+                let holds = self.is_persistent() || grant.group.is_some();
                 let seq = self.note_enqueued(outgoing, &grant, qos);
-                let message = keep.then(|| outgoing.hold());
-                let extra = if keep {
+                let message = holds.then(|| outgoing.hold());
+                let extra = if holds {
                     Extra::of(&grant)
                 } else {
                     Extra::default()
@@ -477,12 +477,12 @@ impl Session {
     fn note_enqueued(&mut self, outgoing: &mut Outgoing<'_>, grant: &Grant<'_>, qos: QoS) -> u64 {
         let seq = self.next_seq;
         self.next_seq += 1;
-        let (true, Some(id)) = (self.kept, outgoing.id) else {
+        let (true, Some(id)) = (self.durable, outgoing.id) else {
             // the journal is silent about a message that the store was not given
-            return if self.kept { 0 } else { seq };
+            return if self.durable { 0 } else { seq };
         };
         // the session and the store share it
-        let message = outgoing.keep();
+        let message = outgoing.share();
         if let Some(journal) = self.journal() {
             let delivery = Delivery {
                 qos,
@@ -500,7 +500,7 @@ impl Session {
     /// group's stays where another member can get it. Not while an earlier connection's messages are still to be resent.
     #[inline]
     fn may_commit(&self, limits: &Limits) -> bool {
-        self.kept
+        self.durable
             && self.connected
             && self.resend == self.fresh
             && usize::from(self.unacked) + self.fresh < usize::from(self.receive_maximum)
@@ -704,7 +704,7 @@ impl Session {
         if self.filled == Filled::Never
             && let Some(by) = self.full_by(size, limits)
         {
-            self.filled = Filled::Untold(by);
+            self.filled = Filled::Unreported(by);
         }
         // what cannot be refused
         let is_taken = outgoing.accepted
@@ -758,10 +758,10 @@ impl Session {
     /// reached.
     #[inline]
     pub fn has_filled(&mut self) -> Option<&'static str> {
-        let Filled::Untold(by) = self.filled else {
+        let Filled::Unreported(by) = self.filled else {
             return None;
         };
-        self.filled = Filled::Told;
+        self.filled = Filled::Reported;
         Some(by.setting())
     }
 
@@ -1000,10 +1000,10 @@ impl Session {
             journal.begun(seq, packet_id);
         }
         let group = extra.group.is_some();
-        let keep = self.is_persistent() || group;
+        let holds = self.is_persistent() || group;
         let flight = Flight {
-            message: keep.then_some(message),
-            extra: if keep { extra } else { Extra::default() },
+            message: holds.then_some(message),
+            extra: if holds { extra } else { Extra::default() },
             qos,
             retain,
             step: Step::Published,
@@ -1206,8 +1206,8 @@ impl Session {
                     // PUBREL will come
                     Step::Releasing | Step::ReleasingAgain => return Ok(()),
                     // [MQTT5-4.3.3-5] [MQTT5-4.3.3-6] unacknowledged until PUBCOMP, and no PUBLISH any more
-                    Step::Published if self.kept => Step::Releasing,
-                    Step::PublishDue if self.kept => Step::ReleasingAgain,
+                    Step::Published if self.durable => Step::Releasing,
+                    Step::PublishDue if self.durable => Step::ReleasingAgain,
                     Step::Published | Step::Released => Step::Released,
                     // what was due is settled by the PUBREL below
                     _ => Step::ReleasedAgain,
@@ -1243,7 +1243,7 @@ impl Session {
             Some(flight) if flight.step.was_sent() => return Err(OTHER_ACK),
             _ => return Ok(false),
         };
-        if !self.kept {
+        if !self.durable {
             return Ok(self.finish(id).is_some());
         }
         let (seq, counted) = (flight.seq, flight.step.counts());

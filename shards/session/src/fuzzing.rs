@@ -90,7 +90,7 @@ struct Expected {
     muted: bool,
     /// With an error: its packet id may be another message's.
     refused: bool,
-    owed: u16,
+    pending: u16,
     key: Option<AckKey>,
 }
 
@@ -347,11 +347,15 @@ impl World {
             }
             Ok(Inbound::Route(topic)) => {
                 assert!(!topic.name().as_str().is_empty());
-                let owed = u16::from(input.below(3));
+                let pending = u16::from(input.below(3));
                 let reason = input.reason();
-                let key =
-                    self.session
-                        .acknowledge(qos, publish.packet_id, reason, owed, &mut self.out);
+                let key = self.session.acknowledge(
+                    qos,
+                    publish.packet_id,
+                    reason,
+                    pending,
+                    &mut self.out,
+                );
                 let Some(id) = publish.packet_id else {
                     return assert_eq!(key, None);
                 };
@@ -361,7 +365,7 @@ impl World {
                 };
                 self.publishes.push_back(Expected {
                     refused: reason.is_error(),
-                    owed,
+                    pending,
                     key,
                     ..Expected::at_once(packet_type, id)
                 });
@@ -371,18 +375,18 @@ impl World {
 
     fn subscribe(&mut self, input: &mut Input<'_>) {
         let id = input.id();
-        let owed = u16::from(input.below(3));
+        let pending = u16::from(input.below(3));
         let unsubscribe = input.below(2) == 0;
-        let key = self
-            .session
-            .acknowledge_subscription(id, unsubscribe, &[0], owed, &mut self.out);
+        let key =
+            self.session
+                .acknowledge_subscription(id, unsubscribe, &[0], pending, &mut self.out);
         let packet_type = if unsubscribe {
             packet_type::UNSUBACK
         } else {
             packet_type::SUBACK
         };
         self.subscriptions.push_back(Expected {
-            owed,
+            pending,
             key,
             ..Expected::at_once(packet_type, id)
         });
@@ -390,13 +394,13 @@ impl World {
 
     fn release(&mut self, input: &mut Input<'_>) {
         let waiting = self.publishes.iter_mut().chain(&mut self.subscriptions);
-        let mut waiting: Vec<_> = waiting.filter(|expected| expected.owed > 0).collect();
+        let mut waiting: Vec<_> = waiting.filter(|expected| expected.pending > 0).collect();
         if waiting.is_empty() {
             return;
         }
         let chosen = usize::from(input.below(255)) % waiting.len();
         let expected = &mut waiting[chosen];
-        expected.owed -= 1;
+        expected.pending -= 1;
         let key = expected.key.expect("it waits");
         let error = (input.below(4) == 0).then_some(ReasonCode::QUOTA_EXCEEDED);
         let was_refused = expected.refused;
@@ -448,11 +452,11 @@ impl World {
         for waiting in [&mut self.publishes, &mut self.subscriptions] {
             while waiting
                 .front()
-                .is_some_and(|first| first.muted && first.owed == 0)
+                .is_some_and(|first| first.muted && first.pending == 0)
             {
                 waiting.pop_front();
             }
-            assert!(waiting.front().is_none_or(|first| first.owed > 0));
+            assert!(waiting.front().is_none_or(|first| first.pending > 0));
         }
     }
 
@@ -490,13 +494,13 @@ impl World {
         };
         while waiting
             .front()
-            .is_some_and(|first| first.muted && first.owed == 0)
+            .is_some_and(|first| first.muted && first.pending == 0)
         {
             waiting.pop_front();
         }
         let first = waiting.pop_front().expect("something is acknowledged");
         assert_eq!((first.packet_type, first.id), (packet_type, id));
-        assert_eq!(first.owed, 0);
+        assert_eq!(first.pending, 0);
         assert!(!first.muted);
     }
 }
@@ -508,7 +512,7 @@ impl Expected {
             id,
             muted: false,
             refused: false,
-            owed: 0,
+            pending: 0,
             key: None,
         }
     }

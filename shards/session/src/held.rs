@@ -74,11 +74,11 @@ impl Drop for Counted {
 
 /// A session's hold on a message.
 #[derive(Debug)]
-pub struct Held(Rc<Kept>);
+pub struct Held(Rc<Stored>);
 
 /// A message, with buffers that serve one after the other.
 #[derive(Debug, Default)]
-struct Kept {
+struct Stored {
     /// Others have it too: then it is this one, and the fields up to `retain` mean nothing.
     shared: Option<Arc<Message>>,
     topic: CompactString,
@@ -99,7 +99,7 @@ pub(crate) const SPARE_MAX: usize = 2048;
 pub(crate) const SPARE_BYTES_MAX: usize = 512;
 
 thread_local! {
-    static SPARE: RefCell<Vec<Rc<Kept>>> = const { RefCell::new(Vec::new()) };
+    static SPARE: RefCell<Vec<Rc<Stored>>> = const { RefCell::new(Vec::new()) };
 }
 
 impl Held {
@@ -108,16 +108,16 @@ impl Held {
         if message.payload.bytes.len() >= SHARED_PAYLOAD_BYTES_MIN {
             return Self::shared(Arc::new(message.to_message()));
         }
-        Self::fill(message.size(), |kept| {
-            kept.topic.clear();
-            kept.topic.push_str(message.topic.as_str());
-            kept.rest.clear();
-            kept.rest.extend_from_slice(message.properties);
-            kept.rest.extend_from_slice(message.payload.bytes);
-            kept.properties_bytes = message.properties.len();
-            kept.expires_at_ms = message.expires_at_ms;
-            kept.qos = message.qos;
-            kept.retain = message.retain;
+        Self::fill(message.size(), |stored| {
+            stored.topic.clear();
+            stored.topic.push_str(message.topic.as_str());
+            stored.rest.clear();
+            stored.rest.extend_from_slice(message.properties);
+            stored.rest.extend_from_slice(message.payload.bytes);
+            stored.properties_bytes = message.properties.len();
+            stored.expires_at_ms = message.expires_at_ms;
+            stored.qos = message.qos;
+            stored.retain = message.retain;
         })
     }
 
@@ -130,18 +130,18 @@ impl Held {
         } else {
             0
         };
-        Self::fill(message.size() - counted_apart, |kept| {
-            kept.shared = Some(message);
+        Self::fill(message.size() - counted_apart, |stored| {
+            stored.shared = Some(message);
         })
     }
 
-    fn fill(size: usize, fill: impl FnOnce(&mut Kept)) -> Self {
+    fn fill(size: usize, fill: impl FnOnce(&mut Stored)) -> Self {
         let mut held = SPARE.with_borrow_mut(Vec::pop).unwrap_or_default();
-        let kept = Rc::get_mut(&mut held).expect("nobody else has what is spare or new");
-        fill(kept);
+        let stored = Rc::get_mut(&mut held).expect("nobody else has what is spare or new");
+        fill(stored);
         // buffers may be larger than what they hold now
-        kept.bytes = MESSAGE_BYTES + size.max(kept.rest.capacity());
-        BYTES.set(BYTES.get() + kept.bytes + ENTRY_BYTES);
+        stored.bytes = MESSAGE_BYTES + size.max(stored.rest.capacity());
+        BYTES.set(BYTES.get() + stored.bytes + ENTRY_BYTES);
         Self(held)
     }
 
@@ -149,23 +149,23 @@ impl Held {
     #[inline]
     #[must_use]
     pub fn as_ref(&self) -> MessageRef<'_> {
-        let kept = &*self.0;
-        if let Some(message) = &kept.shared {
+        let stored = &*self.0;
+        if let Some(message) = &stored.shared {
             return Message::as_ref(message);
         }
-        let (properties, payload) = kept.rest.split_at(kept.properties_bytes);
+        let (properties, payload) = stored.rest.split_at(stored.properties_bytes);
         MessageRef {
-            topic: TopicName::trusted(&kept.topic),
-            qos: kept.qos,
-            retain: kept.retain,
+            topic: TopicName::trusted(&stored.topic),
+            qos: stored.qos,
+            retain: stored.retain,
             properties,
-            expires_at_ms: kept.expires_at_ms,
+            expires_at_ms: stored.expires_at_ms,
             payload: Payload::borrowed(payload),
         }
     }
 
     /// The message for those who are no sessions.
-    pub(crate) fn keep(&self) -> Arc<Message> {
+    pub(crate) fn to_shared(&self) -> Arc<Message> {
         let shared = self.0.shared.clone();
         shared.unwrap_or_else(|| Arc::new(self.as_ref().to_message()))
     }
@@ -181,12 +181,12 @@ impl Clone for Held {
 impl Drop for Held {
     fn drop(&mut self) {
         BYTES.set(BYTES.get() - ENTRY_BYTES);
-        let Some(kept) = Rc::get_mut(&mut self.0) else {
+        let Some(stored) = Rc::get_mut(&mut self.0) else {
             return;
         };
-        BYTES.set(BYTES.get() - kept.bytes);
-        kept.shared = None;
-        if kept.topic.capacity() + kept.rest.capacity() <= SPARE_BYTES_MAX {
+        BYTES.set(BYTES.get() - stored.bytes);
+        stored.shared = None;
+        if stored.topic.capacity() + stored.rest.capacity() <= SPARE_BYTES_MAX {
             // there is none any more while the thread ends
             _ = SPARE.try_with(|spare| {
                 let mut spare = spare.borrow_mut();
@@ -291,16 +291,16 @@ mod tests {
     fn a_message_is_what_it_was_whatever_its_buffers_held_before() {
         let view = |message: &MessageRef<'_>| message.to_message();
         for payload_bytes in [400, 7, 0, SPARE_BYTES_MAX, SHARED_PAYLOAD_BYTES_MIN, 7] {
-            let mut kept = message(payload_bytes);
-            kept.topic = "t".repeat(payload_bytes % 50 + 1).into();
-            kept.properties = vec![b'p'; payload_bytes % 9].into();
-            kept.expires_at_ms = Some(payload_bytes as u64).filter(|at| at % 2 == 1);
-            kept.retain = payload_bytes == 7;
-            let held = Held::new(&kept.as_ref());
-            assert_eq!(view(&held.as_ref()), kept);
-            assert_eq!(*held.keep(), kept);
-            let shared = Held::shared(Arc::new(kept.clone()));
-            assert_eq!(view(&shared.as_ref()), kept);
+            let mut stored = message(payload_bytes);
+            stored.topic = "t".repeat(payload_bytes % 50 + 1).into();
+            stored.properties = vec![b'p'; payload_bytes % 9].into();
+            stored.expires_at_ms = Some(payload_bytes as u64).filter(|at| at % 2 == 1);
+            stored.retain = payload_bytes == 7;
+            let held = Held::new(&stored.as_ref());
+            assert_eq!(view(&held.as_ref()), stored);
+            assert_eq!(*held.to_shared(), stored);
+            let shared = Held::shared(Arc::new(stored.clone()));
+            assert_eq!(view(&shared.as_ref()), stored);
         }
     }
 
@@ -315,7 +315,7 @@ mod tests {
             assert!(
                 spare
                     .iter()
-                    .all(|kept| kept.rest.capacity() <= SPARE_BYTES_MAX)
+                    .all(|stored| stored.rest.capacity() <= SPARE_BYTES_MAX)
             );
         });
     }

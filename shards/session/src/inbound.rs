@@ -111,14 +111,14 @@ impl Empty for AckRing {
 }
 
 /// Places are counted from anew before they wrap.
-const PLACES_MAX: u32 = 1 << 31;
+const OFFSET_MAX: u32 = 1 << 31;
 
 /// The waiting PUBRECs by packet id: thousands may be refused at once, and each asks for those behind it with its id.
 #[derive(Debug, Default)]
 struct PubRecs {
     /// Sequence number from which places count.
     base: u32,
-    places: BTreeSet<(PacketId, u32)>,
+    offsets: BTreeSet<(PacketId, u32)>,
 }
 
 #[derive(Debug, Default)]
@@ -132,7 +132,7 @@ struct SubscriptionAcks {
 #[derive(Debug)]
 struct Waiting<T> {
     /// Answers that are still to come.
-    owed: u16,
+    pending: u16,
     /// Nothing is sent: its connection is gone, or about to be because the message was refused.
     muted: bool,
     ack: T,
@@ -179,13 +179,15 @@ impl AckRing {
                 .filter(|(_, each)| each.ack.is_pubrec());
             Box::new(PubRecs {
                 base: first,
-                places: waiting.map(|(place, each)| (each.ack.id, place)).collect(),
+                offsets: waiting
+                    .map(|(offset, each)| (each.ack.id, offset))
+                    .collect(),
             })
         });
         let left = first.wrapping_sub(pubrecs.base);
-        let (id, place) = (publishes[index].ack.id, left + index as u32);
-        let behind = pubrecs.places.range((id, place + 1)..=(id, u32::MAX));
-        behind.map(|(_, place)| (place - left) as usize).collect()
+        let (id, offset) = (publishes[index].ack.id, left + index as u32);
+        let behind = pubrecs.offsets.range((id, offset + 1)..=(id, u32::MAX));
+        behind.map(|(_, offset)| (offset - left) as usize).collect()
     }
 
     fn push(&mut self, waiting: Waiting<PublishAck>) -> u32 {
@@ -193,8 +195,8 @@ impl AckRing {
         if let Some(pubrecs) = &mut self.pubrecs
             && waiting.ack.is_pubrec()
         {
-            let place = sequence.wrapping_sub(pubrecs.base);
-            pubrecs.places.insert((waiting.ack.id, place));
+            let offset = sequence.wrapping_sub(pubrecs.base);
+            pubrecs.offsets.insert((waiting.ack.id, offset));
         }
         self.publishes.push_back(waiting);
         sequence
@@ -202,11 +204,11 @@ impl AckRing {
 
     /// The first one, if it waits for nothing any more.
     fn pop(&mut self) -> Option<Waiting<PublishAck>> {
-        let done = self.publishes.pop_front_if(|first| first.owed == 0)?;
+        let done = self.publishes.pop_front_if(|first| first.pending == 0)?;
         if let Some(pubrecs) = &mut self.pubrecs {
-            let place = self.first.wrapping_sub(pubrecs.base);
-            pubrecs.places.remove(&(done.ack.id, place));
-            if pubrecs.places.is_empty() || place >= PLACES_MAX {
+            let offset = self.first.wrapping_sub(pubrecs.base);
+            pubrecs.offsets.remove(&(done.ack.id, offset));
+            if pubrecs.offsets.is_empty() || offset >= OFFSET_MAX {
                 // the next refusal makes it again
                 self.pubrecs = None;
             }
@@ -248,8 +250,8 @@ impl Session {
         // [MQTT5-3.3.4-7] A client that counts as section 4.9 says takes a PUBCOMP for the PUBREL of an earlier connection
         // for a place: it gets that much more, but no more than twice our Receive Maximum.
         let maximum = limits.receive_maximum;
-        let places = maximum.saturating_add(self.received_credit.min(maximum));
-        let full = self.received_unacked >= places && self.version.is_v5();
+        let quota = maximum.saturating_add(self.received_credit.min(maximum));
+        let full = self.received_unacked >= quota && self.version.is_v5();
         // [MQTT-4.3.2-2] [MQTT5-4.3.2-5] ids of QoS 1 are not remembered, and DUP is not looked at
         let mut inbound = Inbound::Route(topic);
         if publish.qos == QoS::ExactlyOnce
@@ -339,7 +341,7 @@ impl Session {
         }
     }
 
-    /// The PUBLISH with this id was routed: PUBACK or PUBREC leaves once `owed` answers came ([`Session::release`])
+    /// The PUBLISH with this id was routed: PUBACK or PUBREC leaves once `pending` answers came ([`Session::release`])
     /// `[MQTT-4.3.2-2] [MQTT5-4.3.2-4] [MQTT5-4.3.3-8]`.
     /// `None` if it left at once or QoS is 0.
     #[inline]
@@ -348,7 +350,7 @@ impl Session {
         qos: QoS,
         id: Option<PacketId>,
         reason: ReasonCode,
-        owed: u16,
+        pending: u16,
         out: &mut Output,
     ) -> Option<AckKey> {
         // [MQTT-3.3.4-1] [MQTT5-3.3.4-1]
@@ -373,7 +375,7 @@ impl Session {
                 reason,
                 counts: packet_type == PUBACK,
             },
-            owed,
+            pending,
             out,
         )
     }
@@ -397,12 +399,12 @@ impl Session {
     /// that: one answer is owed to the key that is returned.
     #[inline]
     pub fn handle_pubrel(&mut self, id: PacketId, out: &mut Output) -> Option<AckKey> {
-        let mut owed = 0;
+        let mut pending = 0;
         let (reason, counts) = match self.inbound.remove(id) {
             Some(received) => {
                 if let Some(journal) = self.journal() {
                     journal.freed(id);
-                    owed = 1;
+                    pending = 1;
                 }
                 (ReasonCode::SUCCESS, received.counted)
             }
@@ -416,24 +418,24 @@ impl Session {
                 reason,
                 counts,
             },
-            owed,
+            pending,
             out,
         )
     }
 
     #[inline]
-    fn push_ack(&mut self, ack: PublishAck, owed: u16, out: &mut Output) -> Option<AckKey> {
+    fn push_ack(&mut self, ack: PublishAck, pending: u16, out: &mut Output) -> Option<AckKey> {
         // [MQTT-4.6.0-2] [MQTT-4.6.0-3] [MQTT5-4.6.0-2] [MQTT5-4.6.0-3] not before those that wait
-        if owed == 0 && self.acks.publishes.is_empty() {
+        if pending == 0 && self.acks.publishes.is_empty() {
             self.write_ack(ack, out);
             return None;
         }
         let sequence = self.acks.push(Waiting {
-            owed,
+            pending,
             muted: false,
             ack,
         });
-        (owed > 0).then_some(AckKey {
+        (pending > 0).then_some(AckKey {
             sequence,
             subscription: false,
         })
@@ -459,13 +461,13 @@ impl Session {
         );
     }
 
-    /// SUBACK or UNSUBACK leaves once `owed` answers came. `codes`: a reason code per filter.
+    /// SUBACK or UNSUBACK leaves once `pending` answers came. `codes`: a reason code per filter.
     pub fn acknowledge_subscription(
         &mut self,
         id: PacketId,
         unsubscribe: bool,
         codes: &[u8],
-        owed: u16,
+        pending: u16,
         out: &mut Output,
     ) -> Option<AckKey> {
         let idle = self
@@ -473,7 +475,7 @@ impl Session {
             .subscriptions
             .as_ref()
             .is_none_or(|acks| acks.waiting.is_empty());
-        if owed == 0 && idle {
+        if pending == 0 && idle {
             write_suback(id, unsubscribe, codes, self.version, out);
             return None;
         }
@@ -486,11 +488,11 @@ impl Session {
         };
         acks.bytes += codes.len();
         acks.waiting.push_back(Waiting {
-            owed,
+            pending,
             muted: false,
             ack,
         });
-        (owed > 0).then_some(AckKey {
+        (pending > 0).then_some(AckKey {
             sequence,
             subscription: true,
         })
@@ -512,7 +514,7 @@ impl Session {
     pub fn waiting_ack(&self, key: AckKey) -> Option<(u16, ReasonCode)> {
         let index = key.sequence.wrapping_sub(self.acks.first) as usize;
         let waiting = self.acks.publishes.get(index).filter(|_| !key.subscription);
-        waiting.map(|waiting| (waiting.owed, waiting.ack.reason))
+        waiting.map(|waiting| (waiting.pending, waiting.ack.reason))
     }
 
     /// Nobody hears the acknowledgement of a message: its connection is gone, even if the client has another one, and has not
@@ -549,20 +551,20 @@ impl Session {
 
     /// Answers that a SUBACK or UNSUBACK waits for; 0 once it may leave.
     #[must_use]
-    pub fn answers_owed(&self, key: AckKey) -> u16 {
+    pub fn answers_pending(&self, key: AckKey) -> u16 {
         let waiting = self.acks.subscriptions.as_ref().and_then(|acks| {
             let index = key.sequence.wrapping_sub(acks.first) as usize;
             acks.waiting.get(index)
         });
-        waiting.map_or(0, |waiting| waiting.owed)
+        waiting.map_or(0, |waiting| waiting.pending)
     }
 
     /// PUBACK or PUBREC waits for so many answers more. False: it has left.
-    pub fn owe_more(&mut self, key: AckKey, answers: u16) -> bool {
+    pub fn await_more(&mut self, key: AckKey, answers: u16) -> bool {
         let index = key.sequence.wrapping_sub(self.acks.first) as usize;
         match self.acks.publishes.get_mut(index) {
             Some(waiting) if !key.subscription => {
-                waiting.owed = waiting.owed.saturating_add(answers);
+                waiting.pending = waiting.pending.saturating_add(answers);
                 true
             }
             _ => false,
@@ -587,11 +589,11 @@ impl Session {
             let Some(waiting) = acks.waiting.get_mut(index) else {
                 return false;
             };
-            waiting.owed = waiting.owed.saturating_sub(1);
+            waiting.pending = waiting.pending.saturating_sub(1);
             while acks
                 .waiting
                 .front()
-                .is_some_and(|waiting| waiting.owed == 0)
+                .is_some_and(|waiting| waiting.pending == 0)
             {
                 let Some(done) = acks.waiting.pop_front() else {
                     break;
@@ -616,7 +618,7 @@ impl Session {
         let Some(waiting) = self.acks.publishes.get_mut(index) else {
             return false;
         };
-        waiting.owed = waiting.owed.saturating_sub(1);
+        waiting.pending = waiting.pending.saturating_sub(1);
         if let Some(error) = error {
             // [MQTT-4.8.0-2] before 5.0 it cannot say so, and whoever refused the message closes the connection
             let muted = !self.version.is_v5();
@@ -636,7 +638,7 @@ impl Session {
                 if was_known && let Some(journal) = self.journal() {
                     journal.freed(id);
                     frees = true;
-                    self.acks.publishes[index].owed += 1;
+                    self.acks.publishes[index].pending += 1;
                 }
             }
         }

@@ -17,7 +17,7 @@
 #![forbid(unsafe_code)]
 
 mod alias;
-mod carry;
+mod compat;
 mod deliver;
 mod drops;
 #[cfg(any(test, feature = "fuzzing"))]
@@ -34,9 +34,10 @@ mod session;
 mod spare;
 #[cfg(test)]
 mod tests;
+mod transfer;
 mod will;
 
-pub use carry::Carried;
+pub use compat::Carried;
 pub use deliver::{Delivered, Grant, Unsent};
 pub use drops::{DropReason, Drops};
 pub use held::{Counted, Held, held_bytes};
@@ -46,6 +47,7 @@ pub use outgoing::{Frame, Outgoing, Receipt};
 pub use output::{Output, SHARED_PAYLOAD_BYTES_MIN};
 pub use session::{Closed, Deadline, Leftover, Opening, Session};
 pub use spare::{recycle, share};
+pub use transfer::TransferredMessage;
 pub use will::Will;
 
 /// The two clocks, read once per turn by the shard.

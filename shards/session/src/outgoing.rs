@@ -14,7 +14,7 @@ use crate::{Output, SHARED_PAYLOAD_BYTES_MIN};
 #[derive(Debug)]
 pub struct Outgoing<'a> {
     pub(crate) message: MessageRef<'a>,
-    kept: Option<Arc<Message>>,
+    shared: Option<Arc<Message>>,
     /// The same for sessions of this shard.
     held: Option<Held>,
     /// The last encoded header (and small payload), to be copied and patched for the next client.
@@ -36,7 +36,7 @@ impl<'a> Outgoing<'a> {
         frame.key = None;
         Self {
             message,
-            kept: None,
+            shared: None,
             held: None,
             frame,
             single: false,
@@ -49,11 +49,11 @@ impl<'a> Outgoing<'a> {
     /// Begins with a message that is kept already.
     #[inline]
     #[must_use]
-    pub fn kept(message: &'a Arc<Message>, frame: &'a mut Frame) -> Self {
+    pub fn shared(message: &'a Arc<Message>, frame: &'a mut Frame) -> Self {
         frame.key = None;
         Self {
             message: message.as_ref().as_ref(),
-            kept: Some(message.clone()),
+            shared: Some(message.clone()),
             held: None,
             frame,
             single: false,
@@ -69,7 +69,7 @@ impl<'a> Outgoing<'a> {
         frame.key = None;
         Self {
             message: message.as_ref(),
-            kept: None,
+            shared: None,
             held: Some(message.clone()),
             frame,
             single: false,
@@ -127,19 +127,19 @@ impl<'a> Outgoing<'a> {
 
     /// The message for keeping; copied at most once however many clients keep it.
     #[inline]
-    pub fn keep(&mut self) -> Arc<Message> {
-        let keep = || match &self.held {
-            Some(held) => held.keep(),
+    pub fn share(&mut self) -> Arc<Message> {
+        let share = || match &self.held {
+            Some(held) => held.to_shared(),
             None => crate::share(&self.message),
         };
-        self.kept.get_or_insert_with(keep).clone()
+        self.shared.get_or_insert_with(share).clone()
     }
 
     /// The same for a session.
     #[inline]
     pub(crate) fn hold(&mut self) -> Held {
-        let held = || match &self.kept {
-            Some(kept) => Held::shared(kept.clone()),
+        let held = || match &self.shared {
+            Some(shared) => Held::shared(shared.clone()),
             None => Held::new(&self.message),
         };
         self.held.get_or_insert_with(held).clone()

@@ -13,7 +13,7 @@ pub const SHARED_PAYLOAD_BYTES_MIN: usize = 2048;
 const WRITTEN_BYTES_MAX: usize = 256 * 1024;
 
 /// Shared payloads for whose places an emptied buffer keeps memory.
-const LARGE_KEPT: usize = 16;
+const LARGE_CAPACITY_MIN: usize = 16;
 
 /// Bytes waiting for the socket, oldest first.
 ///
@@ -183,7 +183,7 @@ impl Output {
         self.messages = 0;
         self.packets = 0;
         self.bytes.shrink_to(bytes_max);
-        self.large.shrink_to(LARGE_KEPT);
+        self.large.shrink_to(LARGE_CAPACITY_MIN);
     }
 
     /// Bytes of memory that the buffer holds.

@@ -30,7 +30,7 @@ const SLOTS_FREE: usize = 256;
 #[derive(Debug, Default)]
 struct Index {
     /// The place of a live id, counted from the slot that was the first when the index was made.
-    places: HashMap<PacketId, u32, foldhash::fast::RandomState>,
+    positions: HashMap<PacketId, u32, foldhash::fast::RandomState>,
     /// Slots that have left the front since.
     gone: u32,
 }
@@ -94,8 +94,8 @@ impl<T> PacketIds<T> {
             Some((at, Some(_))) if *at == id => Some(guess),
             _ => {
                 let index = self.index.as_ref()?;
-                let place = index.places.get(&id)?;
-                Some(place.wrapping_sub(index.gone) as usize)
+                let position = index.positions.get(&id)?;
+                Some(position.wrapping_sub(index.gone) as usize)
             }
         }
     }
@@ -123,15 +123,15 @@ impl<T> PacketIds<T> {
             self.compact();
         }
         if let Some(index) = &mut self.index {
-            let place = index.gone.wrapping_add(self.slots.len() as u32);
-            index.places.insert(id, place);
+            let position = index.gone.wrapping_add(self.slots.len() as u32);
+            index.positions.insert(id, position);
         } else if let Some((last, _)) = self.slots.back()
             && (next_id(*last) != id || self.slots.len() >= 65_535)
         {
             // a hole with this id may be left over, which is why the index comes before the entry
             let mut index = Box::<Index>::default();
             index.number(&self.slots);
-            index.places.insert(id, self.slots.len() as u32);
+            index.positions.insert(id, self.slots.len() as u32);
             self.index = Some(index);
         }
         self.slots.push_back((id, Some(entry)));
@@ -145,7 +145,7 @@ impl<T> PacketIds<T> {
     fn count(&mut self) {
         let slots = self.slots.capacity() * size_of::<(PacketId, Option<T>)>();
         let index = self.index.as_ref().map_or(0, |index| {
-            index.places.capacity() * size_of::<(PacketId, u32)>()
+            index.positions.capacity() * size_of::<(PacketId, u32)>()
         });
         if slots + index != self.bytes.bytes() {
             self.bytes = Counted::new(slots + index);
@@ -169,7 +169,7 @@ impl<T> PacketIds<T> {
         let entry = entry.take()?;
         self.live -= 1;
         if let Some(index) = &mut self.index {
-            index.places.remove(id);
+            index.positions.remove(id);
         }
         while matches!(self.slots.front(), Some((_, None))) {
             self.slots.pop_front();
@@ -229,11 +229,11 @@ impl<T> PacketIds<T> {
 impl Index {
     fn number<T>(&mut self, slots: &VecDeque<(PacketId, Option<T>)>) {
         self.gone = 0;
-        self.places.clear();
+        self.positions.clear();
         let live = slots.iter().enumerate();
         let live = live.filter(|(_, (_, entry))| entry.is_some());
-        self.places
-            .extend(live.map(|(place, (id, _))| (*id, place as u32)));
+        self.positions
+            .extend(live.map(|(position, (id, _))| (*id, position as u32)));
     }
 }
 

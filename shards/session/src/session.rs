@@ -83,7 +83,7 @@ pub struct Session {
 
     pub(crate) will: Option<Box<Will>>,
     /// A store keeps it: its changes go there.
-    pub(crate) kept: bool,
+    pub(crate) durable: bool,
     /// The next message's sequence number.
     pub(crate) next_seq: u64,
     pub(crate) journal: Option<Box<Journal>>,
@@ -119,8 +119,8 @@ impl Moment {
 pub(crate) enum Filled {
     Never,
     /// And nobody was told.
-    Untold(Fullness),
-    Told,
+    Unreported(Fullness),
+    Reported,
 }
 
 /// What a queue is full by.
@@ -203,7 +203,7 @@ impl Session {
             inbound: Lazy::new(),
             acks: Lazy::new(),
             will: None,
-            kept: false,
+            durable: false,
             next_seq: 1,
             journal: None,
             over: false,
@@ -493,20 +493,20 @@ impl Session {
     }
 
     /// A store keeps the session from now on.
-    pub const fn keep(&mut self) {
-        self.kept = true;
+    pub const fn set_durable(&mut self) {
+        self.durable = true;
     }
 
     /// A store keeps the session.
     #[inline]
     #[must_use]
-    pub const fn is_kept(&self) -> bool {
-        self.kept
+    pub const fn is_durable(&self) -> bool {
+        self.durable
     }
 
     #[inline]
     pub(crate) fn journal(&mut self) -> Option<&mut Journal> {
-        self.kept
+        self.durable
             .then(|| &mut **self.journal.get_or_insert_with(Box::default))
     }
 
@@ -522,29 +522,29 @@ impl Session {
     pub(crate) fn note_unreceived(&mut self, seq: u64, receipt: Receipt) {
         self.note_dequeued(seq);
         // whoever waits for a session that is kept hears from its store
-        if !self.kept && receipt != Receipt::default() {
+        if !self.durable && receipt != Receipt::default() {
             let journal = self.journal.get_or_insert_with(Box::default);
             journal.unreceived.push(receipt);
         }
     }
 
-    /// Something has changed that is to be taken by [`Session::take_news`].
+    /// Something has changed that is to be taken by [`Session::take_changes`].
     #[inline]
     #[must_use]
-    pub const fn has_news(&self) -> bool {
+    pub const fn has_changes(&self) -> bool {
         self.journal.is_some()
     }
 
     /// What has changed since the last time, and what may only be done once that is kept ([`Session::apply`]); of a session
     /// that is not kept, the receipts of messages that have gone unacknowledged.
-    pub fn take_news(&mut self) -> (Changes, Vec<Effect>, Vec<Receipt>) {
+    pub fn take_changes(&mut self) -> (Changes, Vec<Effect>, Vec<Receipt>) {
         match self.journal.take() {
             Some(journal) => (journal.changes, journal.effects, journal.unreceived),
             None => Default::default(),
         }
     }
 
-    /// A session as a store or another node had it; [`Session::keep`] says that a store has it here. What belongs to it follows: [`Session::restore_message`] in the order of sequence
+    /// A session as a store or another node had it; [`Session::set_durable`] says that a store has it here. What belongs to it follows: [`Session::restore_message`] in the order of sequence
     /// numbers, [`Session::restore_received`], [`Session::restore_left`].
     #[must_use]
     pub fn restored(
@@ -641,7 +641,7 @@ impl Session {
             flights: VecDeque::new(),
             queue: shared,
             returned: VecDeque::new(),
-            kept: self.kept,
+            durable: self.durable,
         }
     }
 
@@ -677,7 +677,7 @@ impl Session {
             flights: self.outbound.take_all().take(),
             queue: self.queue.take_all(),
             returned: VecDeque::new(),
-            kept: self.kept,
+            durable: self.durable,
         }
     }
 }
@@ -691,7 +691,7 @@ pub struct Leftover {
     /// What nobody takes.
     returned: VecDeque<Queued>,
     /// A store kept the session: its receipts are those of publishers, whom the store answers.
-    kept: bool,
+    durable: bool,
 }
 
 impl Leftover {
@@ -739,7 +739,7 @@ impl Iterator for Leftover {
             Some(unsent) => unsent,
             None => self.queue.pop_front()?.into_unsent(),
         };
-        if self.kept {
+        if self.durable {
             unsent.receipt = Receipt::default();
         }
         Some(unsent)

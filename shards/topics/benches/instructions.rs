@@ -172,7 +172,7 @@ fn subscribe(n: u64) {
     }
 }
 
-fn kept() -> (Retained, Vec<Arc<Message>>) {
+fn retaining() -> (Retained, Vec<Arc<Message>>) {
     let mut retained = Retained::new();
     let messages: Vec<_> = topics()
         .iter()
@@ -194,14 +194,14 @@ fn kept() -> (Retained, Vec<Arc<Message>>) {
 }
 
 fn set(n: u64) {
-    let (mut retained, messages) = kept();
+    let (mut retained, messages) = retaining();
     for (message, time) in messages.iter().cycle().zip(1..=n) {
         assert!(retained.set(Arc::clone(message), Stamp { time, origin: 0 }));
     }
 }
 
 fn get(n: u64) {
-    let (retained, _) = kept();
+    let (retained, _) = retaining();
     let topics = topics();
     for topic in topics.iter().cycle().take(n as usize) {
         assert!(black_box(retained.get(TopicName::trusted(topic), 0)).is_some());

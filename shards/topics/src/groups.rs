@@ -324,16 +324,16 @@ impl Group {
     }
 
     /// Other shards and nodes with members, a bit each.
-    pub(crate) fn remote_lanes(&self) -> u64 {
+    pub(crate) fn remote_streams(&self) -> u64 {
         self.remotes
             .iter()
-            .fold(0, |lanes, remote| lanes | remote.shard.bit())
+            .fold(0, |streams, remote| streams | remote.shard.bit())
     }
 
-    pub(crate) fn online_lanes(&self, me: ShardId) -> u64 {
+    pub(crate) fn online_streams(&self, me: ShardId) -> u64 {
         let own = if self.online > 0 { me.bit() } else { 0 };
         let remotes = self.remotes.iter().filter(|remote| remote.online > 0);
-        remotes.fold(own, |lanes, remote| lanes | remote.shard.bit())
+        remotes.fold(own, |streams, remote| streams | remote.shard.bit())
     }
 
     /// Adds every shard and node that a message for this group may go to.
@@ -477,8 +477,8 @@ impl Group {
         online: bool,
         among: u64,
     ) -> impl Iterator<Item = (ShardId, u32)> {
-        let place = self.remotes.partition_point(|remote| remote.shard < own);
-        let (before, behind) = self.remotes.split_at(place);
+        let own_position = self.remotes.partition_point(|remote| remote.shard < own);
+        let (before, behind) = self.remotes.split_at(own_position);
         let weight = move |remote: &Remote| (remote.shard, remote.members(online));
         let before = before.iter().map(weight);
         let all = before.chain([(own, self.here(online))]);
@@ -571,20 +571,20 @@ impl Group {
 /// drawn by key and node, the shorter the more members it has, and the first one gets it (weighted rendezvous hashing).
 fn node_of(key: u64, weights: impl Iterator<Item = (ShardId, u32)>, nodes: &Nodes) -> u64 {
     let (mut shortest, mut first) = (f64::INFINITY, 0);
-    let mut wait = |node: u64, lanes: u64, members: u32| {
+    let mut wait = |node: u64, streams: u64, members: u32| {
         // above 0 and below 1
         let drawn = ((scatter(key ^ node) >> 12) as f64 + 0.5) / (1_u64 << 52) as f64;
         let time = -drawn.ln() / f64::from(members);
         if time < shortest {
-            (shortest, first) = (time, lanes);
+            (shortest, first) = (time, streams);
         }
     };
     let (mut here, mut members_here) = (0, 0);
-    for (lane, members) in weights {
-        match nodes.behind(lane) {
-            Some(node) => wait(node, lane.bit(), members),
+    for (stream, members) in weights {
+        match nodes.behind(stream) {
+            Some(node) => wait(node, stream.bit(), members),
             None => {
-                here |= lane.bit();
+                here |= stream.bit();
                 members_here += members;
             }
         }

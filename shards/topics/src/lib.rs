@@ -16,6 +16,7 @@
 #![forbid(unsafe_code)]
 
 pub mod acl;
+mod compat;
 mod filters;
 mod groups;
 mod hash;

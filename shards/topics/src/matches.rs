@@ -149,7 +149,7 @@ impl Matches {
     }
 
     /// Gives each hit its range of the gathered identifiers; linear in their number.
-    pub(crate) fn place_ids(&mut self) {
+    pub(crate) fn arrange_ids(&mut self) {
         if self.gathered_ids.is_empty() {
             return;
         }

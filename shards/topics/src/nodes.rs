@@ -36,13 +36,13 @@ impl Nodes {
 
     /// The id of the node behind a lane; `None`: it is a shard of this one.
     #[must_use]
-    pub fn behind(&self, lane: ShardId) -> Option<u64> {
-        let id = self.others[usize::from(lane.0)].load(Ordering::Relaxed);
+    pub fn behind(&self, stream: ShardId) -> Option<u64> {
+        let id = self.others[usize::from(stream.0)].load(Ordering::Relaxed);
         (id != 0).then_some(id)
     }
 
     /// A lane is that node's from now on. Shards are told before they hear what it wants.
-    pub fn set_behind(&self, lane: ShardId, id: u64) {
-        self.others[usize::from(lane.0)].store(id, Ordering::Relaxed);
+    pub fn set_behind(&self, stream: ShardId, id: u64) {
+        self.others[usize::from(stream.0)].store(id, Ordering::Relaxed);
     }
 }

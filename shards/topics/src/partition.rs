@@ -632,11 +632,11 @@ impl Partition {
 
     /// Shards with connected members of a shared group, this one among them, a bit each.
     #[must_use]
-    pub fn online_lanes(&self, full_filter: &str) -> u64 {
+    pub fn online_streams(&self, full_filter: &str) -> u64 {
         let Some(group) = self.groups.find(full_filter) else {
             return 0;
         };
-        self.groups.group(group).online_lanes(self.own)
+        self.groups.group(group).online_streams(self.own)
     }
 
     fn hit_local(&mut self, publisher: Publisher, out: &mut Matches) {
@@ -694,7 +694,7 @@ impl Partition {
                 }
             }
         }
-        out.place_ids();
+        out.arrange_ids();
     }
 
     /// Removes subscription `slot` of a client, everywhere.

@@ -42,7 +42,7 @@ impl Stamp {
 /// A shard's part of the retained messages; owned by that shard.
 #[derive(Debug, Default)]
 pub struct Retained {
-    messages: BTreeMap<CompactString, Kept>,
+    messages: BTreeMap<CompactString, Entry>,
     bytes: usize,
     /// How many of them the broker says of itself, and their bytes.
     system: usize,
@@ -63,12 +63,12 @@ pub struct Retained {
 }
 
 #[derive(Debug)]
-struct Kept {
+struct Entry {
     message: Arc<Message>,
     stamp: Stamp,
 }
 
-impl Kept {
+impl Entry {
     fn expired(&self, now_wall_ms: u64) -> bool {
         self.message
             .expires_at_ms
@@ -185,22 +185,22 @@ impl Retained {
     /// [MQTT5-3.3.1-6] [MQTT5-3.3.1-7]`. `false`: refused, since the one that is there is newer or the same, or the last
     /// one was removed later. One that has expired is removed with its own stamp.
     pub fn set(&mut self, message: Arc<Message>, stamp: Stamp) -> bool {
-        if let Some(kept) = self.messages.get_mut(&message.topic) {
-            if stamp < kept.stamp || stamp == kept.stamp && !message.payload.is_empty() {
+        if let Some(entry) = self.messages.get_mut(&message.topic) {
+            if stamp < entry.stamp || stamp == entry.stamp && !message.payload.is_empty() {
                 return false;
             }
             if message.payload.is_empty() {
-                if let Some(kept) = self.messages.remove(&message.topic) {
-                    self.discount(&kept.message, kept.stamp);
+                if let Some(entry) = self.messages.remove(&message.topic) {
+                    self.discount(&entry.message, entry.stamp);
                 }
                 self.removed.note(&message.topic, stamp);
                 return true;
             }
-            let new = Kept {
+            let new = Entry {
                 message: message.clone(),
                 stamp,
             };
-            let old = std::mem::replace(kept, new);
+            let old = std::mem::replace(entry, new);
             self.discount(&old.message, old.stamp);
             self.count(&message, stamp);
         } else if self.removed.is_after(&message.topic, stamp) {
@@ -217,7 +217,7 @@ impl Retained {
         } else {
             self.count(&message, stamp);
             self.messages
-                .insert(message.topic.clone(), Kept { message, stamp });
+                .insert(message.topic.clone(), Entry { message, stamp });
         }
         true
     }
@@ -228,12 +228,12 @@ impl Retained {
         debug_assert!(self.messages.is_empty(), "a start comes first");
         let removals = messages.extract_if(.., |(message, _)| message.payload.is_empty());
         let removals: Vec<_> = removals.collect();
-        let kept = messages.into_iter().map(|(message, stamp)| {
+        let entries = messages.into_iter().map(|(message, stamp)| {
             self.count(&message, stamp);
-            (message.topic.clone(), Kept { message, stamp })
+            (message.topic.clone(), Entry { message, stamp })
         });
         // a tree that is made at once has full nodes, and takes no search for each
-        self.messages = kept.collect();
+        self.messages = entries.collect();
         for (removal, stamp) in removals {
             self.set(removal, stamp);
         }
@@ -245,8 +245,8 @@ impl Retained {
     pub fn growth(&self, message: &Message, stamp: Stamp) -> (usize, usize) {
         match self.messages.get(&message.topic) {
             _ if message.payload.is_empty() => (0, 0),
-            Some(kept) if stamp <= kept.stamp => (0, 0),
-            Some(kept) => (0, message.size().saturating_sub(kept.message.size())),
+            Some(entry) if stamp <= entry.stamp => (0, 0),
+            Some(entry) => (0, message.size().saturating_sub(entry.message.size())),
             None if self.removed.is_after(&message.topic, stamp) => (0, 0),
             None if self.removed.is_forgotten(stamp) => (0, 0),
             None => (1, message.size()),
@@ -285,11 +285,11 @@ impl Retained {
     /// The message of one topic, unless it has expired.
     #[must_use]
     pub fn get(&self, topic: TopicName<'_>, now_wall_ms: u64) -> Option<(&Arc<Message>, Stamp)> {
-        let kept = self
+        let entry = self
             .messages
             .get(topic.as_str())
-            .filter(|kept| !kept.expired(now_wall_ms))?;
-        Some((&kept.message, kept.stamp))
+            .filter(|entry| !entry.expired(now_wall_ms))?;
+        Some((&entry.message, entry.stamp))
     }
 
     /// All topics from this one on, in order. The message of a topic is `None` if it has expired.
@@ -301,11 +301,11 @@ impl Retained {
         let bounds = (Bound::Included(from), Bound::Unbounded);
         self.messages
             .range::<str, _>(bounds)
-            .map(move |(topic, kept)| {
-                let is_live = !kept.expired(now_wall_ms);
+            .map(move |(topic, entry)| {
+                let is_live = !entry.expired(now_wall_ms);
                 (
                     topic.as_str(),
-                    is_live.then_some((&kept.message, kept.stamp)),
+                    is_live.then_some((&entry.message, entry.stamp)),
                 )
             })
     }
@@ -324,11 +324,11 @@ impl Retained {
         found: &mut Vec<Stamped>,
     ) -> bool {
         if !filter.has_wildcard() {
-            let kept = self
+            let entry = self
                 .messages
                 .get(filter.filter())
-                .filter(|kept| !kept.expired(now_wall_ms));
-            found.extend(kept.map(Kept::stamped));
+                .filter(|entry| !entry.expired(now_wall_ms));
+            found.extend(entry.map(Entry::stamped));
             return true;
         }
         let filter = filter.filter();
@@ -341,7 +341,7 @@ impl Retained {
         'seek: loop {
             // Topics that the next seek would skip are stepped over instead while there are few of them.
             let mut stepped = 0;
-            for (topic, kept) in self
+            for (topic, entry) in self
                 .messages
                 .range::<str, _>((Bound::Included(below.as_str()), Bound::Unbounded))
             {
@@ -362,8 +362,8 @@ impl Retained {
                 }
                 match look(filter, topic) {
                     Look::Match => {
-                        if !kept.expired(now_wall_ms) {
-                            found.push(kept.stamped());
+                        if !entry.expired(now_wall_ms) {
+                            found.push(entry.stamped());
                         }
                     }
                     Look::Next => {}
@@ -403,15 +403,15 @@ impl Retained {
         }
         let from = std::mem::take(&mut survey.cursor.from);
         let bounds = (Bound::Included(from.as_str()), Bound::Unbounded);
-        for (topic, kept) in self.messages.range::<str, _>(bounds) {
+        for (topic, entry) in self.messages.range::<str, _>(bounds) {
             if work >= work_max {
                 survey.cursor.from = topic.clone();
                 return false;
             }
             work += 1;
-            if parts.contains(topic) && !is_system(topic) && !kept.expired(now_wall_ms) {
-                work += kept.message.size() / 1024;
-                found.push(kept.stamped());
+            if parts.contains(topic) && !is_system(topic) && !entry.expired(now_wall_ms) {
+                work += entry.message.size() / 1024;
+                found.push(entry.stamped());
             }
         }
         true
@@ -435,22 +435,22 @@ impl Retained {
             .range::<str, _>((Bound::Included(from.as_str()), Bound::Unbounded))
             .take(work_max + 1)
             .enumerate();
-        let end = ahead.find_map(|(looked, (topic, kept))| {
+        let end = ahead.find_map(|(looked, (topic, entry))| {
             if looked == work_max || bytes >= bytes_max {
                 return Some(topic.clone());
             }
-            if kept.expired(now_wall_ms) {
-                bytes += kept.message.size();
+            if entry.expired(now_wall_ms) {
+                bytes += entry.message.size();
             }
             None
         });
         let until = end.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
         let expired: Vec<_> = self
             .messages
-            .extract_if((Bound::Included(&from), until), |_, kept| {
-                kept.expired(now_wall_ms)
+            .extract_if((Bound::Included(&from), until), |_, entry| {
+                entry.expired(now_wall_ms)
             })
-            .map(|(_, kept)| (kept.message, kept.stamp))
+            .map(|(_, entry)| (entry.message, entry.stamp))
             .collect();
         for (message, stamp) in &expired {
             self.discount(message, *stamp);

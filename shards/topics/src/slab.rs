@@ -122,7 +122,7 @@ impl<T: Default> Slab<T> {
         chunks.flat_map(move |(chunk, items)| {
             let items = items.iter().enumerate();
             let items = items.skip(if chunk == first { offset } else { 0 });
-            items.map(move |(place, item)| ((chunk * CHUNK + place) as u32, item))
+            items.map(move |(offset, item)| ((chunk * CHUNK + offset) as u32, item))
         })
     }
 
@@ -137,16 +137,16 @@ impl<T> Index<u32> for Slab<T> {
 
     #[inline]
     fn index(&self, at: u32) -> &T {
-        let (chunk, place) = split(at);
-        &self.chunks[chunk][place]
+        let (chunk, offset) = split(at);
+        &self.chunks[chunk][offset]
     }
 }
 
 impl<T> IndexMut<u32> for Slab<T> {
     #[inline]
     fn index_mut(&mut self, at: u32) -> &mut T {
-        let (chunk, place) = split(at);
-        &mut self.chunks[chunk][place]
+        let (chunk, offset) = split(at);
+        &mut self.chunks[chunk][offset]
     }
 }
 

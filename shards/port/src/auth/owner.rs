@@ -14,7 +14,7 @@ use std::fmt::Write;
 
 use super::{Login, LoginKey, Proof};
 
-const MARK: &str = "\u{0}1";
+const VERSION_1_PREFIX: &str = "\u{0}1";
 
 const KEYS: [(LoginKey, char); 3] = [
     (LoginKey::None, '-'),
@@ -47,7 +47,7 @@ impl<'a> Owner<'a> {
         let Some(login) = self.login else {
             return self.username.map(Into::into);
         };
-        let mut text = String::from(MARK);
+        let mut text = String::from(VERSION_1_PREFIX);
         text.extend(letter_of(&KEYS, &login.key));
         text.extend(letter_of(&PROOFS, &login.proof));
         if let Some(remote) = login.remote {
@@ -72,7 +72,7 @@ impl<'a> Owner<'a> {
     }
 
     fn with_login(text: &'a str) -> Option<Self> {
-        let mut letters = text.strip_prefix(MARK)?.chars();
+        let mut letters = text.strip_prefix(VERSION_1_PREFIX)?.chars();
         let key = value_of(&KEYS, letters.next()?)?;
         let proof = value_of(&PROOFS, letters.next()?)?;
         let (remote, username) = match letters.as_str().split_once('\0') {

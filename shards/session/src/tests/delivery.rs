@@ -161,9 +161,9 @@ fn retain_and_all_subscription_identifiers_are_sent() {
 
 #[test]
 fn a_frame_is_patched_for_each_client() {
-    let kept = Arc::new(message("t", b"x", AtLeastOnce));
+    let shared = Arc::new(message("t", b"x", AtLeastOnce));
     let mut frame = Frame::default();
-    let mut outgoing = Outgoing::kept(&kept, &mut frame);
+    let mut outgoing = Outgoing::shared(&shared, &mut frame);
     let mut sent = Vec::new();
     for (version, first_id) in [
         (Version::V311, 1),

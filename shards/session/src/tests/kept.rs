@@ -14,7 +14,7 @@ use crate::session::Moment;
 use crate::{Change, Delivery, DropReason, Effect, Held, Receipt};
 
 /// A session and what a store was told of it.
-struct Kept {
+struct Durable {
     bench: Bench,
     waiting: Vec<Effect>,
     number: u64,
@@ -22,10 +22,10 @@ struct Kept {
     expires_at_ms: Option<u64>,
 }
 
-impl Kept {
+impl Durable {
     fn new(opening: Opening) -> Self {
         let mut bench = Bench::new();
-        bench.session.keep();
+        bench.session.set_durable();
         bench.session.open(opening);
         Self {
             bench,
@@ -67,7 +67,7 @@ impl Kept {
 
     /// What has changed since the last time, in short.
     fn changes(&mut self) -> Vec<String> {
-        let (changes, effects, _) = self.bench.session.take_news();
+        let (changes, effects, _) = self.bench.session.take_changes();
         self.waiting.extend(effects);
         let short = |change| match change {
             Change::Enqueued {
@@ -92,7 +92,7 @@ impl Kept {
     }
 
     /// The store has everything that it was told.
-    fn kept(&mut self) -> Vec<u8> {
+    fn commit(&mut self) -> Vec<u8> {
         for effect in std::mem::take(&mut self.waiting) {
             let out = self
                 .bench
@@ -108,221 +108,232 @@ impl Kept {
 
 #[test]
 fn a_qos_2_message_is_sent_once_its_packet_id_is_kept() {
-    let mut kept = Kept::new(opening(Version::V311));
-    assert_eq!(kept.deliver(b'x', ExactlyOnce), Delivered::Queued);
-    assert_eq!(kept.bench.sent(), b"");
-    assert_eq!(kept.changes(), ["+1=x #1"]);
-    assert_eq!(kept.bench.pump(), 0, "the store has not answered");
-    assert_eq!(kept.kept(), publish_v311(0x34, 1, b'x'));
+    let mut durable = Durable::new(opening(Version::V311));
+    assert_eq!(durable.deliver(b'x', ExactlyOnce), Delivered::Queued);
+    assert_eq!(durable.bench.sent(), b"");
+    assert_eq!(durable.changes(), ["+1=x #1"]);
+    assert_eq!(durable.bench.pump(), 0, "the store has not answered");
+    assert_eq!(durable.commit(), publish_v311(0x34, 1, b'x'));
 }
 
 #[test]
 fn pubrel_waits_until_pubrec_is_kept_and_the_id_until_pubcomp_is() {
-    let mut kept = Kept::new(opening(Version::V311));
-    kept.bench.limits.inflight_max = 1;
-    kept.deliver(b'1', ExactlyOnce);
-    kept.deliver(b'2', ExactlyOnce);
-    assert_eq!(kept.changes(), ["+1=1 #1", "+2=2"]);
-    assert_eq!(kept.kept(), publish_v311(0x34, 1, b'1'));
-    assert_eq!(kept.bench.pubrec(1, ReasonCode::SUCCESS), b"");
-    assert_eq!(kept.bench.pubrec(1, ReasonCode::SUCCESS), b"", "again");
-    assert_eq!(kept.changes(), ["1 released"]);
-    assert!(!kept.bench.pubcomp(1), "no PUBREL was sent yet");
-    assert_eq!(kept.kept(), ack(PUBREL, 1));
-    assert_eq!(kept.bench.pubrec(1, ReasonCode::SUCCESS), ack(PUBREL, 1));
-    assert!(kept.bench.pubcomp(1));
-    assert!(!kept.bench.pubcomp(1), "it is over");
-    assert_eq!(kept.changes(), ["-1"]);
-    kept.bench.pump();
-    assert_eq!(kept.changes(), [""; 0], "the id is not free yet");
-    assert_eq!(kept.kept(), b"");
-    assert_eq!(kept.changes(), ["2 #2"]);
-    assert_eq!(kept.kept(), publish_v311(0x34, 2, b'2'));
+    let mut durable = Durable::new(opening(Version::V311));
+    durable.bench.limits.inflight_max = 1;
+    durable.deliver(b'1', ExactlyOnce);
+    durable.deliver(b'2', ExactlyOnce);
+    assert_eq!(durable.changes(), ["+1=1 #1", "+2=2"]);
+    assert_eq!(durable.commit(), publish_v311(0x34, 1, b'1'));
+    assert_eq!(durable.bench.pubrec(1, ReasonCode::SUCCESS), b"");
+    assert_eq!(durable.bench.pubrec(1, ReasonCode::SUCCESS), b"", "again");
+    assert_eq!(durable.changes(), ["1 released"]);
+    assert!(!durable.bench.pubcomp(1), "no PUBREL was sent yet");
+    assert_eq!(durable.commit(), ack(PUBREL, 1));
+    assert_eq!(durable.bench.pubrec(1, ReasonCode::SUCCESS), ack(PUBREL, 1));
+    assert!(durable.bench.pubcomp(1));
+    assert!(!durable.bench.pubcomp(1), "it is over");
+    assert_eq!(durable.changes(), ["-1"]);
+    durable.bench.pump();
+    assert_eq!(durable.changes(), [""; 0], "the id is not free yet");
+    assert_eq!(durable.commit(), b"");
+    assert_eq!(durable.changes(), ["2 #2"]);
+    assert_eq!(durable.commit(), publish_v311(0x34, 2, b'2'));
 }
 
 #[test]
 fn qos_2_messages_wait_for_the_store_together_and_others_behind_them() {
-    let mut kept = Kept::new(opening(Version::V311));
-    kept.deliver(b'1', ExactlyOnce);
-    kept.deliver(b'2', ExactlyOnce);
-    kept.deliver(b'3', AtLeastOnce);
-    assert_eq!(kept.bench.sent(), b"");
-    assert_eq!(kept.changes(), ["+1=1 #1", "+2=2 #2", "+3=3 #3"]);
-    let sent = kept.kept();
+    let mut durable = Durable::new(opening(Version::V311));
+    durable.deliver(b'1', ExactlyOnce);
+    durable.deliver(b'2', ExactlyOnce);
+    durable.deliver(b'3', AtLeastOnce);
+    assert_eq!(durable.bench.sent(), b"");
+    assert_eq!(durable.changes(), ["+1=1 #1", "+2=2 #2", "+3=3 #3"]);
+    let sent = durable.commit();
     let expected = [
         publish_v311(0x34, 1, b'1'),
         publish_v311(0x34, 2, b'2'),
         publish_v311(0x32, 3, b'3'),
     ];
     assert_eq!(sent, expected.concat());
-    assert_eq!(kept.changes(), [""; 0]);
+    assert_eq!(durable.changes(), [""; 0]);
 }
 
 #[test]
 fn a_queue_that_alternates_qos_2_and_1_is_sent_in_order_after_one_commit() {
-    let mut kept = Kept::new(opening(Version::V311));
-    kept.bench.close();
+    let mut durable = Durable::new(opening(Version::V311));
+    durable.bench.close();
     for qos in [ExactlyOnce, AtLeastOnce, ExactlyOnce, AtLeastOnce] {
-        kept.deliver(b'x', qos);
+        durable.deliver(b'x', qos);
     }
-    kept.changes();
-    kept.bench.reconnect(opening(Version::V311));
-    assert_eq!(kept.bench.sent(), b"");
-    assert_eq!(kept.changes(), ["1 #1", "2 #2", "3 #3", "4 #4"]);
+    durable.changes();
+    durable.bench.reconnect(opening(Version::V311));
+    assert_eq!(durable.bench.sent(), b"");
+    assert_eq!(durable.changes(), ["1 #1", "2 #2", "3 #3", "4 #4"]);
     let expected = [(0x34, 1), (0x32, 2), (0x34, 3), (0x32, 4)];
     let expected = expected.map(|(first, id)| publish_v311(first, id, b'x'));
-    assert_eq!(kept.kept(), expected.concat());
+    assert_eq!(durable.commit(), expected.concat());
 }
 
 #[test]
 fn puback_for_a_packet_id_that_was_not_sent_yet_is_ignored() {
-    let mut kept = Kept::new(opening(Version::V311));
-    kept.deliver(b'1', ExactlyOnce);
-    kept.deliver(b'2', AtLeastOnce);
-    assert!(!kept.bench.puback(2));
-    assert_eq!(kept.changes(), ["+1=1 #1", "+2=2 #2"]);
-    assert!(kept.kept().ends_with(&publish_v311(0x32, 2, b'2')));
+    let mut durable = Durable::new(opening(Version::V311));
+    durable.deliver(b'1', ExactlyOnce);
+    durable.deliver(b'2', AtLeastOnce);
+    assert!(!durable.bench.puback(2));
+    assert_eq!(durable.changes(), ["+1=1 #1", "+2=2 #2"]);
+    assert!(durable.commit().ends_with(&publish_v311(0x32, 2, b'2')));
 }
 
 #[test]
 fn what_has_expired_behind_another_is_not_sent() {
     // [MQTT5-3.3.2-5]
-    let mut kept = Kept::new(opening(Version::V311));
-    kept.bench.close();
-    kept.deliver(b'1', ExactlyOnce);
-    kept.expires_at_ms = Some(kept.bench.now.wall_ms + 1_000);
-    kept.deliver(b'2', ExactlyOnce);
-    kept.expires_at_ms = None;
-    kept.deliver(b'3', ExactlyOnce);
-    assert_eq!(kept.changes(), ["+1=1", "+2=2", "+3=3"]);
-    kept.bench.now.wall_ms += 1_000;
-    kept.bench.reconnect(opening(Version::V311));
-    assert_eq!(kept.changes(), ["1 #1", "-2", "3 #2"]);
+    let mut durable = Durable::new(opening(Version::V311));
+    durable.bench.close();
+    durable.deliver(b'1', ExactlyOnce);
+    durable.expires_at_ms = Some(durable.bench.now.wall_ms + 1_000);
+    durable.deliver(b'2', ExactlyOnce);
+    durable.expires_at_ms = None;
+    durable.deliver(b'3', ExactlyOnce);
+    assert_eq!(durable.changes(), ["+1=1", "+2=2", "+3=3"]);
+    durable.bench.now.wall_ms += 1_000;
+    durable.bench.reconnect(opening(Version::V311));
+    assert_eq!(durable.changes(), ["1 #1", "-2", "3 #2"]);
     let expected = [publish_v311(0x34, 1, b'1'), publish_v311(0x34, 2, b'3')];
-    assert_eq!(kept.kept(), expected.concat());
-    assert_eq!(kept.bench.drops.of(DropReason::Expired), 1);
+    assert_eq!(durable.commit(), expected.concat());
+    assert_eq!(durable.bench.drops.of(DropReason::Expired), 1);
 }
 
 #[test]
 fn what_has_expired_before_it_was_ever_sent_is_not_sent() {
     // [MQTT5-3.3.2-5]
-    let mut kept = Kept::new(opening(Version::V5));
-    kept.expires_at_ms = Some(kept.bench.now.wall_ms + 1_000);
-    kept.deliver(b'x', ExactlyOnce);
-    assert_eq!(kept.changes(), ["+1=x #1"]);
-    kept.bench.close();
-    kept.kept();
-    kept.bench.now.wall_ms += 1_000;
-    kept.bench.reconnect(opening(Version::V5));
-    assert_eq!(kept.kept(), b"");
-    assert_eq!(kept.changes(), ["-1"]);
-    assert_eq!(kept.bench.drops.of(DropReason::Expired), 1);
-    assert_eq!(kept.bench.session.inflight_len(), 0);
+    let mut durable = Durable::new(opening(Version::V5));
+    durable.expires_at_ms = Some(durable.bench.now.wall_ms + 1_000);
+    durable.deliver(b'x', ExactlyOnce);
+    assert_eq!(durable.changes(), ["+1=x #1"]);
+    durable.bench.close();
+    durable.commit();
+    durable.bench.now.wall_ms += 1_000;
+    durable.bench.reconnect(opening(Version::V5));
+    assert_eq!(durable.commit(), b"");
+    assert_eq!(durable.changes(), ["-1"]);
+    assert_eq!(durable.bench.drops.of(DropReason::Expired), 1);
+    assert_eq!(durable.bench.session.inflight_len(), 0);
 }
 
 #[test]
 fn a_full_memory_keeps_nothing_from_a_client_that_is_up_to_date() {
-    let mut kept = Kept::new(opening(Version::V311));
-    kept.bench.limits.memory_full = true;
-    assert_eq!(kept.deliver(b'1', ExactlyOnce), Delivered::Queued);
-    assert_eq!(kept.deliver(b'2', ExactlyOnce), Delivered::Queued);
-    assert_eq!(kept.changes(), ["+1=1 #1", "+2=2 #2"]);
+    let mut durable = Durable::new(opening(Version::V311));
+    durable.bench.limits.memory_full = true;
+    assert_eq!(durable.deliver(b'1', ExactlyOnce), Delivered::Queued);
+    assert_eq!(durable.deliver(b'2', ExactlyOnce), Delivered::Queued);
+    assert_eq!(durable.changes(), ["+1=1 #1", "+2=2 #2"]);
     let expected = [publish_v311(0x34, 1, b'1'), publish_v311(0x34, 2, b'2')];
-    assert_eq!(kept.kept(), expected.concat());
-    kept.bench.close();
+    assert_eq!(durable.commit(), expected.concat());
+    durable.bench.close();
     let dropped = Delivered::Dropped(DropReason::MemoryMax);
-    assert_eq!(kept.deliver(b'3', ExactlyOnce), dropped, "nobody is there");
+    assert_eq!(
+        durable.deliver(b'3', ExactlyOnce),
+        dropped,
+        "nobody is there"
+    );
 }
 
 #[test]
 fn a_client_that_comes_back_before_the_store_has_the_id_is_sent_it_for_the_first_time() {
-    let mut kept = Kept::new(opening(Version::V311));
-    kept.deliver(b'x', ExactlyOnce);
-    kept.changes();
-    kept.bench.reconnect(opening(Version::V311));
-    assert_eq!(kept.bench.sent(), b"");
-    assert_eq!(kept.kept(), publish_v311(0x34, 1, b'x'), "without DUP");
-    kept.bench.reconnect(opening(Version::V311));
-    assert_eq!(kept.bench.sent(), publish_v311(0x3C, 1, b'x'));
+    let mut durable = Durable::new(opening(Version::V311));
+    durable.deliver(b'x', ExactlyOnce);
+    durable.changes();
+    durable.bench.reconnect(opening(Version::V311));
+    assert_eq!(durable.bench.sent(), b"");
+    assert_eq!(durable.commit(), publish_v311(0x34, 1, b'x'), "without DUP");
+    durable.bench.reconnect(opening(Version::V311));
+    assert_eq!(durable.bench.sent(), publish_v311(0x3C, 1, b'x'));
 }
 
 #[test]
 fn a_client_that_comes_back_before_pubrec_is_kept_gets_pubrel_after_it() {
-    let mut kept = Kept::new(opening(Version::V311));
-    kept.deliver(b'x', ExactlyOnce);
-    kept.changes();
-    kept.kept();
-    kept.bench.pubrec(1, ReasonCode::SUCCESS);
-    kept.changes();
-    kept.bench.reconnect(opening(Version::V311));
-    assert_eq!(kept.bench.sent(), b"");
-    assert_eq!(kept.kept(), ack(PUBREL, 1));
+    let mut durable = Durable::new(opening(Version::V311));
+    durable.deliver(b'x', ExactlyOnce);
+    durable.changes();
+    durable.commit();
+    durable.bench.pubrec(1, ReasonCode::SUCCESS);
+    durable.changes();
+    durable.bench.reconnect(opening(Version::V311));
+    assert_eq!(durable.bench.sent(), b"");
+    assert_eq!(durable.commit(), ack(PUBREL, 1));
     // kept while nobody is there
-    kept.bench.reconnect(opening(Version::V311));
-    assert_eq!(kept.bench.sent(), ack(PUBREL, 1));
-    assert!(kept.bench.pubcomp(1));
-    kept.changes();
-    kept.bench.close();
-    kept.kept();
-    assert_eq!(kept.bench.session.inflight_len(), 0);
+    durable.bench.reconnect(opening(Version::V311));
+    assert_eq!(durable.bench.sent(), ack(PUBREL, 1));
+    assert!(durable.bench.pubcomp(1));
+    durable.changes();
+    durable.bench.close();
+    durable.commit();
+    assert_eq!(durable.bench.session.inflight_len(), 0);
 }
 
 #[test]
 fn qos_1_does_not_wait_and_gives_its_receipt_back() {
-    let mut kept = Kept::new(opening(Version::V311));
+    let mut durable = Durable::new(opening(Version::V311));
     let receipt = Receipt(7);
-    kept.deliver_for(b'x', AtLeastOnce, receipt);
-    assert_eq!(kept.bench.sent(), publish_v311(0x32, 1, b'x'));
-    assert_eq!(kept.changes(), ["+1=x #1"]);
-    let bench = &mut kept.bench;
+    durable.deliver_for(b'x', AtLeastOnce, receipt);
+    assert_eq!(durable.bench.sent(), publish_v311(0x32, 1, b'x'));
+    assert_eq!(durable.changes(), ["+1=x #1"]);
+    let bench = &mut durable.bench;
     let given = bench
         .session
         .handle_puback(id(1), ReasonCode::SUCCESS, &mut bench.drops);
     assert_eq!(given, Ok(Some(receipt)));
-    assert_eq!(kept.changes(), ["-1"]);
+    assert_eq!(durable.changes(), ["-1"]);
 }
 
 #[test]
 fn what_leaves_the_queue_leaves_the_store() {
-    let mut kept = Kept::new(opening(Version::V5));
-    kept.bench.limits.queue_messages_max = 2;
-    kept.bench.close();
+    let mut durable = Durable::new(opening(Version::V5));
+    durable.bench.limits.queue_messages_max = 2;
+    durable.bench.close();
     for payload in [b'1', b'2', b'3'] {
-        kept.deliver(payload, AtLeastOnce);
+        durable.deliver(payload, AtLeastOnce);
     }
-    assert_eq!(kept.changes(), ["+1=1", "+2=2", "-1", "+3=3"]);
-    kept.bench.reconnect(opening(Version::V5));
-    kept.bench.sent();
-    assert_eq!(kept.changes(), ["2 #1", "3 #2"]);
+    assert_eq!(durable.changes(), ["+1=1", "+2=2", "-1", "+3=3"]);
+    durable.bench.reconnect(opening(Version::V5));
+    durable.bench.sent();
+    assert_eq!(durable.changes(), ["2 #1", "3 #2"]);
 }
 
 #[test]
 fn the_packet_ids_of_the_client_are_told() {
-    let mut kept = Kept::new(opening(Version::V311));
-    let key = kept.bench.routed(ExactlyOnce, 9, 1);
-    assert_eq!(kept.changes(), ["received #9"]);
-    assert_eq!(kept.bench.release(key, None), ack(PUBREC, 9));
-    let key = kept.bench.session.handle_pubrel(id(9), &mut kept.bench.out);
-    assert_eq!(kept.bench.sent(), b"", "not before it is kept");
-    assert_eq!(kept.changes(), ["freed #9"]);
-    assert_eq!(kept.bench.release(key, None), ack(PUBCOMP, 9));
-    assert_eq!(kept.bench.pubrel(9), ack(PUBCOMP, 9), "not known any more");
+    let mut durable = Durable::new(opening(Version::V311));
+    let key = durable.bench.routed(ExactlyOnce, 9, 1);
+    assert_eq!(durable.changes(), ["received #9"]);
+    assert_eq!(durable.bench.release(key, None), ack(PUBREC, 9));
+    let key = durable
+        .bench
+        .session
+        .handle_pubrel(id(9), &mut durable.bench.out);
+    assert_eq!(durable.bench.sent(), b"", "not before it is kept");
+    assert_eq!(durable.changes(), ["freed #9"]);
+    assert_eq!(durable.bench.release(key, None), ack(PUBCOMP, 9));
+    assert_eq!(
+        durable.bench.pubrel(9),
+        ack(PUBCOMP, 9),
+        "not known any more"
+    );
 }
 
 #[test]
 fn a_refused_message_is_not_remembered() {
-    let mut kept = Kept::new(opening(Version::V5));
-    let key = kept.bench.routed(ExactlyOnce, 9, 1);
-    kept.changes();
-    kept.bench.release(key, Some(ReasonCode::QUOTA_EXCEEDED));
-    assert_eq!(kept.changes(), ["freed #9"]);
+    let mut durable = Durable::new(opening(Version::V5));
+    let key = durable.bench.routed(ExactlyOnce, 9, 1);
+    durable.changes();
+    durable.bench.release(key, Some(ReasonCode::QUOTA_EXCEEDED));
+    assert_eq!(durable.changes(), ["freed #9"]);
 }
 
 #[test]
 fn a_restored_session_goes_on_where_it_was() {
     let mut bench = Bench::new();
     bench.session = Session::restored("c", Some("user"), Version::V311, u32::MAX);
-    bench.session.keep();
+    bench.session.set_durable();
     let delivery = |qos| Delivery {
         qos,
         retain: false,
@@ -347,7 +358,7 @@ fn a_restored_session_goes_on_where_it_was() {
     session.restore_message(6, held(b'6', AtLeastOnce), delivery(AtLeastOnce), None);
     session.restore_received(id(5));
     session.restore_left(None, 1000, bench.now);
-    assert!(session.is_kept() && session.is_persistent());
+    assert!(session.is_durable() && session.is_persistent());
     session.open(opening(Version::V311));
     bench.pump();
     let expected = [
@@ -374,7 +385,7 @@ fn a_packet_id_whose_end_a_store_has_lost_is_free_for_the_next_message() {
     for (first, is_another) in [(0x34, true), (0x3C, false)] {
         let mut bench = Bench::new();
         bench.session = Session::restored("c", None, Version::V311, u32::MAX);
-        bench.session.keep();
+        bench.session.set_durable();
         bench.session.restore_received(id(9));
         bench.session.open(opening(Version::V311));
         let bytes = publish_v311(first, 9, b'x');
@@ -392,7 +403,7 @@ fn a_packet_id_whose_end_a_store_has_lost_is_free_for_the_next_message() {
 fn a_restored_session_expires_as_if_it_had_been_there() {
     let mut bench = Bench::new();
     bench.session = Session::restored("c", None, Version::V5, 10);
-    bench.session.keep();
+    bench.session.set_durable();
     bench.session.restore_left(will(4), 3000, bench.now);
     assert_eq!(
         bench.session.expires_at.map(Moment::ms),

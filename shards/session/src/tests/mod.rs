@@ -212,8 +212,8 @@ impl Bench {
         }
     }
 
-    /// A PUBLISH that is routed; its acknowledgement waits for `owed` answers.
-    fn routed(&mut self, qos: QoS, packet_id: u16, owed: u16) -> Option<AckKey> {
+    /// A PUBLISH that is routed; its acknowledgement waits for `pending` answers.
+    fn routed(&mut self, qos: QoS, packet_id: u16, pending: u16) -> Option<AckKey> {
         let bytes = match (self.session.version(), qos) {
             (Version::V5, QoS::ExactlyOnce) => publish_v5(0x34, packet_id, b'x'),
             (Version::V5, _) => publish_v5(0x32, packet_id, b'x'),
@@ -225,7 +225,7 @@ impl Bench {
             qos,
             Some(id(packet_id)),
             ReasonCode::SUCCESS,
-            owed,
+            pending,
             &mut self.out,
         )
     }

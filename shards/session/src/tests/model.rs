@@ -217,8 +217,8 @@ struct World {
     /// Publisher to broker, broker to publisher, broker to subscriber, subscriber to broker.
     wires: [Wire; 4],
     /// Answers that acknowledgements of `inward` wait for.
-    owed: BTreeMap<u32, AckKey>,
-    next_owed: u32,
+    pending: BTreeMap<u32, AckKey>,
+    next_pending: u32,
     cuts: usize,
 }
 
@@ -231,8 +231,8 @@ impl World {
             inward: Bench::new(),
             outward: Bench::new(),
             wires: Default::default(),
-            owed: BTreeMap::new(),
-            next_owed: 0,
+            pending: BTreeMap::new(),
+            next_pending: 0,
             cuts: 0,
         };
         world.inward.limits.receive_maximum = 1 + world.random.below(6) as u16;
@@ -335,17 +335,17 @@ impl World {
         let message = message("t", &number.to_be_bytes(), qos);
         let delivered = self.outward.deliver_as(&message, plain(qos));
         assert!(matches!(delivered, Delivered::Sent | Delivered::Queued));
-        let owed = self.random.below(3) as u16;
+        let pending = self.random.below(3) as u16;
         let key = self.inward.session.acknowledge(
             qos,
             Some(super::id(id)),
             ReasonCode::SUCCESS,
-            owed,
+            pending,
             &mut self.inward.out,
         );
-        for key in std::iter::repeat_n(key, usize::from(owed)).flatten() {
-            self.owed.insert(self.next_owed, key);
-            self.next_owed += 1;
+        for key in std::iter::repeat_n(key, usize::from(pending)).flatten() {
+            self.pending.insert(self.next_pending, key);
+            self.next_pending += 1;
         }
     }
 
@@ -371,12 +371,12 @@ impl World {
     }
 
     fn release(&mut self) {
-        if self.owed.is_empty() {
+        if self.pending.is_empty() {
             return;
         }
-        let chosen = self.random.below(self.owed.len());
-        let number = *self.owed.keys().nth(chosen).expect("counted above");
-        let key = self.owed.remove(&number).expect("found above");
+        let chosen = self.random.below(self.pending.len());
+        let number = *self.pending.keys().nth(chosen).expect("counted above");
+        let key = self.pending.remove(&number).expect("found above");
         let inward = &mut self.inward;
         let out = inward.session.is_connected().then_some(&mut inward.out);
         inward.session.release(key, None, out);
@@ -388,7 +388,7 @@ impl World {
             && self.wires.iter().all(VecDeque::is_empty)
             && self.outward.session.inflight_len() == 0
             && self.outward.session.queue_len() == 0
-            && self.owed.is_empty()
+            && self.pending.is_empty()
     }
 
     fn assert_delivered(&self) {

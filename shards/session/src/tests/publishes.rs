@@ -216,11 +216,11 @@ fn an_acknowledgement_may_come_to_wait_for_more_answers() {
     let mut bench = Bench::persistent(Version::V5);
     let key = bench.routed(AtLeastOnce, 1, 1);
     let waiting = key.expect("it waits");
-    assert!(bench.session.owe_more(waiting, 2));
+    assert!(bench.session.await_more(waiting, 2));
     assert_eq!(bench.release(key, None), b"");
     assert_eq!(bench.release(key, None), b"");
     assert_eq!(bench.release(key, None), ack(PUBACK, 1));
-    assert!(!bench.session.owe_more(waiting, 1));
+    assert!(!bench.session.await_more(waiting, 1));
 }
 
 #[test]
@@ -351,12 +351,12 @@ fn each_of_many_refusals_finds_its_own_repeat() {
 fn subscription_acknowledgements_keep_an_order_of_their_own() {
     let mut bench = Bench::persistent(Version::V5);
     let publish = bench.routed(AtLeastOnce, 9, 1);
-    let mut acknowledge = |packet_id, unsubscribe, owed| {
+    let mut acknowledge = |packet_id, unsubscribe, pending| {
         bench.session.acknowledge_subscription(
             id(packet_id),
             unsubscribe,
             &[1],
-            owed,
+            pending,
             &mut bench.out,
         )
     };
@@ -371,10 +371,10 @@ fn subscription_acknowledgements_keep_an_order_of_their_own() {
 #[test]
 fn a_suback_of_an_earlier_connection_is_not_sent() {
     let mut bench = Bench::persistent(Version::V311);
-    let acknowledge = |bench: &mut Bench, packet_id, owed| {
+    let acknowledge = |bench: &mut Bench, packet_id, pending| {
         bench
             .session
-            .acknowledge_subscription(id(packet_id), false, &[0], owed, &mut bench.out)
+            .acknowledge_subscription(id(packet_id), false, &[0], pending, &mut bench.out)
     };
     let old = acknowledge(&mut bench, 1, 1);
     bench.reconnect(opening(Version::V311));

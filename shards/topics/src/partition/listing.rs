@@ -37,7 +37,7 @@ impl Partition {
             cursor: FIRST_GROUP + u64::from(at),
             filter: &group.full,
             subscribers: group.member_count().into(),
-            elsewhere: group.remote_lanes(),
+            elsewhere: group.remote_streams(),
         }))
     }
 

@@ -79,7 +79,7 @@ impl Partition {
                 Some(at) if !is_known && state.long[at].topic == topic => return self.go_on(at),
                 Some(_) => self.give_up(asker.id),
                 // what a first step finds would be lost again
-                None if goes_on && !is_known && !self.has_place(asker) => {
+                None if goes_on && !is_known && !self.has_slot(asker) => {
                     self.look_up.is_crowded = true;
                     return Step::More { nodes: 0 };
                 }
@@ -92,10 +92,10 @@ impl Partition {
         if self.start(topic, LOOK_UP_NODES) {
             return Step::Last;
         }
-        let has_place = self.has_place(asker);
+        let has_slot = self.has_slot(asker);
         let state = &mut self.look_up;
         let nodes = state.visited;
-        if has_place && (goes_on || !asker.is_patient || !state.is_crowded) {
+        if has_slot && (goes_on || !asker.is_patient || !state.is_crowded) {
             state.is_crowded &= !goes_on;
             state.long.push(Long {
                 asker,
@@ -109,7 +109,7 @@ impl Partition {
         Step::More { nodes }
     }
 
-    fn has_place(&self, asker: Asker) -> bool {
+    fn has_slot(&self, asker: Asker) -> bool {
         let long = self.look_up.long.iter();
         !asker.is_patient || long.filter(|long| long.asker.is_patient).count() < LONG_MAX
     }
@@ -117,7 +117,7 @@ impl Partition {
     /// The asker with that number does not ask again.
     pub fn give_up(&mut self, asker: u64) {
         self.look_up.long.retain(|long| long.asker.id != asker);
-        self.reuse_places();
+        self.reuse_slots();
     }
 
     /// Takes a step of a long look-up.
@@ -145,7 +145,7 @@ impl Partition {
         state.found = long.found;
         state.walk = long.walk;
         state.visited = visited;
-        self.reuse_places();
+        self.reuse_slots();
         Step::Last
     }
 
@@ -196,12 +196,12 @@ impl Partition {
     pub(super) fn filter_went(&mut self) {
         self.look_up.topic.clear();
         self.look_up.changes += 1;
-        self.reuse_places();
+        self.reuse_slots();
     }
 
     /// A look-up that is not over may know the numbers of entries and nodes that have gone since it began, and so may groups
     /// that are still to choose.
-    pub(super) fn reuse_places(&mut self) {
+    pub(super) fn reuse_slots(&mut self) {
         let long = self.look_up.long.iter().map(|long| long.since);
         let walks = self.walks.under_way.iter().map(|walk| walk.since);
         let moment = long.chain(walks).min().unwrap_or(u64::MAX);
@@ -234,7 +234,7 @@ mod tests {
     /// A partition whose client 0 keeps its filters while those of client 1 come and go.
     struct Busy {
         partition: Partition,
-        kept: BTreeSet<String>,
+        stable: BTreeSet<String>,
         others: BTreeSet<String>,
         random: u64,
     }
@@ -247,7 +247,7 @@ mod tests {
         fn new(seed: u64) -> Self {
             let mut busy = Self {
                 partition: Partition::new(ShardId(0), 1, seed, Strategy::RoundRobin),
-                kept: BTreeSet::new(),
+                stable: BTreeSet::new(),
                 others: BTreeSet::new(),
                 random: seed,
             };
@@ -258,7 +258,7 @@ mod tests {
             for _ in 0..40 {
                 let filter = busy.text(&["a", "b", "+", "+"]);
                 busy.subscribe(0, &filter);
-                busy.kept.insert(filter);
+                busy.stable.insert(filter);
             }
             busy
         }
@@ -336,7 +336,7 @@ mod tests {
                         "seed {seed} {name}: twice"
                     );
                     let clients = busy.clients(topic);
-                    for (client, filters) in [(0, &busy.kept), (1, &busy.others)] {
+                    for (client, filters) in [(0, &busy.stable), (1, &busy.others)] {
                         let wanted = any_matches(filters, topic);
                         assert_eq!(clients.contains(&client), wanted, "seed {seed} {name}");
                     }

@@ -62,7 +62,7 @@ impl Partition {
             } else if let Some(entry) = walk.entries.pop() {
                 walk.next = self.filters.entry(entry).groups;
             } else {
-                return self.reuse_places();
+                return self.reuse_slots();
             }
         }
         self.walks.under_way.push(walk);

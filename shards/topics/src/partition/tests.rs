@@ -632,13 +632,13 @@ impl Cluster {
             shard.subscribe(1, "$share/g/+", QOS0);
             let nodes = Nodes::default();
             nodes.set_own(node as u64 + 1);
-            for (lane, members) in [(1 - own, 1), (3, 2), (4, 2)] {
-                if lane > 2 {
-                    let behind = Self::behind(node, lane) as u64 + 1;
-                    nodes.set_behind(ShardId(lane), behind);
+            for (stream, members) in [(1 - own, 1), (3, 2), (4, 2)] {
+                if stream > 2 {
+                    let behind = Self::behind(node, stream) as u64 + 1;
+                    nodes.set_behind(ShardId(stream), behind);
                 }
                 let interest = group("$share/g/+", members, 0, false);
-                shard.partition.apply_interest(ShardId(lane), &interest);
+                shard.partition.apply_interest(ShardId(stream), &interest);
             }
             shard.partition.set_nodes(Arc::new(nodes));
             shard
@@ -646,8 +646,8 @@ impl Cluster {
         Self([0, 1, 2].map(|node| [0, 1].map(|own| shard(node, own))))
     }
 
-    fn behind(node: usize, lane: u8) -> usize {
-        (node + usize::from(lane) - 2) % 3
+    fn behind(node: usize, stream: u8) -> usize {
+        (node + usize::from(stream) - 2) % 3
     }
 
     /// The node and the shard whose member gets what is published on that one.
@@ -921,7 +921,7 @@ fn run(seed: u64, steps: u32) {
         online: [true; CLIENTS],
         remotes: BTreeMap::new(),
     };
-    let mut told: BTreeMap<String, Want> = BTreeMap::new();
+    let mut announced: BTreeMap<String, Want> = BTreeMap::new();
     for client in 0..CLIENTS {
         shard.client(client as u32, false, true);
     }
@@ -1006,13 +1006,13 @@ fn run(seed: u64, steps: u32) {
         }
         for Interest { filter, want } in shard.changes() {
             assert_ne!(
-                told.insert(filter.to_string(), want),
+                announced.insert(filter.to_string(), want),
                 Some(want),
                 "seed {seed} step {step}: told twice"
             );
         }
         if step % 16 == 0 {
-            for (text, want) in &told {
+            for (text, want) in &announced {
                 assert_eq!(*want, model.want(text), "seed {seed} step {step} {text}");
             }
             assert_eq!(shard.partition.len(), model.subs.len());
@@ -1147,7 +1147,7 @@ fn check(shard: &mut Shard, model: &Model, name: &str, publisher: u32, context: 
                 let Some(Want::Group {
                     online,
                     offline,
-                    persistent: told,
+                    persistent: announced,
                 }) = model.remotes.get(&(shard.0, text))
                 else {
                     panic!("{context}: chose a shard without members");
@@ -1160,7 +1160,7 @@ fn check(shard: &mut Shard, model: &Model, name: &str, publisher: u32, context: 
                     },
                     "{context}"
                 );
-                assert_eq!(persistent, *told, "{context}");
+                assert_eq!(persistent, *announced, "{context}");
             }
         }
     }

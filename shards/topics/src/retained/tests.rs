@@ -20,7 +20,7 @@ const fn at(time: u64) -> Stamp {
     Stamp { time, origin: 0 }
 }
 
-fn kept(topics: &[&str]) -> Retained {
+fn retaining(topics: &[&str]) -> Retained {
     let mut retained = Retained::new();
     for topic in topics {
         assert!(retained.set(message(topic, "x", None), at(1)));
@@ -34,7 +34,7 @@ fn what_a_store_gives_back_is_kept_as_if_it_had_been_published() {
     let mut restored = Retained::new();
     let of = |topic: &&str| (message(topic, "x", None), at(1));
     restored.restore(topics.iter().map(of).collect());
-    let mut published = kept(&topics);
+    let mut published = retaining(&topics);
     for retained in [&mut restored, &mut published] {
         assert!(!retained.set(message("a/b", "old", None), at(0)));
         assert!(retained.set(message("b", "", None), at(2)));
@@ -77,7 +77,7 @@ fn found(retained: &Retained, text: &str) -> Vec<String> {
 // [MQTT-3.3.1-5] [MQTT5-3.3.1-5]
 #[test]
 fn the_last_message_of_a_topic_is_kept() {
-    let mut retained = kept(&["a"]);
+    let mut retained = retaining(&["a"]);
     assert!(retained.set(message("a", "second", None), at(2)));
     let (message, stamp) = retained.get(topic("a"), 0).expect("kept");
     assert_eq!((message.payload.as_ref(), stamp), (&b"second"[..], at(2)));
@@ -87,7 +87,7 @@ fn the_last_message_of_a_topic_is_kept() {
 // [MQTT-3.3.1-10] [MQTT-3.3.1-11] [MQTT5-3.3.1-6] [MQTT5-3.3.1-7]
 #[test]
 fn retain_with_empty_payload_clears_topic() {
-    let mut retained = kept(&["a", "b"]);
+    let mut retained = retaining(&["a", "b"]);
     assert!(retained.set(message("a", "", None), at(2)));
     assert!(retained.get(topic("a"), 0).is_none());
     assert!(retained.set(message("never", "", None), at(2)));
@@ -96,7 +96,7 @@ fn retain_with_empty_payload_clears_topic() {
 
 #[test]
 fn growth_is_what_a_message_adds() {
-    let mut retained = kept(&["a"]);
+    let mut retained = retaining(&["a"]);
     for (name, payload, stamp, growth) in [
         ("b", "12", 2, (1, 3)),
         ("a", "12", 2, (0, 1)),
@@ -107,7 +107,7 @@ fn growth_is_what_a_message_adds() {
     ] {
         let new = message(name, payload, None);
         assert_eq!(retained.growth(&new, at(stamp)), growth, "{name} {payload}");
-        let mut after = kept(&["a"]);
+        let mut after = retaining(&["a"]);
         let before = (after.len(), after.bytes());
         after.set(new, at(stamp));
         let grown = (
@@ -136,7 +136,7 @@ fn an_older_message_or_clear_is_refused() {
 
 #[test]
 fn a_message_older_than_the_clear_of_its_topic_stays_away() {
-    let mut retained = kept(&["there"]);
+    let mut retained = retaining(&["there"]);
     for name in ["there", "never"] {
         assert!(retained.set(message(name, "", None), at(5)));
         let older = message(name, "older", None);
@@ -151,7 +151,7 @@ fn a_message_older_than_the_clear_of_its_topic_stays_away() {
 
 #[test]
 fn an_expired_message_is_not_found_and_then_removed() {
-    let mut retained = kept(&["stays/1", "stays/2"]);
+    let mut retained = retaining(&["stays/1", "stays/2"]);
     retained.set(message("goes/1", "x", Some(100)), at(1));
     retained.set(message("goes/2", "x", Some(200)), at(1));
     assert!(retained.get(topic("goes/1"), 99).is_some());
@@ -173,7 +173,7 @@ fn an_expired_message_is_not_found_and_then_removed() {
 
 #[test]
 fn a_sweep_ends_with_the_bytes_that_it_may_remove() {
-    let mut retained = kept(&["stays"]);
+    let mut retained = retaining(&["stays"]);
     for name in ["goes/1", "goes/2", "goes/3"] {
         retained.set(message(name, "four", Some(100)), at(1));
     }
@@ -185,7 +185,7 @@ fn a_sweep_ends_with_the_bytes_that_it_may_remove() {
 
 #[test]
 fn a_sweep_without_anything_that_expires_looks_at_nothing() {
-    let mut retained = kept(&["a", "b"]);
+    let mut retained = retaining(&["a", "b"]);
     retained.set(message("c", "x", Some(1)), at(1));
     retained.set(message("c", "x", None), at(2));
     assert_eq!(retained.expire_step(2, usize::MAX, 10), []);
@@ -194,14 +194,14 @@ fn a_sweep_without_anything_that_expires_looks_at_nothing() {
 
 #[test]
 fn an_exact_filter_finds_its_topic() {
-    let retained = kept(&["a", "a/b", "a/b/c"]);
+    let retained = retaining(&["a", "a/b", "a/b/c"]);
     assert_eq!(found(&retained, "a/b"), ["a/b"]);
     assert_eq!(found(&retained, "b"), [""; 0]);
 }
 
 #[test]
 fn levels_with_bytes_below_the_slash_do_not_hide_what_is_below_a_level() {
-    let retained = kept(&["a", "a!", "a!/b", "a/b", "a/c", "a-b", "a0", "ab/b", " /b"]);
+    let retained = retaining(&["a", "a!", "a!/b", "a/b", "a/c", "a-b", "a0", "ab/b", " /b"]);
     assert_eq!(found(&retained, "a/+"), ["a/b", "a/c"]);
     assert_eq!(found(&retained, "a/#"), ["a", "a/b", "a/c"]);
     assert_eq!(found(&retained, "+/b"), [" /b", "a!/b", "a/b", "ab/b"]);
@@ -209,7 +209,7 @@ fn levels_with_bytes_below_the_slash_do_not_hide_what_is_below_a_level() {
 
 #[test]
 fn empty_levels_are_levels() {
-    let retained = kept(&["/", "//", "/a", "a/", "a//b"]);
+    let retained = retaining(&["/", "//", "/a", "a/", "a//b"]);
     assert_eq!(found(&retained, "+/+"), ["/", "/a", "a/"]);
     assert_eq!(found(&retained, "/+"), ["/", "/a"]);
     assert_eq!(found(&retained, "a/+/b"), ["a//b"]);
@@ -219,7 +219,7 @@ fn empty_levels_are_levels() {
 // [MQTT-4.7.2-1] [MQTT5-4.7.2-1]
 #[test]
 fn first_level_wildcards_do_not_see_dollar_topics() {
-    let retained = kept(&["!", "$SYS/uptime", "$x", "%", "a/uptime"]);
+    let retained = retaining(&["!", "$SYS/uptime", "$x", "%", "a/uptime"]);
     assert_eq!(found(&retained, "#"), ["!", "%", "a/uptime"]);
     assert_eq!(found(&retained, "+/uptime"), ["a/uptime"]);
     assert_eq!(found(&retained, "$SYS/#"), ["$SYS/uptime"]);
@@ -248,7 +248,7 @@ fn what_cannot_match_is_skipped() {
 #[test]
 fn a_page_looks_at_no_more_than_it_may() {
     let topics: Vec<String> = (0..100).map(|number| format!("a/{number}/x")).collect();
-    let retained = kept(&topics.iter().map(String::as_str).collect::<Vec<_>>());
+    let retained = retaining(&topics.iter().map(String::as_str).collect::<Vec<_>>());
     let mut cursor = Cursor::new();
     let mut found = Vec::new();
     assert!(!retained.page(filter("a/+/y"), &mut cursor, 40, 0, &mut found));
@@ -361,7 +361,7 @@ fn what_the_broker_says_of_itself_counts_apart() {
     ] {
         assert_eq!(is_system(topic), expected, "{topic}");
     }
-    let mut retained = kept(&["a", "$SYS/broker/uptime", "$SYS/broker/time"]);
+    let mut retained = retaining(&["a", "$SYS/broker/uptime", "$SYS/broker/time"]);
     assert_eq!((retained.len(), retained.of_clients()), (3, 1));
     let one = message("a", "x", None).size();
     assert_eq!(retained.bytes_of_clients(), one);

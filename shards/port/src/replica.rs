@@ -13,7 +13,7 @@ use crate::superseded::SupersededWills;
 
 /// One for all shards of a node.
 #[derive(Debug, Default)]
-pub struct Copies {
+pub struct ReplicaState {
     /// The time of the newest stamp that this node has given or seen (ns).
     newest: AtomicU64,
     /// Drawn for this process; 0: there is no other node.
@@ -30,7 +30,7 @@ pub struct Copies {
     superseded_wills: SupersededWills,
 }
 
-impl Copies {
+impl ReplicaState {
     /// Of a node by itself, which gives stamps above `newest`.
     #[must_use]
     pub fn new(newest: u64) -> Self {
@@ -94,22 +94,22 @@ impl Copies {
     }
 
     /// The node of a lane gets a copy from now on, or none any more.
-    pub fn set_linked(&self, lane: ShardId, is_linked: bool) {
+    pub fn set_linked(&self, stream: ShardId, is_linked: bool) {
         if is_linked {
-            self.linked.fetch_or(lane.bit(), Ordering::Release);
+            self.linked.fetch_or(stream.bit(), Ordering::Release);
         } else {
-            self.linked.fetch_and(!lane.bit(), Ordering::Release);
+            self.linked.fetch_and(!stream.bit(), Ordering::Release);
         }
     }
 
     /// The node of a lane did not get a copy, though it is there: the next comparison is due.
-    pub fn missed(&self, lane: ShardId) {
-        self.missed.fetch_or(lane.bit(), Ordering::Relaxed);
+    pub fn missed(&self, stream: ShardId) {
+        self.missed.fetch_or(stream.bit(), Ordering::Relaxed);
     }
 
     /// Whether it did not since this was asked last.
-    pub fn take_missed(&self, lane: ShardId) -> bool {
-        self.missed.fetch_and(!lane.bit(), Ordering::Relaxed) & lane.bit() != 0
+    pub fn take_missed(&self, stream: ShardId) -> bool {
+        self.missed.fetch_and(!stream.bit(), Ordering::Relaxed) & stream.bit() != 0
     }
 
     /// Every member has all removals up to that time (ns).
@@ -137,7 +137,7 @@ impl Copies {
 
     /// The id of the will of this process's connection with that number; never 0. The shard and the connection's claim both use it.
     #[must_use]
-    pub fn will_name(&self, connection: u64) -> u64 {
+    pub fn will_id(&self, connection: u64) -> u64 {
         self.origin.wrapping_add(connection).max(1)
     }
 
@@ -172,18 +172,18 @@ mod tests {
 
     #[test]
     fn a_stamp_is_above_all_that_was_seen() {
-        let copies = Copies::new(5);
-        let first = copies.stamp();
+        let replica = ReplicaState::new(5);
+        let first = replica.stamp();
         // by now the wall clock is beyond 2020
         assert!(first.time > 1_577_836_800_000_000_000);
         let ahead = Stamp {
             time: first.time * 2,
             origin: 7,
         };
-        copies.saw(ahead);
-        copies.saw(first);
-        let next = copies.stamp();
+        replica.saw(ahead);
+        replica.saw(first);
+        let next = replica.stamp();
         assert_eq!(next.time, ahead.time + 1);
-        assert!(copies.stamp() > next);
+        assert!(replica.stamp() > next);
     }
 }

@@ -10,7 +10,7 @@ use crate::{Delivery, Held, Session};
 
 /// A message of a session, in its queue or in flight.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Carried {
+pub struct TransferredMessage {
     /// Names it in its session, from 1.
     pub seq: u64,
     /// `None`: PUBREC came, and only the packet id is left.
@@ -21,7 +21,7 @@ pub struct Carried {
     pub packet_id: Option<PacketId>,
 }
 
-impl Carried {
+impl TransferredMessage {
     /// Whether another session may get it: not one of QoS 2 that this one's client may have `[MQTT5-4.8.2-5]`.
     #[must_use]
     pub fn may_go_elsewhere(&self) -> bool {
@@ -31,10 +31,10 @@ impl Carried {
 
 impl Session {
     /// Its messages in the order in which its client gets them: those in flight, then the queue.
-    pub fn carried(&self) -> impl Iterator<Item = Carried> {
+    pub fn transferred_messages(&self) -> impl Iterator<Item = TransferredMessage> {
         let flights = self.outbound.iter();
-        let flights = flights.map(|(id, flight)| flight.carried(id));
-        flights.chain(self.queue.iter().map(Queued::carried))
+        let flights = flights.map(|(id, flight)| flight.to_transferred(id));
+        flights.chain(self.queue.iter().map(Queued::to_transferred))
     }
 
     /// Packet ids of the client's QoS 2 messages that wait for PUBREL.
@@ -48,14 +48,14 @@ impl Session {
         self.next_seq - 1
     }
 
-    /// Takes what [`Session::carried`] gave on another node, in that order. No store is told.
-    pub fn take_carried(&mut self, carried: Carried) {
-        let Carried {
+    /// Takes what [`Session::transferred_messages`] gave on another node, in that order. No store is told.
+    pub fn restore_transferred(&mut self, transferred: TransferredMessage) {
+        let TransferredMessage {
             seq,
             message,
             delivery,
             packet_id,
-        } = carried;
+        } = transferred;
         let released = packet_id.filter(|_| message.is_none());
         let message = message.unwrap_or_else(|| Arc::new(Message::placeholder()));
         self.restore_message(seq, Held::shared(message), delivery, packet_id);

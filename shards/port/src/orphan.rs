@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use crate::calendar::Calendar;
 use crate::handover::{Fate, Filter, SessionCopy};
-use crate::outbox::Parcel;
+use crate::outbox::OutboxEntry;
 use crate::routes::Batch;
 
 /// The stores of all nodes, by their names.
-pub trait Estates: Send + Sync {
+pub trait OrphanedStores: Send + Sync {
     /// A process that runs commits at least once in this time.
     fn pulse_period(&self) -> Duration;
 
@@ -27,12 +27,12 @@ pub trait Estates: Send + Sync {
     ///
     /// # Errors
     /// When it cannot be reached, or there is none of that name.
-    fn open(&self, node: &str) -> io::Result<Box<dyn Estate>>;
+    fn open(&self, node: &str) -> io::Result<Box<dyn OrphanedStore>>;
 }
 
 /// Where messages go that no session of an estate takes.
 #[derive(Clone, Debug)]
-pub struct Onward {
+pub struct ForwardTargets {
     /// Raft id of the heir: it finds members for those of shared groups.
     pub heir: u64,
     /// Of all members but the dead one: one of them has the session that a message is relayed for.
@@ -43,7 +43,7 @@ pub struct Onward {
 
 /// One that is open. A call fails when the store cannot be reached, and one that writes also when somebody has taken the store
 /// over since; then nothing more is to be asked of it.
-pub trait Estate: Send {
+pub trait OrphanedStore: Send {
     /// Its times are by this.
     fn calendar(&self) -> Calendar;
 
@@ -53,14 +53,14 @@ pub trait Estate: Send {
         client_id: &str,
         epoch: u64,
         fate: Fate,
-        onward: &Onward,
+        targets: &ForwardTargets,
     ) -> io::Result<()>;
 
     /// Commits what another node had for the dead one, with its marks, and without what came before.
-    fn receive(&mut self, batch: Batch, onward: &Onward) -> io::Result<()>;
+    fn receive(&mut self, batch: Batch, targets: &ForwardTargets) -> io::Result<()>;
 
     /// What was received goes to the sessions, or is relayed.
-    fn settle(&mut self, onward: &Onward) -> io::Result<()>;
+    fn settle(&mut self, targets: &ForwardTargets) -> io::Result<()>;
 
     /// The subscriptions of a session; `None`: there is no such session.
     fn filters(&mut self, client_id: &str) -> io::Result<Option<Vec<Filter>>>;
@@ -69,5 +69,5 @@ pub trait Estate: Send {
     fn copy(&mut self, client_id: &str, cut: u64, is_whole: bool) -> io::Result<SessionCopy>;
 
     /// The first page of the outbox for a peer, once `delivered` have left it.
-    fn parcels(&mut self, peer: u64, delivered: &[Parcel]) -> io::Result<Vec<Parcel>>;
+    fn parcels(&mut self, peer: u64, delivered: &[OutboxEntry]) -> io::Result<Vec<OutboxEntry>>;
 }

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use tokio::sync::oneshot;
 
 /// Callers that prove themselves at a time.
-pub(crate) const PLACES_MAX: usize = 64;
+pub(crate) const HANDSHAKE_SLOTS_MAX: usize = 64;
 
 /// The places at one of a node's doors.
 ///
@@ -16,42 +16,42 @@ pub(crate) const PLACES_MAX: usize = 64;
 /// for milliseconds, so the oldest is one who only holds it; and nodes may share an address, with each other and with a
 /// stranger.
 #[derive(Clone, Debug, Default)]
-pub struct Places(Arc<Mutex<Vec<Taken>>>);
+pub struct HandshakeSlots(Arc<Mutex<Vec<Taken>>>);
 
 #[derive(Debug)]
 struct Taken {
     by: IpAddr,
     /// Says nothing; without it the place is lost.
-    place: oneshot::Sender<Infallible>,
+    slot: oneshot::Sender<Infallible>,
 }
 
 /// One of them.
 #[derive(Debug)]
-pub struct Place(oneshot::Receiver<Infallible>);
+pub struct HandshakeSlot(oneshot::Receiver<Infallible>);
 
-impl Places {
+impl HandshakeSlots {
     /// For a caller from this address.
     #[must_use]
-    pub fn take(&self, from: IpAddr) -> Place {
-        let (place, taken_away) = oneshot::channel();
-        let by = whose(from);
+    pub fn take(&self, from: IpAddr) -> HandshakeSlot {
+        let (slot, taken_away) = oneshot::channel();
+        let by = address_group(from);
         let mut taken = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        taken.retain(|taken| !taken.place.is_closed());
-        taken.push(Taken { by, place });
-        if taken.len() > PLACES_MAX {
-            let places_of = |at: &usize| {
+        taken.retain(|taken| !taken.slot.is_closed());
+        taken.push(Taken { by, slot });
+        if taken.len() > HANDSHAKE_SLOTS_MAX {
+            let slots_of = |at: &usize| {
                 let by = taken[*at].by;
                 taken.iter().filter(|taken| taken.by == by).count()
             };
             // of equal ones it is the last that is found
-            let oldest_of_most = (0..taken.len()).rev().max_by_key(places_of);
+            let oldest_of_most = (0..taken.len()).rev().max_by_key(slots_of);
             taken.remove(oldest_of_most.expect("there are some"));
         }
-        Place(taken_away)
+        HandshakeSlot(taken_away)
     }
 }
 
-impl Place {
+impl HandshakeSlot {
     /// What the caller's proof comes to, and gives the place back; `None`: it was lost before.
     pub async fn prove<T>(self, proof: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
@@ -63,7 +63,7 @@ impl Place {
 }
 
 /// Who is counted for an address: the whole /64 in IPv6, which usually is one customer's.
-fn whose(address: IpAddr) -> IpAddr {
+fn address_group(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => {
             let [a, b, c, d, ..] = address.segments();
@@ -77,8 +77,8 @@ fn whose(address: IpAddr) -> IpAddr {
 mod tests {
     use super::*;
 
-    fn is_lost(place: &mut Place) -> bool {
-        place.0.try_recv() == Err(oneshot::error::TryRecvError::Closed)
+    fn is_lost(slot: &mut HandshakeSlot) -> bool {
+        slot.0.try_recv() == Err(oneshot::error::TryRecvError::Closed)
     }
 
     fn v4(host: u8) -> IpAddr {
@@ -87,10 +87,12 @@ mod tests {
 
     #[test]
     fn who_has_most_places_loses_the_oldest_of_them() {
-        let places = Places::default();
-        let mut peer = places.take(v4(1));
-        let mut stranger: Vec<_> = (1..PLACES_MAX).map(|_| places.take(v4(2))).collect();
-        let mut next = places.take(v4(3));
+        let slots = HandshakeSlots::default();
+        let mut peer = slots.take(v4(1));
+        let mut stranger: Vec<_> = (1..HANDSHAKE_SLOTS_MAX)
+            .map(|_| slots.take(v4(2)))
+            .collect();
+        let mut next = slots.take(v4(3));
         let lost: Vec<_> = stranger.iter_mut().map(is_lost).collect();
         assert_eq!(lost.iter().position(|is_lost| *is_lost), Some(0));
         assert_eq!(lost.iter().filter(|is_lost| **is_lost).count(), 1);
@@ -100,21 +102,24 @@ mod tests {
 
     #[test]
     fn a_place_that_was_given_back_is_free() {
-        let places = Places::default();
-        let mut first = places.take(v4(1));
-        for _ in 0..2 * PLACES_MAX {
-            drop(places.take(v4(1)));
+        let slots = HandshakeSlots::default();
+        let mut first = slots.take(v4(1));
+        for _ in 0..2 * HANDSHAKE_SLOTS_MAX {
+            drop(slots.take(v4(1)));
         }
         assert!(!is_lost(&mut first));
     }
 
     #[test]
     fn all_addresses_of_a_customer_are_one() {
-        let places = Places::default();
-        let mut peer = places.take(v4(1));
+        let slots = HandshakeSlots::default();
+        let mut peer = slots.take(v4(1));
         let address = |host: u16| Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, host).into();
-        let _stranger: Vec<_> = (0..100).map(|host| places.take(address(host))).collect();
+        let _stranger: Vec<_> = (0..100).map(|host| slots.take(address(host))).collect();
         assert!(!is_lost(&mut peer));
-        assert_eq!(whose("::ffff:10.0.0.1".parse().expect("an address")), v4(1));
+        assert_eq!(
+            address_group("::ffff:10.0.0.1".parse().expect("an address")),
+            v4(1)
+        );
     }
 }
