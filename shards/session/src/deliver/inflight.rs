@@ -1,0 +1,530 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A session's in-flight window: messages that have a packet id, their acknowledgements, and their redelivery on a new
+//! connection (sections 4.3, 4.4, 4.9).
+
+use corqtt_codec::{PacketId, QoS, ReasonCode, encode_ack};
+
+use super::{Delivered, Extra, Grant, Unsent, remaining_secs};
+use crate::drops::{DropReason, Drops};
+use crate::held::Held;
+use crate::inbound::Violation;
+use crate::journal::{Delivery, Effect};
+use crate::outgoing::{Frame, Outgoing, Receipt};
+use crate::packet_ids::next_id;
+use crate::transfer::TransferredMessage;
+use crate::{Limits, Now, Output, Session};
+
+const PUBREL: u8 = 6;
+
+/// A message that a session has begun to send.
+#[derive(Debug)]
+pub(crate) struct Flight {
+    /// `None` once PUBREC came: only the packet id is left `[MQTT-4.3.3-1]`, or where nobody will need it again.
+    pub(super) message: Option<Held>,
+    pub(super) extra: Extra,
+    pub(super) qos: QoS,
+    pub(super) retain: bool,
+    pub(super) step: Step,
+    /// Its name in the session, and in the store.
+    pub(crate) seq: u64,
+    pub(super) receipt: Receipt,
+}
+
+/// How far a message in flight is.
+///
+/// ```text
+///  on one connection:    Published ──PUBREC──► Released ──PUBCOMP──►
+///                          │   ▲                │
+///  a new connection:       ▼   │ resent         ▼         resent
+///                       PublishDue           ReleaseDue ─────────► ReleasedAgain ──PUBCOMP──►
+///                          └───────────PUBREC───────────────────────────▲
+/// ```
+///
+/// Where a store keeps the session, QoS 2 begins with `Committing`, then `FirstDue`; PUBREC leads to `Releasing` (or
+/// `ReleasingAgain`) first, and PUBCOMP to `Freeing`: each until the store has it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Step {
+    /// The packet id is not kept yet.
+    Committing,
+    /// PUBLISH is to be sent for the first time.
+    FirstDue,
+    /// PUBLISH is to be sent again.
+    PublishDue,
+    /// PUBLISH was sent on this connection.
+    Published,
+    /// PUBLISH was sent on this connection, PUBREC came and is not kept yet.
+    Releasing,
+    /// The same, but PUBLISH was sent on an earlier one.
+    ReleasingAgain,
+    /// PUBLISH and PUBREL were sent on this connection.
+    Released,
+    /// PUBREL is to be sent again.
+    ReleaseDue,
+    /// PUBREL was sent on this connection, PUBLISH on an earlier one.
+    ReleasedAgain,
+    /// PUBCOMP came; that the packet id is free is not kept yet.
+    Freeing,
+}
+
+impl Step {
+    /// It counts against the client's Receive Maximum: its PUBLISH was sent on this connection (section 4.9 of 5.0).
+    const fn counts(self) -> bool {
+        matches!(self, Self::Published | Self::Releasing | Self::Released)
+    }
+
+    /// Its PUBLISH was sent, on whatever connection, and its exchange is not over.
+    const fn was_sent(self) -> bool {
+        !matches!(self, Self::Committing | Self::FirstDue | Self::Freeing)
+    }
+
+    const fn is_released(self) -> bool {
+        matches!(
+            self,
+            Self::Released | Self::ReleaseDue | Self::ReleasedAgain
+        )
+    }
+}
+
+impl Flight {
+    pub(crate) fn to_transferred(&self, id: PacketId) -> TransferredMessage {
+        TransferredMessage {
+            seq: self.seq,
+            message: self.message.as_ref().map(Held::to_shared),
+            delivery: self.extra.delivery(self.qos, self.retain),
+            packet_id: Some(id),
+        }
+    }
+
+    /// A new connection has been sent nothing yet; whether PUBREL is what it must be sent
+    /// `[MQTT5-4.3.3-5] [MQTT5-4.3.3-6]`.
+    pub(crate) fn resume(&mut self) -> bool {
+        self.step = match self.step {
+            Step::PublishDue | Step::Published => Step::PublishDue,
+            Step::Released | Step::ReleaseDue | Step::ReleasedAgain => Step::ReleaseDue,
+            Step::Releasing | Step::ReleasingAgain => Step::ReleasingAgain,
+            step @ (Step::Committing | Step::FirstDue | Step::Freeing) => step,
+        };
+        self.step == Step::ReleaseDue
+    }
+
+    pub(crate) fn restored(seq: u64, message: Held, delivery: Delivery) -> Self {
+        Self {
+            message: Some(message),
+            qos: delivery.qos,
+            retain: delivery.retain,
+            extra: delivery.into(),
+            step: Step::PublishDue,
+            seq,
+            receipt: Receipt::default(),
+        }
+    }
+
+    /// PUBREC had come when a store kept it.
+    pub(crate) fn release(&mut self) {
+        self.message = None;
+        self.extra = Extra::default();
+        self.step = Step::ReleaseDue;
+    }
+
+    pub(crate) fn into_unsent(self) -> Option<Unsent> {
+        // [MQTT5-4.8.2-5] a started QoS 2 message stays with its member
+        let begun = !matches!(self.step, Step::Committing | Step::FirstDue);
+        let group = self.extra.group;
+        Some(Unsent {
+            message: self.message?,
+            seq: self.seq,
+            group: group.filter(|_| self.qos == QoS::AtLeastOnce || !begun),
+            receipt: self.receipt,
+            ids: self.extra.ids,
+            qos: self.qos,
+            retain: self.retain,
+        })
+    }
+
+    pub(crate) fn is_shared(&self) -> bool {
+        self.extra.group.is_some()
+    }
+}
+
+impl Session {
+    /// One more PUBLISH stays within the client's Receive Maximum `[MQTT5-3.3.4-9] [MQTT5-4.9.0-2]`.
+    #[inline]
+    fn may_resend(&self, limits: &Limits) -> bool {
+        self.unacked < self.receive_maximum.min(limits.inflight_max)
+    }
+
+    /// The same for a new message, which takes a packet id too: one is free then, since there are 65,535.
+    #[inline]
+    pub(super) fn may_begin(&self, limits: &Limits) -> bool {
+        self.unacked < self.receive_maximum
+            && self.outbound.len() < usize::from(limits.inflight_max)
+    }
+
+    /// The next message of the queue is of QoS 2 and may be given its packet id, which a store keeps before PUBLISH is
+    /// written. One of QoS 1 behind such lines up with them, or each change of QoS would take a commit of its own; a shared
+    /// group's stays where another member can get it. Not while an earlier connection's messages are still to be resent.
+    #[inline]
+    pub(super) fn may_commit(&self, limits: &Limits) -> bool {
+        self.durable
+            && self.connected
+            && self.resend == self.fresh
+            && usize::from(self.unacked) + self.fresh < usize::from(self.receive_maximum)
+            && self.outbound.len() < usize::from(limits.inflight_max)
+            && self.queue.front().is_some_and(|queued| {
+                queued.qos == QoS::ExactlyOnce || self.fresh > 0 && !queued.is_shared()
+            })
+    }
+
+    /// Gives the next message of the queue its packet id, unless it has expired `[MQTT5-3.3.2-5]`: then it goes, and that is
+    /// false.
+    pub(super) fn commit_unless_expired(&mut self, drops: &mut Drops, now: Now) -> bool {
+        let is_alive = self.drop_expired(1, drops, now) == 0;
+        if is_alive {
+            self.commit_next();
+        }
+        is_alive
+    }
+
+    /// Gives the next message of the queue its packet id.
+    pub(super) fn commit_next(&mut self) {
+        let Some(queued) = self.pop_queue() else {
+            return;
+        };
+        let id = self.free_packet_id();
+        let waits = queued.qos == QoS::ExactlyOnce;
+        if let Some(journal) = self.journal() {
+            journal.begun(queued.seq, id);
+            if waits {
+                journal.after(Effect::Publish(id));
+            }
+        }
+        let flight = Flight {
+            message: Some(queued.message),
+            extra: queued.extra,
+            qos: queued.qos,
+            retain: queued.retain,
+            step: if waits {
+                Step::Committing
+            } else {
+                Step::FirstDue
+            },
+            seq: queued.seq,
+            receipt: queued.receipt,
+        };
+        self.outbound.push(id, flight);
+        self.next_packet_id = next_id(id);
+        self.resend += 1;
+        self.fresh += 1;
+    }
+
+    /// The changes that came with it are kept: a PUBREL is written to `out` (that of its connection, `None` without
+    /// one), a PUBLISH is sent by the next [`Session::pump`], a packet id is free.
+    pub fn apply(&mut self, effect: Effect, out: Option<&mut Output>) {
+        let (Effect::Publish(id) | Effect::Release(id) | Effect::Free(id)) = effect;
+        let Some(flight) = self.outbound.get_mut(id) else {
+            return;
+        };
+        match (effect, flight.step) {
+            (Effect::Publish(_), Step::Committing) => flight.step = Step::FirstDue,
+            (Effect::Free(_), Step::Freeing) => _ = self.outbound.remove(id),
+            (Effect::Release(_), Step::Releasing | Step::ReleasingAgain) => {
+                let Some(out) = out.filter(|_| self.connected) else {
+                    flight.step = Step::ReleaseDue;
+                    return;
+                };
+                flight.step = match flight.step {
+                    Step::Releasing => Step::Released,
+                    _ => Step::ReleasedAgain,
+                };
+                // [MQTT-4.6.0-4] [MQTT5-4.6.0-4] effects come in the order of the PUBRECs
+                let version = self.version;
+                encode_ack(PUBREL, id, ReasonCode::SUCCESS, version, out.bytes_mut());
+            }
+            // it has ended meanwhile
+            _ => {}
+        }
+    }
+
+    /// The next packet id that no message in flight has `[MQTT-2.3.1-4] [MQTT5-2.2.1-4] [MQTT-4.3.2-1]
+    /// [MQTT-4.3.3-1] [MQTT5-4.3.2-1] [MQTT5-4.3.3-1]`. It stays the next until it is used, so that ids run on without
+    /// gaps.
+    #[inline]
+    pub(super) fn free_packet_id(&mut self) -> PacketId {
+        debug_assert!(self.outbound.len() < 65_535);
+        while self.outbound.contains(self.next_packet_id) {
+            self.next_packet_id = next_id(self.next_packet_id);
+        }
+        self.next_packet_id
+    }
+
+    /// A PUBLISH with this id was written: unacknowledged from now on
+    /// `[MQTT-4.3.2-1] [MQTT-4.3.3-1] [MQTT5-4.3.2-3] [MQTT5-4.3.3-3]`.
+    #[inline]
+    pub(super) fn begin(&mut self, id: PacketId, flight: Flight) {
+        self.outbound.push(id, flight);
+        self.unacked += 1;
+        self.next_packet_id = next_id(id);
+    }
+
+    /// The same for what an earlier connection began, if there is any.
+    pub(super) fn wants_resend(&mut self, limits: &Limits) -> Option<bool> {
+        let may_resend = self.may_resend(limits);
+        // PUBREL needs no room [MQTT5-3.3.4-10] [MQTT5-4.9.0-3]
+        let releases_due = self.releases_due;
+        let (_, flight) = self.outbound.oldest_of_last(&mut self.resend)?;
+        Some(match flight.step {
+            Step::Committing => releases_due || self.may_commit(limits),
+            Step::PublishDue | Step::FirstDue => may_resend || releases_due,
+            _ => true,
+        })
+    }
+
+    /// Resends the oldest message that this connection has not been sent; only a new connection has such
+    /// `[MQTT5-4.4.0-1]`. `None`: it must wait. True: a PUBLISH.
+    pub(super) fn resend_next(
+        &mut self,
+        may_read: impl Fn(&Self, &str) -> bool,
+        out: &mut Output,
+        frame: &mut Frame,
+        limits: &Limits,
+        drops: &mut Drops,
+        now: Now,
+    ) -> Option<bool> {
+        let may_resend = self.may_resend(limits);
+        let Some((id, flight)) = self.outbound.oldest_of_last(&mut self.resend) else {
+            return Some(false);
+        };
+        let first = flight.step == Step::FirstDue;
+        let may_be_known = !first && flight.qos == QoS::ExactlyOnce;
+        match flight.step {
+            Step::Committing => return self.send_releases(out),
+            Step::PublishDue | Step::FirstDue if !may_resend => return self.send_releases(out),
+            Step::PublishDue | Step::FirstDue => {}
+            Step::ReleaseDue => {
+                flight.step = Step::ReleasedAgain;
+                self.resend -= 1;
+                let version = self.version;
+                encode_ack(PUBREL, id, ReasonCode::SUCCESS, version, out.bytes_mut());
+                return Some(false);
+            }
+            // its PUBREC came before its turn
+            Step::Published
+            | Step::Releasing
+            | Step::ReleasingAgain
+            | Step::Released
+            | Step::ReleasedAgain
+            | Step::Freeing => {
+                self.resend -= 1;
+                return Some(false);
+            }
+        }
+        self.resend -= 1;
+        self.fresh -= usize::from(first && self.fresh > 0);
+        let (qos, retain, extra) = (flight.qos, flight.retain, flight.extra.clone());
+        let seq = flight.seq;
+        let Some(message) = flight.message.clone() else {
+            debug_assert!(false, "a session that is resumed kept its messages");
+            self.outbound.remove(id);
+            return Some(false);
+        };
+        let expires_at_ms = message.as_ref().expires_at_ms;
+        let mut expiry_secs = expires_at_ms.and_then(|at_ms| remaining_secs(at_ms, now));
+        if expires_at_ms.is_some() && expiry_secs.is_none() {
+            if first && expires_at_ms != Some(corqtt_codec::EXPIRES_AT_ONCE) {
+                // [MQTT5-3.3.2-5] it has its packet id, but the client has seen nothing of it
+                self.finish(id);
+                drops.count(DropReason::Expired);
+                return Some(false);
+            }
+            // [MQTT5-4.3.3-7] delivery had begun, so expiry no longer ends it
+            expiry_secs = Some(0);
+        }
+        flight.step = Step::Published;
+        let mut outgoing = Outgoing::new(message.as_ref(), frame);
+        let grant = Grant {
+            qos,
+            retain,
+            ids: extra.ids(),
+            group: None,
+        };
+        // [MQTT-3.3.1-1] [MQTT5-3.3.1-1] DUP on every redelivery
+        let sent = if may_read(self, message.as_ref().topic.as_str()) {
+            self.send(
+                &mut outgoing,
+                &grant,
+                qos,
+                Some(id),
+                !first,
+                expiry_secs,
+                out,
+                limits,
+                drops,
+            )
+        } else {
+            drops.count(DropReason::NotAuthorized);
+            Delivered::Dropped(DropReason::NotAuthorized)
+        };
+        if sent == Delivered::Sent {
+            self.unacked += 1;
+            return Some(true);
+        }
+        // [MQTT5-3.1.2-25] too large for this connection, or forbidden to it: as if it had been completed
+        if may_be_known {
+            // the client may hold it since an earlier connection, and its id until PUBREL comes
+            if let Some(flight) = self.outbound.get_mut(id) {
+                flight.step = Step::PublishDue;
+            }
+            let settled = self.handle_pubrec(id, ReasonCode::SUCCESS, out, drops);
+            debug_assert!(settled.is_ok(), "a QoS 2 message that is in flight");
+        } else {
+            self.outbound.remove(id);
+            self.note_dequeued(seq);
+        }
+        Some(false)
+    }
+
+    /// Every PUBREL that this connection has still to be sent: they do not wait behind a PUBLISH for which the client
+    /// has no place `[MQTT5-3.3.4-10] [MQTT5-4.9.0-3]`. All at once, since it happens once in a connection and each is
+    /// four bytes. `None`: there was none.
+    fn send_releases(&mut self, out: &mut Output) -> Option<bool> {
+        if !std::mem::take(&mut self.releases_due) {
+            return None;
+        }
+        let version = self.version;
+        for (id, flight) in self.outbound.iter_mut() {
+            if flight.step == Step::ReleaseDue {
+                flight.step = Step::ReleasedAgain;
+                encode_ack(PUBREL, id, ReasonCode::SUCCESS, version, out.bytes_mut());
+            }
+        }
+        Some(false)
+    }
+
+    /// PUBACK: the message is the client's, or refused by it, and not sent again to anybody `[MQTT5-4.4.0-2]
+    /// [MQTT5-4.8.2-6]`. Unknown ids are ignored: PUBACK has no answer to carry 0x92. The receipt that the message came
+    /// with; `None`: there was no such message.
+    ///
+    /// # Errors
+    /// [`Violation`] if the message with this id is of QoS 2.
+    #[inline]
+    pub fn handle_puback(
+        &mut self,
+        id: PacketId,
+        reason: ReasonCode,
+        drops: &mut Drops,
+    ) -> Result<Option<Receipt>, Violation> {
+        let Some(outbound) = self.outbound.if_used() else {
+            return Ok(None);
+        };
+        let Some(position) = outbound.position(id) else {
+            return Ok(None);
+        };
+        match outbound.at(position) {
+            Some(flight) if flight.qos == QoS::AtLeastOnce && flight.step.was_sent() => {}
+            Some(flight) if flight.step.was_sent() => return Err(OTHER_ACK),
+            _ => return Ok(None),
+        }
+        if reason.is_error() {
+            drops.count(DropReason::RefusedByClient);
+        }
+        Ok(self.finish_at(position))
+    }
+
+    /// The packet id is free again.
+    fn finish(&mut self, id: PacketId) -> Option<Receipt> {
+        self.finish_at(self.outbound.position(id)?)
+    }
+
+    #[inline]
+    fn finish_at(&mut self, position: usize) -> Option<Receipt> {
+        let flight = self.outbound.if_used()?.remove_at(position)?;
+        if flight.step.counts() {
+            self.unacked -= 1;
+        }
+        self.note_dequeued(flight.seq);
+        Some(flight.receipt)
+    }
+
+    /// PUBREC: on success the message is the client's and PUBREL follows `[MQTT-4.3.3-1] [MQTT5-4.3.3-4]`; on an
+    /// error the exchange is over `[MQTT5-4.4.0-2] [MQTT5-4.8.2-6]`.
+    ///
+    /// # Errors
+    /// [`Violation`] if the message with this id is of QoS 1.
+    pub fn handle_pubrec(
+        &mut self,
+        id: PacketId,
+        reason: ReasonCode,
+        out: &mut Output,
+        drops: &mut Drops,
+    ) -> Result<(), Violation> {
+        let answer = match self.outbound.get_mut(id) {
+            Some(flight) if flight.qos == QoS::ExactlyOnce && flight.step.was_sent() => {
+                if reason.is_error() {
+                    drops.count(DropReason::RefusedByClient);
+                    self.finish(id);
+                    return Ok(());
+                }
+                flight.message = None;
+                flight.extra = Extra::default();
+                let seq = flight.seq;
+                let step = match flight.step {
+                    // PUBREL will come
+                    Step::Releasing | Step::ReleasingAgain => return Ok(()),
+                    // [MQTT5-4.3.3-5] [MQTT5-4.3.3-6] unacknowledged until PUBCOMP, and no PUBLISH any more
+                    Step::Published if self.durable => Step::Releasing,
+                    Step::PublishDue if self.durable => Step::ReleasingAgain,
+                    Step::Published | Step::Released => Step::Released,
+                    // what was due is settled by the PUBREL below
+                    _ => Step::ReleasedAgain,
+                };
+                flight.step = step;
+                if matches!(step, Step::Releasing | Step::ReleasingAgain) {
+                    if let Some(journal) = self.journal() {
+                        journal.released(seq);
+                        journal.after(Effect::Release(id));
+                    }
+                    return Ok(());
+                }
+                ReasonCode::SUCCESS
+            }
+            Some(flight) if flight.step.was_sent() => return Err(OTHER_ACK),
+            _ if reason.is_error() => return Ok(()),
+            // [MQTT5-3.6.2-1] section 3.6.2.1: the id is not known
+            _ => ReasonCode::PACKET_IDENTIFIER_NOT_FOUND,
+        };
+        // [MQTT-2.3.1-6] [MQTT5-2.2.1-5] the id is the same; [MQTT-4.6.0-4] [MQTT5-4.6.0-4] at once, so in the order of the
+        // PUBRECs
+        encode_ack(PUBREL, id, answer, self.version, out.bytes_mut());
+        Ok(())
+    }
+
+    /// PUBCOMP: the packet id is free, once that is kept. Whether there was such a message.
+    ///
+    /// # Errors
+    /// [`Violation`] if the message with this id has had no PUBREL.
+    pub fn handle_pubcomp(&mut self, id: PacketId) -> Result<bool, Violation> {
+        let flight = match self.outbound.get_mut(id) {
+            Some(flight) if flight.step.is_released() => flight,
+            Some(flight) if flight.step.was_sent() => return Err(OTHER_ACK),
+            _ => return Ok(false),
+        };
+        if !self.durable {
+            return Ok(self.finish(id).is_some());
+        }
+        let (seq, counted) = (flight.seq, flight.step.counts());
+        flight.step = Step::Freeing;
+        self.unacked -= u16::from(counted);
+        if let Some(journal) = self.journal() {
+            journal.dequeued(seq);
+            journal.after(Effect::Free(id));
+        }
+        Ok(true)
+    }
+}
+
+/// `[MQTT-4.8.0-1] [MQTT5-4.13.1-1]` An id that is in flight, in another exchange or another step of it; unknown ids are
+/// none (sections 3.6.2.1 and 4.3.3 of 5.0).
+const OTHER_ACK: Violation = Violation::new(
+    ReasonCode::PROTOCOL_ERROR,
+    "an acknowledgement of another kind than its message has next",
+);

@@ -1,0 +1,279 @@
+// SPDX-License-Identifier: Apache-2.0
+//! A session's queue: QoS 1 and 2 messages that have no packet id yet, and what a full queue does.
+
+use std::sync::Arc;
+
+use corqtt_codec::{MessageRef, QoS};
+
+use super::{Delivered, Extra, Grant, Unsent, remaining_secs};
+use crate::drops::{DropReason, Drops};
+use crate::held::{ENTRY_BYTES, Held};
+use crate::journal::Delivery;
+use crate::outgoing::{Outgoing, Receipt};
+use crate::session::{Filled, Fullness};
+use crate::transfer::TransferredMessage;
+use crate::{Limits, Now, QueueFull, Session};
+
+/// A queue keeps room for so many messages.
+const QUEUE_ROOM_MIN: usize = 64;
+/// Expired messages that a new one may push out of a full queue.
+const EXPIRED_MAX: usize = 64;
+
+/// A message that waits in a session's queue.
+#[derive(Debug)]
+pub(crate) struct Queued {
+    pub(super) message: Held,
+    pub(super) extra: Extra,
+    /// What it counts in its queue (bytes): a hundred thousand messages take long to look at.
+    size: u32,
+    pub(super) qos: QoS,
+    pub(super) retain: bool,
+    /// Its name in the session, and in the store.
+    pub(crate) seq: u64,
+    pub(super) receipt: Receipt,
+}
+
+const _: () = assert!(size_of::<Queued>() == 64);
+
+/// What a message counts in a queue, with the identifiers that go with it. Both are bounded by the largest packets.
+fn queued_bytes(message: &MessageRef<'_>, ids: &[u32]) -> usize {
+    message.size() + size_of_val(ids)
+}
+
+impl From<Unsent> for Queued {
+    fn from(unsent: Unsent) -> Self {
+        let extra = Extra {
+            ids: unsent.ids,
+            group: unsent.group,
+        };
+        Self {
+            size: queued_bytes(&unsent.message.as_ref(), extra.ids()) as u32,
+            message: unsent.message,
+            extra,
+            qos: unsent.qos,
+            retain: unsent.retain,
+            seq: unsent.seq,
+            receipt: unsent.receipt,
+        }
+    }
+}
+
+impl Queued {
+    pub(crate) fn to_transferred(&self) -> TransferredMessage {
+        TransferredMessage {
+            seq: self.seq,
+            message: Some(self.message.to_shared()),
+            delivery: self.extra.delivery(self.qos, self.retain),
+            packet_id: None,
+        }
+    }
+
+    pub(crate) fn into_unsent(self) -> Unsent {
+        Unsent {
+            message: self.message,
+            seq: self.seq,
+            group: self.extra.group,
+            receipt: self.receipt,
+            ids: self.extra.ids,
+            qos: self.qos,
+            retain: self.retain,
+        }
+    }
+
+    pub(crate) fn message(&self) -> MessageRef<'_> {
+        self.message.as_ref()
+    }
+
+    pub(crate) const fn size(&self) -> usize {
+        self.size as usize
+    }
+
+    pub(crate) fn restored(seq: u64, message: Held, delivery: Delivery) -> Self {
+        let ids = delivery.ids.as_deref().unwrap_or_default();
+        Self {
+            size: queued_bytes(&message.as_ref(), ids) as u32,
+            message,
+            qos: delivery.qos,
+            retain: delivery.retain,
+            extra: delivery.into(),
+            seq,
+            receipt: Receipt::default(),
+        }
+    }
+
+    /// The shared group that chose this member for it (full filter).
+    pub(crate) const fn group(&self) -> Option<&Arc<str>> {
+        self.extra.group.as_ref()
+    }
+
+    pub(crate) fn is_shared(&self) -> bool {
+        self.extra.group.is_some()
+    }
+}
+
+impl Session {
+    /// `[MQTT-3.1.2-5]` also for a client that is away.
+    pub(super) fn enqueue(
+        &mut self,
+        outgoing: &mut Outgoing<'_>,
+        grant: &Grant<'_>,
+        qos: QoS,
+        limits: &Limits,
+        drops: &mut Drops,
+        now: Now,
+    ) -> Delivered {
+        if self.over {
+            drops.count(DropReason::SessionEnded);
+            return Delivered::Dropped(DropReason::SessionEnded);
+        }
+        let size = queued_bytes(&outgoing.message, grant.ids);
+        if limits.memory_full || self.queue_is_full(size, limits) {
+            // they make no room by themselves while the client is away
+            self.drop_expired(EXPIRED_MAX, drops, now);
+        }
+        if self.filled == Filled::Never
+            && let Some(by) = self.full_by(size, limits)
+        {
+            self.filled = Filled::Unreported(by);
+        }
+        // what cannot be refused
+        let is_taken = outgoing.accepted
+            && limits.queue_full == QueueFull::Reject
+            && !self.queue_holds(size, limits, 2);
+        if limits.memory_full
+            && !is_taken
+            && let Some(refused) = self.make_room(size, limits, drops)
+        {
+            return refused;
+        }
+        let never_fits = limits.queue_bytes_max > 0 && size > limits.queue_bytes_max;
+        while !is_taken && self.queue_is_full(size, limits) {
+            match limits.queue_full {
+                // what could not make room for it must not go for it
+                QueueFull::DropOldest if !never_fits => {
+                    self.drop_oldest();
+                    drops.count(DropReason::QueueFullOldest);
+                }
+                QueueFull::DropOldest | QueueFull::DropNew => {
+                    drops.count(DropReason::QueueFullNew);
+                    return Delivered::Dropped(DropReason::QueueFullNew);
+                }
+                QueueFull::Reject => {
+                    drops.count(DropReason::QueueFullRejected);
+                    return Delivered::Dropped(DropReason::QueueFullRejected);
+                }
+                QueueFull::Disconnect => {
+                    drops.count(DropReason::QueueFullNew);
+                    return Delivered::Disconnect;
+                }
+            }
+        }
+        // [MQTT-4.5.0-1] [MQTT5-4.5.0-1] the session has it, connected or not
+        self.queue_bytes += size;
+        let seq = self.note_enqueued(outgoing, grant, qos);
+        let message = outgoing.hold();
+        self.queue.push_back(Queued {
+            message,
+            extra: Extra::of(grant),
+            size: size as u32,
+            qos,
+            retain: grant.retain,
+            seq,
+            receipt: outgoing.receipt,
+        });
+        Delivered::Queued
+    }
+
+    /// Once, when the queue was full for the first time, so that messages go as [`QueueFull`] says: the setting that it
+    /// reached.
+    #[inline]
+    pub fn has_filled(&mut self) -> Option<&'static str> {
+        let Filled::Unreported(by) = self.filled else {
+            return None;
+        };
+        self.filled = Filled::Reported;
+        Some(by.setting())
+    }
+
+    /// Messages at the front of the queue that have expired go, at most so many `[MQTT5-3.3.2-5]`. Returns how many.
+    pub fn drop_expired(&mut self, max: usize, drops: &mut Drops, now: Now) -> usize {
+        for dropped in 0..max {
+            let first = self.queue.front();
+            let expires_at_ms = first.and_then(|queued| queued.message().expires_at_ms);
+            if expires_at_ms.is_none_or(|at_ms| remaining_secs(at_ms, now).is_some()) {
+                return dropped;
+            }
+            self.drop_oldest();
+            drops.count(DropReason::Expired);
+        }
+        max
+    }
+
+    /// The oldest message of the queue goes. False: there is none.
+    pub(super) fn drop_oldest(&mut self) -> bool {
+        let Some(queued) = self.pop_queue() else {
+            return false;
+        };
+        self.note_unreceived(queued.seq, queued.receipt);
+        true
+    }
+
+    /// The node's memory is full, and so is every queue: at most as much comes in as goes.
+    fn make_room(&mut self, size: usize, limits: &Limits, drops: &mut Drops) -> Option<Delivered> {
+        let dropped = match limits.queue_full {
+            QueueFull::DropOldest if self.queue_bytes >= size => {
+                // with what each of them takes beside its bytes: a large one is not worth all of a hundred thousand small ones
+                let held = |session: &Self| session.queue_bytes + session.queue.len() * ENTRY_BYTES;
+                let upto = held(self).saturating_sub(size + ENTRY_BYTES);
+                while held(self) > upto && self.drop_oldest() {
+                    drops.count(DropReason::MemoryMax);
+                }
+                return None;
+            }
+            QueueFull::DropOldest | QueueFull::DropNew => Delivered::Dropped(DropReason::MemoryMax),
+            QueueFull::Reject => Delivered::Dropped(DropReason::QueueFullRejected),
+            QueueFull::Disconnect => Delivered::Disconnect,
+        };
+        drops.count(DropReason::MemoryMax);
+        Some(dropped)
+    }
+
+    fn full_by(&self, size: usize, limits: &Limits) -> Option<Fullness> {
+        let messages_max = limits.queue_messages_max;
+        if limits.memory_full {
+            Some(Fullness::Memory)
+        } else if messages_max > 0 && self.queue.len() >= messages_max {
+            Some(Fullness::Messages)
+        } else {
+            let is_full = self.queue_is_full(size, limits);
+            is_full.then_some(Fullness::Bytes)
+        }
+    }
+
+    /// A message may come into the queue, with a subscription identifier, and no other one has to go for it.
+    #[must_use]
+    pub fn has_room(&self, message: &MessageRef<'_>, limits: &Limits) -> bool {
+        !limits.memory_full && !self.queue_is_full(message.size() + size_of::<u32>(), limits)
+    }
+
+    fn queue_is_full(&self, size: usize, limits: &Limits) -> bool {
+        self.queue_holds(size, limits, 1)
+    }
+
+    /// Whether the queue would hold more than so many times what it may.
+    fn queue_holds(&self, size: usize, limits: &Limits, times: usize) -> bool {
+        let (messages, bytes) = (limits.queue_messages_max, limits.queue_bytes_max);
+        (messages > 0 && self.queue.len() >= messages.saturating_mul(times))
+            || (bytes > 0 && self.queue_bytes + size > bytes.saturating_mul(times))
+    }
+
+    pub(super) fn pop_queue(&mut self) -> Option<Queued> {
+        let queued = self.queue.pop_front()?;
+        self.queue_bytes -= queued.size();
+        let (left, room) = (self.queue.len(), self.queue.capacity());
+        if left < room / 8 && room > QUEUE_ROOM_MIN {
+            self.queue.shrink_to((2 * left).max(QUEUE_ROOM_MIN));
+        }
+        Some(queued)
+    }
+}
