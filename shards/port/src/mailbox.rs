@@ -260,6 +260,18 @@ mod tests {
     #[test]
     fn a_wait_ends_at_its_deadline() {
         let (_sender, receiver) = blocking::<u8>();
-        receiver.wait(&mut Vec::new(), Some(std::time::Duration::from_millis(1)));
+        let timeout = std::time::Duration::from_millis(20);
+        let (done, outcome) = std::sync::mpsc::channel();
+        // on a thread, so that a wait that never ends fails the test instead of hanging it
+        std::thread::spawn(move || {
+            let (began, mut batch) = (std::time::Instant::now(), Vec::new());
+            receiver.wait(&mut batch, Some(timeout));
+            done.send((began.elapsed(), batch))
+        });
+        let (waited, batch) = outcome
+            .recv_timeout(std::time::Duration::from_secs(30))
+            .expect("the wait ends without a push");
+        assert!(waited >= timeout, "the wait ended after {waited:?}");
+        assert!(batch.is_empty());
     }
 }
