@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Questions of operators to a shard, and its answers.
+//! Operators' queries to a shard, and the shard's answers.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,37 +11,36 @@ use crate::histogram::Histogram;
 use crate::inspect::{Request, Response};
 use crate::mailbox::Sender;
 
-/// Operator to shard. Bounded by the asker, which waits for each answer. If it is dropped the asker times out.
+/// Operator to shard. Bounded because the caller waits for each answer. If a query is dropped, the caller times out.
 #[derive(Debug)]
 pub struct Query {
-    /// Chosen by the asker, comes back in the answer.
+    /// Chosen by the caller, and returned in [`Reply::id`].
     pub id: u64,
-    /// What to do or tell.
     pub ask: Ask,
-    /// Where the answer goes.
+    /// The mailbox that receives the [`Reply`].
     pub reply: Sender<Reply>,
 }
 
-/// What an operator wants.
+/// The operation that a [`Query`] asks for.
 #[derive(Debug)]
 pub enum Ask {
-    /// The shard's counters.
+    /// Get the shard's metrics.
     Numbers,
-    /// One client, if this shard has it.
+    /// Describe the client with this id, if its session is on this shard.
     Client(Box<str>),
     /// Close a client's connection (0x98).
     Disconnect(Box<str>),
-    /// Refuse a client id from now on (0x8A; before 5.0: 5), and close its connection (0x98), on every node of a cluster.
-    /// Answered when that is kept, by the shard that the client's session would be on; not if the cluster does not agree.
+    /// Refuse a client id from now on (0x8A; MQTT 3: return code 5), and close its connection (0x98), on every node of a
+    /// cluster. The shard that owns the client id answers when the ban is durable. No answer comes if the cluster does not
+    /// agree.
     Ban(Box<str>),
-    /// Let it in again. Answered when that is kept.
+    /// Lift the ban of a client id. Answered when the change is durable.
     Unban(Box<str>),
-    /// The banned client ids of this shard.
+    /// List the banned client ids that this shard owns.
     Bans,
     /// Publish a message as the broker itself.
     Publish(Arc<Message>),
-    /// Publish what the broker says of itself below `$SYS/`, in this order; goes on over several turns where many
-    /// subscribe to it.
+    /// Publish the broker's `$SYS/` messages in this order. With many subscribers, that takes several turns.
     System(VecDeque<Arc<Message>>),
     /// A request of the admin API.
     Inspect(Request),
@@ -50,122 +49,112 @@ pub enum Ask {
 /// Shard to operator.
 #[derive(Debug)]
 pub struct Reply {
-    /// Of the query.
+    /// The [`Query::id`] that this reply answers.
     pub id: u64,
-    /// What came of it.
     pub answer: Answer,
 }
 
-/// An answer.
+/// The result of an [`Ask`].
 #[derive(Debug)]
 pub enum Answer {
-    /// To [`Ask::Numbers`].
+    /// The metrics, in answer to [`Ask::Numbers`].
     Numbers(Box<ShardMetrics>),
-    /// To [`Ask::Client`]; `None`: not here.
+    /// Answers [`Ask::Client`]; `None` if this shard has no such client.
     Client(Option<Box<Client>>),
-    /// It is done.
     Done,
-    /// To [`Ask::Bans`], in no order.
+    /// Answers [`Ask::Bans`]. The client ids are not sorted.
     Bans(Vec<Box<str>>),
     /// There is no such client, or ban, on this shard.
     NotHere,
-    /// There are too many of them already.
+    /// The ban was refused because the list of bans is full.
     NoRoom,
-    /// To [`Ask::Inspect`].
+    /// Answers [`Ask::Inspect`].
     Inspected(Response),
 }
 
 /// Counts by reason; a reason is the value of a label in metrics.
 pub type ByReason = Vec<(&'static str, u64)>;
 
-/// Counters of one shard since start, and what it holds now.
+/// One shard's counters since start, and its current gauges.
 #[derive(Clone, Debug, Default)]
 pub struct ShardMetrics {
-    /// Bytes read from clients.
     pub bytes_received: u64,
-    /// Bytes written to clients.
     pub bytes_sent: u64,
-    /// Packets decoded.
     pub packets_received: u64,
     /// Packets encoded for clients.
     pub packets_sent: u64,
-    /// PUBLISH packets of clients.
+    /// PUBLISH packets received from clients.
     pub messages_received: u64,
-    /// Those, by QoS.
+    /// `messages_received`, indexed by QoS.
     pub messages_received_by_qos: [u64; 3],
     /// PUBLISH packets to clients.
     pub messages_sent: u64,
-    /// Messages handed on late to a session that had moved to another node.
+    /// Late messages that were forwarded to a session after it had moved to another node.
     pub messages_relayed: u64,
-    /// Sessions that other nodes copied here.
+    /// Sessions that this shard took over from other nodes.
     pub sessions_adopted: u64,
-    /// Messages dropped.
     pub dropped: ByReason,
-    /// How often a limit was reached, by its name.
+    /// How often each limit was reached, by the limit's name.
     pub limited: ByReason,
-    /// Connections that ended before their client was connected.
+    /// Connections that ended before their CONNECT was accepted.
     pub refused: ByReason,
     /// Connected clients whose connection ended.
     pub closed: ByReason,
     /// PUBLISH packets that were refused.
     pub publishes_refused: ByReason,
-    /// Filters that were refused, but for those beyond a limit.
+    /// Subscription filters that were refused, except those refused by a limit.
     pub subscriptions_refused: ByReason,
-    /// What rules allowed, by what was judged.
+    /// ACL checks that allowed an action, by kind of action.
     pub acl_allowed: ByReason,
-    /// What they denied.
+    /// ACL checks that denied an action, by kind of action.
     pub acl_denied: ByReason,
-    /// Connections whose client is not connected yet.
+    /// Connections whose CONNECT has not been accepted yet.
     pub connections_opening: u64,
-    /// Connections that were told goodbye and are not closed yet.
+    /// Connections that the broker has ended, and whose socket is not closed yet.
     pub connections_lingering: u64,
-    /// Connected clients.
     pub clients_connected: u64,
     /// Sessions, connected or not.
     pub clients_total: u64,
-    /// Subscriptions.
     pub subscriptions: u64,
     /// Retained messages, without those below `$SYS/`.
     pub retained: u64,
-    /// Bytes of them: topics, properties and payloads.
+    /// Size of the retained messages: topics, properties and payloads.
     pub retained_bytes: u64,
-    /// A sum over them, in a cluster: the sums of its nodes are equal when they retain the same.
+    /// In a cluster, a checksum of the retained messages. Nodes that retain the same messages have the same total.
     pub retained_digest: u64,
     /// Bytes that clients make the shard hold; they count against `memory-max`.
     pub held_bytes: u64,
-    /// QoS 1 and 2 messages begun and not acknowledged to the end.
+    /// QoS 1 and 2 messages to clients whose acknowledgement flow is not complete.
     pub inflight: u64,
-    /// Those whose session ended first.
+    /// In-flight messages that were dropped because their session ended.
     pub inflight_dropped: u64,
-    /// Operations that gather for the next batch to the store.
+    /// Operations collected for the next store batch.
     pub store_gathered: u64,
-    /// Time of the shard's thread on its CPU per turn, an upper bound by at most 250 µs.
+    /// CPU time of the shard's thread per turn. A value may be up to 250 µs too high.
     pub turn_cpu: Histogram,
-    /// Time on the clock from waking up to the last flush, of turns that had something to do.
+    /// Elapsed time from wake-up to the last flush, for turns that had work.
     pub turn_wall: Histogram,
-    /// Time that acknowledgements waited for another shard; a sample.
+    /// How long a sample of acknowledgements waited for another shard.
     pub waited_for_shards: Histogram,
-    /// Time that acknowledgements waited for the store; a sample.
+    /// How long a sample of acknowledgements waited for the store.
     pub waited_for_store: Histogram,
 }
 
-/// One client.
+/// A client's session, as [`Ask::Client`] reports it.
 #[derive(Clone, Debug)]
 pub struct Client {
-    /// Its identifier.
     pub client_id: Box<str>,
-    /// As whom it connected.
     pub username: Option<Box<str>>,
-    /// It is connected now.
+    /// Whether the client is connected now.
     pub online: bool,
-    /// `ip:port` of its connection.
+    /// `ip:port` of the client's connection.
     pub remote: Option<Box<str>>,
-    /// Full filters.
+    /// The subscribed filters, including any `$share/GROUP/`.
     pub filters: Vec<Box<str>>,
-    /// Messages in its queue.
+    /// Messages in the session's queue.
     pub queued: usize,
-    /// Messages in flight to it.
+    /// Messages in flight to the client.
     pub inflight: usize,
-    /// 3, 4 or 5.
+    /// 3 for MQTT 3.1, 4 for 3.1.1, 5 for 5.0.
     pub protocol_version: u8,
 }

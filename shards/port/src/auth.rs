@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! May this client connect, subscribe, publish, leave this will? Each question may wait for its answer.
+//! Authentication and authorization: may a client connect, subscribe, publish or set a will? Any answer may come late.
 //!
-//! An authority either answers CONNECT with a [`Grant`], whose rules the shard then applies by itself, or has the shard ask
-//! about each PUBLISH and SUBSCRIBE ([`Auth::checks_publish`], [`Auth::checks_subscribe`]).
+//! An implementation of [`Auth`] works in one of two ways. It answers CONNECT with a [`Grant`], whose rules the shard then
+//! applies by itself, or it has the shard ask about each PUBLISH and SUBSCRIBE ([`Auth::checks_publish`],
+//! [`Auth::checks_subscribe`]).
 
 mod owner;
 
@@ -17,47 +18,44 @@ pub use self::owner::Owner;
 use crate::ConnectionKey;
 pub use crate::compat::{AuthLease as Lease, Wish};
 
-/// Who asks.
+/// The client that a [`Question`] is about.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// Client identifier, after assignment.
+    /// The client id of CONNECT, or the id that the broker assigned.
     pub client_id: Arc<str>,
-    /// User name of CONNECT, or the one that its [`Grant`] has set.
+    /// The user name of CONNECT, unless a [`Grant`] has replaced it.
     pub username: Option<Arc<str>>,
-    /// `ip:port`; for a will, that of the connection that left it.
+    /// The client's `ip:port`. For a will, the address of the connection that set the will.
     pub remote: Arc<str>,
-    /// The listener of its connection, by its place in the configuration; `None` for a will.
+    /// Index of the connection's listener in the configuration; `None` for a will.
     pub listener: Option<u16>,
     /// The certificate that the client showed and the listener verified (DER); only with [`Action::Connect`].
     pub certificate: Option<Box<[u8]>>,
-    /// How it was admitted; `None` before CONNACK, and for a will that was left while nobody was authenticated.
+    /// How the client was admitted; `None` before CONNACK, and for a will that was set while authentication was off.
     pub login: Option<Login>,
 }
 
-/// How a client was admitted. It is stored with its session and its will, and moves between nodes with them.
+/// How a client was admitted. The login is stored with the client's session and will, and moves between nodes with them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Login {
-    /// Which of its names the session belongs to.
+    /// Whether the session belongs to the user name or to the client id.
     pub key: LoginKey,
-    /// What admitted it.
     pub proof: Proof,
-    /// Its address; `None` on a unix socket.
+    /// The client's address; `None` on a Unix socket.
     pub remote: Option<SocketAddr>,
 }
 
 /// The name that a client logs in with. Only a client with the same name may take over or resume its session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LoginKey {
-    /// No name is checked: the session goes to whoever comes next with its client id.
+    /// No name is checked: any client with the same client id may take the session.
     None,
-    /// The user name.
     Username,
-    /// The client id.
     ClientId,
 }
 
 impl LoginKey {
-    /// The name itself.
+    /// Returns the client id or the user name, whichever this key selects.
     #[must_use]
     pub const fn of<'a>(self, client_id: &'a str, username: Option<&'a str>) -> Option<&'a str> {
         match self {
@@ -68,119 +66,117 @@ impl LoginKey {
     }
 }
 
-/// What admitted a client.
+/// The credential or setting that admitted a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Proof {
-    /// Its listener allows everything: no rule applies to it.
+    /// The client's listener allows everything, so no rule applies to the client.
     OpenListener,
     /// Logins are not checked (`auth-mode: 0`); rules apply.
     Unchecked,
     /// An entry of the black and white list.
     List,
-    /// Its certificate.
+    /// The client's TLS certificate.
     Certificate,
-    /// Its password, sent or proved by SCRAM.
+    /// A password, sent in CONNECT or proved by SCRAM.
     Password,
-    /// A token, which also holds its rules.
+    /// A token, which also holds the client's rules.
     Token,
 }
 
-/// Shard to auth. Bounded: one per connection, which is not read meanwhile, one per will, and a fixed number of renewals. Each
-/// must be answered, once: nobody retries.
+/// Shard to auth. Bounded: one question per connection (which is not read until the answer comes), one per will, and a fixed
+/// number of renewals. Each question must be answered exactly once, because nobody retries.
 #[derive(Clone, Debug)]
 pub struct Question {
-    /// Whom to tell.
+    /// The connection that waits for the [`Answer`].
     pub connection: ConnectionKey,
-    /// Who wants it.
     pub identity: Identity,
-    /// What.
+    /// The action to authorize.
     pub wish: Action,
 }
 
 /// What a client wants to do.
 #[derive(Clone, Debug)]
 pub enum Action {
-    /// To connect.
+    /// To connect, with the credentials of CONNECT.
     Connect {
-        /// Protocol version.
         version: Version,
         /// Password of CONNECT.
         password: Option<Box<[u8]>>,
-        /// Extended authentication.
+        /// Authentication Method of CONNECT, for extended authentication.
         method: Option<Box<str>>,
-        /// Its first data.
+        /// Authentication Data of CONNECT.
         data: Option<Box<[u8]>>,
         /// Topic of the will, to be checked like a publish.
         will_topic: Option<Box<str>>,
     },
     /// The next step of extended authentication.
     Continue {
-        /// Data of AUTH.
+        /// Authentication Data of the client's AUTH packet.
         data: Option<Box<[u8]>>,
     },
-    /// To subscribe to filters (without their `$share/GROUP/`) up to a QoS each.
+    /// To subscribe to filters (without their `$share/GROUP/`), each with its requested QoS.
     Subscribe(Vec<(Box<str>, QoS)>),
-    /// To publish to a topic. Also asked for a will that is sent when the rules of its connection are no longer at hand.
+    /// To publish to a topic. Also asked for a will, if the shard no longer has the rules of the will's connection.
     Publish(Box<str>),
-    /// To stay connected: its lease is due. [`Verdict::Renew`] answers it; a refusal with 0x88 (Server unavailable) has the
-    /// shard ask again soon, and any other ends the connection. The connection is served meanwhile.
+    /// To stay connected when the client's [`Permissions`] are due for renewal. [`Verdict::Renew`] accepts. After a refusal
+    /// with 0x88 (Server unavailable) the shard asks again soon; any other refusal ends the connection. The connection is
+    /// served while the question is open.
     Renew {
-        /// The rules that it has now. Those of a token are nowhere else.
+        /// The client's current rules. The rules of a token are stored nowhere else.
         acl: Option<Arc<Acl>>,
     },
 }
 
-/// Auth to shard, through its inbox, in the room that the question reserved. If it were dropped: as for the question.
+/// Auth to shard, through the shard's mailbox. Exactly one answer follows each [`Question`]; nobody retries.
 #[derive(Clone, Debug)]
 pub struct Answer {
-    /// As in the question.
+    /// The [`Question::connection`] that asked.
     pub connection: ConnectionKey,
-    /// The decision.
     pub verdict: Verdict,
 }
 
-/// A decision.
+/// The decision on an [`Action`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// Yes, to everything asked.
+    /// The whole action is allowed.
     Allow,
-    /// No, for this reason.
+    /// The action is denied with this reason code.
     Deny(ReasonCode),
-    /// For [`Action::Subscribe`]: per filter, `None` for yes.
+    /// For [`Action::Subscribe`]: for each filter, the reason code of its refusal, or `None` if the filter is allowed.
     Filters(Vec<Option<ReasonCode>>),
     /// For [`Action::Connect`] and [`Action::Continue`]: the next step of extended authentication, AUTH 0x18.
     Continue {
-        /// Data for the client.
+        /// Authentication Data for the AUTH packet to the client.
         data: Box<[u8]>,
     },
-    /// For [`Action::Connect`] and [`Action::Continue`]: yes, with data for CONNACK.
+    /// For [`Action::Connect`] and [`Action::Continue`]: extended authentication has succeeded.
     Authenticated {
-        /// Data for the client.
+        /// Authentication Data for the client.
         data: Box<[u8]>,
     },
-    /// For [`Action::Connect`] and [`Action::Continue`]: yes, on these terms.
+    /// For [`Action::Connect`] and [`Action::Continue`]: the client is admitted on the terms of the [`Grant`].
     Grant(Box<Grant>),
     /// For [`Action::Renew`]: the client stays, with these rules.
     Renew(Permissions),
-    /// No.
+    /// The action is denied, with a cause for the log.
     Refuse {
-        /// For the client: 0x86 for a login (before 5.0 it is told 5), 0x88 if the source fails, 0x89 if it should retry.
+        /// For the client: 0x86 for bad credentials (MQTT 3: return code 5), 0x88 if the auth source fails, 0x89 if the
+        /// client should retry.
         reason: ReasonCode,
         /// For the log, never for the client: the cause, or the deciding rule. It holds no secret.
         cause: Box<str>,
     },
 }
 
-/// The terms on which a client is admitted. The shard judges its will by them.
+/// The terms on which a client is admitted. The shard also checks the client's will against these terms.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
-    /// Replaces the user name of CONNECT: that of a certificate, or of a SCRAM exchange.
+    /// Replaces the user name of CONNECT with the name from a certificate or a SCRAM exchange.
     pub username: Option<Arc<str>>,
-    /// Which name its session belongs to.
+    /// Whether the session belongs to the user name or to the client id.
     pub key: LoginKey,
-    /// What admitted it.
     pub proof: Proof,
-    /// Its rules.
+    /// The client's permissions. Unrelated to the cluster's lease.
     pub lease: Permissions,
     /// The connection ends after this time, with 0xA0 (Maximum connect time).
     pub expires_in: Option<Duration>,
@@ -188,30 +184,30 @@ pub struct Grant {
     pub data: Box<[u8]>,
 }
 
-/// A client's rules, and for how long they hold.
+/// A client's ACL rules, and how long the rules are valid.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Permissions {
-    /// `None`: it may do everything.
+    /// `None`: the client may do everything.
     pub acl: Option<Arc<Acl>>,
-    /// The shard asks [`Action::Renew`] within this time; `None`: only when it is told to recheck.
+    /// The shard asks [`Action::Renew`] within this time; `None`: only when the shard is told to recheck its clients.
     pub renew_in: Option<Duration>,
     /// Unless they were renewed, the rules deny everything after this time; `None`: never.
     pub lapses_in: Option<Duration>,
 }
 
-/// A shard's way to its authority.
+/// A shard's interface to authentication and authorization.
 pub trait Auth: Send {
-    /// False: CONNECT is asked for only if it names an authentication method, and sessions belong to nobody.
+    /// If false, the shard asks about a CONNECT only if it names an authentication method, and sessions have no owner.
     fn checks_connect(&self) -> bool {
         self.checks_publish() || self.checks_subscribe()
     }
-    /// False: publishes are not asked for at all.
+    /// Whether the shard has to ask about each PUBLISH.
     fn checks_publish(&self) -> bool;
-    /// False: subscriptions are not asked for at all.
+    /// Whether the shard has to ask about each SUBSCRIBE.
     fn checks_subscribe(&self) -> bool;
-    /// Methods of extended authentication that CONNECT may name.
+    /// Whether CONNECT may name this method of extended authentication.
     fn knows_method(&self, method: &str) -> bool;
-    /// Asks. The verdict at once, or `None` and later an [`Answer`] in the shard's inbox.
+    /// Returns the verdict if it is known at once. After `None`, an [`Answer`] arrives later in the shard's mailbox.
     fn ask(&mut self, question: Question) -> Option<Verdict>;
     /// Asks whether the user who owns a session was deleted, so that a Clean Start by another user may end the session.
     /// `owner` has only a client id if the session is on another node.
@@ -226,7 +222,7 @@ pub trait Auth: Send {
     }
 }
 
-/// Everybody may do everything: no credentials are set up.
+/// Allows everything. Used when no authentication is configured.
 #[derive(Debug, Default)]
 pub struct Anonymous;
 

@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The time by which things expire: it goes on as time passes, whatever the machine's clock is set to.
+//! The broker's calendar time, by which sessions and messages expire. Setting the machine's clock does not affect it.
 
 use crate::kernel::{boottime_ns, wall_ms};
 
-/// Milliseconds since 1970 as the broker counts them: what the machine's clock said once, and what has passed since. It is the
-/// same for all parts of a process, and the next process on the same store goes on with it.
+/// A clock of milliseconds since 1970: one reading of the machine's clock, plus the time elapsed since. All parts of a
+/// process use the same calendar, and the next process on the same store continues it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Calendar {
-    /// Its time when the machine began to run; wraps.
+    /// The calendar time at which `CLOCK_BOOTTIME` was 0. The arithmetic on it wraps.
     pub origin_ms: u64,
 }
 
@@ -16,13 +16,13 @@ fn boottime_ms() -> u64 {
 }
 
 impl Calendar {
-    /// One that begins with the machine's clock.
+    /// A calendar that starts at the current time of the machine's clock.
     #[must_use]
     pub fn begin() -> Self {
         Self::with(wall_ms())
     }
 
-    /// One that has this time now.
+    /// A calendar whose current time is `now_ms`.
     #[must_use]
     pub fn with(now_ms: u64) -> Self {
         Self {
@@ -30,14 +30,14 @@ impl Calendar {
         }
     }
 
-    /// Its time when `CLOCK_BOOTTIME` is at `mono_ms`.
+    /// The calendar time when `CLOCK_BOOTTIME` is at `mono_ms`.
     #[inline]
     #[must_use]
     pub const fn at(self, mono_ms: u64) -> u64 {
         self.origin_ms.wrapping_add(mono_ms)
     }
 
-    /// Its time.
+    /// The current calendar time.
     #[must_use]
     pub fn now_ms(self) -> u64 {
         self.at(boottime_ms())

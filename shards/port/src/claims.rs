@@ -1,13 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Whose a client id is, in a cluster: what a shard asks and says of its clients, and what it is told.
+//! The messages between a shard and the cluster thread about client ids, wills and bans.
 //!
 //! ```text
-//!  CONNECT ─ Said::Claim ─► cluster ─ Told::Verdict ─► CONNACK          end ─ Said::Disconnected, Said::Ended ─► cluster
-//!                           cluster ─ Told::Taken, Told::Ended ─► the client is connected elsewhere, or its session is over
-//!  CONNECT, will sent ─ Said::Will ─► cluster ─ (the node dies) ─ Told::Will ─► a shard of another node ─ Said::WillSent ─►
+//!  event                        shard to cluster thread    cluster thread to shard
+//!  CONNECT                      Claim                      Verdict
+//!  connection or session ends   Disconnected, Ended
+//!  client connects elsewhere                               Taken, Ended
+//!  will is set or withdrawn     Will
+//!  a client's node dies         WillSent, in answer        Will
 //! ```
 //!
-//! A connection that was let in has a number, greater than those before it on its node.
+//! Each admitted connection has a *connection number*, which is greater than all earlier ones on its node.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,7 +24,8 @@ use crate::kernel::boottime_ns;
 use crate::routes::Serial;
 use crate::store::Will;
 
-/// Until when a node may trust its copy of the cluster's tables. Written by the cluster's thread, read by the shards.
+/// The end of the node's lease, until which the node may trust its copy of the cluster state. Written by the cluster thread,
+/// read by the shards.
 #[derive(Debug, Default)]
 pub struct LeaseGrant {
     until_ns: AtomicU64,
@@ -29,148 +33,136 @@ pub struct LeaseGrant {
 }
 
 impl LeaseGrant {
-    /// Until that time of `CLOCK_BOOTTIME` (ns).
+    /// Extends the lease to `until_ns` of `CLOCK_BOOTTIME`. Never shortens the lease.
     pub fn extend(&self, until_ns: u64) {
         self.until_ns.fetch_max(until_ns, Ordering::Release);
     }
 
-    /// All shards have applied the entries up to that index.
+    /// Records that all shards have applied the Raft log up to `index`.
     pub fn set_applied(&self, index: u64) {
         self.applied.fetch_max(index, Ordering::AcqRel);
     }
 
-    /// Up to which they have.
+    /// The Raft log index up to which all shards have applied the log.
     #[must_use]
     pub fn applied(&self) -> u64 {
         self.applied.load(Ordering::Acquire)
     }
 
-    /// When it ends or ended (ns of `CLOCK_BOOTTIME`); 0: there has been none, or it is revoked.
+    /// When the lease ends or ended (ns of `CLOCK_BOOTTIME`); 0 if there has been no lease, or the lease is revoked.
     #[must_use]
     pub fn until_ns(&self) -> u64 {
         self.until_ns.load(Ordering::Acquire)
     }
 
-    /// From now on not at all.
+    /// Ends the lease at once.
     pub fn revoke(&self) {
         self.until_ns.store(0, Ordering::Release);
     }
 
-    /// Now; reads the clock.
+    /// Whether the lease is valid now. Reads the clock.
     #[must_use]
     pub fn is_current(&self) -> bool {
         boottime_ns() < self.until_ns.load(Ordering::Acquire)
     }
 }
 
-/// A CONNECT whose client id is to be its own before it is answered.
+/// A request to own a client id in the cluster. The CONNECT is answered only after the claim's [`Verdict`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
-    /// Whom to tell,
+    /// The shard that receives the verdict.
     pub shard: ShardId,
-    /// and for whom.
+    /// The connection that waits for the verdict.
     pub connection: ConnectionKey,
-    /// Client identifier, after assignment.
+    /// The client id of CONNECT, or the id that the broker assigned.
     pub client_id: Arc<str>,
-    /// Its login key, if it has one.
+    /// The client's login key, if it has one.
     pub username: Option<Arc<str>>,
-    /// Ends a session that there is.
+    /// Clean Start: an existing session of the client id ends.
     pub clean_start: bool,
-    /// How long its session stays without it (s); 0: not.
+    /// Session Expiry Interval; 0: the session ends with its connection.
     pub expiry_secs: u32,
 }
 
-/// Shard to cluster, in order. Claims are bounded: one per connection, which is not read meanwhile; the others by what
-/// happens to connections. If a claim were dropped, its CONNECT would end at `connect-timeout`; if another one were, a row
-/// would stay as it is until the client comes again.
+/// Shard to cluster thread, in order. Claims are bounded: one per connection, which is not read until the verdict. The other
+/// messages are bounded by connection events. If a claim were dropped, its CONNECT would end at `connect-timeout`. If
+/// another message were dropped, the client's row in the cluster state would be stale until the client connects again.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ToCluster {
-    /// May it?
+    /// Claims a client id; [`FromCluster::Verdict`] answers.
     Claim(Claim),
-    /// A connection that was let in is over.
+    /// An admitted connection has ended.
     Disconnected {
-        /// Whose.
         client_id: Arc<str>,
-        /// Its number.
+        /// The number of the connection that ended.
         number: u64,
     },
-    /// The store has given a session back at a start.
+    /// This node holds a session that it has restored from its store at start.
     Held {
-        /// Whose.
         client_id: Arc<str>,
-        /// Its login key, if it has one.
+        /// The client's login key, if it has one.
         username: Option<Arc<str>>,
-        /// How long it stays without a connection (s).
+        /// Session Expiry Interval; 0: the session ends with its connection.
         expiry_secs: u32,
     },
-    /// The store has the effects of a peer's stream up to this message, at a start; or the shard has published this will.
+    /// A deduplication watermark. At start: the store has the effects of a peer's stream up to this serial. Later: the shard
+    /// has published the will with this serial.
     Marked(Serial),
-    /// To the [`FromCluster::Ask`] with that ticket.
+    /// Answers the [`FromCluster::Ask`] with the same ticket.
     Reply(u64, Reply),
-    /// A session that stays without a connection has ended by itself, or by its client.
+    /// A persistent session has expired, or its client has ended it.
     Ended {
-        /// Whose.
         client_id: Arc<str>,
-        /// Number of its last connection; 0: none since the start.
+        /// The number of the session's last connection; 0 if there was none since the node started.
         number: u64,
     },
-    /// What [`FromCluster::Ended`] was about is in no store any more.
+    /// The session that a [`FromCluster::Ended`] named is gone from this node, including its store.
     Dropped {
-        /// Whose.
         client_id: Arc<str>,
-        /// As told.
+        /// The `epoch` of that [`FromCluster::Ended`].
         epoch: u64,
     },
-    /// What is to be published for a client if this node dies; `None`: nothing any more.
+    /// Sets or withdraws the will that another node publishes for the client if this node dies.
     Will {
-        /// Whose.
         client_id: Arc<str>,
-        /// As whom it is published: the text of an [`Owner`](crate::auth::Owner).
+        /// The user that the will is published as, encoded by [`Owner`](crate::auth::Owner).
         username: Option<Arc<str>>,
-        /// What, and how long after the connection's end.
+        /// `None` withdraws the will.
         will: Option<Will>,
     },
-    /// A client is sent away, and the will that was said last is not the shard's any more: it is published only if the client stays
-    /// away from all nodes.
+    /// The node redirects a client, and leaves the client's last announced will to the cluster. The will is published only
+    /// if the client connects to no node.
     WillDeferred {
-        /// Whose.
         client_id: Arc<str>,
-        /// Of the connection that ends.
+        /// The number of the connection that ended.
         number: u64,
     },
-    /// The store has what came of a will, and what was said just before takes its row away.
+    /// The results of publishing a will are durable, and the preceding message withdraws the will's row.
     WillKept {
-        /// At which it was matched.
+        /// The Raft log index at which the will was matched.
         index: u64,
     },
-    /// What [`FromCluster::Will`] was about is published.
+    /// The shard has published the will of a [`FromCluster::Will`].
     WillSent {
-        /// As told.
+        /// The `number` of that [`FromCluster::Will`].
         number: u64,
     },
-    /// An operator bans a client id, or lets it in again; [`FromCluster::Ban`] follows.
-    Ban {
-        /// Which.
-        client_id: Arc<str>,
-        /// Whether.
-        banned: bool,
-    },
-    /// As [`ToCluster::Claim`], of a CONNECT with a will.
+    /// An operator bans a client id or lifts the ban; [`FromCluster::Ban`] answers.
+    Ban { client_id: Arc<str>, banned: bool },
+    /// As [`ToCluster::Claim`], for a CONNECT with a will.
     ClaimWithWill(Claim),
-    /// A connection has its CONNACK, so the wills of [`FromCluster::EarlierWills`] are never to be published any more.
+    /// A connection has its CONNACK, so the wills listed by [`FromCluster::EarlierWills`] must never be published.
     WillsSuperseded {
-        /// The client.
         client_id: Arc<str>,
         /// The wills' ids.
         names: Vec<u64>,
     },
-    /// A will is published and its results are committed. Comes before anything that takes the will's row away.
+    /// A will is published and its results are durable. Comes before any message that withdraws the will's row.
     WillPublished {
-        /// The client.
         client_id: Arc<str>,
         /// The will's id.
         name: u64,
-        /// See [`Publish::index`](crate::routes::Publish::index); it may be lower.
+        /// At most the [`Publish::index`](crate::routes::Publish::index) at which the will was matched.
         index: u64,
     },
 }
@@ -178,93 +170,83 @@ pub enum ToCluster {
 /// The answer to a claim.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// The client id is its own.
+    /// The connection now owns the client id.
     Granted {
-        /// Its connection's.
+        /// The connection number that the cluster thread assigned.
         number: u64,
-        /// Ended a session that there was.
+        /// Whether an existing session ends, as after Clean Start.
         clean_start: bool,
     },
-    /// Another node holds its session, and does not hand it over now.
+    /// Another node holds the client's session, and cannot hand it over now.
     HeldElsewhere,
-    /// Its session has moved meanwhile, or it had to wait: the claim is made again, if its client still waits.
+    /// The client's session has moved here, or the claim had to wait. The shard claims again if the client still waits.
     Again,
     /// The client id belongs to another user.
     OtherUser,
     /// The cluster did not agree in time.
     Unknown,
-    /// Too much waits to be said to the cluster.
+    /// The claim was refused because too many of this node's changes wait to be proposed to Raft.
     Behind,
 }
 
-/// Cluster to shard, through its inbox. Verdicts have the room that their claims reserved. If another one were dropped, two
-/// connections could have one client id.
+/// Cluster thread to shard, through the shard's mailbox. Verdicts are bounded by the open claims. If another message were
+/// dropped, two connections could have the same client id.
 #[derive(Clone, Debug, PartialEq)]
 pub enum FromCluster {
-    /// To a claim; once more if it is granted after [`Verdict::Unknown`]. Of a connection that is gone or refused,
-    /// [`ToCluster::Disconnected`] follows, and [`ToCluster::Ended`] unless there is a session.
+    /// Answers a claim. A second verdict follows if the claim is granted after [`Verdict::Unknown`]. If the granted
+    /// connection is already gone or refused, the shard sends [`ToCluster::Disconnected`], and [`ToCluster::Ended`] unless
+    /// it has a session.
     Verdict {
-        /// For whom.
+        /// The connection that made the claim.
         connection: ConnectionKey,
-        /// Whose.
         client_id: Arc<str>,
-        /// What.
         verdict: Verdict,
     },
-    /// The client is connected elsewhere: its connections up to this number are over.
+    /// The client has connected to another node, so its connections on this node end.
     Taken {
-        /// Who.
         client_id: Arc<str>,
-        /// Up to which.
+        /// Only connections with a number up to this one end.
         number: u64,
     },
-    /// A session that this node holds was ended elsewhere; [`ToCluster::Dropped`] follows when it is gone here.
+    /// The cluster has ended this node's copy of a session. The shard answers [`ToCluster::Dropped`] when the copy is gone.
     Ended {
-        /// Whose.
         client_id: Arc<str>,
-        /// By which entry.
+        /// The index of the Raft entry that ended the session.
         epoch: u64,
-        /// Why.
         fate: Fate,
     },
-    /// A session begins anew here because its holder is down. That one hands on what was matched below this index.
+    /// A session starts anew on this node because its holder is down. When the holder returns, it forwards the messages that
+    /// were matched below `epoch`.
     Fresh {
-        /// Whose.
         client_id: Arc<str>,
-        /// Of its claim.
+        /// The Raft log index of the client's claim.
         epoch: u64,
     },
-    /// [`ToCluster::Reply`] follows, with that ticket.
+    /// A request with a ticket. The shard answers [`ToCluster::Reply`] with the same ticket.
     Ask(u64, Ask),
-    /// The cluster took this node for dead: all connections up to this number are over. Wills that the cluster had are other
-    /// nodes' to send; it may not have had those of clients that came last.
+    /// The cluster has declared this node dead, so its connections end. Other nodes publish the wills that the cluster knew
+    /// of. The wills of the latest clients may not be among those.
     Over {
-        /// Up to which.
+        /// Only connections with a number up to this one end.
         number: u64,
-        /// Whose wills it had.
+        /// The client ids whose wills the cluster knew of, and which this node must not publish.
         wills: Vec<Arc<str>>,
     },
-    /// A client's node is dead, or has sent it away, and this one publishes its will, now; [`ToCluster::WillSent`] follows.
+    /// The shard is to publish a will now, because the client's node is dead or has redirected the client. The shard answers
+    /// [`ToCluster::WillSent`].
     Will {
-        /// Whose.
         client_id: Arc<str>,
-        /// As whom it is published: the text of an [`Owner`](crate::auth::Owner).
+        /// The user that the will is published as, encoded by [`Owner`](crate::auth::Owner).
         username: Option<Arc<str>>,
-        /// What.
         will: Will,
-        /// Stands for it.
+        /// Identifies this request in [`ToCluster::WillSent`].
         number: u64,
-        /// Its own node sent it here before it died: it is for the other nodes only.
+        /// This node's subscribers already got the will from the client's own node, so only other nodes need a copy.
         is_known: bool,
     },
-    /// A client id is banned on every node, or is not; also when somebody has asked for the opposite, and the cluster did
-    /// not agree.
-    Ban {
-        /// Which.
-        client_id: Arc<str>,
-        /// Whether.
-        banned: bool,
-    },
+    /// Whether a client id is banned on every node. Also sent, with the unchanged state, when the cluster did not agree to a
+    /// [`ToCluster::Ban`].
+    Ban { client_id: Arc<str>, banned: bool },
     /// Comes before a granted claim's verdict: wills of the client's earlier connections that may not have arrived everywhere.
     EarlierWills {
         /// The connection of the claim.
@@ -272,16 +254,14 @@ pub enum FromCluster {
         /// The wills' ids.
         names: Vec<u64>,
     },
-    /// Comes before [`FromCluster::Taken`] if the client's new connection may have published already: the will is dropped.
+    /// Comes before [`FromCluster::Taken`] if the client's new connection may have published already. The shard drops the
+    /// old connection's will.
     WillTooLate {
-        /// The client.
         client_id: Arc<str>,
-        /// Up to which connection.
+        /// Only the wills of connections with a number up to this one are dropped.
         number: u64,
     },
-    /// Superseded wills were kept from a dead node's sessions. The shard only counts them.
-    WillsDropped {
-        /// How many.
-        count: usize,
-    },
+    /// An adoption dropped superseded wills instead of giving them to a dead node's sessions. The shard only counts the
+    /// drops.
+    WillsDropped { count: usize },
 }

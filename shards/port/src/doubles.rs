@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Doubles that answer late and out of order, from a seed: for running the behaviour suites against them.
+//! Test doubles for auth and the store that answer late and out of order, driven by a seed. The behaviour suites run against
+//! them.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -14,18 +15,17 @@ use crate::store::{self, Batch, Store, Token};
 /// Longest delay of an answer.
 const DELAY_MAX: Duration = Duration::from_millis(20);
 
-/// A small generator (xorshift64*), so that a run can be repeated by its seed.
+/// A small random number generator (xorshift64*), so that a run can be repeated from its seed.
 #[derive(Clone, Debug)]
 pub struct Dice(u64);
 
 impl Dice {
-    /// Begins with a seed.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
         Self(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1)
     }
 
-    /// The next number.
+    /// The next random number.
     pub fn roll(&mut self) -> u64 {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
@@ -93,24 +93,23 @@ pub fn delaying<T: Send + 'static>(to: Sender<T>, seed: u64, in_order: bool) -> 
     sender
 }
 
-/// Allows everything, but is asked about everything and answers later.
+/// An auth double that allows everything, but has the shard ask about every action and answers late.
 ///
-/// It knows the authentication method [`METHOD`]: CONNECT and `again` are answered by the challenge `who?`, `me` is
-/// accepted with `welcome`, anything else is refused. A client that connects as [`PANIC`] makes it panic, to see what becomes of the
-/// process.
+/// It supports the authentication method [`METHOD`]. CONNECT and the data `again` get the challenge `who?`, the data `me` is
+/// accepted with `welcome`, and any other data is refused. The client id [`PANIC`] makes it panic.
 #[derive(Debug)]
 pub struct LateAuth<T> {
     to: Sender<T>,
     wrap: fn(Answer) -> T,
 }
 
-/// A method of extended authentication.
+/// The method of extended authentication that [`LateAuth`] supports.
 pub const METHOD: &str = "corqtt-double";
-/// The client id of a client that is too much.
+/// The client id that makes [`LateAuth`] panic, to test how the process ends after a panic.
 pub const PANIC: &str = "corqtt-double-panic";
 
 impl<T: Send + 'static> LateAuth<T> {
-    /// Answers go to `to`, which delays them.
+    /// Answers are wrapped by `wrap` and pushed to `to`, which should be a [`delaying`] sender.
     #[must_use]
     pub fn new(to: Sender<T>, wrap: fn(Answer) -> T) -> Self {
         Self { to, wrap }
@@ -159,7 +158,7 @@ impl<T: Send + 'static> Auth for LateAuth<T> {
     }
 }
 
-/// Keeps nothing and says later that it did.
+/// A store double that stores nothing, and reports each batch as durable after a delay.
 #[derive(Debug)]
 pub struct LateStore<T> {
     to: Sender<T>,
@@ -167,7 +166,7 @@ pub struct LateStore<T> {
 }
 
 impl<T: Send + 'static> LateStore<T> {
-    /// Answers go to `to`, which delays them.
+    /// Answers are wrapped by `wrap` and pushed to `to`, which should be a [`delaying`] sender.
     #[must_use]
     pub fn new(to: Sender<T>, wrap: fn(store::Answer) -> T) -> Self {
         Self { to, wrap }

@@ -5,49 +5,40 @@ use std::sync::Arc;
 
 use corqtt_codec::{Message, ReasonCode, Version};
 
-/// Shard to listener. Only made while somebody listens. The lane is not bounded, so the listener must keep up;
-/// nobody retries.
+/// Shard to the embedding program. Events are created only while that program listens. The mailbox is not bounded, so the
+/// program must keep up; nobody retries.
 #[derive(Clone, Debug)]
 pub enum Event {
-    /// CONNACK with success left.
+    /// CONNACK with success was sent.
     Connected {
-        /// Who.
         client_id: Arc<str>,
-        /// As whom.
         username: Option<Arc<str>>,
-        /// `ip:port`.
+        /// The client's `ip:port`.
         remote: Arc<str>,
-        /// Protocol version.
         version: Version,
-        /// Clean Start.
+        /// The Clean Start flag.
         clean: bool,
     },
     /// The connection of a session ended.
     Disconnected {
-        /// Who.
         client_id: Arc<str>,
-        /// Why.
         reason: ReasonCode,
     },
     /// A client's message was accepted.
     Published {
-        /// Whose.
         client_id: Arc<str>,
-        /// What.
         message: Arc<Message>,
     },
-    /// Filters were granted.
+    /// A client subscribed to filters.
     Subscribed {
-        /// Whose.
         client_id: Arc<str>,
-        /// In full.
+        /// Including any `$share/GROUP/`.
         filters: Vec<Box<str>>,
     },
-    /// Filters were given up.
+    /// A client unsubscribed from filters.
     Unsubscribed {
-        /// Whose.
         client_id: Arc<str>,
-        /// In full.
+        /// Including any `$share/GROUP/`.
         filters: Vec<Box<str>>,
     },
 }

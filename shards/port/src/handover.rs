@@ -1,13 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What the cluster asks of a shard when a session changes its node.
+//! What the cluster thread asks of a shard when a session moves to another node.
 //!
 //! ```text
 //!  old holder    Freeze ─► filters                    Copy(cut) ─► session
 //!  new holder                 └─► Shadow ─ (routes known, the cut)    └─► Adopt(cut) ─ (the entry that moves it)
 //! ```
 //!
-//! From the shadow on both nodes get every message. Those matched below the *cut*, an index of the cluster's log, are the old
-//! holder's and come with the copy; the others are the new one's.
+//! Once the new holder has subscribed its *shadow* session, both nodes get every message. The *cut* is an index of the Raft
+//! log. Messages matched below the cut belong to the old holder and arrive with its copy; all others belong to the new
+//! holder.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,172 +21,171 @@ pub use crate::compat::{Carried, Tenure};
 use crate::outbox::OutboxEntry;
 use crate::store::{Terms, Will};
 
-/// Cluster to shard, with a ticket; each has one [`Reply`]. Bounded by the hand-overs that may run at once. If one were dropped,
-/// its hand-over would be void after a while, and the client try again.
+/// Cluster thread to shard, with a ticket; each request gets one [`Reply`]. Bounded by the number of hand-overs that may run
+/// at once. If a request were dropped, its hand-over would be aborted after a while, and the client would retry.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Ask {
     /// A step of a hand-over.
     Step {
-        /// Whose.
         client_id: Arc<str>,
-        /// Names the hand-over: the index of its first entry.
+        /// Identifies the hand-over: the Raft log index of its first entry.
         began: u64,
-        /// Which.
         step: Step,
     },
-    /// The lowest index at which anything was matched, or will be, that has not arrived: [`Reply::Floor`].
+    /// Asks for the *floor*: the lowest Raft log index at which this shard has matched, or may yet match, a message that has
+    /// not reached its destination. Answer: [`Reply::Floor`].
     Floor {
-        /// At the node with this raft id; `None`: at the shards of this one.
+        /// The destination: the node with this Raft id, or with `None` the shards of this node.
         peer: Option<u64>,
     },
-    /// For the heir of a dead node, a page of the outbox for that node: [`Reply::Parcels`].
+    /// Asks for a page of outbox entries for a dead node, on behalf of that node's adopter. Answer: [`Reply::Parcels`].
     Parcels {
-        /// The dead one's raft id.
+        /// The dead node's Raft id.
         peer: u64,
-        /// Those up to this one are in its store, and leave the outbox.
+        /// Entries up to this id are durable in the dead node's store, and are removed from the outbox.
         kept: Option<MessageId>,
-        /// Only what was matched below this index.
+        /// Only entries that were matched below this Raft log index are returned.
         below: u64,
     },
-    /// Forget what nobody needs any more: [`Reply::Left`].
+    /// Removes the outboxes and forwarding records that are no longer needed. Answer: [`Reply::Left`].
     Tidy {
-        /// Raft ids of all members: outboxes for others go.
+        /// The Raft ids of all members. Outboxes for any other node are removed.
         members: Vec<u64>,
-        /// Those of them whose stores have no room: what is for them stays in its outbox.
+        /// The members whose stores are full. Messages for them stay in their outboxes.
         full: Vec<u64>,
-        /// Those whose stores an heir has emptied, each with the index of its death. What one has matched before is refused from now
-        /// on: it can only come from a process that stood still, was never acknowledged, and no tenure waits for it.
+        /// The dead nodes whose stores an adopter has emptied, each with the Raft log index of its death. Messages that such
+        /// a node matched before that index are refused from now on. They can only come from a paused process, were never
+        /// acknowledged, and no forwarding record waits for them.
         wound_up: Vec<(u64, u64)>,
-        /// Nothing will come any more that was matched at these indexes.
+        /// All messages that were matched at these Raft log indexes have arrived.
         arrived: Range<u64>,
-        /// The last entry that this node has applied: what names a later one is of a former cluster.
+        /// The last Raft log index that this node has applied. A record with a later index stems from a former cluster.
         applied: u64,
     },
-    /// [`Reply::Done`] when the wills that this shard has published for a client have reached their subscribers' shards, or
-    /// have had their time for that.
-    Wills {
-        /// The client.
-        client_id: Arc<str>,
-    },
+    /// Answered with [`Reply::Done`] when the wills that this shard has published for a client have reached their
+    /// subscribers' shards, or the wait has timed out.
+    Wills { client_id: Arc<str> },
 }
 
 /// What a shard does for a hand-over.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Step {
-    /// The old holder closes the connection; the session goes on queueing: [`Reply::Filters`].
+    /// The old holder closes the client's connection; the session keeps queueing. Answer: [`Reply::Filters`].
     Freeze,
-    /// The new holder queues what these filters match, in memory. [`Reply::Done`] when every node knows of them.
+    /// The new holder subscribes a shadow session, in memory, to these filters. Answer: [`Reply::Done`], when every node
+    /// knows the filters.
     Shadow(Vec<Filter>),
-    /// The old holder's part: [`Reply::Copy`], when its store has all that is in it.
+    /// The old holder copies the session. Answer: [`Reply::Copy`], when everything in the copy is durable in the old
+    /// holder's store.
     Copy {
-        /// Where that part ends.
+        /// The copy has the messages that were matched below this Raft log index.
         cut: u64,
-        /// All that was matched below it has come; otherwise the rest is relayed when it does.
+        /// Whether all messages matched below the cut have arrived. If not, the rest is forwarded when it arrives.
         is_whole: bool,
     },
-    /// The new holder joins the copy and its own part. [`Reply::Done`] when its store has the session.
+    /// The new holder joins the copy with its shadow session. Answer: [`Reply::Done`], when the session is durable.
     Adopt {
-        /// Where its own part begins.
+        /// The shadow session contributes the messages that were matched from this Raft log index on.
         cut: u64,
-        /// The old holder's.
+        /// The session as the old holder had it.
         copy: Box<SessionCopy>,
     },
-    /// The hand-over has ended: a session that is still here is this node's.
+    /// The hand-over has ended. If the session is still on this node, this node remains its holder.
     Thaw,
 }
 
-/// Shard to cluster, in the room that its [`Ask`] reserved.
+/// Shard to cluster thread: exactly one reply for each [`Ask`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Reply {
-    /// As asked.
+    /// The request was carried out.
     Done,
-    /// Something of the session is under way: ask again.
+    /// The session still has unfinished work, such as a pending commit: ask again.
     NotYet,
-    /// There is no such session, or it is in no such hand-over.
+    /// There is no such session, or the session is not part of this hand-over.
     Missing,
-    /// The store or the memory has no room for another session, or the broker goes down.
+    /// The store or the memory has no room for another session, or the broker is shutting down.
     Refused,
     /// The session's subscriptions.
     Filters(Vec<Filter>),
-    /// The rest of it.
+    /// The session without its subscriptions.
     Copy(Box<SessionCopy>),
-    /// In order; none: there are no more.
+    /// A page of outbox entries, in order; empty if there are no more.
     Parcels(Vec<OutboxEntry>),
-    /// An index.
+    /// The Raft log index that [`Ask::Floor`] asked for.
     Floor(u64),
-    /// To [`Ask::Tidy`].
+    /// Answers [`Ask::Tidy`].
     Left(Left),
 }
 
-/// What a shard, or all of a node, still has to do with other nodes.
+/// The work for other nodes that a shard, or a whole node, has left.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Left {
-    /// The highest [`ForwardingRecord::until`]; 0: there is none.
+    /// The highest [`ForwardingRecord::until`]; 0 if there is no forwarding record.
     pub until: u64,
-    /// There is something in its outboxes, or clients may still publish.
+    /// An outbox is not empty, or clients may still publish.
     pub may_send: bool,
-    /// Its store has no room.
+    /// The node's store is full.
     pub is_full: bool,
 }
 
 /// A subscription of a session that moves.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Filter {
-    /// In full, with `$share/GROUP/`.
+    /// Including any `$share/GROUP/`.
     pub filter: Box<str>,
-    /// As granted.
+    /// The options that the subscription was granted with.
     pub subscription: Subscription,
-    /// Its client has not got all that is retained for it.
+    /// The client has not yet received all retained messages for this filter.
     pub wants_retained: bool,
 }
 
 /// A session without its subscriptions.
 #[derive(Clone, Debug, PartialEq)]
 pub struct SessionCopy {
-    /// What it was made with.
     pub terms: Terms,
-    /// Since the end of its connection (ms).
+    /// Time since the session's last connection ended.
     pub left_ago_ms: u64,
-    /// One that waits for its delay.
+    /// A will that waits for its Will Delay Interval.
     pub will: Option<Will>,
-    /// In the order in which its client gets them.
+    /// In delivery order: the messages in flight, then the queue.
     pub messages: Vec<TransferredMessage>,
     /// Packet ids of the client's QoS 2 messages that wait for PUBREL.
     pub received: Vec<PacketId>,
 }
 
-/// Why a node's session is over there, and so what becomes of its messages.
+/// Why a node's copy of a session has ended, which decides what becomes of the session's messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// By a Clean Start: they are dropped.
+    /// A Clean Start ended the session. The messages are dropped.
     Ended,
-    /// Another node has them, and the will.
+    /// Another node has a copy of the messages and the will.
     Copied {
-        /// But not those of shared groups above this sequence number, which go to another member.
+        /// The copy lacks the shared groups' messages above this sequence number. Those go to another member of their group.
         shared_upto: u64,
     },
-    /// Its client began anew while this node was down: they are handed on.
+    /// The client started a new session elsewhere while this node was down. The messages are forwarded to the new session.
     Stranded,
 }
 
-/// A span of the log that is over for a client on this node. No session of that client here takes what was matched below
-/// `until`: it has that from another node. What was matched from `since` on was this node's to take, and is relayed.
+/// Makes this node forward late messages for a session that has moved.
+///
+/// A session of the client on this node takes no message matched below `until`, because it gets those from another node.
+/// Messages matched in `since..until` were this node's responsibility, and are forwarded to wherever the session is now.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ForwardingRecord {
-    /// Whose.
     pub client_id: Arc<str>,
-    /// Its first index.
+    /// The first Raft log index that this node was responsible for.
     pub since: u64,
-    /// The first one behind it.
+    /// The first Raft log index that this node was no longer responsible for.
     pub until: u64,
-    /// What the session wanted with QoS above 0, without shared groups; none where it was not here.
+    /// The session's filters with QoS above 0, without shared subscriptions; empty if the session was not on this node.
     pub filters: Vec<Box<str>>,
-    /// What a start found owed to it, and is still to be relayed.
+    /// Messages for the client that were found in the store's intent records, and are still to be forwarded.
     pub late: Vec<Arc<Message>>,
 }
 
 impl ForwardingRecord {
-    /// Of a session with these subscriptions.
+    /// The record for a session with these subscriptions, which this node held during `span` of the Raft log.
     pub fn new<'a>(
         client_id: Arc<str>,
         span: Range<u64>,

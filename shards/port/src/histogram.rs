@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Durations counted in fixed buckets: one writer, no allocation, a few comparisons per entry.
 
-/// Durations by size, since start.
+/// A histogram of durations since start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Histogram {
-    /// One for each bound, and one for what is above the last.
+    /// One count for each bound, and one for durations above the last bound.
     counts: [u64; Self::BOUNDS_NS.len() + 1],
     sum_ns: u64,
     max_ns: u64,
@@ -29,7 +29,7 @@ impl Histogram {
     /// Counts one duration.
     #[inline]
     pub fn record(&mut self, ns: u64) {
-        // most of what is counted is short: the first bounds decide
+        // most durations are short, so a linear search ends at the first bounds
         let bucket = Self::BOUNDS_NS
             .iter()
             .position(|bound| ns <= *bound)
@@ -39,25 +39,25 @@ impl Histogram {
         self.max_ns = self.max_ns.max(ns);
     }
 
-    /// How many fell into each bucket; the last is for what is above every bound.
+    /// The number of durations in each bucket. The last bucket is for durations above every bound.
     #[must_use]
     pub const fn counts(&self) -> &[u64; Self::BOUNDS_NS.len() + 1] {
         &self.counts
     }
 
-    /// How many were counted.
+    /// The number of recorded durations.
     #[must_use]
     pub fn total(&self) -> u64 {
         self.counts.iter().sum()
     }
 
-    /// All of them together.
+    /// The sum of all recorded durations.
     #[must_use]
     pub const fn sum_ns(&self) -> u64 {
         self.sum_ns
     }
 
-    /// The longest.
+    /// The longest recorded duration.
     #[must_use]
     pub const fn max_ns(&self) -> u64 {
         self.max_ns

@@ -38,7 +38,7 @@ pub enum Request {
     RemoveRetained(Arc<Message>),
     /// Subscribes to a filter without a client, and responds when all shards and nodes know the subscription.
     OpenTap {
-        /// Chosen by the caller.
+        /// The tap's id, chosen by the caller.
         tap: u64,
         /// A valid filter that is not shared.
         filter: Box<str>,
@@ -51,7 +51,7 @@ pub enum Request {
     IsBanned(Box<str>),
 }
 
-/// A response.
+/// A shard's response to a [`Request`].
 #[derive(Debug)]
 pub enum Response {
     /// The request was carried out.
@@ -60,7 +60,6 @@ pub enum Response {
     NotHere,
     /// The request was not carried out, or not completely.
     Refused(Refusal),
-    /// Clients.
     Clients(Scanned<ClientDetails>),
     /// Whole filters, with their `$share/GROUP/`.
     Names(Scanned<Box<str>>),
@@ -98,12 +97,11 @@ pub enum Refusal {
     NotSupported,
 }
 
-/// A substring to look for, in any case. The empty one is found everywhere.
+/// A case-insensitive substring search. The empty search matches everything.
 #[derive(Clone, Debug, Default)]
 pub struct Search(Arc<str>);
 
 impl Search {
-    /// A search for `text`.
     #[must_use]
     pub fn new(text: &str) -> Self {
         Self(
@@ -114,7 +112,7 @@ impl Search {
         )
     }
 
-    /// Whether it is the empty search.
+    /// Whether the substring is empty, and so matches everything.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -163,52 +161,49 @@ pub struct Scanned<T> {
 /// A session, and its current or last connection.
 #[derive(Clone, Debug)]
 pub struct ClientDetails {
-    /// The client id.
     pub id: Box<str>,
-    /// Empty if there is none.
+    /// Empty if the client gave no user name.
     pub username: Box<str>,
     /// The shard that owns the session.
     pub shard: u8,
-    /// Whether it is connected.
+    /// Whether the client is connected.
     pub online: bool,
-    /// `ip:port`; empty if it has not connected since the broker started.
+    /// `ip:port`; empty if the client has not connected since the broker started.
     pub remote: String,
-    /// Its subscriptions. A very long list is cut.
+    /// The session's filters with their QoS. A very long list is truncated.
     pub subscriptions: Vec<(Box<str>, QoS)>,
-    /// The length of the whole list.
+    /// The number of subscriptions before truncation.
     pub subscription_count: usize,
-    /// 3, 4 or 5.
+    /// 3 for MQTT 3.1, 4 for 3.1.1, 5 for 5.0.
     pub protocol_version: u8,
     /// Clean Session, or Clean Start.
     pub is_clean: bool,
-    /// Its will.
     pub will: Option<Message>,
-    /// Messages in flight to it.
+    /// Messages in flight to the client.
     pub inflight: usize,
-    /// Messages in its queue.
+    /// Messages in the session's queue.
     pub queued: usize,
     /// Messages that were dropped when they reached the session.
     pub dropped: u64,
-    /// Unix time in milliseconds; 0 if it has not connected since the broker started.
+    /// Unix time in milliseconds; 0 if the client has not connected since the broker started.
     pub connected_at_ms: u64,
     /// Bytes read from the connection.
     pub bytes_received: u64,
     /// Bytes written to the connection.
     pub bytes_sent: u64,
-    /// 0: none.
+    /// 0: no keep-alive.
     pub keep_alive_secs: u16,
-    /// Its last disconnect, if that is among the shard's recent ones.
+    /// The client's last disconnect, if that is among the shard's recent disconnects.
     pub last_disconnect: Option<Arc<Disconnect>>,
 }
 
 /// A connection that ended or was refused.
 #[derive(Debug)]
 pub struct Disconnect {
-    /// The client id.
     pub id: Box<str>,
-    /// Empty if there is none, or if the client was refused before it had a session.
+    /// Empty if the client gave no user name, or was refused before it had a session.
     pub username: Box<str>,
-    /// `ip:port`.
+    /// The client's `ip:port`.
     pub remote: String,
     /// Who ended the connection, and why.
     pub reason: String,
@@ -238,7 +233,7 @@ pub struct TreeWindow {
 /// Where a scan of the topic tree goes on.
 #[derive(Clone, Debug)]
 pub enum TreeCursor {
-    /// At this slot of the filters.
+    /// At this slot of the filter table.
     Filters(u64),
     /// At this retained topic.
     Retained(Box<str>),
@@ -271,6 +266,6 @@ pub struct TreeSlice {
     pub entries: Vec<(Box<str>, TreeEntry)>,
     /// Subscriptions under the root that this step saw, also outside of the window.
     pub subscribers: u64,
-    /// `None` at the end.
+    /// Where the scan continues; `None` at the end.
     pub next: Option<TreeCursor>,
 }

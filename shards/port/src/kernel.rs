@@ -1,11 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What the kernel is asked for beside files and sockets: clocks, and numbers that nobody can guess. In a simulation each
-//! thread has its own, see [`simulated`].
+//! The kernel's clocks and random numbers. In a simulation each thread has its own instead, see [`simulated`].
 
 use rustix::rand::{GetRandomFlags, getrandom};
 use rustix::time::{ClockId, clock_gettime};
 
-/// The clock of leases and timers, `CLOCK_BOOTTIME` (ns): it goes on while the machine sleeps.
+/// `CLOCK_BOOTTIME` (ns), the clock of leases and timers. It keeps running while the machine is suspended.
 #[inline]
 #[must_use]
 pub fn boottime_ns() -> u64 {
@@ -17,7 +16,7 @@ pub fn boottime_ns() -> u64 {
     now.tv_sec as u64 * 1_000_000_000 + now.tv_nsec as u64
 }
 
-/// Time since 1970 by the machine's clock (ns), which can be set at any time.
+/// Nanoseconds since 1970 by the machine's clock, which may be set forward or back at any time.
 #[must_use]
 pub fn wall_ns() -> u64 {
     #[cfg(feature = "doubles")]
@@ -34,10 +33,10 @@ pub fn wall_ms() -> u64 {
     wall_ns() / 1_000_000
 }
 
-/// Draws a number.
+/// An unpredictable random number.
 ///
 /// # Errors
-/// When the kernel has none.
+/// When `getrandom` fails.
 pub fn random() -> rustix::io::Result<u64> {
     #[cfg(feature = "doubles")]
     if let Some(number) = simulated::roll() {
@@ -48,14 +47,14 @@ pub fn random() -> rustix::io::Result<u64> {
     Ok(u64::from_ne_bytes(bytes))
 }
 
-/// Clocks and numbers of a thread that simulates.
+/// Per-thread clocks and random numbers that replace the kernel's in a simulation.
 #[cfg(feature = "doubles")]
 pub mod simulated {
     use std::cell::{Cell, RefCell};
 
     use crate::doubles::Dice;
 
-    /// What the clocks say.
+    /// The current readings of the simulated clocks.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     pub struct Clocks {
         /// See [`super::boottime_ns`].
@@ -69,12 +68,12 @@ pub mod simulated {
         static DICE: RefCell<Option<Dice>> = const { RefCell::new(None) };
     }
 
-    /// This thread simulates from now on, and draws from a seed.
+    /// Makes this thread draw its random numbers from `seed` from now on.
     pub fn begin(seed: u64) {
         DICE.set(Some(Dice::new(seed)));
     }
 
-    /// Whether this thread does.
+    /// Whether this thread has simulated clocks.
     #[must_use]
     pub fn is_here() -> bool {
         CLOCKS.get().is_some()
@@ -85,13 +84,13 @@ pub mod simulated {
         CLOCKS.set(Some(clocks));
     }
 
-    /// The clocks of this thread; `None`: the kernel's hold.
+    /// The simulated clocks of this thread; `None`: the kernel's clocks apply.
     #[must_use]
     pub fn clocks() -> Option<Clocks> {
         CLOCKS.get()
     }
 
-    /// The next number of this thread's dice; `None`: it does not simulate.
+    /// This thread's next simulated random number; `None` if [`begin`] was not called.
     #[must_use]
     pub fn roll() -> Option<u64> {
         DICE.with_borrow_mut(|dice| dice.as_mut().map(Dice::roll))

@@ -1,19 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A shard's edges as typed messages: what it asks of others, and what they answer.
+//! The typed messages between a shard and other threads.
 //!
 //! ```text
-//!              ┌──────────────► store   (operations, "kept up to token")
+//!              ┌──────────────► store   (operations, "durable up to token")
 //!              ├──────────────► auth    (questions, verdicts)
-//!   shard ◄───┼──────────────► routes  (other shards, later other nodes: interest, publishes, marks)
-//!              ├──────────────► claims  (whose a client id is, in a cluster)
+//!   shard ◄───┼──────────────► routes  (other shards and nodes: interest, publishes, cumulative acks)
+//!              ├──────────────► claims  (which node owns a client id)
 //!              ├──────────────► bridge  (entries for Kafka, "durable up to batch")
 //!              ├──────────────► events  (what happened, for a program that embeds the shards)
-//!              └──────────────► admin   (queries about clients and numbers)
+//!              └──────────────► admin   (queries about clients and metrics)
 //! ```
 //!
-//! * Between threads travel batches through a [`mailbox`], with one wake-up per batch; never closures.
-//! * An answer may come at once, as a return value, or later, through the shard's inbox. Nothing here blocks.
-//! * Each message says who sends it, who receives it, what is lost if it is dropped, and who retries.
+//! * Messages travel between threads in batches through a [`mailbox`], with one wake-up per batch. Closures never do.
+//! * An answer comes either at once, as a return value, or later, through the shard's mailbox. Nothing here blocks a shard.
+//! * Each message's comment names its sender and receiver, what is lost if the message is dropped, and who retries.
 #![forbid(unsafe_code)]
 
 pub mod admin;
@@ -43,12 +43,11 @@ pub mod superseded;
 #[expect(deprecated, reason = "the module names of release 0.2.0")]
 pub use compat::{copies, estate, lane};
 
-/// Names a connection of a shard: its slot, and how often the slot was used, so that a late answer to a connection
-/// that is gone finds nobody.
+/// Identifies a connection of a shard. The generation keeps a late answer from reaching a newer connection in the same slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct ConnectionKey {
-    /// Index in the shard's table.
+    /// Index in the shard's connection table.
     pub slot: u32,
-    /// Uses of the slot before this one.
+    /// How many connections have used the slot before this connection.
     pub generation: u32,
 }

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A lane: the mailbox of one thread. Many push batches, one takes all at once; one wake-up per batch, and none
-//! while the receiver is awake.
+//! The mailbox of one thread. Many senders push messages, and the one receiver takes all of them at once. A batch costs one
+//! wake-up, and none while the receiver is awake.
 //!
-//! The lock is held for one push or one swap of a batch. A lane itself does not refuse: who sends bounds what may
-//! be outstanding (a shard by marks, an edge by the questions that it was asked), so that an answer always has room.
+//! The lock is held for one push, or for one swap of a batch. A mailbox never refuses a message. Instead each sender bounds
+//! what it has outstanding: a shard by cumulative acks, any other thread by sending only answers to requests.
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -14,9 +14,9 @@ use rustix::event::{EventfdFlags, eventfd};
 /// How a receiver is woken.
 #[derive(Debug)]
 enum Waker {
-    /// A shard waits for file descriptors.
+    /// For a shard, which waits in epoll.
     Eventfd(OwnedFd),
-    /// A plain thread waits for the lane alone.
+    /// For a thread that waits only for its mailbox.
     Condvar(Condvar),
 }
 
@@ -59,11 +59,11 @@ impl<T> Clone for Sender<T> {
     }
 }
 
-/// The receiving side; one per lane.
+/// The receiving side; one per mailbox.
 #[derive(Debug)]
 pub struct Receiver<T>(Arc<Shared<T>>);
 
-/// A lane whose receiver waits in epoll for [`Receiver::fd`].
+/// Creates a mailbox whose receiver waits in epoll for [`Receiver::fd`].
 ///
 /// # Errors
 /// When the process has no file descriptor left.
@@ -72,7 +72,7 @@ pub fn polled<T>() -> rustix::io::Result<(Sender<T>, Receiver<T>)> {
     Ok(with(Waker::Eventfd(fd)))
 }
 
-/// A lane whose receiver is a thread that waits for nothing else ([`Receiver::wait`]).
+/// Creates a mailbox whose receiver blocks in [`Receiver::wait`].
 #[must_use]
 pub fn blocking<T>() -> (Sender<T>, Receiver<T>) {
     with(Waker::Condvar(Condvar::new()))
@@ -96,8 +96,8 @@ impl<T> Sender<T> {
         }
         let mut inbox = self.0.inbox();
         inbox.push(message);
-        // a condition variable forgets a notification that comes before the wait: under the lock it cannot. An eventfd
-        // remembers, and needs no lock.
+        // A condition variable loses a notification that comes before the wait, so notify under the lock. An eventfd
+        // remembers the notification and needs no lock.
         if matches!(self.0.waker, Waker::Condvar(_)) {
             self.0.wake();
         } else {
@@ -106,7 +106,7 @@ impl<T> Sender<T> {
         }
     }
 
-    /// Pushes one message that can wait until the receiver is awake anyway: it is not woken for it.
+    /// Pushes one message without waking the receiver, which finds the message when it next wakes up.
     pub fn push_quietly(&self, message: T) {
         if !self.0.closed.load(Ordering::Acquire) {
             self.0.inbox().push(message);
@@ -115,7 +115,7 @@ impl<T> Sender<T> {
 }
 
 impl<T> Receiver<T> {
-    /// Takes all that is there, behind what `into` holds.
+    /// Moves all waiting messages to the end of `into`.
     pub fn drain(&self, into: &mut Vec<T>) {
         let mut inbox = self.0.inbox();
         if into.is_empty() {
@@ -125,7 +125,8 @@ impl<T> Receiver<T> {
         }
     }
 
-    /// Says that the receiver is going to wait. False if something is there already: it must not wait then.
+    /// Announces that the receiver is about to sleep, so that the next push wakes it. Returns false if a message is already
+    /// waiting; the receiver must not sleep then.
     #[must_use]
     pub fn arm(&self) -> bool {
         self.0.armed.store(true, Ordering::SeqCst);
@@ -141,7 +142,7 @@ impl<T> Receiver<T> {
         self.0.armed.store(false, Ordering::SeqCst);
     }
 
-    /// Becomes readable when a push wakes the receiver, each time anew: to be watched edge-triggered; `None` for a lane made by [`blocking`].
+    /// The eventfd that a push signals to wake the receiver. Watch it edge-triggered. `None` for a [`blocking`] mailbox.
     #[must_use]
     pub fn fd(&self) -> Option<BorrowedFd<'_>> {
         match &self.0.waker {
@@ -150,13 +151,14 @@ impl<T> Receiver<T> {
         }
     }
 
-    /// Waits until something is there or `deadline` has passed, then takes all. Only for [`blocking`] lanes.
+    /// Blocks until a message arrives or the timeout `deadline` has passed, then takes all messages. Only a [`blocking`]
+    /// mailbox blocks.
     pub fn wait(&self, into: &mut Vec<T>, deadline: Option<std::time::Duration>) {
         let Waker::Condvar(condvar) = &self.0.waker else {
             return self.drain(into);
         };
-        // under the lock: a push that comes now sees it. Armed anew after each wake-up, since the late wake-up of a
-        // push that was taken before has disarmed it.
+        // `armed` is set under the lock, so a concurrent push sees it. It is set again after each wake-up, because the late
+        // wake-up for a message that was already taken clears it.
         let waiting = |inbox: &mut Vec<T>| {
             let empty = inbox.is_empty();
             self.0.armed.store(empty, Ordering::SeqCst);
@@ -243,7 +245,7 @@ mod tests {
             receiver.wait(&mut batch, None);
             batch
         });
-        // a push that was taken already wakes once the receiver waits again
+        // imitate the late wake-up for a message that was already taken, once the receiver waits again
         while !sender.0.armed.load(Ordering::SeqCst) {
             std::thread::yield_now();
         }

@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The store of a dead node, where another one can open it: that one is its *heir*, and does there what the dead one would have
-//! done to hand its sessions over. Each call leaves the store as its own node could have, so that may come back at any time.
+//! An orphaned store: the store of a dead node, opened by another node, its *adopter*. The adopter does in that store what
+//! the dead node would have done to hand its sessions over. Each call leaves the store in a state that the dead node could
+//! have produced, so that node may come back at any time.
 //!
-//! All calls may wait for the store: they are not for a shard, nor for the cluster's thread.
+//! All calls may block on the store, so neither a shard nor the cluster thread may make them.
 
 use std::io;
 use std::time::Duration;
@@ -12,42 +13,43 @@ use crate::handover::{Fate, Filter, SessionCopy};
 use crate::outbox::OutboxEntry;
 use crate::routes::Batch;
 
-/// The stores of all nodes, by their names.
+/// Access to the stores of all nodes, by node name.
 pub trait OrphanedStores: Send + Sync {
-    /// A process that runs commits at least once in this time.
+    /// A running node commits to its store at least once per period.
     fn pulse_period(&self) -> Duration;
 
-    /// Epoch and number of the last commit.
+    /// The epoch and number of the last commit to `node`'s store. They change as long as that node runs.
     ///
     /// # Errors
     /// When the store cannot be reached.
     fn pulse(&self, node: &str) -> io::Result<(u64, u64)>;
 
-    /// Takes a store over: a process that still has it commits nothing any more.
+    /// Takes over `node`'s store and fences it: a process that still has the store open can no longer commit.
     ///
     /// # Errors
-    /// When it cannot be reached, or there is none of that name.
+    /// When the store cannot be reached, or there is no store of that name.
     fn open(&self, node: &str) -> io::Result<Box<dyn OrphanedStore>>;
 }
 
-/// Where messages go that no session of an estate takes.
+/// Where an adopter sends messages that no session in the orphaned store takes.
 #[derive(Clone, Debug)]
 pub struct ForwardTargets {
-    /// Raft id of the heir: it finds members for those of shared groups.
+    /// The adopter's Raft id. The adopter finds new members for messages of shared groups.
     pub heir: u64,
-    /// Of all members but the dead one: one of them has the session that a message is relayed for.
+    /// The Raft ids of all members except the dead node. One of them holds the session that a forwarded message is for.
     pub members: Vec<u64>,
-    /// The entry that the heir has applied last.
+    /// The last Raft log index that the adopter has applied.
     pub index: u64,
 }
 
-/// One that is open. A call fails when the store cannot be reached, and one that writes also when somebody has taken the store
-/// over since; then nothing more is to be asked of it.
+/// An open orphaned store. A call fails when the store cannot be reached. A call that writes also fails when another process
+/// has taken the store over since. After a failure, make no more calls.
 pub trait OrphanedStore: Send {
-    /// Its times are by this.
+    /// The calendar that the times in this store refer to.
     fn calendar(&self) -> Calendar;
 
-    /// Drops a session that is over there by the entry at `epoch`; what others are to get of it goes to the outboxes.
+    /// Deletes a session that the Raft entry at `epoch` has ended in this store. Messages that other sessions are to get go
+    /// to the store's outboxes.
     fn release(
         &mut self,
         client_id: &str,
@@ -56,18 +58,21 @@ pub trait OrphanedStore: Send {
         targets: &ForwardTargets,
     ) -> io::Result<()>;
 
-    /// Commits what another node had for the dead one, with its marks, and without what came before.
+    /// Commits messages from another node's outbox for the dead node, with their deduplication watermarks. Repeats are
+    /// skipped.
     fn receive(&mut self, batch: Batch, targets: &ForwardTargets) -> io::Result<()>;
 
-    /// What was received goes to the sessions, or is relayed.
+    /// Queues the messages that [`Self::receive`] committed for their sessions, or forwards them to sessions that have
+    /// moved.
     fn settle(&mut self, targets: &ForwardTargets) -> io::Result<()>;
 
     /// The subscriptions of a session; `None`: there is no such session.
     fn filters(&mut self, client_id: &str) -> io::Result<Option<Vec<Filter>>>;
 
-    /// The rest of it, as for [`Step::Copy`](crate::handover::Step::Copy); counts as a write.
+    /// A session without its subscriptions, as for [`Step::Copy`](crate::handover::Step::Copy). Counts as a write.
     fn copy(&mut self, client_id: &str, cut: u64, is_whole: bool) -> io::Result<SessionCopy>;
 
-    /// The first page of the outbox for a peer, once `delivered` have left it.
+    /// Deletes the `delivered` entries from the outbox for `peer`, and returns the first page of the remaining outbox
+    /// entries.
     fn parcels(&mut self, peer: u64, delivered: &[OutboxEntry]) -> io::Result<Vec<OutboxEntry>>;
 }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What a node keeps for its peers until they have it, and how much that is.
+//! Outbox entries, which a node holds for a peer until the peer has them, and the sizes of the outboxes.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,34 +13,34 @@ use crate::routes::{Batch, Item, Label, Publish, Serial};
 /// A message in the outbox for a peer.
 #[derive(Clone, Debug, PartialEq)]
 pub struct OutboxEntry {
-    /// The peer's raft id.
+    /// The peer's Raft id.
     pub peer: u64,
-    /// Its name on this node; those of one shard ascend.
+    /// The message's id on this node. The ids from one shard ascend.
     pub id: MessageId,
-    /// By which the peer knows a repeat.
+    /// Lets the peer recognise a repeat; `None` if the message is not deduplicated.
     pub serial: Option<Serial>,
-    /// What.
     pub message: Arc<Message>,
     /// Hash of the publisher's client id; 0 for the broker itself.
     pub publisher: u64,
-    /// The peer's plain subscribers want it.
+    /// Whether the message is for the peer's non-shared subscriptions.
     pub plain: bool,
     /// Full filters of the shared groups that the peer was chosen for.
     pub groups: Vec<Box<str>>,
-    /// Nodes that passed it on.
+    /// See [`Publish::passed_on`].
     pub passed_on: u8,
-    /// What the peer is to retain it as.
+    /// The stamp with which the peer is to retain the message; `None` if it is not to retain it.
     pub retained: Option<Stamp>,
     /// See [`Publish::index`].
     pub index: u64,
     /// See [`Label::only`].
     pub only: Option<Arc<str>>,
-    /// When it came into the outbox (by the calendar, ms).
+    /// Calendar time at which the entry was added to the outbox.
     pub at_ms: u64,
 }
 
 impl OutboxEntry {
-    /// Appends what it holds to a batch; the item that is to follow. See [`Label::is_accepted`].
+    /// Copies the entry's bytes into `batch`, and returns the item that the caller must push next. For `is_accepted`, see
+    /// [`Label::is_accepted`].
     pub fn put(&self, batch: &mut Batch, is_accepted: bool) -> Item {
         batch.is_awaited = true;
         let label = Label {
@@ -64,7 +64,8 @@ impl OutboxEntry {
     }
 }
 
-/// Says of one parcel after the other whether it is still part of a page: a thousand, or a megabyte and the one that ends it.
+/// Returns a predicate that accepts consecutive outbox entries until a page is full: at 1,024 entries, or after the entry
+/// that reaches 1 MiB.
 pub fn page() -> impl FnMut(&OutboxEntry) -> bool {
     let (mut entries, mut bytes) = (0, 0);
     move |entry| {
@@ -74,23 +75,23 @@ pub fn page() -> impl FnMut(&OutboxEntry) -> bool {
     }
 }
 
-/// What waits for a peer that is down or stalls.
+/// The size of the outbox for a peer that is down or stalled.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Backlog {
-    /// Messages.
     pub messages: u64,
-    /// What they count against `outbox-bytes`.
+    /// The bytes that count against `outbox-bytes`.
     pub bytes: u64,
-    /// Of the oldest one (s).
+    /// The age of the oldest message.
     pub age_secs: u64,
 }
 
-/// The backlogs of all shards of a node. A shard comes here once a turn at most, and only while it has one.
+/// The backlogs of all shards of a node, by peer and shard. A shard takes the lock at most once per turn, and only while it
+/// has a backlog.
 #[derive(Debug, Default)]
 pub struct Backlogs(Mutex<BTreeMap<(u64, u8), Backlog>>);
 
 impl Backlogs {
-    /// What a shard has for the peer with that raft id now.
+    /// Records `shard`'s current backlog for the peer with Raft id `peer`.
     pub fn set(&self, peer: u64, shard: ShardId, backlog: Backlog) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if backlog.messages == 0 {
@@ -100,7 +101,7 @@ impl Backlogs {
         }
     }
 
-    /// What all shards have for it.
+    /// The total backlog of all shards for the peer with Raft id `peer`.
     #[must_use]
     pub fn of(&self, peer: u64) -> Backlog {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What the shards of a node, and its part in a cluster, know together of other nodes: who they are, and of retained messages
-//! which one is the newest, which nodes get copies, and where other nodes have others.
+//! State about peers that a node's shards and its cluster thread share: the clock of retained messages, the peers that get
+//! copies of retained messages, and the peers' outbox backlogs.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,18 +11,18 @@ use crate::kernel::wall_ns;
 use crate::outbox::Backlogs;
 use crate::superseded::SupersededWills;
 
-/// One for all shards of a node.
+/// The state about peers and retained messages that all shards of a node share with the cluster thread.
 #[derive(Debug, Default)]
 pub struct ReplicaState {
-    /// The time of the newest stamp that this node has given or seen (ns).
+    /// The time of the newest stamp that this node has issued or seen (ns).
     newest: AtomicU64,
-    /// Drawn for this process; 0: there is no other node.
+    /// A random id of this process, part of each stamp that it issues; 0 outside a cluster.
     origin: u64,
-    /// Lanes of the nodes that get a copy of everything, a bit each.
+    /// One bit per stream: the peers that get a copy of every retained message.
     linked: AtomicU64,
-    /// Those of them that missed one meanwhile.
+    /// One bit per stream: the peers that missed a copy since the last [`Self::take_missed`].
     missed: AtomicU64,
-    /// Every member has all removals up to this time (ns).
+    /// Every member knows of all deletions of retained messages up to this time (ns).
     passed: AtomicU64,
     digests: Option<Arc<Digests>>,
     nodes: Arc<Nodes>,
@@ -31,7 +31,7 @@ pub struct ReplicaState {
 }
 
 impl ReplicaState {
-    /// Of a node by itself, which gives stamps above `newest`.
+    /// The state of a node outside a cluster. New stamps are later than `newest` (ns).
     #[must_use]
     pub fn new(newest: u64) -> Self {
         Self {
@@ -40,7 +40,7 @@ impl ReplicaState {
         }
     }
 
-    /// Of a node in a cluster; `origin` is like no other node's.
+    /// The state of a node in a cluster. `origin` must differ from that of every other node.
     #[must_use]
     pub fn shared(newest: u64, origin: u64) -> Self {
         Self {
@@ -50,8 +50,8 @@ impl ReplicaState {
         }
     }
 
-    /// For a message that is published now: by the wall clock, but above everything that this node has seen, so that what was
-    /// caused by another message is newer on every node, whatever their clocks say.
+    /// The stamp for a message that is published now: the wall clock, but later than every stamp that this node has seen. A
+    /// message that another message caused is thus the newer one on every node, even if the nodes' clocks differ.
     pub fn stamp(&self) -> Stamp {
         let now_ns = wall_ns();
         let above = |newest: u64| now_ns.max(newest + 1);
@@ -66,7 +66,7 @@ impl ReplicaState {
         }
     }
 
-    /// For a message that counts as published at that time (ns).
+    /// The stamp for a message that counts as published at `time` (ns).
     #[must_use]
     pub const fn stamp_at(&self, time: u64) -> Stamp {
         Stamp {
@@ -75,25 +75,25 @@ impl ReplicaState {
         }
     }
 
-    /// Another node has given that stamp.
+    /// Records a stamp from another node, so that this node's next stamps are later.
     pub fn saw(&self, stamp: Stamp) {
         self.newest.fetch_max(stamp.time, Ordering::Relaxed);
     }
 
-    /// The time of the newest stamp so far (ns).
+    /// The time of the newest stamp that this node has issued or seen (ns).
     #[must_use]
     pub fn newest(&self) -> u64 {
         self.newest.load(Ordering::Relaxed)
     }
 
-    /// The lanes of those who get a copy of what is retained, a bit each.
+    /// One bit per stream: the peers that get a copy of every retained message.
     #[inline]
     #[must_use]
     pub fn linked(&self) -> u64 {
         self.linked.load(Ordering::Acquire)
     }
 
-    /// The node of a lane gets a copy from now on, or none any more.
+    /// Sets whether the peer behind `stream` gets copies of retained messages.
     pub fn set_linked(&self, stream: ShardId, is_linked: bool) {
         if is_linked {
             self.linked.fetch_or(stream.bit(), Ordering::Release);
@@ -102,67 +102,70 @@ impl ReplicaState {
         }
     }
 
-    /// The node of a lane did not get a copy, though it is there: the next comparison is due.
+    /// Records that the linked peer behind `stream` missed a retained message, so the next comparison of digests is due.
     pub fn missed(&self, stream: ShardId) {
         self.missed.fetch_or(stream.bit(), Ordering::Relaxed);
     }
 
-    /// Whether it did not since this was asked last.
+    /// Whether the peer behind `stream` missed a retained message since the last call.
     pub fn take_missed(&self, stream: ShardId) -> bool {
         self.missed.fetch_and(!stream.bit(), Ordering::Relaxed) & stream.bit() != 0
     }
 
-    /// Every member has all removals up to that time (ns).
+    /// Every member knows of all deletions of retained messages up to this time (ns).
     #[must_use]
     pub fn passed(&self) -> u64 {
         self.passed.load(Ordering::Relaxed)
     }
 
-    /// As above.
+    /// Sets the time that [`Self::passed`] returns.
     pub fn set_passed(&self, time: u64) {
         self.passed.store(time, Ordering::Relaxed);
     }
 
-    /// Who is behind the lanes to other nodes.
+    /// Maps each stream to the node behind it.
     #[must_use]
     pub const fn nodes(&self) -> &Arc<Nodes> {
         &self.nodes
     }
 
-    /// What waits for them.
+    /// The sizes of the outboxes for each peer.
     #[must_use]
     pub const fn backlogs(&self) -> &Backlogs {
         &self.backlogs
     }
 
-    /// The id of the will of this process's connection with that number; never 0. The shard and the connection's claim both use it.
+    /// The will id for the connection with this connection number; never 0. The shard and the connection's claim both use
+    /// the id.
     #[must_use]
     pub fn will_id(&self, connection: u64) -> u64 {
         self.origin.wrapping_add(connection).max(1)
     }
 
-    /// The wills that come too late.
+    /// The wills that must not be delivered, because their clients have connected again.
     #[must_use]
     pub const fn superseded_wills(&self) -> &SupersededWills {
         &self.superseded_wills
     }
 
-    /// What all shards retain; `None`: there is nobody to compare with.
+    /// The digests of all shards' retained messages; `None` outside a cluster.
     #[must_use]
     pub const fn digests(&self) -> Option<&Arc<Digests>> {
         self.digests.as_ref()
     }
 }
 
-/// Cluster to shard: another node has others in these parts, so what the shard has there goes to its lane. One at a time per
-/// node. If it were dropped, the next comparison would find the same.
+/// Cluster thread to shard: a peer's retained messages differ in some hash buckets, so the shard sends the peer its messages
+/// in those buckets. Bounded: one per peer at a time. If it were dropped, the next comparison would find the same
+/// difference.
 #[derive(Clone, Debug)]
 pub struct Difference {
-    /// The node's.
+    /// The stream to the peer.
     pub lane: ShardId,
-    /// Held until all of it is sent.
+    /// The buckets that differ. The shard holds this `Arc` until it has sent everything; the cluster thread watches the
+    /// count.
     pub parts: Arc<Parts>,
-    /// All removals go there too that not every member has.
+    /// Whether to also send the tombstones that not every member has.
     pub tells_removals: bool,
 }
 
@@ -174,7 +177,7 @@ mod tests {
     fn a_stamp_is_above_all_that_was_seen() {
         let replica = ReplicaState::new(5);
         let first = replica.stamp();
-        // by now the wall clock is beyond 2020
+        // the wall clock is later than 2020
         assert!(first.time > 1_577_836_800_000_000_000);
         let ahead = Stamp {
             time: first.time * 2,

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What travels between shards: one ordered stream of items per pair of shards, in batches, and marks back.
+//! What travels between shards: one ordered stream of items per pair of shards, sent in batches, and cumulative acks back.
 //!
-//! Items of a pair are numbered from 1. The receiver handles them in order and answers with a cumulative mark once
-//! what an item asked for is done and kept. Interest, publishes and retained messages ride the same stream, so a
-//! publish never overtakes the subscription that it was matched against.
+//! The items of a stream are numbered from 1. The receiver handles them in order, and answers with a cumulative ack when
+//! their effects are done and durable. Interest, publishes and retained messages share the stream, so a publish never
+//! overtakes the subscription that it was matched against.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -15,94 +15,96 @@ use corqtt_topics::{Cursor, Interest, ShardId, Stamp, Stamped};
 use crate::ConnectionKey;
 pub use crate::compat::{Mark, WILLS_MARKED_MAX};
 
-/// Payloads from this size on are counted instead of copied into the batch (bytes).
+/// Payloads of at least this size are shared by reference count instead of copied into the batch.
 pub const SHARED_PAYLOAD_BYTES_MIN: usize = 2048;
 
-/// So many nodes pass a shared group's message on. Each goes by what it knows of the others, which may be out of date: a
-/// message must not go to and fro between two of them.
+/// How many nodes may pass on a shared group's message. A node's view of the group's members may be stale, so without a
+/// limit the message could bounce between two nodes.
 pub const PASSED_ON_MAX: u8 = 3;
 
-/// Shard to shard. Bounded by `outstanding` in the sender: it stops decoding connections when too much is unmarked.
+/// Shard to shard. Bounded by the sender, which stops decoding its connections while too many items are unacknowledged.
 /// Never dropped while both shards run.
 #[derive(Debug)]
 pub struct Batch {
-    /// Who sends it.
     pub from: ShardId,
     /// Number of the first item.
     pub first: u64,
-    /// In order.
     pub items: Vec<Item>,
     /// Topics and group filters of the items.
     pub names: String,
     /// Properties and small payloads of the items.
     pub text: Vec<u8>,
-    /// Something waits for its mark, so the sender is to be woken for that.
+    /// Something waits for this batch's cumulative ack, so the ack must wake the sender.
     pub is_awaited: bool,
 }
 
-/// One thing that another shard is told.
+/// One numbered item of a stream.
 #[derive(Debug)]
 pub enum Item {
-    /// What the sender's subscribers want now. Marked when the receiver's partition has it.
+    /// A change in what the sender's subscribers want. Acknowledged when the receiver's partition has the change.
     Interest(Interest),
-    /// A message for the receiver's subscribers. Marked when it is kept for those of them who are persistent.
+    /// A message for the receiver's subscribers. Acknowledged when it is durable for the persistent sessions among them.
     Publish(Publish),
-    /// A message to keep as retained; empty payload: to forget.
+    /// A message for the receiver to retain. An empty payload deletes the topic's retained message.
     Retain(Arc<Message>, Stamp),
 }
 
 /// A message on its way to another shard.
 #[derive(Debug)]
 pub struct Publish {
-    /// Topic Name, in `names`.
+    /// Topic Name, as a range of [`Batch::names`].
     pub topic: Range<u32>,
-    /// Property bytes that travel unchanged, in `text`.
+    /// The property bytes that are forwarded unchanged, as a range of [`Batch::text`].
     pub properties: Range<u32>,
-    /// Payload, when it is small; in `text`.
+    /// A payload below [`SHARED_PAYLOAD_BYTES_MIN`], as a range of [`Batch::text`].
     pub small: Range<u32>,
-    /// Payload, when it is large.
+    /// A payload of at least [`SHARED_PAYLOAD_BYTES_MIN`].
     pub large: Option<Bytes>,
-    /// As published.
+    /// The QoS that the message was published with.
     pub qos: QoS,
-    /// As published.
+    /// The RETAIN flag that the message was published with.
     pub retain: bool,
-    /// Wall clock, ms.
+    /// Calendar time at which the message expires.
     pub expires_at_ms: Option<u64>,
     /// Hash of the publisher's client id, for the hash-client strategy.
     pub publisher: u64,
-    /// The receiver's plain subscribers want it.
+    /// Whether the message is for the receiver's non-shared subscriptions.
     pub plain: bool,
-    /// Full filters of the shared groups that the receiver was chosen for, each ended by a NUL; in `names`.
+    /// Full filters of the shared groups that the receiver was chosen for, each ended by a NUL, as a range of
+    /// [`Batch::names`].
     pub groups: Range<u32>,
-    /// Its name, where stores keep messages.
+    /// The id under which the store holds the message; `None` if the message has no id.
     pub id: Option<MessageId>,
-    /// Its publisher's record owes it to the receiver, who tells its store when it has the effects.
+    /// An intent record covers this delivery. The receiver settles that record in the commit that holds the message's
+    /// effects.
     pub is_owed: bool,
-    /// Nodes that passed it on, since none of its group was left there; at most [`PASSED_ON_MAX`].
+    /// How many nodes have passed the message on because its shared group had no member left there; at most
+    /// [`PASSED_ON_MAX`].
     pub passed_on: u8,
-    /// What it is retained as. Another node is to retain it too, or with an empty payload to forget its topic's; a shard is
-    /// told that apart. Few have one: apart.
+    /// The stamp of a retained message. A peer that receives the item retains the message too, or deletes the topic's
+    /// message if the payload is empty. A shard is told that by a separate [`Item::Retain`]. Boxed because few messages have
+    /// a stamp.
     pub retained: Option<Box<Stamp>>,
-    /// Its publisher's shard had applied the cluster's log at least up to here when it matched it. That decides whose it is
-    /// while a session moves. 0: QoS 0, or there is no cluster.
+    /// The publisher's shard had applied the Raft log at least up to this index when it matched the message. During a
+    /// hand-over the index decides which node is responsible for the message. 0 at QoS 0 and outside a cluster.
     pub index: u64,
-    /// What only some have that come out of an outbox.
+    /// Extra delivery attributes, which only some messages from an outbox have.
     pub label: Option<Arc<Label>>,
 }
 
-/// What is said of a message beside its way.
+/// Extra delivery attributes of a message between nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Label {
-    /// Of QoS 2, and of a will: its receiver knows a repeat by this.
+    /// Lets the receiver recognise a repeat. Set for QoS 2 messages and wills.
     pub serial: Option<Serial>,
-    /// It is relayed, for the session of this client id alone.
+    /// Set on a forwarded late message: only the session of this client id gets the message.
     pub only: Option<Arc<str>>,
-    /// Its publisher has been acknowledged: nobody can be told any more that it is refused.
+    /// The publisher already has its acknowledgement, so a refusal can no longer be reported.
     pub is_accepted: bool,
 }
 
 impl Label {
-    /// The id of the will that it labels.
+    /// The will's id, if the message is a will.
     #[must_use]
     pub fn will(&self) -> Option<u64> {
         let serial = self.serial.filter(|serial| serial.is_of_will())?;
@@ -110,20 +112,22 @@ impl Label {
     }
 }
 
-/// Names a message between nodes, across restarts of both. A node gets those of a stream in ascending order, with gaps.
+/// Identifies a message between nodes, across restarts of both. A node receives the serials of one stream in ascending
+/// order, possibly with gaps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Serial {
-    /// Drawn by each shard at each start.
+    /// A random id that each shard draws at each start. For a will, the will's id.
     pub stream: u64,
-    /// From 1; 0: a will.
+    /// Counts from 1; 0 for a will.
     pub number: u64,
 }
 
-/// So many wills are remembered, by which a second copy is known.
+/// How many will ids a node remembers in order to recognise a second copy of a will.
 pub const WILL_WATERMARKS_MAX: usize = 1 << 17;
 
 impl Serial {
-    /// A will is a stream of its own: its client's node may send it, and another one that takes that for dead.
+    /// The serial of a will. Each will is a stream of its own, because two nodes may send it: the client's node, and a node
+    /// that takes the client's node for dead.
     #[must_use]
     pub const fn of_will(will_id: u64) -> Self {
         Self {
@@ -132,7 +136,7 @@ impl Serial {
         }
     }
 
-    /// Whether it is such a one.
+    /// Whether this is the serial of a will.
     #[must_use]
     pub const fn is_of_will(self) -> bool {
         self.number == 0
@@ -140,13 +144,14 @@ impl Serial {
 }
 
 impl Publish {
-    /// By which a repeat is known.
+    /// The serial by which the receiver recognises a repeat.
     #[must_use]
     pub fn serial(&self) -> Option<Serial> {
         self.label.as_ref()?.serial
     }
 
-    /// It came before, and is for nobody. Groups get a will again: its first copy may have been on its way to another node's member.
+    /// Turns a repeated message into one that no subscriber gets. Shared groups still get a repeated will, because the first
+    /// copy may have been on its way to a member on another node.
     pub fn blank(&mut self) {
         if !self.serial().is_some_and(Serial::is_of_will) {
             (self.groups, self.label) = (0..0, None);
@@ -154,14 +159,15 @@ impl Publish {
         self.plain = false;
     }
 
-    /// The serial that its receiver is to remember. Only a will's copy for plain subscribers makes the next one a repeat.
+    /// The serial that the receiver is to remember. A will's serial is remembered only from a copy for non-shared
+    /// subscriptions.
     #[must_use]
     pub fn dedup_serial(&self) -> Option<Serial> {
         self.serial()
             .filter(|serial| self.plain || !serial.is_of_will())
     }
 
-    /// The id of the will that it is a copy of.
+    /// The will's id, if the message is a will.
     #[inline]
     #[must_use]
     pub fn will(&self) -> Option<u64> {
@@ -170,7 +176,7 @@ impl Publish {
 }
 
 impl Batch {
-    /// Without items.
+    /// An empty batch whose first item will have the number `first`.
     #[must_use]
     pub const fn new(from: ShardId, first: u64) -> Self {
         Self {
@@ -183,7 +189,7 @@ impl Batch {
         }
     }
 
-    /// Without items again; its buffers serve the next ones.
+    /// Empties the batch, and keeps its buffers for reuse.
     pub fn clear(&mut self) {
         self.items.clear();
         self.names.clear();
@@ -191,13 +197,13 @@ impl Batch {
         self.is_awaited = false;
     }
 
-    /// What it holds beside its items.
+    /// The size of `names` and `text`. Items and large payloads are not counted.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.names.len() + self.text.len()
     }
 
-    /// A topic, or filters of groups.
+    /// The topic or the group filters at `range` of `names`.
     #[must_use]
     pub fn name_of(&self, range: &Range<u32>) -> &str {
         self.names
@@ -205,7 +211,7 @@ impl Batch {
             .unwrap_or("")
     }
 
-    /// Properties, or a payload.
+    /// The properties or the payload at `range` of `text`.
     #[must_use]
     pub fn text_of(&self, range: &Range<u32>) -> &[u8] {
         self.text
@@ -230,7 +236,7 @@ impl Batch {
         }
     }
 
-    /// Appends what a message holds; the item that is to follow.
+    /// Copies a message's bytes into the batch, and returns the publish that the caller must push as the next item.
     #[inline]
     pub fn put_publish<'a>(
         &mut self,
@@ -268,7 +274,7 @@ impl Batch {
         }
     }
 
-    /// Appends a topic and says where it lies: publishers send many messages in a row to one, which lies there once.
+    /// Appends a topic to `names` and returns its range. Consecutive publishes to the same topic share one copy.
     pub fn put_topic(&mut self, topic: &str) -> Range<u32> {
         match self.items.last() {
             Some(Item::Publish(last)) if self.name_of(&last.topic) == topic => last.topic.clone(),
@@ -276,7 +282,7 @@ impl Batch {
         }
     }
 
-    /// Appends filters of groups and says where they lie.
+    /// Appends the filters of shared groups to `names` and returns their range.
     pub fn put_groups<'a>(&mut self, groups: impl IntoIterator<Item = &'a str>) -> Range<u32> {
         self.put_names(groups, "\0")
     }
@@ -290,7 +296,7 @@ impl Batch {
         start..self.names.len() as u32
     }
 
-    /// Appends properties or a payload and says where they lie.
+    /// Appends properties or a payload to `text` and returns the range.
     pub fn put_text(&mut self, bytes: &[u8]) -> Range<u32> {
         let start = self.text.len() as u32;
         self.text.extend_from_slice(bytes);
@@ -298,54 +304,52 @@ impl Batch {
     }
 }
 
-/// Shard to shard, receiver to sender of [`Batch`]: all items up to one are done, and those up to another are kept where
-/// there was something to keep, but for those that were refused. In order: a later mark says nothing of what an earlier one
-/// refused.
+/// From the receiver of a [`Batch`] to its sender: all items up to `upto` are handled, and all up to `kept` are durable
+/// where they need to be, except for the refused items. Acks must arrive in order, because each refusal is reported only
+/// once.
 #[derive(Clone, Debug)]
 pub struct CumulativeAck {
-    /// Who marks.
     pub from: ShardId,
-    /// Highest item number done.
+    /// The number of the last item that was handled.
     pub upto: u64,
-    /// Highest item number kept; at most `upto`.
+    /// The number of the last item whose effects are durable; at most `upto`.
     pub kept: u64,
-    /// Items whose publishers are to be told 0x97, ascending. A shard says so at once, whatever is not kept before them;
-    /// to and from another node they come with the `kept` that reaches them.
+    /// The numbers of the items whose publishers get 0x97 Quota exceeded, ascending. A shard reports a refusal at once, even
+    /// if earlier items are not durable yet. Between nodes, a refusal comes with the first ack whose `kept` covers the item.
     pub refused: Vec<u64>,
 }
 
-/// Shard to shard: the next page of retained messages for a new subscription. Bounded: one outstanding per
-/// subscription and shard. If it were dropped, the subscription would miss retained messages; nobody retries.
+/// Shard to shard: asks for the next page of retained messages for a new subscription. Bounded: one outstanding request per
+/// subscription and shard. If a request were dropped, the subscription would miss retained messages; nobody retries.
 #[derive(Debug)]
 pub struct RetainedAsk {
-    /// Where the page goes.
+    /// The shard that receives the [`RetainedPage`].
     pub reply_to: ShardId,
-    /// Which subscription asked.
+    /// The subscription that the page is for.
     pub subscription: RetainedKey,
-    /// Without `$share/GROUP/`.
+    /// The subscription's filter, without `$share/GROUP/`.
     pub filter: Arc<str>,
     /// Where the last page ended.
     pub cursor: Cursor,
 }
 
-/// Shard to shard: a page. In the room that the ask reserved.
+/// Shard to shard: a page of retained messages. Exactly one page answers each [`RetainedAsk`].
 #[derive(Debug)]
 pub struct RetainedPage {
-    /// Who has them.
+    /// The shard that retains these messages.
     pub from: ShardId,
-    /// For which subscription.
+    /// The subscription that the page is for.
     pub subscription: RetainedKey,
-    /// The messages.
     pub messages: Vec<Stamped>,
-    /// Where to go on; `None`: that was the last page.
+    /// Where the next page starts; `None` after the last page.
     pub next: Option<Cursor>,
 }
 
-/// Names a subscription that waits for retained messages.
+/// Identifies a subscription that waits for retained messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct RetainedKey {
     /// The subscriber's connection.
     pub connection: ConnectionKey,
-    /// Drawn per SUBSCRIBE and filter.
+    /// A new number for each filter of each SUBSCRIBE.
     pub number: u64,
 }

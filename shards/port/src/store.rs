@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What a shard has kept: batches of operations with a token, answered by "kept up to token".
+//! A shard's messages to the store: batches of operations, each with a token, answered by "durable up to this token".
 //!
-//! A shard has at most one batch on its way; what happens meanwhile gathers for the next, and what has come and gone by
-//! then is in neither. The store makes the batches of all shards one ordered log. At a start the same operations come
-//! back: each session with its terms, subscriptions, messages and packet ids, as if they had just been made.
+//! A shard has at most one batch at the store, and collects the next batch meanwhile. An operation that is undone before its
+//! batch leaves is never written. The store combines the batches of all shards into one ordered log. At start, the store
+//! gives its contents back as the same operations: each session with its terms, subscriptions, messages and packet ids.
 
 use std::sync::Arc;
 
@@ -16,173 +16,146 @@ use crate::handover::ForwardingRecord;
 use crate::outbox::OutboxEntry;
 use crate::routes::Serial;
 
-/// What the client id of a session and the filter of one of its subscriptions take together at most (bytes): they are the key of
-/// what is kept.
+/// The limit on a client id and one of its filters together (bytes). The two form the key of a subscription's row.
 pub const NAMES_BYTES_MAX: usize = 65_534;
 
-/// The longest client id of a session that is kept (bytes): the number of a message stands behind it.
+/// The longest client id of a stored session (bytes). The key of a message's row is the client id plus a sequence number.
 pub const CLIENT_ID_BYTES_MAX: usize = NAMES_BYTES_MAX - size_of::<u64>();
 
 /// Numbers the batches of one shard, from 1, without gaps.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Token(pub u64);
 
-/// A change to what outlives a connection. Only persistent sessions have any.
+/// A change to the stored state. Clean sessions are not stored.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Op {
-    /// The session exists with these terms, and has a connection.
+    /// Creates a session or updates its terms. The session has a connection.
     Session {
-        /// Whose.
         client_id: Arc<str>,
-        /// The terms.
         terms: Terms,
-        /// Everything kept for that id before goes.
+        /// Whether everything stored for this client id is deleted first.
         fresh: bool,
     },
-    /// Its connection is gone: from now on it expires.
+    /// The session's connection has ended, so its expiry interval starts.
     Left {
-        /// Whose.
         client_id: Arc<str>,
-        /// By the calendar, ms.
+        /// Calendar time at which the connection ended.
         at_ms: u64,
     },
-    /// The session is over, and everything of it.
-    SessionEnded {
-        /// Whose.
-        client_id: Arc<str>,
-    },
-    /// The session's will, or none any more.
+    /// Deletes the session and everything that belongs to it.
+    SessionEnded { client_id: Arc<str> },
+    /// Sets or removes the session's will.
     Will {
-        /// Whose.
         client_id: Arc<str>,
-        /// To be published after its delay.
+        /// `None` removes the will.
         will: Option<Will>,
     },
     /// A subscription was made or replaced.
     Subscribed {
-        /// Whose.
         client_id: Arc<str>,
-        /// In full, with `$share/GROUP/`.
+        /// Including any `$share/GROUP/`.
         filter: Box<str>,
-        /// As granted, but for its retain handling: `Send` until the client has all that is retained for it, then `DontSend`.
+        /// The granted options, except that Retain Handling records progress: `Send` until the client has all retained
+        /// messages for the filter, then `DontSend`.
         options: SubscribeOptions,
         /// Subscription identifier, 0 for none.
         subscription_id: u32,
     },
-    /// A subscription is gone.
+    /// A subscription was removed.
     Unsubscribed {
-        /// Whose.
         client_id: Arc<str>,
-        /// In full.
+        /// Including any `$share/GROUP/`.
         filter: Box<str>,
     },
-    /// A session's messages and packet ids.
-    Changed {
-        /// Whose.
-        client_id: Arc<str>,
-        /// What.
-        change: Change,
-    },
-    /// A message is still to reach these shards, and nobody sends it again after a crash.
+    /// A change to a session's messages or packet ids.
+    Changed { client_id: Arc<str>, change: Change },
+    /// Writes an intent record: a message has yet to reach some shards, and nobody would send it again after a crash.
     Owed {
-        /// The publisher of a QoS 2 message, and its packet id ([`Change::Received`] of the same batch); `None`: the broker
-        /// itself, with a will or what a session left over, which is no longer kept elsewhere from this batch on.
+        /// The publisher of a QoS 2 message, and its packet id ([`Change::Received`] of the same batch). `None` if the
+        /// broker itself publishes a will or a session's leftover message, of which the record is the only stored copy from
+        /// this batch on.
         publisher: Option<(Arc<str>, PacketId)>,
-        /// What, and for whom.
         owed: Box<IntentRecord>,
     },
-    /// A shard has the effects of an [`Op::Owed`] in this batch.
-    Settled {
-        /// Which message.
-        id: MessageId,
-        /// Which shard.
-        shard: ShardId,
-    },
-    /// A topic's retained message; an empty payload: none any more.
+    /// Settles `shard`'s part of an intent record ([`Op::Owed`]): this batch holds the message's effects on that shard.
+    Settled { id: MessageId, shard: ShardId },
+    /// Sets a topic's retained message. An empty payload deletes the retained message.
     Retained {
-        /// What.
         message: Arc<Message>,
-        /// The newest one counts.
+        /// The message with the newest stamp wins.
         stamp: Stamp,
     },
-    /// A client id is refused from now on, or no more.
-    Ban {
-        /// Which.
-        client_id: Arc<str>,
-        /// It is refused.
-        banned: bool,
-    },
-    /// A message lies in the outbox for a peer.
+    /// Bans a client id, or lifts the ban.
+    Ban { client_id: Arc<str>, banned: bool },
+    /// Adds an entry to the outbox for a peer.
     Posted(Box<OutboxEntry>),
-    /// It does no more.
+    /// Removes an entry from the outbox for a peer.
     Unposted {
-        /// For whom.
+        /// The peer's Raft id.
         peer: u64,
-        /// Which.
+        /// The [`OutboxEntry::id`].
         id: MessageId,
     },
-    /// This batch has the effects of a peer's message, and earlier ones those of all before it in its stream.
+    /// Advances a stream's deduplication watermark. This batch holds the effects of a peer's message, and the effects of all
+    /// earlier messages of that stream are committed no later.
     Marked {
-        /// Which.
+        /// The serial of the peer's message.
         serial: Serial,
-        /// By the calendar, ms: the marks of streams that have been silent longest are forgotten first.
+        /// Calendar time. The watermarks of the streams that have been silent longest are deleted first.
         at_ms: u64,
     },
-    /// The mark of a will is forgotten.
+    /// Deletes the deduplication watermark of a will.
     Unmarked(Serial),
-    /// A tenure is there, or is another.
+    /// Creates or replaces a forwarding record.
     Tenure(Box<ForwardingRecord>),
-    /// Nothing comes for it any more.
+    /// Deletes a forwarding record, because no more late messages can come for it.
     TenureOver {
-        /// Whose.
         client_id: Arc<str>,
-        /// Which.
+        /// The [`ForwardingRecord::until`] of the record.
         until: u64,
     },
 }
 
-/// What a session was made with.
+/// A session's attributes from CONNECT.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Terms {
-    /// Whose it is: the text of an [`Owner`](crate::auth::Owner).
+    /// The session's owner, encoded by [`Owner`](crate::auth::Owner).
     pub username: Option<Box<str>>,
-    /// Of its last connection.
+    /// The protocol version of the session's last connection.
     pub version: Version,
-    /// Seconds that it outlives a connection; `u32::MAX`: for ever.
+    /// Session Expiry Interval; `u32::MAX`: the session never expires.
     pub expiry_secs: u32,
 }
 
 /// A will, as CONNECT gave it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Will {
-    /// What.
     pub message: Arc<Message>,
     /// Will Delay Interval, seconds.
     pub delay_secs: u32,
     /// Message Expiry Interval, counted from publication.
     pub expiry_secs: Option<u32>,
-    /// See [`corqtt_session::Will::name`]. No store keeps it.
+    /// The will's id, see [`corqtt_session::Will::name`]. The id is not stored.
     pub name: u64,
 }
 
-/// Who is still to get a message.
+/// A stored note that some shards have yet to receive a message. After a crash, the store delivers the message from this
+/// record.
 #[derive(Clone, Debug, PartialEq)]
 pub struct IntentRecord {
-    /// Its name.
     pub id: MessageId,
-    /// What.
     pub message: Arc<Message>,
     /// Keyed hash of the publisher's client id; 0 for the broker itself.
     pub publisher: u64,
-    /// Shards, a bit each.
+    /// One bit for each shard that has yet to receive the message.
     pub shards: u64,
-    /// Those of them whose plain subscribers want it.
+    /// The subset of `shards` whose non-shared subscriptions match the message.
     pub plain: u64,
-    /// How many shards there were: a session belonged to shard `hash(client id) % of`.
+    /// The number of shards when the record was made: a session belonged to shard `hash(client id) % of`.
     pub of: u8,
     /// Full filters of shared groups, and the shard that each was chosen for.
     pub groups: Vec<(Box<str>, ShardId)>,
-    /// It is to be retained by one of the shards: by that of its topic, `hash(topic) % of`.
+    /// The stamp with which the topic's shard, `hash(topic) % of`, is to retain the message; `None` if it is not retained.
     pub retained: Option<Stamp>,
     /// See [`Publish::index`](crate::routes::Publish::index).
     pub index: u64,
@@ -191,7 +164,8 @@ pub struct IntentRecord {
 }
 
 impl IntentRecord {
-    /// The shards whose subscribers are to get it: another one may only have to retain it.
+    /// One bit for each shard whose subscribers are to get the message. Another shard in `shards` may only have to retain
+    /// it.
     #[must_use]
     pub fn receivers(&self) -> u64 {
         let chosen = self.groups.iter().map(|(_, shard)| shard.bit());
@@ -199,30 +173,29 @@ impl IntentRecord {
     }
 }
 
-/// Shard to store. Bounded: one per shard. If it were dropped its acks would never leave; the clients send again on their
-/// next connection.
+/// Shard to store. Bounded: one batch per shard. If a batch were dropped, the acknowledgements that wait for it would never
+/// be sent, and the clients would resend on their next connection.
 #[derive(Clone, Debug)]
 pub struct Batch {
-    /// Its number.
     pub token: Token,
     /// In the order in which they happened.
     pub ops: Ops,
 }
 
-/// Operations in order, of which some may be gone again. They lie in pieces: a hundred thousand of them neither move when
-/// there are more, nor does anybody go through them or give back tens of megabytes at once when they are handed over.
+/// An ordered list of operations, from which single operations can be removed by their slot. The list is stored in
+/// fixed-size pieces, so that even 100,000 operations are never reallocated, scanned or freed in one go.
 #[derive(Clone, Debug, Default)]
 pub struct Ops {
-    /// Of [`Self::PIECE`] places each, but for the last.
+    /// Every piece but the last has [`Self::PIECE`] slots.
     pieces: Vec<Piece>,
     gone: usize,
-    /// Of a piece of which all is gone: the next one begins in it.
+    /// The buffer of a piece whose operations were all removed. The next piece reuses the buffer.
     emptied: Vec<Option<Op>>,
 }
 
 #[derive(Clone, Debug, Default)]
 struct Piece {
-    /// Empty again once it was full and all of it is gone.
+    /// Emptied once the piece was full and all its operations were removed.
     ops: Vec<Option<Op>>,
     gone: usize,
 }
@@ -230,7 +203,7 @@ struct Piece {
 impl Ops {
     const PIECE: usize = 1024;
 
-    /// Appends one; its place.
+    /// Appends an operation and returns its slot.
     pub fn push(&mut self, op: Op) -> usize {
         if self
             .pieces
@@ -248,12 +221,12 @@ impl Ops {
         self.slots() - 1
     }
 
-    /// What was at a place is gone.
+    /// Removes the operation in `slot`, if there is one.
     pub fn remove(&mut self, slot: usize) {
         self.take(slot);
     }
 
-    /// As [`Self::remove`], and returns what was there.
+    /// As [`Self::remove`], and returns the operation.
     #[inline]
     pub fn take(&mut self, slot: usize) -> Option<Op> {
         let piece = self.pieces.get_mut(slot / Self::PIECE)?;
@@ -267,7 +240,7 @@ impl Ops {
         Some(op)
     }
 
-    /// Those that are there and those that are gone.
+    /// The number of slots, including those of removed operations.
     #[must_use]
     pub fn slots(&self) -> usize {
         let Some((last, full)) = self.pieces.split_last() else {
@@ -281,19 +254,19 @@ impl Ops {
         full.len() * Self::PIECE + last
     }
 
-    /// Those that are there.
+    /// The number of operations that were not removed.
     #[must_use]
     pub fn len(&self) -> usize {
         self.slots() - self.gone
     }
 
-    /// None is there.
+    /// Whether no operation is left.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// In order.
+    /// The remaining operations, in order.
     pub fn iter(&self) -> impl Iterator<Item = &Op> {
         self.pieces.iter().flat_map(|piece| &piece.ops).flatten()
     }
@@ -309,25 +282,25 @@ impl FromIterator<Op> for Ops {
     }
 }
 
-/// Store to shard, through its inbox. Never dropped while both run.
+/// Store to shard, through the shard's mailbox. Never dropped while both threads run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// All batches up to this one are kept.
+    /// All batches up to this token are durable.
     Kept(Token),
-    /// There is no room (or there is again): what would take more is to be refused.
+    /// Whether the store is full. While it is full, the shard refuses whatever would make the store grow.
     Full(bool),
 }
 
-/// A shard's way to its store. A shard never waits in it.
+/// A shard's interface to its store. No method blocks.
 pub trait Store: Send {
-    /// False: sessions live in the shard alone, and no operations need to be made.
+    /// Whether the store wants operations. If false, sessions live only in the shard's memory.
     fn records(&self) -> bool;
-    /// Hands over a batch; the one before it was answered. The highest token kept, where that is known at once; else it
-    /// comes through the inbox.
+    /// Submits a batch; the previous batch must have been answered. Returns the highest durable token if that is known at
+    /// once. After `None`, an [`Answer`] arrives later in the shard's mailbox.
     fn put(&mut self, batch: Batch) -> Option<Token>;
 }
 
-/// Sessions end with the process: a message is kept when it is in the shard's queue.
+/// The memory store. Sessions end with the process, and a message counts as durable once it is in its session's queue.
 #[derive(Debug, Default)]
 pub struct Memory;
 
@@ -356,7 +329,7 @@ mod tests {
             assert_eq!((ops.slots(), ops.len()), (count, count));
             for slot in (0..count).step_by(2) {
                 ops.remove(slot);
-                // it is gone already
+                // a second removal changes nothing
                 ops.remove(slot);
             }
             ops.remove(count);

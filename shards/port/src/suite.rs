@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What every store must do: a model of it, and random operations from a seed that both are given.
+//! The conformance test for stores: a store and a model get the same seeded random operations, and must restore the same
+//! state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -21,9 +22,9 @@ use crate::store::{IntentRecord, Op, Terms, Will};
 
 /// A store under test.
 pub trait StoreUnderTest {
-    /// Keeps all of them or, if the process ended now, none.
+    /// Commits the operations atomically.
     fn keep(&mut self, ops: Vec<Op>);
-    /// What it would give back to a process that starts now, in its order.
+    /// The operations that the store would give to a process that starts now, in the store's order.
     fn restored(&mut self) -> Vec<Op>;
 }
 
@@ -46,7 +47,7 @@ struct Session {
     received: BTreeSet<u16>,
 }
 
-/// Whose message is owed, and under which packet id; `None`: the broker's own.
+/// The client id and packet id of an intent record's publisher; `None` for the broker itself.
 type Publisher = Option<(Arc<str>, PacketId)>;
 
 /// What a store holds, as plain maps.
@@ -54,7 +55,7 @@ type Publisher = Option<(Arc<str>, PacketId)>;
 pub struct Model {
     sessions: BTreeMap<Arc<str>, Session>,
     retained: BTreeMap<String, (Arc<Message>, Stamp)>,
-    /// When a topic's last message was removed.
+    /// For each topic, the stamp of the last deletion of its retained message.
     removed: BTreeMap<String, Stamp>,
     bans: BTreeSet<Arc<str>>,
     outbox: BTreeMap<(u64, MessageId), Op>,
@@ -64,10 +65,10 @@ pub struct Model {
 }
 
 impl Model {
-    /// One more operation.
+    /// Applies one operation.
     ///
     /// # Panics
-    /// If it is one that a shard would not have made.
+    /// If a shard would never make this operation.
     pub fn apply(&mut self, op: &Op) {
         match op.clone() {
             Op::Session {
@@ -162,7 +163,7 @@ impl Model {
             .retain(|_, (publisher, _)| !publisher.as_ref().is_some_and(is_of));
     }
 
-    /// What a start does with messages that the one shard there was is still to get.
+    /// Delivers the messages of all open intent records, as a store does at start. The model has a single shard.
     fn settle(&mut self) {
         for (id, (publisher, intent)) in std::mem::take(&mut self.intents) {
             let publisher = publisher.map(|(client_id, _)| client_id);
@@ -172,7 +173,7 @@ impl Model {
                 for (full, (options, subscription_id)) in &session.subscriptions {
                     let filter = TopicFilter::trusted(full);
                     let matches = filter.matches(TopicName::trusted(&intent.message.topic));
-                    // [MQTT5-3.8.3-4] there is no such option for a shared one
+                    // [MQTT5-3.8.3-4] a shared subscription cannot have No Local
                     let is_own = options.no_local && !filter.is_shared();
                     if !matches || (is_own && Some(client_id) == publisher.as_ref()) {
                         continue;
@@ -217,7 +218,7 @@ impl Model {
                 let topic = intent.message.topic.as_str();
                 let retained = self.retained.get(topic).map(|(_, stamp)| *stamp);
                 let removed = self.removed.get(topic).copied();
-                // what was removed stays so, also if it was recorded behind that
+                // a newer deletion wins, even if the intent record was written after the deletion
                 if retained.max(removed) < Some(stamp) {
                     let message = intent.message;
                     self.apply(&Op::Retained { message, stamp });
@@ -232,7 +233,8 @@ impl Model {
             .expect("a session that was made before")
     }
 
-    /// What a start is given: each session with all that belongs to it, then the retained messages.
+    /// The operations that a starting process gets: each session with its contents, then the cluster's records, the retained
+    /// messages and the bans.
     #[must_use]
     pub fn restored(&self) -> Vec<Op> {
         let mut ops = Vec::new();
@@ -334,7 +336,7 @@ fn change_session(session: &mut Session, change: Change) {
     }
 }
 
-/// Makes operations as a shard would.
+/// Generates random operations that a shard could have made.
 #[derive(Debug)]
 struct Maker {
     dice: Dice,
@@ -348,13 +350,13 @@ impl Maker {
         (self.dice.roll() >> 16) as usize % bound
     }
 
-    /// That of no message that is under way, for some ten thousand operations.
+    /// A packet id that no message in flight has. Ids repeat only after tens of thousands of operations.
     fn free_packet_id(&self) -> PacketId {
         PacketId::new((self.seq % 65_535) as u16 + 1).expect("not 0")
     }
 
     fn client_id(&mut self) -> Arc<str> {
-        // one is the beginning of another
+        // some ids are prefixes of others
         ["a", "ab", "client", "client-2", "ü"][self.below(5)].into()
     }
 
@@ -492,7 +494,7 @@ impl Maker {
         }
     }
 
-    /// A client publishes with QoS 2, or the broker something of its own, and another shard is to get it.
+    /// Makes an intent record, for a client's QoS 2 message or for a message of the broker itself.
     fn record_intent(&mut self, client_id: &Arc<str>, ops: &mut Vec<Op>) {
         self.seq += 1;
         let packet_id = self.free_packet_id();
@@ -502,7 +504,7 @@ impl Maker {
             Vec::new()
         };
         let id = self.next_id();
-        // others may have come between the message and its record
+        // the stamp may be older than those of retained messages that were committed before the record
         let before = self.below(20) as u64;
         let retained = (self.below(3) == 0).then_some(Stamp {
             time: id.number.saturating_sub(before),
@@ -592,7 +594,7 @@ impl Maker {
         self.session_op(client_id)
     }
 
-    /// What a node keeps because of its peers.
+    /// An operation on an outbox, a watermark or a forwarding record.
     fn cluster_op(&mut self, client_id: Arc<str>) -> Op {
         self.number += 1;
         let (number, few) = (self.number, self.number % 3);
@@ -639,8 +641,7 @@ impl Maker {
     }
 }
 
-/// Without what a store need not know: when a connected client was last there, and what was in a message of which only
-/// the packet id is left.
+/// Blanks what a store need not restore: the id and contents of a message after its PUBREC.
 fn comparable(ops: Vec<Op>) -> Vec<Op> {
     let mut plain: Vec<Op> = Vec::new();
     for op in ops {
@@ -671,10 +672,11 @@ fn comparable(ops: Vec<Op>) -> Vec<Op> {
     plain
 }
 
-/// Gives a store `batches` of random operations, asks now and then for everything back, and compares.
+/// Gives a store `batches` batches of random operations. After some batches, compares what the store restores with the
+/// model.
 ///
 /// # Panics
-/// If the store gives back something else than the model.
+/// If the store restores something other than the model.
 pub fn run(store: &mut dyn StoreUnderTest, seed: u64, batches: usize) {
     let mut maker = Maker {
         dice: Dice::new(seed),
@@ -690,7 +692,7 @@ pub fn run(store: &mut dyn StoreUnderTest, seed: u64, batches: usize) {
         }
         let is_asked = maker.below(4) == 0 || number + 1 == batches;
         if is_asked {
-            // the wall clock of a crash is the store's own
+            // disconnect every session, since a store chooses the disconnect time of a connected session by its own clock
             for client_id in maker.model.sessions.keys().cloned().collect::<Vec<_>>() {
                 let op = Op::Left {
                     client_id,
@@ -703,7 +705,7 @@ pub fn run(store: &mut dyn StoreUnderTest, seed: u64, batches: usize) {
         store.keep(ops);
         if is_asked {
             maker.model.settle();
-            // above whatever was numbered and stamped there
+            // skip the sequence numbers and stamps that the simulated start has used
             maker.seq += 1000;
             maker.number += 1000;
             let expected = comparable(maker.model.restored());

@@ -11,7 +11,7 @@ use crate::routes::WILL_WATERMARKS_MAX;
 /// No client can publish below `$SYS`, and no node forwards such a topic to another.
 const NOTICE_TOPIC: &str = "$SYS/superseded-wills";
 
-/// The message that tells a peer of superseded wills. It is sent for no subscriber.
+/// The message that tells a peer the ids of superseded wills. No subscriber gets this message.
 #[must_use]
 pub fn notice(ids: &[u64]) -> Message {
     let payload: Vec<u8> = ids.iter().flat_map(|id| id.to_le_bytes()).collect();
@@ -23,7 +23,8 @@ pub fn notice(ids: &[u64]) -> Message {
     }
 }
 
-/// The ids of the last [`WILL_WATERMARKS_MAX`] such wills, shared by a node's shards. Only wills and reconnects take its lock.
+/// The ids of the last [`WILL_WATERMARKS_MAX`] superseded wills, shared by a node's shards. Only wills and reconnects take
+/// the lock.
 #[derive(Debug, Default)]
 pub struct SupersededWills(Mutex<WillIds>);
 
@@ -34,7 +35,7 @@ struct WillIds {
 }
 
 impl SupersededWills {
-    /// No shard delivers these wills from now on.
+    /// Adds will ids. No shard delivers these wills from now on.
     pub fn extend(&self, wills: impl IntoIterator<Item = u64>) {
         let mut ids = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         for id in wills {
@@ -49,7 +50,7 @@ impl SupersededWills {
         }
     }
 
-    /// Takes in the wills of a peer's message, if that is a [`notice`].
+    /// If a peer's message is a [`notice`], adds the will ids that it lists.
     pub fn handle_notice(&self, message: &MessageRef<'_>) {
         if message.topic.as_str() == NOTICE_TOPIC {
             let (ids, _) = message.payload.bytes.as_chunks();
@@ -57,7 +58,7 @@ impl SupersededWills {
         }
     }
 
-    /// Whether a will is among them.
+    /// Whether the will with this id is superseded.
     #[must_use]
     pub fn contains(&self, id: u64) -> bool {
         let ids = self.0.lock().unwrap_or_else(PoisonError::into_inner);

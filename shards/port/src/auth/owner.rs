@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The owner of a session or a will, as the one text that stores and other nodes keep of it.
+//! The owner of a session or a will, encoded as one string for stores and other nodes.
 //!
-//! Without a login the text is the user name. With one it is
+//! Without a login the string is the user name. With a login it is
 //!
 //! ```text
 //! NUL, version "1", key letter, proof letter, address or nothing [, NUL, user name]
 //! ```
 //!
-//! No user name of CONNECT holds a NUL `[MQTT-1.5.3-2] [MQTT5-1.5.4-2]`, so the two forms cannot be confused, and a release
-//! without authentication carries the second one along unchanged.
+//! No user name of CONNECT holds a NUL `[MQTT-1.5.3-2] [MQTT5-1.5.4-2]`, so the two forms cannot be confused. A release
+//! without authentication treats the second form as a user name and passes it on unchanged.
 
 use std::fmt::Write;
 
@@ -31,17 +31,16 @@ const PROOFS: [(Proof, char); 6] = [
     (Proof::Token, 't'),
 ];
 
-/// Whose a session or a will is.
+/// The user that a session or a will belongs to.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Owner<'a> {
-    /// Its user name.
     pub username: Option<&'a str>,
-    /// How it was admitted; `None`: nobody was authenticated.
+    /// How the client was admitted; `None` if authentication was off.
     pub login: Option<Login>,
 }
 
 impl<'a> Owner<'a> {
-    /// The text to keep.
+    /// Encodes the owner as the module's comment describes; `None` if there is neither a user name nor a login.
     #[must_use]
     pub fn encode(&self) -> Option<Box<str>> {
         let Some(login) = self.login else {
@@ -61,7 +60,8 @@ impl<'a> Owner<'a> {
         Some(text.into())
     }
 
-    /// The owner of a text that was kept. One of an unknown version is a user name that no client can have, and stays that.
+    /// The inverse of [`Self::encode`]. A string of an unknown version decodes as a user name, which no client can have and
+    /// which encodes to the same string again.
     #[must_use]
     pub fn decode(text: Option<&'a str>) -> Self {
         let plain = Self {
@@ -84,7 +84,7 @@ impl<'a> Owner<'a> {
         Some(Self { username, login })
     }
 
-    /// The name that may take the session of `client_id`; `None`: anybody may.
+    /// The login key that a client needs to take the session of `client_id`; `None`: any client may take it.
     #[must_use]
     pub fn key(&self, client_id: &'a str) -> Option<&'a str> {
         self.login?.key.of(client_id, self.username)

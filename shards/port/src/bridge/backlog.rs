@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! How much the bridge holds, for shards to know whether there is room.
+//! The size of the bridge's backlog, from which shards know whether there is room for an entry.
 
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-/// Bytes that may be on their way from all shards into the buffer. Only a disk that is slower than the publishers
-/// lets so many gather.
+/// The limit on bytes between the shards and the bridge's buffer. It is reached only if the disk is slower than the
+/// publishers.
 const IN_TRANSIT_BYTES_MAX: u64 = 64 << 20;
 
 /// Counters that the bridge and all shards share. A shard adds to them once per turn, so a limit may be exceeded by
@@ -14,10 +14,10 @@ const IN_TRANSIT_BYTES_MAX: u64 = 64 << 20;
 pub struct Backlog {
     /// Nothing is added above this many bytes; `None`: the bridge makes room by dropping its oldest entries.
     refuses_above: Option<u64>,
-    /// In transit and in the buffer.
+    /// Bytes in transit and in the buffer.
     total_bytes: AtomicU64,
     in_transit_bytes: AtomicU64,
-    /// Nothing can be made durable.
+    /// The buffer's disk fails, so no entry can be made durable.
     is_disk_failing: AtomicBool,
     /// The disk is failing and the buffer's memory is used up.
     is_blocked: AtomicBool,
@@ -26,7 +26,7 @@ pub struct Backlog {
 }
 
 impl Backlog {
-    /// With `refuses_above`, entries that would take the backlog above so many bytes find no room.
+    /// With `refuses_above`, there is no room for an entry that would take the backlog above that many bytes.
     #[must_use]
     pub fn new(refuses_above: Option<u64>) -> Self {
         Self {
@@ -53,18 +53,18 @@ impl Backlog {
         self.refuses_above.is_some()
     }
 
-    /// A shard hands over so many bytes, or the bridge found them on its disk.
+    /// Adds bytes that a shard hands over, or that the bridge found on its disk, as in transit.
     pub fn add(&self, bytes: u64) {
         self.total_bytes.fetch_add(bytes, Relaxed);
         self.in_transit_bytes.fetch_add(bytes, Relaxed);
     }
 
-    /// So many of the added bytes have reached the buffer.
+    /// Records that `bytes` in transit have reached the buffer.
     pub fn arrived(&self, bytes: u64) {
         self.in_transit_bytes.fetch_sub(bytes, Relaxed);
     }
 
-    /// So many bytes have left the buffer.
+    /// Records that `bytes` have left the buffer.
     pub fn remove(&self, bytes: u64) {
         self.total_bytes.fetch_sub(bytes, Relaxed);
     }

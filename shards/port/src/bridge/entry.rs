@@ -11,11 +11,9 @@ use serde::{Deserialize, Serialize, Serializer};
 pub struct Entry<'a> {
     /// Milliseconds since 1970.
     pub at_ms: u64,
-    /// Client identifier.
     pub client_id: &'a str,
-    /// Empty if the client gave none.
+    /// Empty if the client gave no user name.
     pub username: &'a str,
-    /// What it did.
     #[serde(borrow)]
     pub action: Action<'a>,
 }
@@ -25,13 +23,13 @@ pub struct Entry<'a> {
 pub enum Action<'a> {
     /// CONNACK with success was sent.
     Connect {
-        /// `ip:port`.
+        /// The client's `ip:port`.
         remote: &'a str,
         /// Name of the listener.
         listener: &'a str,
         /// Protocol level: 3, 4 or 5.
         version: u8,
-        /// Clean Start.
+        /// The Clean Start flag.
         clean: bool,
     },
     /// The connection ended.
@@ -41,19 +39,19 @@ pub enum Action<'a> {
     },
     /// A message was accepted.
     Publish(#[serde(borrow)] Publish<'a>),
-    /// Filters were granted.
+    /// The client subscribed to filters.
     Subscribe {
-        /// Of the SUBSCRIBE.
+        /// The packet id of the SUBSCRIBE.
         packet_id: u16,
-        /// As the client sent them.
+        /// The filters as the client sent them.
         #[serde(borrow)]
         filters: Vec<&'a str>,
     },
-    /// Filters were given up.
+    /// The client unsubscribed from filters, or its session ended.
     Unsubscribe {
-        /// Of the UNSUBSCRIBE; 0 when the session ended.
+        /// The packet id of the UNSUBSCRIBE; 0 when the session ended.
         packet_id: u16,
-        /// As the client sent them.
+        /// The filters as the client sent them.
         #[serde(borrow)]
         filters: Vec<&'a str>,
     },
@@ -68,14 +66,13 @@ pub struct Publish<'a> {
     pub qos: u8,
     /// The RETAIN flag.
     pub retain: bool,
-    /// With its alias resolved.
+    /// The topic name, with any topic alias resolved.
     pub topic: &'a str,
     /// Message Expiry Interval, as the publisher set it.
     pub expiry_secs: Option<u32>,
     /// The properties that are forwarded to subscribers, as on the wire.
     #[serde(serialize_with = "as_bytes")]
     pub properties: &'a [u8],
-    /// The application's bytes.
     #[serde(serialize_with = "as_bytes")]
     pub payload: &'a [u8],
 }
@@ -86,7 +83,7 @@ fn as_bytes<S: Serializer>(bytes: &&[u8], serializer: S) -> Result<S::Ok, S::Err
 }
 
 impl<'a> Entry<'a> {
-    /// Appends its bytes to `out`.
+    /// Appends the encoded entry to `out`.
     #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) {
         postcard::to_io(self, out).expect("writing to a vector cannot fail");
@@ -99,7 +96,7 @@ impl<'a> Entry<'a> {
         postcard::take_from_bytes(bytes).ok()
     }
 
-    /// Each entry of `bytes` with its own bytes, up to the first that cannot be decoded.
+    /// Decodes consecutive entries, each with its encoded bytes. Stops at the first entry that cannot be decoded.
     pub fn all(mut bytes: &'a [u8]) -> impl Iterator<Item = (Self, &'a [u8])> {
         std::iter::from_fn(move || {
             let (entry, rest) = Self::decode(bytes)?;

@@ -8,21 +8,21 @@
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rules(Vec<Rule>);
 
-/// One rule without a trailing `/#`, which every rule implies. It is cut so that most topics that it does not take
-/// cost a comparison of two numbers, and most others one `memcmp`.
+/// One rule without a trailing `/#`, which every rule implies. The rule is split so that most topics that do not match cost
+/// one integer comparison, and most other topics one `memcmp`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Rule {
-    /// Up to the first `+`.
+    /// The rule up to its first `+`.
     literal: Box<[u8]>,
-    /// From the first `+` on.
+    /// The rule from its first `+` on.
     rest: Box<[u8]>,
-    /// The first eight bytes of `literal`, and a mask of those that it has.
+    /// The first eight bytes of `literal`. `head_mask` masks out the bytes that a shorter `literal` lacks.
     head: u64,
     head_mask: u64,
 }
 
 impl Rules {
-    /// From rules for which [`Self::is_valid`] holds.
+    /// Builds the list. Each rule must pass [`Self::is_valid`].
     #[must_use]
     pub fn new(rules: &[impl AsRef<str>]) -> Self {
         let rules = rules.iter().map(AsRef::as_ref);
@@ -39,7 +39,7 @@ impl Rules {
         rule == "#" || levels.all(|level| level == "+" || !level.contains(['+', '#']))
     }
 
-    /// Whether a rule takes this topic, or this text of a filter.
+    /// Whether any rule matches `name`, which is a topic or the text of a filter.
     #[inline]
     #[must_use]
     pub fn take(&self, name: &str) -> bool {
