@@ -10,11 +10,11 @@ use hashbrown::HashMap;
 use crate::Violation;
 use crate::held::Counted;
 
-/// Aliases up to this one are found by position; a client that only uses a high one must not make a table of all below.
+/// Aliases up to this one index a vector. Higher ones go into a hash map, so that one high alias cannot force a large
+/// vector.
 const LOW_ALIASES: usize = 128;
 
-/// What an alias takes beside its topic (bytes): its place in a table that is some two thirds full, and what an allocation
-/// adds to the text.
+/// The memory of an alias without its topic: an entry in a table that is about two thirds full, and allocation overhead.
 pub(crate) const ALIAS_BYTES: usize = 64;
 
 /// Aliases that the client set. They end with the connection `[MQTT5-3.3.2-7]`.
@@ -23,12 +23,12 @@ pub(crate) struct InboundAliases {
     /// Index: alias - 1, below [`LOW_ALIASES`].
     low: Vec<Option<Arc<str>>>,
     high: HashMap<u16, Arc<str>, foldhash::fast::RandomState>,
-    /// Of all aliases, at most `bytes_max`.
+    /// The memory of all aliases, limited by the `bytes_max` of [`Self::set`].
     held: Counted,
 }
 
 impl InboundAliases {
-    /// `alias` is not 0.
+    /// Maps `alias`, which is not 0, to `topic`. Fails if the aliases would grow beyond `bytes_max`.
     pub(crate) fn set(
         &mut self,
         alias: u16,
@@ -41,7 +41,7 @@ impl InboundAliases {
         }
         let freed = old.map_or(0, |old| ALIAS_BYTES + old.len());
         let bytes = self.held.bytes() - freed + ALIAS_BYTES + topic.len();
-        // what they take already was allowed
+        // the limit may have been lowered, so refuse only growth
         if bytes > bytes_max.max(self.held.bytes()) {
             return Err(Violation::new(
                 ReasonCode::QUOTA_EXCEEDED,
@@ -61,7 +61,7 @@ impl InboundAliases {
         Ok(())
     }
 
-    /// `alias` is not 0.
+    /// The topic that `alias`, which is not 0, stands for.
     #[inline]
     pub(crate) fn topic(&self, alias: u16) -> Option<&Arc<str>> {
         let index = usize::from(alias) - 1;
@@ -73,7 +73,7 @@ impl InboundAliases {
     }
 }
 
-/// Aliases that the broker sets on the client: the first topics that come get one, as long as there is room.
+/// Aliases that the broker assigns. The first topics that are sent get one, until the aliases or their memory run out.
 #[derive(Debug, Default)]
 pub(crate) struct OutboundAliases {
     topics: HashMap<CompactString, u16, foldhash::fast::RandomState>,
@@ -81,7 +81,7 @@ pub(crate) struct OutboundAliases {
 }
 
 impl OutboundAliases {
-    /// Shorter topics get no alias: with it, and without the topic, the packet would be longer.
+    /// Shorter topics get no alias, because the alias would not make the packet shorter.
     pub(crate) const TOPIC_BYTES_MIN: usize = 4;
 
     /// The alias that the client knows for `topic`.
@@ -100,7 +100,7 @@ impl OutboundAliases {
         (room && topic.len() >= Self::TOPIC_BYTES_MIN).then(|| used + 1)
     }
 
-    /// A packet with topic and alias is being sent.
+    /// Records that the client is being sent `topic` together with its new `alias`.
     pub(crate) fn learn(&mut self, topic: &str, alias: u16) {
         self.held = Counted::new(self.held.bytes() + ALIAS_BYTES + topic.len());
         self.topics.insert(CompactString::new(topic), alias);

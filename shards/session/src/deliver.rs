@@ -18,10 +18,11 @@ use crate::journal::Delivery;
 use crate::outgoing::{Frame, Outgoing, Receipt};
 use crate::{Limits, Now, Output, Session};
 
-/// A message below it fits any packet: its header has a topic, a few properties and subscription identifiers besides.
+/// A message below this size always fits the largest MQTT packet, even with the header's properties and subscription
+/// identifiers.
 const ALWAYS_FITS_BYTES: usize = PACKET_BYTES_MAX as usize / 2;
 
-/// What a subscription gives a message on its way to one client.
+/// The options that a client's matching subscriptions give to one message.
 #[derive(Clone, Copy, Debug)]
 pub struct Grant<'a> {
     /// Highest QoS that the client was granted.
@@ -37,17 +38,17 @@ pub struct Grant<'a> {
 /// What became of a delivery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Delivered {
-    /// Encoded into the output.
+    /// The PUBLISH was encoded into the connection's output.
     Sent,
-    /// In the session's queue.
+    /// The message is in the session's queue.
     Queued,
-    /// Gone, counted.
+    /// The message was dropped, and the drop is counted.
     Dropped(DropReason),
-    /// Gone, counted; the subscriber is to be disconnected ([`crate::QueueFull::Disconnect`]).
+    /// The message was dropped and counted, and the subscriber is to be disconnected ([`crate::QueueFull::Disconnect`]).
     Disconnect,
 }
 
-/// What few messages have; nothing is allocated for the others.
+/// A message's subscription identifiers and shared group. Most messages have neither, and then nothing is allocated.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Extra {
     ids: Option<HeldIds>,
@@ -87,16 +88,15 @@ impl Extra {
     }
 }
 
-/// A message that a session's end leaves over.
+/// A message that was taken out of a session undelivered, see [`Leftover`](crate::Leftover).
 #[derive(Debug)]
 pub struct Unsent {
-    /// The message.
     pub message: Held,
-    /// Its number in the session.
+    /// The message's sequence number in the session.
     pub seq: u64,
-    /// The shared subscription that it was chosen for; `None`: it ends with the session.
+    /// The shared subscription whose other members may get the message; `None`: the message ends with the session.
     pub group: Option<Arc<str>>,
-    /// What it came with, if no store kept the session.
+    /// The receipt that the message was delivered with; none if the session was durable.
     pub receipt: Receipt,
     ids: Option<HeldIds>,
     qos: QoS,
@@ -104,8 +104,8 @@ pub struct Unsent {
 }
 
 impl Session {
-    /// Hands a message to the client: written to `out` (that of its connection; `None` without one, or if that is not to
-    /// be written now), or queued.
+    /// Writes a message to `out`, or queues it. `out` is the connection's output; `None` if there is no connection, or
+    /// nothing is to be written to it now.
     #[inline]
     pub fn deliver(
         &mut self,
@@ -138,7 +138,7 @@ impl Session {
                 drops.count(reason);
                 return Delivered::Dropped(reason);
             }
-            // [MQTT-4.3.1-1] [MQTT5-4.3.1-1] without packet id and DUP, and nothing is kept
+            // [MQTT-4.3.1-1] [MQTT5-4.3.1-1] QoS 0 has no packet id and no DUP, and the session holds no copy
             return self.send(
                 outgoing,
                 &grant,
@@ -152,7 +152,8 @@ impl Session {
             );
         }
         let is_written = out.is_some();
-        // it passes through the queue only for its packet id, and a full memory does not keep it out
+        // A message that could be sent now enters the queue only to get its packet id. It therefore passes even if memory is
+        // full or its expiry interval is 0.
         let is_instant = expiry_secs == Some(0);
         let passes = (limits.memory_full || is_instant)
             && self.queue.is_empty()
@@ -161,11 +162,12 @@ impl Session {
             && out
                 .as_deref()
                 .is_some_and(|out| too_slow(out, limits).is_none());
-        // [MQTT-4.6.0-5] [MQTT-4.6.0-6] [MQTT5-4.6.0-5] [MQTT5-4.6.0-6] behind what waits already, on every topic
+        // [MQTT-4.6.0-5] [MQTT-4.6.0-6] [MQTT5-4.6.0-5] [MQTT5-4.6.0-6] send at once only if no earlier message waits, on
+        // any topic
         if let Some(out) = out
             && self.queue.is_empty()
             && self.resend == 0
-            // its packet id is kept before PUBLISH is written
+            // a durable session commits a QoS 2 packet id before the PUBLISH is written
             && !(self.durable && qos == QoS::ExactlyOnce)
             && self.may_begin(limits)
             && too_slow(out, limits).is_none()
@@ -184,7 +186,7 @@ impl Session {
                 drops,
             );
             if sent == Delivered::Sent {
-                // a clean session never resends: its message needs no keeping
+                // a clean session never resends, so it holds only messages that another member of a shared group may need
                 let holds = self.is_persistent() || grant.group.is_some();
                 let seq = self.note_enqueued(outgoing, &grant, qos);
                 let message = holds.then(|| outgoing.hold());
@@ -226,22 +228,23 @@ impl Session {
             if is_instant && self.may_commit(limits) {
                 self.commit_next();
             }
-            // those that have expired before it make room
+            // drop expired messages from the front until one message has got its packet id
             while self.may_commit(limits) && !self.commit_unless_expired(drops, now) {}
         }
         delivered
     }
 
-    /// A store is to have this message; its name in it, 0 without one.
+    /// Assigns the next sequence number to a message and, in a durable session, records the message for the store. Returns
+    /// the sequence number, or 0 if a durable session does not store the message.
     #[inline]
     fn note_enqueued(&mut self, outgoing: &mut Outgoing<'_>, grant: &Grant<'_>, qos: QoS) -> u64 {
         let seq = self.next_seq;
         self.next_seq += 1;
         let (true, Some(id)) = (self.durable, outgoing.id) else {
-            // the journal is silent about a message that the store was not given
+            // sequence number 0 keeps a message that is not stored out of the journal
             return if self.durable { 0 } else { seq };
         };
-        // the session and the store share it
+        // the session and the store share one copy of the message
         let message = outgoing.share();
         if let Some(journal) = self.journal() {
             let delivery = Delivery {
@@ -289,7 +292,7 @@ impl Session {
         }
         let mut header = PublishHeader {
             version: self.version,
-            // [MQTT-3.3.1-3] [MQTT5-3.3.1-3] as the caller says, whatever the publisher's was
+            // [MQTT-3.3.1-3] [MQTT5-3.3.1-3] independent of the DUP flag of the publisher's packet
             dup,
             qos,
             retain: grant.retain,
@@ -303,8 +306,9 @@ impl Session {
             subscription_ids: if is_v5 { grant.ids } else { &[] },
             payload_bytes: message.payload.bytes.len(),
         };
-        // [MQTT5-3.1.2-24] [MQTT5-3.1.2-25] judged without an alias, so that it does not depend on history. What came in the
-        // largest packet that there is may need a larger one here: with a property length, or its topic for an alias
+        // [MQTT5-3.1.2-24] [MQTT5-3.1.2-25] The size is checked without an alias, so that the result does not depend on
+        // earlier messages. A message that came in the largest possible packet may need more here: a property length, or its
+        // topic in place of an alias.
         let packet_bytes_max = self.packet_bytes_max.min(PACKET_BYTES_MAX) as usize;
         if !is_any_size && header.packet_bytes() > packet_bytes_max {
             drops.count(DropReason::TooLarge);
@@ -322,7 +326,7 @@ impl Session {
                 aliases.free(topic, self.topic_alias_maximum, limits.alias_bytes())
             {
                 header.topic_alias = Some(alias);
-                // with the alias it might be too large: then it goes without, and the next one may introduce it
+                // if the new alias makes the packet too large, leave it out; a later message may introduce it
                 if header.packet_bytes() <= packet_bytes_max {
                     aliases.learn(topic, alias);
                 } else {
@@ -336,8 +340,7 @@ impl Session {
         Delivered::Sent
     }
 
-    /// True when [`Session::pump`] has something that may be sent now: something waits, and the client's Receive
-    /// Maximum has room for it.
+    /// Whether [`Session::pump`] could send something now: a packet waits, and the client's Receive Maximum has room for it.
     #[inline]
     #[must_use]
     pub fn wants_pump(&mut self, limits: &Limits) -> bool {
@@ -349,9 +352,10 @@ impl Session {
         !self.queue.is_empty() && self.may_begin(limits)
     }
 
-    /// Sends what waits: first what an earlier connection began, in its original order `[MQTT-4.4.0-1]
-    /// [MQTT5-4.4.0-1] [MQTT-4.6.0-1] [MQTT5-4.6.0-1]`, then the queue; as far as Receive Maximum and out-buffer
-    /// allow, and looking at no more than `messages_max` messages. Returns how many PUBLISH packets were written.
+    /// Sends waiting messages: first those that an earlier connection left in flight, in their original order
+    /// `[MQTT-4.4.0-1] [MQTT5-4.4.0-1] [MQTT-4.6.0-1] [MQTT5-4.6.0-1]`, then the queue. Stops at the client's Receive
+    /// Maximum, at a full output, or after looking at `messages_max` messages. Returns how many PUBLISH packets were
+    /// written.
     pub fn pump(
         &mut self,
         out: &mut Output,
@@ -387,7 +391,7 @@ impl Session {
             let sent = if self.resend > 0 {
                 let sent = self.resend_next(&may_read, out, frame, limits, drops, now);
                 match sent {
-                    // these wait for the store together
+                    // the next PUBLISH must wait, so give more messages their packet ids for the same commit
                     None if self.may_commit(limits) => {
                         self.commit_unless_expired(drops, now);
                         Some(false)
@@ -405,7 +409,8 @@ impl Session {
         written
     }
 
-    /// Sends the next message of the queue. `None`: it must wait, or there is none. False: it was dropped.
+    /// Sends the next message of the queue. `None`: the queue is empty or must wait. `Some(false)`: the message was dropped,
+    /// or waits for the commit of its packet id.
     fn send_queued(
         &mut self,
         may_read: impl Fn(&Self, &str) -> bool,
@@ -491,11 +496,11 @@ impl Session {
     }
 }
 
-/// While memory is full, a client for which more than this waits is slow. What one turn writes is offered to the kernel
-/// before it is so much.
+/// While memory is full, a client counts as slow if more bytes than this wait for its socket. A turn flushes its output
+/// before it reaches this size.
 const SLOW_READER_BYTES: usize = 256 * 1024;
 
-/// Why nothing more is written for a client that reads too slowly: so much waits for its socket.
+/// If the client reads too slowly to be sent more, the limit that its output has reached.
 #[inline]
 fn too_slow(out: &Output, limits: &Limits) -> Option<DropReason> {
     if out.len() > limits.out_buffer_bytes_max {
@@ -510,7 +515,7 @@ fn too_slow(out: &Output, limits: &Limits) -> Option<DropReason> {
 }
 
 impl Output {
-    /// So little waits for the socket that a quarter of what the limits allow is not reached.
+    /// Whether the bytes and messages that wait for the socket are within a quarter of their limits.
     #[must_use]
     pub fn has_room(&self, limits: &Limits) -> bool {
         let bytes_max = if limits.memory_full {

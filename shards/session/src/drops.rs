@@ -5,38 +5,40 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(usize)]
 pub enum DropReason {
-    /// Its expiry interval passed before it was sent.
+    /// The Message Expiry Interval passed before the message was sent.
     Expired,
     /// Larger than the client's Maximum Packet Size `[MQTT5-3.1.2-25]`.
     TooLarge,
-    /// QoS 0 while the client reads too slowly.
+    /// A QoS 0 message for a client with too many bytes waiting for its socket.
     OutBuffer,
-    /// QoS 0 while as many messages wait to be written as may.
+    /// A QoS 0 message for a client with too many messages waiting for its socket.
     WritesPending,
     /// QoS 0 for a client that is not connected.
     Offline,
-    /// The session's queue was full: the oldest one went.
+    /// The session's queue was full, and its oldest message was dropped.
     QueueFullOldest,
-    /// The session's queue was full: the new one went.
+    /// The session's queue was full, and the new message was dropped.
     QueueFullNew,
-    /// The session's queue was full: the new one went and its publisher was told.
+    /// The session's queue was full, and the new message was refused to its publisher.
     QueueFullRejected,
-    /// The node held as much as it may (memory-max): QoS 0 for a slow reader, or for a queue, which counts as full.
+    /// The node had reached `memory-max`: a QoS 0 message for a slow reader, or a message for a queue, which then counts as
+    /// full.
     MemoryMax,
     /// The session ended with the message in its queue or in flight.
     SessionEnded,
     /// The client answered PUBACK or PUBREC with an error.
     RefusedByClient,
-    /// Its store had no room for it.
+    /// The store had no room for the message.
     StoreFull,
-    /// The outbox for the node of its session was full: it was refused, or was the oldest one there.
+    /// The outbox for the subscriber's node was full. The message was refused, or was the outbox's oldest entry.
     OutboxFull,
-    /// It was acknowledged from an outbox, and the node that it was kept for refused it: a queue or the store there was full.
+    /// The message was acknowledged from an outbox, and the receiving node then refused it because a queue or its store was
+    /// full.
     OutboxRefused,
-    /// It lay in the outbox for a node that is no member any more.
+    /// The message was in the outbox for a node that is no longer a member.
     NodeRemoved,
-    /// Its session began anew elsewhere while this node was down: it was in flight with QoS 2, or nobody subscribes to it now.
-    /// Or it comes from a node that was adopted while it stood still, and its publisher is refused.
+    /// The session started anew on another node while this node was down, and the message was in flight with QoS 2 or has no
+    /// subscriber now. Also a message from a paused node whose store has been adopted; its publisher is refused.
     Stranded,
     /// The client's rules forbid it to read the topic.
     NotAuthorized,
@@ -74,26 +76,26 @@ impl Drops {
         (DropReason::WillSuperseded, "will-superseded"),
     ];
 
-    /// Counts one.
+    /// Counts one dropped message.
     #[inline]
     pub fn count(&mut self, reason: DropReason) {
         self.add(reason, 1);
     }
 
-    /// Counts some.
+    /// Counts several dropped messages.
     #[inline]
     pub fn add(&mut self, reason: DropReason, messages: u64) {
         self.by_reason[reason as usize] += messages;
         self.total += messages;
     }
 
-    /// How many for one reason.
+    /// The number of messages dropped for `reason`.
     #[must_use]
     pub const fn of(&self, reason: DropReason) -> u64 {
         self.by_reason[reason as usize]
     }
 
-    /// Over all reasons.
+    /// The number of messages dropped for any reason.
     #[must_use]
     pub const fn total(&self) -> u64 {
         self.total

@@ -17,10 +17,10 @@ use crate::{
 };
 
 impl Session {
-    /// What holds between any two calls.
+    /// Checks the invariants that hold between any two calls.
     ///
     /// # Panics
-    /// When it does not.
+    /// If an invariant is broken.
     pub fn assert_invariants(&self, limits: &Limits) {
         assert!(self.unacked <= self.receive_maximum.min(limits.inflight_max));
         assert!(usize::from(self.unacked) <= self.outbound.len());
@@ -52,7 +52,7 @@ pub fn check(data: &[u8]) {
     }
 }
 
-/// Bytes as choices; 0 when there are no more.
+/// The fuzzer's bytes as a source of choices. Every choice is 0 once the bytes run out.
 struct Input<'a>(&'a [u8]);
 
 impl Input<'_> {
@@ -88,7 +88,7 @@ struct Expected {
     packet_type: u8,
     id: PacketId,
     muted: bool,
-    /// With an error: its packet id may be another message's.
+    /// The acknowledgement has an error code, so its packet id may already belong to another message.
     refused: bool,
     pending: u16,
     key: Option<AckKey>,
@@ -104,7 +104,7 @@ struct World {
     packet_bytes_max: u32,
     topic_alias_maximum: u16,
     receive_maximum: u16,
-    /// QoS 1 and 2 messages that the client got on this connection and that are not through.
+    /// Packet ids of the QoS 1 and 2 messages that the client got on this connection and has not fully acknowledged.
     open_publishes: HashSet<u16>,
     aliases: HashMap<u16, String>,
     publishes: VecDeque<Expected>,
@@ -296,7 +296,7 @@ impl World {
         }
     }
 
-    /// PUBACK, PUBREC or PUBCOMP of the client; whether it may or not.
+    /// The client sends a PUBACK, PUBREC or PUBCOMP, which may be invalid.
     fn acknowledge(&mut self, input: &mut Input<'_>) {
         let id = input.id();
         let is_v5 = self.session.version().is_v5();
@@ -406,7 +406,7 @@ impl World {
         let was_refused = expected.refused;
         expected.refused |= error.is_some();
         if error.is_some() {
-            // what was taken for a repeat of it is refused too; before 5.0 neither ever leaves
+            // repeats of the refused message are refused too; in MQTT 3 none of these acknowledgements is sent
             let is_muted = !self.session.version().is_v5();
             let (packet_type, id) = (expected.packet_type, expected.id);
             let from = self.publishes.iter_mut();
@@ -422,7 +422,7 @@ impl World {
         self.session.release(key, error, out);
     }
 
-    /// Reads what was written as its client would.
+    /// Decodes and checks the session's output, as its client would.
     fn read_output(&mut self) {
         let mut bytes = Vec::new();
         while !self.out.is_empty() {
@@ -448,7 +448,7 @@ impl World {
             }
             rest = &rest[size..];
         }
-        // what is left of the acknowledgements waits for its answers, or is behind one that does
+        // the oldest unsent acknowledgement must still be waiting for an answer
         for waiting in [&mut self.publishes, &mut self.subscriptions] {
             while waiting
                 .front()

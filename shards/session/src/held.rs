@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Messages that sessions hold, and how much memory that takes.
 //!
-//! A message is held once however many sessions of a shard have it in their queues or in flight; each of them adds an
-//! entry. What is held is counted per thread, since all sessions of a shard live on its thread: so nothing has to be
-//! handed in where a message goes, and nothing is looked through to know the sum.
+//! A shard holds one copy of a message, however many of its sessions have the message queued or in flight; each session adds
+//! only an entry. The memory total is thread-local, since all sessions of a shard live on one thread. Dropping a message
+//! thus needs no counter passed in, and reading the total needs no scan.
 
 use std::cell::{Cell, RefCell};
 use std::marker::PhantomData;
@@ -15,24 +15,24 @@ use corqtt_codec::{Message, MessageRef, Payload, QoS, TopicName};
 
 use crate::SHARED_PAYLOAD_BYTES_MIN;
 
-/// What a session spends on a message beside the message itself (bytes).
+/// The memory that one session's entry for a message takes, without the message itself.
 pub(crate) const ENTRY_BYTES: usize = 64;
-/// What a message takes beside its topic, properties and payload (bytes).
+/// The memory that a message takes in addition to its topic, properties and payload.
 const MESSAGE_BYTES: usize = 128;
 
 thread_local! {
     static BYTES: Cell<usize> = const { Cell::new(0) };
 }
 
-/// Bytes of memory that the sessions of this thread hold in their queues, in flight, for packet ids, as wills and as topic
-/// aliases, and what else is [`Counted`]. Payloads that are shared by counting are not among them: their buffers may be held
-/// elsewhere too.
+/// The memory that this thread's sessions hold: queued and in-flight messages, packet ids, wills, topic aliases, and
+/// anything else that is [`Counted`]. Large, reference-counted payloads are left out, because other threads may hold them
+/// too.
 #[must_use]
 pub fn held_bytes() -> usize {
     BYTES.get()
 }
 
-/// Bytes that are counted ([`held_bytes`]) as long as this lives, on the thread where it was made and has to stay.
+/// A guard that adds its bytes to [`held_bytes`] until it is dropped. It must stay on the thread that created it.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Counted {
     bytes: usize,
@@ -45,7 +45,7 @@ impl Counted {
         stays: PhantomData,
     };
 
-    /// So many more.
+    /// Adds `bytes` to this thread's total.
     #[must_use]
     pub fn new(bytes: usize) -> Self {
         BYTES.set(BYTES.get() + bytes);
@@ -72,29 +72,29 @@ impl Drop for Counted {
     }
 }
 
-/// A session's hold on a message.
+/// A session's reference to a message that all sessions of the shard share.
 #[derive(Debug)]
 pub struct Held(Rc<Stored>);
 
-/// A message, with buffers that serve one after the other.
+/// The contents of a [`Held`]. The buffers are reused for later messages.
 #[derive(Debug, Default)]
 struct Stored {
-    /// Others have it too: then it is this one, and the fields up to `retain` mean nothing.
+    /// If set, this is the message, and the fields from `topic` to `retain` are unused.
     shared: Option<Arc<Message>>,
     topic: CompactString,
-    /// Properties, and behind them the payload.
+    /// The properties, followed by the payload.
     rest: Vec<u8>,
     properties_bytes: usize,
     expires_at_ms: Option<u64>,
     qos: QoS,
     retain: bool,
-    /// As counted.
+    /// What the message has added to [`held_bytes`].
     bytes: usize,
 }
 
-/// So many messages that nobody holds any more wait for the next ones, each with buffers of at most so many bytes.
-/// Messages come and go in the order of their acknowledgements, which allocators serve slowly; and the last one given back
-/// is the next one used, so that it is in the cache.
+/// A thread pools up to `SPARE_MAX` freed messages for reuse, each with at most `SPARE_BYTES_MAX` of buffers. Messages are
+/// freed in the order of their acknowledgements, a pattern that allocators serve slowly. The pool is a stack, so the next
+/// buffer is likely to be in the CPU cache.
 pub(crate) const SPARE_MAX: usize = 2048;
 pub(crate) const SPARE_BYTES_MAX: usize = 512;
 
@@ -103,7 +103,7 @@ thread_local! {
 }
 
 impl Held {
-    /// Copies a message, but for a payload that is shared by counting.
+    /// Copies a message into a pooled buffer. A message with a large payload is held as an `Arc` instead.
     pub(crate) fn new(message: &MessageRef<'_>) -> Self {
         if message.payload.bytes.len() >= SHARED_PAYLOAD_BYTES_MIN {
             return Self::shared(Arc::new(message.to_message()));
@@ -121,7 +121,7 @@ impl Held {
         })
     }
 
-    /// Holds a message that others have too.
+    /// Holds a message that is already in an `Arc`, without copying it.
     #[must_use]
     pub fn shared(message: Arc<Message>) -> Self {
         let payload_bytes = message.payload.len();
@@ -137,15 +137,15 @@ impl Held {
 
     fn fill(size: usize, fill: impl FnOnce(&mut Stored)) -> Self {
         let mut held = SPARE.with_borrow_mut(Vec::pop).unwrap_or_default();
-        let stored = Rc::get_mut(&mut held).expect("nobody else has what is spare or new");
+        let stored = Rc::get_mut(&mut held).expect("a pooled or new buffer is not shared");
         fill(stored);
-        // buffers may be larger than what they hold now
+        // a reused buffer may be larger than its current contents
         stored.bytes = MESSAGE_BYTES + size.max(stored.rest.capacity());
         BYTES.set(BYTES.get() + stored.bytes + ENTRY_BYTES);
         Self(held)
     }
 
-    /// The borrowed view.
+    /// A borrowed view of the message.
     #[inline]
     #[must_use]
     pub fn as_ref(&self) -> MessageRef<'_> {
@@ -164,7 +164,7 @@ impl Held {
         }
     }
 
-    /// The message for those who are no sessions.
+    /// The message as an `Arc`, for use outside this shard's sessions. Copies the message unless it is one already.
     pub(crate) fn to_shared(&self) -> Arc<Message> {
         let shared = self.0.shared.clone();
         shared.unwrap_or_else(|| Arc::new(self.as_ref().to_message()))
@@ -187,7 +187,7 @@ impl Drop for Held {
         BYTES.set(BYTES.get() - stored.bytes);
         stored.shared = None;
         if stored.topic.capacity() + stored.rest.capacity() <= SPARE_BYTES_MAX {
-            // there is none any more while the thread ends
+            // the pool may already be destroyed while the thread exits
             _ = SPARE.try_with(|spare| {
                 let mut spare = spare.borrow_mut();
                 if spare.len() < SPARE_MAX {
@@ -198,7 +198,7 @@ impl Drop for Held {
     }
 }
 
-/// Subscription identifiers that go with a message: thousands of one client's filters may match it.
+/// A message's subscription identifiers. They count in [`held_bytes`], because thousands of one client's filters may match.
 #[derive(Debug)]
 pub(crate) struct HeldIds {
     ids: Box<[u32]>,
@@ -310,7 +310,7 @@ mod tests {
         drop((0..SPARE_MAX + 100).map(held).collect::<Vec<_>>());
         drop(Held::new(&message(SPARE_BYTES_MAX + 1).as_ref()));
         SPARE.with_borrow(|spare| {
-            // the last one took one of them and grew
+            // the last message took a pooled buffer and made it too large to return
             assert_eq!(spare.len(), SPARE_MAX - 1);
             assert!(
                 spare

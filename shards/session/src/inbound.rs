@@ -20,17 +20,16 @@ const PUBCOMP: u8 = 7;
 /// Stands for UNSUBACK too.
 const SUBACK: u8 = 9;
 
-/// The client broke a rule: its connection ends, with this reason where its version has reasons.
+/// A protocol violation by the client. The connection is closed, with a reason code in MQTT 5.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Violation {
-    /// For DISCONNECT.
+    /// The reason code for DISCONNECT.
     pub reason: ReasonCode,
     /// For the log: what the client did.
     pub text: &'static str,
 }
 
 impl Violation {
-    /// A rule that was broken.
     #[must_use]
     pub const fn new(reason: ReasonCode, text: &'static str) -> Self {
         Self { reason, text }
@@ -48,14 +47,13 @@ impl std::error::Error for Violation {}
 /// A topic, from the packet or from an alias.
 #[derive(Clone, Debug)]
 pub enum PublishTopic<'a> {
-    /// Named in the packet.
+    /// The packet has the topic name.
     Named(TopicName<'a>),
-    /// Behind an alias.
+    /// The packet has only an alias for this topic name.
     Aliased(Arc<str>),
 }
 
 impl PublishTopic<'_> {
-    /// The topic name.
     #[inline]
     #[must_use]
     pub fn name(&self) -> TopicName<'_> {
@@ -69,7 +67,7 @@ impl PublishTopic<'_> {
 /// What to do with a PUBLISH.
 #[derive(Clone, Debug)]
 pub enum Inbound<'a> {
-    /// Route it, then call [`Session::acknowledge`].
+    /// Route the message, then call [`Session::acknowledge`].
     Route(PublishTopic<'a>),
     /// A repeat of a QoS 2 message that is known `[MQTT-4.3.3-2] [MQTT5-4.3.3-10]`: nothing to route, call
     /// [`Session::acknowledge_repeat`].
@@ -83,20 +81,20 @@ pub(crate) struct Received {
     pub(crate) counted: bool,
 }
 
-/// Names an acknowledgement that waits; valid while its session lives.
+/// Identifies a waiting acknowledgement; valid while its session lives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AckKey {
     sequence: u32,
     subscription: bool,
 }
 
-/// Acknowledgements in the order in which their packets came, per connection; those of SUBSCRIBE and UNSUBSCRIBE
-/// keep an order of their own. One leaves when its answers are in and all before it have left.
+/// Waiting acknowledgements, in the order of their packets. SUBACK and UNSUBACK have a separate order. An acknowledgement is
+/// sent when all its answers (from the store, shards or peers) have come and all earlier acknowledgements are sent.
 #[derive(Debug, Default)]
 pub struct AckRing {
     publishes: VecDeque<Waiting<PublishAck>>,
     first: u32,
-    /// From a refusal on until none waits.
+    /// An index of the waiting PUBRECs. Built on demand, as at a refusal, and dropped when no PUBREC waits.
     pubrecs: Option<Box<PubRecs>>,
     subscriptions: Option<Box<SubscriptionAcks>>,
 }
@@ -110,13 +108,14 @@ impl Empty for AckRing {
     };
 }
 
-/// Places are counted from anew before they wrap.
+/// The index of PUBRECs is rebuilt at this offset, before its offsets can wrap.
 const OFFSET_MAX: u32 = 1 << 31;
 
-/// The waiting PUBRECs by packet id: thousands may be refused at once, and each asks for those behind it with its id.
+/// The waiting PUBRECs by packet id. Thousands may be refused at once, and each refusal looks up the later PUBRECs with its
+/// id.
 #[derive(Debug, Default)]
 struct PubRecs {
-    /// Sequence number from which places count.
+    /// The sequence number from which `offsets` count.
     base: u32,
     offsets: BTreeSet<(PacketId, u32)>,
 }
@@ -125,15 +124,15 @@ struct PubRecs {
 struct SubscriptionAcks {
     waiting: VecDeque<Waiting<SubscriptionAck>>,
     first: u32,
-    /// Bytes of their codes.
+    /// The total length of the waiting acknowledgements' reason codes.
     bytes: usize,
 }
 
 #[derive(Debug)]
 struct Waiting<T> {
-    /// Answers that are still to come.
+    /// How many answers the acknowledgement still waits for.
     pending: u16,
-    /// Nothing is sent: its connection is gone, or about to be because the message was refused.
+    /// The acknowledgement is never sent: its connection is gone, or is being closed because an MQTT 3 message was refused.
     muted: bool,
     ack: T,
 }
@@ -143,7 +142,7 @@ struct PublishAck {
     packet_type: u8,
     id: PacketId,
     reason: ReasonCode,
-    /// It ends an exchange that counts against our Receive Maximum.
+    /// The acknowledgement ends an exchange that counts against our Receive Maximum.
     counts: bool,
 }
 
@@ -160,7 +159,8 @@ struct SubscriptionAck {
     codes: Box<[u8]>,
 }
 
-/// So many codes of a SUBACK or UNSUBACK that waits count as another one: there can be hundreds of thousands.
+/// In [`AckRing::len`], this many reason codes of waiting SUBACKs and UNSUBACKs count as one more acknowledgement. A single
+/// packet can have hundreds of thousands of codes.
 const CODES_PER_ACK: usize = 64;
 
 impl AckRing {
@@ -170,7 +170,7 @@ impl AckRing {
         self.publishes.len() + self.subscriptions.as_deref().map_or(0, of)
     }
 
-    /// Indices of the PUBRECs behind the one at `index` that answer the same packet id.
+    /// The indices of the later PUBRECs with the same packet id as the PUBREC at `index`.
     fn same_behind(&mut self, index: usize) -> Vec<usize> {
         let (first, publishes) = (self.first, &self.publishes);
         let pubrecs = self.pubrecs.get_or_insert_with(|| {
@@ -202,14 +202,14 @@ impl AckRing {
         sequence
     }
 
-    /// The first one, if it waits for nothing any more.
+    /// Removes the oldest acknowledgement, if all its answers have come.
     fn pop(&mut self) -> Option<Waiting<PublishAck>> {
         let done = self.publishes.pop_front_if(|first| first.pending == 0)?;
         if let Some(pubrecs) = &mut self.pubrecs {
             let offset = self.first.wrapping_sub(pubrecs.base);
             pubrecs.offsets.remove(&(done.ack.id, offset));
             if pubrecs.offsets.is_empty() || offset >= OFFSET_MAX {
-                // the next refusal makes it again
+                // the next refusal rebuilds the index
                 self.pubrecs = None;
             }
         }
@@ -247,8 +247,8 @@ impl Session {
         let Some(id) = publish.packet_id else {
             return Ok(Inbound::Route(topic));
         };
-        // [MQTT5-3.3.4-7] A client that counts as section 4.9 says takes a PUBCOMP for the PUBREL of an earlier connection
-        // for a place: it gets that much more, but no more than twice our Receive Maximum.
+        // [MQTT5-3.3.4-7] By section 4.9, every PUBCOMP raises a client's send quota, even one for a message of an earlier
+        // connection. Allow that many more messages, up to twice our Receive Maximum.
         let maximum = limits.receive_maximum;
         let quota = maximum.saturating_add(self.received_credit.min(maximum));
         let full = self.received_unacked >= quota && self.version.is_v5();
@@ -267,7 +267,7 @@ impl Session {
         if full {
             return Err(RECEIVE_MAXIMUM);
         }
-        // before 5.0 nothing bounds them but the range of packet ids
+        // in MQTT 3, only the range of packet ids limits the QoS 2 messages that wait for PUBREL
         if limits.memory_full && self.inbound.len() >= usize::from(maximum.max(FEW_RECEIVED)) {
             return Err(FEWER_RECEIVED);
         }
@@ -275,15 +275,16 @@ impl Session {
         Ok(inbound)
     }
 
-    /// Where a store lags: whether this PUBLISH came with a packet id of an earlier QoS 2 message, which is free now. A client
-    /// sends that one again with DUP `[MQTT-3.3.1-1] [MQTT5-3.3.1-1]`, so this is another one, and the store has lost that the
-    /// id was free. Call [`Self::handle_publish`] behind it.
+    /// For a store that may lose its last commits: frees the packet id of this PUBLISH if the session wrongly still has it
+    /// from an earlier connection's QoS 2 message. A real repeat has DUP `[MQTT-3.3.1-1] [MQTT5-3.3.1-1]`, so without DUP
+    /// the message is new, and the store has lost the PUBREL. Returns whether the id was freed. Call
+    /// [`Self::handle_publish`] afterwards.
     pub fn free_again(&mut self, publish: &Publish<'_>) -> bool {
         let Some(id) = publish.packet_id else {
             return false;
         };
         let is_first = publish.qos == QoS::ExactlyOnce && !publish.dup;
-        // not one of this connection
+        // only an id from an earlier connection can be stale
         let is_lost = |received: &mut Received| !received.counted;
         if !is_first || !self.inbound.get_mut(id).is_some_and(is_lost) {
             return false;
@@ -341,9 +342,9 @@ impl Session {
         }
     }
 
-    /// The PUBLISH with this id was routed: PUBACK or PUBREC leaves once `pending` answers came ([`Session::release`])
-    /// `[MQTT-4.3.2-2] [MQTT5-4.3.2-4] [MQTT5-4.3.3-8]`.
-    /// `None` if it left at once or QoS is 0.
+    /// Acknowledges a routed PUBLISH: PUBACK or PUBREC is sent once `pending` answers have come ([`Session::release`])
+    /// `[MQTT-4.3.2-2] [MQTT5-4.3.2-4] [MQTT5-4.3.3-8]`. Returns the key for those answers; `None` if `pending` is 0 or the
+    /// QoS is 0.
     #[inline]
     pub fn acknowledge(
         &mut self,
@@ -356,8 +357,8 @@ impl Session {
         // [MQTT-3.3.4-1] [MQTT5-3.3.4-1]
         let id = id?;
         let packet_type = if qos == QoS::ExactlyOnce {
-            // an error ends the exchange [MQTT5-4.3.3-9]; before 5.0 there is none to send and PUBREL will come.
-            // Nothing else ends it before PUBREL, the message's expiry neither [MQTT5-4.3.3-13]
+            // An error code ends the exchange [MQTT5-4.3.3-9]. MQTT 3 cannot send the error, so PUBREL will still come.
+            // Nothing else ends the exchange before PUBREL, not even the message's expiry [MQTT5-4.3.3-13].
             if !(reason.is_error() && self.version.is_v5()) {
                 self.inbound.push(id, Received { counted: true });
                 if let Some(journal) = self.journal() {
@@ -380,7 +381,7 @@ impl Session {
         )
     }
 
-    /// A repeated QoS 2 PUBLISH: PUBREC again, behind the first one if that still waits.
+    /// Sends PUBREC for a repeated QoS 2 PUBLISH, after the first PUBREC if that still waits.
     pub fn acknowledge_repeat(&mut self, id: PacketId, out: &mut Output) {
         self.push_ack(
             PublishAck {
@@ -394,9 +395,8 @@ impl Session {
         );
     }
 
-    /// PUBREL: the client's packet id is free again; PUBCOMP follows, also for an id that is not known
-    /// `[MQTT-4.3.3-2] [MQTT5-4.3.3-11] [MQTT5-4.3.3-12]`. Where a store keeps the session PUBCOMP waits until it has
-    /// that: one answer is owed to the key that is returned.
+    /// PUBREL: frees the client's packet id and sends PUBCOMP, also for an unknown id `[MQTT-4.3.3-2] [MQTT5-4.3.3-11]
+    /// [MQTT5-4.3.3-12]`. In a durable session PUBCOMP waits for the commit: the returned key then needs one answer.
     #[inline]
     pub fn handle_pubrel(&mut self, id: PacketId, out: &mut Output) -> Option<AckKey> {
         let mut pending = 0;
@@ -425,7 +425,7 @@ impl Session {
 
     #[inline]
     fn push_ack(&mut self, ack: PublishAck, pending: u16, out: &mut Output) -> Option<AckKey> {
-        // [MQTT-4.6.0-2] [MQTT-4.6.0-3] [MQTT5-4.6.0-2] [MQTT5-4.6.0-3] not before those that wait
+        // [MQTT-4.6.0-2] [MQTT-4.6.0-3] [MQTT5-4.6.0-2] [MQTT5-4.6.0-3] never overtake a waiting acknowledgement
         if pending == 0 && self.acks.publishes.is_empty() {
             self.write_ack(ack, out);
             return None;
@@ -443,15 +443,15 @@ impl Session {
 
     #[inline]
     fn write_ack(&mut self, ack: PublishAck, out: &mut Output) {
-        // section 4.9 of 5.0: until PUBACK, PUBCOMP, or a PUBREC with an error
+        // section 4.9 of 5.0: a message counts against Receive Maximum until PUBACK, PUBCOMP, or a PUBREC with an error
         let is_refusal = ack.packet_type == PUBREC && ack.reason.is_error() && self.version.is_v5();
         if ack.counts || is_refusal {
             self.received_unacked = self.received_unacked.saturating_sub(1);
         } else if ack.packet_type == PUBCOMP {
             self.received_credit = self.received_credit.saturating_add(1);
         }
-        // [MQTT-2.3.1-6] [MQTT5-2.2.1-5] with the id of the packet it answers; without properties, so that none makes it
-        // too large
+        // [MQTT-2.3.1-6] [MQTT5-2.2.1-5] the id is that of the acknowledged packet; without properties, Maximum Packet Size
+        // cannot be exceeded
         encode_ack(
             ack.packet_type,
             ack.id,
@@ -461,7 +461,8 @@ impl Session {
         );
     }
 
-    /// SUBACK or UNSUBACK leaves once `pending` answers came. `codes`: a reason code per filter.
+    /// Sends SUBACK or UNSUBACK once `pending` answers have come ([`Session::release`]). `codes` has a reason code per
+    /// filter.
     pub fn acknowledge_subscription(
         &mut self,
         id: PacketId,
@@ -509,7 +510,7 @@ impl Session {
         Some(waiting.ack.packet_type)
     }
 
-    /// The number of answers that a waiting PUBACK or PUBREC is still owed, and its reason so far.
+    /// The number of answers that a PUBACK or PUBREC still waits for, and its reason code so far.
     #[must_use]
     pub fn waiting_ack(&self, key: AckKey) -> Option<(u16, ReasonCode)> {
         let index = key.sequence.wrapping_sub(self.acks.first) as usize;
@@ -517,8 +518,8 @@ impl Session {
         waiting.map(|waiting| (waiting.pending, waiting.ack.reason))
     }
 
-    /// Nobody hears the acknowledgement of a message: its connection is gone, even if the client has another one, and has not
-    /// sent the message again.
+    /// Whether the client will never see this acknowledgement: its connection is gone, and the client has not repeated the
+    /// message on a newer connection.
     #[must_use]
     pub fn is_muted(&mut self, key: AckKey) -> bool {
         if key.subscription {
@@ -528,7 +529,7 @@ impl Session {
         let Some(first) = self.acks.publishes.get(index) else {
             return true;
         };
-        // once it is refused, the same id is another message's, as it always is with QoS 1
+        // after a refusal, and always at QoS 1, the same packet id belongs to a new message
         let may_repeat = first.ack.is_pubrec() && !first.ack.reason.is_error();
         first.muted
             && (!may_repeat || {
@@ -537,7 +538,7 @@ impl Session {
             })
     }
 
-    /// The acknowledgement has left, or its connection is gone.
+    /// Whether the acknowledgement no longer waits: it was sent, or discarded because its connection is gone.
     #[must_use]
     pub fn has_left(&self, key: AckKey) -> bool {
         let first = match (&self.acks.subscriptions, key.subscription) {
@@ -549,7 +550,7 @@ impl Session {
         (key.sequence.wrapping_sub(first) as i32) < 0
     }
 
-    /// Answers that a SUBACK or UNSUBACK waits for; 0 once it may leave.
+    /// The number of answers that a SUBACK or UNSUBACK still waits for.
     #[must_use]
     pub fn answers_pending(&self, key: AckKey) -> u16 {
         let waiting = self.acks.subscriptions.as_ref().and_then(|acks| {
@@ -559,7 +560,7 @@ impl Session {
         waiting.map_or(0, |waiting| waiting.pending)
     }
 
-    /// PUBACK or PUBREC waits for so many answers more. False: it has left.
+    /// Makes a waiting PUBACK or PUBREC wait for `answers` more. Returns false if the acknowledgement no longer waits.
     pub fn await_more(&mut self, key: AckKey, answers: u16) -> bool {
         let index = key.sequence.wrapping_sub(self.acks.first) as usize;
         match self.acks.publishes.get_mut(index) {
@@ -571,9 +572,11 @@ impl Session {
         }
     }
 
-    /// An answer came for a waiting acknowledgement; `error` replaces its reason, and before 5.0 it never leaves. What may
-    /// leave now is written to `out`. Keys of acknowledgements that left are ignored. True: it is owed one answer more, that
-    /// of the store, since the packet id of a refused message stands for the next one when the client hears of it.
+    /// Counts one answer for a waiting acknowledgement, and writes all acknowledgements that are now ready to `out`. `error`
+    /// replaces the reason code; in MQTT 3 the acknowledgement is then never sent. A key that no longer waits is ignored.
+    ///
+    /// Returns true if the acknowledgement now waits for one more answer, from the store. The packet id of a refused QoS 2
+    /// message must be free in the store before the client can reuse it.
     pub fn release(
         &mut self,
         key: AckKey,
@@ -620,16 +623,16 @@ impl Session {
         };
         waiting.pending = waiting.pending.saturating_sub(1);
         if let Some(error) = error {
-            // [MQTT-4.8.0-2] before 5.0 it cannot say so, and whoever refused the message closes the connection
+            // [MQTT-4.8.0-2] MQTT 3 has no negative acknowledgement; the caller closes the connection instead
             let muted = !self.version.is_v5();
             waiting.muted |= muted;
-            // two shards may refuse it, and between them its packet id may have come again for the next message
+            // act only on the first refusal: by a second shard's refusal, the client may have reused the packet id
             let is_known = waiting.ack.reason.is_error();
             waiting.ack.reason = error;
             if waiting.ack.is_pubrec() && !is_known {
                 let id = waiting.ack.id;
                 let was_known = self.inbound.remove(id).is_some();
-                // what the client sent again meanwhile was taken for a repeat of the refused one
+                // repeats of the message that came meanwhile are refused too
                 for at in self.acks.same_behind(index) {
                     let later = &mut self.acks.publishes[at];
                     later.ack.reason = error;
@@ -656,10 +659,11 @@ impl Session {
     }
 }
 
-/// Packet ids of QoS 2 messages that a client may leave without PUBREL while memory is full.
+/// While memory is full, a client may still have this many QoS 2 messages without PUBREL, or Receive Maximum if that is
+/// more.
 const FEW_RECEIVED: u16 = 1024;
 
-/// While memory is full a client has fewer QoS 2 messages without PUBREL.
+/// The violation of a client with too many QoS 2 messages without PUBREL while memory is full.
 pub const FEWER_RECEIVED: Violation = Violation::new(
     ReasonCode::QUOTA_EXCEEDED,
     "more QoS 2 messages without PUBREL than receive-maximum while memory-max is reached",
@@ -680,7 +684,7 @@ fn write_suback(
     let ack = SubAck {
         // [MQTT-2.3.1-7] [MQTT-3.8.4-2] [MQTT-3.10.4-4] [MQTT5-2.2.1-6] [MQTT5-3.8.4-2] [MQTT5-3.10.4-5]
         packet_id: id,
-        // [MQTT5-3.9.2-1] [MQTT5-3.11.2-1] none is sent, so that none makes it too large
+        // [MQTT5-3.9.2-1] [MQTT5-3.11.2-1] never sent, so it cannot exceed the client's Maximum Packet Size
         reason_string: None,
         // [MQTT5-3.9.2-2] [MQTT5-3.11.2-2]
         user_properties: UserProperties::EMPTY,

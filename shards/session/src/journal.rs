@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What a session changes that must outlive the process, and what may only be sent once that is kept.
+//! A session's changes for the store, and the effects that must wait until those changes are durable.
 //!
 //! ```text
-//!   session ──take_news──► changes ──► store ──"kept"──┐
-//!                  └─────► effects ──── wait ──────────┴──► Session::apply
+//!   session ──take_changes──► changes ──► store ──"durable"──┐
+//!                     └─────► effects ──── wait ─────────────┴──► Session::apply
 //! ```
 
 use std::sync::Arc;
@@ -13,53 +13,44 @@ use smallvec::SmallVec;
 
 use crate::Receipt;
 
-/// A change to a session that outlives its connections. Sequence numbers name the messages of one session, from 1 in
-/// the order in which they came; none is used twice.
+/// A change to a durable session. Sequence numbers (`seq`) identify the messages of one session: they count from 1 in order
+/// of arrival, and are never reused.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Change {
-    /// A message is for the session, in its queue or in flight.
+    /// A message was added to the session, in its queue or in flight.
     Enqueued {
-        /// Names it in this session.
         seq: u64,
-        /// Names it on this node.
+        /// Identifies the message on this node, across sessions.
         id: MessageId,
-        /// What.
         message: Arc<Message>,
-        /// How it is to be delivered.
         delivery: Delivery,
-        /// Its packet id, if it is in flight already.
+        /// The packet id, if the message is already in flight.
         packet_id: Option<PacketId>,
     },
-    /// The message was given a packet id: its PUBLISH was sent, or (QoS 2) may be once this is kept.
+    /// A message got its packet id. At QoS 1 the PUBLISH does not wait for this change; at QoS 2 it is sent once the change
+    /// is durable.
     Begun {
-        /// Which.
         seq: u64,
-        /// In the space of the broker.
+        /// Chosen by the broker.
         packet_id: PacketId,
     },
-    /// PUBREC came: of the message only its packet id is left.
-    Released {
-        /// Which.
-        seq: u64,
-    },
+    /// PUBREC came, so only the message's packet id is still needed.
+    Released { seq: u64 },
     /// The message has left the session: acknowledged, expired, or dropped.
-    Dequeued {
-        /// Which.
-        seq: u64,
-    },
+    Dequeued { seq: u64 },
     /// A QoS 2 message of the client waits for PUBREL.
     Received {
-        /// In the space of the client.
+        /// Chosen by the client.
         packet_id: PacketId,
     },
     /// PUBREL came: the client's packet id is free.
     Freed {
-        /// In the space of the client.
+        /// Chosen by the client.
         packet_id: PacketId,
     },
 }
 
-/// How a session is to be sent a message.
+/// The options with which a message is delivered to one session.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Delivery {
     /// 1 or 2.
@@ -68,11 +59,11 @@ pub struct Delivery {
     pub retain: bool,
     /// Subscription identifiers.
     pub ids: Option<Box<[u32]>>,
-    /// The shared subscription (full filter) that it was chosen for.
+    /// The shared subscription (full filter) that chose this session for the message.
     pub group: Option<Arc<str>>,
 }
 
-/// What waits until the changes before it are kept.
+/// An action that waits until the changes recorded before it are durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
     /// PUBLISH with this packet id may be sent.
@@ -83,15 +74,16 @@ pub enum Effect {
     Free(PacketId),
 }
 
-/// Mostly there is one at a time.
+/// A list of changes, which usually has only one.
 pub type Changes = SmallVec<[Change; 1]>;
 
-/// Changes and effects that the owner has not taken yet. Sequence number 0: a message that no store has.
+/// Changes and effects that the shard has not taken yet. Sequence number 0 marks a message that is not stored; it gets no
+/// changes.
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
     pub(crate) changes: Changes,
     pub(crate) effects: Vec<Effect>,
-    /// Receipts of messages that have gone without their client's acknowledgement.
+    /// Receipts of messages that were dropped before their client acknowledged them.
     pub(crate) unreceived: Vec<Receipt>,
 }
 

@@ -7,12 +7,14 @@
 //!   answers of the shard  ──► release   ─┘                  └─► poll_deadline (expiry, will delay)
 //! ```
 //!
-//! * A session outlives its connections. [`Session::open`] begins one, [`Session::close`] ends one; in between
-//!   packets go to the [`Output`] that the caller hands in, which belongs to that connection.
-//! * Packet ids of the two directions are separate spaces `[MQTT-2.3.1-4] [MQTT5-2.2.1-4]`: those that the client chose are in
-//!   `inbound`, those that the broker chose are in `outbound`.
-//! * Acknowledgements leave in the order in which their packets came `[MQTT-4.6.0-2] [MQTT-4.6.0-3] [MQTT5-4.6.0-2] [MQTT5-4.6.0-3]`, however late
-//!   the answers are that they wait for.
+//! * A session outlives its connections. [`Session::open`] begins a connection and [`Session::close`] ends it. In between,
+//!   packets are written to the connection's [`Output`], which the caller passes in.
+//! * Packet ids of the two directions are separate spaces `[MQTT-2.3.1-4] [MQTT5-2.2.1-4]`: the client's ids are in
+//!   `inbound`, the broker's in `outbound`.
+//! * An acknowledgement may wait for *answers*: confirmations from the store, other shards or peers. However late those
+//!   come, acknowledgements leave in the order of their packets `[MQTT-4.6.0-2] [MQTT-4.6.0-3] [MQTT5-4.6.0-2]
+//!   [MQTT5-4.6.0-3]`.
+//! * A *durable* session is one whose changes are recorded in a store.
 //! * Times are arguments ([`Now`]); nothing here reads a clock.
 #![forbid(unsafe_code)]
 
@@ -55,57 +57,57 @@ pub use will::Will;
 pub struct Now {
     /// Milliseconds of a clock that never goes back and counts suspended time (CLOCK_BOOTTIME).
     pub mono_ms: u64,
-    /// Milliseconds since 1970, whatever the machine's clock is set to meanwhile.
+    /// Calendar time: milliseconds since 1970, unaffected by later changes to the machine's clock.
     pub wall_ms: u64,
 }
 
 /// What a full session queue does with the next message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum QueueFull {
-    /// The oldest message in the queue goes.
+    /// The oldest message in the queue is dropped.
     #[default]
     DropOldest,
-    /// The new message goes.
+    /// The new message is dropped.
     DropNew,
-    /// The new message goes and its publisher is told (0x97; before 5.0 its connection is closed).
+    /// The new message is dropped, and its publisher gets 0x97 Quota exceeded (MQTT 3: a closed connection).
     Reject,
-    /// The subscriber is disconnected; its queue stays as it is and the new message goes.
+    /// The new message is dropped and the subscriber is disconnected. The queue stays as it is.
     Disconnect,
 }
 
 /// Bounds that every session of a broker has.
 #[derive(Clone, Debug)]
 pub struct Limits {
-    /// Messages begun and not yet acknowledged to the end, 1 to 65,535; the client's Receive Maximum may be lower.
+    /// Messages in flight to a client, 1 to 65,535. The client's Receive Maximum may be lower.
     pub inflight_max: u16,
     /// Messages in a session's queue; 0: no limit.
     pub queue_messages_max: usize,
     /// Bytes in a session's queue; 0: no limit.
     pub queue_bytes_max: usize,
-    /// What a full queue does.
     pub queue_full: QueueFull,
-    /// Bytes waiting for the socket beyond which QoS 0 is shed and QoS 1 and 2 stay in the queue.
+    /// When more bytes than this wait for the socket, QoS 0 messages are dropped and QoS 1 and 2 messages stay in the queue.
     pub out_buffer_bytes_max: usize,
-    /// Messages waiting for the socket from which on the same happens.
+    /// As `out_buffer_bytes_max`, for the number of messages that wait for the socket.
     pub writes_pending_max: usize,
-    /// The node holds as much as it may: queues are full, and slow readers are shed sooner. Changes while it runs.
+    /// The node has reached `memory-max`: every queue counts as full, and QoS 0 for slow readers is dropped sooner. The
+    /// shard updates this flag at run time.
     pub memory_full: bool,
-    /// A store may not have had on the disk what it was told last before a crash: see [`Session::free_again`] and
+    /// The store may have lost its last commits in a crash: see [`Session::free_again`] and
     /// [`Session::go_on_with_packet_id`].
     pub store_lags: bool,
     /// QoS 1 and 2 messages that a client may have unacknowledged (our Receive Maximum).
     pub receive_maximum: u16,
-    /// Topic aliases that a client may set on us.
+    /// The highest topic alias that a client may use (our Topic Alias Maximum).
     pub topic_alias_maximum: u16,
-    /// Bytes of a connection's aliases in each direction: 64 for each, and its topic.
+    /// Memory for a connection's topic aliases in each direction. An alias counts 64 bytes plus its topic.
     pub alias_bytes_max: usize,
 }
 
-/// Bytes of a connection's aliases in each direction while memory is full.
+/// Memory for a connection's topic aliases in each direction while `memory-max` is reached.
 const FEW_ALIAS_BYTES: usize = 4 << 10;
 
 impl Limits {
-    /// What aliases may take now.
+    /// The current memory limit for a connection's topic aliases in each direction.
     pub(crate) fn alias_bytes(&self) -> usize {
         if self.memory_full {
             self.alias_bytes_max.min(FEW_ALIAS_BYTES)

@@ -10,26 +10,26 @@ use corqtt_codec::{
 use crate::held::Held;
 use crate::{Output, SHARED_PAYLOAD_BYTES_MIN};
 
-/// A message being handed to clients, with what is worth sharing among them.
+/// A message during its delivery to one or more sessions. Caches the copies and the encoding that the sessions can share.
 #[derive(Debug)]
 pub struct Outgoing<'a> {
     pub(crate) message: MessageRef<'a>,
     shared: Option<Arc<Message>>,
-    /// The same for sessions of this shard.
+    /// The copy that this shard's sessions share, made on first use.
     held: Option<Held>,
     /// The last encoded header (and small payload), to be copied and patched for the next client.
     pub(crate) frame: &'a mut Frame,
-    /// No other client gets it: encoding it once for all would be one copy too many.
+    /// Only one client gets the message, so it is encoded straight into that client's output instead of into `frame`.
     pub(crate) single: bool,
-    /// Its name, where sessions are kept by a store.
+    /// The id under which durable sessions store the message.
     pub(crate) id: Option<MessageId>,
     pub(crate) receipt: Receipt,
-    /// Nobody can be told any more that it is refused.
+    /// The publisher already has its acknowledgement, so a refusal can no longer be reported.
     pub(crate) accepted: bool,
 }
 
 impl<'a> Outgoing<'a> {
-    /// Begins with a message and a buffer from the last one.
+    /// Starts the delivery of a borrowed message. `frame` is a buffer that is reused between messages.
     #[inline]
     #[must_use]
     pub fn new(message: MessageRef<'a>, frame: &'a mut Frame) -> Self {
@@ -46,7 +46,7 @@ impl<'a> Outgoing<'a> {
         }
     }
 
-    /// Begins with a message that is kept already.
+    /// Starts the delivery of a message that is already in an `Arc`.
     #[inline]
     #[must_use]
     pub fn shared(message: &'a Arc<Message>, frame: &'a mut Frame) -> Self {
@@ -63,7 +63,7 @@ impl<'a> Outgoing<'a> {
         }
     }
 
-    /// Begins with a message that a session held.
+    /// Starts the delivery of a message that was taken from a session.
     #[must_use]
     pub fn held(message: &'a Held, frame: &'a mut Frame) -> Self {
         frame.key = None;
@@ -79,53 +79,53 @@ impl<'a> Outgoing<'a> {
         }
     }
 
-    /// At most one client gets it.
+    /// Declares that at most one client gets the message, which saves the shared encoding.
     #[inline]
     pub const fn set_single(&mut self, single: bool) {
         self.single = single;
     }
 
-    /// Gives it the name by which sessions keep it.
+    /// Sets the id under which durable sessions store the message.
     #[inline]
     pub const fn set_id(&mut self, id: Option<MessageId>) {
         self.id = id;
     }
 
-    /// It was accepted before: nobody can be told that it is refused, so a queue that would ([`crate::QueueFull::Reject`]) takes it
-    /// up to twice its limit.
+    /// Declares that the publisher already has its acknowledgement. A refusal could not be reported, so a queue with
+    /// [`crate::QueueFull::Reject`] takes the message up to twice its limit.
     #[inline]
     pub const fn set_accepted(&mut self, accepted: bool) {
         self.accepted = accepted;
     }
 
-    /// Whether it was accepted before.
+    /// See [`Self::set_accepted`].
     #[inline]
     #[must_use]
     pub const fn is_accepted(&self) -> bool {
         self.accepted
     }
 
-    /// Its name.
+    /// See [`Self::set_id`].
     #[inline]
     #[must_use]
     pub const fn id(&self) -> Option<MessageId> {
         self.id
     }
 
-    /// What the next session says when it has done with the message.
+    /// Sets the receipt that the next session gives back when its client acknowledges the message, or the message is
+    /// dropped.
     #[inline]
     pub const fn set_receipt(&mut self, receipt: Receipt) {
         self.receipt = receipt;
     }
 
-    /// The message.
     #[inline]
     #[must_use]
     pub const fn message(&self) -> &MessageRef<'a> {
         &self.message
     }
 
-    /// The message for keeping; copied at most once however many clients keep it.
+    /// The message as an `Arc`. The message is copied at most once, however often this is called.
     #[inline]
     pub fn share(&mut self) -> Arc<Message> {
         let share = || match &self.held {
@@ -135,7 +135,7 @@ impl<'a> Outgoing<'a> {
         self.shared.get_or_insert_with(share).clone()
     }
 
-    /// The same for a session.
+    /// A reference to the message for a session's queue or in-flight window. All sessions share one copy.
     #[inline]
     pub(crate) fn hold(&mut self) -> Held {
         let held = || match &self.shared {
@@ -146,11 +146,11 @@ impl<'a> Outgoing<'a> {
     }
 }
 
-/// Names an acknowledgement that may leave once every session that it is for has done with a message; 0: none.
+/// Identifies an acknowledgement that may be sent once every session that got a message has finished with it; 0: none.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Receipt(pub u64);
 
-/// Buffer of [`Outgoing`], kept by the shard from message to message.
+/// The encoded PUBLISH that an [`Outgoing`] copies to each client. The shard reuses the buffer from message to message.
 #[derive(Debug, Default)]
 pub struct Frame {
     bytes: Vec<u8>,
@@ -173,7 +173,7 @@ impl Frame {
         let with_id = qos > QoS::AtMostOnce;
         PublishHeader {
             version,
-            // [MQTT-3.3.1-3] [MQTT5-3.3.1-3] what is sent again is not encoded here
+            // [MQTT-3.3.1-3] [MQTT5-3.3.1-3] redeliveries do not use this shared encoding
             dup: false,
             qos,
             retain,

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What is to be written to one connection: small packets in one run of bytes, large payloads shared by counting.
+//! A connection's output buffer: small packets in one run of bytes, large payloads shared by reference count.
 
 use std::collections::VecDeque;
 use std::io::IoSlice;
@@ -12,39 +12,38 @@ pub const SHARED_PAYLOAD_BYTES_MIN: usize = 2048;
 /// Written bytes are cut off the front of the buffer when they are more than this.
 const WRITTEN_BYTES_MAX: usize = 256 * 1024;
 
-/// Shared payloads for whose places an emptied buffer keeps memory.
+/// The capacity for large payloads that [`Output::reset`] leaves allocated.
 const LARGE_CAPACITY_MIN: usize = 16;
 
 /// Bytes waiting for the socket, oldest first.
 ///
-/// `bytes` holds headers and small packets; a large payload belongs after the first `at` bytes that were ever put
-/// into `bytes` since it was last empty. Invariant: `written <= bytes.len()` and every `at` is in
-/// `written..=bytes.len()`, ascending.
+/// `bytes` holds headers and small packets. Each `(at, payload)` in `large` is to be written after `bytes[..at]`. Invariant:
+/// `written <= bytes.len()`, and every `at` is in `written..=bytes.len()`, ascending.
 #[derive(Debug, Default)]
 pub struct Output {
     bytes: Vec<u8>,
     written: usize,
     large: VecDeque<(usize, Bytes)>,
     large_bytes: usize,
-    /// Of application messages in it; after a partial write an estimate from the bytes that are left.
+    /// See [`Self::messages`].
     messages: usize,
-    /// What its owner counted as its memory.
+    /// The memory that [`Self::count_memory`] reported last.
     counted_bytes: usize,
-    /// Since when nothing of it was taken, if its owner watches that (monotonic ms).
+    /// Since when the socket has accepted no bytes, if the shard tracks that (monotonic ms).
     pub stalled_since_ms: Option<u64>,
-    /// Packets put in since they were last asked for.
+    /// Packets added since the last [`Self::take_packets`].
     packets: u64,
 }
 
 impl Output {
-    /// Where an encoder appends one packet, or all of one but a large payload.
+    /// The buffer to which an encoder appends one packet, except for a large payload. Each call counts one packet.
     #[inline]
     pub fn bytes_mut(&mut self) -> &mut Vec<u8> {
         self.packets += 1;
         &mut self.bytes
     }
 
-    /// Appends a payload: copied when small, counted when it is large and shared.
+    /// Appends a payload. A large, reference-counted payload is shared; any other is copied.
     #[inline]
     pub fn push_payload(&mut self, payload: corqtt_codec::Payload<'_>) {
         match payload.shared {
@@ -55,14 +54,14 @@ impl Output {
         }
     }
 
-    /// One more application message was put in.
+    /// Counts one PUBLISH that was added.
     #[inline]
     pub fn count_message(&mut self) {
         self.messages += 1;
     }
 
-    /// Application messages that are not written yet. Where a write took a part of them, so many as the part of the
-    /// bytes that is left: where packets end is not kept.
+    /// The number of PUBLISH packets that are not written yet. Packet boundaries are not recorded, so after a partial write
+    /// the number is estimated from the share of bytes that is left.
     #[inline]
     #[must_use]
     pub const fn messages(&self) -> usize {
@@ -74,7 +73,7 @@ impl Output {
         self.large.push_back((self.bytes.len(), payload));
     }
 
-    /// Packets put in since the last call.
+    /// The number of packets added since the last call.
     #[inline]
     pub fn take_packets(&mut self) -> u64 {
         std::mem::take(&mut self.packets)
@@ -87,14 +86,13 @@ impl Output {
         self.bytes.len() - self.written + self.large_bytes
     }
 
-    /// Nothing to write.
     #[inline]
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.bytes.len() == self.written && self.large.is_empty()
     }
 
-    /// The bytes to write where there is no large payload among them: one plain `write` will do.
+    /// All unwritten bytes as one slice, for a plain `write`; `None` if there is a large payload among them.
     #[inline]
     #[must_use]
     pub fn plain(&self) -> Option<&[u8]> {
@@ -174,7 +172,7 @@ impl Output {
         }
     }
 
-    /// Empties it and gives back memory beyond `bytes_max`, and that of many shared payloads.
+    /// Empties the output, and frees buffer capacity beyond `bytes_max` and excess capacity for large payloads.
     pub fn reset(&mut self, bytes_max: usize) {
         self.bytes.clear();
         self.written = 0;
@@ -192,14 +190,15 @@ impl Output {
         self.bytes.capacity()
     }
 
-    /// Bytes of memory that it takes now, without payloads that are shared by counting, and what this said last time.
+    /// Returns the output's current memory, without reference-counted payloads, and the value that the previous call
+    /// returned.
     pub fn count_memory(&mut self) -> (usize, usize) {
         let entries = self.large.capacity() * size_of::<(usize, Bytes)>();
         let now = self.bytes.capacity() + entries;
         (now, std::mem::replace(&mut self.counted_bytes, now))
     }
 
-    /// What [`Output::count_memory`] said last; from now on that is 0.
+    /// Returns the memory that [`Output::count_memory`] reported last, and resets that value to 0.
     pub fn uncount_memory(&mut self) -> usize {
         std::mem::take(&mut self.counted_bytes)
     }
@@ -260,7 +259,7 @@ mod tests {
             if round == 0 {
                 continue;
             }
-            // always one packet behind
+            // leave one packet unwritten
             while queued - written > 500 + large.len() {
                 let mut slices = [IoSlice::new(&[]); 2];
                 output.slices(&mut slices);

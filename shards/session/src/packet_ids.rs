@@ -9,29 +9,29 @@ use hashbrown::HashMap;
 use crate::held::Counted;
 use crate::lazy::Empty;
 
-/// Entries in the order in which they were pushed; some may be gone from the middle.
+/// Entries in the order in which they were pushed. Any entry can be removed.
 ///
-/// While packet ids were pushed one after the other, an id's place is its distance from the first. From the first id
-/// out of line on until it is empty again, an index says where an id is. Removed entries stay as holes until they
-/// reach the front or outnumber the live ones, so that every operation takes constant time (amortised).
+/// While the pushed packet ids are consecutive, an id's position is its distance from the first id. After the first gap, an
+/// index holds the positions until the collection is empty again. Removed entries stay as holes until they reach the front
+/// or outnumber the live entries, so every operation takes amortised constant time.
 #[derive(Debug)]
 pub(crate) struct PacketIds<T> {
     slots: VecDeque<(PacketId, Option<T>)>,
     live: usize,
     index: Option<Box<Index>>,
-    /// What a few entries take counts with the session.
+    /// Counts the memory of `slots` and `index`, once there are more than [`SLOTS_FREE`] slots.
     bytes: Counted,
 }
 
-/// Slots that are not counted.
+/// Up to this capacity, the slots' memory is not counted separately from the session.
 const SLOTS_FREE: usize = 256;
 
-/// Where the live ids are once they are not in line.
+/// The positions of the live ids, once the ids are not consecutive.
 #[derive(Debug, Default)]
 struct Index {
-    /// The place of a live id, counted from the slot that was the first when the index was made.
+    /// The position of each live id, counted from the slot that was first when the index was built.
     positions: HashMap<PacketId, u32, foldhash::fast::RandomState>,
-    /// Slots that have left the front since.
+    /// How many slots have left the front since the index was built.
     gone: u32,
 }
 
@@ -85,7 +85,7 @@ impl<T> PacketIds<T> {
         self.slots.len()
     }
 
-    /// Where a live entry is, until one is pushed or removed.
+    /// The position of a live entry; valid until the next push or removal.
     #[inline]
     pub(crate) fn position(&self, id: PacketId) -> Option<usize> {
         let (first, _) = self.slots.front()?;
@@ -116,7 +116,7 @@ impl<T> PacketIds<T> {
         self.position(id).is_some()
     }
 
-    /// Appends an entry; its id must not be there.
+    /// Appends an entry. No live entry may have the same id.
     pub(crate) fn push(&mut self, id: PacketId, entry: T) {
         debug_assert!(!self.contains(id));
         if self.slots.len() > 64 && self.slots.len() > 2 * self.live {
@@ -128,7 +128,7 @@ impl<T> PacketIds<T> {
         } else if let Some((last, _)) = self.slots.back()
             && (next_id(*last) != id || self.slots.len() >= 65_535)
         {
-            // a hole with this id may be left over, which is why the index comes before the entry
+            // the ids are no longer consecutive: index the existing slots, then the new entry
             let mut index = Box::<Index>::default();
             index.number(&self.slots);
             index.positions.insert(id, self.slots.len() as u32);
@@ -141,7 +141,7 @@ impl<T> PacketIds<T> {
         }
     }
 
-    /// Counts what they take, where that has changed.
+    /// Updates the counted memory of the slots and the index.
     fn count(&mut self) {
         let slots = self.slots.capacity() * size_of::<(PacketId, Option<T>)>();
         let index = self.index.as_ref().map_or(0, |index| {
@@ -187,8 +187,9 @@ impl<T> PacketIds<T> {
         Some(entry)
     }
 
-    /// The oldest live entry among the last `left` slots. `left` becomes what begins with it: removing entries does
-    /// not move it, since slots leave at the front only. Nothing may be pushed between two calls.
+    /// The oldest live entry among the last `left` slots. Lowers `left` past any holes, so that this entry is the first of
+    /// those slots. Removals keep `left` valid, since slots leave only at the front. Nothing may be pushed between two
+    /// calls.
     pub(crate) fn oldest_of_last(&mut self, left: &mut usize) -> Option<(PacketId, &mut T)> {
         let start = self.slots.len().saturating_sub(*left);
         let Some(holes) = self
@@ -217,7 +218,7 @@ impl<T> PacketIds<T> {
             .filter_map(|(id, entry)| Some((*id, entry.as_ref()?)))
     }
 
-    /// Empties it: entries and holes, oldest first.
+    /// Takes all slots, both entries and holes, oldest first.
     pub(crate) fn take(&mut self) -> VecDeque<(PacketId, Option<T>)> {
         self.live = 0;
         self.index = None;

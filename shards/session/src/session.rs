@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A session: what of a client outlives its connections, and what its present connection agreed on.
+//! A session: the state of a client that outlives its connections, and the limits of its current connection.
 
 use crate::lazy::{Empty, Lazy};
 use std::collections::VecDeque;
@@ -41,7 +41,7 @@ pub struct Opening {
 #[derive(Debug)]
 pub struct Session {
     pub(crate) client_id: CompactString,
-    /// Of client id and user name.
+    /// Counts the memory of the client id and the user name.
     names_bytes: Counted,
     pub(crate) username: Option<Box<str>>,
     pub(crate) version: Version,
@@ -49,7 +49,7 @@ pub struct Session {
     pub(crate) problem_information: bool,
     pub(crate) session_expiry_secs: u32,
 
-    // this connection's agreements
+    // limits and aliases of the current connection
     pub(crate) receive_maximum: u16,
     pub(crate) topic_alias_maximum: u16,
     pub(crate) packet_bytes_max: u32,
@@ -60,36 +60,36 @@ pub struct Session {
     pub(crate) next_packet_id: PacketId,
     /// Messages sent on this connection and not acknowledged, `<= min(receive_maximum, inflight_max)`.
     pub(crate) unacked: u16,
-    /// Slots at the end of `outbound` that this connection has still to be sent (after a resume). New messages wait
-    /// until it is 0.
+    /// How many slots at the end of `outbound` have not been sent on this connection. The queue waits until this is 0.
     pub(crate) resend: usize,
-    /// Among these may be PUBRELs, which do not wait for a PUBLISH that has no place.
+    /// The `resend` slots may include PUBRELs, which do not wait behind a PUBLISH that Receive Maximum blocks.
     pub(crate) releases_due: bool,
     pub(crate) outbound: Lazy<PacketIds<Flight>>,
-    /// Of the slots at the end of `outbound`, those whose PUBLISH waits for the store, or was never sent yet; 0 after a
-    /// resume. Where it is `resend`, nothing old is among them.
+    /// How many of the `resend` slots got their packet id on this connection and were never sent. When this equals `resend`,
+    /// nothing from an earlier connection is left to resend.
     pub(crate) fresh: usize,
     pub(crate) queue: Lazy<VecDeque<Queued>>,
     pub(crate) queue_bytes: usize,
     pub(crate) filled: Filled,
 
     // client to broker
-    /// QoS 1 and 2 messages that this connection sent and that are not answered to the end.
+    /// QoS 1 and 2 messages from this connection that count against our Receive Maximum.
     pub(crate) received_unacked: u16,
-    /// PUBCOMP packets of this connection for exchanges that do not count.
+    /// PUBCOMPs sent on this connection for messages that were not counted in `received_unacked`. Each raises the client's
+    /// quota.
     pub(crate) received_credit: u16,
     pub(crate) inbound: Lazy<PacketIds<Received>>,
     pub(crate) acks: Lazy<AckRing>,
 
     pub(crate) will: Option<Box<Will>>,
-    /// A store keeps it: its changes go there.
+    /// The session's changes are recorded for a store.
     pub(crate) durable: bool,
     /// The next message's sequence number.
     pub(crate) next_seq: u64,
     pub(crate) journal: Option<Box<Journal>>,
-    /// It has ended and only its subscriptions are still to go: what comes is dropped.
+    /// The session has ended, and only its subscriptions remain to be removed. New messages are dropped.
     pub(crate) over: bool,
-    /// Set while disconnected.
+    /// When the session expires. Set only while the client is disconnected.
     pub(crate) expires_at: Option<Moment>,
     pub(crate) will_at: Option<Moment>,
 }
@@ -100,7 +100,7 @@ impl Empty for VecDeque<Queued> {
     const EMPTY: &'static Self = &Self::new();
 }
 
-/// A monotonic time in milliseconds, which takes no more room in an `Option`.
+/// A monotonic time in milliseconds, stored plus one so that `Option<Moment>` needs no extra space.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Moment(NonZeroU64);
 
@@ -118,22 +118,22 @@ impl Moment {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Filled {
     Never,
-    /// And nobody was told.
+    /// The queue has been full, and [`Session::has_filled`] has not reported it yet.
     Unreported(Fullness),
     Reported,
 }
 
-/// What a queue is full by.
+/// The limit that made a queue full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Fullness {
     Messages,
     Bytes,
-    /// The node's memory.
+    /// The node's `memory-max`.
     Memory,
 }
 
 impl Fullness {
-    /// The setting that was reached.
+    /// The name of the setting that was reached.
     pub(crate) const fn setting(self) -> &'static str {
         match self {
             Self::Messages => "queue-messages",
@@ -167,7 +167,7 @@ impl Deadline {
 pub struct Closed {
     /// To be published now.
     pub will: Option<Box<Will>>,
-    /// The session is over: forget it, after [`Session::into_unsent`].
+    /// The session has ended. Call [`Session::into_unsent`], then discard the session.
     pub ended: bool,
 }
 
@@ -177,7 +177,7 @@ impl Session {
     pub fn new(client_id: &str, username: Option<&str>) -> Self {
         Self {
             client_id: CompactString::new(client_id),
-            // the id is held twice: its store and others are told it, too
+            // the client id counts twice, because the shard holds another copy for messages to the store and other threads
             names_bytes: Counted::new(2 * client_id.len() + username.map_or(0, str::len)),
             username: username.map(Into::into),
             version: Version::V311,
@@ -212,7 +212,7 @@ impl Session {
         }
     }
 
-    /// What stands in for a session that has ended: nobody can be sent anything by it.
+    /// A placeholder for a session that has ended. Every message delivered to it is dropped.
     #[must_use]
     pub fn over() -> Self {
         Self {
@@ -221,7 +221,6 @@ impl Session {
         }
     }
 
-    /// The client identifier.
     #[inline]
     #[must_use]
     pub fn client_id(&self) -> &str {
@@ -235,7 +234,7 @@ impl Session {
         self.username.as_deref()
     }
 
-    /// A connection with this user name has taken the session.
+    /// Sets the user name when a new connection takes the session.
     pub fn set_username(&mut self, username: Option<&str>) {
         if self.username() != username {
             let others = self.names_bytes.bytes() - self.username().map_or(0, str::len);
@@ -300,21 +299,21 @@ impl Session {
         self.queue_bytes
     }
 
-    /// Messages on their way to the client, not yet acknowledged to the end.
+    /// Messages in flight to the client.
     #[inline]
     #[must_use]
     pub fn inflight_len(&self) -> usize {
         self.outbound.len()
     }
 
-    /// Acknowledgements that wait for an answer.
+    /// The number of acknowledgements that wait to be sent. A long SUBACK counts as several.
     #[inline]
     #[must_use]
     pub fn acks_waiting(&self) -> usize {
         self.acks.len()
     }
 
-    /// Changes the interval, as a DISCONNECT of 5.0 may (section 3.14.2.2.2).
+    /// Changes the Session Expiry Interval, as a DISCONNECT of 5.0 may (section 3.14.2.2.2).
     ///
     /// # Errors
     /// A protocol error if the session was to end with its connection and the new interval is not 0.
@@ -329,14 +328,14 @@ impl Session {
         Ok(())
     }
 
-    /// A connection begins. Nothing of an earlier one is left: [`Session::close`] came before.
+    /// Attaches a new connection. Any earlier connection must have been ended with [`Session::close`].
     ///
-    /// After CONNACK was encoded, [`Session::pump`] sends what is due.
+    /// After CONNACK is encoded, [`Session::pump`] sends the waiting messages.
     pub fn open(&mut self, opening: Opening) {
         debug_assert!(!self.connected);
         self.version = opening.version;
         self.session_expiry_secs = opening.session_expiry_secs;
-        // what only 5.0 has is at its default before
+        // MQTT 3 connections get the defaults of the properties that only 5.0 has
         let is_v5 = opening.version.is_v5();
         // [MQTT5-4.9.0-1]
         self.receive_maximum = if is_v5 {
@@ -355,14 +354,16 @@ impl Session {
             0
         };
         self.problem_information = opening.problem_information;
-        // [MQTT-3.1.2-8] [MQTT-3.1.2-12] [MQTT5-3.1.2-7] its own will or none; [MQTT5-3.1.3-9] an earlier one is gone
+        // [MQTT-3.1.2-8] [MQTT-3.1.2-12] [MQTT5-3.1.2-7] the new connection's will, or none; [MQTT5-3.1.3-9] a delayed
+        // earlier will is discarded
         self.will = opening.will;
         self.will_at = None;
         // [MQTT-4.1.0-1] [MQTT-4.1.0-2] [MQTT5-4.1.0-1] no session ends while it is connected
         self.expires_at = None;
         self.received_unacked = 0;
         self.received_credit = 0;
-        // [MQTT5-3.3.4-7] [MQTT5-3.3.4-9] both counts are of one connection (section 4.9)
+        // [MQTT5-3.3.4-7] [MQTT5-3.3.4-9] the Receive Maximum counts of both directions restart with each connection
+        // (section 4.9)
         for (_, received) in self
             .inbound
             .if_used()
@@ -414,7 +415,8 @@ impl Session {
                 now.mono_ms + u64::from(self.session_expiry_secs) * 1000,
             ));
         }
-        // [MQTT-3.1.2-8] [MQTT5-3.1.2-8] now, or when its delay is over; published, it is gone from the session
+        // [MQTT-3.1.2-8] [MQTT5-3.1.2-8] the will is published now or after its delay, and leaves the session when it is
+        // published
         let delay_secs = self.will.as_ref().map_or(0, |will| will.delay_secs);
         if delay_secs == 0 {
             return Closed {
@@ -426,19 +428,19 @@ impl Session {
         Closed { will: None, ended }
     }
 
-    /// There is a will that is not published yet.
+    /// Whether the session has a will that is not published yet.
     #[must_use]
     pub const fn has_will(&self) -> bool {
         self.will.is_some()
     }
 
-    /// The will.
     #[must_use]
     pub fn will(&self) -> Option<&Will> {
         self.will.as_deref()
     }
 
-    /// Its client has retained a message with that timestamp (ns). A will on the same topic has to replace that message.
+    /// Records that the client has retained a message with the timestamp `at_ns`. A will on the same topic has to replace
+    /// that message.
     pub fn note_retained(&mut self, topic: &str, at_ns: u64) {
         if let Some(will) = self
             .will
@@ -449,7 +451,8 @@ impl Session {
         }
     }
 
-    /// How long ago its connection ended, as far as its expiry or the delay of its will tells (ms).
+    /// How long ago the connection ended, derived from the session's expiry time or the will's delay; 0 if neither is
+    /// running.
     #[must_use]
     pub fn left_ago_ms(&self, now: Now) -> u64 {
         let expiry = self
@@ -465,20 +468,20 @@ impl Session {
         })
     }
 
-    /// The will has a delay: it is not published at once when the connection ends.
+    /// Whether the will has a Will Delay Interval, and so is not published as soon as the connection ends.
     #[must_use]
     pub fn will_waits(&self) -> bool {
         self.will.as_ref().is_some_and(|will| will.delay_secs > 0)
     }
 
-    /// The will, if it waits for its delay; it is published when a session ends `[MQTT5-3.1.3-9]` and dropped when
-    /// the client comes back in time.
+    /// Takes the will out and cancels its delay. The caller publishes the will when the delay or the session ends
+    /// `[MQTT5-3.1.3-9]`, and drops it when the client returns in time.
     pub fn take_will(&mut self) -> Option<Box<Will>> {
         self.will_at = None;
         self.will.take()
     }
 
-    /// The next thing that time brings to a disconnected session; none to a connected one.
+    /// The next deadline of a disconnected session; `None` while the client is connected.
     #[must_use]
     pub fn poll_deadline(&self) -> Option<Deadline> {
         match (
@@ -492,12 +495,12 @@ impl Session {
         }
     }
 
-    /// A store keeps the session from now on.
+    /// Makes the session record its changes for a store from now on.
     pub const fn set_durable(&mut self) {
         self.durable = true;
     }
 
-    /// A store keeps the session.
+    /// Whether the session records its changes for a store.
     #[inline]
     #[must_use]
     pub const fn is_durable(&self) -> bool {
@@ -510,7 +513,7 @@ impl Session {
             .then(|| &mut **self.journal.get_or_insert_with(Box::default))
     }
 
-    /// A message has left the session for good.
+    /// Records for the store that a message has left the session.
     #[inline]
     pub(crate) fn note_dequeued(&mut self, seq: u64) {
         if let Some(journal) = self.journal() {
@@ -518,25 +521,25 @@ impl Session {
         }
     }
 
-    /// A message has left the session, and its client has not acknowledged it.
+    /// Records that a message was dropped before the client acknowledged it, and gives its receipt back.
     pub(crate) fn note_unreceived(&mut self, seq: u64, receipt: Receipt) {
         self.note_dequeued(seq);
-        // whoever waits for a session that is kept hears from its store
+        // for a durable session, the store's commit resolves the receipt instead
         if !self.durable && receipt != Receipt::default() {
             let journal = self.journal.get_or_insert_with(Box::default);
             journal.unreceived.push(receipt);
         }
     }
 
-    /// Something has changed that is to be taken by [`Session::take_changes`].
+    /// Whether [`Session::take_changes`] may have something to return.
     #[inline]
     #[must_use]
     pub const fn has_changes(&self) -> bool {
         self.journal.is_some()
     }
 
-    /// What has changed since the last time, and what may only be done once that is kept ([`Session::apply`]); of a session
-    /// that is not kept, the receipts of messages that have gone unacknowledged.
+    /// Takes three lists: the changes since the last call, the effects that wait until those are durable
+    /// ([`Session::apply`]), and, if the session is not durable, the receipts of messages that were dropped unacknowledged.
     pub fn take_changes(&mut self) -> (Changes, Vec<Effect>, Vec<Receipt>) {
         match self.journal.take() {
             Some(journal) => (journal.changes, journal.effects, journal.unreceived),
@@ -544,8 +547,9 @@ impl Session {
         }
     }
 
-    /// A session as a store or another node had it; [`Session::set_durable`] says that a store has it here. What belongs to it follows: [`Session::restore_message`] in the order of sequence
-    /// numbers, [`Session::restore_received`], [`Session::restore_left`].
+    /// Starts restoring a session from a store or another node. Call [`Session::restore_message`] in the order of sequence
+    /// numbers, then [`Session::restore_received`] and [`Session::restore_left`]. [`Session::set_durable`] declares that
+    /// this node's store has the session.
     #[must_use]
     pub fn restored(
         client_id: &str,
@@ -560,7 +564,7 @@ impl Session {
         }
     }
 
-    /// A message that the session had: in its queue, or in flight with a packet id.
+    /// Restores a message: in flight if it has a packet id, else in the queue.
     pub fn restore_message(
         &mut self,
         seq: u64,
@@ -583,24 +587,24 @@ impl Session {
         }
     }
 
-    /// PUBREC had come for a message in flight: only its packet id is left.
+    /// Restores that an in-flight message has had its PUBREC, so only its packet id is left.
     pub fn restore_released(&mut self, id: PacketId) {
         if let Some(flight) = self.outbound.get_mut(id) {
             flight.release();
         }
     }
 
-    /// The next message to the client gets this packet id, or one that is free behind it.
+    /// Makes `id`, or the first free id after it, the packet id of the next message to the client.
     pub fn go_on_with_packet_id(&mut self, id: u16) {
         self.next_packet_id = PacketId::new(id).unwrap_or(self.next_packet_id);
     }
 
-    /// A QoS 2 message of the client waits for PUBREL.
+    /// Restores the packet id of a client's QoS 2 message that waits for PUBREL.
     pub fn restore_received(&mut self, id: PacketId) {
         self.inbound.push(id, Received { counted: false });
     }
 
-    /// Its connection ended that many milliseconds ago, by whatever clock.
+    /// Restores the will and the deadlines of a session whose connection ended `ago_ms` ago.
     pub fn restore_left(&mut self, will: Option<Box<Will>>, ago_ms: u64, now: Now) {
         let left_ms = |secs: u32| (u64::from(secs) * 1000).saturating_sub(ago_ms);
         if self.session_expiry_secs != u32::MAX {
@@ -612,10 +616,10 @@ impl Session {
         self.will = will;
     }
 
-    /// Takes the messages of those shared groups out of the queue where `has_other` says that another member is there to get
-    /// them. What was begun stays with this one `[MQTT5-4.8.2-4]`. [`Session::give_up`] follows for each when another has it.
+    /// Takes the queued messages of every shared group for which `has_other` reports another member. Messages in flight stay
+    /// with this session `[MQTT5-4.8.2-4]`. Call [`Session::give_up`] for each message that another member has accepted.
     pub fn take_unsent_shared(&mut self, has_other: impl Fn(&str) -> bool) -> Leftover {
-        // those of a group mostly lie in a row
+        // cache the last answer, since a group's messages are mostly consecutive
         let mut last: Option<(Arc<str>, bool)> = None;
         let mut goes = |queued: &Queued| {
             let Some(group) = queued.group() else {
@@ -629,7 +633,7 @@ impl Session {
         let going = self.queue.iter().filter(|queued| goes(queued)).count();
         let mut shared = VecDeque::new();
         if going == self.queue.len() {
-            // the usual member has nothing else, and a hundred thousand messages take long to look at
+            // usually the whole queue goes; moving it at once saves a second pass over up to 100,000 messages
             shared = self.queue.take_all();
             self.queue_bytes = 0;
         } else if going > 0 {
@@ -645,13 +649,13 @@ impl Session {
         }
     }
 
-    /// Another member has a message that was taken out of the queue.
+    /// Records that another member has accepted a message from [`Session::take_unsent_shared`].
     pub fn give_up(&mut self, seq: u64) {
         self.note_dequeued(seq);
     }
 
-    /// Nobody has taken what is left of the messages that were taken out of the queue. They are in front of it then, since only
-    /// subscriptions that are not shared have an order `[MQTT5-4.6.0-6]`.
+    /// Puts the messages from [`Session::take_unsent_shared`] that no member accepted back at the front of the queue. That
+    /// may reorder them, but only non-shared subscriptions have a guaranteed order `[MQTT5-4.6.0-6]`.
     pub fn take_back(&mut self, mut left: Leftover) {
         left.begin_again();
         self.queue_bytes += left.queue.iter().map(Queued::size).sum::<usize>();
@@ -665,8 +669,7 @@ impl Session {
         }
     }
 
-    /// What the session leaves undelivered when it ends: messages of shared groups may go to another member, if
-    /// they have their group.
+    /// Takes all undelivered messages out of a session that ends. Those with an [`Unsent::group`] may go to another member.
     pub fn into_unsent(&mut self) -> Leftover {
         self.queue_bytes = 0;
         self.resend = 0;
@@ -682,26 +685,26 @@ impl Session {
     }
 }
 
-/// What a session leaves undelivered, oldest first. There may be a hundred thousand messages: taking them one by one
-/// costs little, dropping them together a while.
+/// A session's undelivered messages, oldest first. There may be 100,000, so consume them in steps: dropping all at once is
+/// slow.
 #[derive(Debug, Default)]
 pub struct Leftover {
     flights: VecDeque<(PacketId, Option<Flight>)>,
     queue: VecDeque<Queued>,
-    /// What nobody takes.
+    /// Messages that were offered and [put back](Self::put_back).
     returned: VecDeque<Queued>,
-    /// A store kept the session: its receipts are those of publishers, whom the store answers.
+    /// The session was durable. The store's commits resolve its receipts, so the iterator leaves the receipts out.
     durable: bool,
 }
 
 impl Leftover {
-    /// Everything was offered.
+    /// Whether the iterator is exhausted. Messages that were put back do not count.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.flights.is_empty() && self.queue.is_empty()
     }
 
-    /// Something of it is a shared group's.
+    /// Whether any remaining message belongs to a shared group.
     #[must_use]
     pub fn is_shared(&self) -> bool {
         let mut flights = self
@@ -711,12 +714,12 @@ impl Leftover {
         flights.any(Flight::is_shared) || self.queue.iter().any(Queued::is_shared)
     }
 
-    /// Nobody takes a message of the queue.
+    /// Sets aside a message that no member accepted, until [`Self::begin_again`].
     pub fn put_back(&mut self, unsent: Unsent) {
         self.returned.push_back(unsent.into());
     }
 
-    /// What nobody took comes first again.
+    /// Moves the messages that were put back to the front of the remaining queue.
     pub fn begin_again(&mut self) {
         if !self.returned.is_empty() {
             self.returned.append(&mut self.queue);

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What of a session goes with it to another node.
+//! Exports and imports a session's messages and packet ids when the session moves to another node.
 
 use std::sync::Arc;
 
@@ -8,21 +8,21 @@ use corqtt_codec::{Message, PacketId, QoS};
 use crate::deliver::{Flight, Queued};
 use crate::{Delivery, Held, Session};
 
-/// A message of a session, in its queue or in flight.
+/// One message of a session that moves to another node, from the session's queue or in flight.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TransferredMessage {
-    /// Names it in its session, from 1.
+    /// The message's sequence number in its session, from 1.
     pub seq: u64,
     /// `None`: PUBREC came, and only the packet id is left.
     pub message: Option<Arc<Message>>,
-    /// How it is to be delivered.
     pub delivery: Delivery,
-    /// `None`: it is in the queue.
+    /// `None`: the message is still in the queue.
     pub packet_id: Option<PacketId>,
 }
 
 impl TransferredMessage {
-    /// Whether another session may get it: not one of QoS 2 that this one's client may have `[MQTT5-4.8.2-5]`.
+    /// Whether another session may get the message. A QoS 2 message in flight may not go elsewhere, because this session's
+    /// client may already have it `[MQTT5-4.8.2-5]`.
     #[must_use]
     pub fn may_go_elsewhere(&self) -> bool {
         self.packet_id.is_none() || self.delivery.qos < QoS::ExactlyOnce
@@ -30,7 +30,7 @@ impl TransferredMessage {
 }
 
 impl Session {
-    /// Its messages in the order in which its client gets them: those in flight, then the queue.
+    /// The session's messages in delivery order: those in flight, then the queue.
     pub fn transferred_messages(&self) -> impl Iterator<Item = TransferredMessage> {
         let flights = self.outbound.iter();
         let flights = flights.map(|(id, flight)| flight.to_transferred(id));
@@ -42,13 +42,14 @@ impl Session {
         self.inbound.iter().map(|(id, _)| id)
     }
 
-    /// The sequence number of the last message that it took; 0: none.
+    /// The sequence number of the last message that the session accepted; 0 if there was none.
     #[must_use]
     pub const fn last_seq(&self) -> u64 {
         self.next_seq - 1
     }
 
-    /// Takes what [`Session::transferred_messages`] gave on another node, in that order. No store is told.
+    /// Adds a message that [`Session::transferred_messages`] gave on another node. Call it in that order. Records no change
+    /// for the store.
     pub fn restore_transferred(&mut self, transferred: TransferredMessage) {
         let TransferredMessage {
             seq,
@@ -64,8 +65,8 @@ impl Session {
         }
     }
 
-    /// For a session that is about to end because another node has its messages: only those of shared groups above that
-    /// sequence number stay, which go to other members. No store is told.
+    /// Discards all messages except those of shared groups with a sequence number above `seq`, which will go to other
+    /// members. For a session that is about to end because it has moved to another node. Records no change for the store.
     pub fn keep_shared_above(&mut self, seq: u64) {
         let stays = |flight: &Flight| flight.is_shared() && flight.seq > seq;
         for (id, flight) in self.outbound.take() {

@@ -15,11 +15,12 @@ pub struct Will {
     pub delay_secs: u32,
     /// Message Expiry Interval, counted from publication.
     pub expiry_secs: Option<u32>,
-    /// Drawn where other nodes may publish it too, so that a second copy is known; 0: none.
+    /// The will's id, by which a node recognises a second copy if another node publishes the will too; 0: no id.
     pub name: u64,
-    /// This node's subscribers have had a copy.
+    /// This node's subscribers have already received the will.
     pub is_known: bool,
-    /// In a cluster: when its connection began, or last retained a message on its topic (ns); 0: unknown.
+    /// In a cluster: when the client connected, or last retained a message on the will's topic (ns); 0: unknown. A retained
+    /// will has to be stamped later than this.
     pub retained_after_ns: u64,
     pub(crate) counted: Counted,
 }
@@ -34,7 +35,7 @@ impl Will {
             qos: will.qos,
             // [MQTT-3.1.2-16] [MQTT-3.1.2-17] [MQTT5-3.1.2-14] [MQTT5-3.1.2-15]
             retain: will.retain,
-            // [MQTT5-3.1.3-10] as they came, and so in their order
+            // [MQTT5-3.1.3-10] the properties are copied unchanged, which preserves their order
             properties: &will.properties.forwarded(),
             expires_at_ms: None,
             payload: Payload::borrowed(will.payload),
@@ -47,7 +48,7 @@ impl Will {
         )
     }
 
-    /// A will as a store kept it.
+    /// A will that was read from a store.
     #[must_use]
     pub fn restored(message: Message, delay_secs: u32, expiry_secs: Option<u32>) -> Self {
         Self::of(message, delay_secs, expiry_secs)

@@ -16,21 +16,21 @@ use crate::{Limits, Now, Output, Session};
 
 const PUBREL: u8 = 6;
 
-/// A message that a session has begun to send.
+/// A message in flight: it has a packet id, and its acknowledgement flow is not complete.
 #[derive(Debug)]
 pub(crate) struct Flight {
-    /// `None` once PUBREC came: only the packet id is left `[MQTT-4.3.3-1]`, or where nobody will need it again.
+    /// `None` after PUBREC, when only the packet id is left `[MQTT-4.3.3-1]`, or if the message can never be sent again.
     pub(super) message: Option<Held>,
     pub(super) extra: Extra,
     pub(super) qos: QoS,
     pub(super) retain: bool,
     pub(super) step: Step,
-    /// Its name in the session, and in the store.
+    /// The message's sequence number in the session and in the store.
     pub(crate) seq: u64,
     pub(super) receipt: Receipt,
 }
 
-/// How far a message in flight is.
+/// The state of a message in flight.
 ///
 /// ```text
 ///  on one connection:    Published ──PUBREC──► Released ──PUBCOMP──►
@@ -40,11 +40,11 @@ pub(crate) struct Flight {
 ///                          └───────────PUBREC───────────────────────────▲
 /// ```
 ///
-/// Where a store keeps the session, QoS 2 begins with `Committing`, then `FirstDue`; PUBREC leads to `Releasing` (or
-/// `ReleasingAgain`) first, and PUBCOMP to `Freeing`: each until the store has it.
+/// In a durable session, a QoS 2 message also waits for three commits: in `Committing` before `FirstDue`, in `Releasing` or
+/// `ReleasingAgain` after PUBREC, and in `Freeing` after PUBCOMP.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Step {
-    /// The packet id is not kept yet.
+    /// The packet id is not durable yet, so PUBLISH waits.
     Committing,
     /// PUBLISH is to be sent for the first time.
     FirstDue,
@@ -52,9 +52,9 @@ pub(super) enum Step {
     PublishDue,
     /// PUBLISH was sent on this connection.
     Published,
-    /// PUBLISH was sent on this connection, PUBREC came and is not kept yet.
+    /// PUBLISH was sent on this connection. PUBREC came and is not durable yet, so PUBREL waits.
     Releasing,
-    /// The same, but PUBLISH was sent on an earlier one.
+    /// As `Releasing`, but PUBLISH was sent on an earlier connection.
     ReleasingAgain,
     /// PUBLISH and PUBREL were sent on this connection.
     Released,
@@ -62,17 +62,18 @@ pub(super) enum Step {
     ReleaseDue,
     /// PUBREL was sent on this connection, PUBLISH on an earlier one.
     ReleasedAgain,
-    /// PUBCOMP came; that the packet id is free is not kept yet.
+    /// PUBCOMP came. The packet id stays in use until that is durable.
     Freeing,
 }
 
 impl Step {
-    /// It counts against the client's Receive Maximum: its PUBLISH was sent on this connection (section 4.9 of 5.0).
+    /// Whether the message counts against the client's Receive Maximum: its PUBLISH was sent on this connection (section 4.9
+    /// of 5.0).
     const fn counts(self) -> bool {
         matches!(self, Self::Published | Self::Releasing | Self::Released)
     }
 
-    /// Its PUBLISH was sent, on whatever connection, and its exchange is not over.
+    /// Whether the PUBLISH was sent, on any connection, and the exchange is not complete.
     const fn was_sent(self) -> bool {
         !matches!(self, Self::Committing | Self::FirstDue | Self::Freeing)
     }
@@ -95,7 +96,7 @@ impl Flight {
         }
     }
 
-    /// A new connection has been sent nothing yet; whether PUBREL is what it must be sent
+    /// Resets the step for a new connection, which has been sent nothing yet. Returns whether PUBREL must be resent
     /// `[MQTT5-4.3.3-5] [MQTT5-4.3.3-6]`.
     pub(crate) fn resume(&mut self) -> bool {
         self.step = match self.step {
@@ -119,7 +120,7 @@ impl Flight {
         }
     }
 
-    /// PUBREC had come when a store kept it.
+    /// Marks a restored message as having had its PUBREC, so that only PUBREL is resent.
     pub(crate) fn release(&mut self) {
         self.message = None;
         self.extra = Extra::default();
@@ -147,22 +148,23 @@ impl Flight {
 }
 
 impl Session {
-    /// One more PUBLISH stays within the client's Receive Maximum `[MQTT5-3.3.4-9] [MQTT5-4.9.0-2]`.
+    /// Whether one more PUBLISH stays within the client's Receive Maximum `[MQTT5-3.3.4-9] [MQTT5-4.9.0-2]`.
     #[inline]
     fn may_resend(&self, limits: &Limits) -> bool {
         self.unacked < self.receive_maximum.min(limits.inflight_max)
     }
 
-    /// The same for a new message, which takes a packet id too: one is free then, since there are 65,535.
+    /// Whether a new message may go in flight. If so, a packet id is free, because `inflight_max` is at most 65,535.
     #[inline]
     pub(super) fn may_begin(&self, limits: &Limits) -> bool {
         self.unacked < self.receive_maximum
             && self.outbound.len() < usize::from(limits.inflight_max)
     }
 
-    /// The next message of the queue is of QoS 2 and may be given its packet id, which a store keeps before PUBLISH is
-    /// written. One of QoS 1 behind such lines up with them, or each change of QoS would take a commit of its own; a shared
-    /// group's stays where another member can get it. Not while an earlier connection's messages are still to be resent.
+    /// Whether the queue's next message may get a packet id that is committed before its PUBLISH is written, as QoS 2
+    /// requires in a durable session. A QoS 1 message behind such messages joins them, or each change of QoS would cost
+    /// another commit. A shared group's QoS 1 message stays in the queue, where another member can still get it. False while
+    /// an earlier connection's messages are still to be resent.
     #[inline]
     pub(super) fn may_commit(&self, limits: &Limits) -> bool {
         self.durable
@@ -175,8 +177,8 @@ impl Session {
             })
     }
 
-    /// Gives the next message of the queue its packet id, unless it has expired `[MQTT5-3.3.2-5]`: then it goes, and that is
-    /// false.
+    /// Calls [`Self::commit_next`], unless the queue's next message has expired `[MQTT5-3.3.2-5]`. Returns false if the
+    /// message was dropped as expired.
     pub(super) fn commit_unless_expired(&mut self, drops: &mut Drops, now: Now) -> bool {
         let is_alive = self.drop_expired(1, drops, now) == 0;
         if is_alive {
@@ -185,7 +187,7 @@ impl Session {
         is_alive
     }
 
-    /// Gives the next message of the queue its packet id.
+    /// Moves the queue's next message into the in-flight window without sending it, and records its packet id for the store.
     pub(super) fn commit_next(&mut self) {
         let Some(queued) = self.pop_queue() else {
             return;
@@ -217,8 +219,8 @@ impl Session {
         self.fresh += 1;
     }
 
-    /// The changes that came with it are kept: a PUBREL is written to `out` (that of its connection, `None` without
-    /// one), a PUBLISH is sent by the next [`Session::pump`], a packet id is free.
+    /// Carries out an effect whose changes are durable now: writes a PUBREL to `out`, lets the next [`Session::pump`] send a
+    /// PUBLISH, or frees a packet id. `out` is the connection's output, or `None` without a connection.
     pub fn apply(&mut self, effect: Effect, out: Option<&mut Output>) {
         let (Effect::Publish(id) | Effect::Release(id) | Effect::Free(id)) = effect;
         let Some(flight) = self.outbound.get_mut(id) else {
@@ -240,7 +242,7 @@ impl Session {
                 let version = self.version;
                 encode_ack(PUBREL, id, ReasonCode::SUCCESS, version, out.bytes_mut());
             }
-            // it has ended meanwhile
+            // the exchange has moved on since the effect was recorded
             _ => {}
         }
     }
@@ -257,7 +259,7 @@ impl Session {
         self.next_packet_id
     }
 
-    /// A PUBLISH with this id was written: unacknowledged from now on
+    /// Adds a message to the in-flight window after its PUBLISH was written. It is unacknowledged from now on
     /// `[MQTT-4.3.2-1] [MQTT-4.3.3-1] [MQTT5-4.3.2-3] [MQTT5-4.3.3-3]`.
     #[inline]
     pub(super) fn begin(&mut self, id: PacketId, flight: Flight) {
@@ -266,10 +268,11 @@ impl Session {
         self.next_packet_id = next_id(id);
     }
 
-    /// The same for what an earlier connection began, if there is any.
+    /// As [`Session::wants_pump`], for the in-flight messages that this connection has not been sent; `None` if there are
+    /// none.
     pub(super) fn wants_resend(&mut self, limits: &Limits) -> Option<bool> {
         let may_resend = self.may_resend(limits);
-        // PUBREL needs no room [MQTT5-3.3.4-10] [MQTT5-4.9.0-3]
+        // PUBREL does not count against Receive Maximum [MQTT5-3.3.4-10] [MQTT5-4.9.0-3]
         let releases_due = self.releases_due;
         let (_, flight) = self.outbound.oldest_of_last(&mut self.resend)?;
         Some(match flight.step {
@@ -279,8 +282,8 @@ impl Session {
         })
     }
 
-    /// Resends the oldest message that this connection has not been sent; only a new connection has such
-    /// `[MQTT5-4.4.0-1]`. `None`: it must wait. True: a PUBLISH.
+    /// Sends the oldest in-flight message that this connection has not been sent. A message is sent again only on a new
+    /// connection `[MQTT5-4.4.0-1]`. `None`: the message must wait. `Some(true)`: a PUBLISH was written.
     pub(super) fn resend_next(
         &mut self,
         may_read: impl Fn(&Self, &str) -> bool,
@@ -307,7 +310,7 @@ impl Session {
                 encode_ack(PUBREL, id, ReasonCode::SUCCESS, version, out.bytes_mut());
                 return Some(false);
             }
-            // its PUBREC came before its turn
+            // nothing to resend: the client's PUBREC came first, or PUBREL was already sent or waits for the store
             Step::Published
             | Step::Releasing
             | Step::ReleasingAgain
@@ -323,7 +326,7 @@ impl Session {
         let (qos, retain, extra) = (flight.qos, flight.retain, flight.extra.clone());
         let seq = flight.seq;
         let Some(message) = flight.message.clone() else {
-            debug_assert!(false, "a session that is resumed kept its messages");
+            debug_assert!(false, "a resumed session holds its in-flight messages");
             self.outbound.remove(id);
             return Some(false);
         };
@@ -331,7 +334,7 @@ impl Session {
         let mut expiry_secs = expires_at_ms.and_then(|at_ms| remaining_secs(at_ms, now));
         if expires_at_ms.is_some() && expiry_secs.is_none() {
             if first && expires_at_ms != Some(corqtt_codec::EXPIRES_AT_ONCE) {
-                // [MQTT5-3.3.2-5] it has its packet id, but the client has seen nothing of it
+                // [MQTT5-3.3.2-5] the message has a packet id, but was never sent, so it may still expire
                 self.finish(id);
                 drops.count(DropReason::Expired);
                 return Some(false);
@@ -368,9 +371,9 @@ impl Session {
             self.unacked += 1;
             return Some(true);
         }
-        // [MQTT5-3.1.2-25] too large for this connection, or forbidden to it: as if it had been completed
+        // [MQTT5-3.1.2-25] the message is too large for this connection, or the rules forbid it: treat it as delivered
         if may_be_known {
-            // the client may hold it since an earlier connection, and its id until PUBREL comes
+            // the client may have the message from an earlier connection, and then holds its packet id until PUBREL
             if let Some(flight) = self.outbound.get_mut(id) {
                 flight.step = Step::PublishDue;
             }
@@ -383,9 +386,9 @@ impl Session {
         Some(false)
     }
 
-    /// Every PUBREL that this connection has still to be sent: they do not wait behind a PUBLISH for which the client
-    /// has no place `[MQTT5-3.3.4-10] [MQTT5-4.9.0-3]`. All at once, since it happens once in a connection and each is
-    /// four bytes. `None`: there was none.
+    /// Resends all due PUBRELs, which must not wait behind a PUBLISH that Receive Maximum blocks `[MQTT5-3.3.4-10]
+    /// [MQTT5-4.9.0-3]`. They go all at once, because that happens once per connection and each has four bytes. `None` if no
+    /// PUBREL was due.
     fn send_releases(&mut self, out: &mut Output) -> Option<bool> {
         if !std::mem::take(&mut self.releases_due) {
             return None;
@@ -400,9 +403,9 @@ impl Session {
         Some(false)
     }
 
-    /// PUBACK: the message is the client's, or refused by it, and not sent again to anybody `[MQTT5-4.4.0-2]
-    /// [MQTT5-4.8.2-6]`. Unknown ids are ignored: PUBACK has no answer to carry 0x92. The receipt that the message came
-    /// with; `None`: there was no such message.
+    /// PUBACK: the client has accepted or refused the message, which is not sent again to anybody `[MQTT5-4.4.0-2]
+    /// [MQTT5-4.8.2-6]`. Returns the message's receipt, or `None` for an unknown packet id. An unknown id is ignored,
+    /// because PUBACK has no response that could carry 0x92.
     ///
     /// # Errors
     /// [`Violation`] if the message with this id is of QoS 2.
@@ -430,7 +433,7 @@ impl Session {
         Ok(self.finish_at(position))
     }
 
-    /// The packet id is free again.
+    /// Removes a message from the in-flight window, which frees its packet id. Returns the message's receipt.
     fn finish(&mut self, id: PacketId) -> Option<Receipt> {
         self.finish_at(self.outbound.position(id)?)
     }
@@ -468,13 +471,13 @@ impl Session {
                 flight.extra = Extra::default();
                 let seq = flight.seq;
                 let step = match flight.step {
-                    // PUBREL will come
+                    // a repeated PUBREC: PUBREL follows when the first PUBREC is durable
                     Step::Releasing | Step::ReleasingAgain => return Ok(()),
                     // [MQTT5-4.3.3-5] [MQTT5-4.3.3-6] unacknowledged until PUBCOMP, and no PUBLISH any more
                     Step::Published if self.durable => Step::Releasing,
                     Step::PublishDue if self.durable => Step::ReleasingAgain,
                     Step::Published | Step::Released => Step::Released,
-                    // what was due is settled by the PUBREL below
+                    // PUBLISH was sent on an earlier connection; the PUBREL below replaces any resend
                     _ => Step::ReleasedAgain,
                 };
                 flight.step = step;
@@ -498,7 +501,7 @@ impl Session {
         Ok(())
     }
 
-    /// PUBCOMP: the packet id is free, once that is kept. Whether there was such a message.
+    /// PUBCOMP: frees the packet id, in a durable session only after the commit. Returns whether the packet id was known.
     ///
     /// # Errors
     /// [`Violation`] if the message with this id has had no PUBREL.
@@ -522,8 +525,8 @@ impl Session {
     }
 }
 
-/// `[MQTT-4.8.0-1] [MQTT5-4.13.1-1]` An id that is in flight, in another exchange or another step of it; unknown ids are
-/// none (sections 3.6.2.1 and 4.3.3 of 5.0).
+/// `[MQTT-4.8.0-1] [MQTT5-4.13.1-1]` An acknowledgement of the wrong type for the QoS or step of its in-flight message. An
+/// unknown packet id is no violation (sections 3.6.2.1 and 4.3.3 of 5.0).
 const OTHER_ACK: Violation = Violation::new(
     ReasonCode::PROTOCOL_ERROR,
     "an acknowledgement of another kind than its message has next",

@@ -14,9 +14,9 @@ use crate::session::{Filled, Fullness};
 use crate::transfer::TransferredMessage;
 use crate::{Limits, Now, QueueFull, Session};
 
-/// A queue keeps room for so many messages.
+/// A queue's capacity is never shrunk below this many messages.
 const QUEUE_ROOM_MIN: usize = 64;
-/// Expired messages that a new one may push out of a full queue.
+/// How many expired messages one new message may push out of a full queue.
 const EXPIRED_MAX: usize = 64;
 
 /// A message that waits in a session's queue.
@@ -24,18 +24,19 @@ const EXPIRED_MAX: usize = 64;
 pub(crate) struct Queued {
     pub(super) message: Held,
     pub(super) extra: Extra,
-    /// What it counts in its queue (bytes): a hundred thousand messages take long to look at.
+    /// The bytes that the message counts in the queue, cached so that summing up a long queue touches no message.
     size: u32,
     pub(super) qos: QoS,
     pub(super) retain: bool,
-    /// Its name in the session, and in the store.
+    /// The message's sequence number in the session and in the store.
     pub(crate) seq: u64,
     pub(super) receipt: Receipt,
 }
 
 const _: () = assert!(size_of::<Queued>() == 64);
 
-/// What a message counts in a queue, with the identifiers that go with it. Both are bounded by the largest packets.
+/// The bytes that a message and its subscription identifiers count in a queue. The packet size bounds both, so the sum fits
+/// a `u32`.
 fn queued_bytes(message: &MessageRef<'_>, ids: &[u32]) -> usize {
     message.size() + size_of_val(ids)
 }
@@ -101,7 +102,7 @@ impl Queued {
         }
     }
 
-    /// The shared group that chose this member for it (full filter).
+    /// The shared subscription (full filter) that chose this session for the message.
     pub(crate) const fn group(&self) -> Option<&Arc<str>> {
         self.extra.group.as_ref()
     }
@@ -112,7 +113,8 @@ impl Queued {
 }
 
 impl Session {
-    /// `[MQTT-3.1.2-5]` also for a client that is away.
+    /// Adds a message to the queue, also while the client is disconnected `[MQTT-3.1.2-5]`. A full queue acts as
+    /// [`QueueFull`] says.
     pub(super) fn enqueue(
         &mut self,
         outgoing: &mut Outgoing<'_>,
@@ -128,7 +130,7 @@ impl Session {
         }
         let size = queued_bytes(&outgoing.message, grant.ids);
         if limits.memory_full || self.queue_is_full(size, limits) {
-            // they make no room by themselves while the client is away
+            // expired messages would otherwise fill the queue of a disconnected client
             self.drop_expired(EXPIRED_MAX, drops, now);
         }
         if self.filled == Filled::Never
@@ -136,7 +138,7 @@ impl Session {
         {
             self.filled = Filled::Unreported(by);
         }
-        // what cannot be refused
+        // the publisher already has its acknowledgement, so `Reject` takes the message up to twice the limit
         let is_taken = outgoing.accepted
             && limits.queue_full == QueueFull::Reject
             && !self.queue_holds(size, limits, 2);
@@ -149,7 +151,7 @@ impl Session {
         let never_fits = limits.queue_bytes_max > 0 && size > limits.queue_bytes_max;
         while !is_taken && self.queue_is_full(size, limits) {
             match limits.queue_full {
-                // what could not make room for it must not go for it
+                // do not drop old messages for a message that exceeds the whole queue
                 QueueFull::DropOldest if !never_fits => {
                     self.drop_oldest();
                     drops.count(DropReason::QueueFullOldest);
@@ -168,7 +170,7 @@ impl Session {
                 }
             }
         }
-        // [MQTT-4.5.0-1] [MQTT5-4.5.0-1] the session has it, connected or not
+        // [MQTT-4.5.0-1] [MQTT5-4.5.0-1] the message joins the session state, whether the client is connected or not
         self.queue_bytes += size;
         let seq = self.note_enqueued(outgoing, grant, qos);
         let message = outgoing.hold();
@@ -184,8 +186,8 @@ impl Session {
         Delivered::Queued
     }
 
-    /// Once, when the queue was full for the first time, so that messages go as [`QueueFull`] says: the setting that it
-    /// reached.
+    /// The name of the setting that the queue reached when it was full for the first time. Returns `Some` only once per
+    /// session.
     #[inline]
     pub fn has_filled(&mut self) -> Option<&'static str> {
         let Filled::Unreported(by) = self.filled else {
@@ -195,7 +197,7 @@ impl Session {
         Some(by.setting())
     }
 
-    /// Messages at the front of the queue that have expired go, at most so many `[MQTT5-3.3.2-5]`. Returns how many.
+    /// Drops up to `max` expired messages from the front of the queue `[MQTT5-3.3.2-5]`. Returns how many were dropped.
     pub fn drop_expired(&mut self, max: usize, drops: &mut Drops, now: Now) -> usize {
         for dropped in 0..max {
             let first = self.queue.front();
@@ -209,7 +211,7 @@ impl Session {
         max
     }
 
-    /// The oldest message of the queue goes. False: there is none.
+    /// Drops the oldest message of the queue. Returns false if the queue is empty.
     pub(super) fn drop_oldest(&mut self) -> bool {
         let Some(queued) = self.pop_queue() else {
             return false;
@@ -218,11 +220,12 @@ impl Session {
         true
     }
 
-    /// The node's memory is full, and so is every queue: at most as much comes in as goes.
+    /// Handles a new message of `size` bytes while memory is full, when no queue may grow. Returns `None` if older messages
+    /// were dropped to make room, or else the outcome for the refused message.
     fn make_room(&mut self, size: usize, limits: &Limits, drops: &mut Drops) -> Option<Delivered> {
         let dropped = match limits.queue_full {
             QueueFull::DropOldest if self.queue_bytes >= size => {
-                // with what each of them takes beside its bytes: a large one is not worth all of a hundred thousand small ones
+                // count each entry's overhead too, or one large message would displace far too many small ones
                 let held = |session: &Self| session.queue_bytes + session.queue.len() * ENTRY_BYTES;
                 let upto = held(self).saturating_sub(size + ENTRY_BYTES);
                 while held(self) > upto && self.drop_oldest() {
@@ -250,7 +253,7 @@ impl Session {
         }
     }
 
-    /// A message may come into the queue, with a subscription identifier, and no other one has to go for it.
+    /// Whether the queue can take the message, with one subscription identifier, without dropping another message.
     #[must_use]
     pub fn has_room(&self, message: &MessageRef<'_>, limits: &Limits) -> bool {
         !limits.memory_full && !self.queue_is_full(message.size() + size_of::<u32>(), limits)
@@ -260,7 +263,7 @@ impl Session {
         self.queue_holds(size, limits, 1)
     }
 
-    /// Whether the queue would hold more than so many times what it may.
+    /// Whether a message of `size` bytes would take the queue beyond `times` times its limits.
     fn queue_holds(&self, size: usize, limits: &Limits, times: usize) -> bool {
         let (messages, bytes) = (limits.queue_messages_max, limits.queue_bytes_max);
         (messages > 0 && self.queue.len() >= messages.saturating_mul(times))

@@ -153,7 +153,7 @@ fn retain_and_all_subscription_identifiers_are_sent() {
     };
     bench.deliver_as(&message("t", b"x", AtMostOnce), grant);
     assert_eq!(bench.sent(), b"\x31\x0a\x00\x01t\x05\x0b\x01\x0b\xc8\x01x");
-    // before 5.0 there are none
+    // MQTT 3 has no subscription identifiers
     let mut bench = Bench::persistent(Version::V311);
     bench.deliver_as(&message("t", b"x", AtMostOnce), grant);
     assert_eq!(bench.sent(), b"\x31\x04\x00\x01tx");
@@ -271,7 +271,7 @@ fn no_more_than_receive_maximum_are_unacknowledged() {
     );
     bench.sent();
     assert!(!bench.session.wants_pump(&bench.limits));
-    // PUBREC does not free the place, PUBCOMP does
+    // the message counts against Receive Maximum until PUBCOMP, not PUBREC
     assert_eq!(bench.pubrec(2, ReasonCode::SUCCESS), ack(PUBREL, 2));
     assert_eq!(bench.pump(), 0);
     bench.pubcomp(2);
@@ -283,7 +283,7 @@ fn no_more_than_receive_maximum_are_unacknowledged() {
     bench.puback(1);
     assert_eq!(bench.pump(), 1);
     assert_eq!(bench.sent(), publish_v5(0x34, 4, b'4'));
-    // a PUBREC with an error does free it
+    // a PUBREC with an error does free the quota
     bench.deliver(b'5', AtLeastOnce);
     bench.pubrec(4, ReasonCode::UNSPECIFIED_ERROR);
     assert_eq!(bench.pump(), 1);

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A session that a store keeps: what is sent before and after the store has which change. Each test breaks when two
-//! steps of that order are swapped.
+//! A durable session: which packets are sent before and after each commit. Each test fails if a packet and its commit are
+//! swapped.
 
 use std::sync::Arc;
 
@@ -13,12 +13,12 @@ use super::*;
 use crate::session::Moment;
 use crate::{Change, Delivery, DropReason, Effect, Held, Receipt};
 
-/// A session and what a store was told of it.
+/// A durable session, and the effects that wait for its next commit.
 struct Durable {
     bench: Bench,
     waiting: Vec<Effect>,
     number: u64,
-    /// Of the next messages.
+    /// The expiry time that the next delivered messages get.
     expires_at_ms: Option<u64>,
 }
 
@@ -65,7 +65,7 @@ impl Durable {
         )
     }
 
-    /// What has changed since the last time, in short.
+    /// The changes since the last call, in a short notation.
     fn changes(&mut self) -> Vec<String> {
         let (changes, effects, _) = self.bench.session.take_changes();
         self.waiting.extend(effects);
@@ -91,7 +91,7 @@ impl Durable {
         changes.into_iter().map(short).collect()
     }
 
-    /// The store has everything that it was told.
+    /// Applies the waiting effects, as after a commit, and returns the bytes that are then sent.
     fn commit(&mut self) -> Vec<u8> {
         for effect in std::mem::take(&mut self.waiting) {
             let out = self
@@ -261,7 +261,7 @@ fn a_client_that_comes_back_before_pubrec_is_kept_gets_pubrel_after_it() {
     durable.bench.reconnect(opening(Version::V311));
     assert_eq!(durable.bench.sent(), b"");
     assert_eq!(durable.commit(), ack(PUBREL, 1));
-    // kept while nobody is there
+    // a new connection is sent the PUBREL again
     durable.bench.reconnect(opening(Version::V311));
     assert_eq!(durable.bench.sent(), ack(PUBREL, 1));
     assert!(durable.bench.pubcomp(1));

@@ -84,12 +84,12 @@ fn publish_v311(first: u8, id: u16, payload: u8) -> Vec<u8> {
     vec![first, 6, 0, 1, b't', (id >> 8) as u8, id as u8, payload]
 }
 
-/// The same in 5.0, without properties.
+/// PUBLISH of 5.0 to `t` with a one-byte payload and no properties.
 fn publish_v5(first: u8, id: u16, payload: u8) -> Vec<u8> {
     vec![first, 7, 0, 1, b't', (id >> 8) as u8, id as u8, 0, payload]
 }
 
-/// A session with what a shard keeps for it.
+/// A session with the output, limits and counters that a shard would provide.
 struct Bench {
     session: Session,
     out: Output,
@@ -144,7 +144,7 @@ impl Bench {
         )
     }
 
-    /// One byte to the topic `t`.
+    /// Delivers a one-byte message on the topic `t`.
     fn deliver(&mut self, payload: u8, qos: QoS) -> Delivered {
         self.deliver_as(&message("t", &[payload], qos), plain(qos))
     }
@@ -198,7 +198,7 @@ impl Bench {
         self.sent()
     }
 
-    /// The client sent these bytes of a PUBLISH: the topic to route, or `None` for a repeat.
+    /// Handles these bytes as the client's PUBLISH. Returns the topic to route, or `None` for a repeat.
     fn take(&mut self, bytes: &[u8]) -> Result<Option<String>, Violation> {
         let (frame, _) = frame(bytes, u32::MAX).unwrap().expect("whole");
         let publish = decode_publish(frame, self.session.version()).unwrap();

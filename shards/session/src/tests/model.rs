@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Two sessions between a publisher and a subscriber that keep the rules, over connections that are cut at random:
-//! QoS 1 arrives at least once, QoS 2 exactly once, in order, and nothing is left over.
+//! A well-behaved publisher and subscriber, each with its session, over connections that are cut at random. QoS 1 must
+//! arrive at least once, QoS 2 exactly once, in order, and no state may be left over.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -39,19 +39,19 @@ fn read(packet: &[u8]) -> Read {
     }
 }
 
-/// Packet ids that the publisher uses: few, so that they come again soon.
+/// How many packet ids the publisher uses: few, so that they are soon reused.
 const SENDER_IDS: u16 = 9;
 
-/// A publisher: sends numbered messages, sends again what is open when it comes back.
+/// A publisher that sends numbered messages, and resends the unacknowledged ones when it reconnects.
 #[derive(Default)]
 struct Sender {
     next_number: u32,
     next_id: u16,
-    /// In the order of their first PUBLISH: id, number, QoS 2, PUBREC came.
+    /// The unacknowledged messages in the order of their first PUBLISH: (packet id, number, is QoS 2, PUBREC came).
     open: Vec<(u16, u32, bool, bool)>,
     quota: u16,
     quota_max: u16,
-    /// Due on this connection.
+    /// The packet ids whose PUBACK is expected on this connection.
     pubacks: VecDeque<u16>,
     pubrecs: VecDeque<u16>,
     resend: VecDeque<(u16, u32, bool, bool)>,
@@ -150,7 +150,7 @@ impl Sender {
 struct Receiver {
     /// QoS 2 ids between PUBLISH and PUBREL.
     known: BTreeSet<u16>,
-    /// Of this connection, not acknowledged to the end.
+    /// Packet ids received on this connection and not fully acknowledged.
     open: BTreeSet<u16>,
     receive_maximum: u16,
     pubrels: VecDeque<u16>,
@@ -211,7 +211,7 @@ struct World {
     random: Random,
     sender: Sender,
     receiver: Receiver,
-    /// The publisher's session, and the subscriber's.
+    /// The publisher's session; `outward` is the subscriber's.
     inward: Bench,
     outward: Bench,
     /// Publisher to broker, broker to publisher, broker to subscriber, subscriber to broker.
@@ -238,7 +238,7 @@ impl World {
         world.inward.limits.receive_maximum = 1 + world.random.below(6) as u16;
         world.outward.limits.inflight_max = 1 + world.random.below(12) as u16;
         if world.random.below(2) == 0 {
-            // ids run over their end
+            // start near 65,535, so that the packet ids wrap
             world.outward.session.next_packet_id = id(65_530);
         }
         world

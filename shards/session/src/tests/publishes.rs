@@ -153,10 +153,10 @@ fn the_count_of_receive_maximum_is_of_one_connection() {
     bench.routed(ExactlyOnce, 2, 0);
     bench.reconnect(opening(Version::V5));
     assert_eq!(bench.session.received_unacked, 0);
-    // PUBREL of what the last connection sent: the count does not go below 0
+    // PUBREL for a message of the previous connection: the count does not go below 0
     assert_eq!(bench.pubrel(1), ack(PUBCOMP, 1));
     assert_eq!(bench.session.received_unacked, 0);
-    // what is sent again counts, once
+    // a resent message counts once
     for _ in 0..2 {
         assert_eq!(bench.take(&publish_v5(0x3c, 2, b'x')), Ok(None));
         assert_eq!(bench.session.received_unacked, 1);
@@ -277,7 +277,7 @@ fn a_second_refusal_does_not_reach_the_next_message_with_its_id() {
     for version in [Version::V311, Version::V5] {
         let mut bench = Bench::persistent(version);
         let quota = Some(ReasonCode::QUOTA_EXCEEDED);
-        // two shards are to have it
+        // the PUBREC waits for two shards
         let old = bench.routed(ExactlyOnce, 1, 2);
         assert_eq!(bench.release(old, quota), b"");
         bench.reconnect(opening(version));
@@ -314,13 +314,13 @@ fn before_5_0_a_late_error_is_no_acknowledgement() {
     assert_eq!(bench.release(first, quota), b"");
     assert_eq!(bench.release(second, quota), b"");
     assert_eq!(bench.release(third, None), b"");
-    // the rest of what the first one waited for
+    // the last answer that the first acknowledgement waits for
     assert_eq!(bench.release(first, None), ack(PUBACK, 3));
 }
 
 #[test]
 fn each_of_many_refusals_finds_its_own_repeat() {
-    // looking through all that waits for each of them would take minutes
+    // a linear search of the waiting acknowledgements for each refusal would take minutes
     let mut bench = Bench::persistent(Version::V311);
     let last = 60_000;
     let keys: Vec<_> = (1..=last)

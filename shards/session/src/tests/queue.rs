@@ -220,7 +220,7 @@ fn messages_of_groups_leave_the_queue_for_another_member() {
 #[test]
 fn messages_of_groups_that_nobody_takes_return_in_their_order() {
     let group: Arc<str> = "$share/g/t".into();
-    // more than stay, and fewer
+    // once more messages are taken out than stay in the queue, and once fewer
     for (shared, expected) in [(&b"12346"[..], &b"23465"[..]), (b"246", b"46135")] {
         let mut bench = offline(QueueFull::DropNew, 0, 0);
         let grant = Grant {
@@ -338,7 +338,7 @@ fn while_memory_is_full_a_large_message_takes_the_place_of_few_small_ones() {
     let large = message("t", &[b'2'; 1000], AtLeastOnce);
     let delivered = bench.deliver_as(&large, plain(AtLeastOnce));
     assert_eq!(delivered, Delivered::Queued);
-    // each takes an entry of 64 bytes, too
+    // each message also counts an entry of 64 bytes
     assert_eq!(bench.drops.of(DropReason::MemoryMax), 17);
     assert_eq!(bench.session.queue_len(), 1000 - 17 + 1);
 }

@@ -91,7 +91,7 @@ fn a_smaller_receive_maximum_holds_for_what_is_sent_again() {
     assert!(bench.session.wants_pump(&bench.limits));
     bench.pump();
     assert_eq!(bench.sent(), publish_v5(0x3a, 3, b'3'));
-    // once more in the middle: the count starts again, the order stays
+    // reconnect halfway: the Receive Maximum count restarts, and the order stays
     bench.reconnect(small());
     let expected = [publish_v5(0x3a, 1, b'1'), publish_v5(0x3a, 3, b'3')];
     assert_eq!(bench.sent(), expected.concat());
@@ -372,7 +372,7 @@ fn a_resume_of_65535_messages_is_linear() {
     bench.session.open(opening(Version::V311));
     let mut sent = 0;
     while bench.session.wants_pump(&bench.limits) {
-        // every other one is acknowledged before its turn
+        // every other message is acknowledged before it is resent
         if let Ok(next) = u16::try_from(sent * 2 + 2) {
             bench.puback(next);
         }
