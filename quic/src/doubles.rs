@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A socket without a kernel: what is sent is handed to whoever simulates the network, who brings what comes.
+//! A simulated UDP socket. Sent datagrams go to the simulated network, which also delivers the received ones.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -12,10 +12,10 @@ use std::task::{Context, Poll, Waker};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 
-/// Datagrams that wait to be read, as in a kernel's buffer; what comes beyond is dropped.
+/// How many datagrams may wait to be read. Further ones are dropped, as by a full kernel buffer.
 const WAITING_MAX: usize = 256;
 
-/// Takes a datagram from this socket, and to whom it is.
+/// A callback that gets the destination and the bytes of each datagram that the socket sends.
 pub type Post = Box<dyn Fn(SocketAddr, &[u8]) + Send + Sync>;
 
 #[derive(Default)]
@@ -24,7 +24,7 @@ struct Waiting {
     reader: Option<Waker>,
 }
 
-/// A bound socket.
+/// A simulated, bound UDP socket.
 pub struct Socket {
     address: SocketAddr,
     post: Post,
@@ -40,7 +40,7 @@ impl fmt::Debug for Socket {
 }
 
 impl Socket {
-    /// With an address, and what takes what it sends.
+    /// A socket bound to `address` that passes its outgoing datagrams to `post`.
     #[must_use]
     pub fn new(address: SocketAddr, post: Post) -> Arc<Self> {
         Arc::new(Self {
@@ -50,7 +50,7 @@ impl Socket {
         })
     }
 
-    /// A datagram has come.
+    /// Delivers a datagram to this socket.
     pub fn bring(&self, from: SocketAddr, bytes: Vec<u8>) {
         let mut waiting = self.waiting();
         if waiting.datagrams.len() < WAITING_MAX {
@@ -109,13 +109,13 @@ impl AsyncUdpSocket for Socket {
         Ok(self.address)
     }
 
-    /// So nobody probes for larger packets, whose padding takes long to read.
+    /// True turns off quinn's MTU discovery, whose padded probes would slow the simulation.
     fn may_fragment(&self) -> bool {
         true
     }
 }
 
-/// There is always room.
+/// A poller that is always ready, because a simulated send never blocks.
 #[derive(Debug)]
 struct Writable;
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The socket of a node's links: dials peers and hears who dials.
+//! The socket of a node's links: dials peers and accepts their links.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -20,46 +20,46 @@ use crate::handshake_slots::{HANDSHAKE_SLOTS_MAX, HandshakeSlot, HandshakeSlots}
 use crate::identity::Identity;
 use crate::link::{Arrivals, Link, read_short, write_short};
 
-/// A link is over when nothing comes for so long; each end says something three times within it.
+/// A link ends when nothing is received for this long. Each end sends three keep-alives within this time.
 pub const SILENCE_MAX: Duration = Duration::from_secs(3);
 const KEEP_ALIVE: Duration = Duration::from_secs(1);
-/// Between two answers to packets of links that are over.
+/// The minimum time between two stateless resets, which answer packets of links that no longer exist.
 const RESET_INTERVAL: Duration = Duration::from_millis(1);
-/// What may be on its way in a stream, or has come and is not read (bytes). 1 GB/s at a round trip of 1 ms takes half of it. A
-/// link takes so much memory for each stream that is not read: 16 MiB if the peer has eight shards.
+/// The flow-control window of a stream: bytes in transit, or received and not read yet. 1 GB/s at a round trip of 1 ms needs
+/// half of the window. Each unread stream can take this much memory: 16 MiB if the peer has eight shards.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
-/// That of a whole link (bytes). A stream is not read while its shard has too much to do: if all of them together could take
-/// this, raft's requests would wait for the shards, and a node would lose its lease.
+/// The flow-control window of a whole link. A stream is not read while its shard is overloaded. If the unread streams could
+/// fill this window, Raft's requests would wait for the shards, and a node would lose its lease.
 const LINK_WINDOW_BYTES: u32 = 80 * STREAM_WINDOW_BYTES;
-/// Ordered streams of a link, one per shard of its dialer, at most.
+/// The most ordered streams on a link: one per shard of the dialing node.
 const SHARDS_MAX: u32 = 64;
-// new room is told only when it is an eighth of the window
+// quinn announces freed window space only once it amounts to an eighth of the window
 const _: () = assert!(LINK_WINDOW_BYTES / 8 * 7 > SHARDS_MAX * STREAM_WINDOW_BYTES);
-/// Packets are as large as the network takes them, up to this: quinn gives the kernel ten at once, and that takes 65,507 bytes.
+/// The upper bound of MTU discovery. quinn passes ten packets to the kernel in one call, which takes at most 65,507 bytes.
 const PACKET_BYTES_MAX: u16 = 65_507 / 10;
-/// Streams of a link that its dialer has open: one per shard, and requests.
+/// How many QUIC streams the dialer may have open on a link: one per shard, plus one per request.
 const STREAMS_MAX: u32 = 1024;
-/// How long a handshake and a hello, or a dial, may take.
+/// The timeout of a dial, and of an accepted link's handshake and hello.
 const GREETING_MAX: Duration = Duration::from_secs(5);
-/// What is kept of a stranger's packets before the handshake begins (bytes).
+/// How many bytes of an unauthenticated caller's packets are buffered before its handshake begins.
 const EARLY_BYTES_MAX: u64 = 16 << 10;
-/// A hello or its answer (bytes).
+/// The size limit of a hello, and of its answer.
 const HELLO_BYTES_MAX: usize = 4 << 10;
 
-/// The close code of an end that goes on purpose.
+/// The close code with which a stopping node ends its links.
 const LEAVING: VarInt = VarInt::from_u32(0);
 
 /// The socket of all links of a node.
 #[derive(Debug)]
 pub struct Endpoint {
     quinn: quinn::Endpoint,
-    /// For the next dial, with the name that peers are dialled as.
+    /// The configuration for the next dial, and the TLS server name that peers are dialled as.
     client: Mutex<(ClientConfig, String)>,
     slots: HandshakeSlots,
 }
 
 impl Endpoint {
-    /// Takes a bound socket. To be called, and used, inside a tokio runtime with IO and time.
+    /// Creates the endpoint on a bound socket. Must be called and used inside a Tokio runtime with IO and time enabled.
     ///
     /// # Errors
     /// When the socket cannot be used.
@@ -70,10 +70,10 @@ impl Endpoint {
         Ok(Self::over(quinn, identity))
     }
 
-    /// Takes a socket of a simulation, and draws what it draws from a seed.
+    /// Creates an endpoint on a simulated socket, with its randomness drawn from `seed`.
     ///
     /// # Errors
-    /// Never: its socket is as good as any.
+    /// Never, since a simulated socket cannot fail.
     #[cfg(feature = "doubles")]
     pub fn simulated(
         socket: Arc<crate::doubles::Socket>,
@@ -95,14 +95,14 @@ impl Endpoint {
         }
     }
 
-    /// Takes another identity for the links to come; those that are there stay.
+    /// Sets the identity for new links. Existing links stay open.
     pub fn set_identity(&self, identity: &Identity) {
         self.quinn.set_server_config(Some(server_config(identity)));
         *self.client.lock().unwrap_or_else(PoisonError::into_inner) =
             (client_config(identity), identity.name());
     }
 
-    /// Where peers reach it.
+    /// The socket's local address.
     ///
     /// # Errors
     /// When the socket is broken.
@@ -110,10 +110,10 @@ impl Endpoint {
         Ok(self.quinn.local_addr()?)
     }
 
-    /// Dials a peer, and says who this node is (at most 4 KiB).
+    /// Dials a peer and sends it `hello` (at most 4 KiB), which says who this node is.
     ///
     /// # Errors
-    /// When nobody answers within 3 s, an end does not know the other's identity, or the peer refuses.
+    /// When nobody answers within 3 s, one end does not accept the other's identity, or the peer refuses.
     pub async fn dial(&self, address: SocketAddr, hello: &[u8]) -> Result<Link, LinkError> {
         tokio::time::timeout(GREETING_MAX, self.greet(address, hello))
             .await
@@ -137,26 +137,26 @@ impl Endpoint {
         let sent_at = tokio::time::Instant::now();
         let answer = match read_short(&mut recv, "an answer to a hello", HELLO_BYTES_MAX).await {
             Ok(answer) => answer,
-            // a refusal ends the link: its reason says more than the end of the stream
+            // a refusal closes the link, so report the close reason instead of the stream's end
             Err(LinkError::Ended) => return Err(connection.closed().await.into()),
             Err(error) => return Err(error),
         };
-        // this process may have stood still with the answer in its socket: the peer has given the link up, and cannot say so
+        // this process may have been paused with the answer in its socket; the peer has then timed the link out silently
         if sent_at.elapsed() >= SILENCE_MAX {
             return Err(LinkError::Ended);
         }
         Ok(Link::new(connection, answer))
     }
 
-    /// The next one that dials this node; `None` once the endpoint is closed. The rest is to be done beside the next call:
-    /// a stranger takes his time.
+    /// The next caller that dials this node; `None` once the endpoint is closed. Run [`Caller::handshake`] concurrently with
+    /// the next call, because a caller may be arbitrarily slow.
     ///
-    /// Before it costs anything a caller has shown that he is where he says (RFC 9000, section 8.1.2).
+    /// A caller gets no state before it has validated its address with a Retry packet (RFC 9000, section 8.1.2).
     pub async fn accept(&self) -> Option<Caller> {
         loop {
             let incoming = self.quinn.accept().await?;
             if !incoming.remote_address_validated() && incoming.may_retry() {
-                // it may, so it does
+                // cannot fail, since `may_retry` is true
                 let _ = incoming.retry();
                 continue;
             }
@@ -172,7 +172,7 @@ impl Endpoint {
     }
 }
 
-/// Somebody who dials; nothing is known of him but where he is.
+/// An incoming connection before its handshake. Only the caller's address is known.
 #[derive(Debug)]
 pub struct Caller {
     incoming: quinn::Incoming,
@@ -180,16 +180,17 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// Where he is.
+    /// The caller's address.
     #[must_use]
     pub fn remote(&self) -> SocketAddr {
         self.incoming.remote_address()
     }
 
-    /// Goes through the handshake, and hears who he is.
+    /// Completes the TLS handshake and reads the caller's hello.
     ///
     /// # Errors
-    /// When he does not know the identity, or says no hello, within 5 s, or others need his place.
+    /// When the caller does not prove its identity and send a hello within 5 s, or loses its handshake slot to other
+    /// callers.
     pub async fn handshake(self) -> Result<PendingLink, LinkError> {
         let Self { incoming, slot } = self;
         let greeting = async {
@@ -208,7 +209,7 @@ impl Caller {
     }
 }
 
-/// A peer that has proved its identity and said its hello.
+/// A link whose peer has proved its identity and sent its hello, and which waits to be admitted or refused.
 #[derive(Debug)]
 pub struct PendingLink {
     connection: quinn::Connection,
@@ -217,36 +218,37 @@ pub struct PendingLink {
 }
 
 impl PendingLink {
-    /// What it says of itself.
+    /// The bytes that the peer passed to [`Endpoint::dial`].
     #[must_use]
     pub fn hello(&self) -> &[u8] {
         &self.hello
     }
 
-    /// Where it is.
+    /// The peer's address.
     #[must_use]
     pub fn remote(&self) -> SocketAddr {
         self.connection.remote_address()
     }
 
-    /// Lets it in, with what this node says of itself (at most 4 KiB).
+    /// Admits the peer, and sends it `answer` (at most 4 KiB), which says who this node is.
     ///
     /// # Errors
-    /// When it is gone.
+    /// When the link has ended.
     pub async fn admit(mut self, answer: &[u8]) -> Result<Arrivals, LinkError> {
         write_short(&mut self.send, answer).await?;
         self.send.finish()?;
         Ok(Arrivals::new(self.connection))
     }
 
-    /// Sends it away, and tells it why.
+    /// Closes the link. The peer gets [`LinkError::Refused`] with `reason`.
     pub fn refuse(self, reason: &str) {
         self.connection.close(REFUSED, reason.as_bytes());
     }
 }
 
-/// A peer whose link was to a former process of this node hears so with its next packet, and dials again. It would wait for
-/// [`SILENCE_MAX`] otherwise.
+/// Derives the keys for stateless resets and connection ids from the identity, so that they survive a restart. A peer with a
+/// link to this node's previous process then gets a reset for its next packet and redials, instead of waiting for
+/// [`SILENCE_MAX`].
 fn endpoint_config(identity: &Identity) -> EndpointConfig {
     let reset = identity.reset();
     let made = hmac::sign(reset, b"connection ids");
@@ -255,7 +257,8 @@ fn endpoint_config(identity: &Identity) -> EndpointConfig {
     let mut config = EndpointConfig::new(Arc::new(reset.clone()));
     config
         .cid_generator(move || Box::new(HashedConnectionIdGenerator::from_key(ids)))
-        // a peer may have several, and each says something once and then not for long. An answer is smaller than its cause
+        // Several stale links may each send one packet and then back off, so the interval is short. A reset is smaller than
+        // the packet that causes it, so resets cannot amplify traffic.
         .min_reset_interval(RESET_INTERVAL)
         .max_udp_payload_size(PACKET_BYTES_MAX)
         .expect("QUIC's packets may be so large");

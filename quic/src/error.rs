@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Why there is no link, or no longer.
+//! The errors that prevent or end a link.
 
 use std::fmt;
 use std::io;
@@ -10,39 +10,39 @@ use crate::frame::InvalidFrame;
 use crate::incoming::OutOfOrder;
 use crate::outgoing::InvalidAck;
 
-/// The close code of a refusal; its reason is a text.
+/// The QUIC close code of a refusal. The close reason is the refusal's text.
 pub(crate) const REFUSED: VarInt = VarInt::from_u32(1);
-/// Tells a node that stops from a link that is closed for another reason, with the same code.
+/// The close reason of a node that stops. It distinguishes a stop from other closes, which have the same code.
 pub(crate) const LEAVING_REASON: &[u8] = b"leaving";
 
-/// Why a link could not be had, or ended.
+/// Why a link could not be established, or why it ended.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum LinkError {
     /// The socket cannot be used.
     Io(io::Error),
-    /// The address is none that can be dialled.
+    /// The address cannot be dialled.
     Address(quinn::ConnectError),
-    /// Nobody answers, an end closed it, or an end does not know the other's identity.
+    /// The link timed out or was closed, or one end does not accept the other's identity.
     Connection(quinn::ConnectionError),
-    /// The peer does not want this node; its reason.
+    /// The peer refused this node, with this reason.
     Refused(String),
     /// A stream ended early.
     Ended,
-    /// The peer sent what is no hello, header, frame or mark.
+    /// The peer sent a malformed frame or cumulative ack.
     Invalid(InvalidFrame),
-    /// A hello, header or answer above its limit (bytes).
+    /// A hello, header, request or answer exceeds its size limit.
     TooLong {
-        /// What it is.
+        /// The kind of data, for the error message.
         what: &'static str,
-        /// How long it may be.
+        /// The limit in bytes.
         limit: usize,
     },
-    /// The peer begins something that this version does not know.
+    /// The peer opened a QUIC stream with a kind byte that this version does not know.
     Unknown(u8),
-    /// The peer's marks are wrong.
+    /// The peer sent an impossible cumulative ack.
     Mark(InvalidAck),
-    /// The peer's frames are wrong.
+    /// The peer's frames are out of order.
     Order(OutOfOrder),
 }
 
@@ -64,10 +64,7 @@ impl fmt::Display for LinkError {
             Self::Ended => f.write_str("a stream ended early"),
             Self::Invalid(error) => error.fmt(f),
             Self::TooLong { what, limit } => write!(f, "{what} above {limit} bytes"),
-            Self::Unknown(kind) => write!(
-                f,
-                "the peer begins something of kind {kind}, which is not known here"
-            ),
+            Self::Unknown(kind) => write!(f, "the peer opened a stream of unknown kind {kind}"),
             Self::Mark(error) => error.fmt(f),
             Self::Order(error) => error.fmt(f),
         }

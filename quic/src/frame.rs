@@ -1,68 +1,66 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What travels on an ordered stream: frames of numbered entries one way, marks the other way.
+//! The encoding of an ordered stream: frames of numbered entries in one direction, cumulative acks in the other.
 //!
 //! ```text
-//!  frame  body length u32 | entries u32 | first entry u64 | applied index u64 | kept u64 | body
-//!  mark   verdicts u32 | done u64 | kept u64 | (entry u64, code u8) for each verdict
+//!  frame  body length u32 | entries u32 | first entry u64 | applied index u64 | durable u64 | body
+//!  ack    verdicts u32 | done u64 | durable u64 | (entry u64, code u8) for each verdict
 //! ```
 //!
-//! All numbers are little-endian. Entries are numbered from 1 over the whole life of a stream, whatever becomes of its
-//! links.
+//! All numbers are little-endian. Entries are numbered from 1 over the whole life of a stream, across all its links.
 
 use std::fmt;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-/// The longest body of a frame (bytes): the largest MQTT packet and what goes with it.
+/// The longest body of a frame: the largest MQTT packet plus its metadata.
 pub const FRAME_BYTES_MAX: usize = 272 << 20;
-/// A body of at least this length has its memory for itself (bytes); those of shorter ones share theirs, also with what comes
-/// later, so nobody should keep a part of them. Batches of small messages are shorter: they come one after the other through
-/// the same memory.
+/// A received body of at least this size has an allocation of its own. Shorter bodies share the read buffer with other
+/// frames, so holding a slice of one would pin that buffer. Batches of small messages are shorter, and so reuse the buffer.
 pub const OWN_BODY_BYTES_MIN: usize = 512 << 10;
-/// The most verdicts of a mark; more go in the next one.
+/// The most verdicts in one ack; the rest go into the next ack.
 pub(crate) const VERDICTS_MAX: usize = 64 * 1024;
 
 pub(crate) const FRAME_HEADER_BYTES: usize = 32;
-/// Beyond this nothing is numbered: adding to a number cannot overflow.
+/// The highest valid entry number, low enough that adding to an entry number cannot overflow.
 pub(crate) const ENTRY_MAX: u64 = u64::MAX >> 1;
 const ACK_HEADER_BYTES: usize = 20;
 const VERDICT_BYTES: usize = 9;
 
-/// Some entries of a stream, in order. Without any it tells the applied index alone.
+/// Consecutive entries of a stream. A frame without entries only reports the sender's applied index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Frame {
-    /// Number of its first entry; without entries, of the next one that will come.
+    /// The number of the first entry. In a frame without entries, the number of the stream's next entry.
     pub first: u64,
     /// How many entries the body has.
     pub count: u32,
-    /// Up to which entry of the replicated log the sender's tables were when it wrote this.
+    /// The Raft log index that the sender had applied when it wrote the frame.
     pub applied: u64,
-    /// The last entry that the receiver has marked as kept, as far as the sender knows.
+    /// The last entry that the receiver has reported durable, as far as the sender knows.
     pub kept: u64,
-    /// The entries.
+    /// The encoded entries.
     pub body: Bytes,
 }
 
-/// What a receiver says of a stream, cumulative.
+/// The receiver's progress on a stream.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CumulativeAck {
     /// The last entry that was handled.
     pub done: u64,
-    /// The last entry of those whose effects are kept; at most `done`.
+    /// The last entry whose effects are durable; at most `done`.
     pub kept: u64,
-    /// Entries that were not taken, ascending, with the user's code; since the last mark.
+    /// The entries refused since the previous ack, ascending, each with the caller's reason code.
     pub verdicts: Vec<(u64, u8)>,
 }
 
-/// A peer's bytes are no frame, or no mark.
+/// A peer's bytes are not a valid frame or cumulative ack.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum InvalidFrame {
     /// A body above [`FRAME_BYTES_MAX`].
     TooLong(u32),
-    /// More verdicts than a mark may have.
+    /// More verdicts than an ack may have.
     TooManyVerdicts(u32),
-    /// An entry that no stream has.
+    /// An entry number that is 0 or too large.
     Number(u64),
 }
 
@@ -70,15 +68,18 @@ impl fmt::Display for InvalidFrame {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::TooLong(bytes) => {
-                write!(f, "a frame of {bytes} bytes, allowed are {FRAME_BYTES_MAX}")
+                write!(
+                    f,
+                    "a frame of {bytes} bytes exceeds the limit of {FRAME_BYTES_MAX}"
+                )
             }
             Self::TooManyVerdicts(count) => {
                 write!(
                     f,
-                    "a mark with {count} verdicts, allowed are {VERDICTS_MAX}"
+                    "an ack with {count} verdicts exceeds the limit of {VERDICTS_MAX}"
                 )
             }
-            Self::Number(entry) => write!(f, "entry {entry}, which no stream has"),
+            Self::Number(entry) => write!(f, "invalid entry number {entry}"),
         }
     }
 }
@@ -86,7 +87,7 @@ impl fmt::Display for InvalidFrame {
 impl std::error::Error for InvalidFrame {}
 
 impl Frame {
-    /// Number of the last entry; of the one before `first` if there is none.
+    /// The number of the last entry; `first - 1` for a frame without entries.
     #[must_use]
     pub fn last(&self) -> u64 {
         self.first + u64::from(self.count) - 1
@@ -101,7 +102,7 @@ impl Frame {
     }
 }
 
-/// Takes the first frame out of what has come; `None`: it is not whole.
+/// Takes the first frame out of the received bytes; `None` if the frame is incomplete.
 pub(crate) fn take_frame(from: &mut BytesMut) -> Result<Option<Frame>, InvalidFrame> {
     let mut header = &from[..];
     let Ok(length) = header.try_get_u32_le() else {
@@ -145,7 +146,7 @@ pub(crate) fn put_ack(ack: &CumulativeAck, into: &mut BytesMut) {
     }
 }
 
-/// Takes the first mark out of what has come; `None`: it is not whole.
+/// Takes the first ack out of the received bytes; `None` if the ack is incomplete.
 pub(crate) fn take_ack(from: &mut BytesMut) -> Result<Option<CumulativeAck>, InvalidFrame> {
     let mut header = &from[..];
     let Ok(verdicts) = header.try_get_u32_le() else {
@@ -251,7 +252,7 @@ mod tests {
             let (mut buffer, mut out) = (BytesMut::new(), Vec::new());
             for piece in wire.chunks(step) {
                 buffer.put_slice(piece);
-                while let Some(ack) = take_ack(&mut buffer).expect("a mark") {
+                while let Some(ack) = take_ack(&mut buffer).expect("a valid ack") {
                     out.push(ack);
                 }
             }

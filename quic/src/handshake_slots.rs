@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Places for callers that have not proved yet who they are: few, and nobody can take them all from the others.
+//! Limits the handshakes of unauthenticated callers, without letting one address lock out the others.
 
 use std::convert::Infallible;
 use std::net::{IpAddr, Ipv6Addr};
@@ -7,30 +7,30 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use tokio::sync::oneshot;
 
-/// Callers that prove themselves at a time.
+/// How many callers may be in their handshake at once.
 pub(crate) const HANDSHAKE_SLOTS_MAX: usize = 64;
 
-/// The places at one of a node's doors.
+/// The handshake slots of one listening socket.
 ///
-/// A new caller always gets one: if all are taken, the address that has most of them loses its oldest. A peer needs its place
-/// for milliseconds, so the oldest is one who only holds it; and nodes may share an address, with each other and with a
-/// stranger.
+/// A new caller always gets a slot. If all are taken, the address with the most slots loses its oldest one. A real peer
+/// needs its slot for only milliseconds, so the oldest slot most likely belongs to a caller that stalls. There is no fixed
+/// limit per address, because nodes may share an address with each other and with an attacker.
 #[derive(Clone, Debug, Default)]
 pub struct HandshakeSlots(Arc<Mutex<Vec<Taken>>>);
 
 #[derive(Debug)]
 struct Taken {
     by: IpAddr,
-    /// Says nothing; without it the place is lost.
+    /// Never sends. Dropping this sender revokes the slot.
     slot: oneshot::Sender<Infallible>,
 }
 
-/// One of them.
+/// The right to run one handshake. Dropping the slot frees it.
 #[derive(Debug)]
 pub struct HandshakeSlot(oneshot::Receiver<Infallible>);
 
 impl HandshakeSlots {
-    /// For a caller from this address.
+    /// Takes a slot for a caller from the address `from`, revoking another slot if all are taken.
     #[must_use]
     pub fn take(&self, from: IpAddr) -> HandshakeSlot {
         let (slot, taken_away) = oneshot::channel();
@@ -43,7 +43,7 @@ impl HandshakeSlots {
                 let by = taken[*at].by;
                 taken.iter().filter(|taken| taken.by == by).count()
             };
-            // of equal ones it is the last that is found
+            // `max_by_key` returns the last of equal elements, which in reverse order is the oldest
             let oldest_of_most = (0..taken.len()).rev().max_by_key(slots_of);
             taken.remove(oldest_of_most.expect("there are some"));
         }
@@ -52,7 +52,7 @@ impl HandshakeSlots {
 }
 
 impl HandshakeSlot {
-    /// What the caller's proof comes to, and gives the place back; `None`: it was lost before.
+    /// Runs the handshake `proof`, then frees the slot. Returns `None` if the slot was revoked first.
     pub async fn prove<T>(self, proof: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
@@ -62,7 +62,7 @@ impl HandshakeSlot {
     }
 }
 
-/// Who is counted for an address: the whole /64 in IPv6, which usually is one customer's.
+/// The address under which a caller's slots are counted. For IPv6 that is the /64, which usually belongs to one customer.
 fn address_group(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => {

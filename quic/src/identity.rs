@@ -1,9 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Who a node is to its peers: a key made from the cluster's secret, or a certificate of the cluster's authority.
+//! A node's identity towards its peers: a key derived from the cluster secret, or a certificate from the cluster's
+//! authority.
 //!
-//! From a secret each node makes the same Ed25519 key, shows it as a raw public key (RFC 7250) and accepts no other; the
-//! TLS 1.3 handshake proves on both sides that the secret is known, and nothing of it travels. Making the key is slow on
-//! purpose (PBKDF2, RFC 8018): who reaches a node sees its public key, and must not find a weak secret by trying.
+//! Each node derives the same Ed25519 key from a secret, presents it as a raw public key (RFC 7250), and accepts only the
+//! keys of its secrets. The TLS 1.3 handshake thus proves that both sides know a secret, without sending it. The derivation
+//! is slow on purpose (PBKDF2, RFC 8018): anyone who reaches a node sees its public key, and could otherwise guess a weak
+//! secret offline.
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -29,7 +31,7 @@ use rustls::{
 /// The shortest secret (bytes).
 pub const SECRET_BYTES_MIN: usize = 16;
 
-/// About 50 ms of one core per secret, at start and reload.
+/// PBKDF2 rounds: about 50 ms of one core per secret, at start and reload.
 const ROUNDS: NonZeroU32 = NonZeroU32::new(100_000).expect("it is not 0");
 const SALT: &[u8] = b"corqtt cluster link 1";
 const SEED_BYTES: usize = 32;
@@ -38,16 +40,17 @@ const RESET: &[u8] = b"corqtt link reset 1";
 const PKCS8_PREFIX: [u8; 16] = [
     0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20,
 ];
-/// Both ends speak this protocol, or there is no link.
+/// The ALPN protocol that both ends of a link must offer.
 const ALPN: &[u8] = b"corqtt-link/1";
 
-/// What a node shows its peers, and whom it accepts.
+/// The TLS identity that a node presents to its peers, and the identities that it accepts from them.
 #[derive(Clone, Debug)]
 pub struct Identity {
     server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
     name: ServerName<'static>,
-    /// Tells peers that their links ended with a former process (RFC 9000, section 10.3): the same in each.
+    /// The key for stateless resets (RFC 9000, section 10.3). It is the same after a restart, so that the new process can
+    /// end the previous process's links.
     reset: hmac::Key,
 }
 
@@ -57,9 +60,9 @@ pub struct Identity {
 pub enum InvalidIdentity {
     /// There is no secret.
     NoSecret,
-    /// A secret is shorter than [`SECRET_BYTES_MIN`]; its place, from 1.
+    /// A secret is shorter than [`SECRET_BYTES_MIN`]. Holds the secret's position in the list, from 1.
     ShortSecret(usize),
-    /// Certificates or key are refused by TLS.
+    /// TLS rejects the certificates or the key.
     Tls(String),
 }
 
@@ -85,17 +88,17 @@ impl From<Error> for InvalidIdentity {
 }
 
 impl Identity {
-    /// The identity of all who know the first of `secrets`; who knows any of them is accepted.
+    /// An identity that presents the key of the first secret, and accepts a peer that knows any of `secrets`.
     ///
     /// # Errors
-    /// When there is none, or one is too short.
+    /// When there is no secret, or one is too short.
     pub fn of_secrets<S: AsRef<[u8]>>(secrets: &[S]) -> Result<Self, InvalidIdentity> {
         check_secrets(secrets)?;
         let seeds = secrets.iter().map(|secret| seed_of(secret.as_ref()));
         Self::of_seeds(seeds)
     }
 
-    /// As of a secret that nobody has to guess.
+    /// An identity from a key seed, without the slow derivation from a secret.
     ///
     /// # Errors
     /// Never: any seed makes a key.
@@ -128,11 +131,11 @@ impl Identity {
         Ok(Self::new(server, client, "corqtt", reset))
     }
 
-    /// The identity of a certificate; who shows one of the same authorities is accepted, whatever name is in it. Peers
-    /// are dialled as `name`, which each certificate must be good for.
+    /// An identity that presents a certificate, and accepts any peer with a certificate from `authorities`. Peers are
+    /// dialled under the server name `name`, for which every node's certificate must be valid.
     ///
     /// # Errors
-    /// When TLS refuses one of them.
+    /// When TLS rejects the certificates, the key or the name.
     pub fn of_certificates(
         authorities: RootCertStore,
         chain: Vec<CertificateDer<'static>>,
@@ -168,7 +171,7 @@ impl Identity {
     ) -> Self {
         server.alpn_protocols = vec![ALPN.to_vec()];
         client.alpn_protocols = vec![ALPN.to_vec()];
-        // a ticket would outlive the secret that it was given for
+        // a session ticket would stay valid after its secret is removed
         server.send_tls13_tickets = 0;
         client.resumption = Resumption::disabled();
         Self {
@@ -179,8 +182,8 @@ impl Identity {
         }
     }
 
-    /// With keys for resets that no other node has: what one of them answers a stranger must not end another one's links (RFC
-    /// 9000, section 21.11).
+    /// Makes the key for stateless resets unique to `node`. Otherwise an attacker could obtain a reset from one node and use
+    /// it to end another node's links (RFC 9000, section 21.11).
     #[must_use]
     pub fn of_node(mut self, node: u64) -> Self {
         let made = hmac::sign(&self.reset, &node.to_le_bytes());
@@ -188,8 +191,8 @@ impl Identity {
         self
     }
 
-    /// The same identity for TLS over TCP, where both ends speak `protocol`: for the end that accepts, and for the one
-    /// that dials with the name that it dials.
+    /// The same identity for TLS over TCP with the ALPN `protocol`. Returns the server's configuration, the client's
+    /// configuration, and the server name to dial.
     #[must_use]
     pub fn over_tcp(
         &self,
@@ -229,8 +232,8 @@ fn check_secrets<S: AsRef<[u8]>>(secrets: &[S]) -> Result<(), InvalidIdentity> {
     }
 }
 
-/// A key of 256 bits for each secret, as slow to make as the identity's and of no use for it; `purpose` tells apart what
-/// keys are for.
+/// Derives a 256-bit key from each secret. The derivation is as slow as the identity's, and the keys are independent of the
+/// identity and of the keys for any other `purpose`.
 ///
 /// # Errors
 /// When there is no secret, or one is too short.
@@ -264,13 +267,13 @@ fn client_builder() -> Result<ClientBuilder, Error> {
     ClientConfig::builder_with_provider(crypto()).with_protocol_versions(&[&rustls::version::TLS13])
 }
 
-/// A key that tells nothing of the one that it is made from.
+/// Derives the key for stateless resets, which reveals nothing about `key`.
 fn reset_of(key: &[u8]) -> hmac::Key {
     let made = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), RESET);
     hmac::Key::new(hmac::HMAC_SHA256, made.as_ref())
 }
 
-/// Of the key of all who know a secret.
+/// Derives the seed of a secret's Ed25519 key.
 fn seed_of(secret: &[u8]) -> [u8; SEED_BYTES] {
     let mut seed = [0; SEED_BYTES];
     let algorithm = ring::pbkdf2::PBKDF2_HMAC_SHA256;
@@ -278,7 +281,7 @@ fn seed_of(secret: &[u8]) -> [u8; SEED_BYTES] {
     seed
 }
 
-/// The key of a seed, with its public half in place of a certificate.
+/// The Ed25519 key of a seed, with the raw public key in place of a certificate.
 fn key_of(seed: &[u8; SEED_BYTES]) -> Result<Arc<CertifiedKey>, Error> {
     let der = [&PKCS8_PREFIX[..], seed].concat();
     let key = provider::sign::any_eddsa_type(&PrivatePkcs8KeyDer::from(der))?;
@@ -299,7 +302,7 @@ struct Known {
 
 impl Known {
     fn verify(&self, shown: &CertificateDer<'_>) -> Result<(), Error> {
-        // public keys: nothing is learned from how long this takes
+        // these are public keys, so the comparison need not be constant-time
         if self.keys.iter().any(|key| key == shown.as_ref()) {
             Ok(())
         } else {

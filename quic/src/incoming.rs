@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The receiving end of an ordered stream: each entry once, in order, and what became of it.
+//! The receiving end of an ordered stream: accepts each entry once and in order, and tracks which entries are handled and
+//! durable.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -14,11 +15,11 @@ pub struct Incoming {
     received: u64,
     done: u64,
     durable: u64,
-    /// Of entries whose mark the sender may not have got, ascending.
+    /// The refused entries whose ack the sender may not have received, ascending.
     verdicts: VecDeque<(u64, u8)>,
 }
 
-/// A sender's frames do not follow each other.
+/// A sender's frame leaves a gap in the stream, or has an impossible entry number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OutOfOrder {
     /// Number of the first entry of the frame, or the floor of the stream.
@@ -37,7 +38,7 @@ impl fmt::Display for OutOfOrder {
 impl std::error::Error for OutOfOrder {}
 
 impl Incoming {
-    /// A stream of which all entries up to `durable` are kept.
+    /// A stream whose entries up to `durable` are already received, handled and durable.
     #[must_use]
     pub const fn new(durable: u64) -> Self {
         Self {
@@ -54,11 +55,11 @@ impl Incoming {
         self.received
     }
 
-    /// A link brings the stream. Its sender has nothing up to `floor` any more, and knows that entries up to `durable` are kept:
-    /// how many are missing for good.
+    /// Resumes the stream on a new link. The sender no longer has the entries up to `floor`, and knows that those up to
+    /// `durable` are durable. Returns how many entries this end will never receive.
     ///
     /// # Errors
-    /// When no stream has such entries.
+    /// When `floor` is not a valid entry number.
     pub fn handle_opening(&mut self, floor: u64, durable: u64) -> Result<u64, OutOfOrder> {
         if floor > ENTRY_MAX {
             let (first, received) = (floor, self.received);
@@ -72,10 +73,10 @@ impl Incoming {
         Ok(missing)
     }
 
-    /// How many of the first entries of a frame came before, over another link. All of them: it says nothing new.
+    /// How many of the frame's first entries were already received over an earlier link.
     ///
     /// # Errors
-    /// When entries are missing before it: the link is to be closed.
+    /// When entries are missing before the frame. The link must then be closed.
     pub fn known(&self, frame: &Frame) -> Result<u32, OutOfOrder> {
         let next = self.received + 1;
         if frame.first > next || frame.first > ENTRY_MAX {
@@ -87,10 +88,10 @@ impl Incoming {
         Ok((next - frame.first).min(frame.count.into()) as u32)
     }
 
-    /// A frame came, and counts as received: it does not come again. See [`Self::known`].
+    /// Counts a frame as received, so that the sender does not resend it. Returns the same as [`Self::known`].
     ///
     /// # Errors
-    /// As there.
+    /// As for [`Self::known`].
     pub fn handle_frame(&mut self, frame: &Frame) -> Result<u32, OutOfOrder> {
         let known = self.known(frame)?;
         self.forget_verdicts(frame.kept);
@@ -98,8 +99,8 @@ impl Incoming {
         Ok(known)
     }
 
-    /// The sender knows that entries up to that one are kept, and which of them were not taken: no verdict comes later than
-    /// that. It may come later than the entry is done.
+    /// Drops the verdicts that the sender must have received. A verdict may be sent after its entry is reported done, but
+    /// never after the entry is reported durable.
     fn forget_verdicts(&mut self, durable: u64) {
         while self
             .verdicts
@@ -110,17 +111,17 @@ impl Incoming {
         }
     }
 
-    /// All entries up to `done` are handled, and those up to `durable` kept, but for the verdicts, which ascend. Never less
-    /// than before.
+    /// Records that all entries up to `done` are handled and those up to `durable` are durable, except for the refused
+    /// entries in `verdicts`, which ascend. Neither position ever moves back.
     pub fn finish(&mut self, done: u64, durable: u64, verdicts: &[(u64, u8)]) {
-        debug_assert!(durable <= done, "what is kept was handled");
-        debug_assert!(done <= self.received, "what is handled was received");
+        debug_assert!(durable <= done, "a durable entry was handled");
+        debug_assert!(done <= self.received, "a handled entry was received");
         self.done = self.done.max(done);
         self.durable = self.durable.max(durable);
         self.verdicts.extend(verdicts);
     }
 
-    /// What a new link's sender is told first: all that it may not know.
+    /// The first ack for a new link: the current positions, and all verdicts that the sender may have missed.
     #[must_use]
     pub fn ack(&self) -> CumulativeAck {
         CumulativeAck {
@@ -160,7 +161,7 @@ mod tests {
             Err(OutOfOrder { first, received })
         );
         assert_eq!(incoming.received(), 3);
-        // a part of it was kept, the rest lost with the process
+        // a part of the frame was durable, and the rest was lost with the process
         let mut incoming = Incoming::new(2);
         assert_eq!(incoming.handle_frame(&frame(1, 5, 0)), Ok(2));
         assert_eq!(incoming.received(), 5);
@@ -186,9 +187,9 @@ mod tests {
         incoming
             .handle_frame(&frame(1, 2, 0))
             .expect("it is the first");
-        // the sender has got this mark
+        // the sender receives this ack
         incoming.finish(2, 0, &[]);
-        // and not this one
+        // this ack is lost with the link
         incoming.finish(2, 2, &[(2, 0x97)]);
         assert_eq!(incoming.handle_opening(0, 0), Ok(0));
         assert_eq!(incoming.ack().verdicts, [(2, 0x97)]);

@@ -1,20 +1,21 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Links between nodes over QUIC: who may have one, ordered streams on it, and what becomes of them when it breaks.
+//! Links between nodes over QUIC: authentication, requests, and ordered streams that survive a broken link.
 //!
 //! ```text
 //!  dialer                                                            acceptor
-//!  Endpoint::dial ── hello ─────────────────────────────────────────► Knock ── admit or refuse
+//!  Endpoint::dial ── hello ─────────────────────────────────────────► PendingLink ── admit or refuse
 //!  Outgoing ► frames, numbered entries ──── ordered stream ─────────► Incoming ► Frame, each once, in order
-//!           ◄ Mark: done, kept, verdicts ◄───────────────────────────            ◄ MarkSender
+//!           ◄ CumulativeAck: done, durable, verdicts ◄───────────────            ◄ AckSender
 //!  Link::request ── body ───────────────────────────────────────────► Request ── answer
 //! ```
 //!
-//! A link goes one way: a node dials each peer for what it has to say, and the peer answers on the same link. Both ends
-//! prove their identity (TLS 1.3 both ways) before a byte of theirs is read. What was sent and not kept stays in
-//! [`Outgoing`], a plain value without input or output; when a new link is there it is sent again from where the
-//! receiver says that it is.
+//! A link has a direction: a node dials each peer to send its own streams and requests, and the peer answers on the same
+//! link. Both ends prove their identity (mutual TLS 1.3) before any of their data is read. Entries stay in [`Outgoing`],
+//! which does no IO, until the receiver reports them durable. A new link resends from the position that the receiver
+//! reports.
 //!
-//! The crate knows neither MQTT nor raft: hellos, headers, bodies and verdicts are its user's bytes and numbers.
+//! The crate knows neither MQTT nor Raft. Hellos, headers and bodies are opaque bytes, and a *verdict* is the caller's code
+//! for an entry that the receiver refused.
 #![forbid(unsafe_code)]
 
 mod compat;

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A link: streams and requests of its dialer, marks and answers of its acceptor.
+//! A link: the dialer's streams and requests, and the acceptor's cumulative acks and answers.
 //!
 //! ```text
-//!  a stream's beginning      kind u8 = 1 | floor u64 | kept u64 | header length u16 | header   ► received u64
-//!  a request                 kind u8 = 2 | body length u32 | body                             ► answer length u32 | answer
+//!  a stream's beginning      kind u8 = 1 | floor u64 | durable u64 | header length u16 | header ► received u64
+//!  a request                 kind u8 = 2 | body length u32 | body                              ► answer length u32 | answer
 //! ```
 
 use std::convert::Infallible;
@@ -25,22 +25,22 @@ use crate::outgoing::{Outgoing, PushError};
 const KIND_STREAM: u8 = 1;
 const KIND_REQUEST: u8 = 2;
 
-/// A stream's header (bytes).
+/// The size limit of a stream's header.
 const HEADER_BYTES_MAX: usize = 1 << 10;
-/// A request's body, or an answer (bytes): it may hold what a frame does.
+/// The size limit of a request or an answer, which may have to hold as much as a frame.
 const REQUEST_BYTES_MAX: usize = crate::FRAME_BYTES_MAX;
-/// Before streams, whose priority is 0: raft asks this way, and must not wait behind publishes.
+/// Higher than the priority 0 of ordered streams: Raft uses requests, and must not wait behind publishes.
 const REQUEST_PRIORITY: i32 = 1;
-/// Answers up to this size, as raft's are, go before larger ones such as the pages of a session (bytes).
+/// Answers up to this size, such as Raft's, get priority over larger ones, such as the pages of a session.
 const URGENT_ANSWER_BYTES_MAX: usize = 8 << 10;
-/// What a stream gives the link at a time (bytes); it waits until the link has taken it.
+/// About how many bytes of frames are passed to QUIC at a time. The next frames wait until QUIC has accepted these.
 const WRITE_BYTES: usize = 256 << 10;
-/// Bodies below this are copied behind their header, larger ones are handed over (bytes).
+/// Bodies up to this size are copied behind their header; larger ones are passed to QUIC without a copy.
 const COPIED_BYTES_MAX: usize = 2 << 10;
-/// What is read at a time (bytes).
+/// The most bytes that one read returns.
 const READ_BYTES: usize = 64 << 10;
 
-/// The sending end of an ordered stream, shared between who pushes and the link that carries it.
+/// The sending end of an ordered stream, shared between the code that pushes entries and the link that carries them.
 pub struct Stream {
     outgoing: Mutex<Outgoing>,
     pushed: Notify,
@@ -53,7 +53,7 @@ impl fmt::Debug for Stream {
 }
 
 impl Stream {
-    /// A stream that keeps at most `bytes_max` bytes of what the peer has not kept.
+    /// A stream that buffers at most `bytes_max` bytes of frames that are not yet durable on the peer.
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
         Self {
@@ -62,9 +62,9 @@ impl Stream {
         }
     }
 
-    /// Its state.
+    /// Locks the stream's state.
     pub fn outgoing(&self) -> MutexGuard<'_, Outgoing> {
-        // no method of it can stop halfway
+        // no method of `Outgoing` can panic halfway through a change
         self.outgoing.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -84,7 +84,7 @@ impl Stream {
         self.pushed.notify_one();
     }
 
-    /// The next frames as bytes, about [`WRITE_BYTES`] of them.
+    /// Encodes the next frames into `chunks`, about [`WRITE_BYTES`] of them.
     fn take(&self, chunks: &mut Vec<Bytes>) {
         let mut outgoing = self.outgoing();
         let mut text = BytesMut::new();
@@ -107,7 +107,7 @@ impl Stream {
     }
 }
 
-/// Closes the stream when the link that carried it is gone, also when whoever waited for that is.
+/// Marks the stream as closed when [`Link::carry`] ends, also if its future is dropped.
 struct CloseOnDrop<'a>(&'a Stream);
 
 impl Drop for CloseOnDrop<'_> {
@@ -123,10 +123,10 @@ pub struct Link {
     answer: Bytes,
 }
 
-/// What a link did so far.
+/// A link's round-trip time, and its counters since it was established.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct LinkMetrics {
-    /// To the peer and back.
+    /// QUIC's current estimate.
     pub round_trip: Duration,
     /// UDP payload sent (bytes).
     pub sent_bytes: u64,
@@ -134,7 +134,7 @@ pub struct LinkMetrics {
     pub received_bytes: u64,
     /// Datagrams sent.
     pub sent_packets: u64,
-    /// Of those, lost.
+    /// Sent datagrams that were lost.
     pub lost_packets: u64,
 }
 
@@ -143,13 +143,13 @@ impl Link {
         Self { connection, answer }
     }
 
-    /// What the peer says of itself.
+    /// The peer's answer to this node's hello.
     #[must_use]
     pub fn answer(&self) -> &[u8] {
         &self.answer
     }
 
-    /// What it did so far.
+    /// The link's current round-trip time and counters.
     #[must_use]
     pub fn metrics(&self) -> LinkMetrics {
         let stats = self.connection.stats();
@@ -162,15 +162,16 @@ impl Link {
         }
     }
 
-    /// The size of the largest datagrams that it sends now (UDP payload). QUIC finds it by probing, and lowers it when the path
-    /// drops them.
+    /// The size of the largest datagrams that the link sends now (UDP payload). QUIC finds the size by probing, and lowers
+    /// it when the path drops such datagrams.
     #[must_use]
     pub fn datagram_bytes(&self) -> u16 {
         self.connection.stats().path.current_mtu
     }
 
-    /// Carries a stream until the link ends, and says why. `header` (at most 1 KiB) tells the receiver which stream it
-    /// is. One link at a time carries a stream: the former call has returned, or was dropped.
+    /// Sends a stream's frames and reads its acks until the link ends, and returns the cause. `header` (at most 1 KiB)
+    /// identifies the stream to the receiver. Only one link may carry a stream at a time: an earlier call must have returned
+    /// or been dropped.
     pub async fn carry(
         &self,
         stream: &Stream,
@@ -208,10 +209,10 @@ impl Link {
         }
     }
 
-    /// Asks the peer; its answer.
+    /// Sends a request and returns the peer's answer.
     ///
     /// # Errors
-    /// When the link ends before, or the peer answers nothing.
+    /// When the link ends first, or the peer drops the request without an answer.
     pub async fn request(&self, body: &[u8]) -> Result<Bytes, LinkError> {
         let (mut send, mut recv) = self.connection.open_bi().await?;
         send.set_priority(REQUEST_PRIORITY)?;
@@ -221,7 +222,7 @@ impl Link {
         read_long(&mut recv, "an answer").await
     }
 
-    /// Waits until the link is over; why.
+    /// Waits until the link has ended, and returns the cause.
     pub async fn closed(&self) -> LinkError {
         self.connection.closed().await.into()
     }
@@ -265,7 +266,7 @@ async fn read_acks(
     }
 }
 
-/// What comes over a link that a peer dialled.
+/// The accepting end of a link: the streams and requests that the dialing peer opens.
 #[derive(Clone, Debug)]
 pub struct Arrivals {
     connection: Connection,
@@ -276,7 +277,7 @@ impl Arrivals {
         Self { connection }
     }
 
-    /// The next stream or request. What it is, is read beside the next call.
+    /// The next stream or request that the peer opens. Run [`Begun::read`] concurrently with the next call.
     ///
     /// # Errors
     /// When the link is over.
@@ -291,27 +292,27 @@ impl Arrivals {
     }
 }
 
-/// Something has begun on a link.
+/// A QUIC stream that the peer has opened, and whose kind is not read yet.
 #[derive(Debug)]
 pub struct Begun {
     send: SendStream,
     recv: RecvStream,
 }
 
-/// What has begun on a link.
+/// What the peer has opened on a link.
 #[derive(Debug)]
 pub enum Arrival {
     /// An ordered stream.
     Stream(Opening),
-    /// A question.
+    /// A request that waits for its answer.
     Request(Request),
 }
 
 impl Begun {
-    /// Reads what it is; a request, whole.
+    /// Reads the kind, and then a stream's header or a whole request.
     ///
     /// # Errors
-    /// When the link is over, or the peer sends what it should not.
+    /// When the link has ended, or the peer sends invalid data.
     pub async fn read(mut self) -> Result<Arrival, LinkError> {
         let mut kind = [0];
         self.recv.read_exact(&mut kind).await?;
@@ -345,16 +346,16 @@ pub struct Opening {
 }
 
 impl Opening {
-    /// Which stream it is.
+    /// The header that the sender passed to [`Link::carry`] to identify the stream.
     #[must_use]
     pub fn header(&self) -> &[u8] {
         &self.header
     }
 
-    /// Lets it go on from where its receiving end is; with how many entries are missing for good.
+    /// Tells the sender to resume the stream from the position of `incoming`.
     ///
     /// # Errors
-    /// When the link is over, or the peer says what cannot be.
+    /// When the link has ended, or the sender's floor is invalid.
     pub async fn accept(self, incoming: &mut Incoming) -> Result<Accepted, LinkError> {
         let Begun { mut send, recv } = self.begun;
         let missing = incoming.handle_opening(self.floor, self.durable)?;
@@ -378,16 +379,16 @@ impl Opening {
     }
 }
 
-/// An ordered stream that goes on over this link.
+/// The receiving end of an ordered stream on this link.
 #[derive(Debug)]
 pub struct Accepted {
-    /// Entries that its sender does not have any more, and that never came.
+    /// How many entries were never received and are no longer available from the sender.
     pub missing: u64,
-    /// What comes.
+    /// Yields the stream's frames.
     pub frames: FrameReader,
-    /// What carries the marks.
+    /// Must be [run](AckWriter::run) for any ack to be sent.
     pub writer: AckWriter,
-    /// What takes them.
+    /// Takes the cumulative acks that `writer` sends.
     pub marks: AckSender,
 }
 
@@ -399,10 +400,10 @@ pub struct FrameReader {
 }
 
 impl FrameReader {
-    /// The next frame. Must not be dropped before it is there.
+    /// The next frame. Do not drop the future before it completes.
     ///
     /// # Errors
-    /// When the link is over, or the peer sends what is no frame.
+    /// When the link has ended, or the peer sends an invalid frame.
     pub async fn next(&mut self) -> Result<Frame, LinkError> {
         loop {
             if let Some(frame) = take_frame(&mut self.buffer)? {
@@ -415,18 +416,19 @@ impl FrameReader {
 
 #[derive(Debug)]
 struct PendingAck {
-    /// What is to be sent; `None`: nothing new.
+    /// The ack that is to be sent next; `None` if there is nothing new.
     next: Mutex<Option<CumulativeAck>>,
     set: Notify,
 }
 
-/// Says over one link how far a stream's receiver is, as [`Incoming::finish`] was told. What it says when the link is over
-/// is lost, and told anew over the next one.
+/// Sends a stream's cumulative acks over one link, with the same values as [`Incoming::finish`]. An ack given after the link
+/// has ended is lost, and [`Incoming`] repeats it on the next link.
 #[derive(Clone, Debug)]
 pub struct AckSender(Arc<PendingAck>);
 
 impl AckSender {
-    /// All entries up to `done` are handled, and those up to `durable` kept, but for the verdicts. Never less than before.
+    /// Reports that all entries up to `done` are handled and those up to `durable` are durable, except for the refused
+    /// entries in `verdicts`. Neither position may move back.
     pub fn ack(&self, done: u64, durable: u64, verdicts: &[(u64, u8)]) {
         let mut next = self.0.next.lock().unwrap_or_else(PoisonError::into_inner);
         let ack = next.get_or_insert_default();
@@ -438,7 +440,7 @@ impl AckSender {
     }
 }
 
-/// Writes a stream's marks.
+/// Writes a stream's cumulative acks to the link.
 #[derive(Debug)]
 pub struct AckWriter {
     send: SendStream,
@@ -446,7 +448,7 @@ pub struct AckWriter {
 }
 
 impl AckWriter {
-    /// Writes marks until the link is over, and says why.
+    /// Writes acks until the link ends, and returns the cause.
     pub async fn run(mut self) -> LinkError {
         loop {
             let next = self.take();
@@ -471,7 +473,7 @@ impl AckWriter {
             .unwrap_or_else(PoisonError::into_inner);
         let mut ack = next.take()?;
         if ack.verdicts.len() > VERDICTS_MAX {
-            // a mark says what became of all entries that are kept: this one ends before those that are left
+            // an ack must have the verdicts of all entries that it calls durable, so stop before the first deferred verdict
             let rest = ack.verdicts.split_off(VERDICTS_MAX);
             let upto = rest[0].0.saturating_sub(1);
             *next = Some(CumulativeAck {
@@ -487,7 +489,7 @@ impl AckWriter {
     }
 }
 
-/// A question of a peer.
+/// A peer's request, which waits for [`Request::answer`].
 #[derive(Debug)]
 pub struct Request {
     body: Bytes,
@@ -495,13 +497,13 @@ pub struct Request {
 }
 
 impl Request {
-    /// The question.
+    /// The bytes that the peer passed to [`Link::request`].
     #[must_use]
     pub const fn body(&self) -> &Bytes {
         &self.body
     }
 
-    /// Answers it.
+    /// Sends the answer.
     ///
     /// # Errors
     /// When the link is over.
@@ -514,7 +516,7 @@ impl Request {
     }
 }
 
-/// Appends what has come; at least a byte.
+/// Reads at least one byte and appends the bytes to `buffer`.
 async fn read_some(recv: &mut RecvStream, buffer: &mut BytesMut) -> Result<(), LinkError> {
     let chunk = recv.read_chunk(READ_BYTES, true).await?;
     buffer.extend_from_slice(&chunk.ok_or(LinkError::Ended)?.bytes);
@@ -552,7 +554,7 @@ async fn read_number(recv: &mut RecvStream) -> Result<u64, LinkError> {
     Ok(u64::from_le_bytes(bytes))
 }
 
-/// With its length in front: one that is given up halfway ends the stream as if it were whole.
+/// Writes `bytes` after their length. Without the length, a write that is cancelled halfway would look like a complete one.
 async fn write_long(send: &mut SendStream, bytes: &[u8]) -> Result<(), LinkError> {
     let length = u32::try_from(bytes.len())
         .ok()
@@ -575,7 +577,7 @@ async fn read_long(recv: &mut RecvStream, what: &'static str) -> Result<Bytes, L
             limit: REQUEST_BYTES_MAX,
         });
     }
-    // it grows with what comes, not with what is announced
+    // the buffer grows with the received bytes, so a false length allocates nothing
     let mut bytes = BytesMut::new();
     while bytes.len() < length {
         read_some(recv, &mut bytes).await?;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The sending end of an ordered stream: what the peer has not kept yet, in order, however often the link breaks.
+//! The sending end of an ordered stream: holds entries until they are durable on the peer, however often the link breaks.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -10,27 +10,28 @@ use crate::frame::{CumulativeAck, FRAME_BYTES_MAX, FRAME_HEADER_BYTES, Frame};
 
 /// The sending end of one ordered stream.
 ///
-/// Entries are pushed at any time. While a link is there ([`Self::handle_opened`]) their frames are polled in order, each
-/// once; when it breaks ([`Self::handle_closed`]) nothing is lost: the next link begins behind what the receiver has.
+/// Entries may be pushed at any time. While a link is open ([`Self::handle_opened`]), their frames are polled in order, each
+/// once. When the link breaks ([`Self::handle_closed`]), nothing is lost: the next link resumes after the last entry that
+/// the receiver has.
 ///
 /// `floor <= durable <= done <= last` (entries).
 #[derive(Debug)]
 pub struct Outgoing {
-    /// Not wholly kept yet, ascending.
+    /// The frames with entries that are not yet durable on the peer, ascending.
     frames: VecDeque<Sent>,
-    /// How many of them the present link was given.
+    /// How many of `frames` the current link has polled or need not resend.
     written: usize,
     is_open: bool,
     last: u64,
     done: u64,
     durable: u64,
-    /// Of the frames, with their headers.
+    /// The size of `frames`, including their headers.
     bytes: usize,
     bytes_max: usize,
-    /// The applied index that is to be told, and that was told over the present link.
+    /// The applied Raft log index to report. `applied_sent` is the highest index reported on the current link.
     applied: u64,
     applied_sent: u64,
-    /// Bytes that links took of frames while these were the oldest.
+    /// The total of bytes that links accepted from a frame while it was the oldest one. See [`Self::progress`].
     oldest_written_bytes: u64,
 }
 
@@ -52,18 +53,18 @@ impl Sent {
     }
 }
 
-/// Entries that a stream does not take.
+/// Why a stream does not accept a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum PushError {
-    /// The peer has not kept enough of what it was sent.
+    /// The stream's buffer is full of frames that are not yet durable on the peer.
     Full {
-        /// What the frame would need (bytes).
+        /// The bytes that the frame needs.
         wanted: usize,
-        /// What is free (bytes).
+        /// The bytes that are free.
         free: usize,
     },
-    /// Above [`FRAME_BYTES_MAX`].
+    /// The frame's body, of this size, exceeds [`FRAME_BYTES_MAX`].
     TooLong(usize),
 }
 
@@ -77,7 +78,10 @@ impl fmt::Display for PushError {
                 )
             }
             Self::TooLong(bytes) => {
-                write!(f, "a frame of {bytes} bytes, allowed are {FRAME_BYTES_MAX}")
+                write!(
+                    f,
+                    "a frame of {bytes} bytes exceeds the limit of {FRAME_BYTES_MAX}"
+                )
             }
         }
     }
@@ -85,22 +89,22 @@ impl fmt::Display for PushError {
 
 impl std::error::Error for PushError {}
 
-/// A receiver said of a stream what cannot be.
+/// A receiver reported an impossible position in a stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum InvalidAck {
-    /// It has entries that were never sent.
+    /// The receiver acknowledges entries that were never sent, or more as durable than as handled.
     Ahead {
-        /// What it says.
+        /// The entry number that the receiver reported.
         upto: u64,
-        /// The last one that there is.
+        /// The highest entry number that the receiver could have reported.
         last: u64,
     },
-    /// It has less than it said before.
+    /// The receiver's position has moved back.
     Behind {
-        /// What it says.
+        /// The entry number that the receiver reported.
         upto: u64,
-        /// What it said.
+        /// The entry number that the receiver had reported earlier.
         before: u64,
     },
 }
@@ -111,11 +115,11 @@ impl fmt::Display for InvalidAck {
             Self::Ahead { upto, last } => {
                 write!(
                     f,
-                    "the peer marks entry {upto}, the last one sent is {last}"
+                    "the peer acknowledges entry {upto}, but the last possible entry is {last}"
                 )
             }
             Self::Behind { upto, before } => {
-                write!(f, "the peer marks entry {upto} after it marked {before}")
+                write!(f, "the peer acknowledges entry {upto} after entry {before}")
             }
         }
     }
@@ -124,7 +128,7 @@ impl fmt::Display for InvalidAck {
 impl std::error::Error for InvalidAck {}
 
 impl Outgoing {
-    /// A stream without entries that holds at most `bytes_max` bytes of what is not kept.
+    /// An empty stream that buffers at most `bytes_max` bytes of frames that are not yet durable on the peer.
     #[must_use]
     pub const fn new(bytes_max: usize) -> Self {
         Self {
@@ -142,16 +146,13 @@ impl Outgoing {
         }
     }
 
-    /// Appends `count` entries, at least one, which were matched at the `applied` index; the first one's number. An empty
-    /// stream takes a frame of any size that there may be.
+    /// Appends a frame of `count` entries, at least one, which were matched at the Raft log index `applied`. Returns the
+    /// number of the first entry. An empty stream accepts a frame even beyond its `bytes_max`.
     ///
     /// # Errors
     /// When there is no room, or the frame is too long.
     pub fn push(&mut self, count: u32, applied: u64, body: Bytes) -> Result<u64, PushError> {
-        assert!(
-            count > 0,
-            "a frame without entries has no place in the order"
-        );
+        assert!(count > 0, "a pushed frame has at least one entry");
         if body.len() > FRAME_BYTES_MAX {
             return Err(PushError::TooLong(body.len()));
         }
@@ -174,7 +175,7 @@ impl Outgoing {
         Ok(first)
     }
 
-    /// The oldest frame that is not wholly kept and has entries above `after`.
+    /// The oldest buffered frame that has entries above `after`.
     #[must_use]
     pub fn frame_after(&self, after: u64) -> Option<Frame> {
         let at = self.frames.partition_point(|sent| sent.last() <= after);
@@ -196,18 +197,19 @@ impl Outgoing {
         }
     }
 
-    /// The peer is to hear of this applied index, with the next entries or without.
+    /// Raises the applied Raft log index that the peer is told. Without a next frame, the index goes in a frame without
+    /// entries.
     pub fn set_applied(&mut self, applied: u64) {
         self.applied = self.applied.max(applied);
     }
 
-    /// Number of the last entry; 0: there was none.
+    /// The number of the last pushed entry; 0 if there was none.
     #[must_use]
     pub const fn last(&self) -> u64 {
         self.last
     }
 
-    /// Entries up to this one are gone: kept by the peer.
+    /// The last entry that is no longer buffered, because its whole frame is durable on the peer.
     #[must_use]
     pub fn floor(&self) -> u64 {
         self.frames
@@ -215,36 +217,36 @@ impl Outgoing {
             .map_or(self.durable, |sent| sent.first - 1)
     }
 
-    /// A number that changes while the oldest frame gets on: while the link takes its bytes, which may be many seconds for a
-    /// large one, and when the peer has kept it.
+    /// A number that changes whenever the oldest frame makes progress: when the link accepts more of its bytes, which may go
+    /// on for many seconds, and when the frame becomes durable on the peer.
     #[must_use]
     pub fn progress(&self) -> u64 {
         self.floor() + self.oldest_written_bytes
     }
 
-    /// The last entry that the receiver has kept, as far as it said so.
+    /// The last entry that the receiver has reported durable.
     #[must_use]
     pub const fn durable(&self) -> u64 {
         self.durable
     }
 
-    /// Bytes of what the peer has not kept.
+    /// The size of the buffered frames, which are not yet durable on the peer.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes
     }
 
-    /// Entries that the peer has not handled.
+    /// The number of entries that the peer has not reported handled.
     #[must_use]
     pub const fn outstanding(&self) -> u64 {
         self.last - self.done
     }
 
-    /// A link is there, and the receiver has all entries up to `received`, which is not below [`Self::floor`]. What it had
-    /// handled beyond it is lost, and comes again.
+    /// Resumes the stream on a new link, whose receiver has all entries up to `received`. Later entries are resent, even if
+    /// the receiver had reported them handled.
     ///
     /// # Errors
-    /// When that cannot be; the stream stays closed.
+    /// When `received` is below [`Self::floor`] or above [`Self::last`]. The stream stays closed.
     pub fn handle_opened(&mut self, received: u64) -> Result<(), InvalidAck> {
         self.handle_closed();
         if received > self.last {
@@ -260,7 +262,7 @@ impl Outgoing {
                 before,
             });
         }
-        // of a frame that it had kept in part it may have nothing now: that comes again as a whole, and is marked again
+        // the receiver may have lost a partly durable frame, which is then resent whole and acknowledged again
         self.durable = self.durable.min(received);
         self.done = self.done.min(received);
         let whole = |sent: &&Sent| sent.last() <= received;
@@ -270,7 +272,7 @@ impl Outgoing {
         Ok(())
     }
 
-    /// The link is gone.
+    /// Records that the link has ended. No frames are polled until the next [`Self::handle_opened`].
     pub const fn handle_closed(&mut self) {
         self.is_open = false;
         self.written = 0;
@@ -305,18 +307,18 @@ impl Outgoing {
         })
     }
 
-    /// The link took so many bytes of the frames that were polled last.
+    /// Records that the link has accepted `bytes` of the frames that were polled last.
     pub const fn handle_written(&mut self, bytes: usize) {
-        // a peer that keeps nothing still takes later frames
+        // only the oldest frame counts, because a peer that commits nothing still accepts later frames
         if self.written == 1 {
             self.oldest_written_bytes += bytes as u64;
         }
     }
 
-    /// The receiver said how far it is.
+    /// Applies the receiver's ack, and frees the frames that are wholly durable.
     ///
     /// # Errors
-    /// When that cannot be: the link is to be closed.
+    /// When the ack is impossible. The link must then be closed.
     pub fn handle_ack(&mut self, ack: &CumulativeAck) -> Result<(), InvalidAck> {
         let CumulativeAck {
             done,
@@ -381,12 +383,12 @@ mod tests {
         assert_eq!(polled(&mut outgoing), [1, 3]);
         assert_eq!(push(&mut outgoing, 3), 4);
         assert_eq!(polled(&mut outgoing), [4]);
-        outgoing.handle_ack(&ack(3, 2)).expect("a mark");
+        outgoing.handle_ack(&ack(3, 2)).expect("a valid ack");
         outgoing.handle_closed();
         assert_eq!(polled(&mut outgoing), []);
         outgoing.handle_opened(3).expect("two frames were received");
         assert_eq!(polled(&mut outgoing), [4]);
-        outgoing.handle_ack(&ack(6, 6)).expect("a mark");
+        outgoing.handle_ack(&ack(6, 6)).expect("a valid ack");
         assert_eq!(
             (outgoing.bytes(), outgoing.floor(), outgoing.outstanding()),
             (0, 6, 0)
@@ -405,7 +407,7 @@ mod tests {
             assert_eq!(outgoing.progress() > before, is_progress);
         }
         let before = outgoing.progress();
-        outgoing.handle_ack(&ack(1, 1)).expect("a mark");
+        outgoing.handle_ack(&ack(1, 1)).expect("a valid ack");
         assert!(outgoing.progress() > before);
     }
 
@@ -416,12 +418,12 @@ mod tests {
         push(&mut outgoing, 1);
         outgoing.handle_opened(0).expect("nothing was received");
         polled(&mut outgoing);
-        outgoing.handle_ack(&ack(3, 2)).expect("a mark");
+        outgoing.handle_ack(&ack(3, 2)).expect("a valid ack");
         outgoing.handle_opened(2).expect("it has what it kept");
         assert_eq!(polled(&mut outgoing), [3]);
         assert_eq!(outgoing.outstanding(), 1);
-        outgoing.handle_ack(&ack(2, 2)).expect("a mark");
-        outgoing.handle_ack(&ack(3, 3)).expect("a mark");
+        outgoing.handle_ack(&ack(2, 2)).expect("a valid ack");
+        outgoing.handle_ack(&ack(3, 3)).expect("a valid ack");
     }
 
     #[test]
@@ -430,7 +432,7 @@ mod tests {
         push(&mut outgoing, 4);
         outgoing.handle_opened(0).expect("nothing was received");
         polled(&mut outgoing);
-        outgoing.handle_ack(&ack(2, 2)).expect("a mark");
+        outgoing.handle_ack(&ack(2, 2)).expect("a valid ack");
         assert_eq!(outgoing.floor(), 0);
         outgoing.handle_opened(2).expect("a part was received");
         assert_eq!(polled(&mut outgoing), [1]);
@@ -442,11 +444,11 @@ mod tests {
         push(&mut outgoing, 10);
         outgoing.handle_opened(0).expect("nothing was received");
         polled(&mut outgoing);
-        outgoing.handle_ack(&ack(10, 9)).expect("a mark");
+        outgoing.handle_ack(&ack(10, 9)).expect("a valid ack");
         outgoing.handle_opened(0).expect("its floor");
         assert_eq!(polled(&mut outgoing), [1]);
-        outgoing.handle_ack(&ack(0, 0)).expect("a mark");
-        outgoing.handle_ack(&ack(10, 10)).expect("a mark");
+        outgoing.handle_ack(&ack(0, 0)).expect("a valid ack");
+        outgoing.handle_ack(&ack(10, 10)).expect("a valid ack");
         assert_eq!(outgoing.bytes(), 0);
     }
 
@@ -457,11 +459,11 @@ mod tests {
         push(&mut outgoing, 1);
         outgoing.handle_opened(0).expect("nothing was received");
         polled(&mut outgoing);
-        outgoing.handle_ack(&ack(2, 0)).expect("a mark");
+        outgoing.handle_ack(&ack(2, 0)).expect("a valid ack");
         let full = outgoing.push(1, 0, Bytes::from_static(b"xx"));
         let (wanted, free) = (FRAME, 0);
         assert_eq!(full, Err(PushError::Full { wanted, free }));
-        outgoing.handle_ack(&ack(2, 1)).expect("a mark");
+        outgoing.handle_ack(&ack(2, 1)).expect("a valid ack");
         assert_eq!(push(&mut outgoing, 1), 3);
     }
 
@@ -483,7 +485,7 @@ mod tests {
         let frame = outgoing.poll_frame().expect("something to tell");
         assert_eq!((frame.first, frame.count, frame.applied), (1, 0, 5));
         assert_eq!(outgoing.poll_frame(), None);
-        // with the entries that come anyway
+        // a frame with entries reports the index too, so no empty frame follows
         outgoing
             .push(1, 6, Bytes::from_static(b"xx"))
             .expect("there is room");
@@ -509,7 +511,7 @@ mod tests {
         assert_eq!(invalid, Err(InvalidAck::Ahead { upto: 5, last: 4 }));
         let invalid = outgoing.handle_ack(&ack(3, 4));
         assert_eq!(invalid, Err(InvalidAck::Ahead { upto: 4, last: 3 }));
-        outgoing.handle_ack(&ack(4, 4)).expect("a mark");
+        outgoing.handle_ack(&ack(4, 4)).expect("a valid ack");
         assert_eq!(
             outgoing.handle_opened(3),
             Err(InvalidAck::Behind { upto: 3, before: 4 })

@@ -27,7 +27,7 @@ fn endpoint(identity: &Identity) -> Arc<Endpoint> {
     Arc::new(Endpoint::new(socket, identity).expect("an endpoint"))
 }
 
-/// Lets the next caller in; what he said.
+/// Admits the next caller, and returns its hello and its arrivals.
 async fn admit(endpoint: &Endpoint) -> Result<(Bytes, Arrivals), LinkError> {
     let caller = endpoint.accept().await.expect("it is open");
     let handshake = caller.handshake().await?;
@@ -35,7 +35,7 @@ async fn admit(endpoint: &Endpoint) -> Result<(Bytes, Arrivals), LinkError> {
     Ok((hello, handshake.admit(b"acceptor").await?))
 }
 
-/// A link from `dialer` to `acceptor`, and what comes over it.
+/// Establishes a link from `dialer` to `acceptor`, and returns both ends.
 async fn link(dialer: &Endpoint, acceptor: &Endpoint) -> (Link, Arrivals) {
     let address = acceptor.address().expect("it is bound");
     let (link, admitted) = tokio::join!(dialer.dial(address, b"dialer"), admit(acceptor));
@@ -72,7 +72,7 @@ fn both_ends_need_the_secret() {
                 "{admitted:?}"
             );
         }
-        // who accepts us, and shows what we do not know: it is we who refuse
+        // a peer that accepts our key but presents an unknown key is refused by us
         let tolerant = endpoint(&secrets(&[OTHER, SECRET]));
         for (dialer, acceptor) in [(&own, &tolerant), (&tolerant, &own)] {
             let address = acceptor.address().expect("it is bound");
@@ -100,7 +100,7 @@ fn a_secret_is_changed_node_by_node() {
         let both = endpoint(&secrets(&[SECRET, OTHER]));
         link(&old, &both).await;
         link(&both, &old).await;
-        // the new one signs now
+        // `both` now presents the key of the new secret
         both.set_identity(&secrets(&[OTHER, SECRET]));
         old.set_identity(&secrets(&[SECRET, OTHER]));
         link(&both, &old).await;
@@ -111,7 +111,7 @@ fn a_secret_is_changed_node_by_node() {
     });
 }
 
-/// An authority, and the identity of a certificate of it.
+/// An identity with a certificate from `issuer` that trusts `authority`.
 fn certified(
     issuer: &CertifiedIssuer<'_, KeyPair>,
     authority: &CertificateDer<'static>,
@@ -147,13 +147,13 @@ fn certificates_of_the_same_authority_serve_in_place_of_a_secret() {
         let first = endpoint(&certified(&ours, &our_root));
         let second = endpoint(&certified(&ours, &our_root));
         link(&first, &second).await;
-        // it trusts us, we do not trust it
+        // the stranger trusts our authority, but we do not trust the stranger's
         let stranger = endpoint(&certified(&theirs, &our_root));
         let address = first.address().expect("it is bound");
         let (link, admitted) = tokio::join!(stranger.dial(address, b"hello"), admit(&first));
         assert!(link.is_err());
         assert!(admitted.is_err());
-        // we would be trusted, and do not trust
+        // the same when we dial: a peer with a certificate from another authority
         let address = endpoint(&certified(&theirs, &their_root));
         let at = address.address().expect("it is bound");
         let (link, _) = tokio::join!(first.dial(at, b"hello"), admit(&address));
@@ -199,7 +199,8 @@ fn a_peer_gets_its_link_however_many_at_its_address_say_nothing() {
     use corqtt_quic::doubles::Socket;
 
     run(async {
-        // the acceptor, a peer, and a stranger that shows where he is (RFC 9000, section 8.1.2) and hears nothing then
+        // the acceptor, a peer, and a stranger that validates its address (RFC 9000, section 8.1.2) and then receives
+        // nothing
         let ports = [1, 2, 3];
         let sockets = Arc::new(OnceLock::<[Arc<Socket>; 3]>::new());
         let socket = |from: u16| {
@@ -252,7 +253,7 @@ fn a_peer_gets_its_link_however_many_at_its_address_say_nothing() {
 fn a_link_to_a_former_process_ends_with_the_next_packet() {
     let (address_sender, address) = std::sync::mpsc::channel();
     let (stop, stopped) = tokio::sync::oneshot::channel();
-    // it has a runtime of its own, and ends without a word, as a process does
+    // the previous process has its own runtime, and ends without closing its links
     let former = std::thread::spawn(move || {
         runtime().block_on(async {
             let acceptor = endpoint(&secrets(&[SECRET]));
@@ -308,7 +309,7 @@ async fn stream(arrivals: &Arrivals) -> Opening {
     }
 }
 
-/// The far end of a stream.
+/// The receiving end of a stream.
 #[derive(Default)]
 struct Receiver {
     incoming: Incoming,
@@ -317,7 +318,7 @@ struct Receiver {
 }
 
 impl Receiver {
-    /// Takes so many frames, or all until `end` entries are there; keeps all but the last three entries.
+    /// Reads `frames` frames, or until entry `end` has arrived. Reports all but the last three entries as durable.
     async fn take(&mut self, arrivals: &Arrivals, frames: usize, end: u64) {
         let opening = stream(arrivals).await;
         assert_eq!(opening.header(), b"stream 1");
@@ -361,7 +362,7 @@ fn every_entry_arrives_once_and_in_order_however_often_the_link_breaks() {
         let mut expected = Vec::new();
         for round in 0..20u8 {
             for n in 0..50u8 {
-                // small ones and large ones
+                // a mix of small and large bodies
                 let body = vec![round ^ n; if n % 16 == 0 { 70_000 } else { usize::from(n) }];
                 expected.extend_from_slice(&body);
                 stream.push(1, 0, body.into()).expect("there is room");
@@ -382,7 +383,7 @@ fn every_entry_arrives_once_and_in_order_however_often_the_link_breaks() {
     });
 }
 
-/// Carries a stream until the other part of a test is done.
+/// Carries a stream while another future runs, and returns that future's output.
 async fn beside<T>(
     link: &Link,
     stream: &Stream,
@@ -418,7 +419,7 @@ fn marks_and_verdicts_come_back_and_make_room() {
             let seen = async {
                 let mut verdicts = Vec::new();
                 loop {
-                    let ack = acks.recv().await.expect("a mark");
+                    let ack = acks.recv().await.expect("an ack");
                     verdicts.extend(ack.verdicts);
                     if ack.kept == 3 {
                         break verdicts;
@@ -451,7 +452,7 @@ fn a_verdict_whose_mark_was_lost_with_its_link_comes_with_the_next_one() {
                 incoming
                     .handle_frame(&frame.expect("a frame"))
                     .expect("in order");
-                // nobody writes it
+                // the ack with this verdict is never written to the link
                 incoming.finish(2, 2, &[(2, 0x97)]);
             };
             beside(&link, &outgoing, |_| (), receiving).await;
@@ -467,7 +468,7 @@ fn a_verdict_whose_mark_was_lost_with_its_link_comes_with_the_next_one() {
             let writer = accepted.expect("the link is there").writer;
             tokio::select! {
                 error = writer.run() => panic!("{error}"),
-                ack = acks.recv() => ack.expect("a mark"),
+                ack = acks.recv() => ack.expect("an ack"),
             }
         };
         let ack = beside(&link, &outgoing, on_ack, receiving).await;
@@ -479,7 +480,7 @@ fn a_verdict_whose_mark_was_lost_with_its_link_comes_with_the_next_one() {
 #[test]
 fn a_request_is_answered_while_no_shards_stream_is_read() {
     const SHARDS: u64 = 64;
-    /// Of a stream (bytes).
+    /// The flow-control window of one stream, in bytes.
     const WINDOW: u64 = 2 << 20;
     run(async {
         let (dialer, acceptor) = (endpoint(&secrets(&[SECRET])), endpoint(&secrets(&[SECRET])));
@@ -547,7 +548,7 @@ fn a_request_that_is_given_up_is_not_taken_for_a_whole_one() {
     run(async {
         let (dialer, acceptor) = (endpoint(&secrets(&[SECRET])), endpoint(&secrets(&[SECRET])));
         let (link, arrivals) = link(&dialer, &acceptor).await;
-        // more than the windows hold: it cannot have been sent as a whole
+        // larger than the flow-control windows, so the request is still incomplete when it is cancelled
         let body = vec![7; 24 << 20];
         let begun = async {
             let begun = arrivals.next().await.expect("a request");
@@ -559,7 +560,7 @@ fn a_request_that_is_given_up_is_not_taken_for_a_whole_one() {
             begun = begun => begun,
         };
         assert!(matches!(begun.read().await, Err(LinkError::Ended)));
-        // nor is an answer that never comes an empty one
+        // a request that is dropped unanswered is an error, not an empty answer
         let unanswered = async {
             let begun = arrivals.next().await.expect("a request");
             drop(begun.read().await.expect("it is whole"));
