@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use corqtt_codec::TopicFilter;
 use corqtt_port::bridge::Rules;
-use rskafka::client::partition::Compression;
-use rskafka::client::{Credentials, SaslConfig};
+use kafka_protocol::records::Compression;
 
 use super::routes::{KeyTemplate, Route, Routes, Value};
 use crate::settings::side_file::{self, Block, Field};
@@ -62,21 +61,12 @@ pub(super) struct KafkaOptions {
     pub(super) sasl: Option<Sasl>,
 }
 
-type Mechanism = fn(Credentials) -> SaslConfig;
-
-/// A login. rskafka's own type would show the password in `Debug`.
 #[derive(Debug)]
 pub(super) struct Sasl {
-    mechanism: Mechanism,
-    username: String,
-    password: Secret,
-}
-
-impl Sasl {
-    pub(super) fn config(&self) -> SaslConfig {
-        let password = self.password.expose().to_owned();
-        (self.mechanism)(Credentials::new(self.username.clone(), password))
-    }
+    /// As Kafka names it.
+    pub(super) mechanism: &'static str,
+    pub(super) username: String,
+    pub(super) password: Secret,
 }
 
 #[derive(Debug)]
@@ -131,7 +121,7 @@ impl Config {
         ];
         let balancer = choice(&options.take("balancer"), &balancers);
         let acks_wait = !options.take("async").bool().unwrap_or(false);
-        // rskafka always waits for all in-sync replicas, which satisfies each of these
+        // the bridge always waits for all in-sync replicas, which satisfies each of these
         let _ = options.take("required-acks").number(-1..=1);
         let mut rules = root.take("rules").block();
         let routes = root.take("routes").items().into_iter();
@@ -173,7 +163,7 @@ fn kafka(options: &mut Block<'_>) -> KafkaOptions {
     }
     let brokers = brokers.iter().map(|item| item.parse("HOST:PORT", broker));
     let codecs = [
-        ("0", Compression::NoCompression),
+        ("0", Compression::None),
         ("1", Compression::Gzip),
         ("2", Compression::Snappy),
         ("3", Compression::Lz4),
@@ -183,7 +173,7 @@ fn kafka(options: &mut Block<'_>) -> KafkaOptions {
     let timeout = timeout.duration(WRITE_TIMEOUT_MAX_SECS);
     KafkaOptions {
         brokers: brokers.flatten().collect(),
-        compression: choice(&options.take("compression"), &codecs).unwrap_or_default(),
+        compression: choice(&options.take("compression"), &codecs).unwrap_or(Compression::None),
         timeout: timeout
             .filter(|timeout| !timeout.is_zero())
             .unwrap_or(DEFAULT_WRITE_TIMEOUT),
@@ -214,10 +204,10 @@ fn client_tls(block: &mut Block<'_>) -> Option<Arc<rustls::ClientConfig>> {
 }
 
 fn sasl(block: &mut Block<'_>) -> Option<Sasl> {
-    let mechanisms: [(&str, Mechanism); 3] = [
-        ("plain", SaslConfig::Plain),
-        ("scram-sha-256", SaslConfig::ScramSha256),
-        ("scram-sha-512", SaslConfig::ScramSha512),
+    let mechanisms = [
+        ("plain", "PLAIN"),
+        ("scram-sha-256", "SCRAM-SHA-256"),
+        ("scram-sha-512", "SCRAM-SHA-512"),
     ];
     let mechanism = choice(&block.take("mechanism").required(), &mechanisms);
     let username = block.take("username").required().text();
@@ -324,7 +314,7 @@ mod tests {
         let config = with("write-timeout: 0", "").expect("valid");
         assert_eq!(config.kafka.brokers, ["k1:9093", "k2:9092"]);
         assert_eq!(config.kafka.timeout, Duration::from_secs(10));
-        assert_eq!(config.kafka.compression, Compression::NoCompression);
+        assert_eq!(config.kafka.compression, Compression::None);
         assert_eq!(config.balancer, Balancer::LeastBytes);
         assert!(config.acks_wait && config.keeps_order && !config.has_extra_fields);
         assert_eq!(config.buffer.directory, Path::new("data/n1/bridge"));

@@ -6,7 +6,9 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use super::config::Config;
+use super::kafka::Failure;
 use super::metrics::{Cause, Metrics};
+use super::reserve::Reserve;
 
 /// The time between two lines about something that goes on happening.
 const REPEAT_AFTER: Duration = Duration::from_secs(60);
@@ -29,7 +31,8 @@ impl Throttle {
 enum State {
     Starting,
     Up,
-    Failing(Cause),
+    /// With the advice that was logged.
+    Failing(Cause, &'static str),
 }
 
 /// The state of every producer. Producers that fail for the same reason share a line.
@@ -37,66 +40,103 @@ enum State {
 pub(super) struct Health {
     config: Arc<Config>,
     metrics: Arc<Metrics>,
+    reserve: Arc<Reserve>,
     /// By queue.
     states: Vec<State>,
     rejections: Throttle,
+    restamps: Throttle,
+    quotas: Throttle,
 }
 
 impl Health {
-    pub(super) fn new(config: Arc<Config>, metrics: Arc<Metrics>, queues: usize) -> Self {
+    pub(super) fn new(
+        config: Arc<Config>,
+        metrics: Arc<Metrics>,
+        reserve: Arc<Reserve>,
+        queues: usize,
+    ) -> Self {
         Self {
             config,
             metrics,
+            reserve,
             states: vec![State::Starting; queues],
             rejections: Throttle::default(),
+            restamps: Throttle::default(),
+            quotas: Throttle::default(),
         }
     }
 
     /// Kafka answered the producer of `queue`.
     pub(super) fn succeeded(&mut self, queue: usize) {
-        let before = std::mem::replace(&mut self.states[queue], State::Up);
-        if before != State::Up && self.states.iter().all(|state| *state == State::Up) {
-            self.metrics.is_up.store(true, Relaxed);
+        if self.states[queue] == State::Up {
+            return;
+        }
+        self.set(queue, State::Up);
+        if self.metrics.is_up() {
             log::info!(brokers = self.config.kafka.brokers.join(","); "the bridge is connected to Kafka");
         }
     }
 
-    /// The producer of `queue` cannot reach `topic`.
-    pub(super) fn failed(&mut self, queue: usize, topic: &str, cause: Cause, error: &str) {
-        self.metrics.count_error(cause);
-        self.metrics.is_up.store(false, Relaxed);
-        let state = State::Failing(cause);
+    /// The producer of `queue` cannot write to `topic`.
+    pub(super) fn failed(&mut self, queue: usize, topic: &str, failure: &Failure) {
+        let (cause, error, advice) = (failure.cause, failure.error.as_str(), failure.advice);
+        let state = State::Failing(cause, advice);
         let is_known = match cause {
-            Cause::MissingTopic => self.states[queue] == state,
-            _ => self.states.contains(&state),
+            Cause::Connection | Cause::Authentication => self.states.contains(&state),
+            _ => self.states[queue] == state,
         };
-        self.states[queue] = state;
+        self.set(queue, state);
+        self.metrics.count_error(cause);
         if is_known {
             return;
         }
         let brokers = self.config.kafka.brokers.join(",");
         match cause {
             Cause::Connection => {
-                log::warn!(brokers = brokers, error = error; "cannot reach Kafka, retrying; records wait in the bridge's buffer");
+                log::warn!(brokers = brokers, error = error; "cannot reach Kafka, retrying; records wait in the bridge's buffer; {advice}");
             }
             Cause::Authentication => {
-                log::error!(brokers = brokers, error = error; "Kafka refuses the bridge's SASL authentication, retrying; check mechanism, username and password in kafka-options.sasl");
+                log::error!(brokers = brokers, error = error; "Kafka refuses the bridge's SASL authentication, retrying; {advice}");
+            }
+            Cause::Authorization => {
+                log::error!(topic = topic, error = error; "Kafka does not let the bridge write the topic, retrying; its records wait in the bridge's buffer; {advice}");
             }
             Cause::MissingTopic => {
-                log::error!(topic = topic; "the Kafka topic does not exist and is not created automatically; create it, its records wait in the bridge's buffer");
+                log::error!(topic = topic; "the Kafka topic does not exist and is not created automatically; {advice}, its records wait in the bridge's buffer");
             }
-            Cause::Kafka | Cause::Disk => {
-                log::warn!(topic = topic, error = error; "Kafka cannot take records now, retrying; they wait in the bridge's buffer");
+            Cause::Kafka | Cause::Quota | Cause::Disk => {
+                log::warn!(topic = topic, error = error; "Kafka cannot take records now, retrying; they wait in the bridge's buffer; {advice}");
             }
         }
     }
 
-    /// Kafka refused so many records for good.
-    pub(super) fn rejected(&mut self, topic: &str, error: &str, records: usize) {
-        let records = records as u64;
-        let total = self.metrics.rejected.fetch_add(records, Relaxed) + records;
+    /// Kafka refused one record for good.
+    pub(super) fn rejected(&mut self, topic: &str, error: &str) {
+        let total = self.metrics.rejected.fetch_add(1, Relaxed) + 1;
         if self.rejections.is_due() {
-            log::error!(topic = topic, error = error, total = total; "Kafka rejects records, which are dropped; check the topic's ACL and max.message.bytes");
+            log::error!(topic = topic, error = error, total = total; "Kafka rejects records as too large or invalid, and they are dropped; check max.message.bytes, segment.bytes and socket.request.max.bytes");
         }
+    }
+
+    pub(super) fn restamped(&mut self, topic: &str, error: &str) {
+        if self.restamps.is_due() {
+            log::warn!(topic = topic, error = error; "Kafka refuses the timestamps of records, which get the time of sending instead; check the topic's message.timestamp limits");
+        }
+    }
+
+    /// Kafka holds the next request back. Records still flow, so the bridge stays up.
+    pub(super) fn throttled(&mut self, topic: &str, pause: Duration) {
+        self.metrics.count_error(Cause::Quota);
+        if self.quotas.is_due() {
+            log::warn!(topic = topic, pause:? = pause; "Kafka throttles the bridge; records wait in the bridge's buffer; raise producer_byte_rate or request_percentage for the bridge's user or the client id corqtt");
+        }
+    }
+
+    fn set(&mut self, queue: usize, state: State) {
+        self.states[queue] = state;
+        let mut are_up = self.states.iter().map(|state| *state == State::Up);
+        self.reserve.update(are_up.clone());
+        let is_up = are_up.all(|is_up| is_up);
+        self.metrics.is_up.store(is_up, Relaxed);
     }
 }

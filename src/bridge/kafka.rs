@@ -1,180 +1,167 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A producer's connections to Kafka: rskafka, with timeouts, and with its errors sorted by what to do next.
-//!
-//! rskafka's own retries are switched off, because they hide the cause of a failure and hold on to records that a
-//! full buffer drops. After a failure the producer disconnects, and the next attempt finds the leaders anew.
+//! A producer's view of the Kafka cluster: which brokers it has, and which of them leads each partition.
 
-use std::collections::HashMap;
+mod api;
+mod connection;
+mod failure;
+mod leader;
+mod limit;
+mod request;
+mod sasl;
+
+use std::collections::{BTreeMap, HashMap};
 use std::time::Duration;
 
-use rskafka::BackoffConfig;
-use rskafka::client::error::{Error, ProtocolError};
-use rskafka::client::partition::{PartitionClient, UnknownTopicHandling};
-use rskafka::client::{Client, ClientBuilder};
-use rskafka::record::Record;
-use tokio::sync::OnceCell;
+use kafka_protocol::ResponseError;
+use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
+use kafka_protocol::messages::{MetadataRequest, MetadataResponse, TopicName};
 use tokio::time::Instant;
 
 use super::config::KafkaOptions;
 use super::metrics::Cause;
+use connection::Connection;
+pub(super) use failure::Failure;
+pub(super) use leader::{Leader, Outcome};
+pub(super) use request::{Fit, Request};
 
-/// A topic's partitions are counted again after this long.
+/// A topic's partitions and leaders are looked up again after this long.
 pub(super) const METADATA_AGE_MAX: Duration = Duration::from_secs(10);
-/// Kafka's default `socket.request.max.bytes`, less room for framing. Kafka answers a larger request by closing the
-/// connection, which would look like a failure that passes.
-const RECORD_BYTES_MAX: usize = 99 << 20;
 
-/// Why a request failed.
-#[derive(Debug)]
-pub(super) enum Failure {
-    /// The same request may succeed later.
-    Transient(Cause, String),
-    /// Kafka will never take this batch, but may take a part of it.
-    Batch(String),
-    /// Kafka takes nothing for this topic.
-    Topic(String),
-}
+/// Kafka's `node.id`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct BrokerId(i32);
 
 #[derive(Debug)]
 pub(super) struct Kafka<'a> {
     options: &'a KafkaOptions,
-    client: Option<Client>,
+    /// For metadata only, so that a produce quota does not delay it.
+    contact: Option<Connection>,
+    /// Counts the contacts that failed, so that the next connection starts with another broker.
+    contact_turn: usize,
+    brokers: BTreeMap<BrokerId, Leader<'a>>,
     topics: HashMap<&'a str, Topic>,
 }
 
 #[derive(Debug)]
 struct Topic {
-    /// A connection to the leader of each partition, made when it is first needed.
-    partitions: Vec<OnceCell<PartitionClient>>,
-    counted_at: Instant,
+    leaders: Vec<BrokerId>,
+    found_at: Instant,
 }
 
 impl<'a> Kafka<'a> {
     pub(super) fn new(options: &'a KafkaOptions) -> Self {
         Self {
             options,
-            client: None,
+            contact: None,
+            contact_turn: 0,
+            brokers: BTreeMap::new(),
             topics: HashMap::new(),
         }
     }
 
-    pub(super) fn disconnect(&mut self) {
-        self.client = None;
+    /// The leader of each partition of `topic`; there is at least one partition. A partition without a leader has an
+    /// id that [`Self::brokers`] lacks. Has a missing topic created if Kafka allows that.
+    pub(super) async fn leaders(&mut self, topic: &'a str) -> Result<Vec<BrokerId>, Failure> {
+        if let Some(known) = self.topics.get(topic)
+            && known.found_at.elapsed() < METADATA_AGE_MAX
+        {
+            return Ok(known.leaders.clone());
+        }
+        let mut found = leaders_in(&self.metadata(topic, true).await?);
+        if found == Err(ResponseError::TopicAuthorizationFailed) {
+            // that is also the answer for a missing topic that the bridge may write but not create
+            found = leaders_in(&self.metadata(topic, false).await?);
+        }
+        let leaders = found.map_err(|code| Failure::of_code(code, None))?;
+        let known = Topic {
+            leaders: leaders.clone(),
+            found_at: Instant::now(),
+        };
+        self.topics.insert(topic, known);
+        Ok(leaders)
+    }
+
+    pub(super) fn brokers(&mut self) -> impl Iterator<Item = (&BrokerId, &mut Leader<'a>)> {
+        self.brokers.iter_mut()
+    }
+
+    /// Makes the next attempt look the leaders up again.
+    pub(super) fn forget_leaders(&mut self) {
         self.topics.clear();
     }
 
-    /// The number of partitions of `topic`, which is above 0. Connects if need be, and has a missing topic created if
-    /// Kafka allows that.
-    pub(super) async fn partitions(&mut self, topic: &'a str) -> Result<usize, Failure> {
-        if let Some(known) = self.topics.get(topic)
-            && known.counted_at.elapsed() < METADATA_AGE_MAX
-        {
-            return Ok(known.partitions.len());
-        }
-        let timeout = self.options.timeout;
-        let client = match &mut self.client {
-            Some(client) => client,
-            none => none.insert(within(timeout, builder(self.options).build()).await?),
+    /// What has silently ended one connection has often ended the others, and each would cost a timeout.
+    pub(super) fn disconnect(&mut self) {
+        self.contact = None;
+        self.brokers.values_mut().for_each(Leader::disconnect);
+    }
+
+    async fn metadata(&mut self, topic: &str, creates: bool) -> Result<MetadataResponse, Failure> {
+        let topic = MetadataRequestTopic::default().with_name(Some(topic_name(topic)));
+        let request = MetadataRequest::default()
+            .with_topics(Some(vec![topic]))
+            .with_allow_auto_topic_creation(creates);
+        let mut contact = match Connection::reuse(self.contact.take()).await {
+            Some(contact) => contact,
+            None => self.connect().await?,
         };
-        let listed = within(timeout, client.list_topics()).await?;
-        let listed = listed.iter().find(|listed| listed.name == topic);
-        let count = listed.map_or(0, |listed| listed.partitions.len());
-        if count == 0 {
-            // asking for it by name creates it, or tells why it is not listed
-            let first = client.partition_client(topic, 0, UnknownTopicHandling::Error);
-            within(timeout, first).await?;
-            let text = "the topic is being created".to_owned();
-            return Err(Failure::Transient(Cause::MissingTopic, text));
-        }
-        let known = self.topics.remove(topic);
-        let mut partitions = known.map_or_else(Vec::new, |known| known.partitions);
-        partitions.resize_with(count, OnceCell::new);
-        let counted_at = Instant::now();
-        let known = Topic {
-            partitions,
-            counted_at,
-        };
-        self.topics.insert(topic, known);
-        Ok(count)
-    }
+        let response = contact.call(&request).await;
+        let response = response.inspect_err(|_| self.contact_turn += 1)?;
+        contact.throttle(response.throttle_time_ms);
+        self.contact = Some(contact);
 
-    /// Sends one batch and waits until all in-sync replicas have it. [`Self::partitions`] must have counted
-    /// `partition` since the last [`Self::disconnect`].
-    pub(super) async fn produce(
-        &self,
-        topic: &str,
-        partition: usize,
-        records: Vec<Record>,
-    ) -> Result<(), Failure> {
-        let is_huge = |record: &Record| record.approximate_size() > RECORD_BYTES_MAX;
-        if records.iter().any(is_huge) {
-            return Err(Failure::Batch("the record is above 99 MiB".to_owned()));
-        }
-        let client = self.client.as_ref().expect("counting partitions connects");
-        let connect =
-            || client.partition_client(topic, partition as i32, UnknownTopicHandling::Error);
-        let leader = self.topics[topic].partitions[partition].get_or_try_init(connect);
-        let leader = within(self.options.timeout, leader).await?;
-        let request = leader.produce(records, self.options.compression);
-        within(self.options.timeout, request).await.map(drop)
-    }
-}
-
-fn builder(options: &KafkaOptions) -> ClientBuilder {
-    let no_retries = BackoffConfig {
-        deadline: Some(Duration::ZERO),
-        ..BackoffConfig::default()
-    };
-    let mut builder = ClientBuilder::new(options.brokers.clone())
-        .client_id("corqtt")
-        .backoff_config(no_retries);
-    if let Some(tls) = &options.tls {
-        builder = builder.tls_config(tls.clone());
-    }
-    if let Some(sasl) = &options.sasl {
-        builder = builder.sasl_config(sasl.config());
-    }
-    builder
-}
-
-async fn within<T>(
-    timeout: Duration,
-    request: impl Future<Output = Result<T, Error>>,
-) -> Result<T, Failure> {
-    match tokio::time::timeout(timeout, request).await {
-        Ok(answer) => answer.map_err(|error| Failure::from(&error)),
-        Err(_) => {
-            let text = format!("no answer within write-timeout ({timeout:?})");
-            Err(Failure::Transient(Cause::Connection, text))
-        }
-    }
-}
-
-impl From<&Error> for Failure {
-    fn from(error: &Error) -> Self {
-        use ProtocolError as Code;
-        if let Error::ServerError { protocol_error, .. } = error {
-            let text = protocol_error.to_string();
-            return match protocol_error {
-                Code::MessageTooLarge
-                | Code::RecordListTooLarge
-                | Code::InvalidRecord
-                | Code::InvalidTimestamp => Self::Batch(text),
-                Code::TopicAuthorizationFailed | Code::InvalidTopicException => Self::Topic(text),
-                Code::UnknownTopicOrPartition => Self::Transient(Cause::MissingTopic, text),
-                _ => Self::Transient(Cause::Kafka, text),
+        let mut before = std::mem::take(&mut self.brokers);
+        for broker in &response.brokers {
+            let (id, host, port) = (BrokerId(broker.node_id.0), &broker.host, broker.port);
+            let address = match host.contains(':') {
+                true => format!("[{host}]:{port}"),
+                false => format!("{host}:{port}"),
             };
+            let known = before.remove(&id).filter(|old| old.address() == address);
+            let leader = known.unwrap_or_else(|| Leader::new(self.options, address));
+            self.brokers.insert(id, leader);
         }
-        // rskafka keeps the errors that it would have retried as text only, behind words about its retries
-        let text = error.to_string();
-        let text = text.rsplit("Source: ").next().unwrap_or_default();
-        let cause = if text.contains("Sasl handshake failed") && !text.contains("Request error") {
-            Cause::Authentication
-        } else if text.starts_with("Server error") {
-            Cause::Kafka
-        } else {
-            Cause::Connection
-        };
-        Self::Transient(cause, text.to_owned())
+        Ok(response)
     }
+
+    /// Tries each broker once: those of the settings, and the others that Kafka has named.
+    async fn connect(&mut self) -> Result<Connection, Failure> {
+        let mut addresses: Vec<_> = self.options.brokers.iter().map(String::as_str).collect();
+        let named = self.brokers.values().map(Leader::address);
+        addresses.extend(named.filter(|name| self.options.brokers.iter().all(|own| own != name)));
+        let mut failures = Vec::new();
+        for _ in 0..addresses.len() {
+            let address = addresses[self.contact_turn % addresses.len()];
+            match sasl::connect(self.options, address).await {
+                Ok(connection) => return Ok(connection),
+                Err(failure) => failures.push(failure),
+            }
+            self.contact_turn += 1;
+        }
+        // a refused login says more than a broker that is down
+        let failures = failures.into_iter();
+        let telling = failures.min_by_key(|failure| failure.cause == Cause::Connection);
+        Err(telling.expect("the settings name a broker"))
+    }
+}
+
+/// The leaders in the metadata of one topic.
+fn leaders_in(response: &MetadataResponse) -> Result<Vec<BrokerId>, ResponseError> {
+    let missing = ResponseError::UnknownTopicOrPartition;
+    let topic = response.topics.first().ok_or(missing)?;
+    if let Some(code) = ResponseError::try_from_code(topic.error_code) {
+        return Err(code);
+    }
+    let mut partitions: Vec<_> = topic.partitions.iter().collect();
+    partitions.sort_by_key(|partition| partition.partition_index);
+    let leaders = partitions.iter().map(|each| BrokerId(each.leader_id.0));
+    let leaders: Vec<_> = leaders.collect();
+    match leaders.is_empty() {
+        true => Err(missing),
+        false => Ok(leaders),
+    }
+}
+
+fn topic_name(topic: &str) -> TopicName {
+    TopicName(topic.to_owned().into())
 }

@@ -14,18 +14,23 @@ pub(super) enum Cause {
     /// No connection, or no answer in time.
     Connection,
     Authentication,
+    Authorization,
     MissingTopic,
     /// Kafka answered with an error that may pass.
     Kafka,
+    /// Kafka held the next request back.
+    Quota,
     Disk,
 }
 
 /// The labels of [`Cause`], in its order.
-const CAUSES: [&str; 5] = [
+const CAUSES: [&str; 7] = [
     "connection",
     "authentication",
+    "authorization",
     "missing_topic",
     "kafka",
+    "quota",
     "disk",
 ];
 
@@ -80,14 +85,14 @@ impl Metrics {
             oldest_ms => wall_ms().saturating_sub(oldest_ms),
         };
         [
-            ("corqtt_bridge_up", "1 while the bridge reaches all of its Kafka topics", self.is_up.load(Relaxed).into()),
+            ("corqtt_bridge_up", "1 while Kafka takes records for all topics of the bridge", self.is_up.load(Relaxed).into()),
             ("corqtt_bridge_buffer_bytes", "bytes of records that wait for Kafka", self.backlog.total_bytes()),
             ("corqtt_bridge_buffer_disk_bytes", "the part of these bytes that is on disk", self.disk_bytes.load(Relaxed)),
             ("corqtt_bridge_buffer_age_seconds", "age of the oldest record that waits for Kafka", age_ms / 1000),
         ]
     }
 
-    /// Whether the bridge reaches all of its Kafka topics.
+    /// Whether Kafka takes records for all topics of the bridge.
     pub(crate) fn is_up(&self) -> bool {
         self.is_up.load(Relaxed)
     }

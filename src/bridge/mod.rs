@@ -22,7 +22,9 @@ mod partitioner;
 mod producer;
 mod queue;
 mod record;
+mod reserve;
 mod routes;
+mod sender;
 
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
@@ -37,6 +39,7 @@ use buffer::{Buffer, Input};
 pub(crate) use config::Config;
 use config::Full;
 pub(crate) use metrics::Metrics;
+use reserve::Reserve;
 
 /// Sending ends this long before the deadline of a stop, to leave time for the buffer's last commit.
 const LAST_COMMIT: Duration = Duration::from_secs(1);
@@ -64,6 +67,7 @@ impl Bridge {
         let refuses_above = (config.buffer.full == Full::Refuse).then(|| config.capacity_bytes());
         let backlog = Arc::new(Backlog::new(refuses_above));
         let metrics = Arc::new(Metrics::new(backlog.clone()));
+        let reserve = Arc::new(Reserve::new(config.clone(), backlog.clone()));
         let (to_buffer, inbox) = lane::blocking();
         let (stopping, is_stopping) = watch::channel(false);
         let (ending, ended) = mpsc::channel();
@@ -72,6 +76,7 @@ impl Bridge {
         let producers = producer::Parts {
             config: config.clone(),
             metrics: metrics.clone(),
+            reserve: reserve.clone(),
             buffer: to_buffer.clone(),
             is_stopping,
         };
@@ -84,13 +89,17 @@ impl Bridge {
         thread.spawn(run).context("no thread for the bridge")?;
 
         for (shard, inbox) in shards.iter().enumerate() {
-            let buffer = to_buffer.clone();
+            let (buffer, reserve) = (to_buffer.clone(), reserve.clone());
             inbox.push(ToShard::Bridge(FromBridge::Attach(Box::new(Port {
                 topics: config.topics.clone(),
                 filters: config.filters.clone(),
                 acks_wait: config.acks_wait,
                 backlog: backlog.clone(),
-                sink: Box::new(ShardSink { shard, buffer }),
+                sink: Box::new(ShardSink {
+                    shard,
+                    buffer,
+                    reserve,
+                }),
             }))));
         }
         Ok(Self {
@@ -121,11 +130,16 @@ impl Bridge {
 struct ShardSink {
     shard: usize,
     buffer: Sender<Input>,
+    reserve: Arc<Reserve>,
 }
 
 impl Sink for ShardSink {
     fn push(&self, batch: Batch) {
         let shard = self.shard;
         self.buffer.push(Input::Batch { shard, batch });
+    }
+
+    fn admits(&self, topic: Option<&str>, bytes: usize) -> bool {
+        self.reserve.admits(topic, bytes)
     }
 }

@@ -29,7 +29,7 @@ impl Partitioner {
             (Balancer::Fnv, _) | (_, true) => fnv,
             (Balancer::RoundRobin, false) => return self.next_in_turn(count),
             (Balancer::LeastBytes, false) => {
-                let bytes = record::record(entry, route, config).approximate_size();
+                let bytes = record::record(entry, route, config).bytes();
                 return self.least_loaded(bytes as u64, count);
             }
         };

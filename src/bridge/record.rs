@@ -1,15 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! An entry as a Kafka record, in comqtt's format.
 
-use std::collections::BTreeMap;
 use std::io::Write as _;
 
 use base64::display::Base64Display;
 use base64::engine::general_purpose::STANDARD;
 use corqtt_codec::PublishProperties;
 use corqtt_port::bridge::{Action, Entry, Publish};
-use rskafka::chrono::DateTime;
-use rskafka::record::Record;
 use serde::{Serialize, Serializer};
 
 use super::config::Config;
@@ -18,19 +15,37 @@ use super::routes::{Route, Value};
 /// Room for the names and numbers of a publish's JSON.
 const JSON_FRAME_BYTES: usize = 128;
 
+#[derive(Debug)]
+pub(super) struct Record {
+    pub(super) key: Vec<u8>,
+    pub(super) value: Vec<u8>,
+    pub(super) headers: Vec<(&'static str, Vec<u8>)>,
+    /// Calendar time.
+    pub(super) timestamp_ms: u64,
+}
+
+impl Record {
+    /// The size of key, value and headers.
+    pub(super) fn bytes(&self) -> usize {
+        let headers = self.headers.iter();
+        let header_bytes: usize = headers.map(|(name, value)| name.len() + value.len()).sum();
+        self.key.len() + self.value.len() + header_bytes
+    }
+}
+
 /// The record of `entry`, which takes `route`.
 pub(super) fn record(entry: &Entry<'_>, route: Option<&Route>, config: &Config) -> Record {
     let (value, headers) = match (&entry.action, route) {
         (Action::Publish(publish), Some(route)) if route.value == Value::Raw => {
             (publish.payload.to_vec(), headers(entry, publish))
         }
-        _ => (json(entry, config), BTreeMap::new()),
+        _ => (json(entry, config), Vec::new()),
     };
     Record {
-        key: Some(key(entry, route)),
-        value: Some(value),
+        key: key(entry, route),
+        value,
         headers,
-        timestamp: DateTime::from_timestamp_millis(entry.at_ms.cast_signed()).unwrap_or_default(),
+        timestamp_ms: entry.at_ms,
     }
 }
 
@@ -55,16 +70,16 @@ pub(super) fn key(entry: &Entry<'_>, route: Option<&Route>) -> Vec<u8> {
     key
 }
 
-fn headers(entry: &Entry<'_>, publish: &Publish<'_>) -> BTreeMap<String, Vec<u8>> {
+fn headers(entry: &Entry<'_>, publish: &Publish<'_>) -> Vec<(&'static str, Vec<u8>)> {
     let (qos, retain) = (publish.qos.to_string(), publish.retain.to_string());
     let headers = [
-        ("topic", publish.topic),
         ("clientid", entry.client_id),
-        ("username", entry.username),
         ("qos", &qos),
         ("retain", &retain),
+        ("topic", publish.topic),
+        ("username", entry.username),
     ];
-    let owned = headers.map(|(name, value)| (name.to_owned(), value.into()));
+    let owned = headers.map(|(name, value)| (name, value.into()));
     owned.into()
 }
 

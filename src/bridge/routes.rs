@@ -56,9 +56,14 @@ impl Routes {
         let Action::Publish(publish) = &entry.action else {
             return None;
         };
-        self.routes.iter().find(|route| {
-            TopicFilter::trusted(&route.filter).matches(TopicName::trusted(publish.topic))
-        })
+        self.find_for(publish.topic)
+    }
+
+    /// The first route that matches a valid MQTT topic name.
+    #[inline]
+    pub(super) fn find_for(&self, topic: &str) -> Option<&Route> {
+        let mut routes = self.routes.iter();
+        routes.find(|route| TopicFilter::trusted(&route.filter).matches(TopicName::trusted(topic)))
     }
 }
 

@@ -112,8 +112,6 @@ fn logger(
         .filter_level(settings.level.filter().min(LevelFilter::Warn))
         // and what libraries tell of their inner life is not for an operator
         .filter_module(OWN, settings.level.filter())
-        // rskafka warns of every failed attempt; the bridge reports an outage once
-        .filter_module("rskafka", LevelFilter::Off)
         // these log each failed heartbeat, without node names; the cluster logs each change once
         .filter_module("openraft", LevelFilter::Off)
         .filter_module("memberlist", LevelFilter::Off)

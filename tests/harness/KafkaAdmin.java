@@ -2,6 +2,7 @@
 
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
+import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -16,6 +17,8 @@ import org.apache.kafka.common.acl.AccessControlEntry;
 import org.apache.kafka.common.acl.AclBinding;
 import org.apache.kafka.common.acl.AclOperation;
 import org.apache.kafka.common.acl.AclPermissionType;
+import org.apache.kafka.common.quota.ClientQuotaAlteration;
+import org.apache.kafka.common.quota.ClientQuotaEntity;
 import org.apache.kafka.common.resource.PatternType;
 import org.apache.kafka.common.resource.ResourcePattern;
 import org.apache.kafka.common.resource.ResourceType;
@@ -44,16 +47,26 @@ public class KafkaAdmin {
         return admin.createTopics(List.of(created)).all();
       case "grow": // TOPIC PARTITIONS
         return admin.createPartitions(Map.of(topic, NewPartitions.increaseTo(Integer.parseInt(words[2])))).all();
-      case "move": // TOPIC BROKER: partition 0 gets that broker as its only replica
-        var replicas = new NewPartitionReassignment(List.of(Integer.parseInt(words[2])));
+      case "move": // TOPIC BROKER...: partition 0 gets these brokers as its replicas
+        var replicas = new NewPartitionReassignment(Arrays.stream(words).skip(2).map(Integer::valueOf).toList());
         return admin.alterPartitionReassignments(Map.of(new TopicPartition(topic, 0), Optional.of(replicas))).all();
       case "allow": // TOPIC USER OPERATION: from then on nothing else is allowed on the topic
-        var resource = new ResourcePattern(ResourceType.TOPIC, topic, PatternType.LITERAL);
-        var operation = AclOperation.fromString(words[3]);
-        var entry = new AccessControlEntry("User:" + words[2], "*", operation, AclPermissionType.ALLOW);
-        return admin.createAcls(List.of(new AclBinding(resource, entry))).all();
+        return allow(admin, ResourceType.TOPIC, words);
+      case "allow-on-cluster": // kafka-cluster USER OPERATION: the same for the cluster
+        return allow(admin, ResourceType.CLUSTER, words);
+      case "quota": // CLIENT-ID KEY [VALUE]: without a value the quota is removed
+        var client = new ClientQuotaEntity(Map.of(ClientQuotaEntity.CLIENT_ID, words[1]));
+        var change = new ClientQuotaAlteration.Op(words[2], words.length > 3 ? Double.valueOf(words[3]) : null);
+        return admin.alterClientQuotas(List.of(new ClientQuotaAlteration(client, List.of(change)))).all();
       default:
         throw new IllegalArgumentException("unknown command " + words[0]);
     }
+  }
+
+  private static KafkaFuture<Void> allow(Admin admin, ResourceType type, String[] words) {
+    var resource = new ResourcePattern(type, words[1], PatternType.LITERAL);
+    var operation = AclOperation.fromString(words[3]);
+    var entry = new AccessControlEntry("User:" + words[2], "*", operation, AclPermissionType.ALLOW);
+    return admin.createAcls(List.of(new AclBinding(resource, entry))).all();
   }
 }

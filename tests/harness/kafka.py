@@ -23,7 +23,7 @@ START_SECONDS = DEADLINE * 4
 # Of a topic that is created automatically.
 PARTITIONS = 4
 
-PROTOCOLS = {"PLAINTEXT": "PLAINTEXT", "MTLS": "SSL", "SASL": "SASL_SSL", "CONTROLLER": "PLAINTEXT"}
+PROTOCOLS = {"PLAINTEXT": "PLAINTEXT", "MTLS": "SSL", "SASL": "SASL_SSL", "PROXIED": "PLAINTEXT", "CONTROLLER": "PLAINTEXT"}
 SECURITY = "org.apache.kafka.common.security"
 SETTINGS = {
     "controller.listener.names": "CONTROLLER",
@@ -65,14 +65,16 @@ class Record:
 class Kafka:
     """Up when the constructor returns. Its data outlives `kill`, and `start` reads them again.
 
-    `settings` are added to its properties. With `joins`, it is a second broker of that Kafka.
+    `settings` are added to its properties. With `joins`, it is a second broker of that Kafka. The listener PROXIED
+    advertises `proxy_port`, where a test may run a proxy.
     """
 
     def __init__(self, settings=None, joins=None):
         assert JARS.is_dir(), f"{JARS} is missing; run scripts/test/install.sh kafka {VERSION}"
         self._directory = tempfile.TemporaryDirectory(prefix="corqtt-kafka-")
         self.directory = Path(self._directory.name)
-        self.ports = dict(zip(PROTOCOLS, free_ports(len(PROTOCOLS)), strict=True))
+        self.proxy_port, *ports = free_ports(len(PROTOCOLS) + 1)
+        self.ports = dict(zip(PROTOCOLS, ports, strict=True))
         self.node_id = 2 if joins else 1
         self.process = self._admin = None
         self._properties = self.directory / "server.properties"
@@ -89,12 +91,13 @@ class Kafka:
         key_store.write_bytes(b"".join(Path(authority().file(f"server.{kind}")).read_bytes() for kind in ("key", "pem")))
         listeners = {name: f"{name}://{self.address(name)}" for name in PROTOCOLS}
         for_clients = [address for name, address in listeners.items() if name != "CONTROLLER"]
+        advertised = [each.replace(self.address("PROXIED"), f"{LOOPBACK}:{self.proxy_port}") for each in for_clients]
         return {
             "node.id": self.node_id,
             "process.roles": "broker" if joins else "broker,controller",
             "controller.quorum.voters": f"1@{(joins or self).address('CONTROLLER')}",
             "listeners": ",".join(for_clients if joins else listeners.values()),
-            "advertised.listeners": ",".join(for_clients),
+            "advertised.listeners": ",".join(advertised),
             "listener.security.protocol.map": ",".join(f"{name}:{protocol}" for name, protocol in PROTOCOLS.items()),
             "log.dirs": self.directory / "data",
             "ssl.keystore.location": key_store,
@@ -153,6 +156,12 @@ class Kafka:
             leaders = [each["leader"] for one in listed if one["topic"] == topic for each in one["partitions"]]
             if len(leaders) == len(brokers) and all(a > 0 and b in (None, a) for a, b in zip(leaders, brokers, strict=True)):
                 return
+            deadline.pause()
+
+    def await_in_sync(self, topic, count):
+        """Returns once the topic's first partition has so many in-sync replicas."""
+        deadline = Deadline(f"{topic} has {count} in-sync replicas")
+        while len(json.loads(self._kcat("-L", "-J", "-t", topic))["topics"][0]["partitions"][0]["isrs"]) != count:
             deadline.pause()
 
     def read(self, topic):

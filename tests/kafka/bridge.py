@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the tests of the bridge share: its file, numbered messages, and a way to Kafka that opens later."""
+"""What the tests of the bridge share: its file, its login, numbered messages, and a way to Kafka that opens later."""
 
 import base64
 import contextlib
@@ -11,7 +11,9 @@ from pathlib import Path
 import yaml
 
 from harness import Deadline, unique
+from harness.certificates import authority
 from harness.cluster import free_ports
+from harness.kafka import PASSWORD, USERNAME
 from harness.transport import LOOPBACK
 from harness.wire import PUBACK, publish
 
@@ -42,6 +44,22 @@ class Bridge:
     def conf(self, more=None):
         """A broker's file with the bridge and `more`, which is YAML too."""
         return yaml.safe_dump({**self.keys(), **yaml.safe_load(more or "{}")})
+
+
+def sasl(directory, mechanism="plain", password=PASSWORD):
+    """The options of a login over TLS; the password's file is as a Windows editor saves it."""
+    path = directory / "kafka.secret"
+    path.write_text(f"\ufeff{password}\r\n")
+    login = {"mechanism": mechanism, "username": USERNAME, "password-file": str(path)}
+    return {"tls": {"ca-cert": str(authority().ca)}, "sasl": login}
+
+
+def complaints(broker):
+    return [line for line in broker.lines if ("WARN" in line or "ERROR" in line) and ("Kafka" in line or "kafka" in line)]
+
+
+def errors(broker, cause):
+    return broker.metric("corqtt_bridge_errors_total", cause=cause)
 
 
 def outcome(broker, name):

@@ -13,7 +13,8 @@ from kafka.bridge import Bridge, Gate
 
 @pytest.fixture(scope="session")
 def kafka():
-    with contextlib.closing(Kafka()) as running:
+    """Has the request limit of Azure Event Hubs."""
+    with contextlib.closing(Kafka({"socket.request.max.bytes": 1_046_528})) as running:
         yield running
 
 

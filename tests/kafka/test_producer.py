@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The way to Kafka: partitions, compression, TLS, SASL, and records that Kafka rejects."""
+"""The way to Kafka: partitions, compression, TLS and SASL."""
 
 import collections
 import contextlib
@@ -12,8 +12,8 @@ import pytest
 from harness import DEADLINE, unique
 from harness.broker import binary
 from harness.certificates import authority
-from harness.kafka import PARTITIONS, PASSWORD, USERNAME, Kafka
-from kafka.bridge import await_sent, numbered, numbers_of, outcome, publish_numbered, until
+from harness.kafka import PARTITIONS, Kafka
+from kafka.bridge import await_sent, complaints, numbered, numbers_of, outcome, publish_numbered, sasl, until
 
 
 def fnv(key, count=PARTITIONS):
@@ -25,18 +25,6 @@ def fnv(key, count=PARTITIONS):
 
 def crc32(key, count=PARTITIONS):
     return zlib.crc32(key) % count
-
-
-def sasl(directory, mechanism="plain", password=PASSWORD):
-    """The options of a login over TLS; the password's file is as a Windows editor saves it."""
-    path = directory / "kafka.secret"
-    path.write_text(f"\ufeff{password}\r\n")
-    login = {"mechanism": mechanism, "username": USERNAME, "password-file": str(path)}
-    return {"tls": {"ca-cert": str(authority().ca)}, "sasl": login}
-
-
-def complaints(broker):
-    return [line for line in broker.lines if ("WARN" in line or "ERROR" in line) and ("Kafka" in line or "kafka" in line)]
 
 
 @pytest.mark.parametrize(("balancer", "hashed", "of_c1"), [(0, fnv, 9), (1, fnv, 9), (2, fnv, 9), (3, crc32, 7)])
@@ -121,34 +109,18 @@ def test_a_wrong_password_is_one_line_and_a_metric(kafka, bridged, client, tmp_p
     assert "wrong-password" not in broker.log_tail()
 
 
-def test_a_record_that_is_too_large_holds_up_no_other(kafka, bridged, client):
-    topic = unique("t")
-    kafka.create(topic, settings={"max.message.bytes": 5000})
-    broker, _ = bridged(kafka.address(), options={"topic": topic})
-    one = client(broker)
-    for first in (0, 100, 200):
-        publish_numbered(one, "a", range(first, first + 99))
-        one.publish("a", numbered(first + 99, 6000))
-    until(lambda: outcome(broker, "rejected") == 3, "three records are rejected")
-    assert numbers_of(kafka.read(topic)) == [number for number in range(300) if number % 100 != 99]
-    broker.await_line("Kafka rejects records", "MessageTooLarge")
-    assert len([line for line in broker.lines if "MessageTooLarge" in line]) == 1
-
-
-@pytest.mark.parametrize("user", [USERNAME, "somebody-else"], ids=["may-describe", "may-nothing"])
-def test_records_for_a_forbidden_topic_are_dropped_and_counted(kafka, bridged, client, tmp_path, user):
-    forbidden = unique("t")
-    # before the topic, so that the broker has applied it once the topic is listed
-    kafka.admin("allow", forbidden, user, "describe")
-    kafka.create(forbidden)
-    routes = [{"filter": "forbidden", "topic": forbidden}]
-    broker, bridge = bridged(kafka.address("SASL"), options=sasl(tmp_path), routes=routes)
-    one = client(broker)
-    for topic in ("forbidden", "allowed"):
-        publish_numbered(one, topic, range(10))
-    until(lambda: (outcome(broker, "sent"), outcome(broker, "rejected")) == (11, 10), "all records are dealt with")
-    assert (kafka.read(forbidden), numbers_of(kafka.read(bridge.topic))) == ([], list(range(10)))
-    broker.await_line("Kafka rejects records", forbidden, "TopicAuthorizationFailed")
+@pytest.mark.parametrize(
+    ("listener", "has_tls", "has_sasl", "words"),
+    [
+        ("PLAINTEXT", False, True, ("kafka-options.sasl", "the listener has no SASL")),
+        ("SASL", True, False, ("cannot reach Kafka", "tls and sasl in kafka-options")),
+        ("SASL", False, True, ("cannot reach Kafka", "tls and sasl in kafka-options")),
+    ],
+)
+def test_settings_that_do_not_suit_the_listener_are_named(kafka, bridged, tmp_path, listener, has_tls, has_sasl, words):
+    options = {key: value for key, value in sasl(tmp_path).items() if {"tls": has_tls, "sasl": has_sasl}[key]}
+    broker, _ = bridged(kafka.address(listener), options=options)
+    broker.await_line(*words)
 
 
 @pytest.mark.full

@@ -43,6 +43,12 @@ pub struct Port {
 pub trait Sink: Debug + Send {
     /// Hands over a batch without waiting.
     fn push(&self, batch: Batch);
+
+    /// Whether the bridge takes `bytes` more, for which the [`Backlog`] has room, at the destination of a publish to
+    /// `topic`. `None`: at the destination of the other entries.
+    fn admits(&self, _topic: Option<&str>, _bytes: usize) -> bool {
+        true
+    }
 }
 
 /// Shard to bridge: the entries of one turn, in order.

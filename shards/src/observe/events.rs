@@ -61,7 +61,14 @@ impl Shard {
             .observers
             .bridge()
             .filter(|feed| feed.takes_topic(message.topic.as_str()))
-            .map(|feed| feed.admit(client, message.size(), id.is_some()));
+            .map(|feed| {
+                feed.admit(
+                    client,
+                    Some(message.topic.as_str()),
+                    message.size(),
+                    id.is_some(),
+                )
+            });
         let routed = if room == Some(Room::Refused) {
             Routed {
                 refused: true,
@@ -140,7 +147,7 @@ impl Shard {
     pub(crate) fn report_inline(&mut self, message: &Message) {
         if let Some(feed) = self.observers.bridge()
             && feed.takes_topic(&message.topic)
-            && feed.admit(INLINE, message.size(), false) == Room::Available
+            && feed.admit(INLINE, Some(&message.topic), message.size(), false) == Room::Available
         {
             self.bridge_inline(message, None);
         }
@@ -152,7 +159,7 @@ impl Shard {
             .observers
             .bridge()
             .filter(|feed| feed.takes_topic(&message.topic));
-        match feed.map(|feed| feed.admit(INLINE, message.size(), true)) {
+        match feed.map(|feed| feed.admit(INLINE, Some(&message.topic), message.size(), true)) {
             Some(Room::Refused) => Err(Refusal::BridgeFull),
             room => Ok(room == Some(Room::Available)),
         }
@@ -279,7 +286,7 @@ impl Shard {
             let filters: Vec<&str> = part(rest.iter().copied(), |filter| filter).collect();
             rest = &rest[filters.len()..];
             let bytes = filters.iter().map(|filter| filter.len()).sum();
-            if feed.admit(client, bytes, false) == Room::Available {
+            if feed.admit(client, None, bytes, false) == Room::Available {
                 let packet_id = 0;
                 feed.push(client, Action::Unsubscribe { packet_id, filters }, None);
             }
@@ -347,7 +354,7 @@ impl Shard {
         };
         let state = &self.sessions[session].session;
         feed.decide(session, state, true);
-        if feed.admit(state.into(), bytes, false) == Room::Available {
+        if feed.admit(state.into(), None, bytes, false) == Room::Available {
             feed.push(state.into(), action, None);
         }
     }

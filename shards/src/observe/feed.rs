@@ -114,13 +114,21 @@ impl Feed {
     }
 
     /// Looks for room for an entry with `bytes` of topics and payload, and counts it if there is none.
-    /// `is_acknowledged`: it is a QoS 1 or 2 publish.
-    pub(super) fn admit(&self, client: Client<'_>, bytes: usize, is_acknowledged: bool) -> Room {
+    /// `topic` is that of a publish. `is_acknowledged`: it is a QoS 1 or 2 publish.
+    pub(super) fn admit(
+        &self,
+        client: Client<'_>,
+        topic: Option<&str>,
+        bytes: usize,
+        is_acknowledged: bool,
+    ) -> Room {
         let backlog = &self.port.backlog;
         let bytes = bytes + client.id.len() + client.username.len() + ENTRY_OVERHEAD_BYTES;
         let unsent_bytes = self.entries.len() + self.undecided_bytes;
         let is_awaited = is_acknowledged && self.port.acks_wait;
-        if backlog.has_room(unsent_bytes, bytes, is_awaited) {
+        if backlog.has_room(unsent_bytes, bytes, is_awaited)
+            && self.port.sink.admits(topic, unsent_bytes + bytes)
+        {
             Room::Available
         } else if is_awaited || is_acknowledged && backlog.refuses() {
             backlog.count_refused();

@@ -58,6 +58,10 @@ async fn ready(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failu
     if let Some(store) = &sources.store {
         body["store"] = store.state().into();
     }
+    // clients are served while records wait for Kafka, so the node stays ready
+    if let Some(bridge) = &sources.bridge {
+        body["bridge"] = if bridge.is_up() { "ok" } else { "failing" }.into();
+    }
     Ok(Json(body))
 }
 

@@ -308,7 +308,11 @@ pub(super) fn of_bridge(bridge: &bridge::Metrics) -> String {
         page.sample(name, &[("outcome", outcome)], count);
     }
     let name = "corqtt_bridge_errors_total";
-    page.family(name, Counter, "failed attempts to send or store records");
+    page.family(
+        name,
+        Counter,
+        "failed attempts to send or store records, and pauses for a quota",
+    );
     for (cause, count) in bridge.errors() {
         page.sample(name, &[("cause", cause)], count);
     }
