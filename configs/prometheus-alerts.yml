@@ -44,6 +44,23 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} admits only cached users"
+      - alert: CorqttBridgeDown
+        expr: corqtt_bridge_up == 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot write to a Kafka topic; its log names the next step"
+      - alert: CorqttBridgeBacklogOld
+        expr: corqtt_bridge_buffer_age_seconds > 300
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has held records for Kafka for over five minutes"
+      - alert: CorqttBridgeRecordsLost
+        expr: increase(corqtt_bridge_records_total{outcome=~"rejected|dropped_full|refused_full"}[10m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has records that do not reach Kafka ({{ $labels.outcome }})"
       - alert: CorqttNoLeader
         expr: corqtt_raft_has_leader == 0
         for: 1m
