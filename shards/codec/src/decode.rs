@@ -34,8 +34,8 @@ pub fn decode(frame: Frame<'_>, version: Version) -> Result<Packet<'_>, DecodeEr
     Ok(packet)
 }
 
-/// As [`decode`], but without a look at the filters of SUBSCRIBE and UNSUBSCRIBE. There can be a quarter of a million in a
-/// megabyte, which [`SubscribeFilters::check`] and [`UnsubscribeFilters::check`] go through in parts.
+/// As [`decode`], but without checking the filters of SUBSCRIBE and UNSUBSCRIBE. A megabyte can hold 250,000 filters, so the
+/// caller checks them in steps with [`SubscribeFilters::check`] and [`UnsubscribeFilters::check`].
 ///
 /// # Errors
 /// What is wrong with the bytes, with the reason code for the peer.
@@ -90,7 +90,7 @@ pub fn decode_publish(frame: Frame<'_>, version: Version) -> Result<Publish<'_>,
         PublishProperties::EMPTY
     };
     let topic = if name.is_empty() && version.is_v5() {
-        // a Topic Alias stands for the name, or there is none
+        // an empty topic name requires a Topic Alias
         if properties.topic_alias.is_none() {
             return Err(ErrorKind::TopicMissing.into());
         }
@@ -118,7 +118,7 @@ fn publish_flags(flags: u8, version: Version) -> Result<(bool, QoS), DecodeError
     let dup = flags & 0b1000 != 0;
     // [MQTT-3.3.1-2] [MQTT5-3.3.1-2]
     if dup && qos == QoS::AtMostOnce {
-        // 3.1 does not use the flag there
+        // MQTT 3.1 ignores DUP at QoS 0
         return match version {
             Version::V31 => Ok((false, qos)),
             Version::V311 | Version::V5 => Err(ErrorKind::DupWithQos0.into()),
@@ -127,7 +127,7 @@ fn publish_flags(flags: u8, version: Version) -> Result<(bool, QoS), DecodeError
     Ok((dup, qos))
 }
 
-/// Whether a packet can begin with this byte: the rest of one that cannot need not be waited for.
+/// Checks a packet's first byte, so that the caller need not wait for the rest of an invalid packet.
 ///
 /// # Errors
 /// What [`decode`] would find wrong with the whole packet.
@@ -183,7 +183,8 @@ pub fn decode_ack(frame: Frame<'_>, version: Version) -> Result<Ack<'_>, DecodeE
     Ok(ack)
 }
 
-/// The version that a CONNECT asks for, readable even where its rest is malformed: it says how to answer.
+/// The version that a CONNECT asks for, even if the rest of the packet is malformed. The version decides the form of
+/// CONNACK.
 ///
 /// # Errors
 /// Not a CONNECT, cut off, or of no version that we speak.
@@ -259,7 +260,7 @@ fn connect(mut reader: Reader<'_>) -> Result<Connect<'_>, DecodeError> {
         session_expiry_secs: None,
         receive_maximum: NonZeroU16::MAX,
         maximum_packet_size: None,
-        // [MQTT5-3.1.2-27] none unless the client says otherwise
+        // [MQTT5-3.1.2-27] no topic aliases unless the client allows them
         topic_alias_maximum: 0,
         request_response_information: false,
         request_problem_information: true,
@@ -277,7 +278,7 @@ fn connect(mut reader: Reader<'_>) -> Result<Connect<'_>, DecodeError> {
     if has_will {
         connect.will = Some(will(&mut reader, version, will_qos, will_retain)?);
     }
-    // In 3.1 Remaining Length takes precedence over the flags: what they promise may be missing.
+    // In 3.1 Remaining Length takes precedence over the flags, so a field that a flag announces may be missing.
     let may_be_missing = version == Version::V31;
     // [MQTT-3.1.2-19] [MQTT-3.1.3-11] [MQTT5-3.1.2-17] [MQTT5-3.1.3-12]
     if has_username && !(may_be_missing && reader.is_empty()) {
@@ -355,7 +356,7 @@ fn will<'a>(
 fn connack(mut reader: Reader<'_>, version: Version) -> Result<ConnAck<'_>, DecodeError> {
     let flags = reader.u8()?;
     let code = reader.u8()?;
-    // 3.1 has no flags there, but a byte that means nothing
+    // in 3.1 this byte of CONNACK is unused
     let flags = if version == Version::V31 { 0 } else { flags };
     // [MQTT5-3.2.2-1]
     if flags > 1 {
@@ -389,7 +390,7 @@ fn connack(mut reader: Reader<'_>, version: Version) -> Result<ConnAck<'_>, Deco
     })
 }
 
-/// What the return codes of 3.1 and 3.1.1 say.
+/// The reason code of 5.0 for a CONNACK return code of 3.1 and 3.1.1.
 const fn connack_reason(return_code: u8) -> Option<ReasonCode> {
     match return_code {
         0 => Some(ReasonCode::SUCCESS),
@@ -480,7 +481,7 @@ fn subscribe(mut reader: Reader<'_>, version: Version) -> Result<Subscribe<'_>, 
     })
 }
 
-/// Filters, of which a packet has at least one `[MQTT-3.8.3-3] [MQTT5-3.8.3-2] [MQTT-3.10.3-2] [MQTT5-3.10.3-2]`.
+/// Checks that a packet has at least one filter `[MQTT-3.8.3-3] [MQTT5-3.8.3-2] [MQTT-3.10.3-2] [MQTT5-3.10.3-2]`.
 fn some(filters: &[u8]) -> Result<&[u8], DecodeError> {
     if filters.is_empty() {
         return Err(ErrorKind::NoTopicFilter.into());
@@ -488,8 +489,9 @@ fn some(filters: &[u8]) -> Result<&[u8], DecodeError> {
     Ok(filters)
 }
 
-/// `[MQTT-4.7.1-2] [MQTT-4.7.1-3] [MQTT-4.7.3-1] [MQTT5-4.7.1-1] [MQTT5-4.7.1-2] [MQTT5-4.7.3-1]`, of a shared one
-/// `[MQTT5-4.8.2-1] [MQTT5-4.8.2-2]`: 0x80 and 0x8F are for those that are well-formed (section 3.9.3).
+/// Checks a filter `[MQTT-4.7.1-2] [MQTT-4.7.1-3] [MQTT-4.7.3-1] [MQTT5-4.7.1-1] [MQTT5-4.7.1-2] [MQTT5-4.7.3-1]`, also a
+/// shared one `[MQTT5-4.8.2-1] [MQTT5-4.8.2-2]`. An invalid filter is an error of the whole packet, because the SUBACK codes
+/// 0x80 and 0x8F are for well-formed filters (section 3.9.3).
 fn check_filter(filter: &str) -> Result<(), DecodeError> {
     if TopicFilter::parse(filter).is_ok() {
         Ok(())
@@ -510,7 +512,7 @@ impl<'a> SubscribeFilters<'a> {
         Ok(Self { raw, version })
     }
 
-    /// Checks filters from the beginning of `raw` until `bytes` of it are checked or none are left.
+    /// Checks whole filters from the start of `raw`, until at least `bytes` bytes are checked or no filter is left.
     ///
     /// # Errors
     /// What is wrong with the bytes.
@@ -608,7 +610,7 @@ impl<'a> UnsubscribeFilters<'a> {
         Ok(Self { raw })
     }
 
-    /// Checks filters from the beginning of `raw` until `bytes` of it are checked or none are left.
+    /// Checks whole filters from the start of `raw`, until at least `bytes` bytes are checked or no filter is left.
     ///
     /// # Errors
     /// What is wrong with the bytes.
@@ -646,7 +648,7 @@ fn unsuback(mut reader: Reader<'_>, version: Version) -> Result<SubAck<'_>, Deco
     Ok(ack)
 }
 
-/// A code for each filter, so at least one.
+/// Checks the reason codes of a SUBACK or UNSUBACK. There is one code per filter, so at least one.
 fn check_codes(codes: &[u8], allowed: impl Fn(&u8) -> bool) -> Result<(), DecodeError> {
     if codes.is_empty() {
         return Err(ErrorKind::Truncated.into());
@@ -735,7 +737,7 @@ fn auth(mut reader: Reader<'_>) -> Result<Auth<'_>, DecodeError> {
     Ok(auth)
 }
 
-/// The block of all packets that may say why, and no more.
+/// Decodes a property block that may hold only a Reason String and user properties.
 fn reason_properties<'a>(
     reader: &mut Reader<'a>,
 ) -> Result<(Option<&'a str>, UserProperties<'a>), DecodeError> {

@@ -4,8 +4,8 @@
 //! The two hot paths, a PUBLISH header and an acknowledgement, know their length before they write. All others write
 //! their body and put the length in front afterwards.
 //!
-//! Strings and binary data are at most 65,535 bytes in a packet that was decoded or built from checked parts; a longer
-//! one is our bug: debug builds stop, release builds cut it, so that the peer still sees whole packets.
+//! Strings and binary data are at most 65,535 bytes in a packet that was decoded or built from checked parts. A longer one
+//! is a bug in the broker: debug builds panic, and release builds truncate it so that the peer still sees whole packets.
 
 use std::borrow::Cow;
 
@@ -17,7 +17,7 @@ use crate::{
     TopicName, Unsubscribe, UnsubscribeFilters, UserProperties, Version, Will,
 };
 
-/// Appends a packet. What the version does not know is left out; CONNECT is encoded for the version that it names.
+/// Appends a packet, leaving out fields that `version` lacks. CONNECT is encoded for the version that it names.
 pub fn encode(packet: &Packet<'_>, version: Version, out: &mut Vec<u8>) {
     match packet {
         Packet::Connect(connect) => encode_connect(connect, out),
@@ -41,25 +41,25 @@ pub fn encode(packet: &Packet<'_>, version: Version, out: &mut Vec<u8>) {
 /// A PUBLISH without its payload, which the caller writes behind it.
 #[derive(Clone, Copy, Debug)]
 pub struct PublishHeader<'a> {
-    /// Of the receiver.
+    /// The receiver's protocol version.
     pub version: Version,
-    /// Sent before; never with QoS 0 `[MQTT-3.3.1-2] [MQTT5-3.3.1-2]`.
+    /// The DUP flag of a redelivery; never set at QoS 0 `[MQTT-3.3.1-2] [MQTT5-3.3.1-2]`.
     pub dup: bool,
-    /// Level of this transfer.
+    /// The QoS for this receiver.
     pub qos: QoS,
     /// The RETAIN flag for this receiver.
     pub retain: bool,
-    /// `None`: sent empty, the alias stands for it (5.0).
+    /// `None` sends an empty topic name, for which the topic alias stands (5.0).
     pub topic: Option<TopicName<'a>>,
-    /// There exactly when the QoS is above 0 `[MQTT-2.3.1-1] [MQTT-2.3.1-5] [MQTT5-2.2.1-2] [MQTT5-2.2.1-4]`.
+    /// Present exactly when the QoS is above 0 `[MQTT-2.3.1-1] [MQTT-2.3.1-5] [MQTT5-2.2.1-2] [MQTT5-2.2.1-4]`.
     pub packet_id: Option<PacketId>,
-    /// What [`PublishProperties::forwarded`] gave.
+    /// The property bytes from [`PublishProperties::forwarded`].
     pub properties: &'a [u8],
     /// What is left of the Message Expiry Interval `[MQTT5-3.3.2-6]`.
     pub message_expiry_secs: Option<u32>,
-    /// An alias that this receiver has room for, not 0.
+    /// Not 0, and at most the receiver's Topic Alias Maximum.
     pub topic_alias: Option<u16>,
-    /// Of all subscriptions that matched.
+    /// The identifiers of all subscriptions that matched.
     pub subscription_ids: &'a [u32],
     /// Length of the payload that follows.
     pub payload_bytes: usize,
@@ -88,8 +88,8 @@ impl PublishHeader<'_> {
             | u8::from(self.retain);
         let [topic_high, topic_low] = (topic.len() as u16).to_be_bytes();
 
-        // Pieces of a length known at compile time are plain stores; the room for all of them is made once. Five is
-        // the longest fixed header, four the longest property length.
+        // Reserve once, so that the fixed-size pieces below compile to plain stores. A fixed header has at most five bytes,
+        // and a property length four.
         let header_bytes = remaining.saturating_sub(self.payload_bytes) + 5;
         out.reserve(header_bytes);
         if remaining < 0x80 {
@@ -127,7 +127,7 @@ impl PublishHeader<'_> {
         2 + topic_bytes + id_bytes + block_bytes + self.payload_bytes
     }
 
-    /// Bytes of the block, its length apart.
+    /// The size of the property block, without its length prefix.
     #[inline]
     fn property_bytes(&self) -> usize {
         if !self.version.is_v5() {
@@ -176,13 +176,13 @@ pub fn encode_ack(
     if reason == ReasonCode::SUCCESS || !version.is_v5() {
         out.extend_from_slice(&[first, 2, high, low]);
     } else {
-        // no reason string and no user properties, so that none makes it too large: [MQTT5-3.4.2-2] [MQTT5-3.4.2-3]
-        // [MQTT5-3.5.2-2] [MQTT5-3.5.2-3] [MQTT5-3.6.2-2] [MQTT5-3.6.2-3] [MQTT5-3.7.2-2] [MQTT5-3.7.2-3]
+        // no reason string and no user properties, so Maximum Packet Size cannot be exceeded: [MQTT5-3.4.2-2]
+        // [MQTT5-3.4.2-3] [MQTT5-3.5.2-2] [MQTT5-3.5.2-3] [MQTT5-3.6.2-2] [MQTT5-3.6.2-3] [MQTT5-3.7.2-2] [MQTT5-3.7.2-3]
         out.extend_from_slice(&[first, 3, high, low, reason.0]);
     }
 }
 
-/// `[MQTT-3.6.1-1] [MQTT5-3.6.1-1]`
+/// The first byte of an acknowledgement. Only PUBREL has a flag set `[MQTT-3.6.1-1] [MQTT5-3.6.1-1]`.
 #[inline]
 const fn ack_first(packet_type: u8) -> u8 {
     let flags = if packet_type == packet_type::PUBREL {
@@ -310,7 +310,7 @@ fn encode_connack(connack: &ConnAck<'_>, version: Version, out: &mut Vec<u8>) {
     // [MQTT5-3.2.2-1] bits 7 to 1 are 0
     let present = u8::from(connack.session_present);
     packet(packet_type::CONNACK << 4, out, |out| match version {
-        // the byte of the flags means nothing in 3.1
+        // the flags byte is unused in 3.1
         Version::V31 => out.extend_from_slice(&[0, return_code(connack.reason)]),
         Version::V311 => out.extend_from_slice(&[present, return_code(connack.reason)]),
         Version::V5 => {
@@ -322,7 +322,7 @@ fn encode_connack(connack: &ConnAck<'_>, version: Version, out: &mut Vec<u8>) {
     });
 }
 
-/// The code, or 0x80 where it is none that its packet may carry.
+/// Returns `reason` if the packet may carry it (`fits`), else 0x80 Unspecified error.
 const fn or_unspecified(reason: ReasonCode, fits: bool) -> u8 {
     if fits {
         reason.0
@@ -339,7 +339,7 @@ const fn return_code(reason: ReasonCode) -> u8 {
         ReasonCode::CLIENT_IDENTIFIER_NOT_VALID => 2,
         ReasonCode::BAD_USER_NAME_OR_PASSWORD | ReasonCode::BAD_AUTHENTICATION_METHOD => 4,
         ReasonCode::NOT_AUTHORIZED | ReasonCode::BANNED => 5,
-        // unavailable, busy, over a quota or a rate, or whatever 5.0 has no counterpart for
+        // Server unavailable, which also stands for busy, a quota, a rate, and any other code that MQTT 3 lacks
         _ => 3,
     }
 }
@@ -356,7 +356,7 @@ fn put_connack_properties(out: &mut Vec<u8>, properties: &ConnAckProperties<'_>)
     if let Some(messages) = properties.receive_maximum {
         put_u16(out, id::RECEIVE_MAXIMUM, messages.get());
     }
-    // there is no value for 2: it is what the absence of the property says
+    // Maximum QoS cannot be 2 on the wire; an absent property means 2
     let maximum_qos = properties.maximum_qos.filter(|&qos| qos < QoS::ExactlyOnce);
     put_bool(
         out,
@@ -437,7 +437,7 @@ fn encode_suback(ack: &SubAck<'_>, version: Version, out: &mut Vec<u8>) {
             put_reason_properties(out, ack.reason_string, &ack.user_properties);
             out.extend_from_slice(ack.codes);
         } else {
-            // the one failure that there was: [MQTT-3.9.3-2]
+            // MQTT 3 has only the failure code 0x80: [MQTT-3.9.3-2]
             out.extend(
                 ack.codes
                     .iter()
@@ -526,7 +526,7 @@ pub struct SubscribeFiltersBuf {
 }
 
 impl SubscribeFiltersBuf {
-    /// None yet; a SUBSCRIBE needs at least one.
+    /// An empty list. A SUBSCRIBE needs at least one filter.
     #[must_use]
     pub const fn new(version: Version) -> Self {
         Self {
@@ -535,13 +535,13 @@ impl SubscribeFiltersBuf {
         }
     }
 
-    /// Adds one. Its text is not checked to be a filter, so that a broker's answer to a wrong one can be tried.
+    /// Adds a filter. The text is not validated, so that tests can send invalid filters.
     pub fn push(&mut self, filter: &str, options: SubscribeOptions) -> &mut Self {
         put_filter(&mut self.raw, filter, options, self.version);
         self
     }
 
-    /// For a [`Subscribe`].
+    /// The filters, for a [`Subscribe`].
     #[must_use]
     pub fn filters(&self) -> SubscribeFilters<'_> {
         SubscribeFilters {
@@ -558,19 +558,19 @@ pub struct UnsubscribeFiltersBuf {
 }
 
 impl UnsubscribeFiltersBuf {
-    /// None yet; an UNSUBSCRIBE needs at least one.
+    /// An empty list. An UNSUBSCRIBE needs at least one filter.
     #[must_use]
     pub const fn new() -> Self {
         Self { raw: Vec::new() }
     }
 
-    /// Adds one. Its text is not checked to be a filter, so that a broker's answer to a wrong one can be tried.
+    /// Adds a filter. The text is not validated, so that tests can send invalid filters.
     pub fn push(&mut self, filter: &str) -> &mut Self {
         put_binary(&mut self.raw, filter.as_bytes());
         self
     }
 
-    /// For an [`Unsubscribe`].
+    /// The filters, for an [`Unsubscribe`].
     #[must_use]
     pub fn filters(&self) -> UnsubscribeFilters<'_> {
         UnsubscribeFilters { raw: &self.raw }
@@ -632,15 +632,15 @@ pub(crate) fn put_binary(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(bytes);
 }
 
-/// A packet of which the length is known when its body is written; `first` has the flags of its type
-/// `[MQTT-2.2.2-1] [MQTT5-2.1.3-1]`.
+/// Appends a packet whose length is known only after `body` has run. `first` is the first byte, with the flags of the
+/// packet's type `[MQTT-2.2.2-1] [MQTT5-2.1.3-1]`.
 fn packet(first: u8, out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) {
     out.push(first);
     length_prefixed(out, body);
 }
 
-/// Writes `body` and puts its length in front as a Variable Byte Integer, moving it where that needs more than a byte;
-/// a property block without properties has the length 0 `[MQTT5-2.2.2-1]`.
+/// Writes `body` and puts its length in front as a Variable Byte Integer, moving the body if the length needs more than one
+/// byte. An empty property block has the length 0 `[MQTT5-2.2.2-1]`.
 fn length_prefixed(out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) {
     let start = out.len();
     out.push(0);
@@ -660,7 +660,7 @@ pub(crate) fn put_varint(out: &mut Vec<u8>, value: usize) {
     }
 }
 
-/// Up to 268,435,455; how many of the four bytes count.
+/// Encodes a value up to 268,435,455 as a Variable Byte Integer. Returns the bytes, and how many of them are used.
 fn varint(value: usize) -> ([u8; 4], usize) {
     debug_assert!(value <= crate::SUBSCRIPTION_ID_MAX as usize);
     let count = varint_bytes(value);

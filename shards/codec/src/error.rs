@@ -5,7 +5,7 @@ use std::fmt;
 
 use crate::ReasonCode;
 
-/// What is wrong, sorted by whose fault it is.
+/// Why a packet is rejected. The variants are grouped by their reason code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ErrorKind {
@@ -16,9 +16,9 @@ pub enum ErrorKind {
     PacketType,
     /// Flags of the fixed header that must have another value.
     FixedHeaderFlags,
-    /// A field ends behind the packet.
+    /// A field extends beyond the end of the packet.
     Truncated,
-    /// Bytes are left behind the last field.
+    /// Bytes remain after the last field.
     TrailingBytes,
     /// A Variable Byte Integer of more than four bytes, or of more than it needs.
     VariableByteInteger,
@@ -44,7 +44,7 @@ pub enum ErrorKind {
     TopicName,
 
     // The bytes are a packet, but one that the peer must not send, answered with 0x82.
-    /// A property that may be there once is there twice.
+    /// A property that may occur only once occurs twice.
     DuplicateProperty,
     /// A property has a value outside its range.
     PropertyValue,
@@ -73,7 +73,7 @@ pub enum ErrorKind {
     /// Protocol name and level are of no version that we speak: 0x84.
     ProtocolVersion,
 
-    // Our limit.
+    // A packet that exceeds a limit of this broker.
     /// Larger than the maximum packet size: 0x95.
     PacketTooLarge,
 }
@@ -156,10 +156,9 @@ impl fmt::Display for ErrorKind {
     }
 }
 
-/// The bytes are not a packet that may be there; the connection must be closed `[MQTT-4.8.0-1]`.
+/// The bytes are not a valid packet, so the connection must be closed `[MQTT-4.8.0-1]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct DecodeError {
-    /// What is wrong.
     pub kind: ErrorKind,
 }
 

@@ -71,7 +71,7 @@ pub fn frame<'a>(
     if total > packet_bytes_max as usize {
         return Err(ErrorKind::PacketTooLarge.into());
     }
-    // [MQTT-7.1.1-1] [MQTT5-4.2-1] a stream of bytes brings packets in pieces of any size
+    // [MQTT-7.1.1-1] [MQTT5-4.2-1] the transport is a byte stream, so a packet may arrive in pieces of any size
     Ok(buf
         .get(header_bytes..total)
         .map(|body| (Frame { first, body }, total)))
@@ -116,7 +116,7 @@ fn padded_frame(
     Ok(parts.map(|(&first, body)| (Frame { first, body }, total)))
 }
 
-/// Bytes of a whole fixed header, and its Remaining Length of up to four bytes in any form.
+/// The size of a complete fixed header, and its Remaining Length, which need not have its shortest form.
 #[cold]
 fn padded_header(buf: &[u8]) -> Option<(usize, usize)> {
     let length = buf.iter().skip(1).take(4);
@@ -139,12 +139,12 @@ pub fn frame_len(buf: &[u8]) -> Result<Option<usize>, DecodeError> {
     Ok(fixed_header(buf)?.map(|(_, header_bytes, remaining)| header_bytes + remaining))
 }
 
-/// First byte, bytes of the fixed header, Remaining Length.
+/// Parses the fixed header into its first byte, its size and the Remaining Length; `None` while it is incomplete.
 #[inline(always)]
 fn fixed_header(buf: &[u8]) -> Result<Option<(u8, usize, usize)>, DecodeError> {
     match *buf {
         [first, low, ..] if low < 0x80 => Ok(Some((first, 2, usize::from(low)))),
-        // a last byte of 0 would be one more than needed [MQTT5-1.5.5-1]
+        // a last byte of 0 would not be the shortest form [MQTT5-1.5.5-1]
         [first, low, high, ..] if high.wrapping_sub(1) < 0x7f => Ok(Some((
             first,
             3,
@@ -170,7 +170,7 @@ fn long_header(buf: &[u8]) -> Result<Option<(u8, usize, usize)>, DecodeError> {
 pub(crate) enum Varint {
     /// A number and how many bytes it took.
     Whole { value: u32, bytes: usize },
-    /// The bytes ended first.
+    /// The input ends inside the integer.
     Incomplete,
     /// More than four bytes, or more than needed.
     Malformed,

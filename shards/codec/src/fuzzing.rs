@@ -7,7 +7,7 @@ use crate::{
     encode, frame, frame_len,
 };
 
-/// The bytes of the test table, each behind the byte that chooses its version.
+/// The packets of the test table as fuzzer inputs, each prefixed with the byte that selects its version.
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
     let valid = table::valid()

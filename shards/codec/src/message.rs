@@ -23,14 +23,13 @@ pub const fn expires_at_ms(expiry_secs: u32, now_ms: u64) -> u64 {
 /// Payload bytes, and the shared buffer that holds them where there is one.
 #[derive(Clone, Copy, Debug)]
 pub struct Payload<'a> {
-    /// The bytes.
     pub bytes: &'a [u8],
-    /// A buffer in which exactly these bytes lie and that can be shared by counting; large payloads have one.
+    /// A reference-counted buffer with exactly these bytes, if there is one. Large payloads have one.
     pub shared: Option<&'a Bytes>,
 }
 
 impl<'a> Payload<'a> {
-    /// Bytes that must be copied to be kept.
+    /// A payload that must be copied in order to outlive its buffer.
     #[inline]
     #[must_use]
     pub const fn borrowed(bytes: &'a [u8]) -> Self {
@@ -40,7 +39,7 @@ impl<'a> Payload<'a> {
         }
     }
 
-    /// Bytes that can be kept by counting.
+    /// A payload that can be shared by reference count.
     #[inline]
     #[must_use]
     pub fn shared(bytes: &'a Bytes) -> Self {
@@ -50,7 +49,7 @@ impl<'a> Payload<'a> {
         }
     }
 
-    /// The bytes for keeping: counted where possible, else copied.
+    /// An owned payload: a new reference to the shared buffer if there is one, else a copy.
     #[must_use]
     pub fn to_bytes(self) -> Bytes {
         self.shared
@@ -58,32 +57,30 @@ impl<'a> Payload<'a> {
     }
 }
 
-/// A message on its way: borrowed from the read buffer, a batch of a lane, or a kept [`Message`].
+/// A borrowed message. Its bytes are in a read buffer, a batch between shards, or an owned [`Message`].
 #[derive(Clone, Copy, Debug)]
 pub struct MessageRef<'a> {
     /// Topic Name, after alias resolution.
     pub topic: TopicName<'a>,
-    /// As published.
+    /// The QoS that the message was published with.
     pub qos: QoS,
-    /// As published (RETAIN 1).
+    /// The RETAIN flag that the message was published with.
     pub retain: bool,
     /// Property bytes that travel unchanged (see `PublishProperties::forwarded`).
     pub properties: &'a [u8],
-    /// Wall clock, milliseconds since 1970, at which the message ends; `None`: never.
+    /// When the message expires, in the broker's calendar time (ms since 1970); `None`: never.
     pub expires_at_ms: Option<u64>,
-    /// The application's bytes.
     pub payload: Payload<'a>,
 }
 
-/// Names a message that a node keeps, for as long as any session there has it; never used twice. Ordered by the start
-/// that it belongs to.
+/// Identifies a stored message on its node; never reused. The ids of a later start of the broker sort higher.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct MessageId {
-    /// Starts of the broker before this one, on its store.
+    /// How many times the broker had started on its store before.
     pub start: u32,
-    /// Counts the messages of that shard in that start.
+    /// Counts the messages of `shard` since that start.
     pub number: u64,
-    /// The shard where it was published.
+    /// The shard that assigned the id.
     pub shard: u8,
 }
 
@@ -91,7 +88,7 @@ impl MessageId {
     /// Size of [`MessageId::to_bytes`].
     pub const BYTES: usize = 13;
 
-    /// As a key of a store: in the same order as the ids.
+    /// Encodes the id as a store key. The keys sort in the same order as the ids.
     #[must_use]
     pub fn to_bytes(self) -> [u8; Self::BYTES] {
         let mut bytes = [0; Self::BYTES];
@@ -101,7 +98,7 @@ impl MessageId {
         bytes
     }
 
-    /// What [`MessageId::to_bytes`] gave.
+    /// The inverse of [`MessageId::to_bytes`].
     #[must_use]
     pub fn from_bytes(bytes: [u8; Self::BYTES]) -> Self {
         let [s0, s1, s2, s3, n0, n1, n2, n3, n4, n5, n6, n7, shard] = bytes;
@@ -113,20 +110,19 @@ impl MessageId {
     }
 }
 
-/// A message that is kept: in a queue, inflight, retained, or as a will.
+/// An owned message: in a queue, in flight, retained, or as a will.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
     /// Topic Name.
     pub topic: CompactString,
-    /// As published.
+    /// The QoS that the message was published with.
     pub qos: QoS,
-    /// As published.
+    /// The RETAIN flag that the message was published with.
     pub retain: bool,
     /// Property bytes that travel unchanged.
     pub properties: Box<[u8]>,
-    /// Wall clock, milliseconds since 1970; `None`: never.
+    /// When the message expires, in the broker's calendar time (ms since 1970); `None`: never.
     pub expires_at_ms: Option<u64>,
-    /// The application's bytes.
     pub payload: Bytes,
 }
 
@@ -153,7 +149,7 @@ impl MessageRef<'_> {
 }
 
 impl Message {
-    /// In place of a message of which only the packet id is left.
+    /// A stand-in for a QoS 2 message after PUBREC, when only its packet id is left.
     #[must_use]
     pub fn placeholder() -> Self {
         Self {

@@ -57,9 +57,9 @@ pub enum Packet<'a> {
     Unsubscribe(Unsubscribe<'a>),
     /// Server to client: the answer to UNSUBSCRIBE; the codes are there in 5.0 only.
     UnsubAck(SubAck<'a>),
-    /// Client to server: are you there?
+    /// Client to server: a keep-alive.
     PingReq,
-    /// Server to client: yes.
+    /// Server to client: the answer to PINGREQ.
     PingResp,
     /// Client to server in all versions, server to client in 5.0.
     Disconnect(Disconnect<'a>),
@@ -72,27 +72,26 @@ pub enum Packet<'a> {
 pub struct Connect<'a> {
     /// From protocol name and level.
     pub version: Version,
-    /// Level bit 0x80 was set: the peer is a bridge; its subscriptions are no-local.
+    /// Bit 0x80 of the protocol level was set: the peer is a bridge, and its subscriptions are No Local.
     pub bridge: bool,
     /// Clean Start of 5.0, Clean Session before.
     pub clean_start: bool,
-    /// Seconds; 0 means none.
+    /// Keep Alive; 0 turns it off.
     pub keep_alive_secs: u16,
     /// May be empty.
     pub client_id: &'a str,
     /// The will message.
     pub will: Option<Will<'a>>,
-    /// User Name.
     pub username: Option<&'a str>,
     /// Password: any bytes.
     pub password: Option<&'a [u8]>,
-    /// Seconds; `None` if absent (then 0). `u32::MAX` never expires.
+    /// Session Expiry Interval; `None` if absent, which means 0. `u32::MAX` never expires.
     pub session_expiry_secs: Option<u32>,
     /// Default 65,535.
     pub receive_maximum: NonZeroU16,
     /// Bytes; `None`: no limit beyond the protocol's.
     pub maximum_packet_size: Option<u32>,
-    /// Aliases that the client accepts, 0 to this.
+    /// The highest topic alias that the client accepts; 0: no aliases.
     pub topic_alias_maximum: u16,
     /// Default false.
     pub request_response_information: bool,
@@ -100,7 +99,7 @@ pub struct Connect<'a> {
     pub request_problem_information: bool,
     /// Name of the extended authentication method.
     pub authentication_method: Option<&'a str>,
-    /// Only with a method.
+    /// Allowed only together with an authentication method.
     pub authentication_data: Option<&'a [u8]>,
     /// User properties of CONNECT itself.
     pub user_properties: UserProperties<'a>,
@@ -109,17 +108,16 @@ pub struct Connect<'a> {
 /// The will of a CONNECT (sections 3.1.2.5 and 3.1.3.2 of 5.0).
 #[derive(Clone, Debug, PartialEq)]
 pub struct Will<'a> {
-    /// QoS to publish it with.
+    /// The QoS that the will is published with.
     pub qos: QoS,
-    /// Whether it is retained.
+    /// Whether the will is published as a retained message.
     pub retain: bool,
     /// Checked: no wildcards, not empty.
     pub topic: TopicName<'a>,
-    /// Any bytes.
     pub payload: &'a [u8],
     /// Seconds between the end of the connection and publication; default 0.
     pub delay_secs: u32,
-    /// The properties that are published with it (message expiry apart, see [`PublishProperties`]).
+    /// The properties that are published with the will.
     pub properties: PublishProperties<'a>,
 }
 
@@ -140,7 +138,7 @@ pub struct ConnAck<'a> {
 pub struct ConnAckProperties<'a> {
     pub session_expiry_secs: Option<u32>,
     pub receive_maximum: Option<NonZeroU16>,
-    /// Sent when it is below `ExactlyOnce`.
+    /// The property is sent only if the value is below `ExactlyOnce`.
     pub maximum_qos: Option<QoS>,
     pub retain_available: Option<bool>,
     pub maximum_packet_size: Option<u32>,
@@ -161,30 +159,30 @@ pub struct ConnAckProperties<'a> {
 /// PUBLISH (section 3.3).
 #[derive(Clone, Debug, PartialEq)]
 pub struct Publish<'a> {
-    /// May have been sent before.
+    /// The DUP flag: the packet may have been sent before.
     pub dup: bool,
-    /// Level of this transfer.
+    /// The QoS of this packet, between its sender and its receiver.
     pub qos: QoS,
-    /// From a client: store it. To a client: it was stored (or retain-as-published).
+    /// From a client: retain the message. To a client: the message was retained, or the subscription has Retain As
+    /// Published.
     pub retain: bool,
-    /// `None`: empty, to be resolved through the topic alias (5.0).
+    /// `None`: the topic name is empty, and is resolved through the topic alias (5.0).
     pub topic: Option<TopicName<'a>>,
-    /// There exactly when the QoS is above 0.
+    /// Present exactly when the QoS is above 0.
     pub packet_id: Option<PacketId>,
     /// Empty before 5.0.
     pub properties: PublishProperties<'a>,
-    /// Any bytes.
     pub payload: &'a [u8],
 }
 
 /// PUBACK, PUBREC, PUBREL or PUBCOMP (sections 3.4 to 3.7).
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Ack<'a> {
-    /// Of the PUBLISH that it belongs to.
+    /// The packet id of the PUBLISH that is acknowledged.
     pub packet_id: PacketId,
-    /// Success before 5.0.
+    /// Always Success in MQTT 3.
     pub reason: ReasonCode,
-    /// For people.
+    /// A diagnostic text for people.
     pub reason_string: Option<&'a str>,
     /// In wire order.
     pub user_properties: UserProperties<'a>,
@@ -207,13 +205,13 @@ impl Ack<'_> {
 /// SUBSCRIBE (section 3.8).
 #[derive(Clone, Debug, PartialEq)]
 pub struct Subscribe<'a> {
-    /// Answered by SUBACK with the same.
+    /// SUBACK repeats this packet id.
     pub packet_id: PacketId,
     /// 1 to 268,435,455.
     pub subscription_id: Option<u32>,
     /// In wire order.
     pub user_properties: UserProperties<'a>,
-    /// At least one; already checked to be well formed on the wire.
+    /// At least one filter.
     pub filters: SubscribeFilters<'a>,
 }
 
@@ -222,7 +220,7 @@ pub struct Subscribe<'a> {
 pub struct SubscribeOptions {
     /// Highest QoS that the subscriber wants.
     pub qos: QoS,
-    /// Not what this client publishes itself.
+    /// No Local: the client does not get its own messages.
     pub no_local: bool,
     /// Keep the RETAIN flag as it was published.
     pub retain_as_published: bool,
@@ -239,16 +237,16 @@ pub enum RetainHandling {
     Send = 0,
     /// Only if the subscription did not exist.
     SendIfNew = 1,
-    /// Never.
+    /// Never at SUBSCRIBE.
     DontSend = 2,
 }
 
-/// Filters that were found to be well formed on the wire.
+/// The progress of a partial check of a packet's filters.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Checked {
-    /// Where the next one begins.
+    /// The bytes that were checked, and so the offset of the next filter.
     pub bytes: usize,
-    /// How many.
+    /// The number of filters that were checked.
     pub filters: usize,
 }
 
@@ -262,7 +260,7 @@ pub struct SubscribeFilters<'a> {
 }
 
 impl<'a> SubscribeFilters<'a> {
-    /// Bytes that [`SubscribeFilters::parse`] has checked, from the beginning of any filter on.
+    /// Wraps bytes that [`SubscribeFilters::parse`] has already checked. They may start at any filter.
     #[must_use]
     pub const fn trusted(raw: &'a [u8], version: Version) -> Self {
         Self { raw, version }
@@ -280,13 +278,13 @@ impl<'a> SubscribeFilters<'a> {
         SubscribeFiltersIter(Reader::new(self.raw))
     }
 
-    /// How many, which is also how many codes SUBACK has `[MQTT-3.8.4-5] [MQTT5-3.8.4-6]`.
+    /// The number of filters, which is also the number of codes in SUBACK `[MQTT-3.8.4-5] [MQTT5-3.8.4-6]`.
     #[must_use]
     pub fn len(&self) -> usize {
         self.iter().count()
     }
 
-    /// True without any, which no decoded packet is.
+    /// Whether there is no filter. A decoded packet always has one.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.raw.is_empty()
@@ -349,9 +347,9 @@ impl SubscribeOptions {
 /// SUBACK and UNSUBACK (sections 3.9 and 3.11).
 #[derive(Clone, Debug, PartialEq)]
 pub struct SubAck<'a> {
-    /// Of the SUBSCRIBE or UNSUBSCRIBE.
+    /// The packet id of the SUBSCRIBE or UNSUBSCRIBE.
     pub packet_id: PacketId,
-    /// For people.
+    /// A diagnostic text for people.
     pub reason_string: Option<&'a str>,
     /// In wire order.
     pub user_properties: UserProperties<'a>,
@@ -362,11 +360,11 @@ pub struct SubAck<'a> {
 /// UNSUBSCRIBE (section 3.10).
 #[derive(Clone, Debug, PartialEq)]
 pub struct Unsubscribe<'a> {
-    /// Answered by UNSUBACK with the same.
+    /// UNSUBACK repeats this packet id.
     pub packet_id: PacketId,
     /// In wire order.
     pub user_properties: UserProperties<'a>,
-    /// At least one.
+    /// At least one filter.
     pub filters: UnsubscribeFilters<'a>,
 }
 
@@ -377,7 +375,7 @@ pub struct UnsubscribeFilters<'a> {
 }
 
 impl<'a> UnsubscribeFilters<'a> {
-    /// Bytes that [`UnsubscribeFilters::parse`] has checked, from the beginning of any filter on.
+    /// Wraps bytes that [`UnsubscribeFilters::parse`] has already checked. They may start at any filter.
     #[must_use]
     pub const fn trusted(raw: &'a [u8]) -> Self {
         Self { raw }
@@ -389,19 +387,18 @@ impl<'a> UnsubscribeFilters<'a> {
         self.raw
     }
 
-    /// The filters.
     #[must_use]
     pub const fn iter(&self) -> UnsubscribeFiltersIter<'a> {
         UnsubscribeFiltersIter(Reader::new(self.raw))
     }
 
-    /// How many, which is also how many codes UNSUBACK has in 5.0 `[MQTT5-3.11.3-1]`.
+    /// The number of filters, which is also the number of codes in the UNSUBACK of 5.0 `[MQTT5-3.11.3-1]`.
     #[must_use]
     pub fn len(&self) -> usize {
         self.iter().count()
     }
 
-    /// True without any, which no decoded packet is.
+    /// Whether there is no filter. A decoded packet always has one.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.raw.is_empty()
@@ -441,15 +438,15 @@ impl<'a> Iterator for UnsubscribeFiltersIter<'a> {
 /// DISCONNECT (section 3.14).
 #[derive(Clone, Debug, PartialEq)]
 pub struct Disconnect<'a> {
-    /// Normal before 5.0.
+    /// Always Normal disconnection in MQTT 3.
     pub reason: ReasonCode,
-    /// From clients only.
+    /// Only a client may send this property.
     pub session_expiry_secs: Option<u32>,
-    /// For people.
+    /// A diagnostic text for people.
     pub reason_string: Option<&'a str>,
     /// In wire order.
     pub user_properties: UserProperties<'a>,
-    /// From the server only.
+    /// Only the server sends this property.
     pub server_reference: Option<&'a str>,
 }
 
@@ -472,11 +469,10 @@ impl Disconnect<'_> {
 pub struct Auth<'a> {
     /// Success, continue or re-authenticate.
     pub reason: ReasonCode,
-    /// Must be there on the wire unless the packet is empty.
+    /// Authentication Method; required unless the packet's body is empty.
     pub method: Option<&'a str>,
-    /// Any bytes.
     pub data: Option<&'a [u8]>,
-    /// For people.
+    /// A diagnostic text for people.
     pub reason_string: Option<&'a str>,
     /// In wire order.
     pub user_properties: UserProperties<'a>,

@@ -41,12 +41,12 @@ pub(crate) mod id {
 /// The largest Subscription Identifier, that of a Variable Byte Integer.
 pub const SUBSCRIPTION_ID_MAX: u32 = 268_435_455;
 
-/// Which properties a block had so far.
+/// A bit set of the property identifiers that a block has had so far.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Seen(u64);
 
 impl Seen {
-    /// Notes one that may be there once.
+    /// Notes a property that may occur only once. Fails if it was seen before.
     #[inline]
     pub(crate) fn once(&mut self, id: u8) -> Result<(), DecodeError> {
         let bit = 1_u64
@@ -137,21 +137,21 @@ impl<'a> Iterator for RawProperties<'a> {
 /// User properties in wire order, borrowed. Iterates over `(&str, &str)`.
 #[derive(Clone, Copy, Default)]
 pub struct UserProperties<'a> {
-    /// A checked property block in which everything but user properties is passed over.
+    /// A checked property block. Iteration skips all properties except user properties.
     pub(crate) raw: &'a [u8],
 }
 
 impl<'a> UserProperties<'a> {
-    /// None.
+    /// No user properties.
     pub const EMPTY: UserProperties<'static> = UserProperties { raw: &[] };
 
-    /// The pairs.
+    /// Iterates over the name-value pairs.
     #[must_use]
     pub const fn iter(&self) -> UserPropertiesIter<'a> {
         UserPropertiesIter(RawProperties(self.raw))
     }
 
-    /// True without any.
+    /// Whether there is no user property.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.raw.is_empty() || self.iter().next().is_none()
@@ -217,16 +217,16 @@ pub struct PublishProperties<'a> {
     pub message_expiry_secs: Option<u32>,
     /// Payload Format Indicator 1: the payload says that it is UTF-8.
     pub payload_is_utf8: bool,
-    /// What of `raw` is not forwarded unchanged.
+    /// The properties in `raw` that are not forwarded unchanged.
     pub(crate) own: Own,
 }
 
-/// Where a block has the alias, the expiry, subscription identifiers or the will delay. There may be a hundred thousand
-/// properties, so they are looked at once only.
+/// Where a block has the properties that are not forwarded: topic alias, message expiry, subscription identifiers and will
+/// delay. Recorded during decoding, because a block may have 100,000 properties and should be scanned only once.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Own {
     count: u32,
-    /// From where to where the first two are; a client has no right to more.
+    /// The byte ranges of the first two such properties. A client may not send more than two.
     ranges: [(u32, u32); 2],
     subscription_ids: bool,
 }
@@ -238,7 +238,7 @@ impl Own {
         subscription_ids: false,
     };
 
-    /// `left` bytes of the block are behind the property, `size` are its own.
+    /// Records a property of `size` bytes that has `left` bytes of the block after it.
     #[inline]
     fn note(&mut self, id: u8, raw: &[u8], left: usize, size: usize) {
         if is_own(id) {
@@ -253,7 +253,7 @@ impl Own {
 }
 
 impl<'a> PublishProperties<'a> {
-    /// None.
+    /// No properties.
     pub const EMPTY: PublishProperties<'static> = PublishProperties {
         raw: &[],
         topic_alias: None,
@@ -262,8 +262,8 @@ impl<'a> PublishProperties<'a> {
         own: Own::NONE,
     };
 
-    /// Reads back what [`Self::forwarded`] gave, or a block of [`PropertiesBuf`]. The bytes are trusted to be such a
-    /// block; in others, nothing is read from the first fault on.
+    /// Wraps the bytes from [`Self::forwarded`], or a block of [`PropertiesBuf`]. The bytes are trusted. If they are
+    /// malformed anyway, reading stops at the first fault.
     #[must_use]
     pub fn from_forwarded(raw: &'a [u8]) -> Self {
         let mut properties = Self { raw, ..Self::EMPTY };
@@ -283,8 +283,8 @@ impl<'a> PublishProperties<'a> {
         properties
     }
 
-    /// Whether bytes that another node says are what [`Self::forwarded`] gave could be that: a checked block without what
-    /// is between a client and its broker.
+    /// Validates property bytes from another node: they must be a well-formed block with only properties that
+    /// [`Self::forwarded`] keeps.
     #[must_use]
     pub fn may_be_forwarded(raw: &[u8]) -> bool {
         PublishProperties::decode_block(raw, false)
@@ -315,7 +315,7 @@ impl<'a> PublishProperties<'a> {
         while !reader.is_empty() {
             let begins = reader.rest().len();
             let id = reader.u8()?;
-            // only these two may be there more than once
+            // only these two properties may occur more than once
             if id != id::USER_PROPERTY && id != id::SUBSCRIPTION_ID {
                 seen.once(id)?;
             }
@@ -356,14 +356,12 @@ impl<'a> PublishProperties<'a> {
         Ok((properties, will_delay))
     }
 
-    /// Content Type.
     #[must_use]
     pub fn content_type(&self) -> Option<&'a str> {
         self.find(id::CONTENT_TYPE)
             .and_then(|value| Reader::new(value).string().ok())
     }
 
-    /// Response Topic.
     #[must_use]
     pub fn response_topic(&self) -> Option<TopicName<'a>> {
         let text = self
@@ -372,14 +370,12 @@ impl<'a> PublishProperties<'a> {
         text.and_then(|text| TopicName::parse(text).ok())
     }
 
-    /// Correlation Data.
     #[must_use]
     pub fn correlation_data(&self) -> Option<&'a [u8]> {
         self.find(id::CORRELATION_DATA)
             .and_then(|value| Reader::new(value).binary().ok())
     }
 
-    /// User properties.
     #[must_use]
     pub const fn user_properties(&self) -> UserProperties<'a> {
         UserProperties { raw: self.raw }
@@ -393,7 +389,7 @@ impl<'a> PublishProperties<'a> {
         SubscriptionIds(RawProperties(raw))
     }
 
-    /// There are any of these.
+    /// Whether the block has any Subscription Identifier.
     #[inline]
     #[must_use]
     pub const fn has_subscription_ids(&self) -> bool {
@@ -432,7 +428,7 @@ impl<'a> PublishProperties<'a> {
     }
 }
 
-/// Not forwarded unchanged: between this client and this broker only, or counted down.
+/// Whether a property is not forwarded unchanged: it applies only between one client and this broker, or is counted down.
 #[inline]
 const fn is_own(id: u8) -> bool {
     matches!(
@@ -441,7 +437,7 @@ const fn is_own(id: u8) -> bool {
     )
 }
 
-/// Equal when they say the same; the places of what is not forwarded do not matter.
+/// Equal when the properties have the same values, wherever those that are not forwarded are in the block.
 impl PartialEq for PublishProperties<'_> {
     fn eq(&self, other: &Self) -> bool {
         self.topic_alias == other.topic_alias
@@ -483,7 +479,7 @@ impl Iterator for SubscriptionIds<'_> {
     }
 }
 
-/// A property that cannot be sent: too long, with U+0000, out of range, or there already.
+/// A property that cannot be sent: it is too long, contains U+0000, is out of range, or is a duplicate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct InvalidProperty;
 
@@ -519,50 +515,50 @@ impl PropertiesBuf {
         }
     }
 
-    /// Payload Format Indicator: 1 says that the payload is UTF-8.
+    /// Adds the Payload Format Indicator.
     ///
     /// # Errors
-    /// There already.
+    /// If the block already has this property.
     pub fn payload_is_utf8(&mut self, is_utf8: bool) -> Result<&mut Self, InvalidProperty> {
         self.push(id::PAYLOAD_FORMAT, &[u8::from(is_utf8)])
     }
 
-    /// Message Expiry Interval.
+    /// Adds the Message Expiry Interval.
     ///
     /// # Errors
-    /// There already.
+    /// If the block already has this property.
     pub fn message_expiry_secs(&mut self, secs: u32) -> Result<&mut Self, InvalidProperty> {
         self.push(id::MESSAGE_EXPIRY, &secs.to_be_bytes())
     }
 
-    /// Content Type.
+    /// Adds the Content Type.
     ///
     /// # Errors
-    /// Too long, with U+0000, or there already.
+    /// If the text is too long or contains U+0000, or the block already has this property.
     pub fn content_type(&mut self, text: &str) -> Result<&mut Self, InvalidProperty> {
         self.push_binary(id::CONTENT_TYPE, checked(text)?)
     }
 
-    /// Response Topic.
+    /// Adds the Response Topic.
     ///
     /// # Errors
-    /// There already.
+    /// If the block already has this property.
     pub fn response_topic(&mut self, topic: TopicName<'_>) -> Result<&mut Self, InvalidProperty> {
         self.push_binary(id::RESPONSE_TOPIC, checked(topic.as_str())?)
     }
 
-    /// Correlation Data.
+    /// Adds the Correlation Data.
     ///
     /// # Errors
-    /// Too long or there already.
+    /// If the data is too long, or the block already has this property.
     pub fn correlation_data(&mut self, data: &[u8]) -> Result<&mut Self, InvalidProperty> {
         self.push_binary(id::CORRELATION_DATA, data)
     }
 
-    /// Topic Alias.
+    /// Adds the Topic Alias.
     ///
     /// # Errors
-    /// 0 or there already.
+    /// If the alias is 0, or the block already has this property.
     pub fn topic_alias(&mut self, alias: u16) -> Result<&mut Self, InvalidProperty> {
         if alias == 0 {
             return Err(InvalidProperty);
@@ -595,19 +591,19 @@ impl PropertiesBuf {
         Ok(self)
     }
 
-    /// As the properties of a PUBLISH or a will.
+    /// The block as the properties of a PUBLISH or a will.
     #[must_use]
     pub fn publish_properties(&self) -> PublishProperties<'_> {
         PublishProperties::from_forwarded(&self.raw)
     }
 
-    /// The user properties in it.
+    /// The block's user properties.
     #[must_use]
     pub fn user_properties(&self) -> UserProperties<'_> {
         UserProperties { raw: &self.raw }
     }
 
-    /// The block.
+    /// The encoded block, without its length prefix.
     #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.raw
@@ -630,7 +626,7 @@ impl PropertiesBuf {
     }
 }
 
-/// What a string on the wire may be.
+/// Checks that `text` is a valid MQTT string, and returns its bytes.
 fn checked(text: &str) -> Result<&[u8], InvalidProperty> {
     if text.len() > usize::from(u16::MAX) || text.as_bytes().contains(&0) {
         return Err(InvalidProperty);

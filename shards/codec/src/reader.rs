@@ -19,13 +19,13 @@ impl<'a> Reader<'a> {
         self.0.is_empty()
     }
 
-    /// All that is left.
+    /// The unread bytes.
     #[inline]
     pub(crate) const fn rest(self) -> &'a [u8] {
         self.0
     }
 
-    /// Nothing may be left.
+    /// Fails if any bytes are unread.
     #[inline]
     pub(crate) fn end(self) -> Result<(), DecodeError> {
         if self.0.is_empty() {
@@ -116,8 +116,8 @@ impl<'a> Reader<'a> {
         Ok(text)
     }
 
-    /// Passes over a UTF-8 string that nobody looks at now; it is checked all the same. Mostly they are ASCII, which takes
-    /// one pass.
+    /// Validates and skips a UTF-8 string whose value is not needed now. An ASCII string, the usual case, takes a single
+    /// pass.
     #[inline]
     pub(crate) fn skip_string(&mut self) -> Result<(), DecodeError> {
         let mut rest = *self;
@@ -144,8 +144,8 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Whether all bytes are U+0001 to U+007F: those that are not have the highest bit, or get it when one is taken away.
-/// Long strings go in blocks, each of which takes a few instructions.
+/// Whether all bytes are U+0001 to U+007F. Any other byte has its highest bit set, either as it is or after subtracting 1.
+/// Long strings are checked in blocks, at a few instructions per block.
 #[inline]
 fn is_ascii_without_nul(bytes: &[u8]) -> bool {
     let fold = |bytes: &[u8]| {

@@ -44,7 +44,7 @@ impl<'a> TopicName<'a> {
         Ok(Self(name))
     }
 
-    /// A name that was parsed before it was stored or sent between shards.
+    /// Wraps a name without a check. For a name that was parsed before it was stored or sent between shards.
     #[inline]
     #[must_use]
     pub fn trusted(name: &'a str) -> Self {
@@ -52,7 +52,7 @@ impl<'a> TopicName<'a> {
         Self(name)
     }
 
-    /// A name off the wire, with NUL told apart from what else is wrong.
+    /// Parses a name from the wire. A NUL gets another error than the other faults.
     #[inline]
     pub(crate) fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         // [MQTT-1.5.3-1] [MQTT-1.5.3-3] [MQTT-3.3.2-1] [MQTT5-1.5.4-1] [MQTT5-1.5.4-3] [MQTT5-3.3.2-1]
@@ -64,7 +64,6 @@ impl<'a> TopicName<'a> {
         Ok(Self(text))
     }
 
-    /// The text.
     #[inline]
     #[must_use]
     pub const fn as_str(self) -> &'a str {
@@ -78,7 +77,7 @@ impl<'a> TopicName<'a> {
         self.0.split('/')
     }
 
-    /// At least 1.
+    /// The number of levels, at least 1.
     #[inline]
     #[must_use]
     pub fn level_count(self) -> usize {
@@ -86,7 +85,7 @@ impl<'a> TopicName<'a> {
     }
 }
 
-/// A wildcard or NUL. Every name that is published passes here, so it looks at eight bytes at a time.
+/// Whether `bytes` has a wildcard or NUL. Every published topic passes here, so this tests eight bytes at a time.
 #[inline]
 fn has_special(bytes: &[u8]) -> bool {
     // `+` (0x2B) and `#` (0x23) differ in one bit
@@ -97,7 +96,7 @@ fn has_special(bytes: &[u8]) -> bool {
         let word = u64::from_ne_bytes(bytes);
         zero_bytes(word) | zero_bytes(word & !(ONES * 0x08) ^ (ONES * b'#' as u64))
     };
-    // the last eight may have been looked at before
+    // `last` covers the remainder, and may overlap the last chunk
     let (chunks, _) = bytes.as_chunks::<8>();
     chunks
         .iter()
@@ -108,7 +107,7 @@ fn has_special(bytes: &[u8]) -> bool {
 /// 1 in each byte of a word.
 const ONES: u64 = 0x0101_0101_0101_0101;
 
-/// Not 0 exactly when a byte of the word is 0: only that one borrows from a bit which it does not have.
+/// Not 0 exactly when the word has a zero byte, found by the borrow when 1 is subtracted from each byte.
 #[inline]
 const fn zero_bytes(word: u64) -> u64 {
     word.wrapping_sub(ONES) & !word & (ONES * 0x80)
@@ -171,7 +170,7 @@ impl<'a> TopicFilter<'a> {
         })
     }
 
-    /// A filter that was parsed before it was stored or sent between shards.
+    /// Wraps a filter without a check. For a filter that was parsed before it was stored or sent between shards.
     #[must_use]
     pub fn trusted(full: &'a str) -> Self {
         debug_assert!(Self::parse(full).is_ok());
@@ -184,14 +183,14 @@ impl<'a> TopicFilter<'a> {
         }
     }
 
-    /// All of it, `$share/GROUP/` included.
+    /// The whole filter, including any `$share/GROUP/`.
     #[inline]
     #[must_use]
     pub const fn full(self) -> &'a str {
         self.full
     }
 
-    /// What topics are matched with: without `$share/GROUP/`.
+    /// The part that topics are matched against, without `$share/GROUP/`.
     #[inline]
     #[must_use]
     pub fn filter(self) -> &'a str {
@@ -234,15 +233,15 @@ impl<'a> TopicFilter<'a> {
         level_count(self.filter())
     }
 
-    /// Whether messages with that name go to this filter.
+    /// Whether the filter matches the topic name.
     #[must_use]
     pub fn matches(&self, name: TopicName<'_>) -> bool {
         let mut names = name.levels();
         for (i, level) in self.levels().enumerate() {
-            // a wildcard in the first level is not for topics that begin with $: [MQTT-4.7.2-1] [MQTT5-4.7.2-1]
+            // a wildcard in the first level does not match topics that begin with $: [MQTT-4.7.2-1] [MQTT5-4.7.2-1]
             let hidden = i == 0 && name.as_str().starts_with('$');
             match (level, names.next()) {
-                // `a/#` is also for `a`: its `#` meets the end of the name
+                // `a/#` also matches `a`, where `#` meets the end of the name
                 ("#", _) => return !hidden,
                 ("+", Some(_)) if !hidden => {}
                 (level, Some(name)) if level == name => {}
@@ -260,7 +259,7 @@ fn check_filter(filter: &str) -> Result<(), InvalidTopic> {
     if !has_special(bytes) {
         return Ok(());
     }
-    // not level by level: there may be 65,000
+    // one pass over the bytes, since splitting into as many as 65,000 levels would be slow
     let mut before = b'/';
     let is_valid = |(at, byte): (usize, &u8)| {
         let begins = std::mem::replace(&mut before, *byte) == b'/';

@@ -34,7 +34,7 @@ pub fn share(message: &MessageRef<'_>) -> Arc<Message> {
     shared
 }
 
-/// Only a buffer of the same length is reused: a message may be kept for long, and counts with its length.
+/// Only a buffer of the same length is reused: a message may be held for long, and only its length is counted as memory.
 fn refill(buffer: Bytes, bytes: &[u8]) -> Option<Bytes> {
     let mut buffer = buffer.try_into_mut().ok()?;
     if (buffer.len(), buffer.capacity()) != (bytes.len(), bytes.len()) {

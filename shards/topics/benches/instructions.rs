@@ -75,7 +75,7 @@ fn name(number: u32) -> String {
     format!("site/{:03}/device/{number:08}", number % 10)
 }
 
-/// In turns, because a partition remembers the last topic.
+/// Two topics to alternate between, because a partition caches the last topic's result.
 fn both() -> [String; 2] {
     ["a/b/c", "b/b/c"].map(str::to_owned)
 }

@@ -47,7 +47,7 @@ fn main() {
             .expect("a case that the parent named");
         return run();
     }
-    // Run as a test there is nothing to find out.
+    // Under `cargo test` there is nothing to measure.
     if !std::env::args().any(|argument| argument == "--bench") {
         return;
     }
@@ -65,7 +65,7 @@ fn main() {
     }
 }
 
-/// 24 bytes.
+/// A topic of 24 bytes.
 fn name(number: u32) -> String {
     format!("site/{:03}/device/{number:08}", number % 1_000)
 }
@@ -102,7 +102,7 @@ impl Memory {
         Self(resident())
     }
 
-    /// Bytes each.
+    /// Prints and returns the growth of memory per item, in bytes.
     fn report(&self, what: &str, count: u32) -> f64 {
         let bytes = resident().saturating_sub(self.0);
         let mb = bytes as f64 / 1e6;
@@ -112,7 +112,7 @@ impl Memory {
     }
 }
 
-/// Ends the bench where a figure is not what it has to be.
+/// Fails the bench if `figure` exceeds `limit`.
 fn judge(what: &str, figure: f64, limit: f64) {
     println!("  {what:<58} {figure:8.2}, at most {limit}");
     assert!(figure <= limit, "{what}: {figure:.2}, at most {limit}");
@@ -143,7 +143,7 @@ fn time_matches(what: &str, partition: &mut Partition, topics: &[String], hits: 
     })
 }
 
-/// 0..count in an order that no prefetcher knows.
+/// The numbers 0..count in an order that defeats the CPU's prefetcher.
 fn shuffled(count: u32) -> Vec<u32> {
     let mut order: Vec<u32> = (0..count).collect();
     let mut random = 1_u64;
@@ -156,7 +156,7 @@ fn shuffled(count: u32) -> Vec<u32> {
     order
 }
 
-/// One client with so many exact filters.
+/// One client with `count` filters without wildcards.
 fn exact(count: u32) {
     let same: Vec<String> = shuffled(1_000).into_iter().map(name).collect();
     let mut changes = Vec::new();
@@ -360,7 +360,7 @@ fn wildcards() {
     );
 }
 
-/// In turns, because a partition remembers the last topic.
+/// Two topics to alternate between, because a partition caches the last topic's result.
 fn both() -> [String; 2] {
     ["a/b/c", "b/b/c"].map(str::to_owned)
 }

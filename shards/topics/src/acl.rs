@@ -18,9 +18,9 @@ pub use rules::{Matching, Rules};
 /// What a client does with a topic.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// It receives a message.
+    /// The client receives a message.
     Read,
-    /// It publishes one.
+    /// The client publishes a message.
     Write,
 }
 
@@ -34,11 +34,11 @@ pub struct Acl {
 /// The outcome for one topic or filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Decision<'a> {
-    /// The client may.
+    /// Whether the action is allowed.
     pub allowed: bool,
     /// The rule that decided; `None`: no rule matches.
     pub rule: Option<&'a Rule>,
-    /// That rule is one of the list, not of the source.
+    /// The deciding rule is from the black and white list, not from the auth source.
     pub by_list: bool,
 }
 
@@ -52,7 +52,7 @@ impl Acl {
         }
     }
 
-    /// The entries of the list.
+    /// The entries of the black and white list that apply to the client.
     #[must_use]
     pub const fn list(&self) -> &[Arc<Rules>] {
         &self.list
@@ -64,7 +64,7 @@ impl Acl {
         &self.source
     }
 
-    /// How many rules there are: judging a subscription looks at each.
+    /// The total number of rules. Judging a subscription looks at each rule.
     #[must_use]
     pub fn rule_count(&self) -> usize {
         self.layers().map(|rules| rules.rules().len()).sum()

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The distinct filters of a shard by their text, each with who wants it.
+//! The table of a shard's distinct filters, looked up by text, with each filter's subscribers.
 //!
-//! A filter with wildcards has its entry here as well; the trie only says which entries a topic matches.
+//! A filter with wildcards has its entry here as well; the trie only finds the entries that a topic matches.
 
 use compact_str::CompactString;
 
@@ -12,19 +12,19 @@ use crate::slab::{NONE, Slab};
 use crate::subscribers::{Subscriber, SubscriberList};
 use crate::subscription::ClientKey;
 
-/// A filter without its `$share/GROUP/`, and everyone who wants it.
+/// A filter without its `$share/GROUP/`, and all its subscribers.
 #[derive(Debug)]
 pub(crate) struct Entry {
     pub(crate) filter: CompactString,
-    /// Plain subscribers on this shard.
+    /// The non-shared subscribers on this shard.
     subscribers: Subscribers,
-    /// Other shards that want it, in the table of shard sets.
+    /// The other shards and nodes that subscribe to the filter, as an index into the table of shard sets.
     pub(crate) remotes: u32,
-    /// The first of its shared groups.
+    /// The head of the linked list of the filter's shared groups, or `NONE`.
     pub(crate) groups: u32,
 }
 
-/// Most filters have one subscriber.
+/// Most filters have one subscriber, which is stored inline. `Many` holds an index into [`Filters::many`].
 #[derive(Debug, Default)]
 enum Subscribers {
     #[default]
@@ -37,7 +37,7 @@ enum Subscribers {
 const _: () = assert!(size_of::<Entry>() == 48);
 
 impl Entry {
-    /// Somebody on this shard wants it, and not as a member of a group.
+    /// Whether the filter has a non-shared subscriber on this shard.
     #[inline]
     pub(crate) const fn has_subscribers(&self) -> bool {
         !matches!(self.subscribers, Subscribers::None)
@@ -58,7 +58,7 @@ impl Default for Entry {
 #[derive(Debug, Default)]
 struct Many {
     list: SubscriberList,
-    /// How many of them a publisher must wait for.
+    /// How many of the subscribers are persistent sessions with QoS above 0, for which a publisher must wait.
     persistent: u32,
 }
 
@@ -100,7 +100,7 @@ impl Filters {
         self.entries.slots_from(from)
     }
 
-    /// The entry of a filter, and whether it is new.
+    /// Returns the index of the filter's entry, and whether the entry is new.
     pub(crate) fn find_or_insert(&mut self, filter: &str) -> (u32, bool) {
         let hash = self.hash.of(filter);
         if let Some(at) = self.find_hashed(hash, filter) {
@@ -115,10 +115,10 @@ impl Filters {
         (at, true)
     }
 
-    /// Nobody has the entry, whose place is held.
+    /// Whether the entry at `at` was removed. Its slot must not have been released yet.
     #[inline]
     pub(crate) fn is_free(&self, at: u32) -> bool {
-        // no filter is empty
+        // a removed entry has an empty filter, which no valid filter is
         self.entries[at].filter.is_empty()
     }
 
@@ -132,7 +132,8 @@ impl Filters {
         &mut self.entries[at]
     }
 
-    /// Frees an entry that nobody wants any more; its filter. Its place is held since `moment`.
+    /// Removes the entry if it has no subscribers, remote interest or groups left, and returns its filter. The slot is not
+    /// reused until [`Self::release_before`] passes `moment`.
     pub(crate) fn remove_if_unwanted(&mut self, at: u32, moment: u64) -> Option<CompactString> {
         let entry = &self.entries[at];
         let unwanted = matches!(entry.subscribers, Subscribers::None)
@@ -147,7 +148,7 @@ impl Filters {
         Some(self.entries.remove_at(at, moment).filter)
     }
 
-    /// Places that were freed before that moment may be used again.
+    /// Allows the reuse of slots that were freed before `moment`.
     pub(crate) fn release_before(&mut self, moment: u64) {
         self.entries.release_before(moment);
     }
@@ -177,7 +178,7 @@ impl Filters {
         }
     }
 
-    /// Whether a publisher must wait for one of its subscribers; `waits` answers for one.
+    /// Whether a publisher must wait for any subscriber of the entry. `waits` decides that for one subscriber.
     pub(crate) fn persistent(&self, at: u32, waits: impl Fn(&Subscriber) -> bool) -> bool {
         match &self.entries[at].subscribers {
             Subscribers::None => false,
@@ -186,7 +187,7 @@ impl Filters {
         }
     }
 
-    /// A subscriber of `at` began or ceased to be one that publishers wait for.
+    /// Updates the count of subscribers that publishers wait for, after one subscriber of `at` changed from `was` to `is`.
     pub(crate) fn count_persistent(&mut self, at: u32, was: bool, is: bool) {
         if let Subscribers::Many(many) = self.entries[at].subscribers {
             let persistent = &mut self.many[many].persistent;
@@ -194,7 +195,7 @@ impl Filters {
         }
     }
 
-    /// Adds a client that does not subscribe to it yet; its position.
+    /// Adds a client that does not subscribe to the entry yet, and returns the subscriber's position.
     pub(crate) fn subscribe(
         &mut self,
         at: u32,
@@ -226,7 +227,7 @@ impl Filters {
         }
     }
 
-    /// Takes the subscriber at `position` out; the one that took its position, if any.
+    /// Removes the subscriber at `position`. Returns the subscriber that moved into that position, if any.
     pub(crate) fn unsubscribe(
         &mut self,
         at: u32,

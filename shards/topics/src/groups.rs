@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Shared groups: their members on this shard, how many the others have, and whose turn it is.
+//! Shared groups: their members on this shard, the member counts of other shards and nodes, and the choice of a member.
 //!
-//! The publishing shard chooses a shard, weighted by members; the chosen shard chooses the member. Where it chose another
-//! node, the shard there that gets the message first chooses among those of its node in the same way. Members that are not
-//! connected count only when nobody is connected anywhere.
+//! The publishing shard chooses a shard or node, weighted by members, and the chosen shard chooses the member. On another
+//! node, the shard that receives the message first chooses among that node's shards in the same way. Disconnected members
+//! count only when no member is connected anywhere.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -23,22 +23,22 @@ use crate::subscription::ClientKey;
 /// How a shared group chooses the member for a message.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Strategy {
-    /// In turn; exact for the messages of one publishing shard.
+    /// Each member in turn. The rotation is exact for the messages of one publishing shard.
     #[default]
     RoundRobin,
-    /// By [`Publisher::rng`].
+    /// A random member, drawn by [`Publisher::rng`].
     Random,
-    /// The same member until it goes.
+    /// The same member until it leaves or disconnects.
     Sticky,
     /// The same member for the same publisher.
     HashClient,
     /// The same member for the same topic.
     HashTopic,
-    /// Members on the publisher's shard before others; in turn among them.
+    /// Members on the publisher's shard are preferred, and are chosen in turn.
     LocalFirst,
 }
 
-/// Another shard's members.
+/// A group's members on another shard or node.
 #[derive(Clone, Copy, Debug)]
 struct Remote {
     shard: ShardId,
@@ -53,11 +53,11 @@ impl Remote {
     }
 }
 
-/// Whose turn it is among shards.
+/// The state of the choice among shards: `next` is the round-robin counter.
 #[derive(Clone, Copy, Debug, Default)]
 struct Turns {
     next: u32,
-    /// For [`Strategy::Sticky`]: the one last chosen.
+    /// For [`Strategy::Sticky`]: the shard that was chosen last.
     sticky: Option<ShardId>,
 }
 
@@ -66,22 +66,22 @@ struct Turns {
 pub(crate) struct Group {
     /// `$share/GROUP/FILTER`
     pub(crate) full: Arc<str>,
-    /// The entry of the filter without the prefix, and the neighbours in its list of groups.
+    /// The index of the filter's entry. `next` and `previous` link the groups of that entry.
     pub(crate) entry: u32,
     pub(crate) next: u32,
     previous: u32,
-    /// Connected members in `0..online`, then the others.
+    /// The members on this shard: the connected ones in `0..online`, then the others.
     members: SubscriberList,
     online: u32,
-    /// Members that a publisher must wait for.
+    /// How many members are persistent sessions with QoS above 0, for which a publisher must wait.
     persistent: u32,
-    /// By shard; never with neither online nor offline members.
+    /// Sorted by shard. Shards without members are left out.
     remotes: Vec<Remote>,
     strategy: Strategy,
-    /// For messages published here, and for those that others sent or did not take: these are for fewer shards, and if all
-    /// shared their turns, some members would get none.
+    /// One state for messages published on this shard, and one for messages that were received or are re-dispatched. The
+    /// latter choose among fewer shards, so with a common counter some members would never be chosen.
     turns: [Turns; 2],
-    /// Whose turn it is among the members here.
+    /// The round-robin counter among this shard's members.
     member_turn: u32,
     /// For [`Strategy::Sticky`]: the position of the member last chosen.
     sticky_member: u32,
@@ -119,7 +119,7 @@ pub(crate) struct Groups {
     groups: Slab<Group>,
     index: Index,
     strategy: Strategy,
-    /// By name of the group.
+    /// Strategies that override the default, by group name.
     strategies: BTreeMap<CompactString, Strategy>,
 }
 
@@ -140,7 +140,7 @@ impl Groups {
         self.nodes = nodes;
     }
 
-    /// How many there are.
+    /// The number of groups.
     pub(crate) fn len(&self) -> usize {
         self.groups.len()
     }
@@ -165,7 +165,7 @@ impl Groups {
             .find(self.hash.of(full), |at| &*self.groups[at].full == full)
     }
 
-    /// A new group of the filter `entry`, before `next` in its list.
+    /// Adds a group for the filter `entry`, ahead of `next` in that entry's list. Returns the group's index.
     pub(crate) fn insert(&mut self, full: &str, entry: u32, next: u32) -> u32 {
         let strategy = self
             .strategies
@@ -189,7 +189,8 @@ impl Groups {
         at
     }
 
-    /// Frees a group that nobody is in any more. Its entry, and the first of the entry's groups where that changed.
+    /// Removes the group if it has no members anywhere. Returns its filter's entry, and the new head of that entry's list of
+    /// groups if the head changed.
     pub(crate) fn remove_if_empty(&mut self, at: u32) -> Option<(u32, Option<u32>)> {
         let group = &self.groups[at];
         if group.members.len() > 0 || !group.remotes.is_empty() {
@@ -224,7 +225,7 @@ impl Groups {
         &mut self.groups[at]
     }
 
-    /// Who gets a message published on this shard.
+    /// Chooses the local member or the other shard that gets a message published on this shard.
     pub(crate) fn choose(&mut self, at: u32, publisher: Publisher, topic: &str) -> Option<Choice> {
         let group = &self.groups[at];
         let online = group.is_online();
@@ -238,7 +239,8 @@ impl Groups {
         self.groups[at].member(online, publisher, topic, &[])
     }
 
-    /// Which other shard of `among` gets a message that was not published here. None: this one does, or nobody there.
+    /// Chooses a shard from the bit set `among` for a message that was not published here. `None` if the choice is this
+    /// shard, or no shard in `among` has a member that counts.
     pub(crate) fn choose_shard(
         &mut self,
         at: u32,
@@ -251,8 +253,8 @@ impl Groups {
         self.groups[at].remote(shard, online)
     }
 
-    /// Who gets a message that another shard sent here, or that a member did not take: somebody connected here,
-    /// somebody connected elsewhere, then those not connected in the same order.
+    /// Chooses for a message that another shard sent here, or that a member did not take. In order of preference: a
+    /// connected local member, a connected remote member, a disconnected local member, a disconnected remote member.
     pub(crate) fn choose_again(
         &mut self,
         at: u32,
@@ -271,7 +273,8 @@ impl Groups {
         })
     }
 
-    /// The shard of `among` whose turn it is, weighted by members. `is_again`: for a message that was not published here.
+    /// Chooses a shard from the bit set `among` by the group's strategy, weighted by members. `is_again`: the message was
+    /// not published here.
     fn shard(
         &mut self,
         at: u32,
@@ -312,7 +315,7 @@ impl Groups {
 }
 
 impl Group {
-    /// Somebody in it is connected.
+    /// Whether any member is connected, on any shard or node.
     #[inline]
     pub(crate) fn is_online(&self) -> bool {
         self.online > 0 || self.remotes.iter().any(|remote| remote.online > 0)
@@ -323,7 +326,7 @@ impl Group {
         self.members.len()
     }
 
-    /// Other shards and nodes with members, a bit each.
+    /// One bit for each other shard or node with members.
     pub(crate) fn remote_streams(&self) -> u64 {
         self.remotes
             .iter()
@@ -365,7 +368,7 @@ impl Group {
         self.members.at_mut(position)
     }
 
-    /// What the other shards must know.
+    /// The group's local member counts, for an [`Interest`](crate::Interest).
     pub(crate) fn want(&self) -> Want {
         Want::Group {
             online: self.online,
@@ -378,8 +381,8 @@ impl Group {
         self.persistent = self.persistent + u32::from(is) - u32::from(was);
     }
 
-    /// Adds a member that is not in the group. Each member whose position changed, the new one included, is told to
-    /// `moved` with its position.
+    /// Adds a member that is not in the group yet. Calls `moved` with each member whose position changed, including the new
+    /// one.
     pub(crate) fn join(
         &mut self,
         member: Subscriber,
@@ -403,7 +406,7 @@ impl Group {
         self.members.swap_remove(last);
     }
 
-    /// A member connected or disconnected: its new position.
+    /// Moves a member into the connected or the disconnected part of the list, and returns its new position.
     pub(crate) fn set_online(
         &mut self,
         position: u32,
@@ -433,7 +436,7 @@ impl Group {
         }
     }
 
-    /// What another shard has now.
+    /// Sets the member counts of another shard or node.
     pub(crate) fn set_remote(
         &mut self,
         shard: ShardId,
@@ -461,7 +464,7 @@ impl Group {
         }
     }
 
-    /// Members here that are connected, or are not.
+    /// The number of connected local members, or with `online` false of the disconnected ones.
     fn here(&self, online: bool) -> u32 {
         if online {
             self.online
@@ -470,7 +473,8 @@ impl Group {
         }
     }
 
-    /// The shards of `among` in order, this one in its place, and how many of their members count.
+    /// The shards in the bit set `among`, this one included, in ascending order. Each comes with its number of connected
+    /// members, or with `online` false of disconnected ones.
     fn weights(
         &self,
         own: ShardId,
@@ -486,7 +490,7 @@ impl Group {
             .filter(move |(shard, _)| shard.bit() & among != 0)
     }
 
-    /// A number below `total` by the group's strategy; none if there is nobody.
+    /// Picks a number below `total` by the group's strategy; `None` if `total` is 0.
     fn slot(&self, turn: &mut u32, total: u32, publisher: Publisher, topic: &str) -> Option<u32> {
         if total == 0 {
             return None;
@@ -510,7 +514,7 @@ impl Group {
         })
     }
 
-    /// A member here that is connected, or one that is not.
+    /// Chooses a local member that is not in `except`: a connected one, or with `online` false a disconnected one.
     fn member(
         &mut self,
         online: bool,
@@ -531,12 +535,12 @@ impl Group {
                 Some(member) if member < members => member,
                 _ => take_turn(&mut self.member_turn, members),
             },
-            // Other bits than those that chose the shard, so that each member has its share.
+            // The input is inverted so that this choice is independent of the choice of the shard.
             Strategy::Random => reduce(scatter(!publisher.rng), members),
             Strategy::HashClient => reduce(scatter(!publisher.client_id_hash), members),
             Strategy::HashTopic => reduce(scatter(!stable(topic)), members),
         };
-        // At most all of `except` stand in the way of the next one.
+        // At most `except.len()` members have to be skipped.
         let tries = members.min(
             u32::try_from(except.len())
                 .unwrap_or(u32::MAX)
@@ -567,12 +571,13 @@ impl Group {
     }
 }
 
-/// The lanes of the node whose members get what has this key, whichever node decides it: each waits for a time that is
-/// drawn by key and node, the shorter the more members it has, and the first one gets it (weighted rendezvous hashing).
+/// Chooses the node for a message with this key, and returns that node's streams as a bit set. Every node makes the same
+/// choice (weighted rendezvous hashing): each node draws a time from the key and its id, divided by its number of members,
+/// and the shortest time wins.
 fn node_of(key: u64, weights: impl Iterator<Item = (ShardId, u32)>, nodes: &Nodes) -> u64 {
     let (mut shortest, mut first) = (f64::INFINITY, 0);
     let mut wait = |node: u64, streams: u64, members: u32| {
-        // above 0 and below 1
+        // uniform in the open interval (0, 1)
         let drawn = ((scatter(key ^ node) >> 12) as f64 + 0.5) / (1_u64 << 52) as f64;
         let time = -drawn.ln() / f64::from(members);
         if time < shortest {
@@ -593,7 +598,7 @@ fn node_of(key: u64, weights: impl Iterator<Item = (ShardId, u32)>, nodes: &Node
     first
 }
 
-/// The turn among `total`, which moves on.
+/// Returns the round-robin position below `total`, and advances the counter.
 fn take_turn(turn: &mut u32, total: u32) -> u32 {
     let slot = if *turn < total { *turn } else { 0 };
     *turn = slot + 1;

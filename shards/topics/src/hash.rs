@@ -7,7 +7,7 @@ use foldhash::SharedSeed;
 use foldhash::fast::FoldHasher;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A hash of text whose key a client cannot know, so that it cannot choose texts that collide.
+/// A hash of text with a secret key, so that a client cannot choose texts that collide.
 #[derive(Clone, Debug)]
 pub(crate) struct TextHash {
     seed: u64,
@@ -35,14 +35,14 @@ impl TextHash {
     }
 }
 
-/// Both halves of the product, so that every bit of `value` reaches the bits a hash table uses.
+/// Mixes by folding both halves of a 128-bit product, so that every bit of `value` reaches the bits that a hash table uses.
 #[inline]
 pub(crate) fn mix(value: u64) -> u64 {
     let product = u128::from(value ^ 0x9e37_79b9_7f4a_7c15) * u128::from(0xd6e8_feb8_6659_fd93_u64);
     (product as u64) ^ ((product >> 64) as u64)
 }
 
-/// Makes numbers that are alike unlike each other (the finalizer of SplitMix64).
+/// Maps similar numbers to unrelated ones (the finalizer of SplitMix64).
 pub(crate) fn scatter(mut value: u64) -> u64 {
     value = value.wrapping_add(0x9e37_79b9_7f4a_7c15);
     value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -50,7 +50,7 @@ pub(crate) fn scatter(mut value: u64) -> u64 {
     value ^ (value >> 31)
 }
 
-/// The same on every node, whatever its release: a choice by topic must not depend on who makes it.
+/// A hash that is the same on every node and in every release, so that all nodes choose the same group member.
 pub(crate) fn stable(text: &str) -> u64 {
     xxh3_64(text.as_bytes())
 }

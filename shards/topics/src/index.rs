@@ -1,19 +1,19 @@
 // SPDX-License-Identifier: Apache-2.0
-//! From a hash to a place in a slab, for tables that may hold millions.
+//! A hash index of a slab's slots, for tables with millions of entries.
 
 use hashbrown::HashTable;
 
-/// The index is this many tables, so that none is large when it has to grow: a shard must not stand still for the
-/// rehash of a million entries.
+/// The index is split into this many hash tables, so that growing one never stalls a shard for the rehash of a million
+/// entries.
 const TABLES: usize = 256;
 
-/// Where in a slab of the owner's something with a given hash is.
+/// Maps hashes to slot numbers. The keys themselves stay in the owner's slab.
 #[derive(Debug)]
 pub struct Index {
     tables: Box<[HashTable<u32>]>,
 }
 
-/// Bits that the tables themselves use least.
+/// Picks the table by hash bits that hashbrown does not use for buckets or tags.
 #[inline]
 fn table_of(hash: u64) -> usize {
     (hash >> 40) as usize % TABLES
@@ -28,7 +28,7 @@ impl Default for Index {
 }
 
 impl Index {
-    /// The place with this hash for which `is` holds.
+    /// The slot with this hash for which `is` returns true.
     #[inline]
     pub fn find(&self, hash: u64, mut is: impl FnMut(u32) -> bool) -> Option<u32> {
         self.tables[table_of(hash)]
@@ -36,12 +36,12 @@ impl Index {
             .copied()
     }
 
-    /// Adds a place that is not in it. `hash_of` gives the hash of any place that is, the new one included.
+    /// Adds a slot that is not indexed yet. `hash_of` must give the hash of any indexed slot, including the new one.
     pub fn insert(&mut self, hash: u64, at: u32, hash_of: impl Fn(u32) -> u64) {
         self.tables[table_of(hash)].insert_unique(hash, at, |at| hash_of(*at));
     }
 
-    /// Takes a place out; `hash_of` as for [`Self::insert`].
+    /// Removes a slot; `hash_of` as for [`Self::insert`].
     pub fn remove(&mut self, hash: u64, at: u32, hash_of: impl Fn(u32) -> u64) {
         let table = &mut self.tables[table_of(hash)];
         if let Ok(found) = table.find_entry(hash, |other| *other == at) {

@@ -3,7 +3,7 @@
 
 use compact_str::CompactString;
 
-/// A shard of this process, 0 to 63.
+/// A shard of this process, or the stream to another node; 0 to 63.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ShardId(pub u8);
 
@@ -16,34 +16,34 @@ impl ShardId {
     }
 }
 
-/// What a shard wants of one filter from now on. It states the whole truth, so a repeat changes nothing and only the
-/// newest one counts.
+/// A shard's current interest in one filter. It is a complete state, not a difference, so a repeat changes nothing and only
+/// the newest one counts.
 ///
-/// Sent by the shard that has the subscribers to every other shard, in order; a lost one would lose messages, so the
-/// SUBACK waits until all have applied it.
+/// The shard with the subscribers sends it to every other shard, in order. A lost interest would lose messages, so SUBACK
+/// waits until all shards have applied it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Interest {
     /// The whole filter, `$share/GROUP/` included.
     pub filter: CompactString,
-    /// What is wanted.
+    /// The sending shard's subscribers of the filter.
     pub want: Want,
 }
 
 /// The part of an [`Interest`] that changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Want {
-    /// Of a plain filter.
+    /// For a filter that is not shared.
     Plain {
-        /// Somebody subscribes; `false` ends the interest.
+        /// The shard has a subscriber; `false` ends the interest.
         any: bool,
-        /// Some persistent session subscribes with QoS above 0: publishers wait for it.
+        /// A persistent session subscribes with QoS above 0, so publishers wait for the shard.
         persistent: bool,
     },
-    /// Of a shared group; no members ends the interest.
+    /// For a shared group. Zero members end the interest.
     Group {
         /// Members that are connected.
         online: u32,
-        /// Members whose session outlived the connection.
+        /// Members whose session exists without a connection.
         offline: u32,
         /// Some member's session is persistent and subscribes with QoS above 0.
         persistent: bool,

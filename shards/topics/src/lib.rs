@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Who wants a topic, and what was last published to it: one shard's part of both, without input or output.
+//! One shard's subscriptions and retained messages, without input or output.
 //!
 //! ```text
 //!  subscribe, unsubscribe, client_changed ──► Partition ──► Interest: what the other shards must know
@@ -10,9 +10,12 @@
 //!  set(Message, Stamp) ──► Retained ──► get(TopicName), page(TopicFilter, Cursor)
 //! ```
 //!
-//! A [`Partition`] and a [`Retained`] belong to one shard and are changed by its own loop only. Filters without
-//! wildcards are found by one look into a hash table, those with wildcards by a walk through a trie whose length is
+//! A [`Partition`] and a [`Retained`] belong to one shard, and only that shard's loop changes them. Filters without
+//! wildcards are found by one hash table look-up. Filters with wildcards are found by a walk through a trie, whose depth is
 //! bounded by the deepest filter, whatever the topic looks like.
+//!
+//! A *plain* subscription is one that is not shared. A [`ShardId`] names a stream, which leads to a shard or to another
+//! node.
 #![forbid(unsafe_code)]
 
 pub mod acl;
@@ -43,7 +46,7 @@ pub use retained::{
 };
 pub use subscription::{ClientKey, Subscription};
 
-/// What a text takes beside the 24 bytes of its `CompactString`.
+/// The heap memory of a `CompactString` with this text. Up to 24 bytes are stored inline.
 const fn heap_bytes(text: &str) -> usize {
     if text.len() > 24 { text.len() } else { 0 }
 }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What one look for a topic finds.
+//! The result of matching one topic.
 
 use std::sync::Arc;
 
@@ -15,14 +15,14 @@ use crate::subscription::{ClientKey, Subscription};
 pub struct Publisher {
     /// The publisher, if it is a client of this shard.
     pub client: Option<ClientKey>,
-    /// [`Self::hash`] of its client id; for [`crate::Strategy::HashClient`].
+    /// [`Self::hash`] of the publisher's client id; for [`crate::Strategy::HashClient`].
     pub client_id_hash: u64,
     /// A random number, new for each message; for [`crate::Strategy::Random`].
     pub rng: u64,
 }
 
 impl Publisher {
-    /// The same on every node: a client may connect to any of them.
+    /// Hashes a client id. The hash is the same on every node, because a client may connect to any node.
     #[must_use]
     pub fn hash(client_id: &str) -> u64 {
         stable(client_id)
@@ -32,13 +32,12 @@ impl Publisher {
 /// A local client that gets the message, once however many of its filters match `[MQTT5-3.3.4-2]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hit {
-    /// Who.
     pub client: ClientKey,
     pub(crate) ids_start: u32,
     pub(crate) ids_len: u32,
-    /// The highest that was granted to a matching filter.
+    /// The highest QoS of the client's matching subscriptions.
     pub qos: QoS,
-    /// One of the matching subscriptions passes RETAIN on as published.
+    /// At least one of the matching subscriptions has Retain As Published.
     pub retain_as_published: bool,
 }
 
@@ -47,7 +46,7 @@ const _: () = assert!(size_of::<Hit>() == 16);
 /// A shared group whose filter matches: one member gets the message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupHit {
-    /// Who it is, or which shard chooses.
+    /// The chosen member, or the shard that will choose one.
     pub choice: Choice,
     /// The whole filter, `$share/GROUP/` included.
     pub filter: Arc<str>,
@@ -58,43 +57,41 @@ pub struct GroupHit {
 pub enum Choice {
     /// To a member on this shard.
     Local {
-        /// The member.
         client: ClientKey,
-        /// Its subscription.
+        /// The options of the member's subscription.
         sub: Subscription,
-        /// It is connected; otherwise the message waits in its session.
+        /// Whether the member is connected. Otherwise the message waits in its session.
         online: bool,
     },
     /// To another shard, which chooses the member.
     Shard {
-        /// The shard.
         shard: ShardId,
-        /// A member's session there is persistent with QoS above 0: the publisher waits.
+        /// A member on that shard is a persistent session with QoS above 0, so the publisher waits.
         persistent: bool,
-        /// It was chosen for members that are connected.
+        /// Whether the shard was chosen for its connected members.
         online: bool,
     },
 }
 
-/// Filled by [`crate::Partition::matches`]; meant to be used again and again, so that its memory is.
+/// The receivers of a message, filled by [`crate::Partition::matches`]. Reuse the value to save allocations.
 #[derive(Debug, Default)]
 pub struct Matches {
     /// Local clients, each once.
     pub hits: Vec<Hit>,
-    /// Other shards with plain subscribers, a bit each.
+    /// One bit for each other shard or node with non-shared subscribers.
     pub shards: u64,
-    /// Those of them that the publisher waits for.
+    /// The subset of `shards` with a persistent session that the publisher waits for.
     pub shards_persistent: u64,
     /// Shared groups, one choice each; groups with nobody to choose are left out.
     pub groups: Vec<GroupHit>,
-    /// So many of them choose at once, and [`crate::GROUPS_AT_ONCE`] at most; 0: as many. It stays as it is set.
+    /// An input, not reset by [`Self::clear`]: how many groups choose in one step. 0 means the maximum,
+    /// [`crate::GROUPS_AT_ONCE`].
     pub groups_max: usize,
-    /// Others are still to choose: [`crate::Partition::choose_more`].
+    /// Set if more groups have yet to choose, see [`crate::Partition::choose_more`].
     pub groups_left: Option<GroupsLeft>,
-    /// Of the filters of `groups`: other shards are sent them.
+    /// The total length of the filters in `groups`, which may have to be sent to other shards.
     pub(crate) group_bytes: usize,
-    /// What the look cost: filters that match, groups, and nodes of the trie that were visited for them; these not again while
-    /// the topic stays the same.
+    /// The cost of the match: matching filters, groups, and visited trie nodes. A cached look-up visits no nodes.
     pub looked_at: usize,
     pub(crate) ids: Vec<u32>,
     /// (number of the hit, identifier) while hits are being gathered from several filters.
@@ -102,7 +99,6 @@ pub struct Matches {
 }
 
 impl Matches {
-    /// An empty one.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -115,13 +111,13 @@ impl Matches {
         &self.ids[hit.ids_start as usize..][..hit.ids_len as usize]
     }
 
-    /// Nobody wants the message.
+    /// Whether the message has no receiver.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.hits.is_empty() && self.shards == 0 && self.groups.is_empty()
     }
 
-    /// Groups that choose at once.
+    /// How many groups choose in one step.
     pub(crate) fn groups_at_once(&self) -> usize {
         match self.groups_max {
             0 => GROUPS_AT_ONCE,
@@ -129,13 +125,13 @@ impl Matches {
         }
     }
 
-    /// Whether one more group may choose at once.
+    /// Whether one more group may choose in this step.
     #[inline]
     pub(crate) fn takes_group(&self, groups_max: usize) -> bool {
         self.groups.len() < groups_max && self.group_bytes < GROUP_BYTES_AT_ONCE
     }
 
-    /// Forgets everything but the memory.
+    /// Clears the result, and keeps the allocations and `groups_max`.
     pub fn clear(&mut self) {
         self.hits.clear();
         self.shards = 0;

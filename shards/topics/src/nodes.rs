@@ -1,15 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Who is behind the lanes to other nodes: lanes have other numbers on every node, and some choices must be the same on all.
+//! Maps streams to the nodes behind them. Stream numbers differ from node to node, but some choices must be the same on all
+//! nodes.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::interest::ShardId;
 
-/// The ids by which all nodes know each other, one table for all shards of a node.
+/// The cluster-wide ids of this node and of the node behind each stream. All shards of a node share one table.
 #[derive(Debug)]
 pub struct Nodes {
     own: AtomicU64,
-    /// By lane; 0: a shard of this node.
+    /// Indexed by stream; 0 for a stream to a shard of this node.
     others: [AtomicU64; 64],
 }
 
@@ -23,25 +24,25 @@ impl Default for Nodes {
 }
 
 impl Nodes {
-    /// This node's id; 0 while it is not known.
+    /// This node's id; 0 until it is known.
     #[must_use]
     pub fn own(&self) -> u64 {
         self.own.load(Ordering::Relaxed)
     }
 
-    /// As above.
+    /// Sets this node's id.
     pub fn set_own(&self, id: u64) {
         self.own.store(id, Ordering::Relaxed);
     }
 
-    /// The id of the node behind a lane; `None`: it is a shard of this one.
+    /// The id of the node behind a stream; `None` for a stream to a shard of this node.
     #[must_use]
     pub fn behind(&self, stream: ShardId) -> Option<u64> {
         let id = self.others[usize::from(stream.0)].load(Ordering::Relaxed);
         (id != 0).then_some(id)
     }
 
-    /// A lane is that node's from now on. Shards are told before they hear what it wants.
+    /// Assigns a stream to a node. Must be called before the shards get that node's interest.
     pub fn set_behind(&self, stream: ShardId, id: u64) {
         self.others[usize::from(stream.0)].store(id, Ordering::Relaxed);
     }

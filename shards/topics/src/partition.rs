@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! One shard's subscriptions and what it knows of the other shards'.
+//! One shard's subscriptions, and the interest of other shards and nodes.
 
 use std::sync::Arc;
 
@@ -32,11 +32,11 @@ use many_groups::Walks;
 pub use many_groups::{GROUPS_AT_ONCE, GroupsLeft};
 pub use reach::Reach;
 
-/// One shard's partition of the trie; owned by that shard.
+/// The subscription table of one shard, which owns it.
 ///
-/// A client is declared with [`Self::client_changed`] before it subscribes, and again whenever it connects or
-/// disconnects or its session becomes persistent or ceases to be. Every call that changes what other shards must know
-/// appends the new truth to `changes`, and nothing otherwise; the caller sends these to all of them in order.
+/// Declare a client with [`Self::client_changed`] before it subscribes, and again whenever it connects, disconnects, or
+/// changes between a clean and a persistent session. A call that changes what other shards must know appends the new
+/// [`Interest`] to `changes`. The caller sends those to all other shards, in order.
 #[derive(Debug)]
 pub struct Partition {
     own: ShardId,
@@ -46,13 +46,14 @@ pub struct Partition {
     groups: Groups,
     remotes: ShardSets,
     clients: Vec<Client>,
-    /// Subscriptions of all clients.
+    /// The number of subscriptions of all local clients.
     subscriptions: usize,
-    /// Of filters and groups, beside their places.
+    /// The heap memory of the texts of filters and groups.
     text_bytes: usize,
     look_up: LookUp,
     walks: Walks,
-    /// Per client, the look in which it was last hit, and where its hit is. Used only where filters overlap.
+    /// For each client, the match (`look`) that last hit it, and the index of that hit. Merges the hits of overlapping
+    /// filters.
     stamps: Vec<Stamp>,
     look: u32,
 }
@@ -66,7 +67,7 @@ struct Stamp {
 #[derive(Debug, Default)]
 struct Client {
     slots: SmallVec<[Slot; 2]>,
-    /// How many of them are memberships of groups.
+    /// How many of the `slots` are shared subscriptions.
     memberships: u32,
     persistent: bool,
     online: bool,
@@ -74,20 +75,20 @@ struct Client {
 
 const _: () = assert!(size_of::<Client>() == 32);
 
-/// What a filter, a node of the trie, a group and a subscription take, with their places in the indexes (bytes).
+/// The estimated memory of a filter or trie node, of a group and of a subscription, each including its index entries.
 const FILTER_BYTES: usize = 64;
 const GROUP_BYTES: usize = 192;
 const SUBSCRIPTION_BYTES: usize = 24;
 
-/// Text of filters that a step in the removal of a client frees, about (bytes).
+/// About how many bytes of filter text one step of [`Partition::remove_client_step`] may free.
 const TEXT_FREED_MAX: usize = 256 * 1024;
 
-/// What the text of a filter takes beside its places: one with wildcards lies in the trie too.
+/// The heap memory of a filter's text. The text of a filter with wildcards is also in the trie.
 fn text_bytes(filter: &str) -> usize {
     heap_bytes(filter) * (1 + usize::from(has_wildcard(filter)))
 }
 
-/// Looks at all of it, which for long ones is faster than to stop at the first.
+/// Scans the whole filter without an early exit, which is faster for long filters.
 fn has_wildcard(filter: &str) -> bool {
     let is_wildcard = |byte| byte == b'+' || byte == b'#';
     filter
@@ -105,7 +106,7 @@ struct Slot {
 
 const _: () = assert!(size_of::<Slot>() == 8);
 
-/// The number of an entry, or with the highest bit that of a group.
+/// The index of a filter's entry, or, with the highest bit set, of a shared group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Target(u32);
 
@@ -136,12 +137,12 @@ impl Target {
     }
 }
 
-/// Whether a publisher must wait for a subscriber.
+/// Whether a publisher must wait for a subscriber: a persistent session that subscribes with QoS above 0.
 fn waits(clients: &[Client], subscriber: &Subscriber) -> bool {
     clients[subscriber.client.0 as usize].persistent && subscriber.sub.acknowledged()
 }
 
-/// Tells the clients' lists where their subscribers are now.
+/// Returns a callback that records a subscriber's new position in its client's list.
 fn moved(clients: &mut [Client]) -> impl FnMut(Subscriber, u32) {
     |subscriber, position| {
         if let Some(slot) = clients[subscriber.client.0 as usize]
@@ -154,8 +155,8 @@ fn moved(clients: &mut [Client]) -> impl FnMut(Subscriber, u32) {
 }
 
 impl Partition {
-    /// An empty one for shard `own` of `shards`. `hash_seed` must be one that clients cannot know; `strategy` is that
-    /// of shared groups without their own.
+    /// An empty partition for shard `own` of `shards`. `hash_seed` must be secret from clients. `strategy` is the default
+    /// for shared groups.
     ///
     /// # Panics
     /// If there are more than 64 shards or `own` is not one of them.
@@ -181,19 +182,19 @@ impl Partition {
         }
     }
 
-    /// From now on the groups of this name choose by `strategy`.
+    /// Sets the strategy of all present and future groups with this name.
     pub fn set_group_strategy(&mut self, group: &str, strategy: Strategy) {
         self.groups.set_strategy(group, strategy);
     }
 
-    /// Who is behind its lanes, where there are other nodes.
+    /// Sets the table that maps streams to the other nodes of a cluster.
     pub fn set_nodes(&mut self, nodes: Arc<Nodes>) {
         self.groups.set_nodes(nodes);
     }
 
-    /// Declares a client, or says what became of it. `persistent`: its session outlives the connection.
+    /// Declares a client, or updates its state. `persistent`: the client's session outlives the connection.
     ///
-    /// Constant time, unless `persistent` changes or the client is in shared groups: then linear in its subscriptions.
+    /// Takes constant time, unless `persistent` changes or the client is in shared groups: then linear in its subscriptions.
     pub fn client_changed(
         &mut self,
         client: ClientKey,
@@ -221,7 +222,7 @@ impl Partition {
                     let acknowledged = self.filters.subscribers(entry)[position as usize]
                         .sub
                         .acknowledged();
-                    // The want before is not to be had from the lone subscriber's client: it has changed already.
+                    // For a lone subscriber, `self.persistent` would read the client's state, which is already updated.
                     let before = Want::Plain {
                         any: true,
                         persistent: match self.filters.subscribers(entry) {
@@ -251,7 +252,8 @@ impl Partition {
         }
     }
 
-    /// Subscribes, or replaces the options of the same filter `[MQTT-3.8.4-3] [MQTT5-3.8.4-3]`; whether it is new.
+    /// Subscribes, or replaces the options of the same filter `[MQTT-3.8.4-3] [MQTT5-3.8.4-3]`. Returns whether the
+    /// subscription is new.
     ///
     /// # Panics
     /// If the client was not declared.
@@ -290,7 +292,7 @@ impl Partition {
             let clients = &self.clients;
             let subscriber = self.filters.subscriber_mut(entry, position);
             let was = waits(clients, subscriber);
-            // [MQTT-3.8.4-3] [MQTT5-3.8.4-3] in its place, so that no message is missed meanwhile
+            // [MQTT-3.8.4-3] [MQTT5-3.8.4-3] replaced in place, so that no message is missed meanwhile
             subscriber.sub = new.sub;
             let is = waits(clients, subscriber);
             self.filters.count_persistent(entry, was, is);
@@ -340,8 +342,8 @@ impl Partition {
         position.is_none()
     }
 
-    /// Ends the subscription of exactly this filter; whether there was one `[MQTT-3.10.4-1] [MQTT5-3.10.4-1]`. From
-    /// now on it adds nothing for the client `[MQTT-3.10.4-2] [MQTT5-3.10.4-2]`.
+    /// Ends the subscription to exactly this filter, and returns whether there was one `[MQTT-3.10.4-1] [MQTT5-3.10.4-1]`.
+    /// The filter matches no further messages for the client `[MQTT-3.10.4-2] [MQTT5-3.10.4-2]`.
     pub fn unsubscribe(
         &mut self,
         client: ClientKey,
@@ -355,13 +357,13 @@ impl Partition {
         true
     }
 
-    /// Whether a client subscribes to this very filter.
+    /// Whether a client subscribes to exactly this filter.
     #[must_use]
     pub fn is_subscribed(&self, client: ClientKey, filter: TopicFilter<'_>) -> bool {
         self.subscriber(client, filter).is_some()
     }
 
-    /// With which options it does.
+    /// The options of the client's subscription to exactly this filter.
     #[must_use]
     pub fn subscription(&self, client: ClientKey, filter: TopicFilter<'_>) -> Option<Subscription> {
         Some(self.subscriber(client, filter)?.sub.into())
@@ -372,7 +374,7 @@ impl Partition {
             let group = self.groups.group(self.groups.find(filter.full())?);
             Some(group.member_at(group.position(client)?))
         } else {
-            // [MQTT-3.10.4-1] [MQTT5-3.10.4-1] the bytes as they are
+            // [MQTT-3.10.4-1] [MQTT5-3.10.4-1] filters are compared byte for byte
             let entry = self.filters.find(filter.filter())?;
             let position = self.filters.position(entry, client)?;
             Some(&self.filters.subscribers(entry)[position as usize])
@@ -384,8 +386,8 @@ impl Partition {
         while !self.remove_client_step(client, usize::MAX, changes) {}
     }
 
-    /// Ends at most `work_max` subscriptions of a client that is to be removed, fewer of long filters; whether it is removed
-    /// now.
+    /// One step of [`Self::remove_client`]: ends at most `work_max` subscriptions, or fewer if their filters are long.
+    /// Returns whether the client is completely removed.
     pub fn remove_client_step(
         &mut self,
         client: ClientKey,
@@ -412,8 +414,8 @@ impl Partition {
         done
     }
 
-    /// Takes a client out of at most `work_max` shared groups, so that none of them chooses it any more; whether it is
-    /// in none now.
+    /// Takes a client out of at most `work_max` shared groups, so that those no longer choose it. Returns whether the client
+    /// has left all its groups.
     pub fn leave_groups_step(
         &mut self,
         client: ClientKey,
@@ -424,7 +426,7 @@ impl Partition {
             return true;
         };
         let mut left = work_max;
-        // from the end: what takes the place of one that goes was looked at
+        // from the end, so that the slot which replaces a removed one was already visited
         for slot in (0..state.slots.len()).rev() {
             let state = &self.clients[client.0 as usize];
             if left == 0 || state.memberships == 0 {
@@ -473,7 +475,7 @@ impl Partition {
         self.subscriptions
     }
 
-    /// What the tables take, about (bytes).
+    /// The estimated memory of the partition's tables.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         self.filters.len() * FILTER_BYTES
@@ -483,13 +485,13 @@ impl Partition {
             + self.text_bytes
     }
 
-    /// This shard's clients have no subscriptions.
+    /// Whether this shard's clients have no subscriptions.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.subscriptions == 0
     }
 
-    /// What another shard wants from now on. A filter that is none is ignored.
+    /// Records the interest of another shard or node. An invalid filter is ignored.
     ///
     /// # Panics
     /// If `from` is this shard or none of the shards.
@@ -541,9 +543,9 @@ impl Partition {
         }
     }
 
-    /// Everyone who gets a message published to `topic` on this shard: those with a filter that matches
-    /// `[MQTT-3.3.2-3] [MQTT5-3.3.2-3] [MQTT-4.5.0-1] [MQTT5-4.5.0-1]`. Where there are thousands of shared groups some
-    /// are [left](Self::choose_more).
+    /// Finds all receivers of a message published to `topic` on this shard: those with a matching filter `[MQTT-3.3.2-3]
+    /// [MQTT5-3.3.2-3] [MQTT-4.5.0-1] [MQTT5-4.5.0-1]`. With thousands of shared groups, some are left for
+    /// [`Self::choose_more`].
     pub fn matches(&mut self, topic: TopicName<'_>, publisher: Publisher, out: &mut Matches) {
         out.clear();
         out.looked_at = self.find(topic);
@@ -572,8 +574,9 @@ impl Partition {
         }
     }
 
-    /// Everyone with a plain subscription, of the other shards those in `among` only: what is left to do for a message
-    /// from another shard (none of them) or node (those of this one), which has chosen among groups.
+    /// Finds only the non-shared subscribers, for a message whose sender has already chosen among the shared groups. Other
+    /// shards are limited to the bit set `among`: empty for a message from a shard, this node's shards for a message from a
+    /// peer.
     pub fn matches_plain(
         &mut self,
         topic: TopicName<'_>,
@@ -593,9 +596,9 @@ impl Partition {
         self.hit_local(publisher, out);
     }
 
-    /// Another member of a shared group, or the first one where another shard left the choice to this one:
-    /// somebody connected here, somebody connected elsewhere, then those not connected in the same order. `except` are
-    /// members here that had their chance, `among` the other shards that may get it. None if there is nobody.
+    /// Chooses a member of a shared group for a message that another shard sent here, or that a member did not take. Prefers
+    /// connected members, and among those local ones. `except` lists local members that were already tried, and `among` is
+    /// the bit set of other shards that may get the message. `None` if no member is left.
     pub fn choose_member(
         &mut self,
         full_filter: &str,
@@ -609,8 +612,9 @@ impl Partition {
             .choose_again(group, publisher, topic.as_str(), except, among)
     }
 
-    /// Which other shard of `among` gets a message for a shared group that was not published here: by their members, as for
-    /// one that was. None if it is for this shard, or if none of them has a member that counts: [`Self::choose_member`].
+    /// Chooses a shard from the bit set `among`, weighted by members, for a group's message that was not published here.
+    /// `None` if the choice is this shard, or no shard in `among` has a member that counts; call [`Self::choose_member`]
+    /// then.
     pub fn choose_shard(
         &mut self,
         full_filter: &str,
@@ -623,14 +627,14 @@ impl Partition {
             .choose_shard(group, publisher, topic.as_str(), among)
     }
 
-    /// Whether somebody in a shared group is connected, wherever.
+    /// Whether any member of a shared group is connected, on any shard or node.
     #[must_use]
     pub fn is_group_online(&self, full_filter: &str) -> bool {
         let group = self.groups.find(full_filter);
         group.is_some_and(|group| self.groups.group(group).is_online())
     }
 
-    /// Shards with connected members of a shared group, this one among them, a bit each.
+    /// One bit for each shard or node, this shard included, with a connected member of a shared group.
     #[must_use]
     pub fn online_streams(&self, full_filter: &str) -> u64 {
         let Some(group) = self.groups.find(full_filter) else {
@@ -700,7 +704,7 @@ impl Partition {
     /// Removes subscription `slot` of a client, everywhere.
     fn end(&mut self, client: ClientKey, slot: u32, changes: &mut Vec<Interest>) {
         let Slot { target, position } = self.clients[client.0 as usize].slots[slot as usize];
-        // The target first: while it rearranges its subscribers, all of them have their slots.
+        // Update the filter or group first: rearranging its subscribers needs all clients' slots unchanged.
         match target.kind() {
             Kind::Plain(entry) => {
                 let before = self.plain_want(entry);
@@ -823,7 +827,7 @@ impl Partition {
     }
 }
 
-/// The hits of one filter: no client comes twice.
+/// Adds the hits of a single filter, in which no client occurs twice.
 fn hit_once(subscribers: &[Subscriber], publisher: Publisher, out: &mut Matches) {
     for Subscriber { client, sub, .. } in subscribers {
         // [MQTT5-3.8.3-3]

@@ -1,15 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Sets of other shards, each kept once however many filters have it.
+//! Interned sets of other shards: each distinct set is stored once, however many filters use it.
 
 use hashbrown::HashTable;
 
 use crate::hash::mix;
 use crate::slab::Slab;
 
-/// No shard wants it.
+/// The index of the empty set.
 pub(crate) const EMPTY: u32 = 0;
 
-/// `persistent` is a part of `shards`.
+/// Two bit sets: the shards that subscribe to a filter, and the subset with a persistent subscriber.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ShardSet {
     pub(crate) shards: u64,
@@ -48,7 +48,7 @@ impl ShardSets {
         self.sets[at].set
     }
 
-    /// One filter's set changes from `at` to `set`: the number of the new one.
+    /// Changes one filter's set from the one at index `at` to `set`, and returns the index of `set`.
     pub(crate) fn replace(&mut self, at: u32, set: ShardSet) -> u32 {
         if self.sets[at].set == set {
             return at;

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The last retained message of each topic that belongs to this shard.
 //!
-//! Topics are kept in the order of their bytes, in which everything below a level lies together. So a filter is looked
-//! up by seeking: over whole levels that cannot match, instead of through them.
+//! Topics are sorted by their bytes, so all topics below a level are adjacent. A filter's look-up can therefore seek past
+//! whole levels that cannot match.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;
@@ -20,17 +20,17 @@ mod removed;
 
 pub use digests::{Digests, Parts};
 
-/// When and where a retained message was published: the newest one stays. No two messages have the same.
+/// When and where a retained message was published. The message with the newest stamp wins. No two messages share a stamp.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Stamp {
-    /// Above all that its node had seen (ns).
+    /// Nanoseconds since 1970, but later than every stamp that the publishing node had seen.
     pub time: u64,
-    /// Decides between equal times of two nodes.
+    /// Identifies the publishing node, and breaks ties between equal times.
     pub origin: u64,
 }
 
 impl Stamp {
-    /// The one behind it, which no message has.
+    /// The next higher stamp, which no message has.
     const fn next(self) -> Self {
         Self {
             time: self.time,
@@ -44,21 +44,21 @@ impl Stamp {
 pub struct Retained {
     messages: BTreeMap<CompactString, Entry>,
     bytes: usize,
-    /// How many of them the broker says of itself, and their bytes.
+    /// The number of `$SYS` messages. `system_bytes` is their size.
     system: usize,
     system_bytes: usize,
     /// Bytes of payloads of [`LARGE_PAYLOAD_BYTES_MIN`] and more.
     large_bytes: usize,
-    /// Of the topics as keys.
+    /// The heap memory of the topics that are the map's keys.
     key_bytes: usize,
-    /// How many of them expire at some time.
+    /// The number of messages with an expiry time.
     expiring: usize,
-    /// Where the sweep goes on.
+    /// Where [`Self::expire_step`] continues.
     sweep: Cursor,
     removed: Removed,
-    /// Those of the node; `None`: there is no other one to compare with.
+    /// The node's digests, for comparison with peers; `None` outside a cluster.
     digests: Option<Arc<Digests>>,
-    /// This shard's part of their sum.
+    /// This shard's contribution to the sum of `digests`.
     digest: u64,
 }
 
@@ -80,10 +80,10 @@ impl Entry {
     }
 }
 
-/// What a message takes beside its topic, properties and payload (bytes): its place among the topics, and three allocations.
+/// The memory of a retained message without its topic, properties and payload: the map entry and three allocations.
 const ENTRY_BYTES: usize = 192;
 
-/// Payloads from this size on are counted apart: they lie in buffers of their own, which others may share.
+/// Payloads of at least this size are counted separately, because their buffers may be shared with other holders.
 pub const LARGE_PAYLOAD_BYTES_MIN: usize = 2048;
 
 const fn large_bytes(message: &Message) -> usize {
@@ -104,40 +104,40 @@ pub fn is_system(topic: &str) -> bool {
         .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
 
-/// How far a look through the topics has come. It stays valid whatever changes between two pages: a topic that is there
-/// all the time is found exactly once.
+/// The position of a scan through the topics. It stays valid whatever changes between two pages: a topic that exists
+/// throughout is found exactly once.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cursor {
-    /// No topic from this one on was looked at yet.
+    /// The scan continues at this topic.
     from: CompactString,
 }
 
 impl Cursor {
-    /// Before the first topic.
+    /// A cursor at the first topic.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Before this topic.
+    /// A cursor whose scan starts at `topic`.
     #[must_use]
     pub fn before(topic: &str) -> Self {
         Self { from: topic.into() }
     }
 }
 
-/// How far a look for what another node may lack has come.
+/// The position of a scan for the deletions and messages that a peer may lack, see [`Retained::survey`].
 #[derive(Clone, Debug)]
 pub struct Survey {
-    /// It wants all removals that not every member has, not only those of its parts.
+    /// Include all tombstones that not every member has, not only those in the differing buckets.
     all_removals: bool,
-    /// Number of the next one; they come first.
+    /// The number of the next tombstone. Tombstones are scanned before messages.
     removals: u64,
     cursor: Cursor,
 }
 
 impl Survey {
-    /// At its beginning.
+    /// A survey at its start. With `all_removals` it also yields every tombstone that not all members have.
     #[must_use]
     pub fn new(all_removals: bool) -> Self {
         Self {
@@ -148,17 +148,17 @@ impl Survey {
     }
 }
 
-/// A retained message, or with an empty payload a removal.
+/// A retained message with its stamp. An empty payload stands for a deletion.
 pub type Stamped = (Arc<Message>, Stamp);
 
 impl Retained {
-    /// An empty one.
+    /// An empty table for a node outside a cluster.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// An empty one of a node that compares what it has with others.
+    /// An empty table for a cluster node, which keeps `digests` up to date for comparison with peers.
     #[must_use]
     pub fn shared(digests: Arc<Digests>) -> Self {
         let mut retained = Self::new();
@@ -167,23 +167,25 @@ impl Retained {
         retained
     }
 
-    /// Every member of the cluster has all removals up to that time.
+    /// Records that every member of the cluster knows of all deletions up to `time` (ns).
     pub const fn set_passed(&mut self, time: u64) {
         if let Some(passed) = &mut self.removed.passed {
             *passed = time;
         }
     }
 
-    /// This shard's part of the sum over all [`Digests`]; 0 where there are none.
+    /// This shard's contribution to the sum of the [`Digests`]; 0 outside a cluster.
     #[must_use]
     pub const fn digest(&self) -> u64 {
         self.digest
     }
 
-    /// Keeps a message, with its QoS, in place of the topic's last one `[MQTT-3.3.1-5] [MQTT5-3.3.1-5]`, one of QoS 0
-    /// too `[MQTT-3.3.1-7]`, or with an empty payload only removes that one `[MQTT-3.3.1-10] [MQTT-3.3.1-11]
-    /// [MQTT5-3.3.1-6] [MQTT5-3.3.1-7]`. `false`: refused, since the one that is there is newer or the same, or the last
-    /// one was removed later. One that has expired is removed with its own stamp.
+    /// Replaces the topic's retained message, keeping the QoS `[MQTT-3.3.1-5] [MQTT5-3.3.1-5]`, also at QoS 0
+    /// `[MQTT-3.3.1-7]`. An empty payload only deletes the topic's message `[MQTT-3.3.1-10] [MQTT-3.3.1-11] [MQTT5-3.3.1-6]
+    /// [MQTT5-3.3.1-7]`.
+    ///
+    /// Returns false if the topic already has this message, a newer one or a newer deletion. A deletion with the message's
+    /// own stamp is accepted, which is how an expired message is deleted.
     pub fn set(&mut self, message: Arc<Message>, stamp: Stamp) -> bool {
         if let Some(entry) = self.messages.get_mut(&message.topic) {
             if stamp < entry.stamp || stamp == entry.stamp && !message.payload.is_empty() {
@@ -207,12 +209,12 @@ impl Retained {
             return false;
         } else if self.removed.is_forgotten(stamp) {
             if !message.payload.is_empty() {
-                // whoever has it still is told
+                // make a new tombstone, so that the node that still has the message deletes it
                 self.removed.note(&message.topic, stamp.next());
             }
             return false;
         } else if message.payload.is_empty() {
-            // [MQTT-3.3.1-11] [MQTT5-3.3.1-7] an empty one is never kept
+            // [MQTT-3.3.1-11] [MQTT5-3.3.1-7] a message with an empty payload is never retained
             self.removed.note(&message.topic, stamp);
         } else {
             self.count(&message, stamp);
@@ -222,8 +224,8 @@ impl Retained {
         true
     }
 
-    /// Keeps what a store gives back before anything else is kept: a message of each topic, best in the order of topics.
-    /// An empty payload is a removal; those come oldest first.
+    /// Loads a store's contents into the empty table: one message per topic, fastest if sorted by topic. An empty payload is
+    /// a tombstone; tombstones must come oldest first.
     pub fn restore(&mut self, mut messages: Vec<(Arc<Message>, Stamp)>) {
         debug_assert!(self.messages.is_empty(), "a start comes first");
         let removals = messages.extract_if(.., |(message, _)| message.payload.is_empty());
@@ -232,15 +234,15 @@ impl Retained {
             self.count(&message, stamp);
             (message.topic.clone(), Entry { message, stamp })
         });
-        // a tree that is made at once has full nodes, and takes no search for each
+        // building the tree at once fills its nodes, and needs no search per message
         self.messages = entries.collect();
         for (removal, stamp) in removals {
             self.set(removal, stamp);
         }
     }
 
-    /// What [`Retained::set`] would add to [`Retained::len`] and [`Retained::bytes`]; replacing by what is no larger,
-    /// and removing, add nothing.
+    /// What [`Retained::set`] would add to [`Retained::len`] and [`Retained::bytes`]. A deletion, or a replacement that is
+    /// no larger, adds nothing.
     #[must_use]
     pub fn growth(&self, message: &Message, stamp: Stamp) -> (usize, usize) {
         match self.messages.get(&message.topic) {
@@ -310,11 +312,11 @@ impl Retained {
             })
     }
 
-    /// Appends messages whose topic matches, without expired ones, from the cursor on. Looks at no more than
-    /// `work_max` topics; whether that was the last of them.
+    /// Appends the unexpired messages that match `filter` to `found`, from the cursor on. Looks at no more than `work_max`
+    /// topics. Returns whether the scan is complete.
     ///
-    /// A shared filter is looked up as the filter it shares; whether retained messages are sent for it is the
-    /// caller's to know.
+    /// A shared filter is looked up without its `$share/GROUP/`. The caller decides whether it gets retained messages at
+    /// all.
     pub fn page(
         &self,
         filter: TopicFilter<'_>,
@@ -332,14 +334,14 @@ impl Retained {
             return true;
         }
         let filter = filter.filter();
-        // There is no match before it.
+        // Topics below this bound cannot match, or were already scanned.
         let mut below = std::mem::take(&mut cursor.from);
         if below.is_empty() {
             below = CompactString::new(literal_prefix(filter));
         }
         let mut work = 0;
         'seek: loop {
-            // Topics that the next seek would skip are stepped over instead while there are few of them.
+            // Step over a few non-matching topics before paying for a new seek.
             let mut stepped = 0;
             for (topic, entry) in self
                 .messages
@@ -347,11 +349,11 @@ impl Retained {
             {
                 let is_below = *topic < below;
                 if work >= work_max {
-                    // once in a page: a topic can be long
+                    // the cursor is copied only once per page, because a topic can be long
                     cursor.from = if is_below { below } else { topic.clone() };
                     return false;
                 }
-                // a topic can be long, and is looked at more than once
+                // a long topic costs more, because it is compared several times
                 work += 1 + topic.len() / TOPIC_BYTES_PER_WORK;
                 if is_below {
                     stepped += 1;
@@ -376,8 +378,9 @@ impl Retained {
         }
     }
 
-    /// Appends removals and messages of these parts, without expired ones and what the broker says of itself, from where the
-    /// last call ended. Ends with `work_max` of them, or KiB; whether that was the last.
+    /// Appends the tombstones and messages in the hash buckets `parts` to `found`, from where the last call ended. Skips
+    /// expired and `$SYS` messages. Each topic and each KiB counts one towards `work_max`. Returns whether the survey is
+    /// complete.
     pub fn survey(
         &self,
         parts: &Parts,
@@ -417,8 +420,8 @@ impl Retained {
         true
     }
 
-    /// Removes what has expired among the next `work_max` topics, and gives it out; fewer where that has `bytes_max`.
-    /// Called again and again it goes round through all of them.
+    /// Removes and returns the expired messages among the next `work_max` topics, stopping early once they reach
+    /// `bytes_max`. Repeated calls cycle through all topics.
     pub fn expire_step(
         &mut self,
         work_max: usize,
@@ -460,25 +463,25 @@ impl Retained {
         expired
     }
 
-    /// How many messages are kept.
+    /// The number of retained messages.
     #[must_use]
     pub fn len(&self) -> usize {
         self.messages.len()
     }
 
-    /// How many of them clients published: without what the broker says of itself below `$SYS/`.
+    /// The number of retained messages without the broker's own below `$SYS/`.
     #[must_use]
     pub fn of_clients(&self) -> usize {
         self.messages.len() - self.system
     }
 
-    /// No message is kept.
+    /// Whether no message is retained.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.messages.is_empty()
     }
 
-    /// Bytes of topics, properties and payloads that are kept.
+    /// The size of the retained messages: topics, properties and payloads.
     #[must_use]
     pub const fn bytes(&self) -> usize {
         self.bytes
@@ -490,13 +493,13 @@ impl Retained {
         self.large_bytes
     }
 
-    /// What all of it takes, about (bytes).
+    /// The estimated memory of the retained messages, including the table.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         self.bytes + self.key_bytes + self.messages.len() * ENTRY_BYTES
     }
 
-    /// Those of messages that clients published.
+    /// As [`Self::bytes`], without the broker's own messages below `$SYS/`.
     #[must_use]
     pub const fn bytes_of_clients(&self) -> usize {
         self.bytes - self.system_bytes
@@ -514,22 +517,22 @@ fn removal(topic: &str) -> Message {
     }
 }
 
-/// A page's work for a topic grows by one with so many bytes of it.
+/// A topic counts one more unit of a page's work for each this many bytes.
 const TOPIC_BYTES_PER_WORK: usize = 1024;
-/// A seek costs about as much as this many steps.
+/// A seek in the map costs about as much as stepping over this many topics.
 const STEPS_BEFORE_SEEK: usize = 8;
 
 /// What a topic says about where the next match can be.
 enum Look {
     Match,
-    /// After this topic.
+    /// The next match may be any later topic.
     Next,
-    /// At this topic or after it.
+    /// The next match is at or after this bound.
     Seek(CompactString),
     Finished,
 }
 
-/// Bytes before the first level with a wildcard, without the slash: where matches begin.
+/// The filter's levels before the first wildcard, without the trailing slash. Every matching topic starts with this prefix.
 fn literal_prefix(filter: &str) -> &str {
     let wildcard = filter.find(['+', '#']).unwrap_or(filter.len());
     filter[..wildcard]
@@ -543,7 +546,7 @@ fn look(filter: &str, topic: &str) -> Look {
     if filter.starts_with(['+', '#']) && topic.starts_with('$') {
         return Look::Seek(CompactString::const_new("%"));
     }
-    // Where the level in hand begins in the topic; none: the topic has ended.
+    // The offset of the current level in the topic; `None` when the topic has no more levels.
     let mut start = Some(0);
     let mut literal = true;
     for level in filter.split('/') {
@@ -565,18 +568,18 @@ fn look(filter: &str, topic: &str) -> Look {
     }
     match start {
         None => Look::Match,
-        // Longer than the filter, as is everything below the same levels.
+        // The topic has more levels than the filter, and so has every other topic below the same parent.
         Some(begin) => beyond(&topic[..begin]),
     }
 }
 
-/// Where matches can be after a topic whose part `rest` after `parent` (empty, or with its slash) is at odds with a
-/// level of the filter. `literal`: no wildcard came before.
+/// Where the next match can be, after a topic that differs from the filter at `level`. The topic is `parent` (empty, or
+/// ending in a slash) followed by `rest`. `literal`: the filter has no wildcard before `level`.
 fn seek(parent: &str, rest: &str, level: &str, literal: bool) -> Look {
     if rest.as_bytes() < level.as_bytes() {
         return Look::Seek(joined(parent, level));
     }
-    // What begins with the level and goes on with a byte below the slash lies between the level and what is below it.
+    // In byte order, topics such as `a!` lie between `a` and `a/b`, so matches can still follow at `level/`.
     if rest
         .strip_prefix(level)
         .and_then(|more| more.bytes().next())

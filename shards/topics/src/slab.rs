@@ -1,24 +1,25 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A growing table whose freed places are used again, addressed by 32-bit numbers.
+//! A growing table whose freed slots are reused, addressed by 32-bit numbers.
 
 use std::collections::VecDeque;
 use std::ops::{Index, IndexMut};
 
-/// No place: what a link holds that leads nowhere.
+/// The null value for a slot number.
 pub(crate) const NONE: u32 = u32::MAX;
 
-/// Places of a chunk. Chunks come and go one at a time, so that nobody waits while megabytes are moved or given back.
+/// Slots per chunk. Chunks are allocated and freed one at a time, so that a shard never waits while megabytes are moved or
+/// freed.
 const CHUNK: usize = 1024;
 
 #[derive(Debug)]
 pub(crate) struct Slab<T> {
     chunks: Vec<Vec<T>>,
-    /// Free places, by chunk.
+    /// The free slots of each chunk.
     free: Vec<Vec<u32>>,
-    /// Chunks with room.
+    /// The chunks that have room for another item.
     roomy: Vec<u32>,
     len: usize,
-    /// Freed, but not to be used again before the moment that stands beside them has passed.
+    /// `(moment, slot)` of removed items whose slots must not be reused yet, see [`Self::remove_at`].
     held: VecDeque<(u64, u32)>,
 }
 
@@ -78,14 +79,14 @@ impl<T: Default> Slab<T> {
         item
     }
 
-    /// As [`Self::remove`], but until [`Self::release_before`] a later moment the place is nobody's: it holds the default
-    /// value for those who still know its number.
+    /// As [`Self::remove`], but the slot is not reused until [`Self::release_before`] is called with a later `moment`. Until
+    /// then, code that still has the slot's number reads the default value.
     pub(crate) fn remove_at(&mut self, at: u32, moment: u64) -> T {
         self.held.push_back((moment, at));
         self.take(at)
     }
 
-    /// Places that were freed before that moment may be used again.
+    /// Allows the reuse of slots that were freed before `moment`.
     pub(crate) fn release_before(&mut self, moment: u64) {
         while let Some((_, at)) = self.held.pop_front_if(|(freed, _)| *freed < moment) {
             self.release(at);
@@ -110,12 +111,12 @@ impl<T: Default> Slab<T> {
         }
     }
 
-    /// Places in use.
+    /// The number of slots in use.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
 
-    /// The places from `from` on with their numbers, the free ones (default values) too.
+    /// The slots from `from` on with their numbers, including free ones, which hold the default value.
     pub(crate) fn slots_from(&self, from: u32) -> impl Iterator<Item = (u32, &T)> {
         let (first, offset) = split(from);
         let chunks = self.chunks.iter().enumerate().skip(first);
@@ -126,7 +127,7 @@ impl<T: Default> Slab<T> {
         })
     }
 
-    /// All places, the free ones (default values) too.
+    /// All slots, including free ones, which hold the default value.
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
         self.chunks.iter_mut().flatten()
     }

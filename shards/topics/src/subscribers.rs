@@ -1,15 +1,15 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The subscribers of one filter: added, found and removed in constant time however many there are.
 //!
-//! A subscriber knows its place in its client's list and that list knows the subscriber's position here, so moving
-//! either one is two writes.
+//! A subscriber stores its slot in its client's list, and that slot stores the subscriber's position here, so moving either
+//! one takes two writes.
 
 use hashbrown::HashTable;
 
 use crate::hash::mix;
 use crate::subscription::{ClientKey, Packed};
 
-/// Longer lists have an index; shorter ones are looked through.
+/// Longer lists get a hash index; shorter ones are searched linearly.
 const SCAN_MAX: usize = 32;
 
 #[derive(Clone, Copy, Debug)]
@@ -24,7 +24,7 @@ pub(crate) struct Subscriber {
 #[derive(Debug, Default)]
 pub(crate) struct SubscriberList {
     subs: Vec<Subscriber>,
-    /// Positions by client while there are more than [`SCAN_MAX`] (or have been, and still more than half of it).
+    /// Positions by client. Built when the list grows beyond [`SCAN_MAX`], and dropped when it shrinks to half of that.
     index: HashTable<u32>,
 }
 
@@ -43,7 +43,7 @@ impl SubscriberList {
         &self.subs[position as usize]
     }
 
-    /// For changing the options and the slot; the client stays.
+    /// For changing the options and the slot. The client must not be changed, because the index depends on it.
     #[inline]
     pub(crate) fn at_mut(&mut self, position: u32) -> &mut Subscriber {
         &mut self.subs[position as usize]
@@ -67,7 +67,7 @@ impl SubscriberList {
             .copied()
     }
 
-    /// Adds a client that is not here; its position.
+    /// Adds a client that is not in the list yet, and returns its position.
     pub(crate) fn push(&mut self, subscriber: Subscriber) -> u32 {
         let position = self.len();
         if self.subs.is_empty() {
@@ -94,7 +94,7 @@ impl SubscriberList {
         if a == b {
             return;
         }
-        // Both are found before either changes: in between the index would be ambiguous.
+        // Find both index entries before changing either, because two entries with the same position are ambiguous.
         let entries = (self.index_entry(a), self.index_entry(b));
         if let (Some(of_a), Some(of_b)) = entries {
             self.set_index(of_a, b);
@@ -111,7 +111,7 @@ impl SubscriberList {
             if let Ok(entry) = self.index.get_bucket_entry(leaving) {
                 entry.remove();
             }
-            // Removing an entry moves no other one.
+            // The bucket of `moved` is still valid, because a removal moves no other entry of the hash table.
             if let Some(moved) = moved {
                 self.set_index(moved, position);
             }
@@ -126,7 +126,7 @@ impl SubscriberList {
         removed
     }
 
-    /// Where the index keeps the subscriber at `position`.
+    /// The index's bucket for the subscriber at `position`; `None` if there is no index.
     fn index_entry(&self, position: u32) -> Option<usize> {
         if self.index.is_empty() {
             return None;

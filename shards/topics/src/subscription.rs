@@ -12,18 +12,18 @@ pub struct ClientKey(pub u32);
 /// The options of one subscription.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Subscription {
-    /// As granted.
+    /// The granted maximum QoS.
     pub qos: QoS,
-    /// Not the client's own messages.
+    /// No Local: the client does not get its own messages.
     pub no_local: bool,
-    /// RETAIN is passed on as published.
+    /// Retain As Published: the RETAIN flag is forwarded unchanged.
     pub retain_as_published: bool,
     /// Subscription Identifier, at most 268,435,455.
     pub id: Option<NonZeroU32>,
 }
 
 impl Subscription {
-    /// Without options or identifier.
+    /// A subscription with default options and no identifier.
     #[must_use]
     pub const fn new(qos: QoS) -> Self {
         Self {
@@ -68,7 +68,7 @@ impl Packed {
         NonZeroU32::new(self.0 >> ID_SHIFT)
     }
 
-    /// Whether a publisher must wait for it, if the session is persistent.
+    /// Whether the QoS is above 0, so that a publisher must wait for the subscriber if its session is persistent.
     #[inline]
     pub(crate) const fn acknowledged(self) -> bool {
         self.0 & 3 != 0

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The filters with wildcards, level by level.
+//! A trie of the filters with wildcards, with one node per level.
 //!
-//! Children of all nodes lie in one index keyed by (node, level). The walk keeps its own stack, splits the topic
-//! only as deep as there are filters, and visits each node at most once.
+//! The children of all nodes are in one index, keyed by (parent, level). A walk has an explicit stack, splits the topic only
+//! as deep as there are filters, and visits each node at most once.
 
 use compact_str::CompactString;
 
@@ -17,13 +17,13 @@ struct Node {
     /// Empty in a `+` node and in the root.
     level: CompactString,
     parent: u32,
-    /// The child `+`.
+    /// The child for the level `+`, or `NONE`.
     plus: u32,
-    /// How many other children there are.
+    /// The number of children other than `+`.
     literals: u32,
-    /// The filter that ends here.
+    /// The entry of the filter that ends at this node, or `NONE`.
     end: u32,
-    /// The filter that ends with a `#` below this node.
+    /// The entry of the filter that ends with a `#` directly below this node, or `NONE`.
     hash: u32,
 }
 
@@ -40,7 +40,7 @@ impl Default for Node {
     }
 }
 
-/// One level of the topic in hand.
+/// One level of the topic that is being matched: its byte range and its hash.
 #[derive(Clone, Copy, Debug)]
 struct Level {
     start: u32,
@@ -48,13 +48,13 @@ struct Level {
     hash: u64,
 }
 
-/// How far the trie has been walked along a topic. Filters may come and go before it goes on, but the places of nodes that go
-/// must not be used again.
+/// The progress of a walk along a topic. Filters may be added and removed between its steps, but the slots of removed nodes
+/// must not be reused until the walk is over.
 #[derive(Debug, Default)]
 pub(crate) struct Walk {
     /// The levels reached so far.
     levels: Vec<Level>,
-    /// Where the next level begins; none when the topic is split to its end.
+    /// Where the topic's next level begins; `None` when all levels are split off.
     rest: Option<usize>,
     /// Nodes to visit, each with its depth.
     stack: Vec<(u32, usize)>,
@@ -152,7 +152,8 @@ impl Trie {
         })
     }
 
-    /// Takes a filter out, and the nodes that only it needed; their places are held since `moment`.
+    /// Removes a filter, and the nodes that only this filter needed. Their slots are not reused until
+    /// [`Self::release_before`] passes `moment`.
     pub(crate) fn remove(&mut self, filter: &str, moment: u64) {
         let mut node = ROOT;
         let mut ends_here = true;
@@ -176,7 +177,7 @@ impl Trie {
         self.prune(node, moment);
     }
 
-    /// Places that were freed before that moment may be used again.
+    /// Allows the reuse of slots that were freed before `moment`.
     pub(crate) fn release_before(&mut self, moment: u64) {
         self.nodes.release_before(moment);
     }
@@ -279,8 +280,8 @@ impl Trie {
         visited
     }
 
-    /// A node of the walk, and what it finds at once: `a/#` matches `a` too, so that what ends with # below a node
-    /// matches when the node is reached.
+    /// Enters `node`, and returns its entry for the walk's stack. A filter with `#` directly below the node matches at once,
+    /// because `a/#` matches `a` too.
     #[inline]
     fn reach(&self, node: u32, depth: usize, found: &mut Vec<u32>) -> (u32, usize) {
         if self.nodes[node].hash != NONE {
@@ -302,7 +303,7 @@ mod tests {
         trie
     }
 
-    /// What a topic matches, with so many nodes at a time.
+    /// The entries that a topic matches and the nodes visited, walking at most `nodes_max` nodes per step.
     fn found_by(trie: &Trie, topic: &str, nodes_max: usize) -> (Vec<u32>, usize) {
         let (mut found, mut walk, mut visited) = (Vec::new(), Walk::default(), 0);
         trie.start(topic, &mut walk, &mut found);

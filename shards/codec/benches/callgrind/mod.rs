@@ -19,10 +19,10 @@ use std::process::{Command, ExitCode};
 const FEW: u64 = 1_000;
 const MANY: u64 = 11_000;
 
-/// Above this part of the baseline a case has become slower.
+/// A case fails if it exceeds its baseline by more than this fraction.
 const TOLERANCE: f64 = 0.03;
 
-/// A name, and what repeats the operation that often after a set-up of its own.
+/// A case's name, and a function that sets up and then repeats the operation the given number of times.
 pub(crate) type Case = (&'static str, fn(u64));
 
 /// Runs what the command line asks for; `manifest_dir` is the crate's own.

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The table, in all three uses: decode, encode, reject.
+//! Runs the table of packets through decoding, encoding and rejection.
 
 use super::table::{invalid, valid};
 use crate::{
@@ -97,7 +97,7 @@ fn a_first_byte_is_judged_as_the_whole_packet_is() {
     for (first, version) in
         frames.flat_map(|n| [Version::V31, Version::V311, Version::V5].map(|v| (n, v)))
     {
-        // no packet is decoded from this, but its flags and type are looked at before
+        // the body does not matter, because decoding checks the flags and the type first
         let whole = decode(Frame { first, body: b"" }, version);
         if let Err(error) = check_first(first, version) {
             assert_eq!(whole, Err(error), "{first:#x} {version:?}");
@@ -119,7 +119,7 @@ fn a_first_byte_is_judged_as_the_whole_packet_is() {
 
 #[test]
 fn every_kind_of_error_has_a_row() {
-    // these two are found before there is a whole packet
+    // framing finds these two errors before a whole packet has arrived
     let by_frame = [ErrorKind::RemainingLength, ErrorKind::PacketTooLarge];
     let kinds: Vec<ErrorKind> = invalid()
         .iter()
@@ -174,7 +174,7 @@ fn a_packet_cut_anywhere_is_refused_or_another_packet() {
                 body: &body[..cut],
             };
             if let Ok(packet) = decode(frame, row.version) {
-                // what is optional at the end may be gone, and a default that was spelled out
+                // the cut removed an optional field, so the packet differs unless that field spelled out a default
                 let same = packet == row.packet;
                 assert!(
                     !same || !row.encoded_so,
@@ -194,7 +194,7 @@ fn a_property_block_cut_anywhere_is_refused_or_another_packet() {
         .into_iter()
         .filter(|row| row.version == Version::V5 && row.encoded_so)
     {
-        // where the length of the block is; all are below 128
+        // the offset of the property block's length, which is one byte in all these packets
         let at = match row.bytes[0] {
             0x10 => 10,
             0x32 => 7,
@@ -265,7 +265,7 @@ fn connect_says_its_version_even_if_malformed() {
     assert_eq!(connect_version(malformed), Ok(Version::V5));
 }
 
-/// Section 3.2.2.3 of 3.1.1 has five ways to refuse.
+/// The CONNACK of 3.1.1 has only five return codes for a refusal (section 3.2.2.3).
 #[test]
 fn connack_reasons_become_return_codes_before_5() {
     for (reason, code) in [
@@ -299,7 +299,7 @@ fn connack_reasons_become_return_codes_before_5() {
     }
 }
 
-/// An authority may give any reason; each packet has those that it can carry.
+/// An auth source may give any reason code, but each packet type allows only some.
 #[test]
 fn a_reason_that_its_packet_cannot_carry_is_unspecified() {
     for code in 0..=u8::MAX {

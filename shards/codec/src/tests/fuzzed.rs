@@ -17,7 +17,7 @@ fn random_bytes_hold() {
     for _ in 0..100_000 {
         let bytes = random.below(40);
         let mut data: Vec<u8> = (0..bytes).map(|_| random.byte()).collect();
-        // most often a length that fits, else few would get past the fixed header
+        // usually set a matching Remaining Length, or few inputs would get past the fixed header
         if random.below(8) > 0 && data.len() > 2 {
             data[2] = (data.len() - 3) as u8;
         }

@@ -57,7 +57,7 @@ impl Random {
         from[self.below(from.len())]
     }
 
-    // Packets borrow; the few that a test makes may stay until it ends.
+    // A random string. It is leaked, because packets borrow their strings.
     fn text(&mut self) -> &'static str {
         let chars = [
             'a',
@@ -83,7 +83,7 @@ impl Random {
         (0..length).map(|_| self.byte()).collect::<Vec<_>>().leak()
     }
 
-    /// Short as a rule, around the steps of Variable Byte Integers now and then.
+    /// A random length: usually short, sometimes near a size step of a Variable Byte Integer.
     fn length(&mut self) -> usize {
         match self.below(40) {
             0 => 120 + self.below(12),
@@ -122,7 +122,7 @@ impl Random {
             return PublishProperties::EMPTY;
         }
         for _ in 0..self.below(8) {
-            // one that is there already is refused, which is as well
+            // a duplicate property is refused, and the error can be ignored
             _ = match self.below(8) {
                 0 => block.payload_is_utf8(self.bool()),
                 1 => block.message_expiry_secs(self.u32()),

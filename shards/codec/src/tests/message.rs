@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Messages that are kept.
+//! Owned messages, and their conversion to and from borrowed ones.
 
 use bytes::Bytes;
 

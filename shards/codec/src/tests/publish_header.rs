@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The header of a PUBLISH: its bytes, and its length known before.
+//! The header of a PUBLISH: its encoding, and the length that is computed before encoding.
 
 use crate::{
     PacketId, PublishHeader, PublishProperties, QoS, TopicName, Version, decode_publish, frame,

@@ -16,11 +16,11 @@ pub(crate) struct Valid {
     pub(crate) version: Version,
     pub(crate) bytes: &'static [u8],
     pub(crate) packet: Packet<'static>,
-    /// The bytes are also what encoding gives: not so for those that spell a default out.
+    /// Encoding the packet gives exactly these bytes. False for rows that spell out a default.
     pub(crate) encoded_so: bool,
 }
 
-/// Bytes that are none.
+/// Bytes that must be rejected.
 pub(crate) struct Invalid {
     pub(crate) name: &'static str,
     pub(crate) version: Version,
@@ -126,8 +126,7 @@ pub(crate) fn valid() -> Vec<Valid> {
         rows.push(Valid { name, version, bytes, packet, encoded_so: true });
     };
 
-    // CONNECT
-    // without properties there is a length of 0 [MQTT5-2.2.2-1]
+    // CONNECT: without properties, the property length is 0 [MQTT5-2.2.2-1]
     row("3.1", V31, b"\x10\x0f\x00\x06MQIsdp\x03\x02\x00\x3c\x00\x01c", Packet::Connect(connect(V31, "c")));
     row("3.1.1", V311, b"\x10\x0d\x00\x04MQTT\x04\x02\x00\x3c\x00\x01c", Packet::Connect(connect(V311, "c")));
     row("5.0", V5, b"\x10\x0e\x00\x04MQTT\x05\x02\x00\x3c\x00\x00\x01c", Packet::Connect(connect(V5, "c")));
@@ -463,7 +462,7 @@ pub(crate) fn valid() -> Vec<Valid> {
         }),
     );
 
-    // the same said at greater length, or in another order
+    // equivalent packets with a longer encoding, or with properties in another order
     let mut row = |name, version, bytes: &'static [u8], packet| {
         rows.push(Valid { name, version, bytes, packet, encoded_so: false });
     };
@@ -757,7 +756,7 @@ pub(crate) fn invalid() -> Vec<Invalid> {
         b"\x10\x17\x00\x04MQTT\x05\x06\x00\x3c\x00\x00\x01c\x03\x23\x00\x01\x00\x01w\x00\x00",
         E::PropertyNotAllowed,
     );
-    // with its own reason, 0x94, it would be no reason of CONNACK [MQTT5-3.2.2-8]
+    // the usual code for this error, 0x94, is not allowed in CONNACK [MQTT5-3.2.2-8]
     row(
         "alias 0 in a will",
         V5,

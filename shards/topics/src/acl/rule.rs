@@ -14,7 +14,7 @@ pub enum Permission {
     Read = 1,
     /// To publish.
     Write = 2,
-    /// Both.
+    /// To subscribe, receive and publish.
     ReadWrite = 3,
 }
 
@@ -30,7 +30,7 @@ impl Permission {
         }
     }
 
-    /// Whether it includes `action`.
+    /// Whether the permission includes `action`.
     #[must_use]
     pub const fn allows(self, action: Action) -> bool {
         matches!(
@@ -58,7 +58,7 @@ impl<'a> Names<'a> {
     }
 }
 
-/// Whether a name can stand in a level of a rule without changing which levels the rule has or reaches.
+/// Whether a name may replace `%c` or `%u`: it is not empty, adds no level or wildcard, and does not begin with `$`.
 pub(super) fn fits_a_level(name: &str) -> bool {
     let is_special = |byte| matches!(byte, b'/' | b'+' | b'#');
     !name.is_empty() && !name.starts_with('$') && !name.bytes().any(is_special)
@@ -72,11 +72,11 @@ pub(super) fn fits_a_level(name: &str) -> bool {
 pub struct Rule {
     filter: Box<str>,
     permission: Permission,
-    /// `%u` and `%c` stand for names.
+    /// The filter has `%u` or `%c`, which stand for the client's names.
     has_names: bool,
-    /// It is a `pattern` line of mosquitto, which counts only where no other rule decides.
+    /// The rule is a `pattern` line of mosquitto, which counts only where no other rule decides.
     is_pattern: bool,
-    /// The first level that a topic filter cannot have.
+    /// The index of the first level that is invalid in a topic filter.
     malformed_level: Option<u16>,
     /// Bytes of the leading levels that match only themselves, without the `/` behind them.
     prefix_bytes: usize,
@@ -85,9 +85,9 @@ pub struct Rule {
 /// How a rule is compared with a topic or a filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Relation {
-    /// The rule matches every topic that the filter does; of a topic name: it matches.
+    /// The rule matches the topic name, or every topic that the filter matches.
     Covers,
-    /// The rule matches at least one of them.
+    /// The rule matches at least one topic that the filter matches.
     Overlaps,
 }
 
@@ -130,7 +130,7 @@ impl Rule {
         }
     }
 
-    /// Whether its text is no topic filter.
+    /// Whether the rule's text is not a valid topic filter.
     #[must_use]
     pub const fn is_malformed(&self) -> bool {
         self.malformed_level.is_some()
@@ -140,7 +140,8 @@ impl Rule {
         self.is_pattern
     }
 
-    /// This pattern with the names put in, as mosquitto does it. `None`: it does not apply to this client.
+    /// This pattern with the client's names substituted, as in mosquitto; `None` if the pattern does not apply to the
+    /// client.
     pub(super) fn substituted(&self, names: Names<'_>) -> Option<Self> {
         let (mut filter, mut rest) = (String::new(), &*self.filter);
         while let Some((before, letter, behind)) = split_at_name(rest) {
@@ -149,7 +150,7 @@ impl Rule {
             rest = behind;
         }
         filter.push_str(rest);
-        // a client must not name its way into `$SYS`
+        // a name that starts with `$` must not give a client access to `$SYS`
         (filter.starts_with('$') == self.filter.starts_with('$')).then(|| Self {
             is_pattern: true,
             ..Self::literal(&filter, self.permission)
@@ -162,13 +163,12 @@ impl Rule {
         &self.filter
     }
 
-    /// What it allows.
     #[must_use]
     pub const fn permission(&self) -> Permission {
         self.permission
     }
 
-    /// The levels with which every topic that it covers begins.
+    /// The leading levels with which every topic that the rule covers begins.
     pub(super) fn prefix(&self) -> &[u8] {
         &self.filter.as_bytes()[..self.prefix_bytes]
     }

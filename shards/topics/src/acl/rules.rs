@@ -4,7 +4,7 @@
 use super::Action;
 use super::rule::{Names, Permission, Relation, Rule, fits_a_level};
 
-/// Up to so many rules, looking at each is quicker than searching.
+/// Up to this many rules, a linear scan is faster than a binary search.
 const SCAN_MAX: usize = 16;
 
 /// Which of the matching rules decides.
@@ -25,7 +25,7 @@ pub struct Rules {
     /// Ordered by [`Rule::prefix`], without repeats.
     rules: Box<[Rule]>,
     matching: Matching,
-    /// Of the longest prefix.
+    /// The length of the longest [`Rule::prefix`].
     prefix_bytes_max: usize,
 }
 
@@ -50,7 +50,7 @@ impl Rules {
         Self::new([Rule::new("#", Permission::ReadWrite)], Matching::Longest)
     }
 
-    /// All of them.
+    /// All rules, ordered by their literal prefix.
     #[must_use]
     pub const fn rules(&self) -> &[Rule] {
         &self.rules
@@ -82,7 +82,7 @@ impl Rules {
         Some(Self::new(rules, self.matching))
     }
 
-    /// The deciding one among the rules that cover a topic or a filter.
+    /// The rule that decides, among those that cover a topic or a filter.
     pub(super) fn decide(&self, action: Action, subject: &str, names: Names<'_>) -> Option<&Rule> {
         let mut best: Option<(&Rule, (usize, bool))> = None;
         self.for_candidates(subject, |rule| {
@@ -129,7 +129,7 @@ impl Rules {
         })
     }
 
-    /// Of two matching rules the higher one decides. `None`: this one has no say on `action`.
+    /// Of two matching rules, the one with the higher rank decides. `None`: the rule does not apply to `action`.
     fn rank(&self, rule: &Rule, action: Action) -> Option<(usize, bool)> {
         let refuses = !rule.permission().allows(action);
         let denies = rule.permission() == Permission::Deny;

@@ -159,7 +159,7 @@ fn the_order_of_rules_makes_no_difference() {
 
 type Plain = Vec<(String, i64)>;
 
-/// The contract's rules, as plainly as they can be written. `None`: no rule matches.
+/// A naive implementation of the documented rules. `None`: no rule matches.
 fn reference(
     of: &Plain,
     matching: Matching,
@@ -266,7 +266,7 @@ fn compiled_rules_agree_with_the_reference() {
             client_id: random.pick(&["c1", "a", "#"]),
             username: random.pick(&["ann", "ann", "a", "", "+", "a/a", "$s"]),
         };
-        // on both sides of the size from which rules are searched
+        // rule counts below and above the limit of the linear scan
         let count_max = random.pick(&[6, 60]);
         let (list, source) = (random.rules(3), random.rules(count_max));
         let acl = Acl::new(

@@ -9,18 +9,18 @@ const FIRST_GROUP: u64 = 1 << 32;
 /// One slot of the partition. A free slot has an empty filter and no subscribers.
 #[derive(Clone, Copy, Debug)]
 pub struct Listed<'a> {
-    /// The cursor at which this slot is the first.
+    /// The cursor with which a listing starts at this slot.
     pub cursor: u64,
-    /// With its `$share/GROUP/`.
+    /// Including any `$share/GROUP/`.
     pub filter: &'a str,
     /// Subscribers on this shard.
     pub subscribers: u64,
-    /// Other shards and nodes with subscribers, a bit each.
+    /// One bit for each other shard or node with subscribers.
     pub elsewhere: u64,
 }
 
 impl Partition {
-    /// The slots from a cursor on; 0 is the beginning. A filter that stays keeps its slot.
+    /// The slots from the cursor `from` on; 0 is the beginning. A filter keeps its slot as long as it exists.
     pub fn list(&self, from: u64) -> impl Iterator<Item = Listed<'_>> {
         let slot = |cursor: u64| u32::try_from(cursor).unwrap_or(u32::MAX);
         let plain = self.filters.slots_from(slot(from));

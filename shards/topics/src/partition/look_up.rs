@@ -1,53 +1,54 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Which filters a topic matches: at once for nearly all topics, in several steps where thousands of filters overlap.
+//! Finds the filters that a topic matches: in one step for nearly all topics, in several where thousands of filters overlap.
 
 use corqtt_codec::{TopicFilter, TopicName};
 
 use super::Partition;
 use crate::trie::Walk;
 
-/// Nodes of the trie that a step visits: 100 to 300 microseconds where none of them is in a cache.
+/// How many trie nodes one step visits: 100 to 300 microseconds if none of them is in the CPU cache.
 const LOOK_UP_NODES: usize = if cfg!(test) { 5 } else { 4096 };
 
-/// Look-ups of [patient](Asker::is_patient) askers that go on over several steps at a time.
+/// How many multi-step look-ups of [patient](Asker::is_patient) askers may be in progress at once.
 const LONG_MAX: usize = 16;
 
-/// Who looks a topic up.
+/// The caller of a look-up.
 #[derive(Clone, Copy, Debug)]
 pub struct Asker {
     /// A number of the caller's choice, the same for each step of a look-up.
     pub id: u64,
-    /// There are many of its kind: it may have to wait until others are done.
+    /// The asker is one of many, and may have to wait until other multi-step look-ups have finished.
     pub is_patient: bool,
 }
 
-/// How far a look-up is.
+/// The result of one step of a look-up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// [`Partition::matches`] and [`Partition::matches_plain`] answer without a walk, if that is asked next.
+    /// The look-up is complete. If [`Partition::matches`] or [`Partition::matches_plain`] is called next, it needs no trie
+    /// walk.
     Last,
-    /// The same asker has to ask again.
+    /// The look-up is incomplete, and the same asker has to call again.
     More {
         /// Nodes of the trie that this step has visited.
         nodes: usize,
     },
 }
 
-/// The last look-up, and those that are not over.
+/// The cached result of the last look-up, and the look-ups that are in progress.
 #[derive(Debug, Default)]
 pub(super) struct LookUp {
-    /// The entries that `topic` matches. Publishers send many messages in a row to one topic, so it is looked up again only
-    /// when another one comes or an entry came or went.
+    /// The entries that `topic` matches. Publishers send many messages in a row to one topic, so the result is reused until
+    /// the topic changes or a filter is added or removed.
     pub(super) found: Vec<u32>,
-    /// The topic last looked up; empty, as no topic is: none.
+    /// The topic that `found` is for; empty if no result is cached.
     topic: String,
-    /// How many nodes were visited for it and are not told yet.
+    /// Trie nodes that were visited for `topic`, and that [`Partition::find`] has not reported yet.
     visited: usize,
     walk: Walk,
     long: Vec<Long>,
-    /// Somebody patient was turned away since one of them found a place: whoever comes first does not take it.
+    /// A patient asker is waiting for a slot in `long`, so a newly arriving one must not take the next free slot.
     is_crowded: bool,
-    /// How many entries came or went.
+    /// How many filters were added or removed so far. Serves as a logical clock.
     pub(super) changes: u64,
 }
 
@@ -58,17 +59,17 @@ struct Long {
     topic: String,
     found: Vec<u32>,
     walk: Walk,
-    /// Entries that match and came since it began: the walk may pass them or not.
+    /// Matching entries that were added since the look-up began, which the walk may or may not reach.
     late: Vec<u32>,
-    /// The changes before it began.
+    /// The value of [`LookUp::changes`] when the look-up began.
     since: u64,
 }
 
 impl Partition {
-    /// Takes a step towards who gets a message published to `topic`, visiting some thousands of nodes of the trie.
+    /// Takes one step of the look-up for `topic`, visiting a few thousand trie nodes at most.
     ///
-    /// Until the last step the same asker asks again and again (`goes_on`), or [gives up](Self::give_up). What is found in
-    /// the end is what matches then.
+    /// After [`Step::More`] the same asker calls again with `goes_on`, or [gives up](Self::give_up). The result is what
+    /// matches at the time of the last step.
     pub fn look_up(&mut self, topic: TopicName<'_>, asker: Asker, goes_on: bool) -> Step {
         let topic = topic.as_str();
         let state = &self.look_up;
@@ -78,7 +79,7 @@ impl Partition {
             match begun {
                 Some(at) if !is_known && state.long[at].topic == topic => return self.go_on(at),
                 Some(_) => self.give_up(asker.id),
-                // what a first step finds would be lost again
+                // without a slot, the progress of a first step could not be saved
                 None if goes_on && !is_known && !self.has_slot(asker) => {
                     self.look_up.is_crowded = true;
                     return Step::More { nodes: 0 };
@@ -114,7 +115,7 @@ impl Partition {
         !asker.is_patient || long.filter(|long| long.asker.is_patient).count() < LONG_MAX
     }
 
-    /// The asker with that number does not ask again.
+    /// Abandons the look-up of the asker with this id.
     pub fn give_up(&mut self, asker: u64) {
         self.look_up.long.retain(|long| long.asker.id != asker);
         self.reuse_slots();
@@ -138,7 +139,7 @@ impl Partition {
             long.found.append(&mut long.late);
         }
         if long.since != state.changes {
-            // the places of those that went are somebody else's soon
+            // drop removed entries, whose slots will soon be reused
             long.found.retain(|entry| !self.filters.is_free(*entry));
         }
         state.topic = long.topic;
@@ -149,9 +150,9 @@ impl Partition {
         Step::Last
     }
 
-    /// Finds the entries that match; returns how much was looked at.
+    /// Fills `look_up.found` with the entries that match `topic`. Returns the cost: trie nodes visited plus entries found.
     pub(super) fn find(&mut self, topic: TopicName<'_>) -> usize {
-        // [MQTT-4.7.3-4] [MQTT5-4.7.3-4] the bytes as they are
+        // [MQTT-4.7.3-4] [MQTT5-4.7.3-4] topics are compared byte for byte, without normalisation
         let topic = topic.as_str();
         if self.look_up.topic != topic {
             self.start(topic, usize::MAX);
@@ -160,7 +161,7 @@ impl Partition {
         std::mem::take(&mut state.visited) + state.found.len()
     }
 
-    /// Looks a topic up anew; false if that takes more nodes.
+    /// Starts a new look-up. Returns false if it needs more than `nodes_max` trie nodes.
     fn start(&mut self, topic: &str, nodes_max: usize) -> bool {
         let LookUp {
             found,
@@ -180,7 +181,7 @@ impl Partition {
         walk.is_over()
     }
 
-    /// A filter without subscribers came.
+    /// Invalidates the cached look-up after a filter was added, and notes the new entry for the look-ups in progress.
     pub(super) fn filter_came(&mut self, filter: TopicFilter<'_>, entry: u32) {
         let state = &mut self.look_up;
         state.topic.clear();
@@ -192,15 +193,15 @@ impl Partition {
         }
     }
 
-    /// A filter went.
+    /// Invalidates the cached look-up after a filter was removed.
     pub(super) fn filter_went(&mut self) {
         self.look_up.topic.clear();
         self.look_up.changes += 1;
         self.reuse_slots();
     }
 
-    /// A look-up that is not over may know the numbers of entries and nodes that have gone since it began, and so may groups
-    /// that are still to choose.
+    /// Allows the reuse of removed entries and trie nodes, except those that an unfinished look-up or group walk may still
+    /// refer to.
     pub(super) fn reuse_slots(&mut self) {
         let long = self.look_up.long.iter().map(|long| long.since);
         let walks = self.walks.under_way.iter().map(|walk| walk.since);
@@ -223,7 +224,7 @@ mod tests {
     use crate::matches::{Matches, Publisher};
     use crate::subscription::{ClientKey, Subscription};
 
-    /// One of many.
+    /// An asker that may have to wait for a slot.
     fn patient(id: u64) -> Asker {
         Asker {
             id,
@@ -276,7 +277,7 @@ mod tests {
             levels.join("/")
         }
 
-        /// Whether that step was the last.
+        /// Takes one step of a look-up, and returns whether it was the last.
         fn step(&mut self, topic: &str, asker: Asker, goes_on: bool) -> bool {
             let topic = TopicName::trusted(topic);
             self.partition.look_up(topic, asker, goes_on) == Step::Last
@@ -363,11 +364,11 @@ mod tests {
         for asker in 0..askers {
             assert!(!busy.step(topic, patient(asker), false));
         }
-        // the last one waits until there is room
+        // the last asker waits until a slot is free
         for _ in 0..100 {
             assert!(!busy.step(topic, patient(askers - 1), true));
         }
-        // others of its kind do not wait
+        // an asker that is not patient does not wait
         let other = Asker {
             id: askers,
             is_patient: false,
@@ -376,12 +377,12 @@ mod tests {
         let steps = (0..100).position(|_| busy.step("b/b/b/b", other, true));
         assert!(steps.is_some_and(|steps| steps > 1), "{steps:?}");
         busy.partition.give_up(0);
-        // nor is its place taken by who comes first
+        // a newcomer does not take the free slot from the waiting asker
         assert!(!busy.step(topic, patient(askers + 1), false));
         assert_eq!(busy.partition.look_up.long.len(), LONG_MAX - 1);
         let steps = (0..100).position(|_| busy.step(topic, patient(askers - 1), true));
         assert!(steps.is_some_and(|steps| steps > 1), "{steps:?}");
-        // it is known now
+        // the result for the topic is cached now
         assert!(busy.step(topic, patient(1), true));
         assert_eq!(busy.partition.look_up.long.len(), LONG_MAX - 2);
     }
@@ -390,7 +391,7 @@ mod tests {
     fn what_went_meanwhile_is_not_found() {
         const LEVELS: usize = 12;
         let mut busy = Busy::new(1);
-        // so many that their places are given back
+        // enough filters that their removal frees whole chunks of the slab
         for bits in 0..1 << LEVELS {
             let levels = (0..LEVELS).map(|level| if bits >> level & 1 == 0 { "a" } else { "+" });
             busy.subscribe(1, &levels.collect::<Vec<_>>().join("/"));
@@ -403,7 +404,7 @@ mod tests {
         }
         busy.partition.remove_client(ClientKey(1), &mut Vec::new());
         while !busy.step(&topic, patient(1), true) {}
-        // with which the last of them is over, and the places with it
+        // this ends the last look-up in progress, which releases the removed entries' slots
         assert!(busy.step(&topic, patient(2), true));
         assert_eq!(busy.clients(TopicName::trusted(&topic)), []);
     }

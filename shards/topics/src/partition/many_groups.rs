@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Whom shared groups choose where a message is for thousands of them: some at once, the others in steps.
+//! Chooses members in several steps when a message matches thousands of shared groups.
 
 use corqtt_codec::TopicName;
 
@@ -7,39 +7,39 @@ use super::Partition;
 use crate::matches::{GroupHit, Matches, Publisher};
 use crate::slab::NONE;
 
-/// Groups that choose at once: 100 to 500 microseconds where none of them is in a cache.
+/// How many groups choose a member in one step: 100 to 500 microseconds if none of them is in the CPU cache.
 pub const GROUPS_AT_ONCE: usize = 4096;
-/// The filters of these are at most so long together (bytes), but for the last one.
+/// A step also ends once its groups' filters add up to this many bytes.
 pub(crate) const GROUP_BYTES_AT_ONCE: usize = 128 * 1024;
 
-/// Names the groups of a message that have not chosen yet.
+/// A handle for the groups that have not yet chosen a member for a message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct GroupsLeft(u64);
 
-/// The messages that groups are still to choose for.
+/// The unfinished walks over groups, one for each message that has groups left.
 #[derive(Debug, Default)]
 pub(super) struct Walks {
     pub(super) under_way: Vec<Walk>,
-    /// How many have begun.
+    /// How many walks have begun; the source of new handles.
     begun: u64,
 }
 
 #[derive(Debug)]
 pub(super) struct Walk {
     name: GroupsLeft,
-    /// The next group; those behind it in the list of its filter follow.
+    /// The next group to choose, followed by the rest of its filter's list; `NONE` at the end of a list.
     next: u32,
-    /// Entries whose groups come then.
+    /// The remaining filter entries, whose groups follow.
     entries: Vec<u32>,
-    /// The changes before it began: places of entries that went since are not used again.
+    /// The look-up's change counter when the walk began. Entries that were removed since are not reused until the walk ends.
     pub(super) since: u64,
 }
 
 impl Partition {
-    /// Goes on where [`Self::matches`], or the step before, left groups; `out` has only what these choose, and whether there
-    /// are more. To be called until there are none.
+    /// Continues with the groups that [`Self::matches`] or the previous step has left. `out` gets only this step's choices.
+    /// Call it until `out.groups_left` is `None`.
     ///
-    /// Groups that came meanwhile may choose or not, those that went do not.
+    /// A group that was added meanwhile may or may not choose; a removed group does not.
     pub fn choose_more(
         &mut self,
         left: GroupsLeft,
@@ -69,7 +69,7 @@ impl Partition {
         out.groups_left = Some(left);
     }
 
-    /// The choice of one group; the next group of its filter.
+    /// Lets one group choose, and returns the next group of the same filter.
     #[inline]
     pub(super) fn choose(
         &mut self,
@@ -88,7 +88,8 @@ impl Partition {
         group.next
     }
 
-    /// `group`, those behind it, and those of the filters found from number `found` on choose in later steps.
+    /// Starts a walk for later steps: `group`, the rest of its list, and the groups of the matched filters from index
+    /// `found` on.
     #[cold]
     pub(super) fn leave_groups(&mut self, group: u32, found: usize) -> GroupsLeft {
         self.walks.begun += 1;
@@ -102,7 +103,7 @@ impl Partition {
         name
     }
 
-    /// A group goes, behind which `next` stands.
+    /// Moves the walks that were about to visit the removed `group` on to its successor `next`.
     pub(super) fn group_went(&mut self, group: u32, next: u32) {
         for walk in &mut self.walks.under_way {
             if walk.next == group {
@@ -144,7 +145,7 @@ mod tests {
         assert!(partition.unsubscribe(CLIENT, parsed(filter), &mut Vec::new()));
     }
 
-    /// The groups that choose for `a`, at first and in each step; `between` happens before the second.
+    /// The groups that choose for the topic `a` in each step. `between` runs after the first step.
     fn steps(partition: &mut Partition, between: impl FnOnce(&mut Partition)) -> Vec<Vec<String>> {
         steps_of(0, partition, between)
     }

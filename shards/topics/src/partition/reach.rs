@@ -10,17 +10,17 @@ use crate::slab::NONE;
 /// Where a message to a topic may go.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reach {
-    /// Other shards and nodes with a plain subscriber or a member of a shared group, a bit each.
+    /// One bit for each stream to another shard or node that has a subscriber or a member of a shared group.
     pub lanes: u64,
-    /// Shards and nodes, this shard included, where one of these is a persistent session with QoS 1 or 2.
+    /// One bit for each shard or node, this shard included, where such a subscriber is a persistent session with QoS 1 or 2.
     pub persistent: u64,
     /// Matching subscriptions on this shard; a shared group counts as one.
     pub subscriptions: usize,
 }
 
 impl Partition {
-    /// Where a message to `topic` may go. Unlike [`Self::matches`] it leaves the turns of shared groups as they are, so it can be
-    /// asked before a message is accepted.
+    /// Where a message to `topic` may go. Unlike [`Self::matches`], this does not advance the rotation of shared groups, so
+    /// it can be called before a message is accepted.
     pub fn reach(&mut self, topic: TopicName<'_>) -> Reach {
         self.find(topic);
         let mut reach = Reach::default();

@@ -40,7 +40,7 @@ fn id(id: u32) -> Option<NonZeroU32> {
     NonZeroU32::new(id)
 }
 
-/// A partition of shard 0 of 4 and what it told the others since the last look.
+/// The partition of shard 0 of 4, and the interest changes that it has produced since the last check.
 struct Shard {
     partition: Partition,
     changes: Vec<Interest>,
@@ -619,8 +619,8 @@ fn hash_topic_gives_a_topic_one_member() {
     assert!(members.iter().any(|member| *member != members[0]));
 }
 
-/// Three nodes with two shards each, and a member of `$share/g/+` on each shard. The lanes of a node: its shards, the tables,
-/// the next node, the one before it.
+/// Three nodes with two shards each, and a member of `$share/g/+` on each shard. A node's streams are, in order: its two
+/// shards, the cluster state, the next node, the previous node.
 struct Cluster([[Shard; 2]; 3]);
 
 impl Cluster {
@@ -650,7 +650,7 @@ impl Cluster {
         (node + usize::from(stream) - 2) % 3
     }
 
-    /// The node and the shard whose member gets what is published on that one.
+    /// The node and shard whose member gets a message that is published on shard `own` of `node`.
     fn receiver(&mut self, node: usize, own: u8, text: &str) -> (usize, u8) {
         let publisher = Publisher::default();
         match self.0[node][usize::from(own)].chosen(text, publisher) {
@@ -781,7 +781,7 @@ fn messages_of_other_nodes_take_nobodys_turn() {
     assert_eq!(chosen, "1BD1BD");
 }
 
-/// From all lanes.
+/// Chooses a member, with all streams allowed.
 fn choose_member(of: &mut Partition, filter: &str, except: &[ClientKey]) -> Option<Choice> {
     of.choose_member(filter, Publisher::default(), topic("a"), except, u64::MAX)
 }
@@ -907,7 +907,7 @@ impl Model {
     }
 }
 
-/// Random calls against the model; what other shards know is put together from the changes alone.
+/// Compares random calls with the model. The other shards' view is rebuilt from the interest changes alone.
 fn run(seed: u64, steps: u32) {
     let mut random = seed;
     let mut draw = |below: u64| {

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! How two nodes find out where their retained messages differ: a sum for each of some thousand parts of all topics.
+//! Lets two nodes find where their retained messages differ. Topics are hashed into buckets (*parts*), each with a sum of
+//! digests.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -8,12 +9,12 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::Stamp;
 use crate::hash::scatter;
 
-/// Parts of all topics; a node that differs in one topic sends all of its part.
+/// The number of hash buckets. A node that differs in one topic sends that topic's whole bucket.
 const PARTS: usize = 4096;
 const WORDS: usize = PARTS / 64;
 
-/// Sums over the retained messages of all shards of a node, without what the broker says of itself. Each shard adds what it
-/// takes and subtracts what it gives up, in any order.
+/// For each hash bucket, the sum of digests over a node's retained messages, without `$SYS`. All shards add and subtract
+/// their messages' digests, in any order.
 #[derive(Debug)]
 pub struct Digests(Box<[AtomicU64]>);
 
@@ -23,11 +24,11 @@ impl Default for Digests {
     }
 }
 
-/// Parts of all topics, a bit each.
+/// A set of hash buckets, one bit each.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Parts(Box<[u64]>);
 
-/// The same on every node, whatever its release.
+/// The hash that assigns a topic to its bucket. It must be the same on every node and in every release.
 fn hash(topic: &str) -> u64 {
     xxh3_64(topic.as_bytes())
 }
@@ -37,28 +38,28 @@ const fn part(hash: u64) -> usize {
 }
 
 impl Digests {
-    /// What a message adds to the sum of its part, which it has added to.
+    /// Adds a message's digest to the sum of its bucket, and returns the digest.
     pub(super) fn add(&self, topic: &str, stamp: Stamp) -> u64 {
         let (hash, digest) = digest(topic, stamp);
         self.0[part(hash)].fetch_add(digest, Ordering::Relaxed);
         digest
     }
 
-    /// As above, for one that is there no more.
+    /// Subtracts a removed message's digest from the sum of its bucket, and returns the digest.
     pub(super) fn subtract(&self, topic: &str, stamp: Stamp) -> u64 {
         let (hash, digest) = digest(topic, stamp);
         self.0[part(hash)].fetch_sub(digest, Ordering::Relaxed);
         digest
     }
 
-    /// All sums.
+    /// The current sum of each bucket.
     #[must_use]
     pub fn sums(&self) -> Vec<u64> {
         let loads = self.0.iter().map(|sum| sum.load(Ordering::Relaxed));
         loads.collect()
     }
 
-    /// Where the sums of another node are others; `None`: it has not as many.
+    /// The buckets in which another node's `sums` differ; `None` if `sums` has the wrong length.
     #[must_use]
     pub fn differing(&self, sums: &[u64]) -> Option<Parts> {
         if sums.len() != PARTS {
@@ -81,31 +82,31 @@ fn digest(topic: &str, stamp: Stamp) -> (u64, u64) {
 }
 
 impl Parts {
-    /// Of those words; `None`: there are not as many.
+    /// The inverse of [`Self::words`]; `None` if `words` has the wrong length.
     #[must_use]
     pub fn from_words(words: Vec<u64>) -> Option<Self> {
         (words.len() == WORDS).then(|| Self(words.into()))
     }
 
-    /// A bit for each part.
+    /// The set as 64-bit words, one bit per bucket.
     #[must_use]
     pub fn words(&self) -> &[u64] {
         &self.0
     }
 
-    /// There is none.
+    /// Whether the set has no bucket.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.iter().all(|word| *word == 0)
     }
 
-    /// Only those stay that are in the others too.
+    /// Keeps only the buckets that are also in `others`.
     pub fn intersect(&mut self, others: &Self) {
         let words = self.0.iter_mut().zip(&others.0);
         words.for_each(|(word, other)| *word &= other);
     }
 
-    /// Whether a topic is in one of them.
+    /// Whether the topic's bucket is in the set.
     #[must_use]
     pub fn contains(&self, topic: &str) -> bool {
         let part = part(hash(topic));
@@ -129,7 +130,7 @@ mod tests {
         two.add("a", at(1, 1));
         let parts = one.differing(&two.sums()).expect("as many sums");
         assert!(parts.is_empty());
-        // another node may have published at the same time
+        // the same time from another origin is a different message
         one.subtract("a", at(1, 1));
         one.add("a", at(1, 2));
         let parts = one.differing(&two.sums()).expect("as many sums");

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What was removed lately: an older message of the same topic may still be on its way from another shard, or be what a node
-//! has that was away, and must not take its place.
+//! Tombstones of recently deleted retained messages. An older message of the same topic may still come from another shard,
+//! or from a node that was away, and must not be retained again.
 
 use std::collections::VecDeque;
 use std::hash::BuildHasher;
@@ -10,28 +10,29 @@ use hashbrown::HashMap;
 
 use super::Stamp;
 
-/// Removals that are remembered: as many as a busy shard makes in some thirty turns, at 100 bytes each.
+/// How many tombstones a node outside a cluster keeps: what a busy shard makes in about thirty turns, at 100 bytes each.
 const REMOVED_MAX: usize = 16 * 1024;
-/// In a cluster, where they are for members that are away too; and the bytes of their topics.
+/// How many tombstones a cluster node keeps, since absent members need them too, and the limit on their topics' bytes.
 const SHARED_MAX: usize = 64 * 1024;
 const SHARED_BYTES_MAX: usize = 8 << 20;
-/// Nothing is on its way for longer than this (ns, as the time of a [`Stamp`]).
+/// The longest time that a message is assumed to be in transit (ns, like the time of a [`Stamp`]).
 const ON_ITS_WAY_MAX: u64 = 60 * 1_000_000_000;
 
-/// The stamps of the last removals, by the hashes of their topics: two topics with the same one cost at most a message that
-/// is older than the other's removal. Bounded in number and in time, by the stamps' own clock.
+/// The recent tombstones, bounded in number and in age by the stamps' own clock. They are keyed by topic hash: at worst, a
+/// collision rejects a message that is older than the other topic's deletion.
 #[derive(Debug, Default)]
 pub(super) struct Removed {
     stamps: HashMap<u64, Stamp, foldhash::fast::RandomState>,
-    /// The same as they came; of a topic that was removed again its older ones too.
+    /// The tombstones in order of arrival, including the older ones of a topic that was deleted again.
     order: VecDeque<Removal>,
-    /// How many have gone from its front.
+    /// How many tombstones have left the front of `order`.
     gone: u64,
-    /// Bytes of topics in it.
+    /// The total length of the topics in `order`.
     bytes: usize,
-    /// Every member of the cluster has those up to this time; `None`: there is no cluster.
+    /// Every member of the cluster has the tombstones up to this time; `None` outside a cluster.
     pub(super) passed: Option<u64>,
-    /// The newest one that was forgotten before that, and the newest of all (times).
+    /// The time of the newest tombstone that was evicted before all members had it. `newest` is that of the newest
+    /// tombstone.
     floor: u64,
     newest: u64,
 }
@@ -40,12 +41,12 @@ pub(super) struct Removed {
 struct Removal {
     hash: u64,
     stamp: Stamp,
-    /// Other nodes are told of it; empty where there are none.
+    /// Needed only to send the tombstone to peers; empty outside a cluster.
     topic: CompactString,
 }
 
 impl Removed {
-    /// A topic has no message any more, as of that stamp.
+    /// Adds a tombstone for `topic`, after evicting those that are obsolete or exceed the limits.
     pub(super) fn note(&mut self, topic: &str, stamp: Stamp) {
         while let Some(first) = self.order.front()
             && (self.is_full() || self.is_over(first.stamp, stamp))
@@ -80,26 +81,26 @@ impl Removed {
         self.order.len() >= max || self.bytes > SHARED_BYTES_MAX
     }
 
-    /// Nobody can have an older message of its topic any more.
+    /// Whether the tombstone `removed` is obsolete at `now`: no older message of its topic can still arrive.
     fn is_over(&self, removed: Stamp, now: Stamp) -> bool {
         removed.time + ON_ITS_WAY_MAX < now.time
             && (self.passed.is_none() || self.is_passed(removed))
     }
 
-    /// Every member of the cluster has it, or had it.
+    /// Whether every member of the cluster has, or had, the deletion or message with this stamp.
     pub(super) fn is_passed(&self, stamp: Stamp) -> bool {
         self.passed.is_some_and(|passed| stamp.time <= passed)
     }
 
-    /// Whether a message that is not there was removed, though its removal is not remembered. It was here, as every member's
-    /// was at that time: one that was away brings it back.
+    /// Whether a message that this shard lacks must have been deleted, although its tombstone was evicted. All members had
+    /// the message at one time, so a node that was away is now bringing it back.
     pub(super) fn is_forgotten(&self, stamp: Stamp) -> bool {
         stamp.time <= self.floor
             && self.is_passed(stamp)
             && stamp.time + ON_ITS_WAY_MAX < self.newest
     }
 
-    /// Whether the topic's last message was removed at or after that stamp.
+    /// Whether the topic has a tombstone that is at least as new as `stamp`.
     pub(super) fn is_after(&self, topic: &str, stamp: Stamp) -> bool {
         !self.stamps.is_empty()
             && self
@@ -108,7 +109,7 @@ impl Removed {
                 .is_some_and(|removed| stamp <= *removed)
     }
 
-    /// Removals from a number on, each with its own.
+    /// The tombstones from `number` on, each with its number, topic and stamp.
     pub(super) fn from(&self, number: u64) -> impl Iterator<Item = (u64, &str, Stamp)> {
         let skipped = number.saturating_sub(self.gone) as usize;
         let left = self.order.iter().enumerate().skip(skipped);
@@ -178,7 +179,7 @@ mod tests {
             !removed.is_after("second", at(1)),
             "there is no end to them"
         );
-        // what every member had, and nobody knows any more
+        // a message that every member had, and whose tombstone was evicted
         assert!(removed.is_forgotten(at(2)));
         assert!(!removed.is_forgotten(at(3)), "it may never have been here");
         assert!(!removed.is_forgotten(at(4)), "it may still be on its way");

@@ -116,7 +116,7 @@ fn growth_is_what_a_message_adds() {
         );
         assert_eq!(grown, growth, "{name} {payload}");
     }
-    // the same again
+    // a repeat of the same message is refused
     assert!(!retained.set(message("a", "x", None), at(1)));
 }
 
@@ -257,7 +257,8 @@ fn a_page_looks_at_no_more_than_it_may() {
     assert!(found.is_empty());
 }
 
-/// Changes between pages: what is there all the time is found once, what never is is not found.
+/// Changes topics between pages. A topic that exists throughout must be found once, and one that never exists must not be
+/// found.
 fn run(seed: u64) {
     let mut random = seed;
     let mut draw = |below: u64| {
@@ -291,7 +292,7 @@ fn run(seed: u64) {
         let work_max = 1 + draw(20) as usize;
         let mut cursor = Cursor::new();
         let mut found = Vec::new();
-        // true: there all the time.
+        // true: the topic has existed throughout the scan
         model.values_mut().for_each(|always| *always = true);
         let mut ever: Vec<String> = model.keys().cloned().collect();
         while !retained.page(parsed, &mut cursor, work_max, 0, &mut found) {
@@ -365,7 +366,7 @@ fn what_the_broker_says_of_itself_counts_apart() {
     assert_eq!((retained.len(), retained.of_clients()), (3, 1));
     let one = message("a", "x", None).size();
     assert_eq!(retained.bytes_of_clients(), one);
-    // a new value, the end of one, and one that expires
+    // replace one message, delete one, and add one that expires
     retained.set(message("$SYS/broker/uptime", "longer", None), at(2));
     retained.set(message("$SYS/broker/time", "", None), at(2));
     retained.set(message("b", "y", Some(10)), at(2));
@@ -377,7 +378,7 @@ fn what_the_broker_says_of_itself_counts_apart() {
     assert_eq!(retained.bytes(), one + system);
 }
 
-/// Two nodes, each with what the other lacks: both have the newest of all when each has sent where they differ.
+/// Two nodes each have messages that the other lacks. After exchanging the differing buckets, both have the newest messages.
 #[test]
 fn a_survey_of_what_differs_makes_two_nodes_equal() {
     let digests: [Arc<Digests>; 2] = Default::default();
@@ -426,11 +427,11 @@ fn what_nobody_remembers_does_not_come_back_with_a_member_that_was_away() {
         let name = if number == 0 { "old" } else { "other" };
         assert!(retained.set(message(name, "", None), at(5 * MINUTES + number)));
     }
-    // it was here when all were equal
+    // the message was here when all members were in sync
     retained.set_passed(2 * MINUTES);
     assert!(!retained.set(message("old", "x", None), at(MINUTES)));
     assert!(retained.set(message("new", "x", None), at(9 * MINUTES)));
-    // the one that brought it hears that it is gone
+    // the node that brought the message back gets a tombstone for it
     let away = Arc::<Digests>::default();
     let mut member = Retained::shared(away.clone());
     assert!(member.set(message("old", "x", None), at(MINUTES)));
