@@ -10,60 +10,64 @@ use tokio::time::Instant;
 
 use crate::entry::NodeId;
 
-/// What the links carry beside raft: the ordered streams of this node's shards, and those of its peers'.
+/// The traffic that links carry beside Raft: the ordered streams between the shards of two nodes, and the comparison of
+/// retained messages.
 pub trait Carrier: Send + Sync + 'static {
-    /// A link from node `me`, this one, to a peer is up: the streams that it is to carry, each with its header as of now.
+    /// Called when the link from this node, `me`, to `peer` is up. Returns the streams to send on it, each with a fresh
+    /// header.
     fn streams(&self, me: NodeId, peer: NodeId) -> Vec<(Arc<Stream>, Vec<u8>)>;
 
-    /// A peer has marked entries of one of them, by its place in what [`Self::streams`] gave for that peer. Must not wait.
+    /// Handles a peer's cumulative ack. `stream` is an index into the result of [`Self::streams`]. Must not block.
     fn marked(&self, peer: NodeId, stream: usize, mark: &Mark);
 
-    /// The link to a peer is gone.
+    /// Called when the link to a peer has ended.
     fn lost(&self, peer: NodeId);
 
-    /// Only these peers are members, or may become some.
+    /// Forgets the peers for which `is_there` is false: those that are not members and are not about to join.
     fn retain(&self, is_there: &dyn Fn(NodeId) -> bool);
 
-    /// It is there; told every half second.
+    /// Called every half second while the link to a peer is up, to detect a stall.
     fn watch(&self, peer: NodeId, now: Instant);
 
-    /// Whether it did not get something that is retained, though it is there, since this was asked last.
+    /// Whether a linked peer has missed a retained message since the last call.
     fn has_missed(&self, peer: NodeId) -> bool;
 
-    /// The last entry of each stream to a peer.
+    /// The number of the last entry of each stream to a peer.
     fn sent(&self, peer: NodeId) -> Vec<u64>;
 
-    /// What is counted of the streams to a peer; from any thread.
+    /// The metrics of the streams to a peer. May be called from any thread.
     fn numbers(&self, peer: NodeId) -> StreamNumbers;
 
-    /// Over when all entries of a peer's streams are kept here, up to what [`Self::sent`] said there.
+    /// Completes when a peer's entries are durable on this node up to `sent`, which is the result of that peer's
+    /// [`Self::sent`].
     fn received(&self, peer: NodeId, sent: Vec<u64>) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 
-    /// Sums over what this node retains, for [`Self::compare`] of a peer; and the newest stamp before.
+    /// The newest retained-message timestamp, and the bucket digests taken after it for a peer's [`Self::compare`].
     fn sums(&self) -> (u64, Vec<u8>);
 
-    /// Where this node retains something else than who sent those sums; `None`: they cannot be read.
+    /// Encodes the buckets in which this node's retained messages differ from a peer's `sums`. `None` if `sums` is
+    /// malformed.
     fn compare(&self, sums: &[u8]) -> Option<Vec<u8>>;
 
-    /// What a peer said to the sums of this node, which were taken when the newest stamp was `at`. `members` are the others
-    /// of the cluster. Whether it has been found to retain the same.
+    /// Handles a peer's answer to this node's digests, which were taken at the timestamp `at`. `members` are all other
+    /// members. Returns whether the peer is now in sync.
     fn compared(&self, peer: NodeId, at: u64, answer: &[u8], members: &[NodeId]) -> bool;
 
-    /// A peer begins to send a stream; over when its link is.
+    /// Receives a stream that a peer has opened. Completes when the link ends.
     fn receive(&self, peer: NodeId, opening: Opening) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 }
 
-/// The ordered streams of this node's shards to a peer.
+/// Metrics of the streams from this node's shards to one peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StreamNumbers {
-    /// Entries for it so far.
+    /// Entries added to the streams so far.
     pub entries: u64,
-    /// Of those, what it has not marked as handled,
+    /// Entries that the peer has not acknowledged as handled.
     pub unhandled: u64,
-    /// and what it has not marked as kept.
+    /// Entries that the peer has not acknowledged as durable.
     pub unkept: u64,
-    /// Bytes of the latter.
+    /// The bytes of the entries that the peer has not acknowledged as durable.
     pub unkept_bytes: u64,
-    /// What is stored for it.
+    /// The stored outbox entries for the peer.
     pub outbox: Backlog,
 }

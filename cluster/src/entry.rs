@@ -1,5 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What is proposed to the cluster, and how it looks in the log.
+//! The entries of the Raft log, and their encoding.
+//!
+//! Postcard encodes fields and variants by position, so their order must never change.
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -10,107 +12,100 @@ use serde::{Deserialize, Serialize};
 
 use crate::level::ProtocolLevel;
 
-/// A node's raft id: drawn once, kept with its raft log, never used again.
+/// A node's Raft id. It is drawn at random once, stored in the Raft directory, and never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct NodeId(pub NonZeroU64);
 
 impl NodeId {
-    /// `None` for 0.
+    /// Returns `None` for 0, which is not a valid id.
     #[must_use]
     pub fn new(id: u64) -> Option<Self> {
         NonZeroU64::new(id).map(Self)
     }
 }
 
-/// Which start of a node: counted with its raft log, so a later one is greater.
+/// Numbers one run of a node, from a start to its stop or declared death. The counter is stored in the Raft directory, so a
+/// later run has a greater number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Boot(pub u64);
 
-/// What nodes want of one filter: a whole truth, as between shards.
+/// A node's interest in one topic filter. Each value is complete and replaces the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Want {
-    /// Of a plain filter.
+    /// Interest in a filter that is not a shared subscription.
     Plain {
-        /// Some persistent session subscribes with QoS above 0: publishers wait for it.
+        /// A persistent session subscribes with QoS above 0, so a publisher's acknowledgement waits for this node.
         persistent: bool,
     },
-    /// Of a shared group.
+    /// The node's members of a shared subscription group.
     Group {
-        /// Members that are connected and go with their connection.
+        /// Connected members with clean sessions.
         clean: u32,
-        /// Members that are connected and stay without it.
+        /// Connected members with persistent sessions.
         kept: u32,
-        /// Members that are not connected.
+        /// Members with persistent sessions that are not connected.
         offline: u32,
-        /// Some member's session is persistent and subscribes with QoS above 0.
+        /// At least one member has a persistent session and subscribes with QoS above 0.
         persistent: bool,
     },
 }
 
-/// A will as it is kept for the case that its node dies.
+/// A will, replicated so that another node can publish it if the client's node dies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Will {
-    /// Seconds between the end of the connection and the will; no longer than its session stays.
+    /// Seconds from the end of the connection until the will is published; at most the session's expiry interval.
     pub delay_secs: u32,
-    /// The message, in the form of its sender's version.
+    /// The will message as [`crate::encode_will`] encodes it.
     pub message: Vec<u8>,
 }
 
 /// One change of a node's rows.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Delta {
-    /// What the node wants of a filter from now on; `None`: nothing.
+    /// Sets or removes the node's route for a filter.
     Route {
         /// The whole filter, `$share/GROUP/` included.
         filter: CompactString,
-        /// What.
+        /// `None` removes the route.
         want: Option<Want>,
     },
-    /// A client connected whose session ends with the connection. Not a claim: nobody waited for this.
+    /// A client with a clean session has connected. The node admitted the client without waiting for a claim.
     Connected {
-        /// Who.
         client_id: CompactString,
-        /// As whom.
+        /// The client's login key, if it has one.
         user: Option<CompactString>,
-        /// Which connection of that client to its node; a later one is greater.
+        /// The number that the node gave the connection. A later connection has a greater number.
         connection: u64,
-        /// Up to which entry the node knew the tables when it let the client in.
+        /// The log index that the node had applied when it admitted the client.
         since: u64,
-        /// When that was by the node's wall clock (ms): where two nodes did not know of each other's connection, the later one
-        /// stays.
+        /// The node's wall-clock time of the admission (ms). If two nodes did not know of each other's connection, the later
+        /// connection wins.
         at_ms: u64,
     },
-    /// A client's connection ended; of a session that stays, the connection alone.
+    /// A client's connection has ended. A clean session's row is removed; a persistent session's row stays.
     Disconnected {
-        /// Who.
         client_id: CompactString,
-        /// Which of its connections.
+        /// The number that the node gave the connection.
         connection: u64,
     },
-    /// A session that the node held has ended, and is not in its store any more.
+    /// A persistent session has ended on this node, and the node has deleted the session from its store.
     Ended {
-        /// Whose.
         client_id: CompactString,
-        /// Of its row, or of the claim that ended it.
+        /// The epoch of the session's row, or the index of the entry that ended the session.
         epoch: u64,
     },
-    /// What is to be published when the node dies; `None`: nothing, it has dealt with it.
+    /// Sets the will that another node publishes if this node dies. A `will` of `None` removes the row.
     Will {
-        /// Whose.
         client_id: CompactString,
-        /// What.
         will: Option<Will>,
     },
-    /// The node has published a dead node's will.
+    /// The node has published or cancelled a will that was due, so the will's row can go.
     WillSent {
-        /// Which.
         id: WillId,
-        /// Whose.
         client_id: CompactString,
     },
     /// The node has committed the results of publishing a will. Needs [`ProtocolLevel::ORDERED_WILLS`].
     WillPublished {
-        /// The client.
         client_id: CompactString,
         /// The id that the will's copies carry.
         name: u64,
@@ -121,7 +116,6 @@ pub enum Delta {
     },
     /// A client has its CONNACK, so no node may deliver these wills any more. Needs [`ProtocolLevel::ORDERED_WILLS`].
     WillsSuperseded {
-        /// The client.
         client_id: CompactString,
         /// The ids of the wills of its earlier connections.
         names: Vec<u64>,
@@ -130,7 +124,6 @@ pub enum Delta {
     WillReissued {
         /// The will's row.
         id: WillId,
-        /// The client.
         client_id: CompactString,
     },
 }
@@ -147,82 +140,79 @@ impl Delta {
     }
 }
 
-/// Names a will: who gets it twice knows it by this.
+/// Identifies the row of a will in the whole cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct WillId {
-    /// Whose client's it was.
+    /// The node that the will's client was connected to.
     pub node: NodeId,
-    /// In which start of it.
+    /// That node's incarnation.
     pub boot: Boot,
-    /// The entry that brought it, and which of its deltas did.
+    /// The log index of the entry that announced the will.
     pub index: u64,
-    /// From 0.
+    /// The position of the will among that entry's deltas, from 0.
     pub delta: u32,
 }
 
-/// Rows of one boot of a node.
+/// Rows that one incarnation of a node announces.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Rows {
-    /// A part of all the rows that it has at its start. The first one ends its former boot; with the last one all rows of
-    /// former boots go that no part named.
+    /// One part of the *series*: the complete set of rows that a node announces when an incarnation begins. The first part
+    /// ends the node's previous incarnation. The last part removes the node's old rows that no part has repeated.
     Series {
-        /// From 0.
+        /// The part's position in the series, from 0.
         part: u32,
-        /// No other one follows.
         is_last: bool,
-        /// Persistent sessions that it holds, with their users and expiry intervals (s).
+        /// The persistent sessions in the node's store: client id, login key and expiry interval (s).
         sessions: Vec<(CompactString, Option<CompactString>, u32)>,
-        /// Routes and wills.
+        /// Routes, wills, and clients that connected before the node had joined.
         deltas: Vec<Delta>,
     },
-    /// Changes since.
+    /// Changes of the node's rows after its series.
     Deltas {
-        /// Number of the first of them since the series, from 1.
+        /// The sequence number of the first delta in this entry. Each incarnation counts from 1.
         first: u64,
-        /// In order.
         deltas: Vec<Delta>,
     },
 }
 
-/// A CONNECT that has to know that its client id is its own before it is answered.
+/// A node's request to own a client id. The client's CONNACK waits for the verdict.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
-    /// Where the client is.
+    /// The node that the client has connected to.
     pub node: NodeId,
-    /// Which start of it.
+    /// The incarnation of `node`.
     pub boot: Boot,
-    /// Numbers the claims of that start, from 1: one that comes twice has one answer.
+    /// The claim's sequence number in this incarnation, from 1. A repeated claim gets the same verdict again.
     pub number: u64,
-    /// The node has the answers of all claims below this one.
+    /// The node has received the verdicts of all its claims below this number, so the tables can forget those verdicts.
     pub answered: u64,
-    /// Who.
     pub client_id: CompactString,
-    /// As whom.
+    /// The client's login key, if it has one.
     pub user: Option<CompactString>,
-    /// As in [`Delta::Connected`].
+    /// The number that the node gave the connection. A later connection has a greater number.
     pub connection: u64,
-    /// As there.
+    /// The node's wall-clock time of the CONNECT (ms).
     pub at_ms: u64,
-    /// Ends a session that there is.
+    /// The CONNECT's Clean Start flag, which ends an existing session.
     pub clean_start: bool,
-    /// How long the session stays without a connection (s); 0: not.
+    /// The Session Expiry Interval (s). With 0 the session ends with the connection.
     pub expiry_secs: u32,
 }
 
-/// Timeouts that are equal everywhere.
+/// Timeouts that the founder fixes for all nodes of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timeouts {
-    /// A node that is silent for so long is dead.
+    /// The leader declares a node dead after this much silence.
     pub dead_node: Duration,
-    /// How long a node may trust its tables after it asked.
+    /// How long a node may trust its tables, counted from its request to the leader.
     pub lease: Duration,
 }
 
-/// A node is not declared dead while it may still trust its tables.
+/// `dead_node` is at least this many leases, so that no node is declared dead while it holds a lease.
 const LEASES_PER_DEATH: u32 = 3;
 
 impl Timeouts {
-    /// Whether a cluster can be founded with them.
+    /// Whether `dead_node` is long enough for `lease`. No cluster is founded otherwise.
     #[must_use]
     pub fn are_possible(&self) -> bool {
         self.dead_node >= LEASES_PER_DEATH * self.lease
@@ -232,108 +222,92 @@ impl Timeouts {
 /// One entry of the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Entry {
-    /// The cluster's name and timeouts; the first entry of all.
+    /// Sets the cluster's id and timeouts. Only the first such entry has an effect.
     Founded {
-        /// Drawn once.
+        /// The cluster's id, drawn at random by the founder.
         cluster: NonZeroU64,
-        /// From then on.
         timeouts: Timeouts,
     },
-    /// A node is a member, under a name that no other one has.
-    Joined {
-        /// Which.
-        node: NodeId,
-        /// Its name.
-        name: CompactString,
-    },
-    /// Rows of a node.
+    /// Makes a node a member. Refused if another member has the name, or the cluster is full.
+    Joined { node: NodeId, name: CompactString },
+    /// A node announces rows: its routes, clients, sessions and wills.
     Rows {
-        /// Whose.
         node: NodeId,
-        /// Of which start.
+        /// The incarnation of `node`.
         boot: Boot,
-        /// What.
         rows: Rows,
     },
-    /// A client id is claimed.
+    /// A node claims a client id.
     Claim(Claim),
-    /// Nobody waits for a claim any more: it is void, unless it was judged before.
+    /// Withdraws a claim whose answer came too late. A claim that was applied before this entry keeps its verdict.
     Unclaimed {
-        /// Whose.
         node: NodeId,
-        /// Of which start.
+        /// The incarnation of `node`.
         boot: Boot,
-        /// The claim's.
+        /// The [`Claim::number`] of the withdrawn claim.
         number: u64,
     },
-    /// A start of a node is over: nobody has heard of it.
+    /// Ends a node's incarnation. The leader proposes this for a silent node, and a stopping node for itself.
     NodeDead {
-        /// Whose.
         node: NodeId,
-        /// Which.
+        /// The incarnation that ends.
         boot: Boot,
     },
-    /// A node is no member any more, and all its rows go; refused if it has started again since.
+    /// Removes a member and all its rows. Refused if the node has begun another incarnation meanwhile.
     NodeRemoved {
-        /// Which.
         node: NodeId,
-        /// Its last start, if it had one.
+        /// The node's last incarnation; `None` if the node never announced its rows.
         boot: Option<Boot>,
     },
-    /// A client id is banned, or no more.
+    /// Bans a client id, or lifts the ban.
     Ban {
-        /// Which.
         client_id: CompactString,
-        /// Whether.
+        /// False lifts the ban.
         is_banned: bool,
     },
-    /// A session begins to move: until that ends only a Clean Start is granted. Its index names the hand-over.
+    /// Begins the hand-over of a session. Until the hand-over ends, only a claim with Clean Start is granted for the client.
+    /// This entry's index identifies the hand-over.
     Freeze {
-        /// Whose.
         client_id: CompactString,
-        /// Where to.
+        /// The new holder.
         node: NodeId,
-        /// Which start of that node.
+        /// The incarnation of `node`.
         boot: Boot,
     },
-    /// A hand-over goes on; refused if it has ended.
+    /// Advances or ends a hand-over. Refused if that hand-over has already ended.
     HandOver {
-        /// Whose.
         client_id: CompactString,
-        /// The index of its [`Entry::Freeze`].
+        /// The index of the hand-over's [`Entry::Freeze`].
         began: u64,
-        /// How far it is.
         stage: Stage,
     },
-    /// Nothing was heard of a node for `holder-timeout`, or something is again. Meanwhile its sessions may begin anew elsewhere.
+    /// Records that a node has been silent for `holder-timeout`, or is heard again. While a node is down, the clients of its
+    /// sessions may begin new sessions on other nodes.
     HolderDown {
-        /// Which.
         node: NodeId,
-        /// Its last start.
+        /// The node's last incarnation.
         boot: Boot,
-        /// Whether.
+        /// False: the node is heard again.
         is_down: bool,
     },
-    /// Other nodes hold all sessions of a dead one: its routes go, and nothing more is kept for it.
+    /// Other nodes now hold all sessions of a dead node. Its routes are removed, so no more messages are queued for it.
     Adopted {
-        /// Which.
         node: NodeId,
-        /// The index of its [`Entry::NodeDead`].
+        /// The index of the entry that ended the node's incarnation.
         died_at: u64,
-        /// Its outboxes are empty too, and so are those for it: nothing can come of it any more.
+        /// The adoption is finalised: the node's outboxes and the other nodes' outboxes for it are empty, so no message can
+        /// come from its store any more.
         is_wound_up: bool,
     },
     /// Every member speaks this level, and the cluster uses it from now on. A lower level than the cluster's has no effect.
     ProtocolLevel(ProtocolLevel),
-    /// Entries of different clients, applied in order with one index. Needs [`ProtocolLevel::BATCHES`].
+    /// Entries for different clients, applied in order at one log index. Needs [`ProtocolLevel::BATCHES`].
     Batch(Vec<ClientEntry>),
     /// Compares and sets a [`crate::Record`]. Needs [`ProtocolLevel::RECORDS`].
     SetRecord {
-        /// The record's key.
         key: CompactString,
-        /// Its new value.
         value: Vec<u8>,
-        /// The version that it must have; 0 if it must be new.
+        /// The record's expected version; 0 if the record must not exist yet.
         replaces: u64,
     },
     /// Hand-overs went on without a silent member. Needs [`ProtocolLevel::BYPASS`].
@@ -345,7 +319,6 @@ pub enum Entry {
     },
     /// [`Self::Claim`] of a CONNECT with a will. Needs [`ProtocolLevel::ORDERED_WILLS`].
     ClaimWithWill {
-        /// The claim.
         claim: Claim,
         /// The id that the will's copies are going to carry.
         name: u64,
@@ -364,14 +337,13 @@ pub enum ClientEntry {
     Unclaimed {
         /// The node that made the claim.
         node: NodeId,
-        /// Its incarnation.
+        /// The incarnation of `node`.
         boot: Boot,
         /// The claim's number.
         number: u64,
     },
     /// See [`Entry::Ban`].
     Ban {
-        /// The client.
         client_id: CompactString,
         /// False lifts the ban.
         is_banned: bool,
@@ -382,7 +354,7 @@ pub enum ClientEntry {
         client_id: CompactString,
         /// The new holder.
         node: NodeId,
-        /// Its incarnation.
+        /// The incarnation of `node`.
         boot: Boot,
     },
     /// See [`Entry::HandOver`].
@@ -391,12 +363,10 @@ pub enum ClientEntry {
         client_id: CompactString,
         /// The index of the hand-over's first entry.
         began: u64,
-        /// The stage that it has reached.
         stage: Stage,
     },
     /// See [`Entry::ClaimWithWill`].
     ClaimWithWill {
-        /// The claim.
         claim: Claim,
         /// The will's id.
         name: u64,
@@ -419,7 +389,7 @@ impl ClientEntry {
         }
     }
 
-    /// An estimate of its size in the log.
+    /// An estimate of the entry's size in the log.
     pub(crate) fn bytes(&self) -> usize {
         const FIXED_BYTES: usize = 40;
         let user = match self {
@@ -467,7 +437,8 @@ impl From<ClientEntry> for Entry {
 }
 
 impl Entry {
-    /// The oldest format that has this kind of entry. It is written in that one, so that older releases can read it.
+    /// The oldest format version that has this kind of entry. The entry is encoded with that version, so that older releases
+    /// can read it.
     fn version(&self) -> u8 {
         match self {
             Self::ProtocolLevel(_)
@@ -484,34 +455,33 @@ impl Entry {
     }
 }
 
-/// How far a hand-over is. The last three end it; the first of them in the log wins.
+/// A step of a hand-over. `Moved`, `Missing` and `Void` end the hand-over; the first of them in the log wins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Stage {
-    /// The new holder's routes are in the tables: what is matched from this index on is its own.
+    /// The new holder's routes are in the tables. Messages matched at or after this entry's index belong to the new holder.
     Cut,
     /// The new holder is about to store messages of shared groups that the old one has too.
     Copied {
-        /// The highest sequence number among them.
+        /// The highest sequence number among those messages in the old holder's queue.
         shared_upto: u64,
     },
     /// The new holder's store has the session.
     Moved,
     /// The old holder has no such session.
     Missing,
-    /// The session stays where it is.
+    /// The hand-over is aborted, and the session stays with the old holder.
     Void,
 }
 
 /// The latest version that [`encode_entry`] writes.
 const VERSION: u8 = 2;
 
-/// Bytes that are no entry.
+/// Why bytes cannot be decoded as an [`Entry`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum InvalidEntry {
-    /// Of a later version.
+    /// The entry has a format version that this release does not know.
     Version(u8),
-    /// Not what an entry looks like.
     Malformed,
 }
 
@@ -529,17 +499,17 @@ impl fmt::Display for InvalidEntry {
 
 impl std::error::Error for InvalidEntry {}
 
-/// An entry as it stands in the log: its version, and postcard.
+/// Encodes an entry for the log: a version byte, then postcard.
 #[must_use]
 pub fn encode_entry(entry: &Entry) -> Vec<u8> {
-    // fails for sequences of unknown length only, and no entry has any
+    // postcard fails only for sequences of unknown length, and this value has none
     postcard::to_extend(entry, vec![entry.version()]).expect("entries are plain values")
 }
 
-/// The entry of those bytes.
+/// Decodes what [`encode_entry`] has written.
 ///
 /// # Errors
-/// When they are none that this version knows.
+/// The bytes are malformed, or have an unknown version.
 pub fn decode_entry(bytes: &[u8]) -> Result<Entry, InvalidEntry> {
     match bytes.split_first() {
         Some((&version @ 1..=VERSION, rest)) => match postcard::take_from_bytes::<Entry>(rest) {

@@ -1,45 +1,44 @@
 // SPDX-License-Identifier: Apache-2.0
 //! How long a node may trust its tables.
 //!
-//! A node asks the leader; the leader answers with its commit index once a quorum has confirmed, after the question, that
-//! it still leads. All that was committed before the question is at or below that index, so once the node has applied it
-//! nothing that was acknowledged anywhere before the question is missing in its tables. It may rely on that until a lease
-//! after it *asked*: by then whoever waits until all members have applied something does not wait for it any more.
+//! A node asks the leader for its commit index. The leader answers after a quorum has confirmed that it still leads. Every
+//! entry that was committed before the request is at or below that index. Once the node has applied the index, it may trust
+//! its tables until one lease after it *asked*. Other nodes wait that long for it before they count a change as settled.
 //!
-//! Nobody waits for a node whose rows are not in the tables, at its start or since it was taken for dead. So that one may not
-//! rely on them, whatever the leader answers.
+//! No node waits for a node whose rows are not in the tables, at start or after it was declared dead. Such a node therefore
+//! has no lease, whatever the leader answers.
 //!
-//! Times are nanoseconds of a clock that goes on while the machine sleeps (`CLOCK_BOOTTIME`).
+//! Times are in nanoseconds of `CLOCK_BOOTTIME`, which keeps running while the machine is suspended.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// A node asks so many times per lease: one lost question does not end it.
+/// A node asks this many times per lease, so that one lost request does not end the lease.
 const QUESTIONS_PER_LEASE: u64 = 5;
 
 fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// A node's own lease.
+/// Computes this node's lease from the leader's answers and the applied index.
 #[derive(Clone, Debug)]
 pub struct Lease {
     lease_ns: u64,
-    /// Numbers and times of the questions of the last lease that are not answered, ascending.
+    /// The unanswered requests of the last lease period as (number, time), oldest first.
     asked: VecDeque<(u64, u64)>,
     next_question: u64,
     next_ask_ns: u64,
-    /// (index, time of the question): granted from then on, once the index is applied. As few as questions.
+    /// Answers whose index is not applied yet, as (index, time of the request). At most [`QUESTIONS_PER_LEASE`].
     granted: Vec<(u64, u64)>,
     applied: u64,
-    /// What is applied was current at this time.
+    /// The latest time at which the applied tables are known to have been current.
     current_at_ns: Option<u64>,
-    /// This node's rows are in the tables.
+    /// This node's rows are in the tables, so other nodes wait for it to apply their changes.
     is_awaited: bool,
 }
 
 impl Lease {
-    /// No lease yet.
+    /// Starts without a lease. `lease` is the length of future leases.
     #[must_use]
     pub fn new(lease: Duration) -> Self {
         Self {
@@ -54,22 +53,22 @@ impl Lease {
         }
     }
 
-    /// The cluster's own, once it is known.
+    /// Sets the length of a lease to the cluster's value, once the tables have that.
     pub fn set_length(&mut self, lease: Duration) {
         self.lease_ns = nanos(lease);
     }
 
-    /// All shards have applied the last of the rows that this start of the node has said.
+    /// Notes that all shards have applied the last part of this incarnation's series.
     pub const fn handle_said(&mut self) {
         self.is_awaited = true;
     }
 
-    /// That start is over.
+    /// Notes that the incarnation has ended, which ends the lease.
     pub const fn handle_over(&mut self) {
         self.is_awaited = false;
     }
 
-    /// The number of the question that is to be asked now, if one is.
+    /// If a request to the leader is due, records it and returns its number.
     pub fn poll_question(&mut self, now_ns: u64) -> Option<u64> {
         if now_ns < self.next_ask_ns {
             return None;
@@ -78,25 +77,25 @@ impl Lease {
         let number = self.next_question;
         self.next_question += 1;
         self.asked.push_back((number, now_ns));
-        // an answer to an earlier one would be worth nothing
+        // an answer to the oldest request would grant a lease that has already expired
         if self.asked.len() as u64 > QUESTIONS_PER_LEASE {
             self.asked.pop_front();
         }
         Some(number)
     }
 
-    /// When to poll again.
+    /// When to call [`Self::poll_question`] again.
     #[must_use]
     pub const fn next_question_ns(&self) -> u64 {
         self.next_ask_ns
     }
 
-    /// The leader answered a question with its commit index.
+    /// Handles the leader's answer to request `number`, which is its commit index.
     pub fn handle_answer(&mut self, number: u64, index: u64) {
         let place = self.asked.iter().position(|(asked, _)| *asked == number);
         if let Some((_, asked_ns)) = place.and_then(|place| self.asked.remove(place)) {
             self.granted.push((index, asked_ns));
-            // the first one is worth nothing by now
+            // the oldest answer would grant a lease that has already expired
             if self.granted.len() as u64 > QUESTIONS_PER_LEASE {
                 self.granted.remove(0);
             }
@@ -104,7 +103,7 @@ impl Lease {
         }
     }
 
-    /// All shards have applied the entries up to an index.
+    /// Notes that all shards have applied the entries up to `index`.
     pub fn handle_applied(&mut self, index: u64) {
         self.applied = self.applied.max(index);
         self.settle();
@@ -122,7 +121,7 @@ impl Lease {
         });
     }
 
-    /// The tables may be trusted until then; `None`: not at all.
+    /// The end of the lease; `None` if this node has none.
     #[must_use]
     pub fn until_ns(&self) -> Option<u64> {
         self.current_at_ns
@@ -138,7 +137,7 @@ mod tests {
     const LEASE: Duration = Duration::from_secs(2);
     const SECOND: u64 = 1_000_000_000;
 
-    /// Of a node that is waited for.
+    /// The lease of a node whose rows are in the tables.
     fn begun() -> Lease {
         let mut lease = Lease::new(LEASE);
         lease.handle_said();
@@ -160,7 +159,7 @@ mod tests {
         assert_eq!(lease.until_ns(), None);
         lease.handle_applied(7);
         assert_eq!(lease.until_ns(), Some(12 * SECOND));
-        // longer with the next one, and not with one whose index is not applied
+        // the next answer extends the lease, but only once its index is applied
         let question = asked(&mut lease, 11 * SECOND);
         lease.handle_answer(question, 9);
         assert_eq!(lease.until_ns(), Some(12 * SECOND));
@@ -175,7 +174,7 @@ mod tests {
         let second = asked(&mut lease, 2 * SECOND);
         lease.handle_answer(second, 0);
         assert_eq!(lease.until_ns(), Some(4 * SECOND));
-        // one that is late takes nothing away
+        // a late answer does not shorten the lease
         lease.handle_answer(first, 0);
         assert_eq!(lease.until_ns(), Some(4 * SECOND));
         lease.handle_answer(second, 0);

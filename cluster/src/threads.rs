@@ -1,15 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What all that runs on the cluster's thread needs of threads.
+//! Locking and blocking work for the cluster thread.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// Whatever became of who had it before: nothing in this crate that is done with a lock stops halfway, and a panic ends
-/// the process.
+/// Locks a mutex and ignores poisoning, because a panic ends the process anyway.
 pub(crate) fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
     of.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Away from the cluster's thread: heartbeats do not wait for the disk.
+/// Runs blocking work on another thread, so that heartbeats do not wait for the disk.
 pub(crate) async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     #[cfg(feature = "doubles")]
     if corqtt_port::kernel::simulated::is_here() {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Nodes in this process, each with its own thread, directory and sockets, become a cluster and stay one.
+//! Tests of membership with several nodes in one process, each with its own thread, directory and sockets.
 
 mod common;
 
@@ -27,20 +27,20 @@ use common::{Directory, SECRET, core_settings, free_address, run};
 
 const LIMIT: Duration = Duration::from_secs(40);
 
-/// What a node was told so far.
+/// The state that a node's events have reported so far.
 #[derive(Debug, Default)]
 struct Told {
-    /// What other nodes want, as `NODE FILTER`.
+    /// The other nodes' routes, as `NODE FILTER`.
     routes: BTreeSet<String>,
     said: Vec<Boot>,
-    /// The last start has, and is not over.
+    /// The current incarnation has announced all its rows, and has not ended.
     has_said: bool,
     settled: u64,
     has_lease: bool,
-    /// It had one while its rows were not in the tables.
+    /// The node got a lease while its rows were not in the tables, which must never happen.
     was_early: bool,
     out: Option<String>,
-    /// The cluster's thread stands still in here as long as this holds.
+    /// While this is set, the cluster thread blocks in its event callback.
     is_held: bool,
 }
 
@@ -98,7 +98,7 @@ impl State {
         self.changed.notify_all();
     }
 
-    /// Until something is told, or for a moment.
+    /// Waits for the next event, or for 20 ms.
     fn pause(&self) {
         let told = self.told.lock().expect("nobody panics with it");
         let moment = Duration::from_millis(20);
@@ -122,15 +122,15 @@ impl State {
     }
 }
 
-/// The receiving end of a peer's stream, and what came.
+/// The receiving end of a peer's stream, and the frame bodies that have arrived.
 type Arrived = (Incoming, Vec<Bytes>);
 
-/// Carries a stream to each peer, whatever shard it would be of, and keeps what comes.
+/// A test [`Carrier`] with one stream to each peer, which records what arrives.
 #[derive(Default)]
 struct Post {
     out: Mutex<BTreeMap<NodeId, Arc<Stream>>>,
     came: Arc<Mutex<BTreeMap<NodeId, Arrived>>>,
-    /// The last mark of each peer.
+    /// Each peer's last cumulative ack.
     marks: Mutex<BTreeMap<NodeId, u64>>,
 }
 
@@ -219,7 +219,7 @@ impl Carrier for Post {
     }
 }
 
-/// A node that may run.
+/// A test node, which can be started and stopped repeatedly.
 struct Node {
     settings: CoreSettings,
     filters: Arc<Mutex<Vec<String>>>,
@@ -281,7 +281,7 @@ impl Node {
         self.running.as_ref().expect("it runs").0.proposer()
     }
 
-    /// The ticket of the route.
+    /// Adds a route and returns the ticket of its delta.
     fn subscribe(&self, filter: &str) -> u64 {
         self.filters
             .lock()
@@ -300,7 +300,7 @@ impl Node {
         }
     }
 
-    /// Waits until this node thinks so of the cluster.
+    /// Waits until this node's status satisfies `wanted`.
     #[track_caller]
     fn wait_until(&self, wanted: impl Fn(&corqtt_cluster::CoreStatus) -> bool) {
         let deadline = Instant::now() + LIMIT;
@@ -347,17 +347,17 @@ fn settings(name: &str, directory: &Path, seeds: &[&Node], bootstrap: Bootstrap)
     core_settings(name, directory, seeds, bootstrap, timeouts)
 }
 
-/// Three nodes, the second and third with the first as seed, once they are a cluster.
+/// Starts three nodes, with the first as the seed of the others, and waits until they form a cluster.
 fn three() -> [Node; 3] {
     three_that_forget(None)
 }
 
-/// With `node-forget-timeout`.
+/// Like [`three`], with a `node-forget-timeout`.
 fn three_that_forget(forget_node: Option<Duration>) -> [Node; 3] {
     let mut one = Node::new("one", &[], Bootstrap::IfNone);
     let mut two = Node::new("two", &[&one], Bootstrap::No);
     let mut three = Node::new("three", &[&one], Bootstrap::No);
-    // whoever comes first waits for the founder
+    // the founder starts last, so the other nodes have to wait for it
     for node in [&mut three, &mut two, &mut one] {
         node.settings.forget_node = forget_node;
         node.start();
@@ -401,14 +401,14 @@ fn three_nodes_become_a_cluster_that_comes_back_from_its_disks() {
             }
         }
     }
-    // one goes on purpose: its clean routes go at once, it comes back with others
+    // one node stops cleanly: its clean routes are removed at once, and it returns with other routes
     nodes[2].stop();
     let gone = format!("{} c", ids[2]);
     let stopped = Instant::now();
     nodes[0]
         .state()
         .wait_for(|told| !told.routes.contains(&gone));
-    // sooner than anybody could have found out
+    // sooner than failure detection could have noticed
     assert!(stopped.elapsed() < Duration::from_millis(1500));
     nodes[0].subscribe("while it is away");
     *nodes[2].filters.lock().expect("no panic") = vec!["d".to_owned()];
@@ -416,7 +416,7 @@ fn three_nodes_become_a_cluster_that_comes_back_from_its_disks() {
     sees(&nodes[0], ids[2], "d");
     sees(&nodes[2], ids[0], "while it is away");
     nodes[2].wait_for_members(3, 3);
-    // all go, and come back in another order at the same addresses
+    // all nodes stop, and restart in another order at the same addresses
     for node in &mut nodes {
         node.stop();
     }
@@ -444,7 +444,7 @@ fn a_node_that_stands_still_is_dead_and_begins_again_when_it_goes_on() {
     }
     let began = nodes[2].state().told.lock().expect("no panic").said.clone();
     nodes[2].state().hold(true);
-    // an event is what it stands still in
+    // the held node blocks only once it gets an event, so cause one
     nodes[0].subscribe("something else");
     for node in &nodes[..2] {
         let route = format!("{id} c");
@@ -480,7 +480,7 @@ fn the_founders_timeouts_hold_on_nodes_with_other_settings() {
         node.state().wait_for(|told| told.has_lease);
         assert!(node.proposer().status().lease_until_ns <= Some(boottime_ns() + lease_ns));
     }
-    // behind these both halves of the change of voters are agreed on
+    // once these two routes are settled, both phases of the voter change are committed
     for filter in ["a", "b"] {
         let ticket = founder.subscribe(filter);
         founder.state().wait_for(|told| told.settled >= ticket);
@@ -514,7 +514,7 @@ fn a_node_that_never_comes_back_is_forgotten_and_its_vote_too() {
             status.members.len() == 2 && status.members.iter().all(|member| member.votes)
         });
     }
-    // with what it was it stays out
+    // a removed node that restarts with its old Raft directory is excluded
     nodes[2].start();
     nodes[2]
         .state()
@@ -525,7 +525,7 @@ fn a_node_that_never_comes_back_is_forgotten_and_its_vote_too() {
 fn nobody_looks_for_a_node_that_was_removed() {
     let mut nodes = three_that_forget(Some(Duration::from_millis(500)));
     let (core, _) = nodes[2].running.take().expect("it runs");
-    // its goodbye is not understood: the others know of no reason
+    // with another secret its leave cannot be decrypted, so the other nodes see a failure
     let unknown = Credentials {
         secrets: vec!["a secret that nobody else knows".to_owned()],
         certificates: None,
@@ -545,7 +545,7 @@ fn nobody_looks_for_a_node_that_was_removed() {
     assert!(links.recv(&mut [0; 2048]).is_ok(), "it was dialled before");
     let deadline = Instant::now() + LIMIT;
     let mut last = Instant::now();
-    // longer than any pause between two tries
+    // 5 s of silence is longer than any pause between two attempts to reach the node
     while last.elapsed() < Duration::from_secs(5) {
         if links.recv(&mut [0; 2048]).is_ok() || gossip.accept().is_ok() {
             last = Instant::now();
@@ -558,7 +558,7 @@ fn nobody_looks_for_a_node_that_was_removed() {
 fn a_node_that_comes_back_at_another_address_is_found_by_who_it_is() {
     let mut nodes = three();
     let ids: Vec<u64> = nodes.iter().map(Node::id).collect();
-    // the first one is everybody's seed, and has none itself
+    // the first node is the seed of all others, and has no seed itself
     for at in 0..3 {
         let known = nodes[at].settings.directory.join("members");
         nodes[at].wait_until(|_| {
@@ -587,7 +587,7 @@ fn a_node_that_goes_for_good_leaves_a_cluster_that_goes_on() {
         let status = node.proposer().status();
         status.leader == Some(status.node)
     };
-    // whoever leads goes, until one is left
+    // the leader leaves each time, until one node is left
     for left in [2, 1] {
         let deadline = Instant::now() + LIMIT;
         let at = loop {
@@ -607,7 +607,7 @@ fn a_node_that_goes_for_good_leaves_a_cluster_that_goes_on() {
             node.state().wait_for(|told| told.settled >= ticket);
         }
     }
-    // with what it was it stays out
+    // a removed node that restarts with its old Raft directory is excluded
     let gone = nodes.iter_mut().find(|node| node.running.is_none());
     let gone = gone.expect("two are gone");
     gone.start();
@@ -634,7 +634,7 @@ fn what_is_settled_is_known_to_all_who_may_trust_their_tables() {
             );
         }
     }
-    // one that stands still is waited for until it does not trust its tables any more
+    // a change waits for a blocked node until that node's lease has run out
     nodes[2].state().hold(true);
     nodes[0].subscribe("it stands still in this");
     let ticket = nodes[0].subscribe("and this is settled without it");
@@ -676,7 +676,7 @@ fn streams_go_to_each_peer_and_on_when_a_node_was_away() {
             marks.get(&ids[to]) == Some(&10)
         });
     }
-    // what is sent meanwhile waits, and nothing comes twice
+    // entries for a stopped node wait for its return, and none arrives twice
     nodes[1].stop();
     send(&nodes[0], ids[1], 10..20);
     nodes[1].start();
@@ -703,7 +703,7 @@ fn a_name_that_is_taken_and_another_secret_are_refused() {
     let mut two = Node::new("two", &[&one], Bootstrap::No);
     two.start();
     two.wait_for_members(2, 2);
-    // it has tried by now: two came later
+    // the refused node has tried to join by now, because "two" started later and is already a member
     let seen = one.proposer().status();
     let names: Vec<_> = seen
         .members
@@ -716,7 +716,7 @@ fn a_name_that_is_taken_and_another_secret_are_refused() {
     assert_eq!(stranger.proposer().status().cluster, None);
 }
 
-/// What the nodes of all tests warn of: each line, and the node that it is about.
+/// The warnings logged by all tests: each message, and the node that it names.
 static WARNINGS: Warnings = Warnings(Mutex::new(Vec::new()));
 
 struct Warnings(Mutex<Vec<(String, Option<String>)>>);
@@ -737,7 +737,7 @@ impl log::Log for Warnings {
 
 impl Warnings {
     fn begin(&'static self) {
-        // it is there already if this runs twice
+        // this fails harmlessly if the logger is already set
         let _ = log::set_logger(self);
         log::set_max_level(log::LevelFilter::Warn);
     }
@@ -784,7 +784,7 @@ fn the_log_tells_once_of_a_node_of_another_cluster_however_often_it_joins() {
         }
         gossip.end().await;
     });
-    // it has heard of them by now: two came later
+    // "one" has heard from the refused nodes once "two", which starts later, is a member
     let mut two = Node::new("two", &[&one], Bootstrap::No);
     two.start();
     two.wait_for_members(2, 2);
@@ -836,7 +836,8 @@ fn a_node_without_a_majority_says_so() {
     two.wait_for_members(2, 2);
     two.wait_until(|_| two.proposer().obstacle().is_none());
     one.stop();
-    // it knows its cluster, and sees nobody of it; for a moment it takes who led before for its leader
+    // "two" restarts alone: it knows its cluster but sees no member, and briefly takes the previous leader for the current
+    // one
     two.stop();
     two.start();
     two.wait_until(|_| {
@@ -880,7 +881,7 @@ fn a_secret_is_changed_while_nodes_run() {
     let (core, _) = nodes[0].running.as_ref().expect("it runs");
     let error = core.change_credentials(&secrets(&["short"]));
     assert!(error.is_err(), "the former one holds");
-    // nobody who knows the old one only is let in
+    // a node that knows only the old secret is refused
     let mut late = Node::new("late", &[&nodes[0]], Bootstrap::No);
     late.start();
     let mut four = Node::new("four", &[&nodes[0]], Bootstrap::No);
@@ -893,7 +894,7 @@ fn a_secret_is_changed_while_nodes_run() {
     assert_eq!(late.proposer().status().cluster, None);
 }
 
-/// What is written to a file that this process has open finds no room from now on.
+/// Makes all further writes to a file that this process has open fail as on a full disk.
 fn fill(path: &Path) {
     let full = File::options().read(true).write(true).open("/dev/full");
     let full = full.expect("Linux has it");
@@ -901,7 +902,7 @@ fn fill(path: &Path) {
     let is_its = |open: &DirEntry| std::fs::read_link(open.path()).is_ok_and(|of| of == path);
     let its = open.flatten().find(is_its).expect("it is open");
     let number = its.file_name().into_string().expect("a number");
-    // SAFETY: whoever has opened the file keeps the descriptor, which is not closed here.
+    // SAFETY: the descriptor stays owned by the code that opened the file, and is not closed here.
     let its = unsafe { OwnedFd::from_raw_fd(number.parse().expect("a number")) };
     rustix::io::dup2(full, &mut ManuallyDrop::new(its)).expect("both are open");
 }
@@ -912,7 +913,7 @@ fn a_node_that_cannot_write_its_log_any_more_is_out_and_says_why() {
     node.start();
     node.state().wait_for(|told| !told.said.is_empty());
     fill(&node.settings.directory.join("log.redb"));
-    // it has nothing to say itself, and would not notice
+    // an idle node writes nothing and would not notice the full disk, so propose an entry
     let proposer = node.proposer();
     node.proposer().spawn(async move {
         let ban = Entry::Ban {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What shards of two nodes have for each other, over real links; the shards are the tests'.
+//! Tests of the exchange between two nodes over real links. The tests play the shards.
 
 mod common;
 
@@ -20,10 +20,10 @@ use corqtt_topics::{Interest, Retained, ShardId, Stamp, Want};
 use common::{Directory, core_settings};
 
 const LIMIT: Duration = Duration::from_secs(30);
-/// A node that keeps nothing for so long is not waited for.
+/// The `link-stall` of the test nodes.
 const STALL: Duration = Duration::from_secs(1);
 
-/// What the exchanges of all tests complain of: there is nothing.
+/// The errors logged by all tests. None is expected.
 static ERRORS: Errors = Errors(Mutex::new(Vec::new()));
 
 struct Errors(Mutex<Vec<String>>);
@@ -49,7 +49,7 @@ type All = (
     Vec<(ShardId, Difference)>,
 );
 
-/// What shards were sent and was not looked at yet.
+/// What the exchange has sent to the shards and the test has not taken yet.
 #[derive(Default)]
 struct Sent {
     all: Mutex<All>,
@@ -99,7 +99,7 @@ impl Node {
         } else {
             Bootstrap::No
         };
-        // nothing is settled by time alone
+        // a lease this long keeps changes from being settled by a timeout
         let timeouts = Timeouts {
             dead_node: 4 * LIMIT,
             lease: LIMIT,
@@ -120,7 +120,7 @@ impl Node {
         node
     }
 
-    /// As after a crash: another process has its directory, and nothing else of it.
+    /// Restarts the node with a fresh exchange. Only the Raft directory survives, as after a crash.
     fn restart(&mut self) {
         self.core.take().expect("it runs").stop(Farewell::Stays);
         self.copies = Arc::new(Copies::shared(0, u64::from(self.shards)));
@@ -201,7 +201,7 @@ impl Node {
         })
     }
 
-    /// Waits for a mark to a shard from a lane that says that items up to `kept` are kept; all that were refused.
+    /// Waits until a shard's stream is acknowledged as durable up to the given item. Returns the refused items.
     fn mark(&self, shard: u8, lane: u8, kept: u64) -> Vec<u64> {
         self.take(|(_, marks, _)| {
             let is_it = |(of, mark): &(ShardId, Mark)| {
@@ -218,7 +218,7 @@ impl Node {
         })
     }
 
-    /// A shard marks what came over a lane.
+    /// Has a shard acknowledge a batch from a peer as durable.
     fn kept(&self, shard: u8, batch: &Batch, refused: &[u64]) {
         let upto = batch.first + batch.items.len() as u64 - 1;
         let mark = Mark {
@@ -248,7 +248,7 @@ impl Node {
             .interest(&batch, |deltas| self.proposer().push(deltas));
     }
 
-    /// A shard's messages for the node of a lane, with these topics.
+    /// Has a shard send messages with these topics on its stream to a peer.
     fn publish(&self, shard: u8, lane: u8, first: u64, topics: &[&str]) {
         let batch = messages(shard, first, topics);
         assert!(self.exchange().publish(ShardId(lane), &batch, 0));
@@ -278,7 +278,7 @@ impl Drop for Node {
     }
 }
 
-/// A shard's messages with these topics.
+/// A shard's batch of messages with these topics.
 fn messages(shard: u8, first: u64, topics: &[&str]) -> Batch {
     let mut batch = Batch {
         is_awaited: true,
@@ -310,7 +310,7 @@ fn topics(batch: &Batch) -> Vec<String> {
     batch.items.iter().map(topic).collect()
 }
 
-/// One shard and two, once both are members.
+/// Starts a node with one shard and a node with two shards, and waits until both are members.
 fn pair() -> [Node; 2] {
     let one = Node::start("one", 1, &[]);
     let two = Node::start("two", 2, &[&one]);
@@ -331,12 +331,12 @@ fn interest_is_marked_when_both_nodes_shards_have_it() {
     let mut came = Vec::new();
     for shard in [0, 1] {
         let batch = two.batch(shard);
-        // behind two shards and the tables
+        // the peer's stream has id 3, after the two shards and the tables
         assert_eq!((batch.from, batch.first), (ShardId(3), 1));
         assert!(matches!(&batch.items[..], [Item::Interest(interest)] if interest.filter == "t/#"));
         came.push((shard, batch));
     }
-    // one shard is not all of them
+    // the interest is not acknowledged while only one of the peer's two shards has applied it
     two.kept(0, &came[0].1, &[]);
     let is_of_tables = |(_, mark): &(ShardId, Mark)| mark.from == ShardId(1);
     assert!(
@@ -350,7 +350,7 @@ fn interest_is_marked_when_both_nodes_shards_have_it() {
     );
     two.kept(1, &came[1].1, &[]);
     assert_eq!(one.mark(0, 1, 7), [0; 0]);
-    // what is known already is settled already
+    // repeated interest is acknowledged at once
     one.wants(0, 8, "t/#");
     assert_eq!(one.mark(0, 1, 8), [0; 0]);
 }
@@ -366,7 +366,7 @@ fn interest_is_marked_when_what_the_other_node_had_sent_is_kept() {
     for shard in [0, 1] {
         two.kept(shard, &two.batch(shard), &[]);
     }
-    // a stall takes longer than an answer
+    // a stall takes longer to detect than an answer would take to arrive
     two.wait_until(|_| two.copies.linked() == 0);
     let is_of_tables = |(_, mark): &(ShardId, Mark)| mark.from == ShardId(1);
     assert!(!one.take(|(_, marks, _)| Some(marks.iter().any(is_of_tables))));
@@ -377,7 +377,7 @@ fn interest_is_marked_when_what_the_other_node_had_sent_is_kept() {
 #[test]
 fn messages_go_to_the_shard_of_their_number_and_marks_come_back() {
     let [one, two] = pair();
-    // each node has the lane of the other once it knows that it is there
+    // exchanging routes makes sure that each node has a stream to the other
     one.wants(0, 1, "t/#");
     two.wants(1, 1, "u");
     for shard in [0, 1] {
@@ -405,7 +405,7 @@ fn messages_go_to_the_shard_of_their_number_and_marks_come_back() {
     assert_eq!(all, ["t/a", "t/b", "t/c"]);
     assert_eq!(two.mark(0, 3, 2), [2]);
     assert_eq!(two.mark(1, 3, 1), [0; 0]);
-    // the other way, from the one shard there is
+    // the other direction, from the only shard of "one"
     one.publish(0, 2, 1, &["u"]);
     let batch = two.batch(0);
     assert_eq!(topics(&batch), ["u"]);
@@ -415,7 +415,7 @@ fn messages_go_to_the_shard_of_their_number_and_marks_come_back() {
 
 #[test]
 fn a_node_that_restarts_misses_nothing_of_what_it_had_kept() {
-    // it is there already if this runs twice
+    // this fails harmlessly if the logger is already set
     let _ = log::set_logger(&ERRORS);
     log::set_max_level(log::LevelFilter::Error);
     let [one, mut two] = pair();
@@ -458,7 +458,7 @@ fn a_node_hears_where_another_one_retains_something_else() {
     assert!(difference.parts.contains("t") && !difference.parts.contains("u"));
     assert_eq!(one.copies.linked(), ShardId(2).bit());
     assert_eq!(one.copies.passed(), 0);
-    // it gets it; then both know that the other one has all
+    // once the peer has the message, both nodes find that they are in sync
     assert!(shard(&two).set(message, stamp));
     drop(difference);
     one.wait_until(|_| (time / 2..=time).contains(&one.copies.passed()));
@@ -472,7 +472,7 @@ fn a_node_that_keeps_nothing_is_not_waited_for() {
     one.publish(0, lane.0, 1, &["t"]);
     let batch = two.batch(0);
     one.wait_until(|_| one.copies.linked() == 0);
-    // until it does
+    // the peer counts as linked again once it acknowledges the batch
     two.kept(0, &batch, &[]);
     one.wait_until(|_| one.copies.linked() == lane.bit());
 }
@@ -502,7 +502,7 @@ fn the_lane_of_a_removed_node_is_another_ones() {
         filter: "t".into(),
         want: persistent.map(|persistent| NodeWant::Plain { persistent }),
     };
-    // a shard's last batch from the lane is marked; the numbers of its items
+    // acknowledges the shard's last batch, and returns that batch's stream and item numbers
     let mark = || {
         let batches: Vec<_> = std::mem::take(&mut sent.all.lock().expect("no panic").0);
         let (_, batch) = batches.last().expect("one came");
@@ -522,13 +522,13 @@ fn the_lane_of_a_removed_node_is_another_ones() {
     assert!(exchange.publish(lane, &messages(0, 1, &["t"]), 1));
     exchange.apply(2, &[wants(first, None), Output::Removed { node: first }]);
     assert_eq!(mark(), (lane, 2, 2));
-    // nobody waits for it
+    // items for the removed node are acknowledged at once
     let kept = |marks: &[(ShardId, Mark)]| marks.last().map(|(_, mark)| (mark.from, mark.kept));
     assert_eq!(kept(&marks()), Some((lane, 1)));
     exchange.apply(3, &[wants(second, Some(true))]);
     assert_eq!(mark(), (lane, 3, 3));
     assert!(exchange.publish(lane, &messages(0, 2, &["t", "t"]), 3));
-    // its stream counts from 1
+    // the stream to the second node counts from 1, although the shard's item numbers continue
     let said = corqtt_quic::Mark {
         done: 2,
         kept: 2,

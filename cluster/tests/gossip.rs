@@ -20,7 +20,7 @@ use common::{SECRET, free_address, run};
 struct Node {
     gossip: Gossip,
     events: Receiver<Event>,
-    /// Heard and not asked for yet.
+    /// Events that have arrived and that the test has not taken yet.
     heard: Vec<Event>,
     strangers: Arc<AtomicUsize>,
     card: Card,
@@ -76,7 +76,7 @@ impl Node {
         assert_eq!(self.gossip.tend([other.place()]).await, []);
     }
 
-    /// The first event that is wanted and was not taken yet.
+    /// Waits for the first untaken event that satisfies `wanted`.
     async fn hear(&mut self, wanted: impl Fn(&Event) -> bool) -> Event {
         if let Some(at) = self.heard.iter().position(&wanted) {
             return self.heard.remove(at);
@@ -95,7 +95,7 @@ impl Node {
             .expect("it is heard")
     }
 
-    /// Tends until all of them are alive: one that is back at another address is believed a second after its death.
+    /// Keeps joining until all `others` are alive. A node at a new address is accepted only a second after its death.
     async fn find(&mut self, others: &[&Self]) {
         let deadline = Instant::now() + Duration::from_secs(30);
         let wanted: BTreeSet<_> = others.iter().map(|other| other.gossip.address()).collect();
@@ -174,7 +174,7 @@ fn a_goodbye_is_told_from_a_death_and_who_is_back_is_seen_anew() {
         assert!(one.misses("two").await.leaves);
         three.gossip.end().await;
         assert!(!one.misses("three").await.leaves);
-        // the same name, at the same address and at another one
+        // "two" returns at its old address, and "three" at a new one
         let again = Card {
             boot: Boot(2),
             ..card(2)
@@ -182,7 +182,7 @@ fn a_goodbye_is_told_from_a_death_and_who_is_back_is_seen_anew() {
         let two = start_at("two", place, again.clone(), &[SECRET]).await;
         let three = start("three", 3).await;
         one.find(&[&two, &three]).await;
-        // what it said of itself when it left comes first
+        // skip the event with the metadata that "two" sent when it left
         one.hear(|event| matches!(event, Event::Seen { card, .. } if *card == again))
             .await;
         assert_eq!(one.sees("three").await, three.card);
@@ -196,7 +196,7 @@ fn who_is_back_at_another_address_after_a_crash_makes_itself_known() {
         two.join(&one).await;
         one.sees("two").await;
         two.gossip.end().await;
-        // the other one has not found out yet, and nobody there looks for it
+        // "two" returns at a new address before "one" has noticed its death
         let two = start("two", 2).await;
         let deadline = Instant::now() + Duration::from_secs(20);
         while !one.gossip.alive().await.contains(&two.gossip.address()) {
@@ -222,7 +222,7 @@ fn who_does_not_know_the_secret_is_not_heard() {
         let (_, cause) = &not_joined[0];
         assert!(cause.contains("--cluster-secret-file"), "{cause}");
         assert_eq!(one.gossip.tend([stranger.place()]).await.len(), 1);
-        // hand-made: what it would answer to is memberlist's header of 4 GiB that are to come
+        // a raw memberlist header that announces a message of 4 GiB
         let mut raw = TcpStream::connect(one.gossip.address()).expect("anybody may connect");
         raw.write_all(&[7, 1, 0xff, 0xff, 0xff, 0xff])
             .expect("it is sent");
@@ -230,7 +230,7 @@ fn who_does_not_know_the_secret_is_not_heard() {
             .expect("a socket");
         let closed = tokio::task::spawn_blocking(move || {
             let mut answer = Vec::new();
-            // a reset is as good as an end
+            // a connection reset counts as a close too
             let _ = raw.read_to_end(&mut answer);
             answer
         });
@@ -256,7 +256,7 @@ fn who_is_slow_to_prove_itself_delays_nobody() {
     run(async {
         let (mut one, two) = (start("one", 1).await, start("two", 2).await);
         let mut silent = Vec::new();
-        // more than there are places for
+        // more connections than there are handshake slots
         for _ in 0..160 {
             let connected = tokio::net::TcpStream::connect(one.gossip.address()).await;
             silent.push(connected.expect("anybody may connect"));

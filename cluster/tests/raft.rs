@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Three nodes in this process, each with its own directory, machine and socket, agree over real links.
+//! Tests of Raft with three nodes in one process, each with its own directory and socket, over real links.
 
 mod common;
 
@@ -17,7 +17,7 @@ use tokio::task::JoinSet;
 use common::{Directory, run};
 
 const LIMIT: Duration = Duration::from_secs(20);
-/// How often a node dials a peer that is not there, and looks whether it leads alone.
+/// How often a node redials a peer and checks its quorum.
 const PERIOD: Duration = Duration::from_millis(20);
 
 fn id(number: u64) -> NodeId {
@@ -31,17 +31,17 @@ fn ban(client_id: &str) -> Entry {
     }
 }
 
-/// What a node was told, and up to which entry.
+/// The bans that a node has applied, and its last applied index.
 #[derive(Debug, Default)]
 struct Told {
     index: u64,
     bans: Vec<String>,
 }
 
-/// What a node does with requests that are larger than any heartbeat.
+/// Counts and delays a node's incoming requests that are larger than any heartbeat.
 #[derive(Debug, Default)]
 struct LargeRequests {
-    /// Each takes so long to arrive.
+    /// The delay that each large request gets.
     delay: Duration,
     count: usize,
 }
@@ -61,7 +61,7 @@ async fn arrive(request: &[u8], large: &Large) {
     }
 }
 
-/// A node as long as it runs.
+/// A running test node.
 struct Node {
     id: NodeId,
     raft: RaftNode,
@@ -69,11 +69,11 @@ struct Node {
     told: Arc<Mutex<Told>>,
     large: Large,
     endpoint: Arc<Endpoint>,
-    /// Its links, and whoever serves those of its peers.
+    /// The tasks that dial the node's links and serve those of its peers.
     tasks: JoinSet<()>,
 }
 
-/// Where everybody is: taken for good, so that a node comes back where it was.
+/// The nodes' addresses. They are fixed, so that a restarted node has the same one.
 type Addresses = [SocketAddr; 3];
 
 fn addresses() -> Addresses {
@@ -159,7 +159,7 @@ impl Node {
             .await
             .expect("it starts");
         let own = addresses[number as usize - 1];
-        // while it was down another process may have been given its port, for a moment
+        // another process may have been given the port briefly while the node was down
         let begun = Instant::now();
         let socket = loop {
             match UdpSocket::bind(own) {
@@ -221,7 +221,7 @@ impl Node {
     }
 }
 
-/// Waits for a fact.
+/// Polls until `is` returns true.
 async fn until(what: &str, mut is: impl FnMut() -> bool) {
     let begun = Instant::now();
     let mut looks = tokio::time::interval(Duration::from_millis(5));
@@ -239,7 +239,7 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Founded by the first node; the others have joined and vote.
+    /// A cluster founded by the first node, in which all three nodes vote.
     async fn new() -> Self {
         let addresses = addresses();
         let directories = [(); 3].map(|()| Directory::new());
@@ -296,7 +296,7 @@ impl Cluster {
         self.nodes.iter().flatten()
     }
 
-    /// Who leads, and the index of an entry of its term.
+    /// Waits for a leader. Returns its number and the index of an entry of its term.
     async fn leader(&self) -> (u64, u64) {
         let (begun, entry) = (Instant::now(), ban("before"));
         let mut tries = tokio::time::interval(PERIOD);
@@ -383,7 +383,7 @@ fn a_leader_that_was_alone_goes_on_when_another_one_is_back() {
         cluster.all_have(&["before"]).await;
         cluster.stop(2).await;
         cluster.stop(3).await;
-        // its log is longer than theirs from now on: nobody else can be elected
+        // this entry makes the log of node 1 the longest, so no other node can be elected with its vote
         let entry = ban("alone");
         let alone = cluster
             .node(1)
@@ -426,7 +426,7 @@ fn one_of_three_agrees_on_nothing_and_all_go_on_from_their_disks() {
             cluster.start(number).await;
         }
         cluster.node(3).ban("after").await.expect("it is agreed on");
-        // what was proposed alone may be agreed on later, or never
+        // the entry that was proposed without a quorum may be committed later, or never
         for node in cluster.running() {
             until("what was agreed on", || {
                 let bans = node.bans();
@@ -477,7 +477,7 @@ fn a_silent_leader_is_waited_for_only_until_another_one_leads() {
         let (link, _unread) = tokio::join!(follower.endpoint.dial(address, b""), admitting);
         follower.peers.set(id(former), link.expect("a link"));
         cluster.node(former).raft.stop().await;
-        // unlike a proposal's try, this question would outlast the test
+        // this request's own limit is longer than the test's, so only the change of leader can end it
         let asking = tokio::time::timeout(LIMIT, follower.raft.confirmed_index(2 * LIMIT));
         let (asked, agreed) = tokio::join!(asking, follower.ban("after"));
         assert!(asked.is_ok(), "it still waits for the former leader");
@@ -510,7 +510,7 @@ fn a_proposal_that_waits_at_the_leader_is_not_sent_again() {
         leader.large().delay = Duration::from_secs(3);
         let agreed = follower.ban(&"x".repeat(LARGE_BYTES)).await;
         assert_eq!(agreed, Ok(Answer::Done));
-        // a busy machine may cause an election, and that a second copy
+        // a busy machine may cause an election, after which the entry is sent again
         let elections = leader.raft.numbers().term - term;
         let copies = leader.large().count;
         assert!(copies == 1 || elections > 0, "{copies} copies");

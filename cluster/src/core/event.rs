@@ -13,7 +13,7 @@ use crate::raft::Applied;
 pub struct OwnRows {
     /// Persistent sessions that it holds, with their users and expiry intervals (s).
     pub sessions: Vec<(CompactString, Option<CompactString>, u32)>,
-    /// Routes and wills.
+    /// Routes, wills, and clients that connected before the node had joined.
     pub deltas: Vec<Delta>,
 }
 

@@ -67,7 +67,7 @@ pub struct CoreSettings {
 
 impl fmt::Debug for CoreSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // not the secrets
+        // the secrets are left out on purpose
         f.debug_struct("CoreSettings")
             .field("name", &self.name)
             .field("directory", &self.directory)
@@ -90,7 +90,7 @@ pub struct Credentials {
 
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // not the secrets
+        // the secrets are left out on purpose
         f.debug_struct("Credentials").finish_non_exhaustive()
     }
 }

@@ -45,7 +45,7 @@ pub type Gossiping = (Arc<dyn Presence>, mpsc::Receiver<Event>);
 
 /// This node among those that gossip; see [`Gossip`].
 pub trait Presence: Send + Sync + 'static {
-    /// Where others are told that it is.
+    /// The gossip address that this node advertises.
     fn address(&self) -> SocketAddr;
     /// Tells all others something new of this node.
     fn change_card<'a>(&'a self, change: Change<'a>) -> BoxFuture<'a, ()>;
@@ -56,7 +56,7 @@ pub trait Presence: Send + Sync + 'static {
     /// # Errors
     /// When it cannot be used.
     fn change_seal(&self, identity: &Identity, secrets: &[String]) -> Result<(), InvalidIdentity>;
-    /// Says goodbye, and ends.
+    /// Tells the other nodes that this node leaves on purpose, and stops gossip.
     fn leave(&self) -> BoxFuture<'_, ()>;
 }
 

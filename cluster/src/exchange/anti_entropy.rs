@@ -11,15 +11,15 @@ use corqtt_topics::{Parts, ShardId};
 use super::state::Exchange;
 use crate::entry::NodeId;
 
-/// The shard that gives a stamp, or that of its topic, has counted the message by then (ns).
+/// An upper bound on the time from stamping a retained message until its digest is counted (ns).
 const UNCOUNTED_MAX: u64 = 10 * 1_000_000_000;
 
 impl Exchange {
-    /// Where what a peer retains was not the same: it is sent what is here. `at`: the newest stamp before the comparison.
-    /// Whether it is the same by now.
+    /// Handles a comparison with `peer`, and has the shards send it their messages in the differing buckets `parts`. `at` is
+    /// the newest timestamp before the comparison. Returns whether the peer is in sync.
     pub(super) fn differs(&self, peer: NodeId, at: u64, parts: Parts, members: &[NodeId]) -> bool {
         let mut state = self.state();
-        // it may have forgotten them with its last process, while a third one is away that needs them
+        // each new link gets the tombstones: the peer may have lost them in a restart while an absent node still needs them
         let mut tells_removals = !state.told_removals.contains(&peer);
         let (since, left) = (state.differing)
             .entry(peer)
@@ -28,12 +28,12 @@ impl Exchange {
         let (since, is_equal) = (*since, left.is_empty());
         if is_equal {
             state.differing.remove(&peer);
-            // a shard may have given a stamp that it had not counted yet
+            // a message stamped just before the comparison may not have been in the digests yet
             let equal_at = since.saturating_sub(UNCOUNTED_MAX);
             state.equal_at.insert(peer, equal_at);
             let equal_at = |node| state.equal_at.get(node).copied().unwrap_or(0);
             let passed = members.iter().map(equal_at).min();
-            // the tables may not be there yet
+            // `members` is empty while the tables have no members yet
             self.copies.set_passed(passed.unwrap_or(0));
             self.compared.notify_waiters();
         }
@@ -61,7 +61,7 @@ impl Exchange {
         is_equal
     }
 
-    /// Over when this node has what all peers retain whose links are up.
+    /// Returns when this node has been in sync with the retained messages of every linked peer.
     pub async fn has_retained(&self) {
         loop {
             let compared = self.compared.notified();

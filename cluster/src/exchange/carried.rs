@@ -15,7 +15,7 @@ use super::state::Exchange;
 use crate::carrier::{Carrier, StreamNumbers};
 use crate::entry::NodeId;
 
-/// An exchange as the links see it.
+/// Implements [`Carrier`] for an [`Exchange`].
 #[derive(Clone, Debug)]
 pub struct Carried(pub Arc<Exchange>);
 
@@ -28,7 +28,7 @@ impl Carrier for Carried {
         };
         state.set_link(peer, LinkState::Up);
         exchange.copies.nodes().set_own(me.0.get());
-        // from now on; what was retained before is found by comparing
+        // the peer gets new retained messages from now on; the comparison of digests finds the older ones
         exchange.set_linked(exchange.lane(place), true);
         let node = state.nodes[usize::from(place)].as_ref();
         let streams = node.map(|node| node.streams.clone()).unwrap_or_default();
@@ -39,7 +39,7 @@ impl Carrier for Carried {
                 let header = StreamHeader {
                     node: me.0.get(),
                     store: exchange.store,
-                    // a restart begins others
+                    // a restarted process has other stream numbers
                     stream: number,
                     shard,
                     shards: exchange.shards,
@@ -129,7 +129,7 @@ impl Carrier for Carried {
         let place = exchange.state().lanes.get(&peer).copied();
         place.is_some_and(|place| {
             let lane = exchange.lane(place);
-            // one that stalls is compared with when it goes on
+            // a stalled peer is compared only when it makes progress again
             exchange.copies.linked() & lane.bit() != 0 && exchange.copies.take_missed(lane)
         })
     }

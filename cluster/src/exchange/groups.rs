@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::entry::{NodeId, Want};
 
-/// The other nodes that have members of each group, and whether one of those members is connected.
+/// For each shared group: the other nodes that have members, and whether one of those members is connected.
 #[derive(Debug, Default)]
 pub(super) struct GroupRoutes(BTreeMap<CompactString, BTreeMap<NodeId, bool>>);
 
@@ -47,7 +47,7 @@ pub(super) const fn is_online(want: Want) -> bool {
 #[derive(Debug, Default)]
 pub(super) enum LinkState {
     Up,
-    /// It is down, and no search has noticed that yet.
+    /// The link is down, and no search has begun yet.
     #[default]
     Lost,
     Down(Search),
@@ -57,7 +57,7 @@ pub(super) enum LinkState {
 #[derive(Debug)]
 pub(super) struct Search {
     pub(super) down_since: Instant,
-    /// The last entry that was looked at, for the stream of each shard.
+    /// For each shard's stream, the last entry that was searched.
     pub(super) positions: Vec<u64>,
     /// Groups whose messages were left in the streams, because no other member was connected.
     pub(super) left: BTreeSet<CompactString>,

@@ -9,18 +9,18 @@ use corqtt_port::routes::Mark;
 /// The acks of one peer for one shard.
 #[derive(Debug, Default)]
 pub(super) struct HeldAcks {
-    /// The last rerouted item on the peer's lane to the shard.
+    /// The number of the last rerouted item in the stream from the peer to the shard.
     rerouted: u64,
     held: Option<Mark>,
 }
 
 impl HeldAcks {
-    /// No ack passes until the shard reports that item as durable.
+    /// Holds all acks back until the shard reports `item` as durable.
     pub(super) const fn hold_until(&mut self, item: u64) {
         self.rerouted = item;
     }
 
-    /// Acks are cumulative, but each refusal is reported once.
+    /// Replaces the held ack. The earlier ack's refusals are carried over, because a peer reports each refusal only once.
     pub(super) fn push(&mut self, mut mark: Mark) {
         if let Some(earlier) = self.held.take() {
             mark.refused.extend(earlier.refused);
@@ -30,7 +30,7 @@ impl HeldAcks {
         self.held = Some(mark);
     }
 
-    /// The ack that the shard may have now that its items up to `durable` are so.
+    /// Releases the held ack if the rerouted items are durable. `durable` is the shard's last durable item.
     pub(super) fn poll(&mut self, durable: u64) -> Option<Mark> {
         self.held.take_if(|_| durable >= self.rerouted)
     }

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Which messages of other nodes the shards get, and when: none of QoS 2 twice, and none for sessions of which this node may not
-//! know that they are elsewhere.
+//! Filters the messages that arrive from other nodes. A repeated QoS 2 message is not delivered again, and messages for
+//! persistent sessions wait while this node may not know that those sessions have moved.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,28 +12,29 @@ use corqtt_port::routes::{Batch, Item, PASSED_ON_MAX, Serial, WILLS_MARKED_MAX};
 
 use crate::threads::lock;
 
-/// What all streams of all peers pass.
+/// The checks that the streams of all peers pass before they reach a shard.
 #[derive(Debug, Default)]
 pub struct Intake {
     marks: Mutex<Marks>,
-    /// Without one nothing waits.
+    /// While this is unset, no batch is held back.
     lease: OnceLock<Arc<Lease>>,
     is_informed: AtomicBool,
-    /// What peers sent before they had applied more than this was meant for an earlier process.
+    /// The log index at which this process began its first incarnation. A peer that had applied no more than that may have
+    /// sent its messages to an earlier process.
     began_at: OnceLock<u64>,
 }
 
-/// What the shards were given, in this process or an earlier one.
+/// The dedup watermarks: which serials the shards have received, in this process or an earlier one.
 #[derive(Debug, Default)]
 struct Marks {
-    /// The last number of each stream.
+    /// The highest received sequence number, by stream id.
     streams: BTreeMap<u64, u64>,
-    /// The streams that are wills, the oldest first.
+    /// The stream ids that stand for single wills, the oldest first.
     wills: VecDeque<u64>,
 }
 
 impl Marks {
-    /// Whether it is new.
+    /// Raises the stream's watermark. Returns false if `serial` is a repeat.
     fn note(&mut self, serial: Serial) -> bool {
         if self.streams.get(&serial.stream) >= Some(&serial.number) {
             return false;
@@ -51,23 +52,25 @@ impl Marks {
 }
 
 impl Intake {
-    /// From now on what has to be kept waits while this node has no lease and knows less than its sender did.
+    /// From now on, a batch for persistent sessions waits while this node has no lease and has applied less of the log than
+    /// the batch's sender.
     pub fn guard(&self, lease: Arc<Lease>) {
         let _ = self.lease.set(lease);
     }
 
-    /// Whether the shards have been told of every session that is over here, as far as this node has applied the log.
+    /// Sets whether the shards know of every session that has ended on this node, as far as the node has applied the log.
     pub fn set_informed(&self, is_informed: bool) {
         self.is_informed.store(is_informed, Ordering::Release);
     }
 
-    /// This node has caught up to an index, and is about to say its rows.
+    /// Notes that this node has caught up to `index` and is about to announce its rows.
     pub fn handle_begun(&self, index: u64) {
-        // its later starts are the same process
+        // only the first call counts: later incarnations belong to the same process
         let _ = self.began_at.set(index);
     }
 
-    /// QoS 0 that an earlier process may have given to a member of a shared group goes on to no other node. `applied`: its sender's.
+    /// Keeps QoS 0 messages of shared groups from being passed on to another node, if an earlier process may have delivered
+    /// them already. `applied` is the sender's applied index.
     pub(crate) fn confine_repeats(&self, batch: &mut Batch, applied: u64) {
         if self.began_at.get().is_some_and(|index| applied > *index) {
             return;
@@ -82,17 +85,18 @@ impl Intake {
         }
     }
 
-    /// The shards have had a stream up to this message in another way; whether that is news.
+    /// Raises a watermark for a message that reached the shards by another path, such as the store. Returns false for a
+    /// repeat.
     pub fn note(&self, serial: Serial) -> bool {
         lock(&self.marks).note(serial)
     }
 
-    /// Whether the shards have had a copy of that will.
+    /// Whether the shards have received a copy of the will with this id.
     pub(crate) fn has_will(&self, name: u64) -> bool {
         lock(&self.marks).streams.contains_key(&name)
     }
 
-    /// The index that a batch has to wait for now, if it has to.
+    /// The log index that a batch has to wait for; `None` if the batch may go to the shards now.
     pub(crate) fn holds(&self, batch: &Batch) -> Option<u64> {
         let index = |item: &Item| match item {
             Item::Publish(publish) if publish.plain || !publish.groups.is_empty() => publish.index,
@@ -104,7 +108,7 @@ impl Intake {
         (newest > 0 && !self.admits(newest)).then_some(newest)
     }
 
-    /// Whether the shards may have what was matched at that index.
+    /// Whether the shards may receive messages that were matched at `index`.
     pub(crate) fn admits(&self, index: u64) -> bool {
         self.lease.get().is_none_or(|lease| {
             self.is_informed.load(Ordering::Acquire)
@@ -112,7 +116,7 @@ impl Intake {
         })
     }
 
-    /// Repeats stay in a batch, so that they are marked in their turn, and are for nobody.
+    /// Removes the recipients of repeated messages. The items stay in the batch, so that they are acknowledged in order.
     pub(crate) fn blank_repeats(&self, batch: &mut Batch) {
         let mut marks = lock(&self.marks);
         for item in &mut batch.items {
@@ -137,7 +141,7 @@ mod tests {
 
     const INDEX: u64 = 10;
 
-    /// A message for plain subscribers and a group, which is to be kept.
+    /// A batch that waits for a durable ack, with one message for plain subscribers and a shared group.
     fn batch(serial: Option<Serial>) -> Batch {
         let mut batch = Batch::new(ShardId(0), 1);
         let message = Message {
@@ -155,7 +159,7 @@ mod tests {
         batch
     }
 
-    /// Whether plain subscribers get it, and whether the group does.
+    /// Whether plain subscribers, and whether the group, get a message with this serial.
     fn passes(intake: &Intake, serial: Serial) -> [bool; 2] {
         let mut batch = batch(Some(serial));
         intake.blank_repeats(&mut batch);

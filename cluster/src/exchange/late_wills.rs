@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Keeps copies of wills that come too late from the shards, and from the stores of dead nodes.
+//! Keeps outdated copies of wills away from the shards, and out of the stores of dead nodes.
 
 use corqtt_port::routes::{Batch, Item, Publish};
 
@@ -13,15 +13,16 @@ impl Exchange {
         let _ = self.tables.set(tables);
     }
 
-    /// For a batch that goes into a dead node's store, where no shard checks it. Returns how many wills were dropped.
+    /// Drops the superseded wills from a batch that goes into an orphaned store, where no shard checks them. Returns how
+    /// many were dropped.
     pub(crate) fn drop_superseded_wills(&self, batch: &mut Batch) -> usize {
         let superseded = self.copies.superseded_wills();
         let is_late = |item: &mut Item| matches!(item, Item::Publish(publish) if publish.will().is_some_and(|name| superseded.contains(name)));
         batch.items.extract_if(.., is_late).count()
     }
 
-    /// The void copy of a fenced will (`machine/bypass.rs`) is not for plain subscribers, and does not make the will's next
-    /// copy a repeat.
+    /// Withholds the invalid copy of a fenced will (`machine/bypass.rs`) from plain subscribers. That copy then does not
+    /// make the will's next copy count as a repeat.
     pub(crate) fn blank_fenced_wills(&self, peer: NodeId, batch: &mut Batch) {
         let copy_of = |item: &Item| match item {
             Item::Publish(publish) => fenceable(publish).map(|name| (name, publish.index)),

@@ -1,21 +1,20 @@
 // SPDX-License-Identifier: Apache-2.0
-//! One numbered order of what several sources have for one shard, and its marks taken back to each of them.
+//! Merges several sources into one numbered stream for a shard, and translates the shard's acks back for each source.
 //!
-//! A shard knows one lane per node, whose items are numbered from 1 without a gap. What comes over it has numbers of its
-//! own: entries of the node's streams, of which there may be several, and changes of the tables.
+//! A shard has one inbound stream per node, with items numbered from 1 without gaps. The sources have their own numbers:
+//! they are the streams of that node's shards, and the changes of its routes in the tables.
 
 use std::collections::VecDeque;
 
-/// What a shard has marked of one source, in the source's own numbers.
+/// A shard's cumulative ack for one source, in that source's own numbers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Marked<S> {
-    /// Which.
     pub source: S,
-    /// All up to this one are done, since the last time; 0: nothing new.
+    /// The shard has handled all items up to this one; 0 if that has not advanced.
     pub done: u64,
-    /// All up to this one are kept, but for those that were refused; 0: nothing new.
+    /// All items up to this one are durable or refused; 0 if that has not advanced.
     pub kept: u64,
-    /// Those of them that were refused, ascending.
+    /// The newly refused items, ascending.
     pub refused: Vec<u64>,
 }
 
@@ -24,7 +23,7 @@ struct Part<S> {
     first: u64,
     count: u32,
     source: S,
-    /// The source's number of the first.
+    /// The source's number for the part's first item.
     of_source: u64,
 }
 
@@ -39,7 +38,7 @@ impl<S> Part<S> {
     }
 }
 
-/// The order; it keeps what is not kept by the shard.
+/// The merged stream. It remembers the source of each item until the shard reports the item as durable.
 #[derive(Clone, Debug)]
 pub struct Merge<S> {
     last: u64,
@@ -60,14 +59,13 @@ impl<S> Default for Merge<S> {
 }
 
 impl<S: Copy + PartialEq> Merge<S> {
-    /// Nothing yet.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Appends `count` items, at least one, of a source, whose number of the first is `of_source`; the number of the
-    /// first here.
+    /// Appends `count` items, at least one, that `source` numbers from `of_source`. Returns the first item's number in the
+    /// merged stream.
     pub fn push(&mut self, source: S, of_source: u64, count: u32) -> u64 {
         debug_assert!(count > 0, "a part has items");
         let first = self.last + 1;
@@ -81,20 +79,20 @@ impl<S: Copy + PartialEq> Merge<S> {
         first
     }
 
-    /// The last item that the shard has kept.
+    /// The last item that the shard has reported as durable.
     #[must_use]
     pub const fn kept(&self) -> u64 {
         self.kept
     }
 
-    /// Items that the shard has not kept.
+    /// How many items the shard has not reported as durable.
     #[must_use]
     pub const fn outstanding(&self) -> u64 {
         self.last - self.kept
     }
 
-    /// The shard is done with all items up to `done`, and has kept those up to `kept`, but for `refused` (ascending, none
-    /// above `kept`). What that says to each source, in the order in which they came.
+    /// Handles a shard's ack: items up to `done` are handled, and items up to `kept` are durable or refused. `refused` is
+    /// ascending, with no item above `kept`. Returns the ack for each source, in the order of their items.
     pub fn handle_mark(&mut self, done: u64, kept: u64, refused: &[u64]) -> Vec<Marked<S>> {
         let done = done.min(self.last).max(self.done);
         let kept = kept.min(done).max(self.kept);
@@ -159,14 +157,14 @@ mod tests {
         assert_eq!(merge.push('a', 10, 3), 1);
         assert_eq!(merge.push('b', 1, 2), 4);
         assert_eq!(merge.push('a', 13, 1), 6);
-        // in the middle of a part
+        // an ack that ends in the middle of a part
         assert_eq!(merge.handle_mark(2, 0, &[]), [marked('a', 11, 0, &[])]);
         assert_eq!(
             merge.handle_mark(5, 2, &[2]),
             [marked('a', 12, 11, &[11]), marked('b', 2, 0, &[])]
         );
         assert_eq!(merge.outstanding(), 4);
-        // nothing new
+        // a repeated ack yields nothing
         assert_eq!(merge.handle_mark(5, 2, &[]), []);
         assert_eq!(
             merge.handle_mark(6, 6, &[3, 5]),
@@ -187,7 +185,7 @@ mod tests {
         assert_eq!(merge.handle_mark(3, 4, &[]), [marked('a', 3, 3, &[])]);
     }
 
-    /// Against a model that remembers each item.
+    /// Compares random operations with a model that remembers each item.
     #[test]
     fn it_agrees_with_a_model() {
         let mut seed = 7_u64;

@@ -8,7 +8,7 @@
 //!  node ── Stream ─► wire ───────┴► Merge (per node and shard) ─► batch    mark ─► applied index, or the stream's mark
 //! ```
 //!
-//! Lanes are numbered as shards number them: the shards of this node, the tables, the other nodes.
+//! A shard's streams are identified by `ShardId`s: first this node's shards, then the tables, then one *slot* for each peer.
 
 mod anti_entropy;
 mod carried;

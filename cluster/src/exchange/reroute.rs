@@ -29,7 +29,7 @@ use crate::entry::NodeId;
 /// A link that is back within this time resumes its streams, and causes no duplicate.
 const DOWN_MIN: Duration = Duration::from_millis(500);
 const SEARCH_PERIOD: Duration = Duration::from_millis(200);
-/// Bytes of one stream that one search decodes. Raft shares this thread.
+/// How many bytes of one stream a search decodes at most, so that Raft on the same thread is not held up.
 const SEARCH_BYTES_MAX: usize = 2 << 20;
 
 impl Exchange {
@@ -130,7 +130,7 @@ fn take_groups(
     goes: &mut impl FnMut(&str) -> bool,
 ) -> Batch {
     let mut taken = Batch::new(ShardId(0), 1);
-    // their publishers have been acknowledged
+    // the publishers of these messages already have their acknowledgements
     let label = Arc::new(Label {
         is_accepted: true,
         ..Label::default()
@@ -142,7 +142,7 @@ fn take_groups(
         bytes += frame.body.len();
         *position = frame.first + u64::from(frame.count) - 1;
         let decoded = decode_publishes(&frame.body, frame.count, frame.first, 0, ShardId(0), 0);
-        // the peer could not read it either, and would say so
+        // the peer could not decode the frame either, and logs that when it returns
         let Ok(mut batch) = decoded else { continue };
         let taken_before = taken.items.len();
         let mut items = std::mem::take(&mut batch.items);

@@ -13,8 +13,8 @@ use crate::entry::{Delta, Want};
 use crate::machine::Output;
 
 impl Exchange {
-    /// A shard tells the tables' lane what it wants: what the node says of it, with `push`, which gives the ticket of the
-    /// last one (see [`crate::Proposer::push`]). It is called under a lock, so that tickets are in order.
+    /// Applies a shard's batch of interest to this node's routes. `push` announces the resulting deltas and returns the last
+    /// one's ticket (see [`crate::Proposer::push`]). It is called under a lock, so that tickets stay in order.
     pub fn interest(&self, batch: &Batch, push: impl FnOnce(Vec<Delta>) -> u64) {
         let mut state = self.state();
         let shard = batch.from.0;
@@ -36,7 +36,7 @@ impl Exchange {
         let (ticket, settled) = (state.ticket, state.settled);
         state.settling[usize::from(shard)].push_back((last, ticket));
         drop(state);
-        // where nothing changed it may be settled already
+        // a batch that changed no route may be settled already
         if ticket <= settled {
             self.settled(settled);
         }
@@ -48,7 +48,7 @@ impl Exchange {
         self.state().own.all().collect()
     }
 
-    /// The tables' lane is done with what was pushed up to this ticket.
+    /// Acknowledges the shards' interest whose deltas, up to `ticket`, are now settled in the cluster.
     pub fn settled(&self, ticket: u64) {
         let mut marks = Vec::new();
         let mut state = self.state();
@@ -67,7 +67,8 @@ impl Exchange {
         }
     }
 
-    /// An entry was applied: the shards are told what other nodes want. Up to which index all shards have applied all.
+    /// Sends the shards the route changes among `outputs`, which come from the entries up to `index`. Returns the index up
+    /// to which all shards have applied every change.
     pub fn apply(&self, index: u64, outputs: &[Output]) -> u64 {
         let mut state = self.state();
         state.index = index;
@@ -117,7 +118,7 @@ impl Exchange {
     }
 }
 
-/// What the cluster is told of what a shard wants.
+/// Converts a shard's interest into the form of the tables.
 fn node_want(want: ShardWant) -> Option<Want> {
     match want {
         ShardWant::Plain { any, persistent } => any.then_some(Want::Plain { persistent }),
@@ -134,7 +135,7 @@ fn node_want(want: ShardWant) -> Option<Want> {
     }
 }
 
-/// What a shard is told of what another node wants.
+/// Converts another node's route into the form of the shards.
 fn shard_want(filter: &str, want: Option<Want>) -> ShardWant {
     match want {
         Some(Want::Plain { persistent }) => ShardWant::Plain {

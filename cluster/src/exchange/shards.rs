@@ -5,14 +5,14 @@ use corqtt_port::copies::Difference;
 use corqtt_port::routes::{Batch, Mark};
 use corqtt_topics::ShardId;
 
-/// The shards of this node, as seen from here. Must not wait.
+/// Sends to this node's shards. No method may block.
 pub trait Shards: Send + Sync + 'static {
-    /// For a shard, from the lane that the batch names.
+    /// Sends a shard a batch on the stream that `batch.from` names.
     fn batch(&self, shard: ShardId, batch: Batch);
-    /// To a shard, from the lane that the mark names.
+    /// Sends a shard a cumulative ack for its stream to the peer, or to the tables, that the ack names.
     fn mark(&self, shard: ShardId, mark: Mark);
-    /// To a shard.
+    /// Tells a shard in which buckets a peer's retained messages differ.
     fn difference(&self, shard: ShardId, difference: Difference);
-    /// To a shard: there is no link to the node of a lane, or the node keeps nothing.
+    /// Tells a shard that the peer of a stream has lost its link or has stalled.
     fn unlinked(&self, shard: ShardId, lane: ShardId);
 }

@@ -14,14 +14,14 @@ use super::intake::Intake;
 use crate::entry::NodeId;
 use crate::threads::lock;
 
-/// The verdict of an entry that was refused.
+/// The verdict code for a refused entry, in an ack to a peer.
 const REFUSED: u8 = 1;
 
-/// A stream of a peer's shard; it outlives the links that carry it.
+/// The receiving end of a peer shard's stream. It outlives the links that carry the stream.
 #[derive(Debug)]
 pub(super) struct Source {
     pub(super) peer: NodeId,
-    /// As its sender names it.
+    /// The stream id from the sender's header.
     pub(super) stream: u64,
     pub(super) of_shard: u8,
     pub(super) state: Mutex<Arriving>,
@@ -30,7 +30,7 @@ pub(super) struct Source {
 #[derive(Debug, Default)]
 pub(super) struct Arriving {
     pub(super) incoming: Incoming,
-    /// Which link carries it: what still comes over an earlier one is not for it.
+    /// Counts the links that have carried the stream, so that the reader of an earlier link can tell that it must stop.
     pub(super) link: u64,
     pub(super) marks: Option<MarkSender>,
     pub(super) done: u64,
@@ -42,13 +42,13 @@ pub(super) struct Arriving {
 pub(super) enum NotReceived {
     Gap(OutOfOrder),
     Unreadable(InvalidWire),
-    /// Not before this node knows what became of its sessions up to that index.
+    /// The frame must wait until this node knows which of its sessions have ended up to this log index.
     Early(u64),
 }
 
 impl Arriving {
-    /// The messages of a frame that did not come before, if there are any. They are read first: what counts as received is
-    /// acknowledged with what comes behind it, and never sent again.
+    /// Returns the messages of a frame that are not repeats, if any. The frame is decoded before it counts as received,
+    /// because a received frame is acknowledged with the next one and never sent again.
     pub(super) fn receive(
         &mut self,
         frame: &Frame,

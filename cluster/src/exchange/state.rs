@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The state of the exchange, and the table that gives each peer a lane.
+//! The state of the exchange, and the table that gives each peer a slot. A slot is the peer's stream on every shard.
 //!
-//! A lane goes to another peer only when no shard has anything left for the removed one. The numbers of a lane's items
-//! continue without a gap across that change.
+//! A slot goes to another peer only when no shard has anything left for the removed one. The item numbers of the slot's
+//! streams continue without a gap across that change.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt;
@@ -28,52 +28,53 @@ use crate::entry::NodeId;
 use crate::own::OwnRoutes;
 use crate::threads::lock;
 
-/// What a stream keeps for a peer at most (bytes): whatever its lane lets through, which bounds what a node has not kept.
+/// The streams to a peer need no byte limit of their own, because each shard already bounds its unacknowledged items.
 const STREAM_BYTES_MAX: usize = usize::MAX;
 
-/// Where items of a node's lane come from.
+/// The source of items in the stream from a peer to a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
     Tables,
-    /// A stream, by its place.
+    /// One of the peer's streams, by its index in [`State::sources`].
     Stream(usize),
-    /// The node is dead, and its heir brings what it had.
+    /// The peer is dead, and its adopter delivers its outbox.
     Heir,
-    /// Group messages that were sent to the node, and that it did not acknowledge.
+    /// Group messages that were sent to the peer and that it did not acknowledge.
     Rerouted,
 }
 
-/// The order of what one node has for one of the shards.
+/// The merged stream from one peer to one shard of this node.
 #[derive(Debug)]
 pub(super) struct Inbound {
     pub(super) merge: Merge<Origin>,
-    /// Items of the tables so far.
+    /// How many route changes from the tables the stream has carried.
     pub(super) of_tables: u64,
-    /// (number among them, index of the entry) that are not done, ascending.
+    /// Batches of route changes that the shard has not handled: (number of the batch's last change, log index), ascending.
     pub(super) applying: VecDeque<(u64, u64)>,
     pub(super) held_acks: HeldAcks,
 }
 
 #[derive(Debug)]
 pub(super) struct Node {
-    /// Per shard of this node.
+    /// The outgoing stream of each shard of this node.
     pub(super) streams: Vec<Arc<Stream>>,
     pub(super) inbound: Vec<Inbound>,
-    /// The last item of each shard for it,
+    /// The number of each shard's last item for this slot.
     pub(super) last: Vec<u64>,
-    /// and the last one for the node that had this lane before: a stream counts from 1.
+    /// The number of each shard's last item for the slot's previous peer. The streams to this peer count from 1, so this is
+    /// their offset.
     pub(super) before: Vec<u64>,
-    /// Names its streams: a peer goes on with those that it knows.
+    /// The id of the streams to this peer, by which the peer resumes them on a new link.
     pub(super) number: u64,
-    /// It is no member any more: what is for it is done, so that nobody waits for ever.
+    /// The peer was removed from the cluster. Items for it are acknowledged at once, so that nothing waits for ever.
     pub(super) is_removed: bool,
     pub(super) link: LinkState,
 }
 
 impl Node {
-    /// The lane can be another one's: no shard has anything more for this one.
+    /// Whether the slot can go to another peer: this one was removed, and no shard has anything more for it.
     fn is_free(&self) -> bool {
-        // the marks came behind what there was for it
+        // a shard acknowledges the removal of the routes after its last items for this peer
         self.is_removed && self.inbound.iter().all(|of| of.applying.is_empty())
     }
 }
@@ -81,31 +82,31 @@ impl Node {
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub(super) lanes: BTreeMap<NodeId, u8>,
-    /// Nodes that got a lane so far.
+    /// How many peers have been given a slot so far.
     pub(super) placed: u64,
     pub(super) nodes: Vec<Option<Node>>,
     pub(super) sources: Vec<Arc<Source>>,
     pub(super) own: OwnRoutes,
     pub(super) groups: GroupRoutes,
-    /// Per shard: (last item, ticket) that are not settled, ascending.
+    /// For each shard, its batches of interest that are not settled: (last item, ticket), ascending.
     pub(super) settling: Vec<VecDeque<(u64, u64)>>,
     pub(super) ticket: u64,
-    /// What was pushed up to this ticket is settled.
+    /// The deltas up to this ticket are settled.
     pub(super) settled: u64,
-    /// Batches that are not done, by index of their entry.
+    /// For each log index, how many batches of route changes the shards have not handled.
     pub(super) applying: BTreeMap<u64, u32>,
-    /// The last entry.
+    /// The index of the last applied entry.
     pub(super) index: u64,
-    /// What each peer retains was the same as here when the newest stamp had this time.
+    /// For each peer, the timestamp up to which its retained messages are known to equal this node's.
     pub(super) equal_at: BTreeMap<NodeId, u64>,
-    /// Where a peer retained others at each comparison since it was last equal, and the newest stamp before the first of them:
-    /// messages that are on their way make some part differ at any moment.
+    /// For each peer that is not in sync: the newest timestamp before the first differing comparison, and the buckets that
+    /// have differed in every comparison since. Messages in transit make some bucket differ at any moment.
     pub(super) differing: BTreeMap<NodeId, (u64, Parts)>,
-    /// What a peer may lack, while shards send it.
+    /// The buckets that the shards are sending to each peer. The reference dies when all shards have finished.
     pub(super) lacking: BTreeMap<NodeId, Weak<Parts>>,
-    /// Peers that were told of all removals since their links are up.
+    /// The peers that have been sent the tombstones on their current link.
     pub(super) told_removals: BTreeSet<NodeId>,
-    /// How far each peer is with what it was sent, and since when.
+    /// For each peer: how far it has acknowledged its streams, and since when.
     pub(super) progress: BTreeMap<NodeId, (u64, Instant)>,
 }
 
@@ -118,25 +119,25 @@ impl State {
     }
 }
 
-/// Between the shards and the cluster.
+/// Passes routes, publishes and acks between this node's shards and the cluster.
 pub struct Exchange {
     pub(super) shards: u8,
-    /// Lanes that there are for nodes.
+    /// The number of slots for peers.
     pub(super) nodes: u8,
-    /// Drawn for this process: its streams are nobody else's.
+    /// A random id of this process, which distinguishes its streams from all others.
     pub(super) store: u64,
     pub(super) copies: Arc<Copies>,
     pub(super) calendar: Calendar,
-    /// A peer that keeps nothing for so long is not waited for.
+    /// A peer whose acks make no progress for this long counts as stalled, and is not waited for.
     pub(super) link_stall: Duration,
     pub(super) to: Box<dyn Shards>,
     pub(super) state: Mutex<State>,
     pub(super) intake: Intake,
-    /// Not there until the cluster thread has started.
+    /// Unset until the cluster thread has started.
     pub(super) tables: OnceLock<Proposer>,
-    /// A shard has marked something.
+    /// Notified when a shard has acknowledged items from a peer.
     pub(super) marked: Notify,
-    /// A peer was compared with, or is gone.
+    /// Notified when a peer is found in sync, or is no longer linked.
     pub(super) compared: Notify,
 }
 
@@ -185,13 +186,13 @@ impl Exchange {
         lock(&self.state)
     }
 
-    /// What all that comes from other nodes passes.
+    /// The checks that all messages from other nodes pass.
     #[must_use]
     pub const fn intake(&self) -> &Intake {
         &self.intake
     }
 
-    /// It is the lane to the tables; those behind it are nodes'.
+    /// Whether this is the shards' stream to the tables. The streams with higher ids go to peers.
     #[must_use]
     pub const fn is_of_tables(&self, lane: ShardId) -> bool {
         lane.0 == self.shards
@@ -201,7 +202,7 @@ impl Exchange {
         ShardId(self.shards + 1 + node)
     }
 
-    /// The place of a node among the lanes; it gets one. `None`: there are no more.
+    /// Returns the peer's slot, and assigns one if it has none. `None` if all slots are taken.
     pub(super) fn place(&self, state: &mut State, node: NodeId) -> Option<u8> {
         if let Some(place) = state.lanes.get(&node)
             && let Some(Some(known)) = state.nodes.get(usize::from(*place))
@@ -212,7 +213,7 @@ impl Exchange {
         let is_free = |of: &Option<Node>| of.as_ref().is_none_or(Node::is_free);
         let free = state.nodes.iter().position(is_free)?;
         let of_shards = || 0..self.shards;
-        // shards number what they have for a lane, and get from it, without a gap
+        // a reused slot keeps its counters, because the shards number a stream's items without gaps
         let (inbound, last) = match state.nodes[free].take() {
             Some(former) => (former.inbound, former.last),
             None => {
@@ -245,7 +246,7 @@ impl Exchange {
         Some(free as u8)
     }
 
-    /// Nobody waits for a node that does not come back, and its lane can be another one's.
+    /// Marks a peer as removed: acknowledges everything that the shards have sent it, and lets its slot be reused.
     pub(super) fn remove(&self, state: &mut State, peer: NodeId) {
         let Some(place) = state.lanes.get(&peer).copied() else {
             return;
@@ -264,7 +265,7 @@ impl Exchange {
         }
     }
 
-    /// A peer gets copies of what is retained, and is waited for, or not any more.
+    /// Sets whether the shards send retained messages to a peer and wait for its acks.
     pub(super) fn set_linked(&self, lane: ShardId, is_linked: bool) {
         let was_linked = self.copies.linked() & lane.bit() != 0;
         self.copies.set_linked(lane, is_linked);
@@ -277,7 +278,7 @@ impl Exchange {
     }
 }
 
-/// The mark of a lane whose items up to one need nothing more.
+/// A cumulative ack that reports a stream's items up to `upto` as handled and durable.
 pub(super) const fn all_done(lane: ShardId, upto: u64) -> Mark {
     Mark {
         from: lane,
@@ -287,7 +288,7 @@ pub(super) const fn all_done(lane: ShardId, upto: u64) -> Mark {
     }
 }
 
-/// Up to which index all shards have applied all.
+/// The log index up to which all shards have applied every route change.
 pub(super) fn applied(state: &State) -> u64 {
     let first = state.applying.keys().next();
     first.map_or(state.index, |first| first - 1)

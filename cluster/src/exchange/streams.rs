@@ -15,15 +15,15 @@ use super::source::{NotReceived, Source};
 use super::state::{Exchange, Node, Origin, State, all_done, applied};
 use crate::entry::NodeId;
 
-/// Items of one node that a shard has not kept; its streams are not read beyond.
+/// A peer's stream is not read while the receiving shard has this many of the peer's items that are not durable.
 pub(super) const OUTSTANDING_MAX: u64 = 64 * 1024;
-/// How often a stream that waits for this node to catch up looks whether it has.
+/// The polling period while a stream waits for this node to catch up with the log.
 const INTAKE_PERIOD: Duration = Duration::from_millis(10);
-// who keeps a payload in place keeps no frame but its own
+// a payload that is not copied keeps its frame's buffer alive, so that frame must have a buffer of its own
 const _: () = assert!(KEPT_IN_PLACE_BYTES_MIN >= OWN_BODY_BYTES_MIN);
 
 impl Exchange {
-    /// A shard has messages for the node of a lane. False: there is no node there.
+    /// Adds a shard's batch of publishes to its stream to a peer. Returns false if that stream has no peer.
     pub fn publish(&self, lane: ShardId, batch: &Batch, applied: u64) -> bool {
         let shard = usize::from(batch.from.0);
         let stream = {
@@ -45,7 +45,8 @@ impl Exchange {
         true
     }
 
-    /// A shard has marked items of a node's lane. Up to which index all shards have applied all.
+    /// Passes a shard's ack for a peer's stream on to the items' sources. Returns the log index up to which all shards have
+    /// applied every route change.
     pub fn marked_by_shard(&self, lane: ShardId, mark: &Mark) -> u64 {
         let mut state = self.state();
         let place = lane.0.checked_sub(self.shards + 1).map(usize::from);
@@ -93,12 +94,12 @@ impl Exchange {
         applied(&state)
     }
 
-    /// What a peer's streams had brought to this node when they had sent so much.
+    /// Returns when each of a peer's streams is durable on this node up to the entry that `sent` gives for it.
     pub(super) async fn has_received(self: Arc<Self>, peer: NodeId, sent: Vec<u64>) {
         let is_kept = |(of_shard, last): (u8, &u64)| {
             let state = self.state();
             let is_it = |source: &&Arc<Source>| source.peer == peer && source.of_shard == of_shard;
-            // the last one is of its present process
+            // the newest source belongs to the peer's current process
             let source = state.sources.iter().rfind(is_it);
             *last == 0 || source.is_some_and(|source| source.state().kept >= *last)
         };
@@ -111,7 +112,8 @@ impl Exchange {
         }
     }
 
-    /// The receiving end of a peer's stream; a new one unless it goes on.
+    /// Finds or creates the receiving end of a peer's stream, and returns it with its index. `None` if no slot is free for
+    /// the peer.
     fn source(&self, peer: NodeId, header: &StreamHeader) -> Option<(usize, Arc<Source>)> {
         let mut state = self.state();
         self.place(&mut state, peer)?;
@@ -156,7 +158,7 @@ impl Exchange {
             if state.link != link {
                 return;
             }
-            // what the first link does not bring any more an earlier process of this node had kept
+            // on this process's first link, missing entries are no loss: an earlier process had made them durable
             if accepted.missing > 0 && state.marks.is_some() {
                 log::error!(entries = accepted.missing; "messages from a peer are lost: it no longer has them");
             }
@@ -176,7 +178,7 @@ impl Exchange {
                     None => accepted.frames.next().await,
                 };
                 let Ok(frame) = next else { break };
-                // before it counts as received: this ends where it waits when the link does
+                // wait before the frame counts as received, because the end of the link cancels this task while it waits
                 if !self.has_room(peer, shard).await {
                     break;
                 }
@@ -202,7 +204,7 @@ impl Exchange {
                     }
                     Err(NotReceived::Unreadable(error)) => {
                         log::error!(error:% = error; "a peer's messages cannot be read");
-                        // the link stays: the next one would bring the same again
+                        // keep the link open: a new link would bring the same frame again
                         return std::future::pending().await;
                     }
                 }
@@ -214,10 +216,10 @@ impl Exchange {
         }
     }
 
-    /// Over when a shard has not too many messages of a node. False: that node has no lane.
+    /// Waits until the shard has room for more of the peer's messages. Returns false if the peer has no slot.
     async fn has_room(&self, peer: NodeId, shard: ShardId) -> bool {
         loop {
-            // before it is looked at, or a mark in between would not be heard
+            // register before the check, or an ack in between would be missed
             let marked = self.marked.notified();
             let outstanding = {
                 let state = self.state();
@@ -233,7 +235,7 @@ impl Exchange {
         }
     }
 
-    /// Messages of a node go to their shard: the place of its lane, and the number of the last one there.
+    /// Numbers a peer's messages and sends them to a shard. Returns the peer's slot and the last item's number.
     pub(super) fn arrived(
         &self,
         peer: NodeId,
@@ -254,12 +256,13 @@ impl Exchange {
         if origin == Origin::Rerouted {
             inbound.held_acks.hold_until(last);
         }
-        // under the lock: what is numbered first is first there
+        // sent under the lock, so that batches reach the shard in the order of their numbers
         self.to.batch(shard, batch);
         Some((place, last))
     }
 
-    /// Messages of a dead node come as if it had sent them; over when they are kept. False: this node cannot take them now.
+    /// Delivers a dead node's messages as if that node had sent them, and returns when they are durable. Returns false if
+    /// this node cannot take them now.
     pub(crate) async fn take_from_heir(&self, dead: NodeId, batch: Batch) -> bool {
         if self.intake.holds(&batch).is_some() || self.place(&mut self.state(), dead).is_none() {
             return false;
@@ -281,7 +284,7 @@ impl Exchange {
     }
 }
 
-/// A stream that is refused stays as it is until its link ends: if it ended, its peer would close the link and dial again.
+/// Holds a refused stream open until its link ends. If the stream ended, the peer would close the link and dial again.
 async fn hold(_opening: Opening) {
     std::future::pending().await
 }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Who is there: SWIM (Das, Gupta, Motivala 2002) as memberlist has it, and what is wanted of it beside.
+//! Discovery and failure detection by gossip: memberlist's SWIM (Das, Gupta, Motivala 2002), with this cluster's additions.
 //!
 //! ```text
 //!  Gossip::start ── card ─► every node                 change_card tells a new one
@@ -9,8 +9,8 @@
 //!  Gossip::leave ── a card that says goodbye, then memberlist's own
 //! ```
 //!
-//! memberlist tells a death and a goodbye alike, so the goodbye is on the card. It gossips to the dead for 30 s only and
-//! never joins again by itself.
+//! memberlist reports a crash and a clean leave in the same way, so a leaving node first sets a flag in its metadata.
+//! memberlist also never rejoins a lost node by itself.
 
 mod sealed;
 
@@ -48,48 +48,48 @@ use sealed::{Current, Sealed, Terms};
 
 pub use sealed::OnStranger;
 
-/// Nodes of another protocol are strangers.
+/// memberlist drops packets with another label.
 const LABEL: &str = "corqtt gossip 1";
 const ALPN: &[u8] = b"corqtt-gossip/1";
-/// A node that is back at another address is believed so long after its death.
+/// A dead node's name may be used at another address after this long.
 const RECLAIM: Duration = Duration::from_secs(1);
-/// How long a goodbye, or news of this node, may take to be on its way.
+/// How long to wait for the broadcast of new metadata, or of this node's leave.
 const TELL_MAX: Duration = Duration::from_secs(2);
-/// Events that nobody has taken yet; gossip waits beyond.
+/// The capacity of the event queue. Gossip waits while the queue is full.
 const EVENTS_MAX: usize = 256;
-/// The version of a card.
+/// The format version of the node metadata.
 const VERSION: u8 = 1;
 
-/// Texts that an operator gives a node, by their names.
+/// Key-value labels that an operator gives a node.
 pub type Tags = BTreeMap<CompactString, CompactString>;
 
-/// What [`tags_bytes`] of a node may be: memberlist has room for 512 bytes beside a node's name.
+/// The limit for a node's [`tags_bytes`]. memberlist allows 512 bytes of metadata in all.
 pub const TAGS_BYTES_MAX: usize = 400;
 
-/// Bytes that tags take in gossip, at most.
+/// An upper bound on the size of `tags` in the node metadata.
 #[must_use]
 pub fn tags_bytes<T: AsRef<str>>(tags: &BTreeMap<T, T>) -> usize {
-    // with the lengths of both texts
+    // 4 bytes for the length prefixes of key and value
     let sizes = tags.iter();
     sizes
         .map(|(name, text)| name.as_ref().len() + text.as_ref().len() + 4)
         .sum()
 }
 
-/// What a node tells all others of itself; at most 512 bytes in the end.
+/// What a node tells all others about itself through gossip. At most 512 bytes when encoded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Card {
-    /// Its cluster, once it knows it.
+    /// The node's cluster id, once the node knows it.
     pub cluster: Option<NonZeroU64>,
-    /// Its raft id.
+    /// The node's Raft id.
     pub node: NodeId,
-    /// Which start of it.
+    /// The node's incarnation.
     pub boot: Boot,
-    /// Where its links are.
+    /// The address at which the node accepts links.
     pub links: SocketAddr,
-    /// It founds one if it finds none.
+    /// The node will found a cluster if it finds none.
     pub founds: bool,
-    /// It is about to go, on purpose.
+    /// The node is shutting down on purpose.
     pub leaves: bool,
     /// No more than [`TAGS_BYTES_MAX`].
     pub tags: Tags,
@@ -109,69 +109,64 @@ impl Card {
     }
 }
 
-/// What gossip brings.
+/// What gossip reports about other nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
-    /// A node is there, or tells something new of itself.
+    /// A node has appeared, or has changed its metadata.
     Seen {
-        /// Its name.
         name: CompactString,
-        /// Where it gossips.
+        /// The node's gossip address.
         address: SocketAddr,
-        /// What it tells.
+        /// The node's metadata.
         card: Card,
     },
-    /// A node is gone; whether on purpose, its card tells.
+    /// A node has failed or left. Its metadata says whether it left on purpose.
     Gone {
-        /// Its name.
         name: CompactString,
-        /// What it told last.
+        /// The node's last metadata.
         card: Card,
     },
     /// Two nodes have one name, or one is back at another address within a second of its death.
     Namesake {
-        /// The name.
         name: CompactString,
-        /// Where one was seen first.
+        /// The address under which the name was known.
         known: SocketAddr,
-        /// Where the other one is.
+        /// The address of the node that also uses the name.
         other: SocketAddr,
     },
-    /// A node was not let in.
+    /// A node was refused, because it belongs to another cluster or its metadata cannot be decoded.
     Refused {
-        /// Its name.
         name: CompactString,
-        /// Where it is.
+        /// The node's gossip address.
         address: SocketAddr,
-        /// Why.
         cause: &'static str,
     },
 }
 
-/// What gossip needs to begin.
+/// The settings for [`Gossip::start`].
 pub struct Settings {
     /// This node's name.
     pub name: CompactString,
-    /// Listens here, TCP and UDP.
+    /// The address to listen on, for TCP and UDP.
     pub bind: SocketAddr,
-    /// What others are told; `None`: where it listens.
+    /// The address that other nodes are told; `None` uses `bind`.
     pub advertise: Option<SocketAddr>,
-    /// This node.
+    /// This node's metadata.
     pub card: Card,
-    /// Proves to others that this node is one of them.
+    /// The TLS identity that proves this node's membership on gossip's TCP connections.
     pub identity: Identity,
-    /// What packets are sealed with: the first of them, the others are accepted too.
+    /// Packets are encrypted with the first secret. Packets encrypted with any of the secrets are accepted.
     pub secrets: Vec<String>,
-    /// Hears of callers that are not let in.
+    /// Called for each caller that fails the TLS handshake.
     pub on_stranger: OnStranger,
-    /// Packets that wait to be handled; what comes beyond is dropped.
+    /// How many received packets may wait to be handled. Further packets are dropped.
     pub queue_depth: usize,
 }
 
 impl fmt::Debug for Settings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // not the secrets
+        // the secrets are left out on purpose
         f.debug_struct("Settings")
             .field("name", &self.name)
             .field("bind", &self.bind)
@@ -181,13 +176,13 @@ impl fmt::Debug for Settings {
     }
 }
 
-/// Gossip cannot begin.
+/// Why gossip cannot start.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum GossipError {
     /// The secret cannot be used.
     Secret(InvalidIdentity),
-    /// The address cannot be used; why.
+    /// Gossip cannot listen on this address, for this reason.
     Address(SocketAddr, String),
 }
 
@@ -207,14 +202,14 @@ impl fmt::Display for GossipError {
 
 impl std::error::Error for GossipError {}
 
-/// A node that was to be joined, and why it was not.
+/// The `HOST:PORT` of a node that could not be joined, and the cause.
 pub type NotJoined = (String, String);
 
 type Transport = TokioNetTransport<SmolStr, TokioSocketAddrResolver, Sealed>;
 type Void = VoidDelegate<SmolStr, SocketAddr>;
 type Delegate = CompositeDelegate<SmolStr, SocketAddr, Watch, Watch, Watch, Void, Watch, Void>;
 
-/// This node's gossip.
+/// This node's running memberlist instance.
 pub struct Gossip {
     list: Memberlist<Transport, Delegate>,
     seal: Seal,
@@ -231,10 +226,10 @@ impl fmt::Debug for Gossip {
 }
 
 impl Gossip {
-    /// Begins, inside a tokio runtime with IO and time; what it brings comes to the receiver.
+    /// Starts gossip and returns the receiver of its events. Needs a Tokio runtime with I/O and time.
     ///
     /// # Errors
-    /// When a secret is too short, or the address cannot be used.
+    /// A secret is too short, or the address cannot be used.
     pub async fn start(settings: Settings) -> Result<(Self, mpsc::Receiver<Event>), GossipError> {
         let Settings {
             name,
@@ -273,12 +268,12 @@ impl Gossip {
         let transport = transport.maybe_advertise_address(advertise);
         let mut keys = keys.into_iter();
         let label = Label::try_from(LABEL).expect("it is short");
-        // without both it takes, or sends, what is not encrypted at all
+        // without both `gossip_verify_*` options, memberlist accepts or sends unencrypted messages
         let options = Options::lan()
             .with_label(label)
             .with_dead_node_reclaim_time(RECLAIM)
-            // the dead are never forgotten: memberlist 0.8.5 may leave a wrong place in its index when it takes one out of its
-            // list (`reset_nodes`), and panics at the next message about the node that had that place
+            // Never forget dead nodes. memberlist 0.8.5 may leave a wrong position in its index when `reset_nodes` removes a
+            // node from its list, and then panics at the next message about the node that had that position.
             .with_gossip_to_the_dead_time(Duration::MAX)
             .with_handoff_queue_depth(queue_depth)
             .maybe_encryption_algo(Some(EncryptionAlgorithm::NoPadding))
@@ -302,39 +297,39 @@ impl Gossip {
         ))
     }
 
-    /// Where others are told that it is.
+    /// The gossip address that this node advertises.
     #[must_use]
     pub const fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// What it proves itself with.
+    /// A handle for changing gossip's keys and TLS identity.
     #[must_use]
     pub fn seal(&self) -> Seal {
         self.seal.clone()
     }
 
-    /// Tells all others something new of this node; that it takes long is no error, gossip goes on with it.
+    /// Changes this node's metadata and broadcasts it. A timeout is no error, because gossip keeps spreading the change.
     pub async fn change_card(&self, change: impl FnOnce(&mut Card)) {
         change(&mut lock(&self.card));
         let _ = self.list.update_node(TELL_MAX).await;
     }
 
-    /// Where nodes are that are alive, as far as this one knows; without itself.
+    /// The addresses of the other nodes that gossip considers alive.
     pub async fn alive(&self) -> BTreeSet<SocketAddr> {
         let all = self.list.online_members().await;
         let others = all.iter().map(|node| *node.address());
         others.filter(|address| *address != self.address).collect()
     }
 
-    /// Joins those `HOST:PORT` of `wanted` that are not seen alive, looking their names up anew; whom it did not reach,
-    /// and why. To be called every 2 s with the seeds and with where raft's members were seen last.
+    /// Joins each `HOST:PORT` of `wanted` that is not seen alive, and resolves its name anew. Returns the failures. Call
+    /// this every 2 s with the seeds and the members' last known addresses.
     pub async fn tend(&self, wanted: impl IntoIterator<Item = String>) -> Vec<NotJoined> {
         self.join_but(wanted, self.alive().await).await
     }
 
-    /// As [`Self::tend`], and those that are seen alive too: they may have this node at its former address, where they do
-    /// not reach it, and take the new one only after its death there.
+    /// Like [`Self::tend`], but also joins nodes that are seen alive. They may still know this node by its previous address,
+    /// and accept the new address only after they have declared the old one dead.
     pub async fn join_anew(&self, wanted: impl IntoIterator<Item = String>) -> Vec<NotJoined> {
         self.join_but(wanted, BTreeSet::new()).await
     }
@@ -376,21 +371,21 @@ impl Gossip {
         Some((place, cause))
     }
 
-    /// Says goodbye, and ends; nobody hears of it again.
+    /// Tells the other nodes that this node leaves on purpose, and stops gossip.
     pub async fn leave(&self) {
         self.change_card(|card| card.leaves = true).await;
-        // others find out by themselves if it takes too long
+        // if the broadcast times out, the other nodes detect the failure by themselves
         let _ = self.list.leave(TELL_MAX).await;
         self.end().await;
     }
 
-    /// Ends without a word, as a crash does.
+    /// Stops gossip without telling the other nodes, like a crash.
     pub async fn end(&self) {
         let _ = self.list.shutdown().await;
     }
 }
 
-/// The two ends do not prove the same secret to each other.
+/// Whether a join failed because the two nodes have different secrets.
 fn is_about_secrets(error: &ListError<Transport, Delegate>) -> bool {
     let ListError::Transport(NetTransportError::Io(error)) = error else {
         return false;
@@ -410,27 +405,28 @@ fn keys_of(secrets: &[String]) -> Result<Vec<SecretKey>, InvalidIdentity> {
     Ok(keys.into_iter().map(SecretKey::Aes256).collect())
 }
 
-/// What a node that gossips proves itself with, and can be changed from any thread.
+/// Gossip's encryption keys and TLS identity. They can be changed from any thread.
 #[derive(Clone)]
 pub struct Seal {
-    /// Of packets.
+    /// The keys for memberlist's messages.
     keys: Keyring,
-    /// Of streams.
+    /// The TLS configuration for TCP connections.
     terms: Current,
 }
 
 impl fmt::Debug for Seal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        // not the keys
+        // the keys are left out on purpose
         f.debug_struct("Seal").finish_non_exhaustive()
     }
 }
 
 impl Seal {
-    /// From now on the first of `secrets` is used, and the others are accepted too. Takes 50 ms of a core for each.
+    /// Encrypts with the first of `secrets` from now on, and accepts all of them. Deriving each key takes about 50 ms of CPU
+    /// time.
     ///
     /// # Errors
-    /// When there is none, or one is too short: nothing is changed then.
+    /// There is no secret, or one is too short. Nothing is changed then.
     pub fn change(&self, identity: &Identity, secrets: &[String]) -> Result<(), InvalidIdentity> {
         let keys = keys_of(secrets)?;
         for key in &keys {
@@ -453,7 +449,7 @@ impl Seal {
     }
 }
 
-/// What memberlist is given to ask and to tell.
+/// memberlist's delegate: supplies this node's metadata, admits nodes, and forwards events.
 #[derive(Clone, Debug)]
 struct Watch {
     own: SmolStr,
@@ -469,11 +465,11 @@ impl Watch {
     }
 
     async fn tell(&self, event: Event) {
-        // nobody listens when the node goes
+        // the receiver is gone when this node shuts down
         let _ = self.events.send(event).await;
     }
 
-    /// Of another node, and only with a card that can be read: others were refused.
+    /// Sends an event about another node. A node whose metadata cannot be decoded was refused, and gets no event.
     async fn tell_of(&self, node: &Node, event: impl FnOnce(CompactString, Card) -> Event) {
         if let Some(card) = Card::decode(node.meta())
             && *node.id() != self.own
@@ -492,7 +488,7 @@ impl Watch {
         .await;
     }
 
-    /// Why a node is none of this cluster.
+    /// Why a node must be refused; `None` if it may join.
     fn refusal(&self, node: &Node) -> Option<&'static str> {
         let own = self.card();
         match Card::decode(node.meta()) {
@@ -507,7 +503,7 @@ impl Watch {
     }
 }
 
-/// A node that is none of this cluster.
+/// The reason for refusing a node, as the error type that memberlist needs.
 #[derive(Debug)]
 struct Stranger(&'static str);
 
@@ -597,7 +593,7 @@ mod tests {
         assert!(failed(TlsError::AlertReceived(
             AlertDescription::AccessDenied
         )));
-        // of certificates
+        // an expired certificate is not a matter of secrets
         assert!(!failed(CertificateError::Expired.into()));
     }
 

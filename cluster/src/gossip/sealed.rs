@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The streams that whole states travel on: TCP with TLS 1.3, both ends proven before memberlist reads a byte.
+//! The TCP transport for memberlist's full-state exchange: mutual TLS 1.3, completed before memberlist reads a byte.
 //!
-//! memberlist encrypts its messages too, but reads their lengths before it knows who sent them, and makes room for
-//! 4 GiB if they say so; a stranger does not get so far here. Handshakes are beside each other, so one that takes its time
-//! delays nobody.
+//! memberlist encrypts its messages too, but it reads a message's length before it authenticates the sender, and allocates
+//! up to 4 GiB for it. TLS keeps unauthenticated callers from getting that far. Handshakes run concurrently, so a slow one
+//! delays no other.
 
 use std::fmt;
 use std::io;
@@ -28,13 +28,13 @@ use tokio_rustls::{TlsAcceptor, TlsConnector, TlsStream};
 use crate::threads::lock;
 
 const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
-/// Accepting pauses for so long when the process has no file descriptors left.
+/// Accepting pauses for this long after an error, such as a lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Hears of callers that are not let in.
+/// Called for each caller that fails the TLS handshake.
 pub type OnStranger = Arc<dyn Fn(SocketAddr, &io::Error) + Send + Sync>;
 
-/// Who this node is, and what becomes of strangers.
+/// This node's TLS configuration, and the callback for refused callers.
 #[derive(Clone)]
 pub(super) struct Terms {
     pub(super) server: Arc<ServerConfig>,
@@ -49,7 +49,7 @@ impl fmt::Debug for Terms {
     }
 }
 
-/// Those that hold now: who is connected already keeps the former ones.
+/// The current TLS configuration. A change does not affect established connections.
 #[derive(Clone, Debug)]
 pub(super) struct Current(Arc<std::sync::Mutex<Terms>>);
 
@@ -106,7 +106,7 @@ impl StreamLayer for Sealed {
         })
     }
 
-    /// False, so that memberlist encrypts here as it does its packets: it checks both alike.
+    /// Returns false, so that memberlist encrypts streams as it does packets. Its check for encryption applies to both.
     fn is_secure() -> bool {
         false
     }
@@ -132,7 +132,7 @@ async fn accept(
             let shaken = place.prove(timeout(HANDSHAKE_MAX, handshake)).await;
             let shaken = shaken.and_then(Result::ok);
             match shaken.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into())) {
-                // it fails when the listener is gone
+                // sending fails only when the listener has been dropped
                 Ok(stream) => drop(
                     sender
                         .send(SealedStream::new(stream.into(), local, from))
@@ -183,11 +183,11 @@ impl Drop for SealedListener {
     }
 }
 
-/// Bytes that were looked at come again.
+/// A reader that supports peeking: peeked bytes are returned again by the next read.
 #[derive(Debug)]
 pub(super) struct Peeked<R> {
     reader: R,
-    /// Read and not taken.
+    /// Bytes that were peeked and not yet consumed.
     ahead: Vec<u8>,
 }
 
@@ -219,7 +219,7 @@ impl<R: AsyncRead + Unpin + Send> Peeked<R> {
         Ok(())
     }
 
-    /// One read, if nothing is ahead.
+    /// Peeks. Reads from the stream once, and only if no peeked bytes are buffered.
     async fn look(&mut self, into: &mut [u8]) -> io::Result<usize> {
         if self.ahead.is_empty() {
             self.read_ahead(into.len()).await?;
@@ -283,7 +283,7 @@ impl ProtoWriter for Writer {
     }
 }
 
-/// TLS holds back what the socket had no room for, until it is flushed.
+/// Writes and flushes, because TLS buffers what the socket had no room for.
 async fn write(to: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) -> io::Result<()> {
     to.write_all(bytes).await?;
     to.flush().await

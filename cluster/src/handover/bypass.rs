@@ -21,18 +21,20 @@ use crate::level::ProtocolLevel;
 use crate::machine::{Machine, Move};
 use crate::threads::lock;
 
-/// Between two looks at the links.
+/// How often the links are checked for silence.
 const LOOK_PERIOD: Duration = Duration::from_millis(100);
 /// An idle link carries something every second, so a shorter silence means nothing.
 const SILENCE_MIN: Duration = Duration::from_millis(1500);
 
 #[derive(Debug, Default)]
 pub(super) struct Bypass {
-    /// The bytes that each member's link had brought, and when that changed last.
+    /// For each member: the bytes received on its link, and when that count last changed.
     heard: Mutex<BTreeMap<NodeId, (u64, Instant)>>,
-    /// The index of the last entry for each member. Locked while one is proposed: it serves all cuts below it.
+    /// The index of this node's last `Bypassed` entry for each member. Locked while such an entry is proposed, because one
+    /// entry serves all hand-overs with an earlier cut.
     recorded: tokio::sync::Mutex<BTreeMap<NodeId, u64>>,
-    /// The index of each member's last bypass for which this node has reissued wills. Locked meanwhile.
+    /// For each member, the index of the last bypass for which this node has reissued wills. Locked while wills are
+    /// reissued.
     reissued: tokio::sync::Mutex<BTreeMap<NodeId, u64>>,
     /// The holders that have bypassed this node, until it has caught up with them.
     catching_up: Mutex<BTreeSet<NodeId>>,
@@ -69,7 +71,7 @@ impl HandOvers {
         node != self.proposer.me() && self.silence(node) >= self.silence_max()
     }
 
-    /// The leader does not hear the member either, so the member has no lease.
+    /// Whether neither this node nor the leader hears the member. Such a member has no lease.
     async fn is_absent(&self, node: NodeId) -> bool {
         match self.proposer.leader().filter(|_| self.is_silent(node)) {
             Some(leader) if leader == self.proposer.me() => true,
@@ -85,7 +87,7 @@ impl HandOvers {
         self.proposer.protocol_level() >= ProtocolLevel::BYPASS
     }
 
-    /// Fails if one of these members has no link to this node and yet is not absent.
+    /// Waits until each awaited member is linked to this node or is silent for the leader too. Fails if that takes too long.
     pub(super) async fn await_linked_or_absent(&self, members: &[NodeId]) -> Outcome<()> {
         let until = Instant::now() + self.silence_max();
         for &node in members {
@@ -102,7 +104,7 @@ impl HandOvers {
         Ok(())
     }
 
-    /// As [`Self::await_arrival`], without the members that are absent or have died.
+    /// Like [`Self::await_arrival`], but bypasses members that the leader does not hear either, and skips those that die.
     pub(super) async fn await_arrival_or_bypass(
         &self,
         members: &[NodeId],
@@ -146,7 +148,7 @@ impl HandOvers {
         is_undisturbed.then_some(()).ok_or(Hindrance::Ended)
     }
 
-    /// The index of an entry above `cut` that bypasses the member.
+    /// Returns the index of a `Bypassed` entry for the member that lies above `cut`, and proposes one if there is none.
     async fn record_bypass(&self, node: NodeId, cut: u64) -> Outcome<u64> {
         let mut recorded = self.bypass.recorded.lock().await;
         if let Some(index) = recorded.get(&node).filter(|index| **index > cut) {
@@ -161,7 +163,7 @@ impl HandOvers {
         Ok(index)
     }
 
-    /// Makes those wills due that the bypass at `index` has fenced, and of which this node has had a copy.
+    /// Makes due those wills that the bypass at `index` has fenced and of which this node has received a copy.
     pub(super) async fn reissue_wills(&self, node: NodeId, index: u64) -> Outcome<()> {
         if !self.proposer.applied_here(index).await {
             return Err(Hindrance::CutOff);
@@ -187,14 +189,14 @@ impl HandOvers {
         Ok(())
     }
 
-    /// No lease counts meanwhile.
+    /// Whether this node is catching up after it was bypassed. It accepts no lease meanwhile.
     pub(crate) fn is_catching_up(&self) -> bool {
         !lock(&self.bypass.catching_up).is_empty()
     }
 
-    /// A holder has bypassed this node.
+    /// Handles a bypass of this node by `holder`: revokes the lease until `holder` has forwarded this node's late messages.
     pub(crate) fn catch_up(self: &Arc<Self>, holder: NodeId) {
-        // the publishers of an earlier incarnation are gone
+        // the bypass concerns an earlier incarnation, whose publishers are gone
         if lock(&self.holder.clients).boot().is_none() {
             return;
         }
@@ -214,12 +216,13 @@ impl HandOvers {
         lock(&self.bypass.catching_up).remove(&holder);
     }
 
-    /// Waits until the holder has all that this node has matched, and until its forwarded copies have arrived.
+    /// Waits until the holder has received all messages that this node has matched, and the copies that it forwarded have
+    /// arrived.
     async fn await_forwarded(&self, holder: NodeId) -> Outcome<()> {
         let (from, index) = (self.proposer.me(), self.proposer.look(Machine::applied));
         self.ask_peer(holder, &Question::Arrived { from, index })
             .await?;
-        // an entry without effect: the holder matched those copies below its index
+        // an entry without effect, proposed for its index: the holder matched the forwarded copies below that index
         let entry = Entry::ProtocolLevel(self.proposer.protocol_level());
         let index = self
             .await_done(self.proposer.propose(&entry, STEP_MAX))

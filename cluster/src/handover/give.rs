@@ -14,26 +14,27 @@ use super::{HandOvers, Hindrance, MOMENT, Outcome, Question, Response};
 use crate::entry::NodeId;
 use crate::threads::lock;
 
-/// Of an answer (bytes): raft's questions share the link with it.
+/// The size of one page of an answer. Pages are small because Raft's requests share the link.
 const PAGE_BYTES: usize = 256 << 10;
-/// No further copy of a session is encoded while those on their way take this much.
+/// No further copy of a session is encoded while the copies in transit take more than this many bytes.
 const COPIES_BYTES_MAX: usize = 64 << 20;
-/// Between two looks for that room.
+/// The polling period while a hand-over waits for a lease, or for the copies in transit to shrink.
 const ROOM_PERIOD: Duration = Duration::from_millis(20);
-/// Between two rounds of a node that leaves.
+/// The pause between two rounds of offering sessions to peers, when this node leaves.
 const LEAVE_PERIOD: Duration = Duration::from_millis(100);
 
-/// A session that is going.
+/// The old holder's state for one hand-over.
 #[derive(Debug)]
 pub(super) struct Giving {
-    /// The members that had publishers when it was frozen.
+    /// The members whose messages had to be awaited when the session was frozen.
     awaited: Vec<NodeId>,
-    /// What was asked for last.
+    /// The encoded answer, filters or copy, that the new holder is reading page by page.
     answer: Vec<u8>,
 }
 
 impl HandOvers {
-    /// Over when other nodes hold all sessions that this one did, and have all that it kept for them; never, if they cannot.
+    /// Returns when other nodes hold all of this node's sessions and have received its outboxes. Never returns if they
+    /// cannot take them.
     pub async fn give_all(&self) {
         let me = self.proposer.me();
         for round in 0_usize.. {
@@ -43,7 +44,7 @@ impl HandOvers {
             }
             let mut peers = self.awaited();
             peers.retain(|peer| self.is_linked(*peer));
-            // one that takes none is passed over in the next round
+            // rotating the peers offers each session to another peer in the next round
             let takers = peers.into_iter().cycle().skip(round);
             let give = |(client_id, peer)| async move {
                 let _ = self.ask_peer(peer, &Question::Take { client_id }).await;
@@ -55,7 +56,7 @@ impl HandOvers {
         }
     }
 
-    /// Without sessions: what was on its way to them has come, and has been passed on.
+    /// For a node without sessions: whether all messages for its former sessions have arrived and have been forwarded.
     async fn has_given_all(&self) -> bool {
         let me = self.proposer.me();
         let (has_dropped, index) = self
@@ -83,9 +84,9 @@ impl HandOvers {
             return Err(Hindrance::CutOff);
         }
         let awaited = self.awaited();
-        // before its client is sent away for nothing
+        // fail now, before the freeze disconnects the client for nothing
         self.await_linked_or_absent(&awaited).await?;
-        // the shard is to hear first of a claim that was granted before
+        // the shard must get the verdict of an earlier claim before the freeze
         while lock(&self.holder.clients).is_claimed(&client_id) {
             sleep(MOMENT).await;
         }
@@ -149,7 +150,7 @@ impl HandOvers {
         self.page(began, Some(client_id), 0)
     }
 
-    /// Without a client id, of the only hand-over that began with that index.
+    /// A page of the stored answer. Without a client id, `began` alone identifies the hand-over.
     pub(super) fn page(
         &self,
         began: u64,

@@ -1,12 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Where stores are shared, a dead node's sessions are adopted: its heir plays its part in their hand-overs, on its store.
+//! Adopts the sessions of a dead node from a shared store. The adopter opens the orphaned store and plays the old holder's
+//! part in the hand-overs.
 //!
 //! ```text
 //!  the others' outboxes for it ── collect ──► its store ── copies ──► the heir's shards
 //!                                                 └─ its own outboxes ── deliver ──► all members, as if it sent them
 //! ```
 //!
-//! That goes on until nothing is left: a member that is away may still bring something.
+//! Collecting and delivering repeat until nothing is left, because a member that is away may still have messages.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -34,18 +35,18 @@ use crate::entry::{Entry, NodeId, Stage};
 use crate::machine::Machine;
 use crate::threads::{aside, lock};
 
-/// Sessions that are adopted with one cut.
+/// How many sessions are adopted with one cut.
 const ROUND_SESSIONS: usize = 1024;
 
-/// Names the last parcel of a page to the shard that it is from.
+/// The id of the last outbox entry of a page. Sent back with the next request, it tells the shard that the page is stored.
 pub(crate) type Receipt = Option<[u8; MessageId::BYTES]>;
 
-/// A page of an outbox, as a stream would carry it.
+/// A page of an outbox, encoded as for a stream between nodes.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct Packed {
-    /// Of frames, each with the number of its entries.
+    /// Frame bodies, each with its number of entries.
     bodies: Vec<(u32, Vec<u8>)>,
-    /// By the calendar that its expiries are of.
+    /// The sender's calendar time, to which the messages' expiry times refer.
     now_ms: u64,
 }
 
@@ -74,7 +75,7 @@ impl Packed {
 }
 
 impl HandOvers {
-    /// Looks after each member that is away and would be this node's to inherit.
+    /// Runs an adoption task for each unlinked member whose adopter is this node.
     pub(super) async fn watch_estates(self: Arc<Self>, estates: Arc<dyn Estates>) {
         let mut watched: BTreeMap<NodeId, JoinHandle<()>> = BTreeMap::new();
         loop {
@@ -123,7 +124,8 @@ impl HandOvers {
         }
     }
 
-    /// Once the node is dead, and its store has been silent. `None`: it lives, if only cut off, and keeps its sessions.
+    /// Opens a node's store once the node is dead and has stopped committing. Returns `None` if the node is back, has
+    /// another adopter, or still commits and so is only partitioned.
     async fn open_estate(
         self: Arc<Self>,
         estates: Arc<dyn Estates>,
@@ -140,7 +142,8 @@ impl HandOvers {
             if !self.is_heir_of(dead) {
                 return Ok(None);
             }
-            // one that said goodbye is dead at once, and mostly back soon
+            // a node that stops cleanly is dead at once but usually restarts soon, so its link must have been down for long
+            // too
             let (died_at, timeouts) = self
                 .proposer
                 .look(|tables| (tables.died_at(dead), tables.timeouts()));
@@ -167,7 +170,7 @@ impl HandOvers {
         }))
     }
 
-    /// To an heir: see [`Ask::Parcels`].
+    /// Answers an adopter's [`Question::Collect`].
     pub(super) async fn give_parcels(
         &self,
         dead: NodeId,
@@ -191,7 +194,7 @@ impl HandOvers {
         }
     }
 
-    /// From an heir; answered when they are kept.
+    /// Answers an adopter's [`Question::Deliver`], once the messages are durable.
     pub(super) async fn take_parcels(
         &self,
         dead: NodeId,
@@ -217,25 +220,25 @@ impl HandOvers {
     }
 }
 
-/// This node, with the store of a dead one.
+/// The adoption of one dead node's store by this node.
 pub(super) struct Heir {
     node: Arc<HandOvers>,
     dead: NodeId,
     died_at: u64,
     name: CompactString,
     calendar: Calendar,
-    /// `None` while it is used, and after an error.
+    /// `None` while a blocking thread uses the store, and after an error.
     estate: Mutex<Option<Box<dyn Estate>>>,
     has_failed: AtomicBool,
-    /// Clients whose sessions are gone from it.
+    /// The clients whose sessions have been deleted from the orphaned store.
     released: Mutex<BTreeSet<CompactString>>,
 }
 
-/// A dead node's session whose shadow is subscribed here.
+/// A dead node's session for which this node has subscribed a shadow session.
 #[derive(Debug, PartialEq, Eq)]
 struct Shadow {
     client_id: CompactString,
-    /// The index at which its hand-over began.
+    /// The index at which the session's hand-over began.
     began: u64,
     groups: Vec<Box<str>>,
 }
@@ -276,7 +279,8 @@ impl Heir {
     async fn adopt_all(&self) -> Outcome<()> {
         let node = self.dead;
         self.with(|estate, onward| estate.settle(onward)).await?;
-        // before its publishers go on elsewhere
+        // deliver the dead node's outboxes first, so that its publishers' old messages precede those that they send on other
+        // nodes
         self.deliver().await;
         let held = self.node.proposer.look(|tables| tables.held_by(node));
         for clients in held.chunks(ROUND_SESSIONS) {
@@ -284,7 +288,7 @@ impl Heir {
                 |client_id: &&CompactString| lock(&self.node.taking).insert((*client_id).clone());
             let clients: Vec<CompactString> = clients.iter().filter(is_free).cloned().collect();
             let adopted = self.adopt(&clients).await;
-            // what has not ended is void soon
+            // the periodic clean-up aborts the hand-overs that have not ended
             for client_id in &clients {
                 lock(&self.node.taking).remove(client_id);
             }
@@ -293,7 +297,8 @@ impl Heir {
         self.say_adopted(false).await.map(drop)
     }
 
-    /// Drops the sessions that are elsewhere by now: they must not take what their clients get there.
+    /// Deletes the sessions that have moved or ended from the orphaned store, so that they do not queue their clients'
+    /// messages again.
     async fn release(&self) -> Outcome<()> {
         for (client_id, epoch, fate) in self.node.proposer.look(|tables| tables.ended_of(self.dead))
         {
@@ -305,7 +310,7 @@ impl Heir {
         Ok(())
     }
 
-    /// Hand-overs that share their cut.
+    /// Adopts these clients' sessions in hand-overs that share one cut.
     async fn adopt(&self, clients: &[CompactString]) -> Outcome<()> {
         let death = self.node.await_wills().await;
         let shadowing = stream::iter(clients.to_vec()).map(|client_id| self.shadow(client_id));
@@ -380,7 +385,8 @@ impl Heir {
         })
     }
 
-    /// Brings to the dead node's sessions what the members that are there matched below an index; whether they are all.
+    /// Moves the messages that the reachable members matched below the index `below` from their outboxes into the orphaned
+    /// store. Returns whether those members are all that may have such messages.
     async fn collect(&self, below: u64) -> Outcome<bool> {
         self.release().await?;
         let (dead, awaited) = (self.dead, self.node.awaited());
@@ -437,7 +443,8 @@ impl Heir {
         Ok(())
     }
 
-    /// Empties the dead node's outboxes as far as their nodes, or the heirs of those, are there; whether all are empty.
+    /// Sends the dead node's outboxes to their target nodes, or to the adopters of dead targets. Returns whether all
+    /// outboxes are empty.
     async fn deliver(&self) -> bool {
         let mut are_empty = true;
         for member in self
@@ -481,7 +488,7 @@ impl Heir {
         self.node.await_done(proposing).await
     }
 
-    /// A member, which may be this node.
+    /// Sends a request to a member, which may be this node itself.
     async fn ask(&self, member: NodeId, question: Question) -> Outcome<Response> {
         if member == self.node.proposer.me() {
             self.node.answer(member, question).await
@@ -494,7 +501,7 @@ impl Heir {
         &self,
         work: impl FnOnce(&mut dyn Estate, &Onward) -> io::Result<T> + Send + 'static,
     ) -> Outcome<T> {
-        // one thread for all estates: raft needs the others
+        // all orphaned stores share one blocking thread, because Raft needs the others
         let _turn = self.node.estates_turn.lock().await;
         let onward = self.node.proposer.look(|tables| Onward {
             heir: self.node.proposer.me().0.get(),

@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Below which index of the log everything has arrived here that any node has matched.
+//! Finds the log index below which all messages matched on any node have arrived at this node's sessions.
 //!
-//! A node's *floor* for a peer is the lowest index among what the peer has not kept of it, and what it would match now. The
-//! *horizon* is the lowest floor of all members for this node, and then of this node's shards for each other.
+//! A node's *floor* for a peer is the lowest index of its messages that the peer has not made durable, or else the index at
+//! which the node would match a message now. This node's *horizon* is the lowest of all members' floors for this node and of
+//! its shards' floors for each other.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -17,24 +18,27 @@ use super::{HandOvers, Hindrance, MOMENT, Outcome, Question, Response};
 use crate::entry::NodeId;
 use crate::threads::lock;
 
-/// How long an answer waits for the floor that is wanted.
+/// How long a node delays its answer in the hope that its floor reaches the wanted index.
 const FLOOR_WAIT: Duration = Duration::from_millis(250);
 
 #[derive(Debug, Default)]
 pub(super) struct Horizon {
-    /// Up to the horizon, from the last death on of a member that is still dead: that one may have something older.
+    /// The indexes for which all messages have arrived. The range ends at the horizon. It starts at the latest death among
+    /// the dead members, because those may still have older messages.
     arrived: Mutex<Range<u64>>,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
 }
 
 #[derive(Debug, Default)]
 struct Peer {
-    /// The highest that it has told. Locked while it is asked: one answer serves all hand-overs that wait.
+    /// The highest floor that the peer has reported. Locked during a request, so that one answer serves all waiting
+    /// hand-overs.
     floor: Arc<tokio::sync::Mutex<u64>>,
     unlinked_since: Option<Instant>,
-    /// Since when it has not reached that floor: it may be cut off from the leader alone.
+    /// Since when the peer's floor has been below a wanted index, and that index. A peer that is cut off from the leader
+    /// alone still answers, but its floor does not rise.
     lags: Option<(Instant, u64)>,
-    /// The last death of which the shards know that it is wound up.
+    /// The index of the peer's last death whose adoption the shards know to be finalised.
     wound_up: Option<u64>,
 }
 
@@ -45,8 +49,8 @@ impl Horizon {
 }
 
 impl HandOvers {
-    /// The members that a hand-over waits for, so that none of their publishers' messages overtakes another. A dead one's
-    /// connections are over, and one that has been away for `holder-timeout` is given up: what these have comes late.
+    /// The members whose messages a hand-over waits for, so that each publisher's order is preserved. Leaves out dead
+    /// members, and those that have been unreachable or lagging for `holder-timeout`; their messages are forwarded late.
     pub(super) fn awaited(&self) -> Vec<NodeId> {
         let mut members = self.members();
         self.proposer.look(|tables| {
@@ -64,7 +68,7 @@ impl HandOvers {
         members
     }
 
-    /// The other members of which something may still come.
+    /// The other members from which messages may still come: all but those whose adoption is finalised.
     pub(super) fn senders(&self) -> Vec<NodeId> {
         let mut members = self.members();
         members.retain(|node| {
@@ -76,7 +80,7 @@ impl HandOvers {
         members
     }
 
-    /// What the shards are told of these members now; see [`Ask::Tidy`].
+    /// The members with a finalised adoption, each with the index of its death, for [`Ask::Tidy`].
     pub(super) fn note_wound_up(&self, members: &[NodeId]) -> Vec<(u64, u64)> {
         let note = |&node: &NodeId| {
             let now = self
@@ -84,14 +88,14 @@ impl HandOvers {
                 .look(|tables| tables.died_at(node).filter(|_| tables.is_wound_up(node)));
             let mut peers = lock(&self.horizon.peers);
             let known = &mut peers.entry(node).or_default().wound_up;
-            // a process that stood still counts another start before it finds its store taken
+            // keep an earlier value: a paused process begins a new incarnation before it notices that its store was adopted
             *known = now.or(*known);
             Some((node.0.get(), (*known)?))
         };
         members.iter().filter_map(note).collect()
     }
 
-    /// For how long there has been no link to a member, to the second.
+    /// How long there has been no link to a member, accurate to about a second.
     pub(super) fn unlinked_for(&self, node: NodeId) -> Duration {
         let since = lock(&self.horizon.peers)
             .get(&node)
@@ -111,7 +115,8 @@ impl HandOvers {
         }
     }
 
-    /// Waits until all has reached its session that these members, and this node, matched below an index. Whether they are all.
+    /// Waits until all messages that the `awaited` members and this node matched below `index` have reached their sessions.
+    /// Returns whether no other member can have such messages.
     pub(super) async fn await_arrival(&self, awaited: &[NodeId], index: u64) -> Outcome<bool> {
         let passed = |peer| self.await_floor_of(peer, index);
         try_join_all(awaited.iter().copied().map(passed)).await?;
@@ -119,7 +124,7 @@ impl HandOvers {
         Ok(self.senders().iter().all(|node| awaited.contains(node)))
     }
 
-    /// Waits until all has arrived here that a peer matched below an index.
+    /// Waits until all messages that `peer` matched below `index` have arrived on this node.
     pub(super) async fn await_floor_of(&self, peer: NodeId, index: u64) -> Outcome<()> {
         while self
             .floor_of(peer, index)
@@ -130,9 +135,9 @@ impl HandOvers {
         Ok(())
     }
 
-    /// Asks everybody once, unless the horizon is at `wanted` already.
+    /// Asks each member once for its floor and updates the horizon, unless the horizon has already reached `wanted`.
     pub(super) async fn advance_horizon(&self, wanted: u64) {
-        // who lags is asked until it does not
+        // keep asking a lagging peer until it has caught up
         let lagged = lock(&self.horizon.peers)
             .values()
             .filter_map(|peer| Some(peer.lags?.1))
@@ -148,13 +153,13 @@ impl HandOvers {
         }
         let asking = members.into_iter().map(|peer| self.floor_of(peer, wanted));
         let floors = join_all(asking).await.into_iter();
-        // who joins later matches above what is applied now, and so above `wanted`
+        // a node that joins later matches above the index applied now, and so above `wanted`
         let floor = floors.map(Option::unwrap_or_default).fold(wanted, u64::min);
         let floor = floor.min(self.floor(None, floor).await);
         *lock(&self.horizon.arrived) = from..floor;
     }
 
-    /// A peer's floor for this node; `None`: it does not answer.
+    /// A peer's floor for this node; `None` if the peer does not answer.
     async fn floor_of(&self, peer: NodeId, wanted: u64) -> Option<u64> {
         let floor = lock(&self.horizon.peers)
             .entry(peer)
@@ -176,7 +181,8 @@ impl HandOvers {
         Some(*floor)
     }
 
-    /// This node's floor for a peer, or its shards' for each other; as soon as it is `wanted`, or after a while.
+    /// This node's floor for `peer`, or with `None` the floor of its shards for each other. Waits up to [`FLOOR_WAIT`] for
+    /// the floor to reach `wanted`.
     pub(super) async fn floor(&self, peer: Option<NodeId>, wanted: u64) -> u64 {
         let ask = Ask::Floor {
             peer: peer.map(|peer| peer.0.get()),

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Sessions go to the node that their client connects to. The new holder drives it:
+//! Moves a persistent session to the node that its client connects to. The new holder drives the hand-over:
 //!
 //! ```text
 //!  log           new holder                          old holder
@@ -12,8 +12,8 @@
 //!  Moved    ◄─── proposes                            drops the session
 //! ```
 //!
-//! Only an entry ends a hand-over. Whoever sees that one cannot go on proposes that it is void; so does the end of either
-//! node's start, and a Clean Start.
+//! Only a log entry ends a hand-over. A node that sees that a hand-over cannot go on proposes to abort it. The end of either
+//! node's incarnation and a Clean Start also abort it.
 
 mod bypass;
 mod give;
@@ -48,40 +48,39 @@ use crate::own::{OwnClients, OwnWills};
 use crate::raft::{Agreed, network};
 use crate::threads::lock;
 
-/// Sessions that come to a node at a time, or that it gives away when it leaves.
+/// How many sessions a node takes at a time, or gives away at a time when it leaves.
 const AT_ONCE: usize = 256;
-/// The same while the cluster has no batches. Its older nodes answer 256 questions at a time, raft's among them.
+/// The limit on concurrent hand-overs while the cluster's protocol level has no batches. Older nodes answer only 256
+/// requests at a time, including Raft's.
 const UNBATCHED_AT_ONCE: usize = 64;
-/// How long one step may take: an entry, an answer of the other node, a commit.
+/// The time limit for one step: a proposal, a request to the other node, or a commit.
 const STEP_MAX: Duration = Duration::from_secs(10);
-/// Between two looks at something that takes milliseconds.
+/// The polling period for conditions that are normally met within milliseconds.
 const MOMENT: Duration = Duration::from_millis(2);
-/// How often what is left over is looked for.
+/// The period of the background tasks that clean up after hand-overs.
 const TIDY_PERIOD: Duration = Duration::from_secs(1);
-/// A peer that has said that its store is full is sent nothing to keep for so long.
+/// After a peer reports a full store, the shards hold back their outbox entries for that peer for this long.
 const FULL_FOR: Duration = Duration::from_secs(3);
 
-/// A node as the holder of sessions.
+/// The parts of a node that hand-overs need.
 pub struct Holder {
-    /// How many shards it has.
+    /// The number of shards.
     pub shards: usize,
-    /// Which of them a client id belongs to.
+    /// Maps a client id to the shard that owns it.
     pub owner: Arc<dyn Fn(&str) -> usize + Send + Sync>,
-    /// Puts something into a shard's inbox; must not wait.
+    /// Sends a message to a shard's mailbox. Must not block.
     pub tell: Box<dyn Fn(usize, FromCluster) + Send + Sync>,
-    /// Its clients.
     pub clients: Arc<Mutex<OwnClients>>,
-    /// Their wills.
     pub wills: Arc<Mutex<OwnWills>>,
-    /// How long it may trust the tables.
+    /// Says until when this node may trust its tables.
     pub lease: Arc<Lease>,
-    /// What expires there does so by it.
+    /// The clock by which this node's sessions and messages expire.
     pub calendar: Calendar,
-    /// A member that it cannot reach for so long holds up no hand-over any more.
+    /// Hand-overs stop waiting for a member that has been unreachable for this long.
     pub holder_timeout: Duration,
-    /// What messages of other nodes come through.
+    /// Receives the messages from other nodes.
     pub exchange: Arc<Exchange>,
-    /// The other nodes' stores, if it can open them.
+    /// Opens the orphaned stores of dead nodes; `None` if the store engine is not shared between nodes.
     pub estates: Option<Arc<dyn Estates>>,
 }
 
@@ -91,67 +90,71 @@ impl fmt::Debug for Holder {
     }
 }
 
-/// A node's hand-overs, on the cluster's thread.
+/// Runs a node's hand-overs and adoptions on the cluster thread.
 #[derive(Debug)]
 pub struct HandOvers {
     proposer: Proposer,
     holder: Holder,
     tickets: AtomicU64,
-    /// Who waits for a shard, by ticket.
+    /// The tasks that wait for a shard's reply, by the request's ticket.
     asking: Mutex<BTreeMap<u64, oneshot::Sender<Reply>>>,
-    /// Clients whose sessions are coming here, and room for more.
+    /// The clients whose sessions are being moved to this node.
     taking: Mutex<BTreeSet<CompactString>>,
     places: Arc<Semaphore>,
-    /// Sessions that are going, by the index that their hand-over began with, and client.
+    /// Sessions that are being moved away from this node, by the hand-over's first index and the client id.
     giving: Mutex<BTreeMap<(u64, CompactString), give::Giving>>,
     horizon: horizon::Horizon,
     bypass: bypass::Bypass,
-    /// The horizon that ends all of the shards' tenures.
+    /// The log index that the horizon must reach before the shards can drop all their forwarding records.
     tenures_until: AtomicU64,
     mourning: Mutex<wills::Mourning>,
-    /// When each peer said last that its store has no room.
+    /// When each peer last reported that its store is full.
     full: Mutex<BTreeMap<NodeId, Instant>>,
-    /// The dead nodes whose stores this one has.
+    /// The running adoptions, by dead node.
     estates: Mutex<BTreeMap<NodeId, Weak<heir::Heir>>>,
     estates_turn: tokio::sync::Mutex<()>,
 }
 
-/// What one node asks another.
+/// A request between nodes. The order of the variants and their fields is part of the wire format.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Question {
-    /// New holder to old: freeze the session; the first page of its filters.
+    /// New holder to old: freeze the session, and send the first page of its filters.
     Filters {
         client_id: CompactString,
         began: u64,
     },
-    /// The first page of its copy.
+    /// New holder to old: send the first page of the session's copy.
     Copy {
         client_id: CompactString,
         began: u64,
         cut: u64,
     },
-    /// Another page of what was asked for last, where no two hand-overs begin with one index.
+    /// Send the next page of the last answer. Used below [`ProtocolLevel::BATCHES`], where `began` alone identifies the
+    /// hand-over.
     Page { began: u64, offset: usize },
-    /// Below which index everything has arrived that was matched for who asks; the answer may wait a while for `wanted`.
+    /// Send the log index below which all messages that you matched for me have arrived. The answer may wait briefly for
+    /// that index to reach `wanted`.
     Floor { wanted: u64 },
-    /// The store of who asks has no room; said again and again as long as that lasts.
+    /// The sender's store is full. Repeated every second for as long as that lasts.
     Pause,
-    /// Of a node that leaves: come for this session.
+    /// From a node that stops or leaves: take this session.
     Take { client_id: CompactString },
-    /// Of an heir: the next page of what a shard has for the dead node; done: there is no such shard.
+    /// From an adopter: send the next page of a shard's outbox for the dead node. [`Response::Done`] means that there is no
+    /// such shard.
     Collect {
         dead: NodeId,
         shard: usize,
         kept: heir::Receipt,
         below: u64,
     },
-    /// Of an heir: a page of what the dead node had for `to`, which is who is asked, or dead too and inherited by it.
+    /// From an adopter: a page of the dead node's outbox for `to`. That is the receiver itself, or another dead node that
+    /// the receiver adopts.
     Deliver {
         dead: NodeId,
         to: NodeId,
         parcels: heir::Packed,
     },
-    /// [`Self::Page`] from [`ProtocolLevel::BATCHES`] on.
+    /// Replaces [`Self::Page`] from [`ProtocolLevel::BATCHES`] on, where several hand-overs can begin at one index.
     PageOf {
         client_id: CompactString,
         began: u64,
@@ -164,13 +167,14 @@ pub(crate) enum Question {
     },
     /// To the leader: is that member silent for you too? Needs [`ProtocolLevel::BYPASS`].
     Silent { node: NodeId },
-    /// Answer when all has arrived that `from` matched below `index`. Needs [`ProtocolLevel::BYPASS`].
+    /// Answer when all messages that `from` matched below `index` have arrived. Needs [`ProtocolLevel::BYPASS`].
     Arrived { from: NodeId, index: u64 },
-    /// Old holder to new: reissue the wills that you have had of the member bypassed at `index`. Needs [`ProtocolLevel::BYPASS`].
+    /// Old holder to new: reissue the wills that you have received from the member bypassed at `index`. Needs
+    /// [`ProtocolLevel::BYPASS`].
     Reissue { node: NodeId, index: u64 },
 }
 
-/// What it is told, unless that is a [`Hindrance`].
+/// The successful answer to a [`Question`].
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Response {
     Page { bytes: Vec<u8>, is_last: bool },
@@ -179,7 +183,7 @@ pub(crate) enum Response {
     Done,
 }
 
-/// Why a hand-over does not go on.
+/// Why a hand-over cannot continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Hindrance {
     Missing,
@@ -219,7 +223,7 @@ impl HandOverService for HandOvers {
 }
 
 impl HandOvers {
-    /// Begins to answer peers, and to tidy up.
+    /// Starts answering the peers' requests, and spawns the background tasks.
     #[must_use]
     pub fn start(proposer: &Proposer, holder: Holder) -> Arc<Self> {
         let hand_overs = Arc::new(Self {
@@ -248,16 +252,17 @@ impl HandOvers {
         hand_overs
     }
 
-    /// A shard has replied.
+    /// Passes a shard's reply to the task that waits for it.
     pub fn handle_reply(&self, ticket: u64, reply: Reply) {
         if let Some(asking) = lock(&self.asking).remove(&ticket) {
-            // it may have given up
+            // the task may have stopped waiting
             let _ = asking.send(reply);
         }
     }
 
-    /// Has the shards forget what nobody needs any more, now; for a node that has caught up. What is awaited is what they
-    /// still have.
+    /// Sends the shards the current members and horizon, so that they drop the outboxes and forwarding records that are no
+    /// longer needed. Call it only when this node has caught up with the log. The request is sent at once; the future yields
+    /// what the shards still have.
     pub fn tidy(&self) -> impl Future<Output = Left> + use<> {
         let members = self.members();
         let mut full = lock(&self.full);
@@ -338,7 +343,7 @@ impl HandOvers {
         in_time(answering).await
     }
 
-    /// What may wait for peers for long.
+    /// The periodic work that may wait long for peers: aborts stuck hand-overs and advances the horizon.
     async fn tend(self: Arc<Self>) {
         loop {
             sleep(TIDY_PERIOD).await;
@@ -350,7 +355,8 @@ impl HandOvers {
         }
     }
 
-    /// What has to be done on time: a pause ends unless it is asked for again.
+    /// The periodic work that must be punctual: a peer ends its pause unless a full node repeats [`Question::Pause`] in
+    /// time.
     async fn keep_tidy(self: Arc<Self>) {
         loop {
             sleep(TIDY_PERIOD).await;
@@ -361,14 +367,15 @@ impl HandOvers {
                 if left.is_full {
                     let members = self.members().into_iter();
                     let pauses = members.map(|peer| self.ask_peer(peer, &Question::Pause));
-                    // who is silent sends nothing either
+                    // a peer that does not answer sends no messages either
                     let _ = timeout(TIDY_PERIOD, join_all(pauses)).await;
                 }
             }
         }
     }
 
-    /// Ends hand-overs that nobody drives any more, or whose driver cannot be reached.
+    /// Aborts hand-overs to this node that no task drives any more, and hand-overs from this node whose new holder is
+    /// unreachable.
     async fn void_stuck(&self) {
         let me = self.proposer.me();
         let is_stuck = |(client_id, of): &(&CompactString, &Move)| {
@@ -389,7 +396,7 @@ impl HandOvers {
         .await;
     }
 
-    /// Once a hand-over has ended its session goes on here, unless the shard was told before that it is over here.
+    /// Spawns a task that waits for the end of a hand-over, and then unfreezes the session if this node is its holder.
     fn thaw_at_end(self: &Arc<Self>, client_id: CompactString, began: u64) {
         let this = self.clone();
         self.proposer.spawn(async move {
@@ -404,7 +411,7 @@ impl HandOvers {
         });
     }
 
-    /// The index of a stage, once this node has applied it.
+    /// Proposes a stage of a hand-over. Returns the entry's index once this node has applied it.
     async fn propose(&self, client_id: &str, began: u64, stage: Stage) -> Outcome<u64> {
         let client_id = client_id.into();
         self.agree(ClientEntry::HandOver {
@@ -420,7 +427,7 @@ impl HandOvers {
             .await
     }
 
-    /// The index of a proposal that had its effect, once this node has applied it.
+    /// Waits until this node has applied a proposal, and returns its index. Fails if the state machine refused it.
     async fn await_done<E>(
         &self,
         proposing: impl Future<Output = Result<Agreed, E>>,
@@ -446,7 +453,8 @@ impl HandOvers {
         }
     }
 
-    /// Has the client's shard take a step. Entries are applied on this thread, so the shard hears of the hand-over's end behind it.
+    /// Has the client's shard take a step of a running hand-over. Entries are applied on this same thread, so the shard gets
+    /// the step before any notice of the hand-over's end.
     async fn step(&self, client_id: &str, began: u64, step: Step) -> Outcome<Reply> {
         if !self.proposer.look(|tables| runs(tables, client_id, began)) {
             return Err(Hindrance::Ended);
@@ -483,7 +491,7 @@ impl HandOvers {
         join_all(asking)
     }
 
-    /// It is asked at once, whenever the reply is awaited.
+    /// Sends the request at once, not when the returned future is first polled.
     fn ask_shard(&self, shard: usize, ask: Ask) -> impl Future<Output = Reply> + use<> {
         let ticket = self.tickets.fetch_add(1, Ordering::Relaxed);
         let (reply, replied) = oneshot::channel();

@@ -16,12 +16,14 @@ use crate::entry::{NodeId, Stage};
 use crate::machine::{Machine, Move};
 use crate::threads::lock;
 
-/// Whoever waited for another one's hand-over lets that one's client connect first, or a session could go to and fro for ever.
+/// A task that waited for another hand-over of the session pauses this long, so that the other hand-over's client can
+/// connect first. Otherwise a session could move back and forth for ever.
 const COURTESY: Duration = Duration::from_millis(20);
 
 impl HandOvers {
-    /// A claim found its session elsewhere, or moving: brings it here, or waits until it has stopped moving. Whether the claim
-    /// is worth making again. A hand-over that takes longer than `limit` goes on, for the client's next try.
+    /// For a claim that found its session on another node or in a hand-over: moves the session here, or waits until that
+    /// hand-over ends. Returns whether the claim should be made again. A hand-over that exceeds `limit` continues, for the
+    /// client's next attempt.
     pub async fn bring(self: &Arc<Self>, client_id: &str, limit: Duration) -> bool {
         matches!(
             timeout(limit, self.take(client_id)).await,
@@ -56,7 +58,7 @@ impl HandOvers {
         }
         let (this, client_id) = (self.clone(), CompactString::from(client_id));
         lock(&self.taking).insert(client_id.clone());
-        // the task has the place, and outlives whoever waits here
+        // the task owns the permit, and continues if the caller stops waiting
         let running = tokio::spawn(async move {
             let began = Instant::now();
             let outcome = this.run(&client_id, death).await;
@@ -76,7 +78,7 @@ impl HandOvers {
         running.await.unwrap_or(Err(Hindrance::Ended))
     }
 
-    /// From the first entry to the last; `death` as [`Self::await_wills`] gave it.
+    /// Runs a hand-over from its first entry to its last. `death` is the result of [`Self::await_wills`].
     async fn run(self: &Arc<Self>, client_id: &CompactString, death: u64) -> Outcome<()> {
         let own = self.freeze(client_id).await?;
         let end = self.fetch(client_id, own.from, own.began).await;
@@ -97,7 +99,7 @@ impl HandOvers {
                 boot,
             })
             .await;
-        // an entry that is in the log twice is refused the second time
+        // the tables decide, not the answer: a proposal that reached the log twice is refused the second time
         let own = self.proposer.look(|tables| tables.move_of(client_id));
         let Some(own) = own.filter(|own| own.to == node) else {
             return frozen.and(Err(Hindrance::Ended));
@@ -106,7 +108,7 @@ impl HandOvers {
         Ok(own)
     }
 
-    /// Brings a frozen session into this node's store; the stage that ends its hand-over.
+    /// Copies a frozen session into this node's store. Returns the stage that ends the hand-over.
     async fn fetch(&self, client_id: &str, from: NodeId, began: u64) -> Outcome<Stage> {
         let question = Question::Filters {
             client_id: client_id.into(),
@@ -129,8 +131,8 @@ impl HandOvers {
         Ok(Stage::Moved)
     }
 
-    /// Over when this node's store has the copy, and what the shadow took from the cut on, and when the tables
-    /// count the session as a member of its shared `groups` here.
+    /// Returns when this node's store has the copy and the shadow session's messages from the cut on, and the tables count
+    /// the session among this node's members of its shared `groups`.
     pub(super) async fn adopt(
         &self,
         client_id: &str,
@@ -151,8 +153,8 @@ impl HandOvers {
         }
         self.step(client_id, began, Step::Adopt { cut, copy })
             .await?;
-        // Every node applies these routes before the old holder's go, and the old holder passes on what still comes to it.
-        // So they need not be settled, which takes a lease while a member is silent.
+        // Every node applies these routes before the old holder's routes are removed, and the old holder forwards what it
+        // still receives. The routes therefore need not be settled, which would take a whole lease while a member is silent.
         let me = self.proposer.me();
         let is_member = |tables: &Machine| {
             let mut groups = groups.iter();
@@ -166,7 +168,7 @@ impl HandOvers {
         .await
     }
 
-    /// All pages of an answer.
+    /// Sends `question` and reads all pages of the answer.
     async fn read(
         &self,
         from: NodeId,

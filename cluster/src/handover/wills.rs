@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! No session moves between two copies of a will: it is a node that knows the second one, not the session.
+//! Keeps a session from moving between two copies of a will. Nodes recognise the second copy, sessions do not.
 //!
-//! A will is sent again when its node's start ends between publishing it and taking its row away. So as long as the row is there
-//! it holds that node's floor, a hand-over begins only when the wills of starts that are over have been sent, and it is void if
-//! another start ends meanwhile.
+//! A will is published twice if its node's incarnation ends after the publish but before the will's row is removed. Three
+//! rules follow. A published will holds back its node's floor until the row is gone. A hand-over begins only when the due
+//! wills have been published. A hand-over is aborted if another incarnation ends meanwhile.
 
 use std::time::Duration;
 
@@ -15,23 +15,24 @@ use crate::entry::NodeId;
 use crate::machine::Machine;
 use crate::threads::lock;
 
-/// Between two looks at the wills that are due.
+/// The polling period while a hand-over waits for due wills.
 const LOOK_PERIOD: Duration = Duration::from_millis(20);
 
-/// Between two questions to a peer that cannot be reached.
+/// The pause before an unreachable peer is asked again.
 const ASK_AGAIN: Duration = Duration::from_millis(200);
 
-/// The wait for the wills of starts that are over.
+/// The wait for the due wills of ended incarnations to be published.
 #[derive(Debug, Default)]
 pub(super) struct Mourning {
-    /// The last entry that ended one.
+    /// The index of the last entry that ended an incarnation.
     death: u64,
-    /// `None`: it is over.
+    /// When the wait began; `None` once the wait is over.
     since: Option<Instant>,
 }
 
 impl HandOvers {
-    /// Waits until no will is owed, for `holder-timeout` at most; up to which death that holds.
+    /// Waits until no will without a delay is due, for `holder-timeout` at most. Returns the index of the last death whose
+    /// wills that covers.
     pub(super) async fn await_wills(&self) -> u64 {
         loop {
             let death = self.proposer.look(Machine::last_death);
@@ -61,7 +62,8 @@ impl HandOvers {
         }
     }
 
-    /// The other end of [`Self::await_wills_of`]. The shard hears of the claim before it is asked.
+    /// Answers a peer's [`Self::await_wills_of`]. The claim at `index` is applied first, so the shard knows of the takeover
+    /// when it is asked.
     pub(super) async fn confirm_wills(&self, client_id: &str, index: u64) -> Outcome<Response> {
         if !self.proposer.applied_here(index).await {
             return Err(Hindrance::CutOff);
@@ -85,14 +87,14 @@ impl HandOvers {
         mourning.since.is_some()
     }
 
-    /// Fails if a start has ended after that one, or a will was reissued.
+    /// Fails if an incarnation has ended, or a will was reissued, after the entry at `death`.
     pub(super) fn no_death_since(&self, death: u64) -> Outcome<()> {
         let is_last = self.proposer.look(Machine::last_death) == death;
         is_last.then_some(()).ok_or(Hindrance::Ended)
     }
 
-    /// The lowest index at which this node has matched a will that may be sent again. Of its former start it knows nothing, and
-    /// that is over only when the tables have this one.
+    /// The lowest index at which this node matched a will that may be published again. Returns 0 until the tables show the
+    /// current incarnation, because the previous one's published wills are unknown.
     pub(super) fn floor_of_wills(&self) -> Option<u64> {
         let boot = lock(&self.holder.clients).boot();
         let own = self.proposer.look(|tables| tables.node(self.proposer.me()));

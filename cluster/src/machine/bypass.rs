@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use super::{Machine, Output, WillRow, will_key};
 use crate::entry::{NodeId, WillId};
 
-/// Fenced wills that are remembered after they became due. The oldest one gives way.
+/// How many fenced wills are remembered after they became due. The oldest is dropped beyond that.
 const REISSUED_MAX: usize = 1 << 16;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -22,11 +22,11 @@ pub(super) struct Bypasses {
     indexes: BTreeMap<(NodeId, NodeId), u64>,
     /// Fenced wills that became due, the oldest first.
     reissued: VecDeque<Fence>,
-    /// The last entry that made a will of a live member due.
+    /// The index of the last entry that made a live member's will due.
     last_reissue: u64,
 }
 
-/// Copies of a will are void if its own node matched them below an index.
+/// Invalidates the copies of the will `name` that `node` matched below the log index `below`.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 struct Fence {
     node: NodeId,
@@ -39,7 +39,7 @@ impl Bypasses {
         self.last_reissue
     }
 
-    /// The node is no member any more.
+    /// Drops the bypasses of a node that was removed from the cluster.
     pub(super) fn forget(&mut self, node: NodeId) {
         self.indexes.retain(|(bypassed, _), _| *bypassed != node);
     }
@@ -50,12 +50,13 @@ impl Bypasses {
         own.map(|((_, holder), index)| (*holder, *index))
     }
 
-    /// 0: the member was never bypassed.
+    /// The index of the member's last bypass; 0 if it was never bypassed.
     fn last_of(&self, node: NodeId) -> u64 {
         self.of(node).map(|(_, index)| index).max().unwrap_or(0)
     }
 
-    /// A deferred will is not fenced: it may be void although it is due.
+    /// The fence for a will that was announced before its node was last bypassed. A deferred will gets no fence, because it
+    /// may be cancelled even when it is due.
     fn fence_of(&self, will: &WillRow) -> Option<Fence> {
         let (node, below) = (will.id.node, self.last_of(will.id.node));
         if will.id.index >= below || is_deferred(&will.message) {
@@ -65,7 +66,7 @@ impl Bypasses {
         Some(Fence { node, name, below })
     }
 
-    /// A will becomes due. If it is fenced, its first copy stays void after its row is gone.
+    /// Remembers the fence of a will that becomes due, so that the will's first copy stays invalid after its row is gone.
     pub(super) fn handle_due(&mut self, will: &WillRow) {
         self.reissued.extend(self.fence_of(will));
         if self.reissued.len() > REISSUED_MAX {
@@ -75,8 +76,8 @@ impl Bypasses {
 }
 
 impl Machine {
-    /// Those of a peer's copies of wills, given as (id, index), that are void because another copy follows. Looks at all
-    /// wills if one of the copies was matched before the peer was bypassed.
+    /// Given a peer's copies of wills as (will id, log index of the match), returns the ids of the fenced ones. Those must
+    /// be dropped, because another copy follows. Scans all wills if a copy was matched before the peer was bypassed.
     pub(crate) fn void_copies(&self, peer: NodeId, copies: &[(u64, u64)]) -> BTreeSet<u64> {
         let bypasses = &self.state.bypasses;
         let bypassed_at = bypasses.last_of(peer);
@@ -94,7 +95,7 @@ impl Machine {
         fences.filter(is_void).map(|fence| fence.name).collect()
     }
 
-    /// A member's fenced will rows for whose ids `is_wanted` holds, each with its client id. Looks at all wills.
+    /// A member's fenced will rows whose ids satisfy `is_wanted`, each with its client id. Scans all wills.
     pub(crate) fn fenced_wills(
         &self,
         node: NodeId,
@@ -108,7 +109,7 @@ impl Machine {
         wills
     }
 
-    /// Whether a will is still a row of its own node.
+    /// Whether a will is still a row of its own node, and so is not due.
     pub(crate) fn has_will(&self, id: WillId, client_id: &str) -> bool {
         let row = self.state.wills.get(&will_key(id.node, client_id));
         row.is_some_and(|will| will.id == id)
@@ -127,7 +128,7 @@ impl Machine {
         }
     }
 
-    /// Tells this node of the bypasses that a snapshot has skipped.
+    /// Emits an output for each bypass of this node that a snapshot has skipped.
     pub(super) fn say_bypasses(&mut self, before: &Self) {
         let own = self.state.bypasses.of(self.me);
         let skipped = own.filter(|(_, index)| *index > before.applied());
@@ -146,7 +147,7 @@ impl Machine {
         if self.has_will(id, client_id)
             && let Some(mut will) = self.state.wills.remove(&will_key(id.node, client_id))
         {
-            // it was published, so its delay is over
+            // the will was already published once, so its delay is over
             (will.delay_secs, will.sender) = (0, Some(sender));
             self.state.bypasses.last_reissue = self.state.applied;
             self.outputs.extend(self.due(&will));

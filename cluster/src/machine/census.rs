@@ -1,28 +1,26 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What the tables have of each member, for an operator who is about to give them up.
+//! Counts each member's rows, to show an operator what a cluster recovery gives up.
 
 use compact_str::CompactString;
 
 use super::Machine;
 use crate::entry::NodeId;
 
-/// The rows of one member.
+/// How many rows one member has in the tables.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Census {
-    /// Its raft id.
     pub node: NodeId,
-    /// Its name.
     pub name: CompactString,
-    /// Persistent sessions that it holds.
+    /// Persistent sessions that the member holds.
     pub sessions: usize,
-    /// Filters that it wants.
+    /// Filters that the member has subscribers for.
     pub routes: usize,
-    /// Wills of its clients that are not sent, due or not.
+    /// Unpublished wills of the member's clients, due or not.
     pub wills: usize,
 }
 
 impl Machine {
-    /// Of all members, by name; looks at all rows.
+    /// The counts of all members, ordered by name. Scans all rows.
     pub(crate) fn census(&self) -> Vec<Census> {
         let members = self.state.nodes.iter().map(|(&node, row)| {
             let due = self.state.due.iter().flat_map(|(_, wills)| wills);

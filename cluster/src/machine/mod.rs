@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The replicated machine: the tables, and what an entry does to them.
+//! The replicated state machine: its tables, and how a log entry changes them.
 //!
-//! Rows belong to a start of a node. A node says all of its rows when it starts (a series) and then what changes
-//! (deltas, numbered); repeats are known, gaps refused. So a node that comes back replaces what was known of it, and one
-//! that is dead leaves only what outlives it: sessions that a store keeps, and who wants what for them.
+//! Rows belong to an incarnation of a node. A starting node announces all its rows in a *series*, and then each change as a
+//! numbered *delta*. A repeat is ignored and a gap is refused. A node that comes back thus replaces its old rows. A dead
+//! node leaves only its persistent sessions, their routes, and its wills, which become *due*: another node publishes them.
 
 mod bypass;
 mod census;
@@ -37,10 +37,10 @@ pub use records::Record;
 use records::Records;
 use table::Table;
 
-/// The cluster's tables, as of one index of the log.
+/// The cluster's tables as of one log index.
 ///
-/// [`Self::apply`] is called with each committed entry once, in the order of the log; what it gives out is for this node
-/// alone. Two machines that applied the same entries are equal but for whose they are.
+/// Call [`Self::apply`] once for each committed entry, in log order. Machines that have applied the same entries have the
+/// same tables. Only their [`Output`]s differ, because those are for the machine's own node.
 #[derive(Clone, Debug)]
 pub struct Machine {
     me: NodeId,
@@ -54,22 +54,22 @@ struct State {
     timeouts: Option<Timeouts>,
     nodes: BTreeMap<NodeId, Node>,
     clients: Table<ClientRow>,
-    /// Of starts that go on, by node and client, see [`will_key`].
+    /// The wills of running incarnations, keyed by [`will_key`].
     wills: Table<WillRow>,
-    /// Of starts that are over, by client: [`DUE_MAX`] of each, the oldest first.
+    /// Wills that wait to be published, mostly of ended incarnations. By client id; at most [`DUE_MAX`] each, the oldest
+    /// first.
     due: Table<Vec<WillRow>>,
     bans: BTreeSet<CompactString>,
-    /// Hand-overs that run, by client.
+    /// Running hand-overs, by client id.
     moves: BTreeMap<CompactString, Move>,
-    /// The last entry.
+    /// The index of the last applied entry.
     applied: u64,
-    /// A snapshot has it in its header, because version 3 has no place for it.
+    /// Stored in the snapshot's header, because snapshot version 3 has no field for the level.
     #[serde(skip)]
     protocol_level: ProtocolLevel,
-    /// A snapshot has them behind the other tables, for the same reason.
+    /// Stored behind the version 3 tables of a snapshot, like all fields below.
     #[serde(skip)]
     records: Records,
-    /// A snapshot has this and the next two behind the records.
     #[serde(skip)]
     recent_wills: RecentWills,
     /// No published will is retained with a later timestamp (ns).
@@ -82,76 +82,78 @@ struct State {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 struct Node {
     name: CompactString,
-    /// Its last start; `None`: it has said nothing yet.
+    /// The node's last incarnation; `None` until the node first announces its rows.
     boot: Option<Boot>,
-    /// That start is over.
+    /// The node's last incarnation has ended.
     is_dead: bool,
-    /// By which entry.
+    /// The index of the last entry that ended an incarnation of this node; 0 if none has.
     died_at: u64,
-    /// Its heir has delivered all that it had for others.
+    /// The dead node's store has no more messages for other nodes, and other nodes have none for it.
     is_wound_up: bool,
-    /// Nothing was heard of it for `holder-timeout`.
+    /// The leader has not heard the node for `holder-timeout`.
     is_down: bool,
-    /// The part of its series that comes next; `None`: it is complete.
+    /// The next expected part of the node's series; `None` when no series is under way.
     part: Option<u32>,
-    /// Number of the delta that comes next.
+    /// The sequence number of the next expected delta.
     delta: u64,
     routes: Table<RouteRow>,
-    /// Sessions that are over for it and that its store may still have, by client: by which entry, and why.
+    /// Sessions that the node must delete from its store, until it confirms with [`Delta::Ended`]. By client id: the index
+    /// of the entry that ended the session there, and why.
     ended: Table<(u64, Fate)>,
-    /// Connections that others have taken over and that it has not said to be gone, by client.
+    /// Connections that the node must close because their clients connected elsewhere, until it confirms with
+    /// [`Delta::Disconnected`]. By client id: the connection's number.
     taken: Table<u64>,
-    /// Verdicts of claims whose answer it may not have, by number; those below are known to it.
+    /// Verdicts that the node may not have received yet, by claim number. The node has all verdicts below `answered`.
     claims: BTreeMap<u64, Verdict>,
     answered: u64,
 }
 
-/// What a node wants of a filter.
+/// A node's interest in one filter.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 struct RouteRow {
     want: Want,
-    /// In which start it said so.
+    /// The incarnation that announced the route.
     boot: Boot,
 }
 
-/// A will that its node publishes, or when it is dead another one.
+/// A replicated will. The client's own node publishes it, or another node does after that node's death.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 struct WillRow {
     id: WillId,
     client_id: CompactString,
     delay_secs: u32,
     message: Vec<u8>,
-    /// Who publishes it, once it is due; `None`: there is nobody yet.
+    /// The node that is assigned to publish the will once it is due; `None` while no node is assigned.
     sender: Option<NodeId>,
 }
 
-/// Whom a client id belongs to.
+/// The owner of a client id: its user, connection and session.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ClientRow {
-    /// As whom it connected.
+    /// The client's login key, if it has one.
     pub user: Option<CompactString>,
-    /// What becomes of its session.
+    /// Whether the session is clean or persistent.
     pub kind: Kind,
-    /// Where it is connected, with the number that its node gave the connection.
+    /// The node that the client is connected to, and that node's number for the connection.
     pub connected: Option<(NodeId, u64)>,
-    /// The entry that gave it away last.
+    /// The index of the last entry that gave the client id to a new owner.
     pub epoch: u64,
-    /// When its client came, by its node's wall clock.
+    /// When the client connected, by its node's wall clock (ms).
     at_ms: u64,
-    /// In which start of its node the row was made.
+    /// The incarnation of the owning node when the row was written.
     boot: Boot,
 }
 
-/// What becomes of a session without its connection.
+/// Whether a session outlives its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum Kind {
-    /// It ends.
+    /// The session ends with its connection.
     Clean,
-    /// It stays in a node's store.
+    /// A persistent session, which stays in a node's store.
     Kept {
-        /// Whose.
+        /// The node whose store has the session.
         holder: NodeId,
-        /// For so long (s).
+        /// The Session Expiry Interval (s).
         expiry_secs: u32,
     },
 }
@@ -159,69 +161,66 @@ pub enum Kind {
 /// A member of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeRow {
-    /// Its raft id.
     pub node: NodeId,
-    /// Its name.
     pub name: CompactString,
-    /// Its last start.
+    /// The node's last incarnation; `None` until the node first announces its rows.
     pub boot: Option<Boot>,
-    /// It has started, its series is complete, and it is not dead.
+    /// The node has announced all its rows, and has not died since.
     pub is_live: bool,
-    /// That start was declared dead.
+    /// The node's last incarnation has ended.
     pub is_dead: bool,
 }
 
-/// How much is in a table, and a number that is equal where it is equal.
+/// The size and digest of a table, by which nodes can be compared.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TableNumbers {
-    /// Rows.
     pub rows: usize,
-    /// Of all rows.
+    /// A hash over all rows. Equal tables have equal digests.
     pub digest: u64,
 }
 
-/// What whoever proposed an entry is told.
+/// The state machine's answer to the proposer of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// It is applied, or was before.
+    /// The entry was applied, or repeats one that was.
     Done,
-    /// Of a claim.
+    /// The entry was a claim, or withdrew one.
     Claim(Verdict),
-    /// It is not.
+    /// The entry was not applied.
     Refused(Refusal),
     /// The answers to the entries of a batch, in their order.
     Batch(Vec<Self>),
 }
 
-/// What becomes of a claim.
+/// The outcome of a claim.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Verdict {
-    /// The client id is the client's, with this epoch.
+    /// The claiming connection now owns the client id.
     Granted {
-        /// The claim's index.
+        /// The log index of the claim.
         epoch: u64,
     },
-    /// Another node holds the session, or it is moving.
+    /// The given node holds the session and must hand it over first, or is already handing it over.
     HeldBy(NodeId),
-    /// The client id is another user's.
+    /// The client id belongs to another user.
     OtherUser,
-    /// Nobody waited for it any more.
+    /// The claim was withdrawn before it was applied.
     Void,
 }
 
-/// Why an entry did nothing.
+/// Why an entry had no effect.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Refusal {
-    /// It is of a node that is no member.
+    /// The entry's node is not a member.
     NoMember,
-    /// It is of a start that is over, or has not said its rows yet.
+    /// The entry names an incarnation that has ended, or that has not announced all its rows yet.
     OtherBoot {
-        /// The one that the table has.
+        /// The node's incarnation according to the tables.
         current: Option<Boot>,
     },
-    /// Deltas or parts are missing before it.
+    /// Earlier deltas, or earlier parts of the series, are missing.
     Gap {
-        /// The number that comes next.
+        /// The number of the next expected delta or part.
         next: u64,
     },
     /// Another member has that name.
@@ -230,9 +229,9 @@ pub enum Refusal {
     Full,
     /// The cluster is founded already.
     Founded,
-    /// A node would be dead before its lease is over.
+    /// The dead-node timeout is too short for the lease.
     Timeouts,
-    /// It has been answered, and its node has the answer.
+    /// The claim is an old repeat: its node has already confirmed that it has the verdict.
     Answered,
     /// The hand-over has ended, or cannot begin.
     NoHandOver,
@@ -243,83 +242,69 @@ pub enum Refusal {
 /// What this node has to do because of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Another node wants this of a filter from now on; `None`: nothing.
+    /// Another node's route for a filter has changed.
     Route {
-        /// Which.
         node: NodeId,
         /// The whole filter.
         filter: CompactString,
-        /// What.
+        /// `None`: the route was removed.
         want: Option<Want>,
     },
-    /// A client of that start of this node is connected elsewhere now: close that connection, and those before it.
+    /// A client of this node has connected to another node. Close the given connection and the client's earlier ones.
     Taken {
-        /// Who.
         client_id: CompactString,
-        /// Which start.
+        /// The incarnation of this node that had the connection.
         boot: Boot,
-        /// Which.
+        /// The number that this node gave the connection.
         connection: u64,
     },
-    /// A session that this node holds is over here. Said again after each start until the node says
-    /// [`Delta::Ended`] with that epoch.
+    /// This node must delete a session from its store. Repeated after each start until the node announces [`Delta::Ended`]
+    /// with this epoch.
     Ended {
-        /// Whose.
         client_id: CompactString,
-        /// By which entry.
+        /// The index of the entry that ended the session on this node.
         epoch: u64,
-        /// Why.
+        /// What to do with the session's queued messages.
         fate: handover::Fate,
     },
-    /// A session begins anew on this node because its holder is down.
+    /// A client begins a new session on this node, because the holder of its old session is down.
     Fresh {
-        /// Whose.
         client_id: CompactString,
-        /// The claim.
+        /// The log index of the client's claim.
         epoch: u64,
     },
-    /// This node publishes a dead node's will after its delay, unless it becomes void before, and says so with
-    /// [`Delta::WillSent`]. Said again with another delay. To be acted on once the node has caught up: it may have been taken
-    /// for dead, and then the will is another node's.
+    /// This node must publish a will after its delay, unless [`Self::WillVoid`] comes first, and then announce
+    /// [`Delta::WillSent`]. Repeated when the delay changes. Act on it only with a lease: a node that lags may have been
+    /// declared dead, and the will reassigned.
     WillDue {
-        /// In which start; the next one has to be told itself.
+        /// The incarnation of this node that has the task. A later incarnation gets its own output.
         boot: Boot,
-        /// Whose copies are known by.
         id: WillId,
-        /// Whose.
         client_id: CompactString,
-        /// What.
         will: Will,
     },
-    /// A will that was due is not to be published by this node any more: its session goes on, it is another node's to send, it
-    /// is known that it was sent, or too many later ones of its client are due.
-    WillVoid {
-        /// Which.
-        id: WillId,
-    },
-    /// Another node is no member any more: nobody waits for it.
-    Removed {
-        /// Which.
-        node: NodeId,
-    },
-    /// A start of this node was declared dead: if it is the present one its connections are to be closed, and it needs
-    /// another one.
+    /// This node must no longer publish a will that was due. The session has resumed, the will was reassigned or already
+    /// published, or too many newer wills of the client are due.
+    WillVoid { id: WillId },
+    /// Another node was removed from the cluster, so nothing may wait for that node any more.
+    Removed { node: NodeId },
+    /// An incarnation of this node was declared dead. If that is the current incarnation, the node must close its
+    /// connections and begin a new one.
     Died {
-        /// Which.
+        /// The incarnation that has ended.
         boot: Boot,
     },
-    /// A client id is banned, or no more.
+    /// A client id was banned, or its ban was lifted.
     Ban {
-        /// Which.
         client_id: CompactString,
-        /// Whether.
+        /// False: the ban was lifted.
         is_banned: bool,
     },
-    /// A node came, went, died or was heard of again.
+    /// A member has joined, completed its series, died or been removed.
     Members,
-    /// The client of a connection that is about to be [`Output::Taken`] has its CONNACK already: the will comes too late.
+    /// Drop the will of a connection that is about to be [`Output::Taken`]: the client's new connection already has its
+    /// CONNACK.
     WillTooLate {
-        /// The client.
         client_id: CompactString,
         /// This node's connection.
         connection: u64,
@@ -336,13 +321,12 @@ pub enum Output {
     },
 }
 
-/// Bytes that are no snapshot.
+/// Why bytes cannot be decoded as a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum InvalidSnapshot {
-    /// Of another version.
+    /// The snapshot has a format version that this release does not know.
     Version(u8),
-    /// Not what a snapshot looks like.
     Malformed,
 }
 
@@ -360,20 +344,21 @@ impl fmt::Display for InvalidSnapshot {
 
 impl std::error::Error for InvalidSnapshot {}
 
-/// The protocol level, the tables of version 3, then those that came later.
+/// A version 4 snapshot holds the protocol level, the tables of version 3, and then the newer tables.
 const SNAPSHOT_VERSION: u8 = 4;
-/// The tables alone. It is written at [`ProtocolLevel::INITIAL`], where a member may know no other version.
+/// A version 3 snapshot holds only the original tables. It is written at [`ProtocolLevel::INITIAL`], where a member may know
+/// no other version.
 const INITIAL_SNAPSHOT_VERSION: u8 = 3;
 
-/// Nodes of a cluster at most.
+/// The largest number of members in a cluster.
 pub const MEMBERS_MAX: usize = 12;
 
-/// Wills of one client that are due at most; the oldest one gives way. Each is of another start, so there are as many only
-/// where nobody can send them.
+/// The most wills that can be due for one client; the oldest is dropped beyond that. Each incarnation adds at most one, so
+/// the limit is reached only while no node can publish them.
 const DUE_MAX: usize = 16;
 
 impl Want {
-    /// What is left of it when the node is dead.
+    /// The interest that remains when the node dies: that of its persistent sessions, which are all offline then.
     const fn of_dead(self) -> Option<Self> {
         match self {
             Self::Plain { persistent: true } => Some(self),
@@ -416,7 +401,7 @@ impl Node {
 }
 
 impl Machine {
-    /// Empty tables of node `me`.
+    /// Empty tables for the node `me`.
     #[must_use]
     pub fn new(me: NodeId) -> Self {
         Self {
@@ -426,11 +411,11 @@ impl Machine {
         }
     }
 
-    /// The tables of a snapshot. What they say comes out as outputs, as if it were new; so does what has changed since
-    /// `before` for the clients of this node, and what is gone.
+    /// Restores the tables from a snapshot. The outputs then describe the whole state as if it were new. With `before`, the
+    /// machine that the snapshot replaces, they also report what has been removed since.
     ///
     /// # Errors
-    /// When the bytes are none that this version knows.
+    /// The snapshot is malformed, or has an unknown version.
     pub fn restore(
         me: NodeId,
         snapshot: &[u8],
@@ -472,14 +457,14 @@ impl Machine {
         Ok(machine)
     }
 
-    /// All tables as bytes, for [`Self::restore`].
+    /// Encodes all tables for [`Self::restore`].
     #[must_use]
     pub fn snapshot(&self) -> Vec<u8> {
         let header = match self.state.protocol_level {
             ProtocolLevel::INITIAL => vec![INITIAL_SNAPSHOT_VERSION],
             ProtocolLevel(level) => vec![SNAPSHOT_VERSION, level],
         };
-        // fails for sequences of unknown length only
+        // postcard fails only for sequences of unknown length, and this value has none
         let bytes = if self.state.protocol_level >= ProtocolLevel::RECORDS {
             let State {
                 records,
@@ -502,36 +487,36 @@ impl Machine {
         self.state.protocol_level
     }
 
-    /// The last entry that was applied; 0: none.
+    /// The index of the last applied entry; 0 before the first.
     #[must_use]
     pub const fn applied(&self) -> u64 {
         self.state.applied
     }
 
-    /// The cluster's name, once it is founded.
+    /// The cluster's id, once the cluster is founded.
     #[must_use]
     pub const fn cluster(&self) -> Option<NonZeroU64> {
         self.state.cluster
     }
 
-    /// The cluster's timeouts, once it is founded.
+    /// The cluster's timeouts, once the cluster is founded.
     #[must_use]
     pub const fn timeouts(&self) -> Option<Timeouts> {
         self.state.timeouts
     }
 
-    /// All members, by id.
+    /// All members, ordered by id.
     pub fn nodes(&self) -> impl Iterator<Item = NodeRow> {
         self.state.nodes.iter().map(|(id, node)| node.row(*id))
     }
 
-    /// One of them.
+    /// The member with this id.
     #[must_use]
     pub fn node(&self, id: NodeId) -> Option<NodeRow> {
         self.state.nodes.get(&id).map(|node| node.row(id))
     }
 
-    /// Sessions that only this node's store has.
+    /// Counts the persistent sessions that `node` holds. Scans all clients.
     #[must_use]
     pub fn sessions_held_by(&self, node: NodeId) -> usize {
         let is_held = |row: &ClientRow| row.holder() == Some(node);
@@ -542,14 +527,14 @@ impl Machine {
             .count()
     }
 
-    /// Whom a client id belongs to.
+    /// The owner of a client id, if it has one.
     #[must_use]
     pub fn client(&self, client_id: &str) -> Option<&ClientRow> {
         self.state.clients.get(client_id)
     }
 
-    /// Sessions of a node's store that a claim elsewhere has ended, with that claim, and that it has not said to be gone;
-    /// without those clients whose session it holds again since.
+    /// The sessions that `node` has yet to delete from its store, each with the index of the entry that ended it there, and
+    /// why. Leaves out clients for which `node` holds a newer session.
     #[must_use]
     pub fn ended_of(&self, node: NodeId) -> Vec<(CompactString, u64, handover::Fate)> {
         let Some(row) = self.state.nodes.get(&node) else {
@@ -565,7 +550,7 @@ impl Machine {
         ended.collect()
     }
 
-    /// Clients that are connected; looks at all of them.
+    /// Counts the connected clients of all nodes. Scans all clients.
     #[must_use]
     pub fn clients_connected(&self) -> usize {
         let rows = self.state.clients.iter();
@@ -578,19 +563,19 @@ impl Machine {
         self.state.bans.contains(client_id)
     }
 
-    /// Of the clients.
+    /// The size and digest of the client table.
     #[must_use]
     pub fn client_numbers(&self) -> TableNumbers {
         numbers(&self.state.clients)
     }
 
-    /// Of all nodes' routes.
+    /// The size and digest of all nodes' routes.
     #[must_use]
     pub fn route_numbers(&self) -> TableNumbers {
         sum(self.state.nodes.values().map(|node| numbers(&node.routes)))
     }
 
-    /// Of all nodes' wills.
+    /// The size and digest of all wills, due or not.
     #[must_use]
     pub fn will_numbers(&self) -> TableNumbers {
         let due = TableNumbers {
@@ -600,12 +585,12 @@ impl Machine {
         sum([numbers(&self.state.wills), due].into_iter())
     }
 
-    /// What this node has to do next because of entries, in order.
+    /// Takes the outputs that applied entries have produced for this node, in order.
     pub fn poll_output(&mut self) -> Vec<Output> {
         std::mem::take(&mut self.outputs)
     }
 
-    /// Applies the entry of an index, which is above [`Self::applied`].
+    /// Applies the entry at `index`, which must be above [`Self::applied`].
     pub fn apply(&mut self, index: u64, entry: Entry) -> Answer {
         debug_assert!(index > self.state.applied, "each entry once, in order");
         self.state.applied = index;
@@ -694,7 +679,7 @@ impl Machine {
                 } else {
                     self.state.bans.remove(&client_id);
                 }
-                // also if it was so before: somebody waits for it
+                // even if nothing changed, because the shard that asked for the ban waits for this output
                 self.outputs.push(Output::Ban {
                     client_id,
                     is_banned,
@@ -733,7 +718,7 @@ impl Machine {
         Ok(())
     }
 
-    /// The row of a member whose present start is `boot`, and is not over.
+    /// The row of `node`, if the given incarnation is its current one and has not ended.
     fn current(&mut self, node: NodeId, boot: Boot) -> Result<&mut Node, Refusal> {
         let row = self.state.nodes.get_mut(&node).ok_or(Refusal::NoMember)?;
         if row.boot != Some(boot) || row.is_dead {
@@ -756,7 +741,7 @@ impl Machine {
                 let row = self.current(node, boot)?;
                 match row.part {
                     Some(next) if next == part => row.part = Some(part + 1),
-                    // a repeat
+                    // the series is complete, so this part is a repeat
                     None => return Ok(()),
                     Some(next) if part < next => return Ok(()),
                     Some(next) => return Err(Refusal::Gap { next: next.into() }),
@@ -787,7 +772,8 @@ impl Machine {
         }
     }
 
-    /// A node has started anew: whether that was not known. What it said in its former start is over as if it were dead.
+    /// Begins a new incarnation of `node`, and ends the previous one as a death would. Returns false if the incarnation has
+    /// already begun.
     fn begin_series(&mut self, node: NodeId, boot: Boot) -> Result<bool, Refusal> {
         let row = self.state.nodes.get(&node).ok_or(Refusal::NoMember)?;
         if row.boot == Some(boot) && !row.is_dead {
@@ -799,7 +785,7 @@ impl Machine {
         if row.boot.is_some() && !row.is_dead {
             self.bury(node);
         }
-        // its heir is too late
+        // the node is back, so its adopter must not finish the hand-overs that it has begun
         self.void_all(node);
         if let Some(row) = self.state.nodes.get_mut(&node) {
             row.boot = Some(boot);
@@ -815,7 +801,7 @@ impl Machine {
         Ok(true)
     }
 
-    /// A node's store has a session.
+    /// Records a session that a starting node has found in its store, unless that session has ended or moved meanwhile.
     fn state_session(
         &mut self,
         index: u64,
@@ -833,22 +819,22 @@ impl Machine {
         if let Some(row) = self.state.nodes.get_mut(&node)
             && let Some((epoch, _)) = row.ended.get(&client_id).copied()
         {
-            // the node has claimed it again since
+            // the session has not ended if the node has claimed the client id again since
             ended = back_at.is_none_or(|back_at| back_at < epoch);
             if !ended {
                 row.ended.remove(&client_id);
             }
         }
         let (epoch, at_ms) = match self.state.clients.get(&client_id) {
-            // the node did not know yet when it said this
+            // the node announced the session before it learned of the session's end
             _ if ended => return,
-            // and may not have had it on its disk when it said that this one was gone
+            // another owner has the client id now; the node may have confirmed the deletion before that was on its disk
             Some(row) if row.holder() != Some(node) => {
                 let epoch = row.epoch;
                 return self.end_held(node, client_id, epoch, Fate::Ended);
             }
             Some(row) => (row.epoch, row.at_ms),
-            // who did not know of it does not end it
+            // `u64::MAX`: a connection that was admitted without knowing of this session never counts as the later one
             None => (index, u64::MAX),
         };
         let row = ClientRow {
@@ -865,7 +851,7 @@ impl Machine {
         self.state.clients.insert(client_id, row);
     }
 
-    /// What the series did not name is not there any more.
+    /// Completes a series: removes the node's sessions and routes from earlier incarnations that the series did not repeat.
     fn end_series(&mut self, node: NodeId, boot: Boot) {
         let is_old = |row: &ClientRow| row.holder() == Some(node) && row.boot < boot;
         let Some(row) = self.state.nodes.get_mut(&node) else {
@@ -873,7 +859,7 @@ impl Machine {
         };
         for client_id in self.state.clients.names(is_old) {
             self.state.clients.remove(&client_id);
-            // nor is an earlier session of that client, of whose end the node was not told again
+            // the node's store has no session of this client, so no earlier session is left to delete either
             row.ended.remove(&client_id);
         }
         row.part = None;
@@ -885,7 +871,7 @@ impl Machine {
             }
         }
         self.outputs.push(Output::Members);
-        // there may have been nobody else to send them
+        // due wills may have had no live node to publish them until now
         self.assign_wills();
     }
 
@@ -969,8 +955,8 @@ impl Machine {
                 return;
             }
             let is_elsewhere = row.owners().any(|owner| owner != node);
-            // what is said of it may have waited for long, on a node that was cut off. Who did not know of a session that is kept
-            // does not end it
+            // This delta may be old, if its node was cut off. A connection that was admitted without knowing of a persistent
+            // session must not end that session.
             let is_earlier = row.holder().is_some() || row.at_ms >= new.at_ms;
             let is_other_users =
                 self.has_login_keys() && row.user.is_some() && row.user != new.user;
@@ -985,8 +971,9 @@ impl Machine {
         self.give(client_id, new, true);
     }
 
-    /// A client id has a new owner: those before it hear of it. Without a Clean Start its session goes on
-    /// where it is, or is stranded there.
+    /// Gives a client id to a new owner, and has the previous owner close its connection. A previous session on another node
+    /// is ended with Clean Start. Without Clean Start it is stranded: its holder is down, and forwards the queue on its
+    /// return.
     fn give(&mut self, client_id: CompactString, row: ClientRow, clean_start: bool) {
         self.void(&client_id);
         if clean_start {
@@ -1012,7 +999,7 @@ impl Machine {
         self.settle_due(&client_id, goes_on);
     }
 
-    /// A node's connection of a client is over; it may not know for long.
+    /// Records that `node` must close a client's connection. The record stays until the node confirms, which may take long.
     fn take(&mut self, node: NodeId, client_id: CompactString, boot: Boot, connection: u64) {
         if let Some(row) = self.state.nodes.get_mut(&node)
             && row.boot == Some(boot)
@@ -1029,7 +1016,8 @@ impl Machine {
         }
     }
 
-    /// A session that a node holds is over; it may not know for long.
+    /// Records that `holder` must delete a session from its store. The record stays until the node confirms, which may take
+    /// long.
     fn end_held(&mut self, holder: NodeId, client_id: CompactString, epoch: u64, fate: Fate) {
         let Some(row) = self.state.nodes.get_mut(&holder) else {
             return;
@@ -1045,7 +1033,7 @@ impl Machine {
         }
     }
 
-    /// A node's store does not have a session any more.
+    /// Applies [`Delta::Ended`]: `node` has deleted a session from its store.
     fn ended(&mut self, node: NodeId, client_id: &str, epoch: u64) {
         if let Some(row) = self.state.nodes.get_mut(&node)
             && row.ended.get(client_id).is_some_and(|(by, _)| *by == epoch)
@@ -1059,8 +1047,9 @@ impl Machine {
         }
     }
 
-    /// A client is back whose wills may be due. One that waits for its delay is void if its session goes on
-    /// `[MQTT5-3.1.3-9]`; otherwise that session has ended, and it is due at once. One that does not wait is owed all the same.
+    /// Updates the delayed wills that are due for a client that has connected again. If the session resumes, they are
+    /// cancelled `[MQTT5-3.1.3-9]`. Otherwise the old session has ended, and they are due at once. A will without a delay
+    /// stays due.
     fn settle_due(&mut self, client_id: &str, goes_on: bool) {
         let Some(mut wills) = self.state.due.remove(client_id) else {
             return;
@@ -1125,7 +1114,8 @@ impl Machine {
         self.state.wills.insert(key, row);
     }
 
-    /// Whoever says so: a node that was taken for dead has sent it all the same, and whose it is now need not.
+    /// Removes a due will that was published, whichever node reports that. A node that was wrongly declared dead may have
+    /// published the will, and the node assigned after it then need not.
     fn will_sent(&mut self, id: WillId, client_id: &str) {
         let Some(mut wills) = self.state.due.remove(client_id) else {
             return;
@@ -1167,7 +1157,7 @@ impl Machine {
         Ok(verdict)
     }
 
-    /// A claim is void from now on, or was judged before; its verdict.
+    /// Withdraws a claim. Returns [`Verdict::Void`], or the claim's verdict if the claim was applied first.
     fn unclaimed(&mut self, node: NodeId, boot: Boot, number: u64) -> Result<Verdict, Refusal> {
         let row = self.current(node, boot)?;
         if number < row.answered {
@@ -1213,7 +1203,8 @@ impl Machine {
         Verdict::Granted { epoch: index }
     }
 
-    /// A start of a node is over: what goes with its connections goes, and its wills are due.
+    /// Ends a node's incarnation: aborts its hand-overs, removes its connections and the routes of its clean sessions, and
+    /// makes its wills due.
     fn bury(&mut self, node: NodeId) {
         self.void_all(node);
         let Some(row) = self.state.nodes.get_mut(&node) else {
@@ -1268,7 +1259,7 @@ impl Machine {
         self.put_due(client_id, wills);
     }
 
-    /// Every will that is due has a live sender, as far as there is one.
+    /// Assigns a live node, if there is one, to each due will whose publisher is missing or not live.
     fn assign_wills(&mut self) {
         let nodes = self.state.nodes.iter();
         let live: Vec<NodeId> = nodes
@@ -1306,7 +1297,7 @@ impl Machine {
         for client_id in self.held_by(node) {
             self.state.clients.remove(&client_id);
         }
-        // with their sessions the delays end
+        // the node's sessions have ended, and the end of a session ends its will's delay
         let waits = |will: &WillRow| will.id.node == node && will.delay_secs > 0;
         for client_id in self.state.due.names(|wills| wills.iter().any(waits)) {
             let mut wills = self.state.due.remove(&client_id).unwrap_or_default();
@@ -1333,27 +1324,27 @@ impl Machine {
         }
     }
 
-    /// What is due of a client now; without anything it has no row.
+    /// Puts back a client's due wills after they were taken out of the table. An empty list gets no row.
     fn put_due(&mut self, client_id: CompactString, wills: Vec<WillRow>) {
         if !wills.is_empty() {
             self.state.due.insert(client_id, wills);
         }
     }
 
-    /// A will that is due is so without a delay.
+    /// Removes the delay of a due will.
     fn bring_forward(&mut self, will: &mut WillRow) {
         will.delay_secs = 0;
         self.outputs.extend(self.due(will));
     }
 
-    /// A will that is due is not its sender's any more.
+    /// Cancels the publishing of a due will, if this node was assigned to it.
     fn take_back(&mut self, will: &WillRow) {
         if will.sender == Some(self.me) {
             self.outputs.push(Output::WillVoid { id: will.id });
         }
     }
 
-    /// Wills that are due and this node's to send.
+    /// The due wills that this node is assigned to publish.
     fn own_due(&self) -> impl Iterator<Item = &WillRow> {
         let is_own = |will: &WillRow| will.sender == Some(self.me);
         let clients = self.state.due.names(|wills| wills.iter().any(is_own));
@@ -1361,7 +1352,7 @@ impl Machine {
         wills.flatten().filter(move |will| is_own(will))
     }
 
-    /// A will is this node's to send, in its present start; `None`: it is not.
+    /// The output that has this node publish `will`; `None` if this node is not assigned to it.
     fn due(&self, will: &WillRow) -> Option<Output> {
         if will.sender != Some(self.me) {
             return None;
@@ -1378,7 +1369,8 @@ impl Machine {
         })
     }
 
-    /// What has become of this node's own since `before`, and what others do not want any more.
+    /// Emits outputs for what a snapshot has skipped since `before`: lifted bans, removed routes and members, bypasses of
+    /// this node, and wills that this node no longer has to publish.
     fn say_changes(&mut self, before: &Self) {
         let lifted = before.state.bans.difference(&self.state.bans);
         self.outputs.extend(lifted.map(|client_id| Output::Ban {
@@ -1405,7 +1397,8 @@ impl Machine {
         self.outputs.extend(void.map(|id| Output::WillVoid { id }));
     }
 
-    /// Everything that others than this node have said, as if it were new.
+    /// Emits outputs for the whole state as if it were new: the other nodes' routes, bans, and everything that this node has
+    /// yet to act on.
     fn say_all(&mut self) {
         let me = self.me;
         for (node, row) in &self.state.nodes {
@@ -1457,7 +1450,7 @@ impl Machine {
 }
 
 impl ClientRow {
-    /// Of a claim that was granted at that index.
+    /// The row for a claim that was granted at the log index `epoch`.
     pub(crate) fn new(claim: &Claim, kind: Kind, epoch: u64) -> Self {
         Self {
             user: claim.user.clone(),
@@ -1469,7 +1462,7 @@ impl ClientRow {
         }
     }
 
-    /// Whose store has its session.
+    /// The node whose store has the session; `None` for a clean session.
     #[must_use]
     pub const fn holder(&self) -> Option<NodeId> {
         match self.kind {
@@ -1478,19 +1471,20 @@ impl ClientRow {
         }
     }
 
-    /// Nodes that have its connection or its session.
+    /// The nodes that have the client's connection or its session.
     fn owners(&self) -> impl Iterator<Item = NodeId> {
         let connected = self.connected.map(|(node, _)| node);
         connected.into_iter().chain(self.holder())
     }
 }
 
-/// A client may have one on each node.
+/// The key includes the node, because a client can have a will on each node.
 fn will_key(node: NodeId, client_id: &str) -> CompactString {
     compact_str::format_compact!("{:016x}{client_id}", node.0)
 }
 
-/// The same node everywhere, and another one for another client (highest random weight, Thaler and Ravishankar 1998).
+/// Picks a node for a key by rendezvous hashing (Thaler and Ravishankar 1998). Every member picks the same node, and
+/// different keys spread over all nodes.
 fn rendezvous(nodes: &[NodeId], client_id: &str) -> Option<NodeId> {
     let weight = |node: &NodeId| {
         let mut key = node.0.get().to_le_bytes().to_vec();

@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Sessions that change their holder: by a hand-over, or because it is down.
+//! Sessions that change their holder, by a hand-over or because the holder is down.
 //!
-//! A session is in one hand-over at most. However that ends, the node that does not hold the session then has a row in `ended`
-//! until it says that its store has no copy any more, and is handed nothing of that client meanwhile.
+//! A session is in at most one hand-over. When a hand-over completes or is aborted, the node that does not hold the session
+//! gets a row in its `ended` table. That row stays until the node confirms that it has deleted its copy, and until then no
+//! hand-over of that session to the node can begin.
 
 use compact_str::CompactString;
 use corqtt_port::handover;
@@ -11,19 +12,19 @@ use serde::{Deserialize, Serialize};
 use super::{ClientRow, Kind, Machine, Output, Refusal, rendezvous};
 use crate::entry::{Boot, NodeId, Stage, Want};
 
-/// A hand-over that runs.
+/// A running hand-over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Move {
     pub(crate) from: NodeId,
     pub(crate) to: NodeId,
-    /// The index of its first entry.
+    /// The index of the `Freeze` entry that began the hand-over.
     pub(crate) began: u64,
-    /// Of `to`.
+    /// The incarnation of the new holder.
     boot: Boot,
     shared_upto: u64,
 }
 
-/// [`handover::Fate`], as it lies in a snapshot.
+/// The serialized form of [`handover::Fate`], for snapshots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub(super) enum Fate {
     Ended,
@@ -42,47 +43,48 @@ impl From<Fate> for handover::Fate {
 }
 
 impl Machine {
-    /// The hand-over of a client's session.
+    /// The running hand-over of a client's session, if there is one.
     pub(crate) fn move_of(&self, client_id: &str) -> Option<Move> {
         self.state.moves.get(client_id).copied()
     }
 
-    /// All hand-overs.
+    /// All running hand-overs, by client id.
     pub(crate) fn moves(&self) -> impl Iterator<Item = (&CompactString, &Move)> {
         self.state.moves.iter()
     }
 
-    /// A hand-over to that node has to wait: one runs, or the node has still to drop what an earlier one left there.
+    /// Whether a hand-over of the session to `to` has to wait: another one is running, or `to` has yet to delete an earlier
+    /// copy.
     pub(crate) fn is_moving(&self, client_id: &str, to: NodeId) -> bool {
         let row = self.state.nodes.get(&to);
         self.state.moves.contains_key(client_id)
             || row.is_some_and(|row| row.ended.get(client_id).is_some())
     }
 
-    /// Nothing was heard of a node for `holder-timeout`.
+    /// Whether the leader has recorded that `node` was silent for `holder-timeout`.
     pub(crate) fn is_down(&self, node: NodeId) -> bool {
         self.state.nodes.get(&node).is_some_and(|row| row.is_down)
     }
 
-    /// The entry that ended a node's last start; `None`: that goes on.
+    /// The index of the entry that ended the node's last incarnation; `None` unless the node is dead.
     pub(crate) fn died_at(&self, node: NodeId) -> Option<u64> {
         let row = self.state.nodes.get(&node)?;
         row.is_dead.then_some(row.died_at)
     }
 
-    /// The last entry that ended a start of any member, or made a bypassed member's will due; 0: none has.
+    /// The index of the last entry that ended any member's incarnation or made a bypassed member's will due; 0 if none has.
     pub(crate) fn last_death(&self) -> u64 {
         let deaths = self.state.nodes.values().map(|row| row.died_at);
         deaths.fold(self.state.bypasses.last_reissue(), u64::max)
     }
 
-    /// Some will of a start that is over is to be sent at once; may look at all that are due.
+    /// Whether any due will has no delay and so is about to be published. May scan all due wills.
     pub(crate) fn owes_wills(&self) -> bool {
         let mut due = self.state.due.iter().flat_map(|(_, wills)| wills);
         due.any(|will| will.delay_secs == 0 && !corqtt_wire::is_deferred(&will.message))
     }
 
-    /// Nothing can come any more that a dead node had matched.
+    /// Whether a dead node's adoption is finalised, so that no message that it matched can still arrive.
     pub(crate) fn is_wound_up(&self, node: NodeId) -> bool {
         self.state
             .nodes
@@ -90,7 +92,7 @@ impl Machine {
             .is_some_and(|row| row.is_wound_up)
     }
 
-    /// Who adopts the sessions of a node once that is dead, where stores are shared.
+    /// The live node that adopts the sessions of `node` if `node` dies. This applies only to the Redis store.
     pub(crate) fn heir_of(&self, node: NodeId) -> Option<NodeId> {
         let live = self.nodes().filter(|row| row.is_live && row.node != node);
         let live: Vec<NodeId> = live.map(|row| row.node).collect();
@@ -190,7 +192,7 @@ impl Machine {
             return Err(Refusal::OtherBoot { current: row.boot });
         }
         row.is_down = is_down;
-        // those of a dead one are its heir's
+        // the hand-overs from a dead node are run by its adopter, and go on
         if is_down && !row.is_dead {
             self.void_all(node);
         }
@@ -213,7 +215,7 @@ impl Machine {
         Ok(())
     }
 
-    /// The hand-over of a client's session, if there is one, ends without it.
+    /// Aborts the hand-over of a client's session, if one is running. The new holder must then delete its copy.
     pub(super) fn void(&mut self, client_id: &str) {
         if let Some((client_id, void)) = self.state.moves.remove_entry(client_id) {
             self.end_held(
@@ -225,7 +227,7 @@ impl Machine {
         }
     }
 
-    /// So do all that a node takes part in.
+    /// Aborts all hand-overs from or to `node`.
     pub(super) fn void_all(&mut self, node: NodeId) {
         let own = self
             .moves()
@@ -238,7 +240,8 @@ impl Machine {
         }
     }
 
-    /// A session begins anew at `node`, by the claim at `epoch`, because its holder is down.
+    /// Records that the claim at `epoch` began a new session on `node` because `holder` is down. When `holder` returns, it
+    /// forwards the old session's queue.
     pub(super) fn strand(
         &mut self,
         holder: NodeId,
@@ -252,7 +255,8 @@ impl Machine {
         }
     }
 
-    /// After a Clean Start nothing is handed on that was stranded for that client `[MQTT-3.1.2-6] [MQTT5-3.1.2-4]`.
+    /// After a Clean Start, the queues of the client's stranded sessions are deleted instead of forwarded
+    /// `[MQTT-3.1.2-6] [MQTT5-3.1.2-4]`.
     pub(super) fn give_up_stranded(&mut self, client_id: &CompactString) {
         for row in self.state.nodes.values_mut() {
             if let Some(&(epoch, Fate::Stranded)) = row.ended.get(client_id) {

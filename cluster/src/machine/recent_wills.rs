@@ -11,13 +11,13 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::entry::NodeId;
 
-/// Wills in all, and wills of one client. The oldest one gives way.
+/// How many wills are remembered in all, and for one client. The oldest is dropped beyond that.
 const WILLS_MAX: usize = 1 << 16;
 const OF_CLIENT_MAX: usize = 32;
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct RecentWills {
-    /// By hash of the client id, and serial number.
+    /// Keyed by the hash of the client id and a serial number.
     wills: BTreeMap<(u64, u64), RecentWill>,
     /// The hash of the client id for each serial number.
     clients: BTreeMap<u64, u64>,
@@ -32,16 +32,16 @@ pub(super) struct RecentWill {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) enum WillStage {
-    /// Its connection's claim was granted.
+    /// The claim of the will's connection was granted.
     Claimed,
-    /// That node has published it.
+    /// The given node has published the will.
     Published(NodeId),
-    /// A later connection of its client has had its CONNACK.
+    /// A later connection of the will's client has received its CONNACK.
     Superseded,
 }
 
 impl RecentWills {
-    /// Makes a will the newest one. A will that is superseded stays so.
+    /// Records a will as the newest one. A superseded will stays superseded.
     pub(super) fn insert(&mut self, client_id: &str, name: u64, stage: WillStage) {
         let client = xxh3_64(client_id.as_bytes());
         let known = self.remove(client_id, name);
@@ -61,7 +61,7 @@ impl RecentWills {
         }
     }
 
-    /// The will has a row now, which names it from here on.
+    /// Forgets a will that now has a row of its own, unless the will is superseded.
     pub(super) fn handle_announced(&mut self, client_id: &str, name: u64) {
         if !self.is_superseded(client_id, name) {
             self.remove(client_id, name);

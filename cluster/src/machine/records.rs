@@ -11,7 +11,7 @@ use super::{Machine, Refusal};
 /// A replicated value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// The index of the entry that set it.
+    /// The index of the entry that last set the record.
     pub version: u64,
     /// Opaque to the cluster.
     pub value: Vec<u8>,
@@ -20,7 +20,7 @@ pub struct Record {
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Records {
     by_key: BTreeMap<CompactString, Record>,
-    /// The highest version.
+    /// The highest version of any record.
     latest: u64,
 }
 

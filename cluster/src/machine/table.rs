@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A table whose content can be compared between nodes by a number.
+//! A hash table with a running digest, by which nodes can compare their contents.
 
 use std::hash::{Hash, Hasher};
 
@@ -9,7 +9,7 @@ use hashbrown::HashMap;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use xxhash_rust::xxh3::Xxh3Default;
 
-/// Rows by name. The digest is the same wherever the rows are the same.
+/// Rows by key. Tables with equal rows have equal digests, whatever the order of insertion.
 #[derive(Clone, Debug)]
 pub(crate) struct Table<V> {
     rows: HashMap<CompactString, V, RandomState>,
@@ -58,7 +58,7 @@ impl<V: Hash> Table<V> {
         Some(row)
     }
 
-    /// The names of the rows for which `is` holds, in order: what is done with them is the same on every node.
+    /// The keys of the rows that satisfy `is`. They are sorted, so that every node processes them in the same order.
     pub(crate) fn names(&self, mut is: impl FnMut(&V) -> bool) -> Vec<CompactString> {
         let mut names: Vec<_> = self
             .rows

@@ -16,16 +16,16 @@ const fn node(id: u64) -> NodeId {
 const PERSISTENT: Option<Want> = Some(Want::Plain { persistent: true });
 const PLAIN: Option<Want> = Some(Want::Plain { persistent: false });
 
-/// The machines of all nodes, fed with the same log.
+/// The state machines of three nodes, which apply the same log.
 struct Cluster {
     machines: Vec<Machine>,
     index: u64,
-    /// Of the last claim.
+    /// The number of the last claim.
     claims: u64,
 }
 
 impl Cluster {
-    /// Three members that have started.
+    /// Three members that have announced their rows.
     fn new() -> Self {
         let mut cluster = Self {
             machines: [A, B, C].map(Machine::new).into(),
@@ -61,7 +61,7 @@ impl Cluster {
         answers[0].clone()
     }
 
-    /// What each node has to do, since it was asked last.
+    /// Takes each node's outputs since the last call.
     fn outputs(&mut self) -> Vec<(NodeId, Output)> {
         let each = |machine: &mut Machine| {
             let me = machine.me;
@@ -115,7 +115,7 @@ impl Cluster {
         })
     }
 
-    /// A claim, with the number of its connection.
+    /// Applies a claim whose connection number equals its claim number.
     fn claim(
         &mut self,
         node: NodeId,
@@ -146,7 +146,7 @@ impl Cluster {
     }
 }
 
-/// Of connection `number`.
+/// A claim whose claim number and connection number are both `number`.
 fn claim(node: NodeId, client_id: &str, number: u64, clean_start: bool, expiry_secs: u32) -> Claim {
     Claim {
         node,
@@ -180,7 +180,7 @@ fn sent(id: WillId, client_id: &str) -> Delta {
     Delta::WillSent { id, client_id }
 }
 
-/// Who is to send which will, after how long.
+/// The due wills among `outputs`: the publishing node, the will, and its delay (s).
 fn dues(outputs: &[(NodeId, Output)]) -> Vec<(NodeId, WillId, u32)> {
     let due = |(to, output): &(NodeId, Output)| match output {
         Output::WillDue { id, will, .. } => Some((*to, *id, will.delay_secs)),
@@ -282,11 +282,11 @@ fn a_node_that_starts_anew_replaces_what_it_said_before() {
         cluster.series(A, 2, &["stays"], &parts, 0, false),
         Answer::Done
     );
-    // what its connections wanted is gone at once, what its store has waits for the rest of the series
+    // the first part removes the routes of clean sessions; those of stored sessions stay until the series is complete
     let outputs = cluster.outputs();
     assert!(outputs.contains(&(B, told(A, "clean", None))));
     assert!(!outputs.contains(&(B, told(A, "old", None))));
-    // it is the new start that says so
+    // a restart does not tell the node that it has died
     assert!(
         !outputs
             .iter()
@@ -313,7 +313,7 @@ fn a_node_that_starts_anew_replaces_what_it_said_before() {
         Some(Some(A))
     );
     assert_eq!(machine.client("goes"), None);
-    // of the former start
+    // a series of the previous incarnation is refused
     let other = Answer::Refused(Refusal::OtherBoot {
         current: Some(Boot(2)),
     });
@@ -362,7 +362,7 @@ fn a_dead_node_leaves_what_its_store_has() {
     let kept = cluster.machines[1].client("kept").expect("it is kept");
     assert_eq!((kept.connected, kept.holder()), (None, Some(A)));
     assert_eq!(cluster.machines[1].client("clean"), None);
-    // once
+    // a repeated death has no effect
     cluster.dead(A, 1);
     assert_eq!(cluster.outputs(), []);
     let other = Answer::Refused(Refusal::OtherBoot {
@@ -417,7 +417,7 @@ fn a_cluster_has_room_for_so_many_members() {
         assert_eq!(cluster.apply(join(number)), Answer::Done);
     }
     assert_eq!(cluster.apply(join(99)), Answer::Refused(Refusal::Full));
-    // one that is a member says so again
+    // a member may join again, even when the cluster is full
     assert_eq!(cluster.apply(join(100)), Answer::Done);
 }
 
@@ -434,7 +434,7 @@ fn the_later_connection_of_a_client_closes_the_earlier_one() {
         }
     );
     assert_eq!(cluster.outputs(), [(A, taken("c", 5))]);
-    // what A says of the one that is closed is late
+    // A's late report about the closed connection does not affect the new one
     cluster.deltas(A, 1, 2, &[disconnected("c", 5)]);
     assert_eq!(
         cluster.machines[0]
@@ -449,20 +449,20 @@ fn the_later_connection_of_a_client_closes_the_earlier_one() {
 fn of_two_connections_that_did_not_know_each_other_the_later_one_stays() {
     let mut cluster = Cluster::new();
     let before = cluster.index;
-    // whatever is said first
+    // the later connection wins, whichever is announced first
     cluster.deltas(B, 1, 1, &[connected_at("c", 7, before, 20)]);
     cluster.deltas(A, 1, 1, &[connected_at("c", 1, before, 30)]);
     assert_eq!(cluster.outputs(), [(B, taken("c", 7))]);
     cluster.deltas(B, 1, 2, &[connected_at("c", 8, before, 29)]);
     assert_eq!(cluster.outputs(), [(B, taken("c", 8))]);
-    // on its own node a client connects again as it likes
+    // on the same node, a new connection always replaces the old one
     cluster.deltas(A, 1, 2, &[connected("c", 2, before)]);
     assert_eq!(cluster.outputs(), []);
     cluster.deltas(A, 1, 3, &[disconnected("c", 1)]);
     assert_eq!(cluster.rows(), (0, 1, 0));
     cluster.deltas(A, 1, 4, &[disconnected("c", 2)]);
     assert_eq!(cluster.rows(), (0, 0, 0));
-    // but not where it would end a session that is kept
+    // a later connection does not win against a persistent session that it did not know of
     cluster.claim(A, "k", false, 3600);
     cluster.deltas(B, 1, 3, &[connected_at("k", 9, before, 99)]);
     assert_eq!(cluster.outputs(), [(B, taken("k", 9))]);
@@ -489,7 +489,7 @@ fn a_session_that_another_node_holds_is_not_given_away_but_ended_by_a_clean_star
         fate: handover::Fate::Ended,
     };
     assert_eq!(cluster.outputs(), [(A, taken("c", connection)), (A, over)]);
-    // what the former holder says of it is late
+    // the former holder's late report does not affect the new session
     cluster.deltas(A, 1, 1, &[ended("c", epoch - 1)]);
     assert_eq!(
         cluster.machines[2].client("c").and_then(ClientRow::holder),
@@ -507,7 +507,7 @@ fn a_session_that_ended_while_its_holder_was_away_does_not_come_back_with_it() {
     cluster.deltas(B, 1, 1, &[disconnected("c", cluster.claims)]);
     assert_eq!(cluster.rows().1, 0);
     cluster.outputs();
-    // it names what its store has, and hears that it is over
+    // the restarted node announces the session from its store, and is told that the session has ended
     cluster.start(A, 2, &["c"], &[]);
     assert_eq!(cluster.rows().1, 0);
     let client_id: CompactString = "c".into();
@@ -519,7 +519,7 @@ fn a_session_that_ended_while_its_holder_was_away_does_not_come_back_with_it() {
     let bytes = cluster.machines[0].snapshot();
     let mut restored = Machine::restore(A, &bytes, None).expect("a snapshot");
     assert!(restored.poll_output().contains(&over));
-    // until it says that it knows; then the client may have one there again
+    // after the node has confirmed the end, it may hold a session of that client again
     cluster.deltas(A, 2, 1, &[ended("c", epoch)]);
     cluster.start(A, 3, &["c"], &[]);
     assert_eq!(cluster.rows().1, 1);
@@ -555,7 +555,7 @@ fn a_claim_that_comes_twice_has_one_answer() {
         cluster.machines[0].client("c").and_then(ClientRow::holder),
         None
     );
-    // once the node has the answer it is not kept
+    // the tables forget a verdict once the node confirms that it has received it
     let next = Claim {
         answered: 3,
         ..claim(A, "d", 3, false, 3600)
@@ -591,7 +591,7 @@ fn a_client_id_goes_to_the_first_user_and_to_no_other() {
             ..claim(A, "c", number, false, 3600)
         })
     };
-    // as a member of the first release judges it
+    // at the initial protocol level, a row without a login key refuses a client that has one
     assert_eq!(cluster.apply(anns(2)), Answer::Claim(Verdict::OtherUser));
     cluster.apply(Entry::ProtocolLevel(ProtocolLevel::LOGIN_KEYS));
     let answer = cluster.apply(anns(3));
@@ -643,7 +643,7 @@ fn a_will_of_a_dead_node_is_due_at_one_live_node() {
     assert_eq!(of(A), 0);
     assert!(of(B) > 0);
     assert!(of(C) > 0);
-    // B has sent all of its part but one, and then dies too: C sends what is left
+    // B publishes all but one of its assigned wills and then dies too, so C gets the remaining one
     let done: Vec<Delta> = due
         .iter()
         .filter(|(to, ..)| *to == B)
@@ -657,12 +657,12 @@ fn a_will_of_a_dead_node_is_due_at_one_live_node() {
     let again = dues(&outputs);
     assert_eq!(again.len(), 1);
     assert_eq!(again[0].0, C);
-    // should it be alive after all
+    // B's assignment is cancelled, in case B is still alive
     let id = again[0].1;
     assert!(outputs.contains(&(B, Output::WillVoid { id })));
 }
 
-/// A is dead. It holds the session of "c", whose will waits for its delay at who is to send it.
+/// A is dead and holds the session of "c", whose delayed will is due. Also returns the assigned node and the will's id.
 fn with_waiting_will() -> (Cluster, NodeId, WillId) {
     let mut cluster = Cluster::new();
     cluster.claim(A, "c", false, 3600);
@@ -697,7 +697,7 @@ fn a_will_that_is_due_is_due_at_once_when_its_session_ends() {
     let (mut cluster, sender, id) = with_waiting_will();
     cluster.claim(C, "c", true, 0);
     assert_eq!(dues(&cluster.outputs()), [(sender, id, 0)]);
-    // once
+    // a second Clean Start does not schedule the will again
     cluster.claim(C, "c", true, 0);
     assert_eq!(dues(&cluster.outputs()), []);
 }
@@ -729,7 +729,7 @@ fn a_will_without_a_delay_is_owed_although_its_session_goes_on() {
         ..claim(A, "c", 1, false, 3600)
     }));
     assert_eq!(cluster.outputs(), []);
-    // it was dead already, and has not sent it
+    // the assigned node dies before it publishes the will
     cluster.dead(sender, 1);
     let again = dues(&cluster.outputs());
     assert!(matches!(again[..], [(_, known, 0)] if known == id));
@@ -747,7 +747,7 @@ fn a_will_that_is_owed_is_not_replaced_by_the_next_one_of_its_client() {
     let since = cluster.index;
     cluster.deltas(A, 2, 1, &[connected("c", 1, since), will("c", 0)]);
     assert_eq!(cluster.outputs(), []);
-    // it was dead already, and has not sent it
+    // the assigned node dies before it publishes the will
     cluster.dead(sender, 1);
     let again = dues(&cluster.outputs());
     assert!(matches!(again[..], [(_, known, 0)] if known == id));
@@ -787,7 +787,7 @@ fn wills_of_one_client_on_two_nodes_are_two() {
         panic!("{due:?}");
     };
     assert_eq!(id.node, A);
-    // whoever has sent that one has not dealt with the other
+    // publishing the dead node's will leaves the client's newer will in place
     let first = if sender == B { 3 } else { 1 };
     cluster.deltas(sender, 1, first, &[sent(id, "c")]);
     assert_eq!(cluster.rows().2, 1);
@@ -808,7 +808,7 @@ fn a_will_that_its_node_has_dealt_with_is_never_due() {
         client_id: "c".into(),
         will: None,
     };
-    // not another node's to say
+    // only the will's own node can remove it
     cluster.deltas(B, 1, 1, std::slice::from_ref(&none));
     assert_eq!(cluster.rows().2, 1);
     cluster.deltas(A, 1, 3, &[none]);
@@ -825,7 +825,7 @@ fn a_will_of_a_removed_node_is_still_sent() {
         boot: Some(Boot(1)),
     });
     let due = dues(&cluster.outputs());
-    // at once: its session has ended
+    // the will is due without a delay, because its session has ended
     let Some(&(sender, id, 0)) = due.last() else {
         panic!("{due:?}");
     };
@@ -844,7 +844,7 @@ fn a_will_that_was_sent_by_a_node_taken_for_dead_is_not_sent_again() {
     cluster.deltas(A, 1, 1, &[connected("c", 1, 3), will("c", 60)]);
     cluster.dead(A, 1);
     let (first, id, _) = dues(&cluster.outputs())[0];
-    // it has sent it, and not said so yet
+    // the first node has published the will, but dies before it announces that
     cluster.dead(first, 1);
     let (second, ..) = dues(&cluster.outputs())[0];
     cluster.start(first, 2, &[], &[]);
@@ -860,7 +860,7 @@ fn wills_of_nodes_that_were_all_down_are_due_at_one_new_start() {
     let clients: Vec<String> = (0..20).map(|n| format!("c{n}")).collect();
     let deltas: Vec<Delta> = clients.iter().map(|client| will(client, 0)).collect();
     cluster.deltas(A, 1, 1, &deltas);
-    // the tables think the others' former starts alive until they say otherwise
+    // the tables count each node's previous incarnation as live until that node announces its new one
     for node in [A, B, C] {
         cluster.start(node, 2, &[], &[]);
     }
@@ -981,12 +981,12 @@ fn a_snapshot_brings_back_all_tables_and_says_what_they_hold() {
         client_id: "x".into(),
         is_banned: true,
     };
-    // not what it wants itself
+    // the outputs leave out the node's own routes
     assert_eq!(
         restored.poll_output(),
         [told(A, "a", PLAIN), ban, Output::Members]
     );
-    // and they go on alike
+    // the restored machine and the original stay equal after a further entry
     cluster.index += 1;
     let entry = Entry::NodeDead {
         node: A,
@@ -1047,7 +1047,7 @@ fn a_node_that_catches_up_by_a_snapshot_hears_what_became_of_its_own() {
     cluster.claim(C, "held", true, 0);
     let epoch = cluster.index;
     cluster.claim(C, "here", true, 0);
-    // what is both new and over since is not in the rows any more
+    // a takeover that was both made and confirmed before the snapshot leaves no row
     let late = [connected("late", 9, 3), connected("gone", 10, 3)];
     cluster.deltas(A, 1, 3, &late);
     for client_id in ["late", "gone"] {
@@ -1080,7 +1080,7 @@ fn a_node_that_catches_up_by_a_snapshot_hears_what_became_of_its_own() {
     assert!(!outputs.contains(&taken("gone", 10)));
 }
 
-/// Numbers that look random.
+/// A deterministic pseudo-random generator.
 struct Random(u64);
 
 impl Random {
@@ -1208,11 +1208,11 @@ fn a_session_that_goes_on_for_one_connection_is_kept_up_to_its_end() {
     let mut cluster = Cluster::new();
     cluster.claim(A, "c", false, 60);
     cluster.claim(A, "c", false, 0);
-    // its node keeps what it has
+    // the session resumes, so its holder is not told to delete it
     assert_eq!(cluster.outputs(), []);
     let held = cluster.machines[0].client("c").map(ClientRow::holder);
     assert_eq!(held, Some(Some(A)));
-    // one that begins anew is not
+    // a session that begins with Clean Start and no expiry interval is not persistent
     cluster.claim(A, "c", true, 0);
     let held = cluster.machines[0].client("c").map(ClientRow::holder);
     assert_eq!(held, Some(None));
@@ -1229,7 +1229,7 @@ fn what_ended_a_session_once_does_not_end_the_next_one() {
         cluster.machines[0].ended_of(A),
         [("c".into(), epoch, handover::Fate::Ended)]
     );
-    // A has not said yet that it is gone
+    // A claims the client id again before it has confirmed the old session's end
     cluster.claim(A, "c", true, 60);
     assert_eq!(cluster.machines[0].ended_of(A), []);
     assert_eq!(cluster.machines[0].ended_of(B).len(), 1);
@@ -1250,7 +1250,7 @@ fn a_claim_that_nobody_waits_for_is_not_granted_later() {
         Answer::Claim(Verdict::Void)
     );
     assert_eq!(cluster.machines[0].client("c"), None);
-    // one that was judged before stays as it was
+    // withdrawing a claim that was already applied returns the original verdict
     let granted = cluster.apply(Entry::Claim(claim(A, "c", 2, true, 60)));
     assert_eq!(cluster.apply(unclaimed(2)), granted);
 }
@@ -1261,7 +1261,7 @@ fn a_session_that_came_back_is_stated_whatever_ended_it_before() {
     cluster.claim(A, "c", false, 60);
     cluster.claim(B, "c", true, 60);
     cluster.claim(A, "c", true, 60);
-    // A has not said that the first one is gone, and starts anew
+    // A restarts before it has confirmed the first session's end
     cluster.start(A, 2, &["c"], &[]);
     let held = cluster.machines[0].client("c").map(ClientRow::holder);
     assert_eq!(held, Some(Some(A)));

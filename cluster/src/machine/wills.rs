@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What the tables know of the wills of a client that connects again.
+//! Orders a client's earlier wills before its next connection.
 
 use compact_str::CompactString;
 use corqtt_wire::{is_deferred, will_name};
@@ -9,13 +9,14 @@ use super::{Machine, Output, WillRow, will_key};
 use crate::entry::{NodeId, Will, WillId};
 use crate::level::ProtocolLevel;
 
-/// A will that is still a row.
+/// A will that still has a row in the tables.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PendingWill {
     pub(crate) id: WillId,
-    /// The id that its copies carry.
+    /// The id that the will's copies carry.
     pub(crate) name: Option<u64>,
-    /// The node that publishes it. `None`: there is none, or the will is deferred and so void when its client is back.
+    /// The node that publishes the will. `None` if no node is assigned, or if the will is deferred and so cancelled when its
+    /// client returns.
     pub(crate) publisher: Option<NodeId>,
 }
 
@@ -47,7 +48,8 @@ impl Machine {
         closing.map(|(node, _)| *node).collect()
     }
 
-    /// A connection loses to one that was admitted without a claim, and so has not waited for its will.
+    /// Has a losing connection's will dropped. The winning connection was admitted without a claim, and so has not waited
+    /// for that will.
     pub(super) fn will_too_late(
         &mut self,
         (node, connection): (NodeId, u64),

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Proposes bans of client ids, and their end.
+//! Proposes to ban a client id, or to lift a ban.
 //!
-//! A shard always hears an answer: the applied entry, or the state of the tables if the proposal failed.
+//! The requesting shard always gets an answer: the applied entry, or the state of the tables if the proposal failed.
 
 use corqtt_port::claims::FromCluster;
 
@@ -10,7 +10,7 @@ use crate::core::Proposer;
 use crate::entry::ClientEntry;
 
 impl Member {
-    /// Proposes a ban, or its end; all nodes hear of it when it is applied.
+    /// Proposes a ban, or its lifting. Every node informs its shard when it applies the entry.
     pub(super) async fn ban(&self, proposer: &Proposer, client_id: &str, banned: bool) {
         let entry = ClientEntry::Ban {
             client_id: client_id.into(),

@@ -20,7 +20,7 @@ use crate::own::{Way, Wish};
 use crate::raft::{Agreed, BatchError};
 use crate::threads::lock;
 
-/// Between two looks at what a claim waits for.
+/// The polling period while a claim waits for a lease or for its client's earlier claim.
 const WAIT_PERIOD: Duration = Duration::from_millis(50);
 
 impl Member {
@@ -105,7 +105,7 @@ impl Member {
                 self.answer(&asked, granted);
             }
             Way::Nowhere => self.answer(&asked, claims::Verdict::Unknown),
-            // there is nobody to agree with
+            // without a lease the leader is probably unreachable, so refuse at once
             Way::Claim(claim) if !self.lease.is_current() => {
                 lock(&self.clients).answered(proposer.me(), &claim, None);
                 self.answer(&asked, claims::Verdict::Unknown);
@@ -132,7 +132,8 @@ impl Member {
         let proposing = proposer.propose_batched(entry, self.queued_max(), self.claim_max);
         match proposing.await {
             Ok(agreed) => {
-                // the claim stays open meanwhile, so its verdict tells whether the client has moved on
+                // the claim stays open during this wait, so its verdict still shows whether the client has connected
+                // elsewhere
                 if matches!(agreed.answer, Answer::Claim(Verdict::Granted { .. }))
                     && proposer.applied_here(agreed.index).await
                 {
@@ -165,14 +166,14 @@ impl Member {
         self.claim_max * 4 / 5
     }
 
-    /// Fetches a session that another node holds. Its claim is then made again.
+    /// If another node holds the session, moves the session here and has the shard repeat its claim.
     async fn after_hand_over(
         &self,
         asked: &claims::Claim,
         began: Instant,
         verdict: claims::Verdict,
     ) -> claims::Verdict {
-        // three quarters of `connect-timeout`, which leaves time for that claim
+        // three quarters of `connect-timeout`, which leaves time for the repeated claim
         let limit = (self.claim_max * 3 / 2).saturating_sub(began.elapsed());
         if verdict == claims::Verdict::HeldElsewhere
             && let Some(hand_overs) = self.hand_overs.get()
@@ -183,8 +184,8 @@ impl Member {
         verdict
     }
 
-    /// Makes sure that a refused claim is not granted later, when its client is elsewhere. If it was granted already, the shard
-    /// gives the client id back.
+    /// Withdraws a claim that timed out, so that it is not granted later when its client is elsewhere. If the claim was
+    /// already granted, the shard is told and gives the client id back.
     async fn withdraw(&self, proposer: &Proposer, asked: &claims::Claim, claim: &Claim) {
         let entry = ClientEntry::Unclaimed {
             node: claim.node,
@@ -204,7 +205,7 @@ impl Member {
         }
     }
 
-    /// What became of a claim, once this node has applied it. `None`: raft has ended.
+    /// Waits until this node has applied a claim, and returns the verdict for the shard. `None` if Raft has stopped.
     async fn verdict(
         &self,
         proposer: &Proposer,
@@ -215,12 +216,12 @@ impl Member {
         is_applied.then(|| self.claim_agreed(proposer, claim, &agreed.answer))
     }
 
-    /// This node has applied a claim, and what came before it.
+    /// Closes a claim that this node has applied, and translates the answer into a verdict for the shard.
     fn claim_agreed(&self, proposer: &Proposer, claim: &Claim, answer: &Answer) -> claims::Verdict {
         let (row, _) = proposer.client(&claim.client_id);
         let lives = lock(&self.clients).answered(proposer.me(), claim, row.as_ref());
         if !lives && matches!(answer, Answer::Claim(Verdict::Granted { .. })) {
-            // whoever took it over ended a connection that never was
+            // another claim has taken over this connection before it was accepted; confirm that the connection is gone
             proposer.push(vec![Delta::Disconnected {
                 client_id: claim.client_id.clone(),
                 connection: claim.connection,
@@ -233,7 +234,7 @@ impl Member {
             },
             Answer::Claim(Verdict::HeldBy(_)) => claims::Verdict::HeldElsewhere,
             Answer::Claim(Verdict::OtherUser) => claims::Verdict::OtherUser,
-            // the client is elsewhere meanwhile, or this start is over
+            // the client has connected elsewhere meanwhile, or this incarnation has ended
             _ => claims::Verdict::Unknown,
         }
     }

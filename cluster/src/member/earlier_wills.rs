@@ -39,8 +39,9 @@ impl Member {
             && proposer.look(|tables| tables.orders_wills() && (has_will || is_elsewhere(tables)))
     }
 
-    /// Waits for the wills of a client whose claim was granted at `index`. A silent node is given the rest of its lease:
-    /// a will that it retains after that is stamped below whatever the new connection retains.
+    /// Waits for the earlier wills of a client whose claim was granted at `index`. A silent node is waited for until its
+    /// lease has run out. A will that it retains after that gets an older timestamp than anything the new connection
+    /// retains.
     pub(super) async fn await_earlier_wills(
         &self,
         proposer: &Proposer,
@@ -80,8 +81,8 @@ impl Member {
         join_all(limits.into_iter().map(arrived)).await;
     }
 
-    /// The entry of a claim. It names the connection's will, so that the client's next node knows the will even if this node
-    /// never gets to announce it.
+    /// Builds the log entry for a claim. The entry carries the id of the connection's will, so that the client's next node
+    /// knows the will even if this node never announces it.
     pub(super) fn claim_entry(
         &self,
         proposer: &Proposer,
@@ -118,7 +119,8 @@ impl Member {
         }
     }
 
-    /// The client has its CONNACK. Until now the rows of those wills had to stay, for a client that never gets one.
+    /// Announces that a client's earlier wills are superseded, now that the client has its CONNACK. Their rows stayed until
+    /// now in case the client never got one.
     pub(super) fn announce_superseded(proposer: &Proposer, client_id: &str, mut names: Vec<u64>) {
         proposer.look(|tables| names.retain(|name| !tables.is_superseded(client_id, *name)));
         if !names.is_empty() {
@@ -127,7 +129,7 @@ impl Member {
         }
     }
 
-    /// A shard has published a will at `index`, and has committed the results.
+    /// Announces that a shard has published a will at `index` and has committed the results.
     pub(super) fn announce_published(
         &self,
         proposer: &Proposer,

@@ -21,7 +21,7 @@ impl Member {
     pub(super) fn handle_event(self: &Arc<Self>, event: CoreEvent) {
         match event {
             CoreEvent::Begun { boot, ended } => {
-                // its death may have been in a snapshot, which has only what is alive
+                // the previous incarnation's death may have been skipped by a snapshot, which yields no `Died` output for it
                 let before = lock(&self.clients).boot();
                 if let Some(before) = before.filter(|before| *before != boot) {
                     self.is_dead(before);
@@ -33,19 +33,19 @@ impl Member {
                     self.end_session(&client_id, epoch, fate);
                 }
                 if let Some(hand_overs) = self.hand_overs.get() {
-                    // nobody needs to know what is left
+                    // the request is sent at once, and the shards' replies are not needed
                     drop(hand_overs.tidy());
                 }
             }
             CoreEvent::Applied(applied) => {
                 let index = self.exchange.apply(applied.index, &applied.outputs);
-                // behind it, so that wills go to whoever wants them since
+                // after the routes, so that wills reach the subscribers that these entries add
                 for output in &applied.outputs {
                     self.handle_output(output);
                 }
                 self.has_applied(index);
             }
-            // after a stop, the first one of a new start may be over already
+            // after a pause of the process, the first lease of a new incarnation may have expired already
             CoreEvent::Lease(until_ns) if until_ns > boottime_ns() && !self.is_catching_up() => {
                 self.hand_on_stranded();
                 self.lease.extend(until_ns);
@@ -92,7 +92,7 @@ impl Member {
                     });
                 }
             }
-            // what the log says of former starts is looked up when this one begins
+            // without a running incarnation this is ignored: the next `Begun` event lists the ended sessions
             Output::Ended {
                 client_id,
                 epoch,
@@ -167,7 +167,7 @@ impl Member {
         });
     }
 
-    /// This node has caught up: the shards hear what waited for that, before they or its peers go on.
+    /// Tells the shards of the stranded sessions that waited for a lease, and then lets the peers' messages in again.
     fn hand_on_stranded(&self) {
         let fate = Fate::Stranded;
         for (client_id, epoch) in std::mem::take(&mut *lock(&self.stranded)) {
@@ -180,16 +180,16 @@ impl Member {
         self.exchange.intake().set_informed(true);
     }
 
-    /// The cluster took a start of this node for dead.
+    /// Handles the death of an incarnation of this node. If it is the current one, the shards close their connections.
     fn is_dead(&self, boot: Boot) {
         let mut clients = lock(&self.clients);
         if clients.boot() == Some(boot) {
             if !self.is_stopping.load(Ordering::Relaxed) {
                 log::error!("the cluster declared this node dead; its clients must reconnect");
             }
-            // nobody waits any more until this node has applied something
+            // other nodes no longer wait for a dead node to apply their routes, so its lease is worthless
             self.lease.revoke();
-            // its next start looks up what became of its sessions
+            // hold back the peers' messages until the next incarnation has looked up which sessions have ended
             self.exchange.intake().set_informed(false);
             lock(&self.stranded).clear();
             let number = clients.end();

@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! This node's part in the cluster on behalf of its shards: their claims, wills and bans.
+//! Acts in the cluster on behalf of this node's shards: claims, wills and bans.
 //!
 //! ```text
 //!  shards ─ ToCluster ───► requests ─► claims, wills, bans ─► Proposer
 //!  shards ◄─ FromCluster ─ events ◄─────────────────────────── CoreEvent
 //! ```
 //!
-//! All of it runs on the cluster thread, and nothing waits for a shard.
+//! Everything here runs on the cluster thread, and nothing waits for a shard.
 
 mod bans;
 mod claims;
@@ -37,14 +37,14 @@ use crate::handover::{HandOvers, Holder};
 use crate::own::{OwnClients, OwnWills};
 use crate::threads::lock;
 
-/// Between two tries of a claim, and two looks at the lease.
+/// The pause before a proposal is retried or the lease is checked again.
 const RETRY: Duration = Duration::from_millis(100);
 
-/// The shards' mailboxes, for what the cluster tells them beside streams. No method may wait.
+/// Sends the shards the cluster's messages that are not part of a stream. No method may block.
 pub trait Mailboxes: Shards {
-    /// Tells one shard something about its clients.
+    /// Sends one shard a message about its clients.
     fn tell(&self, shard: ShardId, told: FromCluster);
-    /// Tells one shard whether to send clients away, and where to.
+    /// Tells one shard whether to redirect its clients, and to which servers.
     fn direct(&self, shard: ShardId, directions: Directions);
 }
 
@@ -52,7 +52,7 @@ pub trait Mailboxes: Shards {
 pub struct MemberSettings {
     /// How many shards the node has.
     pub shards: u8,
-    /// How many lanes to other nodes each shard has.
+    /// How many streams to other nodes each shard has.
     pub nodes: u8,
     /// A random number that tells this process's streams from those of earlier ones.
     pub process: u64,
@@ -68,17 +68,17 @@ pub struct MemberSettings {
     pub holder_timeout: Duration,
     /// Clients with clean sessions may connect although the node starts without a majority.
     pub minority_start: bool,
-    /// How long the shards may trust the tables.
+    /// Says until when the shards may trust the tables.
     pub lease: Arc<Lease>,
     /// The retained-message and link state that the shards share.
     pub copies: Arc<Copies>,
     /// The clock by which sessions and messages expire.
     pub calendar: Calendar,
-    /// The other nodes' stores, if this node can open them.
+    /// Opens the orphaned stores of dead nodes; `None` if the store engine is not shared between nodes.
     pub estates: Option<Arc<dyn Estates>>,
-    /// Hears once when clients may connect. It is dropped if they never may.
+    /// Receives one message when clients may connect. The sender is dropped if they never may.
     pub ready: mpsc::Sender<()>,
-    /// Stops the broker. It is called when the node is out of its cluster, and must not wait.
+    /// Stops the broker when this node is excluded from its cluster. Must not block.
     pub stop_broker: fn(),
 }
 
@@ -88,7 +88,7 @@ impl fmt::Debug for MemberSettings {
     }
 }
 
-/// What runs on the cluster's thread for the shards.
+/// Serves the shards' requests on the cluster thread, and passes the cluster's events to the shards.
 pub struct Member {
     exchange: Arc<Exchange>,
     clients: Arc<Mutex<OwnClients>>,
@@ -99,11 +99,11 @@ pub struct Member {
     lease: Arc<Lease>,
     mailboxes: Arc<dyn Mailboxes>,
     shards: u8,
-    /// Which shard a client id belongs to.
+    /// Maps a client id to the shard that owns it.
     owner: Arc<dyn Fn(&str) -> usize + Send + Sync>,
-    /// How long a claim may take.
+    /// How long a claim that was sent to the leader may wait for its verdict.
     claim_max: Duration,
-    /// Not there while the thread begins.
+    /// Unset until the cluster thread has started.
     proposer: OnceLock<Proposer>,
     hand_overs: OnceLock<Arc<HandOvers>>,
     estates: Option<Arc<dyn Estates>>,
@@ -111,19 +111,19 @@ pub struct Member {
     holder_timeout: Duration,
     minority_start: bool,
     stop_broker: fn(),
-    /// Sessions that began anew elsewhere, and by which claim. They wait for the lease: their messages go by today's routes.
+    /// Sessions whose clients began new sessions elsewhere, each with the index of that claim. The shards are told only once
+    /// this node has a lease, because the queued messages must be forwarded by current routes.
     stranded: Mutex<Vec<(Box<str>, u64)>>,
-    /// Who waits until clients may come; gone when they may.
     waiting: Mutex<Waiting>,
-    /// It is none of the cluster any more, or never will be.
+    /// Why this node is no longer a member, or can never become one.
     exclusion: OnceLock<String>,
-    /// It tells the others itself that this start is over.
+    /// This node is announcing the end of its own incarnation, so being declared dead is no error.
     is_stopping: AtomicBool,
 }
 
 #[derive(Default)]
 struct Waiting {
-    /// It looks whether it has what the others retain.
+    /// The task that waits for the peers' retained messages has been spawned.
     is_comparing: bool,
     tell: Option<mpsc::Sender<()>>,
 }
@@ -135,7 +135,7 @@ impl fmt::Debug for Member {
 }
 
 impl Member {
-    /// For a node whose cluster thread has not started yet. `restored` is what the shards have reported from the store.
+    /// Creates the member before the cluster thread starts. `restored` is what the shards have reported from the store.
     pub fn new(
         settings: MemberSettings,
         mailboxes: impl Mailboxes + Clone,
@@ -172,7 +172,7 @@ impl Member {
             mailboxes: Arc::new(mailboxes),
             shards: settings.shards,
             owner: settings.owner,
-            // before the shard gives up on the client
+            // half, so that the verdict arrives before the shard gives up on the client
             claim_max: settings.connect_timeout / 2,
             proposer: OnceLock::new(),
             hand_overs: OnceLock::new(),
@@ -188,7 +188,7 @@ impl Member {
         })
     }
 
-    /// What the cluster is told of this node at the beginning of each of its starts.
+    /// Returns the callback that collects this node's rows at the beginning of each incarnation.
     pub fn rows(self: &Arc<Self>) -> impl FnMut() -> OwnRows + Send + use<> {
         let member = self.clone();
         move || {
@@ -203,18 +203,18 @@ impl Member {
         }
     }
 
-    /// Hears what happens in the cluster.
+    /// Returns the callback that handles the cluster thread's events.
     pub fn ear(self: &Arc<Self>) -> impl FnMut(CoreEvent) + Send + use<> {
         let member = self.clone();
         move |event| member.handle_event(event)
     }
 
-    /// What the links carry.
+    /// The streams that the links to peers are to carry.
     pub fn carrier(&self) -> Arc<dyn Carrier> {
         Arc::new(Carried(self.exchange.clone()))
     }
 
-    /// The cluster thread has started: from now on the shards' requests are handled.
+    /// Call this once the cluster thread has started. The shards' requests are handled from then on.
     pub fn attend(self: &Arc<Self>, proposer: &Proposer) -> Arc<HandOvers> {
         let mailboxes = self.mailboxes.clone();
         let holder = Holder {
@@ -234,7 +234,7 @@ impl Member {
             .get_or_init(|| HandOvers::start(proposer, holder));
         let _ = self.proposer.set(proposer.clone());
         self.exchange.set_tables(proposer.clone());
-        // what was applied meanwhile
+        // report the entries that the shards applied before there was a proposer
         proposer.applied(self.lease.applied());
         proposer.spawn(self.exchange.clone().keep_rerouting());
         if self.minority_start {
@@ -254,13 +254,13 @@ impl Member {
         self.exclusion().is_some()
     }
 
-    /// Why this node cannot stay in the cluster, once that is known.
+    /// Why this node cannot stay in the cluster; `None` while it can.
     #[must_use]
     pub fn exclusion(&self) -> Option<&str> {
         self.exclusion.get().map(String::as_str)
     }
 
-    /// Tells the shard that a client id belongs to.
+    /// Sends a message to the shard that owns `client_id`.
     fn tell(&self, client_id: &str, told: impl FnOnce(Arc<str>) -> FromCluster) {
         let told = told(client_id.into());
         let shard = ShardId((self.owner)(client_id) as u8);

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Decides when a node that starts lets clients in.
+//! Decides when a starting node accepts clients.
 //!
-//! The broker is told once at most.
+//! The broker is notified at most once.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,20 +11,21 @@ use tokio::time::timeout;
 use super::Member;
 use crate::threads::lock;
 
-/// A node that starts lets clients in without all retained messages after so long.
+/// A starting node waits at most this long for the peers' retained messages before it accepts clients.
 const RETAINED_WITHIN: Duration = Duration::from_secs(5);
-/// With `minority-start`, a node is cut off at its start when it has no lease after so long; a founder asks its seeds first.
+/// With `minority-start`, a starting node that has no lease after this long accepts clean sessions anyway. The time allows a
+/// founder to ask its seeds first.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(10);
 
 impl Member {
-    /// Its rows are in the tables, and it may trust them.
+    /// Called whenever the lease is extended. The first call spawns [`Self::open`].
     pub(super) fn may_open(self: &Arc<Self>) {
         if !std::mem::replace(&mut lock(&self.waiting).is_comparing, true) {
             tokio::spawn(self.clone().open());
         }
     }
 
-    /// Clients may come though nobody can be asked, but only those whose sessions end with them.
+    /// If no lease comes in time, accepts clients anyway, but only with clean sessions.
     pub(super) async fn open_cut_off(self: Arc<Self>) {
         tokio::time::sleep(CUT_OFF_AFTER).await;
         let mut waiting = lock(&self.waiting);
@@ -35,12 +36,12 @@ impl Member {
                 "this node starts without its cluster, as minority-start says: only clean sessions are let in, and QoS 1 and 2 wait"
             );
             lock(&self.clients).let_in_early();
-            // nobody listens any more if the broker stops
+            // the receiver is gone if the broker is stopping
             let _ = tell.send(());
         }
     }
 
-    /// Clients may come, once this node has what the others retain.
+    /// Accepts clients once this node has its peers' retained messages, or [`RETAINED_WITHIN`] has passed.
     async fn open(self: Arc<Self>) {
         let compared = self.exchange.has_retained();
         if timeout(RETAINED_WITHIN, compared).await.is_err() {
@@ -49,7 +50,7 @@ impl Member {
             );
         }
         if let Some(tell) = lock(&self.waiting).tell.take() {
-            // nobody listens any more if the broker stops
+            // the receiver is gone if the broker is stopping
             let _ = tell.send(());
         }
     }

@@ -15,7 +15,7 @@ use crate::entry::{Delta, Will};
 use crate::threads::lock;
 
 impl Member {
-    /// A shard has sent a batch on a lane: interest for the tables, or publishes for a peer.
+    /// Handles a batch that a shard has sent on a stream: interest for the tables, or publishes for a peer.
     pub fn handle_batch(&self, lane: ShardId, batch: &Batch) {
         let exchange = &self.exchange;
         if exchange.is_of_tables(lane) {
@@ -27,12 +27,12 @@ impl Member {
         }
     }
 
-    /// A shard has acknowledged items of a peer's lane.
+    /// Handles a shard's cumulative ack for the stream from a peer.
     pub fn handle_mark(&self, lane: ShardId, mark: &Mark) {
         self.has_applied(self.exchange.marked_by_shard(lane, mark));
     }
 
-    /// A shard reports or asks something about a client.
+    /// Handles a shard's request or report about a client.
     pub fn handle_said(self: &Arc<Self>, said: ToCluster) {
         let Some(proposer) = self.proposer.get() else {
             return;

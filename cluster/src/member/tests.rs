@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A member without a cluster thread, whose events the tests make up.
+//! Tests of a [`Member`] without a cluster thread. The tests supply its events.
 
 use corqtt_port::copies::Difference;
 use corqtt_port::lane::{self, Receiver, Sender};
@@ -10,7 +10,7 @@ use crate::entry::{Boot, Will};
 use crate::machine::Output;
 use crate::raft::Applied;
 
-/// The mailbox of the only shard; it keeps what the shard is told about clients.
+/// The mailbox of the only shard. It records the messages about clients and ignores the rest.
 #[derive(Clone)]
 struct Mailbox(Sender<FromCluster>);
 
@@ -57,7 +57,7 @@ fn begun() -> (Arc<Member>, Receiver<FromCluster>) {
     (member, inbox)
 }
 
-/// The cluster takes it for dead.
+/// Applies an entry that declares the member's first incarnation dead.
 fn bury(member: &Arc<Member>) {
     member.handle_event(CoreEvent::Applied(Applied {
         is_anew: false,

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Wills that no session has any more: those of dead nodes, and those of clients that were sent away.
+//! Publishes wills that no session on this node has: those of dead nodes, and those of redirected clients.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,11 +14,11 @@ use crate::core::Proposer;
 use crate::entry::{Will, WillId};
 use crate::threads::lock;
 
-/// Between two looks for a client that was sent away.
+/// How often the tables are checked for the return of a redirected client.
 const LOOK_PERIOD: Duration = Duration::from_secs(1);
 
 impl Member {
-    /// A dead node's will is to be sent by this node.
+    /// Schedules a due will that the tables have assigned to this node.
     pub(super) fn will_is_due(self: &Arc<Self>, id: WillId, client_id: &str, will: &Will) {
         let Some(proposer) = self.proposer.get() else {
             return;
@@ -27,7 +27,7 @@ impl Member {
             return;
         };
         let is_deferred = is_deferred(&will.message);
-        // its client may be back with the next entry: it is sent all the same
+        // publish at once: the client may reconnect with the next entry, and that does not cancel a will without a delay
         if will.delay_secs == 0 && !is_deferred && self.lease.is_current() {
             lock(&self.wills).give(id, number);
             return self.send_will(proposer, client_id, will, number);
@@ -37,7 +37,7 @@ impl Member {
         let waiting = proposer.spawn(async move {
             if !is_deferred {
                 sleep(Duration::from_secs(will.delay_secs.into())).await;
-                // until then it may be another node's without this one knowing
+                // without a lease, the will may have been reassigned without this node knowing
                 while !member.lease.is_current() {
                     sleep(RETRY).await;
                 }
@@ -51,7 +51,8 @@ impl Member {
         lock(&self.wills).waits(id, number, waiting);
     }
 
-    /// This node sends a client away. If it stops before the client's time is over, another one waits in its place.
+    /// Defers the will of a client that this node redirects. If this node stops before the wait is over, another node waits
+    /// in its place.
     pub(super) fn defer_will(
         self: &Arc<Self>,
         proposer: &Proposer,
@@ -75,14 +76,14 @@ impl Member {
         });
     }
 
-    /// It is published, or will never be.
+    /// Announces that the will with this number was published or given up.
     pub(super) fn will_is_over(&self, proposer: &Proposer, number: u64) {
         let sent = lock(&self.wills).is_sent(number);
         proposer.push(sent.into_iter().collect());
     }
 
-    /// Whether a client is seen within `drain-timeout` at another node, or here with a connection above that number.
-    /// No is said with a lease only.
+    /// Whether the client connects within `drain-timeout`, to another node or to this node with a connection number above
+    /// `former`. Returns false only while this node holds a lease; without one its tables may be stale.
     async fn comes_back(&self, proposer: &Proposer, client_id: &str, former: u64) -> bool {
         let began = Instant::now();
         loop {
@@ -107,7 +108,7 @@ impl Member {
         };
         let (row, _) = proposer.client(client_id);
         if row.is_some_and(|row| row.connected.is_some()) {
-            // it is at another node since, and may have retained something newer
+            // the client has reconnected, and may have retained a newer message on this topic
             Arc::make_mut(&mut will.message).retain = false;
         }
         let is_known = !self.exchange.intake().note(Serial::of_will(will.name));

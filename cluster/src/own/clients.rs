@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What a node knows of its own clients: numbers of connections and claims, and the sessions that it holds.
+//! This node's record of its own clients: the numbers of their connections and claims, and the sessions that it holds.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use hashbrown::{HashMap, HashSet};
 use crate::entry::{Boot, Claim, Delta, NodeId};
 use crate::machine::{ClientRow, Kind};
 
-/// Claims of one node that have no answer; beyond, clients are told to come again.
+/// The most claims that may wait for a verdict. Further clients that need a claim are refused.
 const OPEN_MAX: usize = 50_000;
 
 /// A session that this node holds.
@@ -17,62 +17,62 @@ const OPEN_MAX: usize = 50_000;
 struct Held {
     user: Option<CompactString>,
     expiry_secs: u32,
-    /// Of its last connection; 0: none since the process began.
+    /// The number of the session's last connection; 0 if it had none in this process.
     number: u64,
-    /// The claim that gave it to this node; 0: as the tables have it.
+    /// The index of the claim that gave the session to this node; 0 if the epoch must be read from the tables.
     epoch: u64,
 }
 
-/// A client that wants to connect.
+/// The parts of a CONNECT that decide how the client is admitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wish {
-    /// Who.
     pub client_id: CompactString,
-    /// As whom.
+    /// The client's login key, if it has one.
     pub user: Option<CompactString>,
-    /// Ends a session that there is.
+    /// The Clean Start flag, which ends an existing session.
     pub clean_start: bool,
-    /// How long its session stays without it (s).
+    /// The Session Expiry Interval (s).
     pub expiry_secs: u32,
 }
 
-/// What becomes of a wish.
+/// How a connecting client is admitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Way {
-    /// It may connect at once under this number, and that is said.
+    /// At once, with this connection number. The caller must announce the delta.
     At(u64, Delta),
-    /// This is to be agreed on first; then [`OwnClients::answered`] says what came of it.
+    /// After this claim is committed. The caller must then call [`OwnClients::answered`].
     Claim(Claim),
-    /// This node has no place in the cluster now, or too many claims wait, or one of this client does.
+    /// Not now: this node has no running incarnation, too many claims are open, or this client has an open claim.
     Nowhere,
 }
 
-/// Clients of this node, on behalf of its shards.
+/// The connections, claims and sessions of all shards of this node.
 #[derive(Debug, Default)]
 pub struct OwnClients {
     boot: Option<Boot>,
-    /// Of the last connection, in this process.
+    /// The number of the last connection in this process.
     number: u64,
-    /// Of the last claim, in this start.
+    /// The number of the last claim in this incarnation.
     claim: u64,
     open: BTreeSet<u64>,
-    /// Whose they are.
+    /// The client ids of the open claims.
     waiting: HashSet<CompactString, foldhash::fast::RandomState>,
     held: ByClient<Held>,
-    /// Clients that are here before the first start has begun: their rows are among its first. `None`: there are none.
+    /// Clients that were admitted before the first incarnation began, to be announced in its series. `None` unless such
+    /// early admission is allowed.
     early: Option<ByClient<Delta>>,
 }
 
 type ByClient<T> = HashMap<CompactString, T, foldhash::fast::RandomState>;
 
 impl OwnClients {
-    /// None.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A start of this node begins; a session that the tables did not have is new there.
+    /// Begins an incarnation. The held sessions forget their epochs, because the series gives a new epoch to any session
+    /// that the tables lack.
     pub fn begin(&mut self, boot: Boot) {
         self.boot = Some(boot);
         self.claim = 0;
@@ -83,14 +83,14 @@ impl OwnClients {
         self.waiting.clear();
     }
 
-    /// Clients whose sessions end with them may come before the first start begins: nobody can be asked.
+    /// Allows clean sessions to connect before the first incarnation begins, for a node that starts without a majority.
     pub fn let_in_early(&mut self) {
         if self.boot.is_none() {
             self.early.get_or_insert_default();
         }
     }
 
-    /// Rows of those that did, and are still here; once.
+    /// Ends early admission, and returns the rows of the early clients that are still connected.
     pub fn take_early(&mut self) -> impl Iterator<Item = Delta> + use<> {
         self.early
             .take()
@@ -98,7 +98,7 @@ impl OwnClients {
             .flat_map(ByClient::into_values)
     }
 
-    /// A connection is over.
+    /// Forgets an early client whose connection `number` has closed.
     pub fn disconnected(&mut self, client_id: &str, number: u64) {
         let Some(early) = &mut self.early else { return };
         let is_its = |delta: &Delta| matches!(delta, Delta::Connected { connection, .. } if *connection == number);
@@ -107,26 +107,27 @@ impl OwnClients {
         }
     }
 
-    /// The start is over, and nobody is let in before the next one; number of the last connection.
+    /// Ends the incarnation; no client is admitted until the next one begins. Returns the number of the last connection.
     pub fn end(&mut self) -> u64 {
         self.boot = None;
         self.number
     }
 
-    /// A claim of that client has no answer yet.
+    /// Whether a claim for this client is waiting for its verdict.
     pub(crate) fn is_claimed(&self, client_id: &str) -> bool {
         self.waiting.contains(client_id)
     }
 
-    /// Which start this is, once it has begun.
+    /// The running incarnation, if there is one.
     #[must_use]
     pub const fn boot(&self) -> Option<Boot> {
         self.boot
     }
 
-    /// What a client may do; `row` is what the tables have of it, `applied` up to which entry. `now_ms` by the wall clock.
+    /// Decides how a client is admitted. `row` is the client's row as of the log index `applied`, and `now_ms` is wall-clock
+    /// time.
     ///
-    /// A client whose session ends with it, and whose client id nobody else has, need not wait.
+    /// A clean session needs no claim if no other node, user or persistent session has its client id.
     pub fn wish(
         &mut self,
         me: NodeId,
@@ -157,7 +158,7 @@ impl OwnClients {
                 || row.connected.is_some_and(|(node, _)| node != me)
                 || row.user != wish.user
         });
-        // two of one client would be judged in any order
+        // two open claims of one client could be applied in either order
         if self.waiting.contains(&wish.client_id) {
             return Way::Nowhere;
         }
@@ -197,8 +198,8 @@ impl OwnClients {
         })
     }
 
-    /// A claim has its answer, which this node has applied; `row` is what the tables have of the client since. Whether its
-    /// connection may live.
+    /// Closes a claim whose verdict this node has applied. `row` is the client's current row. Returns whether the claim's
+    /// connection owns the client id.
     pub fn answered(&mut self, me: NodeId, claim: &Claim, row: Option<&ClientRow>) -> bool {
         if self.boot != Some(claim.boot) {
             return false;
@@ -223,7 +224,7 @@ impl OwnClients {
         granted.is_some()
     }
 
-    /// The store has given a session back.
+    /// Records a session that a shard has restored from the store or received in a hand-over.
     pub fn hold(
         &mut self,
         client_id: CompactString,
@@ -239,7 +240,8 @@ impl OwnClients {
         self.held.insert(client_id, held);
     }
 
-    /// A session has ended whose last connection had this number: what is to be said of it. `row` as the tables have it.
+    /// Forgets an ended session whose last connection had this `number`, and returns the delta to announce. `row` is the
+    /// client's current row.
     pub fn ended(
         &mut self,
         me: NodeId,
@@ -247,13 +249,13 @@ impl OwnClients {
         number: u64,
         row: Option<&ClientRow>,
     ) -> Option<Delta> {
-        // a later claim is another session
+        // with another connection number, the held session is a newer one
         let held = self.held.get(client_id)?;
         if held.number != number {
             return None;
         }
         let epoch = match held.epoch {
-            // one that is connected is of a claim that was not answered yet
+            // a row with a connection belongs to a newer claim that is still open
             0 => row
                 .filter(|row| row.holder() == Some(me) && row.connected.is_none())
                 .map(|row| row.epoch),
@@ -266,7 +268,7 @@ impl OwnClients {
         })
     }
 
-    /// A claim elsewhere has ended a session: it is held no more.
+    /// Forgets a session that the entry at `epoch` has ended or moved away, unless this node has claimed it again since.
     pub fn dropped(&mut self, client_id: &str, epoch: u64) {
         if self
             .held
@@ -277,7 +279,7 @@ impl OwnClients {
         }
     }
 
-    /// All sessions that this node holds: whose, as whom, for how long (s).
+    /// All sessions that this node holds: client id, login key and expiry interval (s).
     pub fn sessions(&self) -> impl Iterator<Item = (CompactString, Option<CompactString>, u32)> {
         self.held
             .iter()
@@ -359,7 +361,7 @@ mod tests {
         assert_eq!((number, delta), (1, said));
     }
 
-    /// What the tables have of a client that was granted a claim.
+    /// The row that the tables have after granting `claim`.
     fn row(claim: &Claim, epoch: u64) -> ClientRow {
         let kind = match claim.expiry_secs {
             0 => Kind::Clean,

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What this node wants: the sum of what its shards want of each filter.
+//! This node's routes: for each filter, the sum of its shards' interest.
 
 use compact_str::CompactString;
 use hashbrown::HashMap;
@@ -7,25 +7,24 @@ use smallvec::SmallVec;
 
 use crate::entry::{Delta, Want};
 
-/// Shards' wants by filter. Each shard tells the whole truth of a filter each time, so a repeat changes nothing.
+/// Each shard's interest, by filter. A shard always reports its complete interest in a filter, so a repeat changes nothing.
 #[derive(Debug, Default)]
 pub struct OwnRoutes {
     filters: HashMap<CompactString, SmallVec<[(u8, Want); 1]>, foldhash::fast::RandomState>,
 }
 
 impl OwnRoutes {
-    /// None.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// What all shards together want of a filter.
+    /// The combined interest of all shards in a filter.
     pub(crate) fn want(&self, filter: &str) -> Option<Want> {
         self.filters.get(filter).and_then(|wants| sum(wants))
     }
 
-    /// A shard wants this of a filter from now on, or nothing. The change of the node's row, if it changes.
+    /// Sets or removes a shard's interest in a filter. Returns the delta to announce, if the node's route changes.
     pub fn set(&mut self, shard: u8, filter: &str, want: Option<Want>) -> Option<Delta> {
         let before = self.want(filter);
         let after = match want {
@@ -53,7 +52,7 @@ impl OwnRoutes {
         })
     }
 
-    /// All of the node's rows, in no order.
+    /// All of the node's routes, in no particular order.
     pub fn all(&self) -> impl Iterator<Item = Delta> {
         self.filters.iter().map(|(filter, wants)| Delta::Route {
             filter: filter.clone(),
@@ -61,13 +60,13 @@ impl OwnRoutes {
         })
     }
 
-    /// How many filters are wanted.
+    /// The number of filters that have subscribers.
     #[must_use]
     pub fn len(&self) -> usize {
         self.filters.len()
     }
 
-    /// Nothing is wanted.
+    /// Whether no filter has subscribers.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.filters.is_empty()
@@ -98,7 +97,7 @@ fn sum(wants: &[(u8, Want)]) -> Option<Want> {
                 offline: offline.saturating_add(other_offline),
                 persistent: persistent | other_persistent,
             },
-            // a filter is a group's or it is not, on all shards
+            // a filter is either shared on all shards or plain on all, so both values are plain here
             (a, b) => Want::Plain {
                 persistent: is_persistent(a) | is_persistent(b),
             },

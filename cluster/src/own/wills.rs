@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! This node's wills in the tables, and those of dead nodes that it sends.
+//! The wills that this node has announced, and the due wills that it is assigned to publish.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -9,24 +9,26 @@ use tokio::task::AbortHandle;
 
 use crate::entry::{Delta, Will, WillId};
 
-/// Who has a will here, and how far the others' are.
+/// Tracks this node's announced, deferred and due wills. A *ticket* is the sequence number that [`crate::Proposer::push`]
+/// gives a delta.
 #[derive(Debug, Default)]
 pub struct OwnWills {
-    /// By client, with the ticket that it was pushed under.
+    /// The announced wills by client id, each with the ticket of its delta.
     said: BTreeMap<CompactString, (Will, u64)>,
-    /// The ticket of the last change of those.
+    /// The ticket of the last delta that set or removed a will.
     pushed: u64,
-    /// What was pushed up to this ticket is in the tables.
+    /// The deltas up to this ticket are in the tables.
     settled: u64,
-    /// Wills that are published and still rows: (ticket that takes the row away, index at which it was matched), both ascending.
+    /// Published wills that still have rows: (ticket of the delta that removes the row, log index at which the will was
+    /// matched). Both ascend.
     published: VecDeque<(u64, u64)>,
-    /// Of clients that this node has sent away, by number: whose, and the ticket of the row.
+    /// The wills of clients that this node has redirected, by will number: the client id and the ticket of the row.
     deferred: BTreeMap<u64, (CompactString, u64)>,
-    /// Of dead nodes, until the tables know that they are sent.
+    /// The due wills that are assigned to this node, until the tables show them as published.
     due: HashMap<WillId, Due, foldhash::fast::RandomState>,
-    /// Which will a number stands for.
+    /// Maps a will number, by which a shard reports a publish, to the due will.
     numbers: HashMap<u64, WillId, foldhash::fast::RandomState>,
-    /// Numbers so far.
+    /// The last will number that was given out.
     last: u64,
 }
 
@@ -35,19 +37,19 @@ struct Due {
     client_id: CompactString,
     number: u64,
     stage: Stage,
-    /// The tables do not have it any more.
+    /// The tables no longer assign the will to this node.
     is_over: bool,
-    /// What waits for the end of its delay.
+    /// The task that waits out the will's delay.
     waiting: Option<AbortHandle>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// Its delay is not over.
+    /// The will's delay is not over.
     Waits,
-    /// A shard has it.
+    /// A shard is publishing the will.
     Given,
-    /// It is published, and the tables may not know yet.
+    /// The will is published, but the tables may not show that yet.
     Sent,
 }
 
@@ -60,14 +62,12 @@ impl Drop for Due {
 }
 
 impl OwnWills {
-    /// None.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// A client has this will from now on, or none: the change of the node's rows goes to `push`, which gives its ticket (see
-    /// [`crate::Proposer::push`]).
+    /// Sets or removes a client's will. `push` announces the delta and returns its ticket (see [`crate::Proposer::push`]).
     pub fn say(
         &mut self,
         client_id: CompactString,
@@ -85,7 +85,7 @@ impl OwnWills {
         };
     }
 
-    /// What was pushed up to this ticket is in the tables.
+    /// Notes that the deltas up to `ticket` are in the tables.
     pub fn handle_settled(&mut self, ticket: u64) {
         self.settled = ticket;
         while self
@@ -95,7 +95,7 @@ impl OwnWills {
         {}
     }
 
-    /// What was said last takes away the row of a will that was matched at that index.
+    /// Notes that the last announced delta removes the row of a will that was matched at `index` and is now durable.
     pub fn handle_kept(&mut self, index: u64) {
         if self.pushed > self.settled {
             while self.published.pop_back_if(|(_, of)| *of >= index).is_some() {}
@@ -103,13 +103,13 @@ impl OwnWills {
         }
     }
 
-    /// The lowest index at which a will was matched that others would send again if this node died now.
+    /// The lowest log index at which this node matched a will that another node would publish again if this node died now.
     pub(crate) fn floor(&self) -> Option<u64> {
         self.published.front().map(|(_, index)| *index)
     }
 
-    /// A client is sent away, and has so long to come back; `push` as for [`Self::say`]. Its will, and what stands for that
-    /// until [`Self::is_sent`]; `None`: it has none.
+    /// Defers the will of a redirected client, which has `delay_secs` to reconnect. `push` is as for [`Self::say`]. Returns
+    /// the will and its number for [`Self::is_sent`], or `None` if the client has no will.
     pub fn defer(
         &mut self,
         client_id: &str,
@@ -138,7 +138,7 @@ impl OwnWills {
             })
     }
 
-    /// All of the node's rows.
+    /// The rows of all wills that this node has announced.
     pub fn rows(&self) -> impl Iterator<Item = Delta> {
         self.said.iter().map(|(client_id, (will, _))| Delta::Will {
             client_id: client_id.clone(),
@@ -146,8 +146,8 @@ impl OwnWills {
         })
     }
 
-    /// The start that they were said in is over: others send those that are in the tables. Whose these are; the rest stays
-    /// this node's alone.
+    /// Ends the incarnation. Returns the clients whose wills are in the tables, which other nodes now publish. This node
+    /// keeps the remaining wills.
     pub fn end(&mut self) -> Vec<CompactString> {
         let mut others = Vec::new();
         let settled = self.settled;
@@ -161,8 +161,8 @@ impl OwnWills {
         others
     }
 
-    /// A dead node's will is this node's to send after its delay; also with another delay than before. What stands for it
-    /// until then; `None`: it is under way already.
+    /// Records that this node must publish a due will, or that the will's delay has changed. Returns a new number for the
+    /// will, or `None` if the will is already being published.
     pub fn is_due(&mut self, id: WillId, client_id: CompactString) -> Option<u64> {
         if let Some(due) = self.due.get(&id)
             && due.stage != Stage::Waits
@@ -183,7 +183,7 @@ impl OwnWills {
         Some(self.last)
     }
 
-    /// That task waits for the end of its delay; it ends when nobody needs it any more.
+    /// Stores the task that waits out a will's delay. The task is aborted when the will is cancelled or gets another delay.
     pub fn waits(&mut self, id: WillId, number: u64, task: AbortHandle) {
         match self.due.get_mut(&id) {
             Some(due) if due.number == number => due.waiting = Some(task),
@@ -197,7 +197,7 @@ impl OwnWills {
         }
     }
 
-    /// The tables do not have it any more, or not for this node: it is not to be sent, unless it is under way.
+    /// Cancels a due will that the tables no longer assign to this node. A publish that has begun still completes.
     pub fn is_void(&mut self, id: WillId) {
         match self.due.get_mut(&id) {
             Some(due) if due.stage == Stage::Given => due.is_over = true,
@@ -205,7 +205,7 @@ impl OwnWills {
         }
     }
 
-    /// Its delay is over: whether it is to be sent now.
+    /// Marks a will whose delay is over as being published. Returns false if the will was cancelled or got a new number.
     pub fn give(&mut self, id: WillId, number: u64) -> bool {
         let due = self.due.get_mut(&id);
         let due = due.filter(|due| due.number == number && due.stage == Stage::Waits);
@@ -218,7 +218,7 @@ impl OwnWills {
         }
     }
 
-    /// It is published, or will never be: what the tables are to know.
+    /// Notes that the will with this number was published or given up. Returns the delta to announce.
     pub fn is_sent(&mut self, number: u64) -> Option<Delta> {
         let is_own_row = self.is_still_deferred(number);
         if let Some((client_id, _)) = self.deferred.remove(&number)
@@ -288,7 +288,7 @@ mod tests {
             wills.say(client_id.into(), Some(will(0)), |_| ticket);
         }
         wills.handle_settled(2);
-        // the tables have a former one of a's
+        // the tables have only an earlier will of "a", so its newest will stays with this node
         assert_eq!(wills.end(), ["b"]);
         assert_eq!(wills.rows().count(), 2);
     }
@@ -301,7 +301,7 @@ mod tests {
         assert!(!wills.give(id(1), first));
         assert!(wills.give(id(1), second));
         assert!(!wills.give(id(1), second));
-        // said again by another start, or void too late
+        // a will that is being published is not scheduled again
         assert_eq!(wills.is_due(id(1), "a".into()), None);
         let sent = Delta::WillSent {
             id: id(1),
@@ -309,7 +309,7 @@ mod tests {
         };
         assert_eq!(wills.is_sent(second), Some(sent));
         assert_eq!(wills.is_due(id(1), "a".into()), None);
-        // the tables know
+        // the tables have applied `WillSent`
         wills.is_void(id(1));
         assert!(wills.due.is_empty() && wills.numbers.is_empty());
     }

@@ -22,7 +22,8 @@ use crate::level::ProtocolLevel;
 use crate::machine::{Answer, Machine};
 use crate::threads::lock;
 
-/// A client that is let in adds a will and a route or so. With this many, the node's rows keep pace with its claims.
+/// Each admitted client adds about one will and one route. With batches of this size, announcing those rows keeps pace with
+/// the claims.
 const BATCH_ENTRIES_MAX: usize = 512;
 const BATCH_BYTES_MAX: usize = 64 << 10;
 /// Entries in flight while the cluster's protocol level has no batches. Each costs the leader a sync of its log.
@@ -32,11 +33,11 @@ const UNBATCHED_MAX: usize = 8;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum BatchError {
-    /// Its turn did not come in time. It will never be applied.
+    /// The entry's turn did not come in time. The entry will never be applied.
     Overloaded,
-    /// No leader could be reached in time. It will never be applied.
+    /// No leader could be reached in time. The entry will never be applied.
     NoLeader,
-    /// It was sent to a leader, and may still be applied.
+    /// The entry was sent to a leader, and may still be applied.
     InDoubt(RaftFailure),
 }
 
@@ -80,7 +81,7 @@ impl Batcher {
         lock(&self.queue).push(queued);
         self.pushed.notify_one();
         let is_sent = matches!(timeout(queued_max, &mut sent).await, Ok(Ok(()))) || {
-            // from here on the entry cannot be taken
+            // once the channel is closed, the batcher can no longer take the entry
             sent.close();
             sent.try_recv().is_ok()
         };
@@ -107,7 +108,8 @@ impl Batcher {
         }
     }
 
-    /// False if the leader changed or its link ended. The entries concerned are queued again.
+    /// Proposes the next batch. Returns false if the leader changed or its link ended; the affected entries are queued
+    /// again.
     async fn propose_next(&self) -> bool {
         let has_batches = self.raft.look(Machine::protocol_level) >= ProtocolLevel::BATCHES;
         let entries_max = match has_batches {
@@ -126,7 +128,7 @@ impl Batcher {
         for (queued, outcome) in batch.into_iter().zip(outcomes) {
             match outcome {
                 Err(failure) if failure.is_transient() => again.push(queued),
-                // its caller may have given up
+                // the entry's caller may have stopped waiting
                 outcome => drop(queued.answer.send(outcome)),
             }
         }
@@ -186,7 +188,8 @@ impl Queued {
     }
 }
 
-/// Bounded by its callers: each waits for its entry, and abandoned entries leave from the front.
+/// The waiting entries. The queue needs no limit: each entry has a waiting caller, and abandoned entries are dropped from
+/// the front.
 #[derive(Debug, Default)]
 struct Queue {
     urgent: VecDeque<Queued>,

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! When a snapshot replaces the log, and how much of the log stays behind it.
+//! Decides when to take a snapshot, and how much of the log to keep behind it.
 //!
-//! Entries differ in size by a factor of a thousand, so both are bounded in entries and in bytes.
+//! Entries differ in size by a factor of a thousand, so both decisions count entries and bytes.
 
 use std::collections::VecDeque;
 
@@ -10,7 +10,7 @@ pub(super) const SNAPSHOT_ENTRIES: u64 = 10_000;
 /// Bytes of entries between two snapshots, unless the last snapshot was larger. So writing snapshots costs no more than writing
 /// the log.
 const SNAPSHOT_BYTES: usize = 8 << 20;
-/// The end of the log that stays for members that lag a little.
+/// How much of the log's end is kept after a snapshot, for members that lag a little.
 const KEPT_ENTRIES: usize = 2_000;
 const KEPT_BYTES: usize = 4 << 20;
 
@@ -19,10 +19,10 @@ const KEPT_BYTES: usize = 4 << 20;
 pub(super) struct Compaction {
     snapshot_bytes: usize,
     bytes_since_snapshot: usize,
-    /// (index, bytes) of the entries that are to stay, ascending.
+    /// (index, bytes) of the entries at the log's end that must not be purged, ascending.
     kept: VecDeque<(u64, usize)>,
     kept_bytes: usize,
-    /// The last entry before those.
+    /// The index of the last entry that may be purged.
     purgeable: Option<u64>,
 }
 
@@ -47,7 +47,7 @@ impl Compaction {
         }
     }
 
-    /// A snapshot of this size holds everything that was applied.
+    /// Notes that a snapshot of this size now holds all applied entries.
     pub(super) const fn handle_snapshot(&mut self, bytes: usize) {
         self.snapshot_bytes = bytes;
         self.bytes_since_snapshot = 0;

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What keeps the log in agreement: openraft. [`crate::RaftNode`] knows it by a trait, because a simulation has a log of its
-//! own, which stalls and elects as it likes.
+//! The [`Consensus`] trait and its implementation with openraft. [`crate::RaftNode`] uses the trait, so that the simulation
+//! can supply a log whose stalls and elections it controls.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -23,72 +23,72 @@ use super::{LogStore, Proposal, StateMachine, Types};
 use crate::entry::NodeId;
 use crate::machine::{Answer, Machine};
 
-/// A part of a snapshot, and how long it may take: it does not delay heartbeats by much.
+/// The size and time limit of one snapshot chunk. Chunks are small so that they do not delay heartbeats by much.
 const SNAPSHOT_PART_BYTES: u64 = 256 << 10;
 const SNAPSHOT_PART_MS: u64 = 5_000;
 
-/// What the members decide, once they have.
+/// The future result of an operation that needs the members' agreement.
 pub type Deciding<'a, T> = BoxFuture<'a, Result<T, RaftFailure>>;
 
-/// A log that the members of a cluster agree on, and the tables that come of it, as one of them has them.
+/// One node's view of a replicated log and of the tables built from it.
 ///
 /// # Errors
-/// What only a leader can do fails where this node does not lead, and changes of the members while another one is under way.
+/// The methods for a leader fail on any other node. A membership change fails while another one is under way.
 pub trait Consensus: Send + Sync + 'static {
-    /// Where it stands here.
+    /// This node's current Raft state.
     fn standing(&self) -> Standing;
-    /// Who leads, as far as this node knows.
+    /// The leader, as far as this node knows.
     fn leader(&self) -> Option<NodeId>;
-    /// Shows this node's tables; no entry is applied meanwhile.
+    /// Calls `look` with this node's tables. No entry is applied meanwhile.
     fn look(&self, look: &mut dyn FnMut(&Machine));
     /// Founds a cluster of this node alone.
     fn found(&self) -> Deciding<'_, ()>;
-    /// As leader: has an entry agreed on, as [`crate::encode_entry`] makes it, and applies it.
+    /// On the leader: commits and applies an entry that [`crate::encode_entry`] has encoded.
     fn write(&self, entry: Bytes) -> Deciding<'_, Agreed>;
-    /// As leader: the commit index, once a quorum has confirmed after this call that this node leads.
+    /// On the leader: returns the commit index, after a quorum has confirmed during this call that this node still leads.
     fn confirm(&self) -> Deciding<'_, u64>;
-    /// As leader: a node listens from now on.
+    /// On the leader: adds a node as a learner.
     fn add_learner(&self, node: NodeId) -> Deciding<'_, ()>;
-    /// As leader: these members vote from now on; the others are members no more, or listen.
+    /// On the leader: sets the voters. Former voters become learners if `others_listen`, and leave Raft otherwise.
     fn set_voters(&self, voters: BTreeSet<NodeId>, others_listen: bool) -> Deciding<'_, ()>;
-    /// As leader: these nodes, which do not vote, are members no more.
+    /// On the leader: removes learners from Raft.
     fn remove_learners(&self, nodes: BTreeSet<NodeId>) -> Deciding<'_, ()>;
-    /// Answers a peer's question of that kind; `None`: it is none of its own.
+    /// Answers a peer's Raft request. Returns `None` if `kind` is not one of Raft's own.
     fn answer<'a>(
         &'a self,
         kind: u8,
         question: &'a [u8],
     ) -> BoxFuture<'a, Result<Option<Vec<u8>>, InvalidQuestion>>;
-    /// This node stands for election.
+    /// Has this node stand for election.
     fn stand(&self) -> BoxFuture<'_, ()>;
-    /// Ends it on this node; its peers go on.
+    /// Stops Raft on this node only.
     fn stop(&self) -> BoxFuture<'_, ()>;
 }
 
-/// Where the agreement stands on a node. An index is 0 where there is no entry yet.
+/// The Raft state of one node. An index is 0 while there is no such entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Standing {
-    /// Elections since the cluster was founded, those that nobody won too.
+    /// The Raft term, which also counts elections that had no winner.
     pub term: u64,
-    /// The end of the log.
+    /// The index of the last entry in the log.
     pub last: u64,
-    /// The last entry that is in the tables.
+    /// The index of the last entry that was applied to the tables.
     pub applied: u64,
-    /// The last entry that the snapshot has.
+    /// The index of the last entry that the snapshot covers.
     pub snapshot: u64,
-    /// Who leads, as far as this node knows.
+    /// The leader, as far as this node knows.
     pub leader: Option<NodeId>,
-    /// Who votes. While a change of them is half done there are two sets, the later one behind.
+    /// The voters. During a membership change there are two sets, the new one last.
     pub voters: Vec<BTreeSet<NodeId>>,
-    /// Who only listens.
+    /// The members that receive the log without voting.
     pub learners: Vec<NodeId>,
-    /// As leader: up to which entry each member has the log; who was never reached is not among them.
+    /// On the leader: the last index that each member has replicated. Members that were never reached are missing.
     pub matched: BTreeMap<NodeId, u64>,
-    /// As leader: how long ago a quorum was heard; `None`: not yet.
+    /// On the leader: the time since a quorum last answered; `None` if none has yet.
     pub quorum_heard: Option<Duration>,
 }
 
-/// openraft on a directory.
+/// [`Consensus`] by openraft, with the log and snapshots in a directory.
 pub(super) struct Openraft {
     me: NodeId,
     raft: Raft<Types>,
@@ -143,7 +143,7 @@ impl Openraft {
         let mut tasks = JoinSet::new();
         tasks.spawn(allow_elections(raft.clone(), timing));
         let maintaining = maintain(raft.clone(), tables.clone(), timing);
-        // its error says that raft has ended, which every caller is told too
+        // the task fails only when Raft has stopped, which every other caller learns too
         tasks.spawn(async { drop(maintaining.await) });
         Ok(Self {
             me,
@@ -164,7 +164,7 @@ impl Openraft {
         self.raft.with_raft_state(|_| ()).await?;
         drop(turn);
         let Ok(written) = written.await else {
-            // the cause is in the error of any further request
+            // Raft has stopped; any further request returns the cause as its error
             self.raft.with_raft_state(|_| ()).await?;
             return Err(Fatal::Stopped.into());
         };
@@ -219,7 +219,7 @@ impl Consensus for Openraft {
         let membership = metrics.membership_config.membership();
         let sets = membership.get_joint_config().iter();
         let matched = metrics.replication.iter().flatten();
-        // one that was never reached has nothing, and not the first entry
+        // leave out a member that was never reached: index 0 would claim that it has the first entry
         let matched =
             matched.filter_map(|(node, last)| Some((NodeId::new(*node)?, (*last)?.index)));
         Standing {
@@ -313,14 +313,14 @@ impl Consensus for Openraft {
 
     fn stand(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            // it has ended otherwise
+            // this fails only if Raft has already stopped
             let _ = self.raft.trigger().elect().await;
         })
     }
 
     fn stop(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            // it has ended already, or ends now
+            // this fails only if Raft has already stopped
             let _ = self.raft.shutdown().await;
         })
     }

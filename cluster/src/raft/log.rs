@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The raft log and the vote on redb. Whatever `storage-sync` says, both are on the disk before raft counts on them: an
+//! Stores the Raft log and the vote in redb. Whatever `storage-sync` says, both are synced before Raft relies on them, so an
 //! entry that a quorum has is never lost (Ongaro and Ousterhout 2014, section 5.4).
 //!
-//! A thread of its own writes. What comes while it waits for the disk is the next commit, so a commit holds as many
-//! entries as arrive during one. Entries can be read at once: what the disk does not have yet is in memory.
+//! A dedicated thread writes. Everything that arrives during one commit forms the next commit. Entries can be read at once,
+//! because those that are not on disk yet are kept in memory.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,10 +27,10 @@ const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 const VOTE: &str = "vote";
 const PURGED: &str = "purged";
 
-/// Entries that a follower is sent at once take at most about this (bytes), or are one.
+/// The approximate byte limit for the entries of one request to a follower. A larger entry is sent alone.
 const BATCH_BYTES_MAX: usize = 128 << 10;
 
-/// redb would keep up to 1 GiB. The log is read at its end, and once at a start.
+/// redb's default cache is 1 GiB. Little is needed, because the log is read only at its end and once at start.
 const CACHE_BYTES: usize = 4 << 20;
 
 type Id = LogId<u64>;
@@ -56,22 +56,22 @@ impl fmt::Display for OpenError {
 
 impl std::error::Error for OpenError {}
 
-/// What the writer does; in the order in which it was asked.
+/// An operation for the writer thread, which executes them in order.
 enum Op {
-    /// With its number among the appends.
+    /// The sequence number of this append, the encoded entries by index, and openraft's callback.
     Append(u64, Vec<(u64, Vec<u8>)>, LogFlushed<Types>),
-    /// Entries from this one on go.
+    /// Deletes the entries from this index on.
     Truncate(u64),
-    /// Entries up to this one go.
+    /// Deletes the entries up to and including this one.
     Purge(Id),
     Put(&'static str, Vec<u8>, oneshot::Sender<Result<(), String>>),
 }
 
 #[derive(Debug, Default)]
 struct Tail {
-    /// What the disk does not have yet, with the number of its append.
+    /// Entries that are not on disk yet, by index, each with the sequence number of its append.
     entries: BTreeMap<u64, (u64, Entry<Types>)>,
-    /// Appends so far.
+    /// The number of appends so far.
     appends: u64,
     last: Option<Id>,
     purged: Option<Id>,
@@ -114,8 +114,8 @@ impl Shared {
             Bound::Excluded(end) => *end,
             Bound::Unbounded => u64::MAX,
         };
-        // first what is in memory: what leaves it meanwhile is on the disk by then. The disk may still have what is
-        // truncated or purged.
+        // Read memory first: an entry that leaves memory meanwhile is on disk by then. Clamp the range, because the disk may
+        // still have truncated or purged entries.
         let (start, end, fresh) = {
             let tail = self.tail();
             let after = |id: Option<Id>| id.map_or(0, |id| id.index + 1);
@@ -167,7 +167,7 @@ impl Shared {
 }
 
 fn encode(value: &impl Serialize) -> Vec<u8> {
-    // fails for sequences of unknown length only
+    // postcard fails only for sequences of unknown length, and this value has none
     postcard::to_stdvec(value).expect("raft's values are plain")
 }
 
@@ -175,7 +175,7 @@ fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, String> {
     postcard::from_bytes(bytes).map_err(|error| error.to_string())
 }
 
-/// The log of one node; openraft's, and its readers'.
+/// A handle to this node's Raft log. openraft and its log readers hold clones.
 #[derive(Clone, Debug)]
 pub(crate) struct LogStore {
     shared: Arc<Shared>,
@@ -192,17 +192,17 @@ impl Drop for Writer {
     fn drop(&mut self) {
         self.ops = None;
         if let Some(thread) = self.thread.take() {
-            // what it was asked is done; a panic of it has been told
+            // the thread finishes its queued operations first; if it panicked, that has been reported already
             drop(thread.join());
         }
     }
 }
 
 impl LogStore {
-    /// Opens or makes the log of a raft directory, and starts its writer.
+    /// Opens or creates the log in a Raft directory, and starts its writer thread.
     ///
     /// # Errors
-    /// When the file cannot be had, or another process has it.
+    /// The file cannot be opened, or another process has locked it.
     pub(crate) fn open(directory: &Path) -> Result<Self, OpenError> {
         let path = directory.join("log.redb");
         let failed = |cause: String| OpenError {
@@ -221,7 +221,7 @@ impl LogStore {
             Ok(database)
         };
         let database = prepare().map_err(|error| failed(error.to_string()))?;
-        // the file's name is on the disk too
+        // sync the directory, so that a new file's name is durable too
         std::fs::File::open(directory)
             .and_then(|directory| directory.sync_all())
             .map_err(|error| failed(error.to_string()))?;
@@ -263,7 +263,7 @@ impl LogStore {
 
     fn ask(&self, op: Op) {
         if let Some(ops) = &self.writer.ops {
-            // it ends after the last of them
+            // the writer runs until the last sender is dropped
             let _ = ops.send(op);
         }
     }
@@ -277,8 +277,8 @@ impl LogStore {
     }
 }
 
-/// The writer: one commit for all that has come since the last one. After one that failed there is none: the log ends
-/// where the disk does.
+/// The writer thread: commits all operations that have arrived since its last commit. After a failed commit, all later
+/// operations fail too, so that the log on disk has no gap.
 fn write(shared: &Shared, todo: &mpsc::Receiver<Op>) {
     let mut failed: Option<String> = None;
     while let Ok(first) = todo.recv() {
@@ -304,7 +304,7 @@ fn write(shared: &Shared, todo: &mpsc::Receiver<Op>) {
     }
 }
 
-/// What is on the disk need not be in memory, unless another entry has taken its place meanwhile.
+/// Drops committed entries from memory, unless a later append has replaced them meanwhile.
 fn forget(tail: &mut Tail, ops: &[Op]) {
     for op in ops {
         let Op::Append(append, entries, _) = op else {
@@ -391,8 +391,8 @@ impl RaftLogStorage<Types> for LogStore {
         self.put(VOTE, vote).await.map_err(write_error)
     }
 
-    /// Not as committed: a leader that was restarted would go on without an election, and answer reads from entries that it
-    /// has not been told are committed.
+    /// Returns the vote as uncommitted. Otherwise a restarted leader would resume without an election, and answer reads
+    /// before it knows which of its entries are committed.
     async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, Failure> {
         let vote: Option<Vote<u64>> = self.shared.meta(VOTE).map_err(read_error)?;
         Ok(vote.map(|vote| Vote::new(vote.leader_id.term, vote.leader_id.node_id)))

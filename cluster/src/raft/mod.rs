@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Raft as this cluster uses it: what openraft is given to keep its log, its vote and the machine.
+//! Raft for this cluster: the log storage, state machine and network that openraft is given, and the interface for
+//! proposals.
 
 mod batcher;
 mod compaction;
@@ -43,7 +44,7 @@ openraft::declare_raft_types!(
         SnapshotData = std::io::Cursor<Vec<u8>>,
 );
 
-/// An entry on its way through the log, as [`crate::encode_entry`] makes it.
+/// A log entry's payload, as [`crate::encode_entry`] has encoded it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Proposal(pub(crate) Bytes);
 
@@ -71,10 +72,10 @@ impl<'de> Deserialize<'de> for Proposal {
     }
 }
 
-/// What became of an entry; `None`: it was raft's own.
+/// The state machine's answer to an entry; `None` for Raft's own entries.
 pub(crate) type Reply = Option<Answer>;
 
-/// openraft's wrapper of errors.
+/// Wraps an error in openraft's error type.
 fn any(error: &std::io::Error) -> openraft::AnyError {
     openraft::AnyError::new(error)
 }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Raft's questions over the links of this node, and its answers to those of its peers.
+//! Sends Raft's requests over this node's links, and answers those of its peers.
 //!
 //! ```text
 //!  request   version u8 | kind u8 | postcard
@@ -37,9 +37,9 @@ const SNAPSHOT: u8 = 3;
 pub(crate) const PROPOSE: u8 = 4;
 pub(crate) const CONFIRM: u8 = 5;
 
-/// A peer that cannot be reached is tried again after so long.
+/// The pause before an unreachable peer is tried again.
 const BACKOFF: Duration = Duration::from_millis(50);
-/// Entries that a peer has not answered are sent again after so long.
+/// Entries that a peer has not answered are sent again after this long.
 const APPEND_MAX: Duration = Duration::from_secs(10);
 
 /// The links that this node has dialled, by peer.
@@ -53,28 +53,28 @@ impl Peers {
         lock(&self.links)
     }
 
-    /// A link to a peer is there.
+    /// Registers the link to a peer.
     pub fn set(&self, peer: NodeId, link: Link) {
         self.links().insert(peer, link);
     }
 
-    /// The link to a peer is over.
+    /// Forgets the link to a peer.
     pub fn remove(&self, peer: NodeId) {
         self.links().remove(&peer);
     }
 
-    /// All links are over: with the last one the socket goes, whoever still holds this.
+    /// Drops all links, so that the UDP socket closes even while this value is still referenced.
     pub fn clear(&self) {
         self.links().clear();
     }
 
-    /// The link to a peer.
+    /// The link to a peer, if one is up.
     #[must_use]
     pub fn link(&self, peer: NodeId) -> Option<Link> {
         self.links().get(&peer).cloned()
     }
 
-    /// Asks a peer.
+    /// Sends a peer a request of this `kind`, and waits up to `limit` for the answer.
     pub(crate) async fn ask<A: DeserializeOwned>(
         &self,
         peer: NodeId,
@@ -93,17 +93,17 @@ impl Peers {
     }
 }
 
-/// A peer did not answer.
+/// Why a request to a peer got no usable answer.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum AskError {
-    /// There is no link to it.
+    /// There is no link to the peer.
     NoLink,
-    /// It took too long.
+    /// The peer did not answer within this time.
     Silent(Duration),
     /// The link ended.
     Link(LinkError),
-    /// It answered what cannot be read.
+    /// The peer's answer cannot be decoded.
     Malformed,
 }
 
@@ -122,11 +122,11 @@ impl fmt::Display for AskError {
 
 impl std::error::Error for AskError {}
 
-/// Makes raft's ways to its peers.
+/// Creates openraft's client for each peer.
 #[derive(Clone, Debug)]
 pub(crate) struct Network(pub(crate) Arc<Peers>);
 
-/// Raft's way to one peer.
+/// openraft's client for one peer.
 #[derive(Debug)]
 pub(crate) struct Peer {
     peers: Arc<Peers>,
@@ -143,7 +143,7 @@ struct Appending {
     vote: Vote<u64>,
     previous: Option<LogId<u64>>,
     last: LogId<u64>,
-    /// One task, which ends when this is dropped.
+    /// The single task that runs the request. Dropping the set aborts it.
     request: JoinSet<Asked<AppendEntriesResponse<u64>, Infallible>>,
 }
 
@@ -185,7 +185,7 @@ impl Peer {
         }
     }
 
-    /// Sends entries that end with `last`, unless they or their first part are on their way already.
+    /// Sends entries that end with `last`, unless a running request already carries them or a prefix of them.
     async fn append(
         &mut self,
         question: AppendEntriesRequest<Types>,
@@ -205,7 +205,7 @@ impl Peer {
                 request,
             }
         });
-        // it stays there if openraft drops this future
+        // stored in `self`, so that the request survives if openraft drops this future
         let running = self.appending.insert(running);
         let (sent, answer) = (running.last, running.request.join_next().await);
         self.appending = None;
@@ -243,7 +243,8 @@ impl RaftNetwork<Types> for Peer {
         InstallSnapshotResponse<u64>,
         RPCError<u64, EmptyNode, RaftError<u64, InstallSnapshotError>>,
     > {
-        // openraft reads the whole snapshot again after a failure, so a peer that is down has to fail slowly: by its timeout
+        // openraft reads the whole snapshot again after each failure, so for a peer that is down, wait for openraft's
+        // timeout instead of failing at once
         while NodeId::new(self.target).is_some_and(|peer| self.peers.link(peer).is_none()) {
             tokio::time::sleep(BACKOFF).await;
         }
@@ -263,13 +264,12 @@ impl RaftNetwork<Types> for Peer {
     }
 }
 
-/// A peer asked what cannot be read.
+/// Why a peer's request cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum InvalidQuestion {
-    /// Of another version.
+    /// The request has a format version that this release does not know.
     Version(u8),
-    /// Not what a question looks like.
     Malformed,
 }
 
@@ -289,7 +289,7 @@ impl fmt::Display for InvalidQuestion {
 
 impl std::error::Error for InvalidQuestion {}
 
-/// The kind of a question, and what it holds.
+/// Splits a request into its kind and its body.
 pub(crate) fn split(question: &[u8]) -> Result<(u8, &[u8]), InvalidQuestion> {
     match question {
         [VERSION, kind, rest @ ..] => Ok((*kind, rest)),
@@ -306,7 +306,7 @@ pub(crate) fn written(answer: &impl Serialize) -> Vec<u8> {
     postcard::to_stdvec(answer).expect("raft's answers are plain values")
 }
 
-/// Answers what raft of a peer asks; `None`: it is none of raft's questions.
+/// Answers a peer's Raft request. Returns `None` if `kind` is not one of Raft's own.
 pub(crate) async fn answer(
     raft: &Raft<Types>,
     kind: u8,

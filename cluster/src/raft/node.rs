@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! One node's part in raft: proposals from any node, and the leader's word that it still leads.
+//! One node's interface to Raft. Proposals and requests for the commit index are forwarded to the leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -22,19 +22,19 @@ use crate::entry::{Entry, NodeId, decode_entry, encode_entry};
 use crate::machine::Machine;
 use crate::threads::lock;
 
-/// A proposal is sent again when the leader changes or the link to it ends. While neither happens it is still queued there, and
-/// a second copy would only add to the leader's load, so this limit is a last resort.
+/// A proposal is sent again when the leader changes or the link to it ends. Otherwise the proposal is still queued at the
+/// leader, and a second copy would only add load, so this time limit is a last resort.
 const TRY_MAX: Duration = Duration::from_secs(30);
 pub(super) const RETRY: Duration = Duration::from_millis(20);
 
-/// One node's raft.
+/// A handle to this node's Raft.
 #[derive(Clone)]
 pub struct RaftNode {
     me: NodeId,
     consensus: Arc<dyn Consensus>,
     peers: Arc<Peers>,
     timing: RaftTiming,
-    /// Since when it leads without having heard of a quorum.
+    /// Since when this node has been leader without hearing from a quorum.
     alone_since: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -46,29 +46,29 @@ impl fmt::Debug for RaftNode {
     }
 }
 
-/// Where raft stands on a node. An index is 0 where there is no entry yet.
+/// The Raft metrics of one node. An index is 0 while there is no such entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RaftNumbers {
-    /// Elections since the cluster was founded, those that nobody won too.
+    /// The Raft term, which also counts elections that had no winner.
     pub term: u64,
-    /// The end of its log.
+    /// The index of the last entry in the log.
     pub last: u64,
-    /// The last entry that is in its tables.
+    /// The index of the last entry that was applied to the tables.
     pub applied: u64,
-    /// The last entry that its snapshot has.
+    /// The index of the last entry that the snapshot covers.
     pub snapshot: u64,
-    /// It leads.
+    /// This node is the leader.
     pub leads: bool,
-    /// It knows who leads.
+    /// This node knows which node is the leader.
     pub knows_leader: bool,
 }
 
 impl RaftNode {
-    /// Starts raft on its directory, inside a tokio runtime. `on_applied` hears what changes in the tables, on raft's own
-    /// task: it must not wait.
+    /// Starts Raft on its directory; needs a Tokio runtime. `on_applied` is called on Raft's own task after each change of
+    /// the tables, and must not block.
     ///
     /// # Errors
-    /// When the directory cannot be used.
+    /// The directory cannot be used.
     pub async fn start(
         me: NodeId,
         directory: &Path,
@@ -96,7 +96,7 @@ impl RaftNode {
         })
     }
 
-    /// On a log that the members agree on somehow.
+    /// Uses another implementation of the replicated log, such as the simulation's.
     #[must_use]
     pub fn over(me: NodeId, peers: Arc<Peers>, consensus: Arc<dyn Consensus>) -> Self {
         Self {
@@ -111,15 +111,15 @@ impl RaftNode {
     /// Founds a cluster of this node alone.
     ///
     /// # Errors
-    /// When its directory belongs to one.
+    /// The Raft directory already belongs to a cluster.
     pub async fn found(&self) -> Result<(), RaftFailure> {
         self.consensus.found().await
     }
 
-    /// Looks something up in this node's tables; raft waits meanwhile.
+    /// Calls `look` with this node's tables. No entry is applied meanwhile.
     ///
     /// # Panics
-    /// Never: the tables are shown once.
+    /// If the [`Consensus`] does not call its callback exactly once.
     pub fn look<T>(&self, look: impl FnOnce(&Machine) -> T) -> T {
         let (mut look, mut found) = (Some(look), None);
         self.consensus.look(&mut |tables| {
@@ -128,7 +128,7 @@ impl RaftNode {
         found.expect("the tables are shown once")
     }
 
-    /// Who leads, as far as this node knows.
+    /// The leader, as far as this node knows.
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
         self.consensus.leader()
@@ -144,7 +144,6 @@ impl RaftNode {
         self.timing
     }
 
-    /// Where raft stands here.
     #[must_use]
     pub fn numbers(&self) -> RaftNumbers {
         let standing = self.consensus.standing();
@@ -158,7 +157,7 @@ impl RaftNode {
         }
     }
 
-    /// The voters, and those who only listen.
+    /// The voters and the learners.
     #[must_use]
     pub fn members(&self) -> (Vec<NodeId>, Vec<NodeId>) {
         let standing = self.consensus.standing();
@@ -166,15 +165,15 @@ impl RaftNode {
         (voters.into_iter().collect(), standing.learners)
     }
 
-    /// As leader: up to which entry each member has its log, and where the leader's own ends.
+    /// On the leader: the last index that each member has replicated, and the last index of the leader's own log.
     #[must_use]
     pub fn progress(&self) -> (BTreeMap<NodeId, u64>, u64) {
         let standing = self.consensus.standing();
         (standing.matched, standing.last)
     }
 
-    /// The voters that there will be, while a change of them is half done: whoever leads has to finish it (Ongaro and
-    /// Ousterhout 2014, section 6).
+    /// The new voters, if a membership change is in its joint phase. The current leader has to finish that change (Ongaro
+    /// and Ousterhout 2014, section 6).
     #[must_use]
     pub fn half_changed(&self) -> Option<Vec<NodeId>> {
         let mut sets = self.consensus.standing().voters;
@@ -182,10 +181,10 @@ impl RaftNode {
         Some(last.into_iter().collect())
     }
 
-    /// As leader, and by no other: an entry that this node's own view is the reason for.
+    /// Proposes an entry without forwarding it to another leader, for decisions that rest on this node's own view.
     ///
     /// # Errors
-    /// When this node does not lead, or it is not agreed on within `limit`.
+    /// This node does not lead, or the entry is not committed within `limit`.
     pub async fn propose_as_leader(
         &self,
         entry: &Entry,
@@ -197,11 +196,11 @@ impl RaftNode {
             .unwrap_or(Err(RaftFailure::NoLeader))
     }
 
-    /// Proposes an entry until the cluster has it; its index, and the machine's answer. An entry may be applied twice where
-    /// its answer was lost: the machine knows repeats.
+    /// Proposes an entry and retries until it is committed. Returns its index and the state machine's answer. If an answer
+    /// is lost, the entry may be applied twice; the state machine recognises repeats.
     ///
     /// # Errors
-    /// When it is not agreed on within `limit`: it still may be.
+    /// The entry is not committed within `limit`. It may still be committed later.
     pub async fn propose(&self, entry: &Entry, limit: Duration) -> Result<Agreed, RaftFailure> {
         let bytes = Bytes::from(encode_entry(entry));
         let trying = async {
@@ -217,7 +216,7 @@ impl RaftNode {
             .unwrap_or(Err(RaftFailure::NoLeader))
     }
 
-    /// Proposes an entry to the present leader only.
+    /// Proposes an entry to the current leader, without retrying.
     pub(super) async fn propose_once(&self, entry: &Entry) -> Result<Agreed, RaftFailure> {
         self.try_propose(&encode_entry(entry).into()).await
     }
@@ -230,7 +229,7 @@ impl RaftNode {
         }
         let proposal = Proposal(entry.clone());
         match self.ask_leader(leader, PROPOSE, &proposal, TRY_MAX).await {
-            // it goes, another one comes
+            // the leader is shutting down; retry with its successor
             Err(RaftFailure::Ended(_)) => Err(RaftFailure::NoLeader),
             answer => answer,
         }
@@ -266,18 +265,18 @@ impl RaftNode {
         }
     }
 
-    /// As leader.
+    /// On the leader: validates an entry and appends it to the log.
     async fn write(&self, entry: Bytes) -> Result<Agreed, RaftFailure> {
-        // what is in the log is applied by all, or they would differ
+        // every member must apply every entry of the log, so an undecodable entry must not get in
         decode_entry(&entry).map_err(|error| RaftFailure::Entry(error.to_string()))?;
         self.consensus.write(entry).await
     }
 
-    /// The commit index, once a quorum has confirmed after this call that its leader leads: what was committed before is
-    /// at or below it (Ongaro 2014, section 6.4).
+    /// The leader's commit index, confirmed by a quorum during this call. Every entry that was committed before the call is
+    /// at or below that index (Ongaro 2014, section 6.4).
     ///
     /// # Errors
-    /// When no leader confirms it within `limit`.
+    /// No leader confirms the index within `limit`.
     pub async fn confirmed_index(&self, limit: Duration) -> Result<u64, RaftFailure> {
         let leader = self.leader().ok_or(RaftFailure::NoLeader)?;
         if leader == self.me {
@@ -288,18 +287,18 @@ impl RaftNode {
         self.ask_leader(leader, CONFIRM, &(), limit).await
     }
 
-    /// As leader: a node listens from now on, and catches up.
+    /// On the leader: adds a node as a learner, which then catches up.
     ///
     /// # Errors
-    /// When this node does not lead, or another change is under way.
+    /// This node does not lead, or another membership change is under way.
     pub async fn add_learner(&self, node: NodeId) -> Result<(), RaftFailure> {
         self.consensus.add_learner(node).await
     }
 
-    /// As leader: these members vote from now on; the others are members no more, or listen.
+    /// On the leader: sets the voters. Former voters become learners if `others_listen`, and leave Raft otherwise.
     ///
     /// # Errors
-    /// When this node does not lead, or another change is under way.
+    /// This node does not lead, or another membership change is under way.
     pub async fn set_voters(
         &self,
         voters: &[NodeId],
@@ -309,19 +308,19 @@ impl RaftNode {
         self.consensus.set_voters(voters, others_listen).await
     }
 
-    /// As leader: these nodes, which do not vote, are members no more.
+    /// On the leader: removes learners from Raft.
     ///
     /// # Errors
-    /// When this node does not lead, or another change is under way.
+    /// This node does not lead, or another membership change is under way.
     pub async fn remove_learners(&self, nodes: &[NodeId]) -> Result<(), RaftFailure> {
         let nodes = nodes.iter().copied().collect();
         self.consensus.remove_learners(nodes).await
     }
 
-    /// Answers a question of a peer; `None`: it is not one for raft.
+    /// Answers a peer's request. Returns `None` if the request is not for Raft.
     ///
     /// # Errors
-    /// When it cannot be read.
+    /// The request cannot be decoded.
     pub async fn answer(&self, question: &[u8]) -> Result<Option<Vec<u8>>, InvalidQuestion> {
         let (kind, rest) = network::split(question)?;
         Ok(match kind {
@@ -334,14 +333,14 @@ impl RaftNode {
         })
     }
 
-    /// To be called every few tens of milliseconds, with a clock that goes on: a leader without a quorum stands for
-    /// election, since openraft's does not step down by itself (Ongaro 2014, section 6.2).
+    /// Has a leader that has lost its quorum stand for election, because openraft's leader does not step down by itself
+    /// (Ongaro 2014, section 6.2). Call this every few tens of milliseconds.
     pub async fn check_quorum(&self, now: Instant) {
         let standing = self.consensus.standing();
         let voters = standing.voters.iter().flatten().collect::<BTreeSet<_>>();
         let (heard, quorum_lost) = (standing.quorum_heard, self.timing.quorum_lost());
         let leads = standing.leader == Some(self.me);
-        // a leader that is new has heard of none yet
+        // a new leader has not heard from a quorum yet, so it gets the grace period below too
         let is_alone = leads && voters.len() > 1 && heard.is_none_or(|heard| heard > quorum_lost);
         let stands = {
             let mut since = lock(&self.alone_since);
@@ -366,10 +365,10 @@ impl RaftNode {
         }
     }
 
-    /// Why raft has ended on this node; waits until it has.
+    /// Waits until Raft has stopped on this node, and returns the cause.
     pub async fn cause_of_end(&self) -> String {
         loop {
-            // then it has no other answer, whatever it is asked
+            // a stopped Raft answers every request with the cause of its stop
             if let Err(RaftFailure::Ended(cause)) = self.consensus.confirm().await {
                 return cause;
             }
@@ -377,7 +376,7 @@ impl RaftNode {
         }
     }
 
-    /// Ends raft on this node; its peers go on.
+    /// Stops Raft on this node only.
     pub async fn stop(&self) {
         self.consensus.stop().await;
     }

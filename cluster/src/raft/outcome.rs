@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What a start of Raft or a proposal results in.
+//! The results and errors of starting Raft and of proposals.
 
 use std::fmt;
 
@@ -20,7 +20,7 @@ impl fmt::Display for StartError {
 
 impl std::error::Error for StartError {}
 
-/// What the cluster agreed on.
+/// The result of a committed proposal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Agreed {
     /// The entry's index.
@@ -29,19 +29,19 @@ pub struct Agreed {
     pub answer: Answer,
 }
 
-/// What could not be agreed on.
+/// Why a proposal or membership change failed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum RaftFailure {
     /// No leader is known, or it cannot be reached.
     NoLeader,
-    /// This node does not lead; who may.
+    /// This node does not lead. Holds the probable leader.
     NotLeader(Option<NodeId>),
-    /// Another change of the members is under way, or makes no sense.
+    /// Another membership change is under way, or this change is invalid.
     Members(String),
     /// The cluster has been founded already.
     Founded,
-    /// The leader cannot read the entry, so nobody is to have it in the log; why.
+    /// The leader cannot decode the entry, for this reason, and keeps it out of the log.
     Entry(String),
     /// Raft has ended, for this reason.
     Ended(String),

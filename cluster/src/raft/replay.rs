@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The tables of a node that is stopped.
+//! Rebuilds the tables of a stopped node from its Raft directory.
 
 use std::io;
 use std::path::Path;
@@ -10,7 +10,8 @@ use super::{LogStore, StateMachine};
 use crate::entry::NodeId;
 use crate::machine::Machine;
 
-/// The snapshot and all of the log behind it: without the others nobody knows which of the last entries were committed.
+/// Applies the snapshot and the whole log after it. Without the other members it is unknown which of the last entries were
+/// committed, so all are applied.
 pub(crate) async fn replay(me: NodeId, directory: &Path) -> io::Result<Machine> {
     let mut log = LogStore::open(directory).map_err(io::Error::other)?;
     let mut state = StateMachine::open(me, directory, Box::new(drop))?;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The machine as openraft drives it, and its snapshots in the raft directory.
+//! Adapts [`Machine`] to openraft, and stores its snapshots in the Raft directory.
 
 use std::fs::{self, File};
 use std::io::{self, Cursor, Write};
@@ -25,11 +25,10 @@ type Meta = SnapshotMeta<u64, EmptyNode>;
 /// What this node has to do because its tables changed.
 #[derive(Debug)]
 pub struct Applied {
-    /// The tables are those of a snapshot: what was known before is void.
+    /// The tables were replaced by a snapshot.
     pub is_anew: bool,
-    /// The last entry.
+    /// The index of the last applied entry.
     pub index: u64,
-    /// In order.
     pub outputs: Vec<Output>,
 }
 
@@ -41,7 +40,7 @@ struct Inner {
     compaction: Compaction,
 }
 
-/// The machine of one node; openraft's, its snapshots' and that of whoever looks something up.
+/// openraft's state machine. It shares the [`Machine`] with the snapshot builder and with readers of the tables.
 pub(crate) struct StateMachine {
     me: NodeId,
     inner: Arc<Mutex<Inner>>,
@@ -58,11 +57,11 @@ impl std::fmt::Debug for StateMachine {
 }
 
 impl StateMachine {
-    /// The machine as of the last snapshot in a raft directory, or an empty one. `on_applied` hears what changes, on
-    /// openraft's task: it must not wait.
+    /// Loads the last snapshot of a Raft directory, or starts empty. `on_applied` is called on openraft's task after each
+    /// change of the tables, and must not block.
     ///
     /// # Errors
-    /// When there is a snapshot that cannot be read.
+    /// The directory has a snapshot that cannot be read.
     pub(crate) fn open(
         me: NodeId,
         directory: &Path,
@@ -103,18 +102,18 @@ impl StateMachine {
         lock(&self.inner)
     }
 
-    /// For whoever looks something up in the tables.
+    /// A handle for reading the tables.
     pub(crate) fn tables(&self) -> Tables {
         Tables(self.inner.clone())
     }
 }
 
-/// The tables of this node, to be looked at from any thread.
+/// A handle through which any thread can read this node's tables.
 #[derive(Clone, Debug)]
 pub(crate) struct Tables(Arc<Mutex<Inner>>);
 
 impl Tables {
-    /// Raft waits meanwhile.
+    /// Calls `look` with the tables. No entry is applied meanwhile.
     pub(crate) fn look<T>(&self, look: impl FnOnce(&Machine) -> T) -> T {
         look(&lock(&self.0).machine)
     }
@@ -124,12 +123,12 @@ impl Tables {
     }
 }
 
-/// Where snapshots lie. One is whole under its name, or not there, and a later one is not replaced by an earlier one:
-/// building one takes its time, and meanwhile another may come from the leader.
+/// The snapshot file, which is replaced atomically. An older snapshot never replaces a newer one: while this node builds a
+/// snapshot, a newer one may arrive from the leader.
 #[derive(Clone, Debug)]
 struct Files {
     directory: PathBuf,
-    /// Up to where the last one goes.
+    /// The last log id of the snapshot that this process wrote last.
     written: Arc<Mutex<Option<Id>>>,
 }
 
@@ -183,7 +182,7 @@ fn named(path: &Path, error: impl std::fmt::Display) -> io::Error {
     io::Error::other(format!("{}: {error}", path.display()))
 }
 
-/// Makes a snapshot of the machine as it is then.
+/// Takes a snapshot of the state machine's current state.
 #[derive(Debug)]
 pub(crate) struct Builder {
     inner: Arc<Mutex<Inner>>,
@@ -246,7 +245,7 @@ impl RaftStateMachine<Types> for StateMachine {
                 }
                 EntryPayload::Normal(proposal) => {
                     bytes = proposal.0.len();
-                    // what one node cannot read must not be skipped: its tables would differ
+                    // an undecodable entry must stop this node: skipping it would make the tables diverge
                     let decoded = decode_entry(&proposal.0).map_err(|error| {
                         StorageIOError::apply(entry.log_id, openraft::AnyError::new(&error))
                     })?;

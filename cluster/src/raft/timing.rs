@@ -34,7 +34,7 @@ impl RaftTiming {
         self.timeout * 8 / 5..self.timeout * 14 / 5
     }
 
-    /// A leader that has heard of no quorum for so long does not lead any more.
+    /// A leader that has not heard from a quorum for this long stands for election again.
     pub(super) fn quorum_lost(self) -> Duration {
         2 * self.election().end
     }

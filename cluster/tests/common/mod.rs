@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What the tests of this folder need. Each of them is a program of its own and uses a part of it.
+//! Helpers for the integration tests. Each test file is its own program and uses only some of them.
 #![allow(dead_code, unused_imports, reason = "each test uses a part of it")]
 
 mod scaffold;
@@ -13,10 +13,10 @@ use corqtt_cluster::{Bootstrap, CoreSettings, Credentials, Tags, Timeouts};
 
 pub(crate) use scaffold::{Directory, run};
 
-/// Of all nodes of a test.
+/// The cluster secret of all nodes in a test.
 pub(crate) const SECRET: &str = "a secret that all of them know";
 
-/// A port that was free for TCP and UDP a moment ago, and that no other node of these tests comes back to.
+/// An address whose port was just free for TCP and UDP, and that this process has not given out before.
 pub(crate) fn free_address() -> SocketAddr {
     static GIVEN: Mutex<BTreeSet<SocketAddr>> = Mutex::new(BTreeSet::new());
     let any = SocketAddr::from(([127, 0, 0, 1], 0));
@@ -29,7 +29,7 @@ pub(crate) fn free_address() -> SocketAddr {
     }
 }
 
-/// Of a node on free ports, with the gossip addresses of its seeds.
+/// The settings of a node on free ports. `seeds` are gossip addresses.
 pub(crate) fn core_settings(
     name: &str,
     directory: &Path,

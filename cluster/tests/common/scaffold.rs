@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What tests need on both sides of the crate.
+//! Helpers for both the unit tests and the integration tests.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// A directory of its own, gone with the value.
+/// A temporary directory that is deleted on drop.
 pub(crate) struct Directory(PathBuf);
 
 impl Directory {
@@ -28,7 +28,7 @@ impl Drop for Directory {
     }
 }
 
-/// Runs a test on a thread with IO and time.
+/// Runs a test on a single-threaded Tokio runtime with I/O and time.
 pub(crate) fn run<T>(test: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread()
         .enable_all()

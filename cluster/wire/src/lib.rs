@@ -1,16 +1,16 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What travels between the nodes of a cluster beside raft, as bytes: which stream it is, and the publishes on it.
+//! The encoding of what nodes exchange outside Raft: stream headers, publishes, wills and sessions.
 //!
 //! ```text
 //!  header   version u8 | postcard of StreamHeader     once, when a link begins to carry a stream
 //!  body     entries, one per publish                  a quic frame, any number of times
 //! ```
 //!
-//! Entries are in the order of the source shard's batch, and each is one entry of the stream, so marks need no numbers of
-//! their own. An expiry is by the sender's clock, whose time the header tells each time a link begins to carry the stream:
-//! what remains of it would stand still while a frame waits for a link. A message's name (`MessageId`) does not travel: it
-//! means something to one node's store only. What is to be retained has its stamp: a time that only the order of stamps gives
-//! a meaning, so it travels as it is.
+//! Each publish of a shard's batch is one entry of the stream, in the same order, so acks need no numbering of their own.
+//!
+//! Expiry times are in the sender's clock, whose current time is in each header. A remaining duration would stop counting
+//! while a frame waits for a link. A `MessageId` is not sent, because it has a meaning only in one node's store. The
+//! timestamp of a retained message is sent unchanged, because only the order of timestamps matters.
 #![forbid(unsafe_code)]
 
 mod publishes;
@@ -26,47 +26,47 @@ use serde::{Deserialize, Serialize};
 pub use publishes::{Body, KEPT_IN_PLACE_BYTES_MIN, decode_publishes, encode_publishes};
 pub use sessions::{decode_filters, decode_session, encode_filters, encode_session};
 
-/// The version of streams, which they say in their header, and of sums.
+/// The format version of stream headers, digests and sessions.
 const VERSION: u8 = 4;
-/// That of wills, which lie in the tables.
+/// The format version of the wills in the cluster's tables.
 const WILL_VERSION: u8 = 2;
 
 const QOS: u8 = 0b0000_0011;
 const RETAIN: u8 = 0b0000_0100;
 const DEFERRED: u8 = 0b0000_1000;
 
-/// Which stream a link begins to carry.
+/// Identifies a stream. Sent whenever a link begins to carry that stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StreamHeader {
-    /// The raft id of its sender.
+    /// The sender's Raft id.
     pub node: u64,
-    /// The store that its sender keeps it in; drawn once.
+    /// A random id of the sending process.
     pub store: u64,
-    /// Drawn once, and never used again.
+    /// The stream's id, which is never reused.
     pub stream: u64,
-    /// The shard whose publishes it carries, and how many shards its sender has.
+    /// The sender's shard whose publishes the stream carries.
     pub shard: u8,
-    /// As above.
+    /// How many shards the sender has.
     pub shards: u8,
-    /// The sender's wall clock at this moment (ms).
+    /// The sender's wall-clock time when the header was made (ms).
     pub now_ms: u64,
 }
 
-/// Bytes that are not what they should be.
+/// Why bytes from a peer cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum InvalidWire {
-    /// Of another version.
+    /// The bytes have a format version that this release does not know.
     Version(u8),
-    /// A header that cannot be read.
+    /// A stream header is malformed.
     Header,
-    /// An entry that cannot be read; its place in the body, from 0.
+    /// The entry at this position of a frame's body, counted from 0, is malformed.
     Entry(u32),
     /// More or fewer entries than the frame says.
     Count,
-    /// A will that cannot be read.
+    /// A will is malformed.
     Will,
-    /// A session that is handed over and cannot be read.
+    /// A session in a hand-over is malformed.
     Session,
 }
 
@@ -89,16 +89,16 @@ impl fmt::Display for InvalidWire {
 impl std::error::Error for InvalidWire {}
 
 impl StreamHeader {
-    /// As bytes, below 1 KiB.
+    /// Encodes the header into less than 1 KiB.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         postcard::to_extend(self, vec![VERSION]).expect("a header is a plain value")
     }
 
-    /// The header of those bytes.
+    /// Decodes what [`Self::encode`] has written.
     ///
     /// # Errors
-    /// When they are none that this version knows.
+    /// The bytes are malformed, or have an unknown version.
     pub fn decode(bytes: &[u8]) -> Result<Self, InvalidWire> {
         let header: Self = decode(bytes, VERSION, InvalidWire::Header)?;
         let is_good = header.shard < header.shards && header.shards <= 64;
@@ -106,7 +106,7 @@ impl StreamHeader {
     }
 }
 
-/// A byte with the version, then postcard to the end.
+/// Decodes a version byte, followed by postcard with no trailing bytes.
 fn decode<'a, T: Deserialize<'a>>(
     bytes: &'a [u8],
     version: u8,
@@ -122,12 +122,12 @@ fn decode<'a, T: Deserialize<'a>>(
     }
 }
 
-/// At once, where serde would go through a slice one by one.
+/// Serializes a slice in one piece; serde's default would go byte by byte.
 fn as_bytes<S: serde::Serializer>(bytes: &[u8], to: S) -> Result<S::Ok, S::Error> {
     to.serialize_bytes(bytes)
 }
 
-/// Sums or bits that two nodes compare.
+/// Encodes the bucket digests, or the bitmap of differing buckets, by which two nodes compare retained messages.
 #[must_use]
 pub fn encode_words(words: &[u64]) -> Vec<u8> {
     let mut bytes = vec![VERSION];
@@ -135,10 +135,10 @@ pub fn encode_words(words: &[u64]) -> Vec<u8> {
     bytes
 }
 
-/// The words of those bytes.
+/// Decodes what [`encode_words`] has written.
 ///
 /// # Errors
-/// When they are none that this version knows.
+/// The bytes are malformed, or have an unknown version.
 pub fn decode_words(bytes: &[u8]) -> Result<Vec<u64>, InvalidWire> {
     match bytes.split_first() {
         Some((&VERSION, rest)) => match rest.as_chunks() {
@@ -164,7 +164,7 @@ struct WillFields<'a> {
     payload: &'a [u8],
 }
 
-/// A will without its delay, and the user name of its client, for the tables of every node.
+/// Encodes a will and its client's user name for the cluster's tables. The will's delay is not included.
 #[must_use]
 pub fn encode_will(will: &Will, user: Option<&str>) -> Vec<u8> {
     let message = &will.message;
@@ -181,30 +181,31 @@ pub fn encode_will(will: &Will, user: Option<&str>) -> Vec<u8> {
     postcard::to_extend(&fields, vec![WILL_VERSION]).expect("a will is a plain value")
 }
 
-/// Notes in the bytes of a will that its client was sent away: it is void if the client comes to any node in time.
+/// Flags an encoded will as deferred: its client was redirected, and the will is cancelled if the client reconnects to any
+/// node in time.
 pub fn defer_will(bytes: &mut [u8]) {
     if let [WILL_VERSION, flags, ..] = bytes {
         *flags |= DEFERRED;
     }
 }
 
-/// Whether [`defer_will`] was called on them.
+/// Whether [`defer_will`] has flagged this encoded will.
 #[must_use]
 pub const fn is_deferred(bytes: &[u8]) -> bool {
     matches!(bytes, [WILL_VERSION, flags, ..] if *flags & DEFERRED != 0)
 }
 
-/// The id that the copies of an encoded will carry; `None`: the bytes are no will.
+/// The id that the copies of an encoded will carry; `None` if the bytes are malformed.
 #[must_use]
 pub fn will_name(bytes: &[u8]) -> Option<u64> {
     let fields: WillFields<'_> = decode(bytes, WILL_VERSION, InvalidWire::Will).ok()?;
     Some(fields.name)
 }
 
-/// The will of those bytes, to be sent after `delay_secs`, and as whom.
+/// Decodes a will and its client's user name, and gives the will the delay `delay_secs`.
 ///
 /// # Errors
-/// When they are none that this version knows.
+/// The bytes are malformed, or have an unknown version.
 pub fn decode_will(bytes: &[u8], delay_secs: u32) -> Result<(Will, Option<Arc<str>>), InvalidWire> {
     let fields: WillFields<'_> = decode(bytes, WILL_VERSION, InvalidWire::Will)?;
     let qos = QoS::from_bits(fields.flags & QOS).ok_or(InvalidWire::Will)?;

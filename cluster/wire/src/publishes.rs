@@ -28,19 +28,19 @@ use corqtt_topics::{ShardId, Stamp};
 
 use crate::InvalidWire;
 
-/// A body is ended at an entry above this (bytes). It stays in a core's cache on its way, and the allocator does not ask the
-/// kernel for it.
+/// A body ends after the entry that takes it to this size. Such a body fits a core's cache, and is too small for the
+/// allocator to map from the kernel.
 const BODY_BYTES_MAX: usize = 64 << 10;
-/// A payload of at least this length may keep the body alive that it came in; shorter ones are copied (bytes).
+/// A payload of at least this many bytes may share the buffer of its frame. Shorter payloads are copied.
 pub const KEPT_IN_PLACE_BYTES_MIN: usize = 512 << 10;
 
 /// No entry is shorter than its flags and the length of its payload (bytes).
 const ENTRY_BYTES_MIN: usize = 6;
-/// What most entries need beside what their message holds (bytes).
+/// The usual size of an entry's fixed fields, for sizing buffers.
 const ENTRY_BYTES_USUAL: usize = 32;
-/// Above the times of all stamps: there is always a later one.
+/// Timestamps must be below this value, so that a later timestamp always exists.
 const STAMP_TIME_MAX: u64 = 1 << 63;
-/// The largest packet of MQTT (bytes). Its topic may have been an alias, so that does not count.
+/// The size of the largest MQTT packet. The topic does not count towards it, because the publisher may have used an alias.
 const MESSAGE_BYTES_MAX: usize = 268_435_455;
 
 const QOS: u16 = 0b11;
@@ -59,19 +59,18 @@ const ONLY: u16 = 1 << 14;
 const ACCEPTED: u16 = 1 << 15;
 const _: () = assert!(PASSED_ON_MAX as u16 <= PASSED_ON >> PASSED_ON.trailing_zeros());
 
-/// A part of a batch as a frame takes it.
+/// The encoded entries of one frame.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Body {
-    /// Entries in it, at least one.
+    /// The number of entries, at least one.
     pub count: u32,
-    /// As bytes.
     pub bytes: Bytes,
 }
 
-/// The publishes of a batch, in order.
+/// Encodes a batch's publishes, in order, into one or more frame bodies.
 ///
 /// # Panics
-/// If there is something else in it: that does not go to nodes, and numbers would not fit any more.
+/// If the batch has an item that is not a publish. Skipping that item would shift the numbers of the others.
 #[must_use]
 pub fn encode_publishes(batch: &Batch) -> Vec<Body> {
     let mut bodies = Vec::new();
@@ -167,12 +166,12 @@ fn put_long(into: &mut Vec<u8>, bytes: &[u8]) {
     into.put_slice(bytes);
 }
 
-/// The batch of a frame that has `count` entries, of which the first one has number `first` in its stream; the first
-/// `known` of them came before and are left out. Frames without entries are not for here. `from` is what this node calls
-/// the sender, `ahead_ms` by how much the sender's wall clock is ahead of this node's.
+/// Decodes the body of a frame with `count` entries, at least one, that its stream numbers from `first`. The first `known`
+/// entries are repeats and are left out. `from` becomes the batch's sender. `ahead_ms` is how far the sender's wall clock is
+/// ahead of this node's.
 ///
 /// # Errors
-/// When the bytes are not what [`encode_publishes`] makes.
+/// The bytes are not what [`encode_publishes`] writes.
 pub fn decode_publishes(
     bytes: &Bytes,
     count: u32,
@@ -186,7 +185,7 @@ pub fn decode_publishes(
         Some((1, rest)) => (true, rest),
         _ => return Err(InvalidWire::Count),
     };
-    // an entry that ends a body may be of any size, so many that do not are not of this version's making
+    // only a body's last entry can go beyond `BODY_BYTES_MAX`, which bounds the count before memory is reserved for it
     let possible = rest.len().min(BODY_BYTES_MAX) / ENTRY_BYTES_MIN + 1;
     if count == 0 || count as usize > possible {
         return Err(InvalidWire::Count);
@@ -202,7 +201,7 @@ pub fn decode_publishes(
     for at in 0..count {
         let entry = take_entry(&mut rest, before.as_ref()).ok_or(InvalidWire::Entry(at))?;
         if at >= known {
-            // many in a row are for one, which lies there once
+            // consecutive entries with the same topic share one copy of the topic
             let topic = match placed {
                 Some(placed) if entry.flags & TOPIC == 0 => placed,
                 _ => batch.put_topic(entry.topic),
@@ -234,7 +233,7 @@ struct Entry<'a> {
     payload: &'a [u8],
 }
 
-/// The next entry, if it could be a message, of this version: what is not right here would break clients.
+/// Reads and validates the next entry. An invalid topic, property or group would otherwise reach clients.
 fn take_entry<'a>(rest: &mut &'a [u8], before: Option<&Entry<'a>>) -> Option<Entry<'a>> {
     let flags = rest.try_get_u16_le().ok()?;
     let has = |flag| flags & flag != 0;
@@ -317,7 +316,7 @@ fn publish_of(
 ) -> Option<Publish> {
     let payload = entry.payload;
     let is_large = payload.len() >= SHARED_PAYLOAD_BYTES_MIN;
-    // what is kept for long does not keep much else alive
+    // share the frame's buffer only if the payload is at least half of it, so that a long-lived payload pins little else
     let large = || match payload.len() >= KEPT_IN_PLACE_BYTES_MIN.max(bytes.len() / 2) {
         true => bytes.slice_ref(payload),
         false => Bytes::copy_from_slice(payload),
@@ -370,7 +369,7 @@ mod tests {
         for number in 0..count {
             let large = payload.len() >= SHARED_PAYLOAD_BYTES_MIN;
             let topic = batch.put_topic(&format!("topic/{number}"));
-            // as they are, which may be wrong
+            // appended unchecked, so that tests can pass invalid groups
             let groups_start = batch.names.len() as u32;
             batch.names.push_str(groups);
             let publish = Publish {
@@ -405,7 +404,7 @@ mod tests {
         decode_publishes(bytes, count, 1, 0, ME, 0)
     }
 
-    /// What a publish is, wherever its bytes lie.
+    /// Describes each publish by its contents, independently of where its bytes are stored.
     fn shown(batch: &Batch) -> Vec<String> {
         let show = |item: &Item| {
             let Item::Publish(publish) = item else {
@@ -495,7 +494,7 @@ mod tests {
                 decode(&body.bytes, count).expect_err("another count");
             }
             let mut read = 0;
-            // a long payload has thousands of bytes that mean nothing here
+            // most bytes of a long payload do not affect decoding, so sample them
             let step = if payload.len() < 100 { 1 } else { 13 };
             for at in (0..body.bytes.len()).step_by(step) {
                 for bit in 0..8 {
@@ -505,7 +504,7 @@ mod tests {
                         continue;
                     };
                     read += 1;
-                    // nothing of it is lost on the way
+                    // whatever decodes must survive another round trip unchanged
                     let again = encode_publishes(&got).remove(0);
                     let same = decode(&again.bytes, again.count).expect("its own bytes");
                     assert_eq!(shown(&same), shown(&got));
@@ -528,7 +527,7 @@ mod tests {
         for groups in ["a/b\0", "$share/g/a", "$share/g\0"] {
             refused(&batch(1, b"", UTF8, groups));
         }
-        // a topic alias, an expiry, half a property, one twice
+        // a topic alias, an expiry interval, a truncated property, and a duplicate property
         for properties in [&[0x23, 0, 1][..], &[0x02, 0, 0, 0, 1], &[1], &[1, 1, 1, 1]] {
             refused(&batch(1, b"", properties, ""));
         }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A session that is handed over, as bytes: the version, then postcard. Expiries travel as the time that is left of them.
+//! The encoding of a session in a hand-over: a version byte, then postcard. Expiry times are sent as remaining durations.
 
 use std::collections::BTreeSet;
 use std::num::{NonZeroU16, NonZeroU32};
@@ -14,26 +14,26 @@ use serde::{Deserialize, Serialize};
 
 use crate::{InvalidWire, VERSION, as_bytes, decode, decode_will, encode_will};
 
-/// Above all sequence numbers: there is always a next one.
+/// Sequence numbers must be below this value, so that a next one always exists.
 const SEQ_MAX: u64 = 1 << 63;
 
-/// The subscriptions of a session.
+/// Encodes the subscriptions of a session.
 #[must_use]
 pub fn encode_filters(filters: &[Filter]) -> Vec<u8> {
     encode(&filters.iter().map(FilterFields::new).collect::<Vec<_>>())
 }
 
-/// The subscriptions of those bytes.
+/// Decodes the subscriptions of a session.
 ///
 /// # Errors
-/// When they are not what [`encode_filters`] makes.
+/// The bytes are not what [`encode_filters`] writes.
 pub fn decode_filters(bytes: &[u8]) -> Result<Vec<Filter>, InvalidWire> {
     let fields: Vec<FilterFields<'_>> = decode(bytes, VERSION, InvalidWire::Session)?;
     let filters = fields.iter().map(FilterFields::filter);
     filters.collect::<Option<_>>().ok_or(InvalidWire::Session)
 }
 
-/// The rest of a session; `now_ms` by the calendar of the node that has it.
+/// Encodes a session without its subscriptions. `now_ms` is the old holder's calendar time.
 #[must_use]
 pub fn encode_session(copy: &SessionCopy, now_ms: u64) -> Vec<u8> {
     let (will, messages) = (copy.will.as_ref(), copy.messages.iter());
@@ -50,10 +50,10 @@ pub fn encode_session(copy: &SessionCopy, now_ms: u64) -> Vec<u8> {
     })
 }
 
-/// The session of those bytes; `now_ms` by the calendar of the node that gets it.
+/// Decodes a session. `now_ms` is the new holder's calendar time.
 ///
 /// # Errors
-/// When they are not what [`encode_session`] makes.
+/// The bytes are not what [`encode_session`] writes.
 pub fn decode_session(bytes: &[u8], now_ms: u64) -> Result<SessionCopy, InvalidWire> {
     let fields: SessionFields<'_> = decode(bytes, VERSION, InvalidWire::Session)?;
     fields.copy(now_ms).ok_or(InvalidWire::Session)
@@ -106,7 +106,7 @@ struct SessionFields<'a> {
     version: u8,
     expiry_secs: u32,
     left_ago_ms: u64,
-    /// With its delay (s).
+    /// The encoded will, and its delay (s).
     will: Option<(Vec<u8>, u32)>,
     messages: Vec<CarriedFields<'a>>,
     received: Vec<NonZeroU16>,

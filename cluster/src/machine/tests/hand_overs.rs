@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A schedule for each rule by which a session changes its holder.
+//! Tests for each rule by which a session changes its holder.
 
 use corqtt_port::handover::Fate;
 
@@ -10,7 +10,7 @@ const REFUSED: Answer = Answer::Refused(Refusal::NoHandOver);
 const COPIED: Fate = Fate::Copied { shared_upto: 0 };
 
 impl Cluster {
-    /// A holds the session of `c`, which wants `t`.
+    /// A holds the session of `c`, which subscribes to `t`.
     fn holding() -> Self {
         let mut cluster = Self::new();
         cluster.claim(A, "c", false, 60);
@@ -26,7 +26,7 @@ impl Cluster {
         cluster
     }
 
-    /// It is on its way to B, since the index that comes with it.
+    /// The session of `c` is frozen for a hand-over to B. Also returns the index at which the hand-over began.
     fn moving() -> (Self, u64) {
         let mut cluster = Self::holding();
         assert_eq!(cluster.freeze(B), Answer::Done);
@@ -62,7 +62,7 @@ impl Cluster {
         self.machines[0].client("c")?.holder()
     }
 
-    /// What a node is to do with what it has of `c`, as a snapshot tells it.
+    /// What `node` must do with its copy of the session of `c`, according to a restored snapshot.
     fn fate_at(&self, node: NodeId) -> Option<Fate> {
         let restored = Machine::restore(node, &self.machines[0].snapshot(), None);
         let ended = restored.expect("a snapshot").ended_of(node);
@@ -101,7 +101,7 @@ fn the_first_entry_that_ends_a_hand_over_wins() {
         |cluster, _| cluster.start(A, 2, &["c"], &[]),
         |cluster, _| cluster.start(B, 2, &["c"], &[]),
         |cluster, _| cluster.down(B, true),
-        // it expires
+        // the session expires on its holder
         |cluster, began| _ = cluster.deltas(A, 1, 2, &[ended("c", began - 2)]),
     ];
     for end in ends {

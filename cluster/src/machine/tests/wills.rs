@@ -36,7 +36,7 @@ impl Cluster {
         self.machines[0].pending_wills("c")[0].id
     }
 
-    /// B bypasses A; returns the entry's index.
+    /// Applies an entry by which B bypasses A, and returns the entry's index.
     fn bypass(&mut self) -> u64 {
         self.apply(Entry::Bypassed { node: A, holder: B });
         self.outputs();
