@@ -10,7 +10,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use corqtt_wire::{is_deferred, will_name};
 use serde::{Deserialize, Serialize};
 
-use super::{Machine, Output, WillRow, will_key};
+use super::Machine;
+use super::output::Output;
+use super::will_rows::{WillRow, will_key};
 use crate::entry::{NodeId, WillId};
 
 /// How many fenced wills are remembered after they became due. The oldest is dropped beyond that.

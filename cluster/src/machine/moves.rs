@@ -6,10 +6,11 @@
 //! hand-over of that session to the node can begin.
 
 use compact_str::CompactString;
-use corqtt_port::handover;
 use serde::{Deserialize, Serialize};
 
-use super::{ClientRow, Kind, Machine, Output, Refusal, rendezvous};
+use super::clients::{ClientRow, Fate, Kind};
+use super::output::{Output, Refusal};
+use super::{Machine, rendezvous};
 use crate::entry::{Boot, NodeId, Stage, Want};
 
 /// A running hand-over.
@@ -22,24 +23,6 @@ pub(crate) struct Move {
     /// The incarnation of the new holder.
     boot: Boot,
     shared_upto: u64,
-}
-
-/// The serialized form of [`handover::Fate`], for snapshots.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
-pub(super) enum Fate {
-    Ended,
-    Copied(u64),
-    Stranded,
-}
-
-impl From<Fate> for handover::Fate {
-    fn from(fate: Fate) -> Self {
-        match fate {
-            Fate::Ended => Self::Ended,
-            Fate::Copied(shared_upto) => Self::Copied { shared_upto },
-            Fate::Stranded => Self::Stranded,
-        }
-    }
 }
 
 impl Machine {

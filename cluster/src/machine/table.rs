@@ -100,6 +100,28 @@ impl<'de, V: Deserialize<'de> + Hash> Deserialize<'de> for Table<V> {
     }
 }
 
+/// The size and digest of a table, by which nodes can be compared.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct TableNumbers {
+    pub rows: usize,
+    /// A hash over all rows. Equal tables have equal digests.
+    pub digest: u64,
+}
+
+pub(super) fn numbers<V: std::hash::Hash>(table: &Table<V>) -> TableNumbers {
+    TableNumbers {
+        rows: table.len(),
+        digest: table.digest(),
+    }
+}
+
+pub(super) fn sum(tables: impl Iterator<Item = TableNumbers>) -> TableNumbers {
+    tables.fold(TableNumbers::default(), |sum, table| TableNumbers {
+        rows: sum.rows + table.rows,
+        digest: sum.digest.wrapping_add(table.digest),
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

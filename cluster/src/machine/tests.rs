@@ -3,7 +3,11 @@ mod batches;
 mod hand_overs;
 mod wills;
 
+use corqtt_port::handover;
+
+use super::will_rows::DUE_MAX;
 use super::*;
+use crate::entry::{Boot, Claim, Delta, Rows, Want, Will, WillId};
 
 const A: NodeId = node(1);
 const B: NodeId = node(2);

@@ -4,8 +4,10 @@
 use compact_str::CompactString;
 use corqtt_wire::{is_deferred, will_name};
 
+use super::Machine;
+use super::output::Output;
 use super::recent_wills::WillStage;
-use super::{Machine, Output, WillRow, will_key};
+use super::will_rows::{WillRow, will_key};
 use crate::entry::{NodeId, Will, WillId};
 use crate::level::ProtocolLevel;
 

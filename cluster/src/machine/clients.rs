@@ -1,0 +1,424 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The table of client ids: who owns each id, and how claims and connections change the owner.
+
+use compact_str::CompactString;
+use corqtt_port::handover;
+use serde::{Deserialize, Serialize};
+
+use super::Machine;
+use super::output::{Output, Refusal, Verdict};
+use super::recent_wills::WillStage;
+use super::table::{TableNumbers, numbers};
+use crate::entry::{Boot, Claim, NodeId};
+use crate::level::ProtocolLevel;
+
+/// The owner of a client id: its user, connection and session.
+#[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub struct ClientRow {
+    /// The client's login key, if it has one.
+    pub user: Option<CompactString>,
+    /// Whether the session is clean or persistent.
+    pub kind: Kind,
+    /// The node that the client is connected to, and that node's number for the connection.
+    pub connected: Option<(NodeId, u64)>,
+    /// The index of the last entry that gave the client id to a new owner.
+    pub epoch: u64,
+    /// When the client connected, by its node's wall clock (ms).
+    pub(super) at_ms: u64,
+    /// The incarnation of the owning node when the row was written.
+    pub(super) boot: Boot,
+}
+
+/// Whether a session outlives its connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub enum Kind {
+    /// The session ends with its connection.
+    Clean,
+    /// A persistent session, which stays in a node's store.
+    Kept {
+        /// The node whose store has the session.
+        holder: NodeId,
+        /// The Session Expiry Interval (s).
+        expiry_secs: u32,
+    },
+}
+
+/// The serialized form of [`handover::Fate`], for snapshots.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
+pub(super) enum Fate {
+    Ended,
+    Copied(u64),
+    Stranded,
+}
+
+impl From<Fate> for handover::Fate {
+    fn from(fate: Fate) -> Self {
+        match fate {
+            Fate::Ended => Self::Ended,
+            Fate::Copied(shared_upto) => Self::Copied { shared_upto },
+            Fate::Stranded => Self::Stranded,
+        }
+    }
+}
+
+impl Machine {
+    /// Counts the persistent sessions that `node` holds. Scans all clients.
+    #[must_use]
+    pub fn sessions_held_by(&self, node: NodeId) -> usize {
+        let is_held = |row: &ClientRow| row.holder() == Some(node);
+        self.state
+            .clients
+            .iter()
+            .filter(|(_, row)| is_held(row))
+            .count()
+    }
+
+    /// The owner of a client id, if it has one.
+    #[must_use]
+    pub fn client(&self, client_id: &str) -> Option<&ClientRow> {
+        self.state.clients.get(client_id)
+    }
+
+    /// The sessions that `node` has yet to delete from its store, each with the index of the entry that ended it there, and
+    /// why. Leaves out clients for which `node` holds a newer session.
+    #[must_use]
+    pub fn ended_of(&self, node: NodeId) -> Vec<(CompactString, u64, handover::Fate)> {
+        let Some(row) = self.state.nodes.get(&node) else {
+            return Vec::new();
+        };
+        let names = row.ended.names(|_| true).into_iter();
+        let ended = names.filter_map(|name| {
+            let (epoch, fate) = *row.ended.get(&name)?;
+            let now = self.state.clients.get(&name);
+            let is_back = now.is_some_and(|now| now.holder() == Some(node) && now.epoch > epoch);
+            (!is_back).then(|| (name, epoch, fate.into()))
+        });
+        ended.collect()
+    }
+
+    /// Counts the connected clients of all nodes. Scans all clients.
+    #[must_use]
+    pub fn clients_connected(&self) -> usize {
+        let rows = self.state.clients.iter();
+        rows.filter(|(_, row)| row.connected.is_some()).count()
+    }
+
+    /// The size and digest of the client table.
+    #[must_use]
+    pub fn client_numbers(&self) -> TableNumbers {
+        numbers(&self.state.clients)
+    }
+
+    /// Records a session that a starting node has found in its store, unless that session has ended or moved meanwhile.
+    pub(super) fn state_session(
+        &mut self,
+        index: u64,
+        node: NodeId,
+        boot: Boot,
+        client_id: CompactString,
+        user: Option<CompactString>,
+        expiry_secs: u32,
+    ) {
+        let row = self.state.clients.get(&client_id);
+        let back_at = row
+            .filter(|row| row.holder() == Some(node))
+            .map(|row| row.epoch);
+        let mut ended = false;
+        if let Some(row) = self.state.nodes.get_mut(&node)
+            && let Some((epoch, _)) = row.ended.get(&client_id).copied()
+        {
+            // the session has not ended if the node has claimed the client id again since
+            ended = back_at.is_none_or(|back_at| back_at < epoch);
+            if !ended {
+                row.ended.remove(&client_id);
+            }
+        }
+        let (epoch, at_ms) = match self.state.clients.get(&client_id) {
+            // the node announced the session before it learned of the session's end
+            _ if ended => return,
+            // another owner has the client id now; the node may have confirmed the deletion before that was on its disk
+            Some(row) if row.holder() != Some(node) => {
+                let epoch = row.epoch;
+                return self.end_held(node, client_id, epoch, Fate::Ended);
+            }
+            Some(row) => (row.epoch, row.at_ms),
+            // `u64::MAX`: a connection that was admitted without knowing of this session never counts as the later one
+            None => (index, u64::MAX),
+        };
+        let row = ClientRow {
+            user,
+            kind: Kind::Kept {
+                holder: node,
+                expiry_secs,
+            },
+            connected: None,
+            epoch,
+            at_ms,
+            boot,
+        };
+        self.state.clients.insert(client_id, row);
+    }
+
+    pub(super) fn connected(
+        &mut self,
+        node: NodeId,
+        client_id: CompactString,
+        connection: u64,
+        since: u64,
+        new: ClientRow,
+    ) {
+        if let Some(row) = self.state.clients.get(&client_id) {
+            if row
+                .connected
+                .is_some_and(|(at, known)| at == node && known > connection)
+            {
+                return;
+            }
+            let is_elsewhere = row.owners().any(|owner| owner != node);
+            // This delta may be old, if its node was cut off. A connection that was admitted without knowing of a persistent
+            // session must not end that session.
+            let is_earlier = row.holder().is_some() || row.at_ms >= new.at_ms;
+            let is_other_users =
+                self.has_login_keys() && row.user.is_some() && row.user != new.user;
+            if is_elsewhere && row.epoch > since && (is_earlier || is_other_users) {
+                self.will_too_late((node, connection), &client_id);
+                return self.take(node, client_id, new.boot, connection);
+            }
+            if let Some(old) = row.connected.filter(|(at, _)| *at != node) {
+                self.will_too_late(old, &client_id);
+            }
+        }
+        self.give(client_id, new, true);
+    }
+
+    /// Gives a client id to a new owner, and has the previous owner close its connection. A previous session on another node
+    /// is ended with Clean Start. Without Clean Start it is stranded: its holder is down, and forwards the queue on its
+    /// return.
+    fn give(&mut self, client_id: CompactString, row: ClientRow, clean_start: bool) {
+        self.void(&client_id);
+        if clean_start {
+            self.give_up_stranded(&client_id);
+        }
+        let mut goes_on = false;
+        let (owner, holder, epoch) = (row.connected, row.holder(), row.epoch);
+        if let Some(old) = self.state.clients.insert(client_id.clone(), row) {
+            if let Some((node, connection)) = old.connected
+                && owner.map(|(node, _)| node) != Some(node)
+            {
+                self.take(node, client_id.clone(), old.boot, connection);
+            }
+            match (old.holder(), owner) {
+                (None, _) => {}
+                (former, _) if former == holder => goes_on = !clean_start,
+                (Some(former), Some((node, _))) if !clean_start => {
+                    self.strand(former, node, client_id.clone(), epoch)
+                }
+                (Some(former), _) => self.end_held(former, client_id.clone(), epoch, Fate::Ended),
+            }
+        }
+        self.settle_due(&client_id, goes_on);
+    }
+
+    /// Records that `node` must close a client's connection. The record stays until the node confirms, which may take long.
+    fn take(&mut self, node: NodeId, client_id: CompactString, boot: Boot, connection: u64) {
+        if let Some(row) = self.state.nodes.get_mut(&node)
+            && row.boot == Some(boot)
+        {
+            let known = row.taken.get(&client_id).copied().unwrap_or(0);
+            row.taken.insert(client_id.clone(), connection.max(known));
+        }
+        if node == self.me {
+            self.outputs.push(Output::Taken {
+                client_id,
+                boot,
+                connection,
+            });
+        }
+    }
+
+    /// Records that `holder` must delete a session from its store. The record stays until the node confirms, which may take
+    /// long.
+    pub(super) fn end_held(
+        &mut self,
+        holder: NodeId,
+        client_id: CompactString,
+        epoch: u64,
+        fate: Fate,
+    ) {
+        let Some(row) = self.state.nodes.get_mut(&holder) else {
+            return;
+        };
+        row.ended.insert(client_id.clone(), (epoch, fate));
+        if holder == self.me {
+            let fate = fate.into();
+            self.outputs.push(Output::Ended {
+                client_id,
+                epoch,
+                fate,
+            });
+        }
+    }
+
+    /// Applies [`Delta::Ended`]: `node` has deleted a session from its store.
+    pub(super) fn ended(&mut self, node: NodeId, client_id: &str, epoch: u64) {
+        if let Some(row) = self.state.nodes.get_mut(&node)
+            && row.ended.get(client_id).is_some_and(|(by, _)| *by == epoch)
+        {
+            row.ended.remove(client_id);
+        }
+        let row = self.state.clients.get(client_id);
+        if row.is_some_and(|row| row.holder() == Some(node) && row.epoch == epoch) {
+            self.void(client_id);
+            self.state.clients.remove(client_id);
+        }
+    }
+
+    pub(super) fn disconnected(
+        &mut self,
+        node: NodeId,
+        client_id: &CompactString,
+        connection: u64,
+    ) {
+        if let Some(row) = self.state.nodes.get_mut(&node)
+            && row
+                .taken
+                .get(client_id)
+                .is_some_and(|taken| *taken <= connection)
+        {
+            row.taken.remove(client_id);
+        }
+        let Some(row) = self.state.clients.get(client_id) else {
+            return;
+        };
+        if row.connected != Some((node, connection)) {
+            return;
+        }
+        match row.kind {
+            Kind::Clean => {
+                self.state.clients.remove(client_id);
+            }
+            Kind::Kept { .. } => {
+                let row = ClientRow {
+                    connected: None,
+                    ..row.clone()
+                };
+                self.state.clients.insert(client_id.clone(), row);
+            }
+        }
+    }
+
+    /// `will` is the id of the connection's will, if it has one.
+    pub(super) fn claim(
+        &mut self,
+        index: u64,
+        claim: Claim,
+        will: Option<u64>,
+    ) -> Result<Verdict, Refusal> {
+        let row = self.current(claim.node, claim.boot)?;
+        if row.part.is_some() {
+            return Err(Refusal::OtherBoot { current: row.boot });
+        }
+        if claim.answered > row.answered {
+            row.answered = claim.answered;
+            row.claims = row.claims.split_off(&claim.answered);
+        }
+        if claim.number < row.answered {
+            return Err(Refusal::Answered);
+        }
+        if let Some(verdict) = row.claims.get(&claim.number) {
+            return Ok(verdict.clone());
+        }
+        let (node, number) = (claim.node, claim.number);
+        let will = will.map(|name| (claim.client_id.clone(), name));
+        let verdict = self.judge(index, claim);
+        if let (Verdict::Granted { .. }, Some((client_id, name))) = (&verdict, will) {
+            self.state
+                .recent_wills
+                .insert(&client_id, name, WillStage::Claimed);
+        }
+        if let Some(row) = self.state.nodes.get_mut(&node) {
+            row.claims.insert(number, verdict.clone());
+        }
+        Ok(verdict)
+    }
+
+    /// Withdraws a claim. Returns [`Verdict::Void`], or the claim's verdict if the claim was applied first.
+    pub(super) fn unclaimed(
+        &mut self,
+        node: NodeId,
+        boot: Boot,
+        number: u64,
+    ) -> Result<Verdict, Refusal> {
+        let row = self.current(node, boot)?;
+        if number < row.answered {
+            return Err(Refusal::Answered);
+        }
+        let verdict = row.claims.entry(number).or_insert(Verdict::Void);
+        Ok(verdict.clone())
+    }
+
+    /// Every member judges login keys as this release does.
+    fn has_login_keys(&self) -> bool {
+        self.state.protocol_level >= ProtocolLevel::LOGIN_KEYS
+    }
+
+    fn judge(&mut self, index: u64, claim: Claim) -> Verdict {
+        let mut is_held_here = false;
+        if let Some(row) = self.state.clients.get(&claim.client_id) {
+            // a session from before authentication was on goes to the first client with its id
+            let is_free = self.has_login_keys() && row.user.is_none();
+            if !is_free && row.user != claim.user {
+                return Verdict::OtherUser;
+            }
+            if let Some(holder) = row.holder()
+                && !claim.clean_start
+                && (holder != claim.node && !self.is_down(holder)
+                    || self.move_of(&claim.client_id).is_some())
+            {
+                return Verdict::HeldBy(holder);
+            }
+            is_held_here = row.holder() == Some(claim.node);
+        }
+        // a session that goes on is kept, if only up to the end of this connection
+        let goes_on = !claim.clean_start && is_held_here;
+        let kind = match claim.expiry_secs {
+            0 if !goes_on => Kind::Clean,
+            expiry_secs => Kind::Kept {
+                holder: claim.node,
+                expiry_secs,
+            },
+        };
+        let row = ClientRow::new(&claim, kind, index);
+        self.give(claim.client_id, row, claim.clean_start);
+        Verdict::Granted { epoch: index }
+    }
+}
+
+impl ClientRow {
+    /// The row for a claim that was granted at the log index `epoch`.
+    pub(crate) fn new(claim: &Claim, kind: Kind, epoch: u64) -> Self {
+        Self {
+            user: claim.user.clone(),
+            kind,
+            connected: Some((claim.node, claim.connection)),
+            epoch,
+            at_ms: claim.at_ms,
+            boot: claim.boot,
+        }
+    }
+
+    /// The node whose store has the session; `None` for a clean session.
+    #[must_use]
+    pub const fn holder(&self) -> Option<NodeId> {
+        match self.kind {
+            Kind::Clean => None,
+            Kind::Kept { holder, .. } => Some(holder),
+        }
+    }
+
+    /// The nodes that have the client's connection or its session.
+    fn owners(&self) -> impl Iterator<Item = NodeId> {
+        let connected = self.connected.map(|(node, _)| node);
+        connected.into_iter().chain(self.holder())
+    }
+}

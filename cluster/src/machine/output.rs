@@ -1,0 +1,150 @@
+// SPDX-License-Identifier: Apache-2.0
+//! What applying an entry yields: an answer for its proposer, and outputs for this node.
+
+use compact_str::CompactString;
+use corqtt_port::handover;
+use serde::{Deserialize, Serialize};
+
+use crate::entry::{Boot, NodeId, Want, Will, WillId};
+
+/// The state machine's answer to the proposer of an entry.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Answer {
+    /// The entry was applied, or repeats one that was.
+    Done,
+    /// The entry was a claim, or withdrew one.
+    Claim(Verdict),
+    /// The entry was not applied.
+    Refused(Refusal),
+    /// The answers to the entries of a batch, in their order.
+    Batch(Vec<Self>),
+}
+
+/// The outcome of a claim.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Verdict {
+    /// The claiming connection now owns the client id.
+    Granted {
+        /// The log index of the claim.
+        epoch: u64,
+    },
+    /// The given node holds the session and must hand it over first, or is already handing it over.
+    HeldBy(NodeId),
+    /// The client id belongs to another user.
+    OtherUser,
+    /// The claim was withdrawn before it was applied.
+    Void,
+}
+
+/// Why an entry had no effect.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Refusal {
+    /// The entry's node is not a member.
+    NoMember,
+    /// The entry names an incarnation that has ended, or that has not announced all its rows yet.
+    OtherBoot {
+        /// The node's incarnation according to the tables.
+        current: Option<Boot>,
+    },
+    /// Earlier deltas, or earlier parts of the series, are missing.
+    Gap {
+        /// The number of the next expected delta or part.
+        next: u64,
+    },
+    /// Another member has that name.
+    NameTaken(NodeId),
+    /// There are [`MEMBERS_MAX`] members.
+    Full,
+    /// The cluster is founded already.
+    Founded,
+    /// The dead-node timeout is too short for the lease.
+    Timeouts,
+    /// The claim is an old repeat: its node has already confirmed that it has the verdict.
+    Answered,
+    /// The hand-over has ended, or cannot begin.
+    NoHandOver,
+    /// The record has changed since its proposer read it.
+    OtherVersion,
+}
+
+/// What this node has to do because of an entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Output {
+    /// Another node's route for a filter has changed.
+    Route {
+        node: NodeId,
+        /// The whole filter.
+        filter: CompactString,
+        /// `None`: the route was removed.
+        want: Option<Want>,
+    },
+    /// A client of this node has connected to another node. Close the given connection and the client's earlier ones.
+    Taken {
+        client_id: CompactString,
+        /// The incarnation of this node that had the connection.
+        boot: Boot,
+        /// The number that this node gave the connection.
+        connection: u64,
+    },
+    /// This node must delete a session from its store. Repeated after each start until the node announces [`Delta::Ended`]
+    /// with this epoch.
+    Ended {
+        client_id: CompactString,
+        /// The index of the entry that ended the session on this node.
+        epoch: u64,
+        /// What to do with the session's queued messages.
+        fate: handover::Fate,
+    },
+    /// A client begins a new session on this node, because the holder of its old session is down.
+    Fresh {
+        client_id: CompactString,
+        /// The log index of the client's claim.
+        epoch: u64,
+    },
+    /// This node must publish a will after its delay, unless [`Self::WillVoid`] comes first, and then announce
+    /// [`Delta::WillSent`]. Repeated when the delay changes. Act on it only with a lease: a node that lags may have been
+    /// declared dead, and the will reassigned.
+    WillDue {
+        /// The incarnation of this node that has the task. A later incarnation gets its own output.
+        boot: Boot,
+        id: WillId,
+        client_id: CompactString,
+        will: Will,
+    },
+    /// This node must no longer publish a will that was due. The session has resumed, the will was reassigned or already
+    /// published, or too many newer wills of the client are due.
+    WillVoid { id: WillId },
+    /// Another node was removed from the cluster, so nothing may wait for that node any more.
+    Removed { node: NodeId },
+    /// An incarnation of this node was declared dead. If that is the current incarnation, the node must close its
+    /// connections and begin a new one.
+    Died {
+        /// The incarnation that has ended.
+        boot: Boot,
+    },
+    /// A client id was banned, or its ban was lifted.
+    Ban {
+        client_id: CompactString,
+        /// False: the ban was lifted.
+        is_banned: bool,
+    },
+    /// A member has joined, completed its series, died or been removed.
+    Members,
+    /// Drop the will of a connection that is about to be [`Output::Taken`]: the client's new connection already has its
+    /// CONNACK.
+    WillTooLate {
+        client_id: CompactString,
+        /// This node's connection.
+        connection: u64,
+    },
+    /// The clients of these wills have connected again: copies that still come are dropped.
+    WillsSuperseded {
+        /// The ids that the copies carry.
+        names: Vec<u64>,
+    },
+    /// Hand-overs went on without this node.
+    Bypassed {
+        /// The old holder, which forwards this node's late messages.
+        holder: NodeId,
+    },
+}

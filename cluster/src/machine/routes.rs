@@ -1,0 +1,84 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The table of routes: the filters that each node has subscribers for.
+
+use compact_str::CompactString;
+use serde::{Deserialize, Serialize};
+
+use super::Machine;
+use super::output::Output;
+use super::table::{TableNumbers, numbers, sum};
+use crate::entry::{Boot, NodeId, Want};
+
+/// A node's interest in one filter.
+#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
+pub(super) struct RouteRow {
+    pub(super) want: Want,
+    /// The incarnation that announced the route.
+    pub(super) boot: Boot,
+}
+
+impl Want {
+    /// The interest that remains when the node dies: that of its persistent sessions, which are all offline then.
+    pub(super) const fn of_dead(self) -> Option<Self> {
+        match self {
+            Self::Plain { persistent: true } => Some(self),
+            Self::Plain { persistent: false } => None,
+            Self::Group {
+                kept,
+                offline,
+                persistent,
+                ..
+            } => {
+                let offline = u32::saturating_add(offline, kept);
+                if offline == 0 {
+                    return None;
+                }
+                Some(Self::Group {
+                    clean: 0,
+                    kept: 0,
+                    offline,
+                    persistent,
+                })
+            }
+        }
+    }
+}
+
+impl Machine {
+    /// The size and digest of all nodes' routes.
+    #[must_use]
+    pub fn route_numbers(&self) -> TableNumbers {
+        sum(self.state.nodes.values().map(|node| numbers(&node.routes)))
+    }
+
+    pub(super) fn route(
+        &mut self,
+        node: NodeId,
+        boot: Boot,
+        filter: CompactString,
+        want: Option<Want>,
+    ) {
+        let Some(row) = self.state.nodes.get_mut(&node) else {
+            return;
+        };
+        let old = match want {
+            Some(want) => row.routes.insert(filter.clone(), RouteRow { want, boot }),
+            None => row.routes.remove(&filter),
+        };
+        if node != self.me && old.map(|old| old.want) != want {
+            self.outputs.push(Output::Route { node, filter, want });
+        }
+    }
+
+    pub(super) fn drop_routes(&mut self, node: NodeId) {
+        let Some(row) = self.state.nodes.get_mut(&node) else {
+            return;
+        };
+        for filter in std::mem::take(&mut row.routes).names(|_| true) {
+            if node != self.me {
+                let want = None;
+                self.outputs.push(Output::Route { node, filter, want });
+            }
+        }
+    }
+}

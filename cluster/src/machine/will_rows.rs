@@ -1,0 +1,174 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The tables of wills: those of running incarnations, and the due ones, which are assigned to a live node to publish.
+
+use compact_str::CompactString;
+use serde::{Deserialize, Serialize};
+
+use super::output::Output;
+use super::table::{TableNumbers, numbers, sum};
+use super::{Machine, rendezvous};
+use crate::entry::{NodeId, Will, WillId};
+
+/// A replicated will. The client's own node publishes it, or another node does after that node's death.
+#[derive(Clone, Debug, Hash, Serialize, Deserialize)]
+pub(super) struct WillRow {
+    pub(super) id: WillId,
+    pub(super) client_id: CompactString,
+    pub(super) delay_secs: u32,
+    pub(super) message: Vec<u8>,
+    /// The node that is assigned to publish the will once it is due; `None` while no node is assigned.
+    pub(super) sender: Option<NodeId>,
+}
+
+/// The most wills that can be due for one client; the oldest is dropped beyond that. Each incarnation adds at most one, so
+/// the limit is reached only while no node can publish them.
+pub(super) const DUE_MAX: usize = 16;
+
+impl Machine {
+    /// The size and digest of all wills, due or not.
+    #[must_use]
+    pub fn will_numbers(&self) -> TableNumbers {
+        let due = TableNumbers {
+            rows: self.state.due.iter().map(|(_, wills)| wills.len()).sum(),
+            digest: self.state.due.digest(),
+        };
+        sum([numbers(&self.state.wills), due].into_iter())
+    }
+
+    /// Updates the delayed wills that are due for a client that has connected again. If the session resumes, they are
+    /// cancelled `[MQTT5-3.1.3-9]`. Otherwise the old session has ended, and they are due at once. A will without a delay
+    /// stays due.
+    pub(super) fn settle_due(&mut self, client_id: &str, goes_on: bool) {
+        let Some(mut wills) = self.state.due.remove(client_id) else {
+            return;
+        };
+        wills.retain_mut(|will| {
+            if will.delay_secs == 0 {
+                return true;
+            }
+            if goes_on {
+                self.take_back(will);
+            } else {
+                self.bring_forward(will);
+            }
+            !goes_on
+        });
+        self.put_due(client_id.into(), wills);
+    }
+
+    pub(super) fn will(&mut self, id: WillId, client_id: CompactString, will: Option<Will>) {
+        let key = will_key(id.node, &client_id);
+        let Some(will) = will else {
+            self.state.wills.remove(&key);
+            return;
+        };
+        self.will_announced(&client_id, &will);
+        let row = WillRow {
+            id,
+            client_id,
+            delay_secs: will.delay_secs,
+            message: will.message,
+            sender: None,
+        };
+        self.state.wills.insert(key, row);
+    }
+
+    /// Removes a due will that was published, whichever node reports that. A node that was wrongly declared dead may have
+    /// published the will, and the node assigned after it then need not.
+    pub(super) fn will_sent(&mut self, id: WillId, client_id: &str) {
+        let Some(mut wills) = self.state.due.remove(client_id) else {
+            return;
+        };
+        if let Some(at) = wills.iter().position(|will| will.id == id) {
+            let will = wills.remove(at);
+            self.take_back(&will);
+        }
+        self.put_due(client_id.into(), wills);
+    }
+
+    pub(super) fn make_due(&mut self, will: WillRow) {
+        self.state.bypasses.handle_due(&will);
+        let client_id = will.client_id.clone();
+        let mut wills = self.state.due.remove(&client_id).unwrap_or_default();
+        if wills.len() >= DUE_MAX {
+            self.take_back(&wills.remove(0));
+        }
+        wills.push(will);
+        self.put_due(client_id, wills);
+    }
+
+    /// Assigns a live node, if there is one, to each due will whose publisher is missing or not live.
+    pub(super) fn assign_wills(&mut self) {
+        let nodes = self.state.nodes.iter();
+        let live: Vec<NodeId> = nodes
+            .filter(|(_, row)| row.is_live())
+            .map(|(node, _)| *node)
+            .collect();
+        let is_orphaned = |will: &WillRow| will.sender.is_none_or(|sender| !live.contains(&sender));
+        let orphaned = |wills: &Vec<WillRow>| wills.iter().any(is_orphaned);
+        for client_id in self.state.due.names(orphaned) {
+            let Some(mut wills) = self.state.due.remove(&client_id) else {
+                continue;
+            };
+            let sender = rendezvous(&live, &client_id);
+            for will in &mut wills {
+                if is_orphaned(will) {
+                    self.take_back(will);
+                    will.sender = sender;
+                    self.outputs.extend(self.due(will));
+                }
+            }
+            self.put_due(client_id, wills);
+        }
+    }
+
+    /// Puts back a client's due wills after they were taken out of the table. An empty list gets no row.
+    pub(super) fn put_due(&mut self, client_id: CompactString, wills: Vec<WillRow>) {
+        if !wills.is_empty() {
+            self.state.due.insert(client_id, wills);
+        }
+    }
+
+    /// Removes the delay of a due will.
+    pub(super) fn bring_forward(&mut self, will: &mut WillRow) {
+        will.delay_secs = 0;
+        self.outputs.extend(self.due(will));
+    }
+
+    /// Cancels the publishing of a due will, if this node was assigned to it.
+    fn take_back(&mut self, will: &WillRow) {
+        if will.sender == Some(self.me) {
+            self.outputs.push(Output::WillVoid { id: will.id });
+        }
+    }
+
+    /// The due wills that this node is assigned to publish.
+    pub(super) fn own_due(&self) -> impl Iterator<Item = &WillRow> {
+        let is_own = |will: &WillRow| will.sender == Some(self.me);
+        let clients = self.state.due.names(|wills| wills.iter().any(is_own));
+        let wills = clients.into_iter().filter_map(|id| self.state.due.get(&id));
+        wills.flatten().filter(move |will| is_own(will))
+    }
+
+    /// The output that has this node publish `will`; `None` if this node is not assigned to it.
+    pub(super) fn due(&self, will: &WillRow) -> Option<Output> {
+        if will.sender != Some(self.me) {
+            return None;
+        }
+        let boot = self.state.nodes.get(&self.me)?.boot?;
+        Some(Output::WillDue {
+            boot,
+            id: will.id,
+            client_id: will.client_id.clone(),
+            will: Will {
+                delay_secs: will.delay_secs,
+                message: will.message.clone(),
+            },
+        })
+    }
+}
+
+/// The key includes the node, because a client can have a will on each node.
+pub(super) fn will_key(node: NodeId, client_id: &str) -> CompactString {
+    compact_str::format_compact!("{:016x}{client_id}", node.0)
+}
