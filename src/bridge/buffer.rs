@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use corqtt_port::bridge::{Batch, Entry, FromBridge};
-use corqtt_port::lane::{Receiver, Sender};
+use corqtt_port::mailbox::{Receiver, Sender};
 use corqtt_shards::ToShard;
 use tokio::sync::oneshot;
 

@@ -31,7 +31,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use corqtt_port::bridge::{Backlog, Batch, FromBridge, Port, Sink};
-use corqtt_port::lane::{self, Sender};
+use corqtt_port::mailbox::{self, Sender};
 use corqtt_shards::ToShard;
 use tokio::sync::watch;
 
@@ -68,7 +68,7 @@ impl Bridge {
         let backlog = Arc::new(Backlog::new(refuses_above));
         let metrics = Arc::new(Metrics::new(backlog.clone()));
         let reserve = Arc::new(Reserve::new(config.clone(), backlog.clone()));
-        let (to_buffer, inbox) = lane::blocking();
+        let (to_buffer, inbox) = mailbox::blocking();
         let (stopping, is_stopping) = watch::channel(false);
         let (ending, ended) = mpsc::channel();
 

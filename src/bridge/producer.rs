@@ -12,7 +12,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use corqtt_port::bridge::Entry;
-use corqtt_port::lane;
+use corqtt_port::mailbox;
 use futures_util::future::join_all;
 use tokio::sync::{oneshot, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -39,7 +39,7 @@ pub(super) struct Parts {
     pub(super) config: Arc<Config>,
     pub(super) metrics: Arc<Metrics>,
     pub(super) reserve: Arc<Reserve>,
-    pub(super) buffer: lane::Sender<Input>,
+    pub(super) buffer: mailbox::Sender<Input>,
     pub(super) is_stopping: watch::Receiver<bool>,
 }
 

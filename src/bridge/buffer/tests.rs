@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use corqtt_port::bridge::{Action, Backlog, Publish};
-use corqtt_port::lane;
+use corqtt_port::mailbox;
 use tempfile::TempDir;
 
 use super::*;
@@ -28,7 +28,7 @@ impl Rig {
         ));
         let config = Arc::new(config.expect("valid settings"));
         let metrics = Arc::new(Metrics::new(Arc::new(Backlog::new(None))));
-        let (inbox, shard) = lane::blocking();
+        let (inbox, shard) = mailbox::blocking();
         Self {
             buffer: Buffer::open(config, metrics, vec![inbox]).expect("a buffer"),
             shard,
