@@ -78,9 +78,8 @@ impl Builder<'_> {
         let http = self.http(&mut missing);
         let bridge = self.bridge();
         let cluster = self.cluster();
-        let roster_file = cluster
-            .as_ref()
-            .and(self.values.path("cluster.roster-file"));
+        let roster_file = self.values.path("cluster.roster-file");
+        let roster_file = roster_file.filter(|_| cluster.is_some());
         let shared = self.shared();
         let limits = self.limits();
         let login = self.login(&storage.path);
