@@ -13,6 +13,8 @@ class Relay:
 
     def __init__(self, target):
         self._target, self._pairs, self._fates = target, [], {}
+        # The first connection that carries these bytes becomes silent.
+        self.fatal = None
         self._listener = socket.create_server((LOOPBACK, 0))
         self.port = self._listener.getsockname()[1]
         threading.Thread(target=self._accept, daemon=True).start()
@@ -33,6 +35,8 @@ class Relay:
     def _forward(self, pair, source, sink):
         with contextlib.suppress(OSError):
             while (data := source.recv(1 << 16)) and self._fates.get(pair) != "closed":
+                if self.fatal and self.fatal in data:
+                    self.fatal, self._fates[pair] = None, "silent"
                 if pair not in self._fates:
                     sink.sendall(data)
         if self._fates.get(pair) != "silent":

@@ -9,6 +9,7 @@ import pytest
 
 from auth.databases import LOGIN, PASSWORD, PgBouncer
 from auth.deployment import ACCEPTED, BAD_LOGIN, UNAVAILABLE, eventually, may_publish
+from auth.relay import Relay
 from auth.sources import BOTH, each
 from harness import unique
 
@@ -106,6 +107,18 @@ def test_a_slow_query_on_a_kept_connection_gets_its_answer(open_site, sources, n
             # longer than the first attempt's time limit
             time.sleep(1.3)
         assert login.result() == ACCEPTED
+
+
+@servers
+def test_a_new_connection_that_dies_under_its_first_lookup_costs_no_login(open_site, sources, name):
+    source = sources(name)
+    with contextlib.closing(Relay(source.server.port)) as relay:
+        dsn = {"sslmode": "disable", "max-open-conns": 1, "max-idle-conns": 0}
+        site = open_site(source, {**source.through(relay.port, **dsn), "timeout": "4s"})
+        ann = site.user()
+        eventually(lambda: site.broker.metric("corqtt_auth_source_seconds_count") == 1, "the broker has probed its source")
+        relay.fatal = b"corqtt_password"
+        assert (site.login(ann), relay.fatal) == (ACCEPTED, None)
 
 
 @servers

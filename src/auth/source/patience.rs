@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! How long a lookup waits on a connection that was open before.
+//! How long a lookup waits on an open connection.
 //!
 //! A firewall or a failover can drop a connection without a reset. Only the missing answer shows that, so a lookup gives up
 //! on such a connection early enough to ask again on a new one.

@@ -4,8 +4,8 @@
 //! - Every connection holds a slot, from its first packet until it is closed, so the slots bound the open connections.
 //! - A statement runs in a task of its own, which keeps its connection until the server has ended the statement. Closing the
 //!   socket at the caller's timeout would leave the server waiting for a lock, beside the next connection.
-//! - On a connection that was idle, a statement first gets a short time limit. A living server then answers in time, with
-//!   rows or with an error, so silence means a dead connection.
+//! - A lookup first gets a short time limit. A living server then answers in time, with rows or with an error, so silence
+//!   means a dead connection.
 
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
@@ -23,7 +23,7 @@ use crate::settings::side_file::Block;
 
 const CONNECTIONS: usize = 20;
 const CONNECTIONS_MAX: usize = 1_000_000;
-/// How long a new connection waits for a pooler to serve it: the default of PgBouncer's `query_wait_timeout`. PgBouncer keeps
+/// The longest that a new connection waits for a pooler to serve it: the default of PgBouncer's `query_wait_timeout`. PgBouncer keeps
 /// a waiting client that has hung up, so earlier retries would fill its `max_client_conn`.
 const POOLER_WAIT: Duration = Duration::from_secs(120);
 
@@ -43,6 +43,8 @@ pub(super) struct Pool<D: Database> {
     /// One for each running request, in the order of arrival.
     permits: Arc<Semaphore>,
     slots: Arc<Semaphore>,
+    /// Each connection that the server has answered holds a clone.
+    served: Arc<()>,
     /// Each with the time of its release, the latest last.
     idle: Mutex<Vec<(Open<D>, Instant)>>,
     idle_max: usize,
@@ -57,6 +59,7 @@ pub(super) struct Pool<D: Database> {
 struct Open<D: Database> {
     connection: D::Connection,
     _slot: OwnedSemaphorePermit,
+    _served: Arc<()>,
 }
 
 impl<D: Database> Pool<D> {
@@ -72,6 +75,7 @@ impl<D: Database> Pool<D> {
             database,
             permits: Arc::new(Semaphore::new(open_max)),
             slots: Arc::new(Semaphore::new(open_max)),
+            served: Arc::default(),
             idle: Mutex::default(),
             idle_max: count("max-idle-conns"),
             released: Notify::new(),
@@ -149,27 +153,29 @@ impl<D: Database> Pool<D> {
         select: &Select,
         deadline: Instant,
     ) -> Result<Vec<Row>, Error> {
-        let mut living = None;
         let idle = self.idle().pop();
-        if let Some((mut open, _)) = idle {
-            let limit = self.patience.current().min(left(deadline));
-            let silence = limit + self.patience.base() / 2;
-            match timeout(silence, self.select(&mut open, select, limit)).await {
-                Ok(Ok(rows)) => {
-                    self.release(open).await;
-                    return Ok(rows);
-                }
-                Ok(Err(error)) if error.fault == Fault::TimeLimit => living = Some(open),
-                // the server may have closed the connection, so its error is not final
-                Ok(Err(_)) => {}
-                // whatever dropped this connection has probably dropped the other idle ones
-                Err(_) => self.idle().clear(),
-            }
-        }
-        let mut open = match living {
-            Some(open) => open,
+        let mut open = match idle {
+            Some((open, _)) => open,
             None => until(deadline, self.obtain()).await?,
         };
+        let limit = self.patience.current().min(left(deadline));
+        let silence = limit + self.patience.base() / 2;
+        match timeout(silence, self.select(&mut open, select, limit)).await {
+            Ok(Ok(rows)) => {
+                self.release(open).await;
+                return Ok(rows);
+            }
+            Ok(Err(error)) if error.fault == Fault::TimeLimit => {}
+            // the server may have closed the connection, so an error is not final
+            failed => {
+                drop(open);
+                if failed.is_err() {
+                    // whatever silenced this connection has probably silenced the idle ones
+                    self.idle().clear();
+                }
+                open = until(deadline, self.obtain()).await?;
+            }
+        }
         let rows = self.select(&mut open, select, left(deadline));
         let rows = until(self.last_wait(deadline), rows).await;
         if !matches!(&rows, Err(error) if error.fault != Fault::TimeLimit) {
@@ -246,17 +252,12 @@ impl<D: Database> Pool<D> {
         slot: OwnedSemaphorePermit,
         reply: oneshot::Sender<Result<Open<D>, Error>>,
     ) {
-        let began = Instant::now();
-        let connect = async {
-            let mut connection = until(began + self.timeout, self.database.connect()).await?;
-            until(began + POOLER_WAIT, self.database.prepare(&mut connection)).await?;
-            Ok::<_, Error>(connection)
-        };
-        match connect.await {
+        match self.connect().await {
             Ok(connection) => {
                 let open = Open {
                     connection,
                     _slot: slot,
+                    _served: self.served.clone(),
                 };
                 if let Err(Ok(open)) = reply.send(Ok(open)) {
                     self.release(open).await;
@@ -271,6 +272,24 @@ impl<D: Database> Pool<D> {
                 }
             }
         }
+    }
+
+    /// A connection waits beyond the timeout only while others work. Otherwise it may be dead, and hold the last slot.
+    async fn connect(&self) -> Result<D::Connection, Error> {
+        let began = Instant::now();
+        let mut connection = until(began + self.timeout, self.database.connect()).await?;
+        let hopeless = async {
+            sleep(self.timeout).await;
+            while Arc::strong_count(&self.served) > 1 && began.elapsed() < POOLER_WAIT {
+                sleep(self.timeout).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            prepared = self.database.prepare(&mut connection) => prepared?,
+            () = hopeless => return Err(no_answer()),
+        }
+        Ok(connection)
     }
 
     async fn released_since(&self, time: Instant) -> Open<D> {
@@ -334,7 +353,11 @@ fn left(deadline: Instant) -> Duration {
 
 async fn until<T>(end: Instant, work: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
     let done = timeout_at(end, work).await;
-    done.unwrap_or_else(|_| Err(Error::new(Fault::Other, "no answer within the timeout")))
+    done.unwrap_or_else(|_| Err(no_answer()))
+}
+
+fn no_answer() -> Error {
+    Error::new(Fault::Other, "no answer within the timeout")
 }
 
 /// Counts a request for as long as it waits.
