@@ -1,5 +1,5 @@
 # The password is a JSON Web Token: corqtt --auth-way=1 --auth-ds=jwt --auth-path=configs/auth/jwt.yml
-# Its claims: {"sub": "ann", "exp": 1900000000, "acl": {"plant/#": 3}}
+# Its claims: {"sub": "ann", "aud": "mqtt", "exp": 1900000000, "acl": {"plant/#": 3}}
 
 # Exactly one of these three:
 secret-file: /etc/corqtt/jwt.secret
@@ -7,6 +7,6 @@ secret-file: /etc/corqtt/jwt.secret
 #jwks-file: /etc/corqtt/jwks.json
 
 #issuer: https://login.example.com
-#audience: mqtt  # without it, the issuer's tokens for other services log in too
+audience: mqtt  # without it, the issuer's tokens for other services log in too
 user-claim: sub
 acl-claim: acl
