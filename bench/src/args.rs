@@ -707,18 +707,18 @@ pub(crate) struct Args {
     given: HashMap<&'static str, Vec<String>>,
 }
 
-pub(crate) enum Asked {
+pub(crate) enum Parsed {
     Run(Args),
     Help(String),
 }
 
-pub(crate) fn parse(words: impl IntoIterator<Item = String>) -> Result<Asked> {
+pub(crate) fn parse(words: impl IntoIterator<Item = String>) -> Result<Parsed> {
     let mut words = words.into_iter();
     let Some(name) = words.next() else {
-        return Ok(Asked::Help(overview()));
+        return Ok(Parsed::Help(overview()));
     };
     if matches!(name.trim_start_matches('-'), "help" | "h") {
-        return Ok(Asked::Help(overview()));
+        return Ok(Parsed::Help(overview()));
     }
     let command = COMMANDS.iter().find(|command| command.name == name);
     let command =
@@ -741,7 +741,7 @@ pub(crate) fn parse(words: impl IntoIterator<Item = String>) -> Result<Asked> {
             None => (rest, None),
         };
         if matches!(key, "help" | "h") {
-            return Ok(Asked::Help(command.help()));
+            return Ok(Parsed::Help(command.help()));
         }
         let flag = command
             .flag(key)
@@ -755,7 +755,7 @@ pub(crate) fn parse(words: impl IntoIterator<Item = String>) -> Result<Asked> {
         };
         args.given.entry(flag.name).or_default().push(value);
     }
-    Ok(Asked::Run(args))
+    Ok(Parsed::Run(args))
 }
 
 impl Args {
@@ -874,8 +874,8 @@ mod tests {
 
     fn args(words: &[&str]) -> Result<Args> {
         match parse(words.iter().map(|word| (*word).to_owned()))? {
-            Asked::Run(args) => Ok(args),
-            Asked::Help(help) => bail!(help),
+            Parsed::Run(args) => Ok(args),
+            Parsed::Help(help) => bail!(help),
         }
     }
 

@@ -21,7 +21,7 @@ pub(crate) struct Plan {
 }
 
 /// The runs of one scenario, a cell per target.
-pub(crate) struct Group {
+pub(crate) struct ScenarioRuns {
     pub(crate) name: String,
     pub(crate) command: String,
     pub(crate) cells: Vec<Cell>,
@@ -45,12 +45,12 @@ impl Cell {
 }
 
 /// The targets that the flags name, and the CPUs for the brokers that are started here.
-pub(crate) struct Field {
+pub(crate) struct Testbed {
     pub(crate) targets: Vec<Target>,
     broker_cpus: Vec<usize>,
 }
 
-impl Field {
+impl Testbed {
     /// Also pins the calling thread, the generator.
     pub(crate) fn parse(args: &Args) -> Result<Self> {
         let mut targets = Vec::new();
@@ -115,7 +115,7 @@ impl Field {
     }
 
     /// Runs all plans, a round over all targets at a time. A failed run is noted and the next one begins.
-    pub(crate) fn run(&self, plans: Vec<Plan>) -> Vec<Group> {
+    pub(crate) fn run(&self, plans: Vec<Plan>) -> Vec<ScenarioRuns> {
         let runs = |plan: &Plan| plan.rounds as usize * plan.scenarios.iter().flatten().count();
         let mut progress = Progress::new(plans.iter().map(runs).sum());
         let mut groups = Vec::new();
@@ -143,7 +143,7 @@ impl Field {
                     progress.end();
                 }
             }
-            groups.push(Group {
+            groups.push(ScenarioRuns {
                 name: plan.name,
                 command: plan.command,
                 cells,

@@ -17,8 +17,8 @@ use crate::opening::{Opening, SCRATCH_BYTES};
 use crate::scenario::Figures;
 use crate::target::Endpoint;
 use crate::tls::Tickets;
-use crate::transport::{Dial, Way};
-use crate::wire::{Hello, Protocol};
+use crate::transport::{Dial, Dialer};
+use crate::wire::{ConnectOptions, Protocol};
 
 /// The run fails if nothing has been answered for this long.
 const STALL_NS: u64 = 10 * SECOND_NS;
@@ -32,7 +32,7 @@ const NOT_RESUMED_MAX: f64 = 0.01;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Storm {
-    pub(crate) way: Way,
+    pub(crate) dialer: Dialer,
     pub(crate) protocol: Protocol,
     pub(crate) connects: u64,
     pub(crate) concurrency: u32,
@@ -42,8 +42,8 @@ pub(crate) struct Storm {
 }
 
 impl Storm {
-    fn hello(&self, client_id: String) -> Hello {
-        Hello {
+    fn options(&self, client_id: String) -> ConnectOptions {
+        ConnectOptions {
             protocol: self.protocol,
             client_id,
             clean: true,
@@ -74,7 +74,7 @@ pub(crate) fn run(endpoint: &Endpoint, storm: &Storm) -> Result<Figures> {
     let mut scratch = vec![0; SCRATCH_BYTES];
     let (mut begun, mut done, mut resumed) = (0, 0, 0_u64);
     let run = clock::now_ns() as u32;
-    let dial = storm.way.to(endpoint)?;
+    let dial = storm.dialer.to(endpoint)?;
     let resuming = prime(endpoint, storm, run)?;
     let concurrency = match &resuming {
         Some(_) => TICKETS.min(storm.concurrency as usize),
@@ -99,8 +99,8 @@ pub(crate) fn run(endpoint: &Endpoint, storm: &Storm) -> Result<Figures> {
                 Some(resuming) if storm.resumes(begun) => resuming,
                 _ => &dial,
             };
-            let hello = storm.hello(format!("c{run:08x}{begun}"));
-            let opening = Opening::begin(dial, hello, None, &poller, begun as usize)?;
+            let options = storm.options(format!("c{run:08x}{begun}"));
+            let opening = Opening::begin(dial, options, None, &poller, begun as usize)?;
             attempts.insert(begun, Attempt { opening, from_ns });
             begun += 1;
         }
@@ -178,17 +178,19 @@ fn prime(endpoint: &Endpoint, storm: &Storm, run: u32) -> Result<Option<Dial>> {
         return Ok(None);
     }
     let tickets = Arc::new(Tickets::default());
-    let dial = storm.way.resuming(endpoint, Some(Arc::clone(&tickets)))?;
+    let dial = storm
+        .dialer
+        .resuming(endpoint, Some(Arc::clone(&tickets)))?;
     let wanted = TICKETS.min(storm.concurrency as usize);
     let mut before = 0;
     while before < wanted {
-        let hello = storm.hello(format!("t{run:08x}{before}"));
-        Link::open(&dial, &hello)?.close();
+        let options = storm.options(format!("t{run:08x}{before}"));
+        Link::open(&dial, &options)?.close();
         let after = tickets.len();
         ensure!(after > before, "the broker gives no ticket to resume with");
         before = after;
     }
-    tickets.give_out();
+    tickets.enable_resumption();
     Ok(Some(dial))
 }
 
@@ -200,7 +202,7 @@ mod tests {
     fn those_that_resume_are_the_share_asked_for() {
         let count = |resume: f64| {
             let storm = Storm {
-                way: Way::tcp(),
+                dialer: Dialer::tcp(),
                 protocol: Protocol::V311,
                 connects: 1000,
                 concurrency: 1,

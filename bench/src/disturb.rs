@@ -93,19 +93,19 @@ impl Disturbance {
         let mut load = Load::start(&self.load)?;
         if let Some(text) = &self.from {
             ensure!(
-                load.read_until(Some(text), READY_WITHIN)? == Heard::Line,
+                load.read_until(Some(text), READY_WITHIN)? == Output::Line,
                 "the load never said {text:?}"
             );
         }
         probe.go()?;
-        let heard = load.read_until(self.until.as_deref(), self.at_most)?;
+        let output = load.read_until(self.until.as_deref(), self.at_most)?;
         let latencies = probe.finish()?;
         ensure!(
-            heard != Heard::End || self.until.is_none(),
+            output != Output::End || self.until.is_none(),
             "the load ended without {:?}",
             self.until.as_deref().unwrap_or_default()
         );
-        load.finish(heard)?;
+        load.finish(output)?;
         Ok(latencies)
     }
 }
@@ -127,7 +127,7 @@ impl Attended {
         let mut lines = Lines::of(probe.child.stdout.take())?;
         let ready = lines.next_before(Instant::now() + READY_WITHIN)?;
         ensure!(
-            ready == Heard::Line && lines.last == "ready",
+            ready == Output::Line && lines.last == "ready",
             "the probe could not connect"
         );
         probe.child.stdout = Some(lines.into_pipe()?);
@@ -188,20 +188,20 @@ impl Load {
     }
 
     /// Reads the load's output up to a line with `text`, to its end, or for `time`.
-    fn read_until(&mut self, text: Option<&str>, time: Duration) -> Result<Heard> {
+    fn read_until(&mut self, text: Option<&str>, time: Duration) -> Result<Output> {
         let deadline = Instant::now() + time;
         loop {
-            let heard = self.lines.next_before(deadline)?;
+            let output = self.lines.next_before(deadline)?;
             let wanted = text.is_some_and(|text| self.lines.last.contains(text));
-            if heard != Heard::Line || wanted {
-                return Ok(heard);
+            if output != Output::Line || wanted {
+                return Ok(output);
             }
         }
     }
 
     /// Waits for a load that has finished, and terminates one that has used up its time.
-    fn finish(mut self, heard: Heard) -> Result<()> {
-        let over = heard != Heard::Nothing && self.read_until(None, END_WITHIN)? == Heard::End;
+    fn finish(mut self, output: Output) -> Result<()> {
+        let over = output != Output::Nothing && self.read_until(None, END_WITHIN)? == Output::End;
         if !over {
             self.signal(Signal::TERM);
             self.read_until(None, END_WITHIN)?;
@@ -233,7 +233,7 @@ impl Drop for Load {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Heard {
+enum Output {
     Line,
     End,
     /// The deadline passed.
@@ -256,7 +256,7 @@ impl Lines {
         })
     }
 
-    fn next_before(&mut self, deadline: Instant) -> Result<Heard> {
+    fn next_before(&mut self, deadline: Instant) -> Result<Output> {
         loop {
             if self.pipe.buffer().is_empty() {
                 let left = deadline.saturating_duration_since(Instant::now());
@@ -266,12 +266,12 @@ impl Lines {
                 };
                 let mut fds = [PollFd::new(self.pipe.get_ref(), PollFlags::IN)];
                 if poll(&mut fds, Some(&timeout))? == 0 {
-                    return Ok(Heard::Nothing);
+                    return Ok(Output::Nothing);
                 }
             }
             let available = self.pipe.fill_buf()?;
             if available.is_empty() {
-                return Ok(Heard::End);
+                return Ok(Output::End);
             }
             let end = available.iter().position(|&byte| byte == b'\n');
             let taken = end.map_or(available.len(), |end| end + 1);
@@ -280,7 +280,7 @@ impl Lines {
             if end.is_some() {
                 let line = std::mem::take(&mut self.partial);
                 self.last = String::from_utf8_lossy(&line).trim_end().to_owned();
-                return Ok(Heard::Line);
+                return Ok(Output::Line);
             }
         }
     }
@@ -395,17 +395,17 @@ mod tests {
         let mut load = Load::start("printf 'one\\ntwo and more\\nthree'; exec sleep 60")
             .expect("there is a shell");
         let time = Duration::from_secs(20);
-        assert_eq!(load.read_until(Some("two"), time).ok(), Some(Heard::Line));
+        assert_eq!(load.read_until(Some("two"), time).ok(), Some(Output::Line));
         assert_eq!(load.lines.last, "two and more");
         let none = Duration::ZERO;
-        assert_eq!(load.read_until(None, none).ok(), Some(Heard::Nothing));
-        load.finish(Heard::Nothing)
+        assert_eq!(load.read_until(None, none).ok(), Some(Output::Nothing));
+        load.finish(Output::Nothing)
             .expect("one that was ended has not failed");
 
         let mut load = Load::start("echo last words; exit 3").expect("there is a shell");
-        let heard = load.read_until(None, time).expect("its output is read");
-        assert_eq!(heard, Heard::End);
-        let error = load.finish(heard).expect_err("it failed");
+        let output = load.read_until(None, time).expect("its output is read");
+        assert_eq!(output, Output::End);
+        let error = load.finish(output).expect_err("it failed");
         assert!(error.to_string().contains("last words"), "{error}");
     }
 }

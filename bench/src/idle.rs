@@ -13,15 +13,15 @@ use crate::link::{Link, Poller};
 use crate::opening::{Opening, SCRATCH_BYTES};
 use crate::scenario::Figures;
 use crate::target::Endpoint;
-use crate::transport::{Dial, Way};
-use crate::wire::{Hello, Protocol};
+use crate::transport::{Dial, Dialer};
+use crate::wire::{ConnectOptions, Protocol};
 
 /// The run fails if no socket has an event for this long.
 const STALL_NS: u64 = 10 * SECOND_NS;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Idle {
-    pub(crate) way: Way,
+    pub(crate) dialer: Dialer,
     pub(crate) protocol: Protocol,
     pub(crate) connections: u32,
     /// The most connections that are being opened at once.
@@ -33,7 +33,7 @@ pub(crate) fn run(endpoint: &Endpoint, idle: &Idle) -> Result<Figures> {
     let broker = endpoint
         .cost()
         .context("idle needs the broker's pid: spawn it or name pid=")?;
-    let dial = idle.way.to(endpoint)?;
+    let dial = idle.dialer.to(endpoint)?;
     let run = clock::now_ns() as u32;
     // open one connection first, so that the broker's one-time allocations are not counted
     let first = open(&dial, idle, run, 'f', 1)?;
@@ -79,7 +79,7 @@ fn open(dial: &Dial, idle: &Idle, run: u32, role: char, connections: u32) -> Res
     let mut begun = 0;
     while links.len() < connections as usize {
         while begun < connections && openings.len() < idle.opening as usize {
-            let hello = Hello {
+            let options = ConnectOptions {
                 protocol: idle.protocol,
                 client_id: format!("{role}{run:08x}{begun}"),
                 clean: true,
@@ -87,7 +87,7 @@ fn open(dial: &Dial, idle: &Idle, run: u32, role: char, connections: u32) -> Res
             };
             let filter = format!("idle/{run:08x}/{role}{begun}");
             let token = begun as usize;
-            let opening = Opening::begin(dial, hello, Some(filter), &poller, token)?;
+            let opening = Opening::begin(dial, options, Some(filter), &poller, token)?;
             openings.insert(token, opening);
             begun += 1;
         }

@@ -21,7 +21,7 @@ use rustix::time::Timespec;
 
 use crate::credentials::Credentials;
 use crate::transport::{Dial, Layers};
-use crate::wire::{self, Hello, Protocol, kind};
+use crate::wire::{self, ConnectOptions, Protocol, kind};
 
 /// The code of a CONNACK that refuses the client.
 #[derive(Debug)]
@@ -66,29 +66,29 @@ pub(crate) enum Flushed {
 
 impl Link {
     /// Connects and waits for CONNACK; an error if the broker refuses.
-    pub(crate) fn open(dial: &Dial, hello: &Hello) -> Result<Self> {
+    pub(crate) fn open(dial: &Dial, options: &ConnectOptions) -> Result<Self> {
         let addr = dial.addr;
         let stream = TcpStream::connect_timeout(&addr, ANSWER_WITHIN)
             .with_context(|| format!("cannot connect to {addr}"))?;
         stream.set_nodelay(true)?;
         stream.set_read_timeout(Some(ANSWER_WITHIN))?;
-        let mut link = Self::over(stream, dial, hello.protocol)?;
+        let mut link = Self::over(stream, dial, options.protocol)?;
         link.flush()?;
         if !link.is_open() {
             link.handshake()
                 .with_context(|| format!("no handshake with {addr}"))?;
         }
-        link.greet(hello);
+        link.queue_connect(options);
         link.flush()?;
         let body = link
             .answer(kind::CONNACK)
             .with_context(|| format!("{addr} did not answer CONNECT"))?;
-        let welcome = wire::connack(&body, hello.protocol)?;
-        if welcome.code != 0 {
-            let context = format!("{addr} refused CONNECT of {}", hello.client_id);
-            return Err(anyhow::Error::new(Refused(welcome.code)).context(context));
+        let connack = wire::connack(&body, options.protocol)?;
+        if connack.code != 0 {
+            let context = format!("{addr} refused CONNECT of {}", options.client_id);
+            return Err(anyhow::Error::new(Refused(connack.code)).context(context));
         }
-        link.receive_maximum = welcome.receive_maximum;
+        link.receive_maximum = connack.receive_maximum;
         Ok(link)
     }
 
@@ -134,10 +134,10 @@ impl Link {
     }
 
     /// Queues CONNECT.
-    pub(crate) fn greet(&mut self, hello: &Hello) {
+    pub(crate) fn queue_connect(&mut self, options: &ConnectOptions) {
         let login = self.credentials.as_deref().map(Credentials::next);
         let login = login.as_ref().map(|(user, password)| (&**user, *password));
-        wire::connect(&mut self.out, hello, login);
+        wire::connect(&mut self.out, options, login);
     }
 
     /// Whether the TLS and WebSocket handshakes are over, so that packets may be queued.
@@ -209,8 +209,8 @@ impl Link {
     /// length and whether the socket may hold more; `None` if nothing had arrived. A read may queue output of the
     /// layers, such as a pong.
     pub(crate) fn read(&mut self, scratch: &mut [u8]) -> io::Result<Option<(usize, bool)>> {
-        let kept = self.rest.len();
-        let room = scratch.len().saturating_sub(kept);
+        let rest_bytes = self.rest.len();
+        let room = scratch.len().saturating_sub(rest_bytes);
         let intake = if self.layers.is_plain() {
             room
         } else {
@@ -230,9 +230,9 @@ impl Link {
                 if !mem::take(&mut self.leftover) {
                     return Ok(None);
                 }
-                scratch[..kept].copy_from_slice(&self.rest);
+                scratch[..rest_bytes].copy_from_slice(&self.rest);
                 self.rest.clear();
-                return Ok(Some((kept, false)));
+                return Ok(Some((rest_bytes, false)));
             }
             Ok(0) => return Err(closed()),
             read => read?,
@@ -240,16 +240,18 @@ impl Link {
         let mut filled = count;
         if !self.layers.is_plain() {
             let (out, wire) = scratch.split_at_mut(start);
-            filled = self.layers.handle_bytes(&wire[..count], &mut out[kept..])?;
+            filled = self
+                .layers
+                .handle_bytes(&wire[..count], &mut out[rest_bytes..])?;
             self.layers.poll_output(&mut self.wire)?;
             if filled == 0 && self.layers.is_ended() {
                 return Err(closed());
             }
         }
-        scratch[..kept].copy_from_slice(&self.rest);
+        scratch[..rest_bytes].copy_from_slice(&self.rest);
         self.rest.clear();
         self.leftover = false;
-        Ok(Some((kept + filled, count == intake)))
+        Ok(Some((rest_bytes + filled, count == intake)))
     }
 
     /// Keeps the unfinished packet at the end of a read for the next one.

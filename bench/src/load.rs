@@ -26,9 +26,9 @@ use crate::cost::Cost;
 use crate::link::{Flushed, Link, Poller};
 use crate::target::Endpoint;
 use crate::timeline::Timeline;
-use crate::transport::{Dial, Way};
+use crate::transport::{Dial, Dialer};
 use crate::verify::{Faults, Tally};
-use crate::wire::{self, Hello, Protocol, Stamp, Template, WireError, kind};
+use crate::wire::{self, ConnectOptions, Protocol, Stamp, Template, WireError, kind};
 
 /// The size of one read, unless the payload needs more.
 const SCRATCH_BYTES: usize = 128 * 1024;
@@ -63,7 +63,7 @@ pub(crate) enum Pace {
 
 #[derive(Clone, Debug)]
 pub(crate) struct Load {
-    pub(crate) way: Way,
+    pub(crate) dialer: Dialer,
     pub(crate) shape: Shape,
     pub(crate) pace: Pace,
     pub(crate) protocol: Protocol,
@@ -116,21 +116,21 @@ pub(crate) fn run_with(
     load: &Load,
     timeline: Option<&mut Timeline>,
 ) -> Result<Outcome> {
-    let dial = load.way.to(endpoint)?;
-    let of_subscribers = load.way.to(&endpoint.of_subscribers())?;
+    let dial = load.dialer.to(endpoint)?;
+    let of_subscribers = load.dialer.to(&endpoint.of_subscribers())?;
     let mut engine = Engine::connect(&dial, &of_subscribers, load)?;
     engine.timeline = timeline;
     let outcome = engine.drive(endpoint)?;
     let names = engine.disconnect();
     // a persistent session would outlive the run on the broker: a clean connection ends it
     for client_id in names {
-        let hello = Hello {
+        let options = ConnectOptions {
             protocol: load.protocol,
             client_id,
             clean: true,
             keep_alive_secs: 60,
         };
-        Link::open(&of_subscribers, &hello)?.close();
+        Link::open(&of_subscribers, &options)?.close();
     }
     Ok(outcome)
 }
@@ -308,13 +308,13 @@ impl<'a> Engine<'a> {
 
         let client_id = format!("b{:08x}s{subscriber}", self.run);
         let clean = !self.load.persistent;
-        let hello = Hello {
+        let options = ConnectOptions {
             protocol: self.load.protocol,
             client_id: client_id.clone(),
             clean,
             keep_alive_secs: 600,
         };
-        let mut link = Link::open(self.of_subscribers, &hello)?;
+        let mut link = Link::open(self.of_subscribers, &options)?;
         link.subscribe(&filters, self.load.subscribe_qos)?;
         if self.load.away {
             link.finish()?;
@@ -339,13 +339,13 @@ impl<'a> Engine<'a> {
             } => publisher as usize,
             _ => {
                 let client_id = format!("b{:08x}p{publisher}", self.run);
-                let hello = Hello {
+                let options = ConnectOptions {
                     protocol: load.protocol,
                     client_id,
                     clean: true,
                     keep_alive_secs: 600,
                 };
-                let link = Link::open(dial, &hello)?;
+                let link = Link::open(dial, &options)?;
                 self.conns.push(Conn {
                     link,
                     publisher: None,
@@ -448,7 +448,7 @@ impl<'a> Engine<'a> {
             let is_acked = matches!(phase, Phase::Drain) && self.acked >= self.sent;
             if self.load.away && is_acked && returning_ns == 0 {
                 returning_ns = now;
-                self.bring_back()?;
+                self.reconnect_subscribers()?;
             }
             if self.delivered + self.acked != moved {
                 (moved, moved_at_ns) = (self.delivered + self.acked, now);
@@ -500,18 +500,18 @@ impl<'a> Engine<'a> {
     }
 
     /// Reconnects the subscribers that were away, so that they get their queued messages.
-    fn bring_back(&mut self) -> Result<()> {
+    fn reconnect_subscribers(&mut self) -> Result<()> {
         for conn in 0..self.conns.len() {
             let Some(client_id) = self.conns[conn].persistent_id.clone() else {
                 continue;
             };
-            let hello = Hello {
+            let options = ConnectOptions {
                 protocol: self.load.protocol,
                 client_id,
                 clean: false,
                 keep_alive_secs: 600,
             };
-            let link = Link::open(self.of_subscribers, &hello)?;
+            let link = Link::open(self.of_subscribers, &options)?;
             self.poller.add(&link, conn)?;
             self.conns[conn].link = link;
             // packets that arrived together with CONNACK cause no epoll event
@@ -716,7 +716,7 @@ impl<'a> Engine<'a> {
             return Ok(());
         }
         let next = &mut self.streams[subscriber.first_stream + offset as usize];
-        if !self.tallies[subscriber.first_tally + offset as usize].mark(stamp.sequence) {
+        if !self.tallies[subscriber.first_tally + offset as usize].record(stamp.sequence) {
             self.faults.duplicates += 1;
             return Ok(());
         }

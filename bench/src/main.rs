@@ -69,12 +69,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use args::{Args, Asked};
-use compare::{Field, Group, Plan};
+use args::{Args, Parsed};
+use compare::{Plan, ScenarioRuns, Testbed};
 use disturb::Disturbance;
 use probe::Probe;
 use scenario::{Figures, Scenario};
-use transport::Way;
+use transport::Dialer;
 
 fn main() -> ExitCode {
     match run() {
@@ -90,8 +90,8 @@ fn main() -> ExitCode {
 /// False when a run failed its checks or a limit does not hold.
 fn run() -> Result<bool> {
     let args = match args::parse(std::env::args().skip(1))? {
-        Asked::Run(args) => args,
-        Asked::Help(help) => {
+        Parsed::Run(args) => args,
+        Parsed::Help(help) => {
             print!("{help}");
             return Ok(true);
         }
@@ -195,15 +195,15 @@ fn run_kafka(args: &Args) -> Result<bool> {
 /// The figures of one probe as one line of JSON.
 fn run_probe(args: &Args) -> Result<bool> {
     let probe = Probe {
-        way: Way::parse(args)?,
+        dialer: Dialer::parse(args)?,
         protocol: scenario::parse_protocol(args)?,
         rate: scenario::rate(args, "probe-rate")?.context("--probe-rate is missing")?,
         duration_ns: scenario::seconds_ns(args, "seconds")?,
         attended: args.switch("attended"),
         nice: args.number("nice")?,
     };
-    let field = Field::parse(args)?;
-    let broker = field.start_one()?;
+    let testbed = Testbed::parse(args)?;
+    let broker = testbed.start_one()?;
     Ok(print_figures(&probe::run(&broker.endpoint, &probe)?))
 }
 
@@ -224,9 +224,9 @@ fn run_disturb(args: &Args) -> Result<bool> {
         Ok::<_, anyhow::Error>(Duration::from_nanos(scenario::seconds_ns(args, name)?))
     };
     let load = args.text("load").context("--load is missing")?;
-    let field = Field::parse(args)?;
-    begin(args, &field)?;
-    let broker = field.start_one()?;
+    let testbed = Testbed::parse(args)?;
+    begin(args, &testbed)?;
+    let broker = testbed.start_one()?;
     let endpoint = &broker.endpoint;
     let mut probe = vec![
         std::env::current_exe()?.to_string_lossy().into_owned(),
@@ -235,7 +235,7 @@ fn run_disturb(args: &Args) -> Result<bool> {
         format!("--target={}", endpoint.describe("broker")),
     ];
     // fail now for a bad transport or CA, not in the first probe
-    Way::parse(args)?.to(endpoint)?;
+    Dialer::parse(args)?.to(endpoint)?;
     for name in [
         "probe-rate",
         "nice",
@@ -287,14 +287,14 @@ fn run_compare(args: &Args) -> Result<bool> {
         !names.is_empty(),
         "compare wants scenarios: p2p, fan-out, fan-in, shared, connect, idle, retained, stresser"
     );
-    let field = Field::parse(args)?;
+    let testbed = Testbed::parse(args)?;
     let baseline = args
         .text("baseline")
-        .map_or(Ok(0), |name| field.position(name))?;
+        .map_or(Ok(0), |name| testbed.position(name))?;
     let mut plans = Vec::new();
     for name in names {
         let scenario = Scenario::parse(&name, args)?;
-        let scenarios = field
+        let scenarios = testbed
             .targets
             .iter()
             .map(|_| Some(scenario.clone()))
@@ -306,9 +306,9 @@ fn run_compare(args: &Args) -> Result<bool> {
             scenarios,
         });
     }
-    begin(args, &field)?;
-    let groups = field.run(plans);
-    let names = field.names();
+    begin(args, &testbed)?;
+    let groups = testbed.run(plans);
+    let names = testbed.names();
     for group in &groups {
         for (name, cell) in names.iter().zip(&group.cells) {
             for report in cell.runs.iter().filter_map(|run| run.report.as_ref()) {
@@ -326,9 +326,9 @@ fn run_suite(args: &Args) -> Result<bool> {
         print!("{}", suite::list());
         return Ok(true);
     }
-    let field = Field::parse(args)?;
-    begin(args, &field)?;
-    let suite = suite::run(args, &field)?;
+    let testbed = Testbed::parse(args)?;
+    begin(args, &testbed)?;
+    let suite = suite::run(args, &testbed)?;
     for group in &suite.groups {
         println!(
             "{}",
@@ -342,9 +342,9 @@ fn run_suite(args: &Args) -> Result<bool> {
 }
 
 /// Prints the machine and the targets, and checks before a long run that the JSON file can be written.
-fn begin(args: &Args, field: &Field) -> Result<()> {
+fn begin(args: &Args, testbed: &Testbed) -> Result<()> {
     println!("{}", report::Machine::read());
-    for line in field.describe() {
+    for line in testbed.describe() {
         println!("{line}");
     }
     println!();
@@ -355,7 +355,7 @@ fn begin(args: &Args, field: &Field) -> Result<()> {
 }
 
 /// Prints the failures of all runs. Returns true if there are none.
-fn print_failures(groups: &[Group], names: &[String]) -> bool {
+fn print_failures(groups: &[ScenarioRuns], names: &[String]) -> bool {
     let mut passed = true;
     for group in groups {
         for (name, cell) in names.iter().zip(&group.cells) {
@@ -368,7 +368,12 @@ fn print_failures(groups: &[Group], names: &[String]) -> bool {
     passed
 }
 
-fn write_json(args: &Args, groups: &[Group], names: &[String], verdicts: Value) -> Result<()> {
+fn write_json(
+    args: &Args,
+    groups: &[ScenarioRuns],
+    names: &[String],
+    verdicts: Value,
+) -> Result<()> {
     let Some(path) = args.text("json") else {
         return Ok(());
     };

@@ -8,14 +8,14 @@ use anyhow::{Context, Result, ensure};
 
 use crate::link::{Link, Poller};
 use crate::transport::Dial;
-use crate::wire::{self, Hello, kind};
+use crate::wire::{self, ConnectOptions, kind};
 
 /// The size of the read buffer for `step`. The answers are small.
 pub(crate) const SCRATCH_BYTES: usize = 64 * 1024;
 
 pub(crate) struct Opening {
     link: Link,
-    hello: Hello,
+    options: ConnectOptions,
     /// The filter to subscribe to, with QoS 0.
     filter: Option<String>,
     stage: Stage,
@@ -27,7 +27,7 @@ enum Stage {
     /// The TLS or WebSocket handshake is in progress.
     Handshake,
     /// CONNECT is sent.
-    Greeting,
+    AwaitingConnack,
     /// SUBSCRIBE is sent.
     Subscribing,
     Done,
@@ -37,16 +37,16 @@ impl Opening {
     /// Begins to connect, and registers the socket under `token`.
     pub(crate) fn begin(
         dial: &Dial,
-        hello: Hello,
+        options: ConnectOptions,
         filter: Option<String>,
         poller: &Poller,
         token: usize,
     ) -> Result<Self> {
-        let link = Link::begin(dial, hello.protocol)?;
+        let link = Link::begin(dial, options.protocol)?;
         poller.add(&link, token)?;
         Ok(Self {
             link,
-            hello,
+            options,
             filter,
             stage: Stage::Connecting,
         })
@@ -67,8 +67,8 @@ impl Opening {
             self.read(scratch)?;
         }
         if self.stage == Stage::Handshake && self.link.is_open() {
-            self.link.greet(&self.hello);
-            self.stage = Stage::Greeting;
+            self.link.queue_connect(&self.options);
+            self.stage = Stage::AwaitingConnack;
         }
         // if the socket is full, its next writable event flushes the rest
         if self.link.queued_bytes() > 0 || self.stage == Stage::Handshake {
@@ -102,14 +102,14 @@ impl Opening {
     }
 
     fn handle(&mut self, first: u8, body: &[u8]) -> Result<()> {
-        let protocol = self.hello.protocol;
+        let protocol = self.options.protocol;
         match (self.stage, first >> 4) {
-            (Stage::Greeting, kind::CONNACK) => {
-                let welcome = wire::connack(body, protocol)?;
+            (Stage::AwaitingConnack, kind::CONNACK) => {
+                let connack = wire::connack(body, protocol)?;
                 ensure!(
-                    welcome.code == 0,
+                    connack.code == 0,
                     "the broker refused CONNECT with code {:#04x}",
-                    welcome.code
+                    connack.code
                 );
                 self.stage = Stage::Done;
                 if let Some(filter) = self.filter.take() {

@@ -20,8 +20,8 @@ use crate::clock::{self, SECOND_NS};
 use crate::link::{Link, Poller};
 use crate::scenario::Figures;
 use crate::target::Endpoint;
-use crate::transport::Way;
-use crate::wire::{self, Hello, Protocol, STAMP_BYTES, Stamp, Template, kind};
+use crate::transport::Dialer;
+use crate::wire::{self, ConnectOptions, Protocol, STAMP_BYTES, Stamp, Template, kind};
 
 /// How long the probe waits for messages after it has stopped sending.
 const DRAIN_NS: u64 = 10 * SECOND_NS;
@@ -37,7 +37,7 @@ const STDIN: usize = 3;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Probe {
-    pub(crate) way: Way,
+    pub(crate) dialer: Dialer,
     pub(crate) protocol: Protocol,
     /// Messages per second.
     pub(crate) rate: f64,
@@ -50,16 +50,16 @@ pub(crate) struct Probe {
 pub(crate) fn run(endpoint: &Endpoint, probe: &Probe) -> Result<Figures> {
     // this may lack the privilege; the figure `nice` reports the actual priority
     let _ = rustix::process::setpriority_process(None, probe.nice);
-    let dial = probe.way.to(endpoint)?;
+    let dial = probe.dialer.to(endpoint)?;
     let run = rustix::process::getpid().as_raw_nonzero().get() as u32 ^ clock::now_ns() as u32;
     let open = |role: char| {
-        let hello = Hello {
+        let options = ConnectOptions {
             protocol: probe.protocol,
             client_id: format!("probe{run:08x}{role}"),
             clean: true,
             keep_alive_secs: 600,
         };
-        Link::open(&dial, &hello)
+        Link::open(&dial, &options)
     };
     let topic = format!("probe/{run:08x}");
     let (publisher, mut subscriber) = (open('p')?, open('s')?);

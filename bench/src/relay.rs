@@ -364,10 +364,10 @@ impl Relay {
 impl Client {
     /// One read. The filled length of `scratch`, and whether the socket may hold more; `None` when nothing was there.
     fn read(&mut self, scratch: &mut [u8]) -> io::Result<Option<(usize, bool)>> {
-        let kept = self.rest.len();
+        let rest_bytes = self.rest.len();
         let start = match self.tls {
             Some(_) => scratch.len() - RECORDS_BYTES,
-            None => kept,
+            None => rest_bytes,
         };
         let count = match self.stream.read(&mut scratch[start..]) {
             Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
@@ -383,14 +383,14 @@ impl Client {
         if let Some(tls) = &mut self.tls {
             let (out, records) = scratch.split_at_mut(start);
             let ended;
-            (filled, ended) = tls::decrypt(tls, &records[..count], &mut out[kept..])?;
+            (filled, ended) = tls::decrypt(tls, &records[..count], &mut out[rest_bytes..])?;
             if ended && filled == 0 {
                 return Err(ErrorKind::UnexpectedEof.into());
             }
         }
-        scratch[..kept].copy_from_slice(&self.rest);
+        scratch[..rest_bytes].copy_from_slice(&self.rest);
         self.rest.clear();
-        Ok(Some((kept + filled, more)))
+        Ok(Some((rest_bytes + filled, more)))
     }
 
     fn queued_bytes(&self) -> usize {

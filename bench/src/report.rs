@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use serde_json::{Map, Value, json};
 
-use crate::compare::{Cell, Group};
+use crate::compare::{Cell, ScenarioRuns};
 
 /// A text table. The first `left` columns are left-aligned, the others right-aligned.
 pub(crate) struct Table {
@@ -75,7 +75,7 @@ pub(crate) fn ratio(value: f64) -> String {
 }
 
 /// All figures of one scenario, a row each, a column per target, medians with the ratio of the CPU time to the baseline.
-pub(crate) fn scenario_table(group: &Group, names: &[String], baseline: usize) -> Table {
+pub(crate) fn scenario_table(group: &ScenarioRuns, names: &[String], baseline: usize) -> Table {
     let mut table = Table::new(1);
     table.row(
         [group.name.clone()]
@@ -113,7 +113,7 @@ pub(crate) fn scenario_table(group: &Group, names: &[String], baseline: usize) -
     table
 }
 
-pub(crate) fn group_json(group: &Group, names: &[String]) -> Value {
+pub(crate) fn group_json(group: &ScenarioRuns, names: &[String]) -> Value {
     let targets = names
         .iter()
         .zip(&group.cells)

@@ -17,8 +17,8 @@ use crate::link::{Link, Poller};
 use crate::load::packet_id;
 use crate::scenario::Figures;
 use crate::target::Endpoint;
-use crate::transport::{Dial, Way};
-use crate::wire::{self, Hello, Protocol, Stamp, Template, kind};
+use crate::transport::{Dial, Dialer};
+use crate::wire::{self, ConnectOptions, Protocol, Stamp, Template, kind};
 
 /// A run ends when nothing has arrived for this long.
 pub(crate) const STALL_NS: u64 = 10 * SECOND_NS;
@@ -36,7 +36,7 @@ const SUBSCRIBER: usize = 1;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Retained {
-    pub(crate) way: Way,
+    pub(crate) dialer: Dialer,
     pub(crate) protocol: Protocol,
     pub(crate) topics: u32,
     pub(crate) payload_bytes: usize,
@@ -49,7 +49,7 @@ pub(crate) struct Retained {
 pub(crate) fn run(endpoint: &Endpoint, retained: &Retained) -> Result<Figures> {
     let broker = endpoint.cost();
     let cpu = || broker.as_ref().map(Cost::cpu_ns).transpose();
-    let dial = retained.way.to(endpoint)?;
+    let dial = retained.dialer.to(endpoint)?;
     let mut run = Run::connect(&dial, retained)?;
     let topics = f64::from(retained.topics);
     let mut figures = Figures::default();
@@ -149,13 +149,13 @@ impl<'a> Run<'a> {
     fn connect(dial: &Dial, retained: &'a Retained) -> Result<Self> {
         let run = rustix::process::getpid().as_raw_nonzero().get() as u32 ^ clock::now_ns() as u32;
         let open = |role: char| {
-            let hello = Hello {
+            let options = ConnectOptions {
                 protocol: retained.protocol,
                 client_id: format!("r{run:08x}{role}"),
                 clean: true,
                 keep_alive_secs: 600,
             };
-            Link::open(dial, &hello)
+            Link::open(dial, &options)
         };
         let links = [open('p')?, open('s')?];
         let poller = Poller::new()?;

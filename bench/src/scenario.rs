@@ -16,7 +16,7 @@ use crate::paho::{Paho, RampUp};
 use crate::retained::{self, Retained};
 use crate::stresser::{self, Stresser};
 use crate::target::Endpoint;
-use crate::transport::{Transport, Way};
+use crate::transport::{Dialer, Transport};
 use crate::wire::{Protocol, STAMP_BYTES};
 
 #[derive(Clone, Debug)]
@@ -56,7 +56,7 @@ impl Scenario {
             "p2p" | "fan-out" | "fan-in" | "shared" => Self::Load(parse_load(name, args)?),
             "connect" => Self::Connect(parse_storm(args)?),
             "idle" => Self::Idle(Idle {
-                way: Way::parse(args)?,
+                dialer: Dialer::parse(args)?,
                 protocol: parse_protocol(args)?,
                 connections: positive(args, "connections")?,
                 opening: positive(args, "opening")?,
@@ -81,14 +81,14 @@ impl Scenario {
     }
 
     pub(crate) fn transport(&self) -> Transport {
-        let way = match self {
-            Self::Load(load) => &load.way,
-            Self::Connect(storm) => &storm.way,
-            Self::Idle(idle) => &idle.way,
-            Self::Retained(retained) => &retained.way,
-            Self::Stresser(stresser) => &stresser.way,
+        let dialer = match self {
+            Self::Load(load) => &load.dialer,
+            Self::Connect(storm) => &storm.dialer,
+            Self::Idle(idle) => &idle.dialer,
+            Self::Retained(retained) => &retained.dialer,
+            Self::Stresser(stresser) => &stresser.dialer,
         };
-        way.transport
+        dialer.transport
     }
 }
 
@@ -128,7 +128,7 @@ fn parse_load(name: &str, args: &Args) -> Result<Load> {
     };
     let publish_qos = args.number("qos")?;
     let load = Load {
-        way: Way::parse(args)?,
+        dialer: Dialer::parse(args)?,
         shape,
         pace,
         protocol: parse_protocol(args)?,
@@ -169,7 +169,7 @@ fn parse_load(name: &str, args: &Args) -> Result<Load> {
 }
 
 fn parse_storm(args: &Args) -> Result<Storm> {
-    let way = Way::parse(args)?;
+    let dialer = Dialer::parse(args)?;
     let rate = rate(args, "connect-rate")?;
     let resume = args.number("resume")?;
     ensure!(
@@ -177,7 +177,7 @@ fn parse_storm(args: &Args) -> Result<Storm> {
         "--resume={resume} is not a share: from 0 for none to 1 for all"
     );
     ensure!(
-        resume == 0.0 || way.transport.is_tls(),
+        resume == 0.0 || dialer.transport.is_tls(),
         "--resume is for --transport=tls and wss"
     );
     let concurrency = match (args.is_given("concurrency"), rate) {
@@ -186,7 +186,7 @@ fn parse_storm(args: &Args) -> Result<Storm> {
         (false, Some(_)) => 10_000,
     };
     Ok(Storm {
-        way,
+        dialer,
         protocol: parse_protocol(args)?,
         connects: args.number("connects")?,
         concurrency,
@@ -197,7 +197,7 @@ fn parse_storm(args: &Args) -> Result<Storm> {
 
 fn parse_retained(args: &Args) -> Result<Retained> {
     let retained = Retained {
-        way: Way::parse(args)?,
+        dialer: Dialer::parse(args)?,
         protocol: parse_protocol(args)?,
         topics: positive(args, "topics")?,
         payload_bytes: args.number("join-payload")?,
@@ -223,7 +223,7 @@ fn parse_retained(args: &Args) -> Result<Retained> {
 }
 
 fn parse_stresser(args: &Args) -> Result<Stresser> {
-    let way = Way::parse(args)?;
+    let dialer = Dialer::parse(args)?;
     let clients = positive(args, "num-clients")?;
     let messages = positive(args, "num-messages")?;
     let delay = args.text("rampup-delay").unwrap_or_default();
@@ -232,7 +232,7 @@ fn parse_stresser(args: &Args) -> Result<Stresser> {
         delay_ns: time_ns(delay)
             .with_context(|| format!("--rampup-delay={delay} is not a time like 500ms or 2s"))?,
     };
-    let build = || Paho::build(args, way.transport, ramp_up).map(Arc::new);
+    let build = || Paho::build(args, dialer.transport, ramp_up).map(Arc::new);
     let paho = match args.text("client").unwrap_or_default() {
         "builtin" => None,
         "paho" => Some(build()?),
@@ -245,7 +245,7 @@ fn parse_stresser(args: &Args) -> Result<Stresser> {
         other => bail!("--client is auto, paho or builtin, not {other}"),
     };
     Ok(Stresser {
-        way,
+        dialer,
         clients,
         messages,
         paho,

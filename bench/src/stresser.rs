@@ -21,8 +21,8 @@ use crate::link::{Flushed, Link, Poller};
 use crate::paho::{self, Paho};
 use crate::scenario::Figures;
 use crate::target::Endpoint;
-use crate::transport::Way;
-use crate::wire::{self, Hello, Protocol, Stamp, Template, kind};
+use crate::transport::Dialer;
+use crate::wire::{self, ConnectOptions, Protocol, Stamp, Template, kind};
 
 const STALL_NS: u64 = 10 * SECOND_NS;
 const SCRATCH_BYTES: usize = 128 * 1024;
@@ -35,7 +35,7 @@ const BURST: u32 = 4;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Stresser {
-    pub(crate) way: Way,
+    pub(crate) dialer: Dialer,
     pub(crate) clients: u32,
     pub(crate) messages: u32,
     /// `None`: the built-in clients.
@@ -125,22 +125,23 @@ fn run_builtin(endpoint: &Endpoint, stresser: &Stresser) -> Result<Run> {
     let cpu = || broker.as_ref().map(Cost::cpu_ns).transpose();
     let cpu_before = cpu()?;
     let run = clock::now_ns() as u32;
-    let hello = |client_id| Hello {
+    let options = |client_id| ConnectOptions {
         protocol: Protocol::V311,
         client_id,
         clean: true,
         keep_alive_secs: 30,
     };
-    let dial = stresser.way.to(endpoint)?;
+    let dial = stresser.dialer.to(endpoint)?;
     let mut poller = Poller::new()?;
     let mut clients = Vec::new();
     // link 2n belongs to the subscriber of client n, link 2n + 1 to its publisher
     let mut links = Vec::new();
     for number in 0..stresser.clients {
         let topic = format!("internal/mqtt-stresser/bench/worker{number}-{run:08x}");
-        let mut subscriber = Link::open(&dial, &hello(format!("stresser-sub-{number}-{run:08x}")))?;
+        let mut subscriber =
+            Link::open(&dial, &options(format!("stresser-sub-{number}-{run:08x}")))?;
         subscriber.subscribe(std::slice::from_ref(&topic), 0)?;
-        let publisher = Link::open(&dial, &hello(format!("stresser-pub-{number}-{run:08x}")))?;
+        let publisher = Link::open(&dial, &options(format!("stresser-pub-{number}-{run:08x}")))?;
         for link in [subscriber, publisher] {
             poller.add(&link, links.len())?;
             links.push(link);
@@ -435,7 +436,7 @@ mod tests {
     #[test]
     fn the_report_has_the_form_of_mqtt_stresser() {
         let stresser = Stresser {
-            way: Way::tcp(),
+            dialer: Dialer::tcp(),
             clients: 2,
             messages: 5,
             paho: None,

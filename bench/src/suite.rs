@@ -5,8 +5,8 @@
 use anyhow::{Result, bail, ensure};
 use serde_json::{Value, json};
 
-use crate::args::{self, Args, Asked};
-use crate::compare::{Field, Group, Plan};
+use crate::args::{self, Args, Parsed};
+use crate::compare::{Plan, ScenarioRuns, Testbed};
 use crate::load::Shape;
 use crate::report::{Table, number, ratio};
 use crate::scenario::Scenario;
@@ -198,7 +198,7 @@ pub(crate) struct Suite {
     names: Vec<String>,
     baseline: usize,
     floor: Option<usize>,
-    pub(crate) groups: Vec<Group>,
+    pub(crate) groups: Vec<ScenarioRuns>,
     verdicts: Vec<Verdict>,
 }
 
@@ -220,7 +220,7 @@ pub(crate) fn list() -> Table {
     table
 }
 
-pub(crate) fn run(args: &Args, field: &Field) -> Result<Suite> {
+pub(crate) fn run(args: &Args, testbed: &Testbed) -> Result<Suite> {
     for name in &args.positional {
         ensure!(
             LINES.iter().any(|line| line.name == name),
@@ -232,10 +232,10 @@ pub(crate) fn run(args: &Args, field: &Field) -> Result<Suite> {
         names => names.iter().any(|name| name == line.name),
     };
     let lines: Vec<&Line> = LINES.iter().filter(asked).collect();
-    let baseline = field.position(args.text("baseline").unwrap_or_default())?;
+    let baseline = testbed.position(args.text("baseline").unwrap_or_default())?;
     let floor = args
         .text("floor")
-        .and_then(|name| field.position(name).ok());
+        .and_then(|name| testbed.position(name).ok());
     let quick = args.switch("quick");
     let seconds = if quick {
         "--warmup=0.5 --duration=1".to_owned()
@@ -255,7 +255,7 @@ pub(crate) fn run(args: &Args, field: &Field) -> Result<Suite> {
     for line in &lines {
         let scenario = parse_line(line, &seconds, args.text("ca"))?;
         let of_target = |target: usize| {
-            if !field.targets[target].speaks(scenario.transport()) {
+            if !testbed.targets[target].speaks(scenario.transport()) {
                 None
             } else if Some(target) == floor {
                 for_floor(&scenario)
@@ -267,17 +267,17 @@ pub(crate) fn run(args: &Args, field: &Field) -> Result<Suite> {
             name: line.name.into(),
             command: line.command.into(),
             rounds: line.rounds.filter(|_| !quick).unwrap_or(rounds),
-            scenarios: (0..field.targets.len()).map(of_target).collect(),
+            scenarios: (0..testbed.targets.len()).map(of_target).collect(),
         });
     }
-    let groups = field.run(plans);
+    let groups = testbed.run(plans);
     let verdicts = lines
         .iter()
         .zip(&groups)
-        .flat_map(|(line, group)| judge(line, group, field, baseline, floor));
+        .flat_map(|(line, group)| judge(line, group, testbed, baseline, floor));
     let verdicts = verdicts.collect();
     Ok(Suite {
-        names: field.names(),
+        names: testbed.names(),
         baseline,
         floor,
         groups,
@@ -293,8 +293,8 @@ fn parse_line(line: &Line, seconds: &str, ca: Option<&str>) -> Result<Scenario> 
     }
     words.extend(ca.map(|ca| format!("--ca={ca}")));
     match args::parse(words)? {
-        Asked::Run(args) => Scenario::parse(&name, &args),
-        Asked::Help(_) => bail!("the line {} asks for help", line.name),
+        Parsed::Run(args) => Scenario::parse(&name, &args),
+        Parsed::Help(_) => bail!("the line {} asks for help", line.name),
     }
 }
 
@@ -316,8 +316,8 @@ fn for_floor(scenario: &Scenario) -> Option<Scenario> {
 
 fn judge(
     line: &Line,
-    group: &Group,
-    field: &Field,
+    group: &ScenarioRuns,
+    testbed: &Testbed,
     baseline: usize,
     floor: Option<usize>,
 ) -> Vec<Verdict> {
@@ -334,7 +334,7 @@ fn judge(
             let limit = match limit {
                 Limit::Share(_)
                     if line.name == "unbatched"
-                        && field.targets[target].name.contains("glommio") =>
+                        && testbed.targets[target].name.contains("glommio") =>
                 {
                     Limit::Share(GLOMMIO_UNBATCHED)
                 }
@@ -383,7 +383,8 @@ impl Limit {
 
 impl Suite {
     pub(crate) fn holds(&self) -> bool {
-        let failed = |group: &Group| group.cells.iter().any(|cell| !cell.failures.is_empty());
+        let failed =
+            |group: &ScenarioRuns| group.cells.iter().any(|cell| !cell.failures.is_empty());
         self.verdicts.iter().all(|verdict| verdict.holds) && !self.groups.iter().any(failed)
     }
 

@@ -18,8 +18,8 @@ use rustix::thread::{CpuSet, sched_setaffinity};
 
 use crate::cost::Cost;
 use crate::link::{Link, Refused};
-use crate::transport::{Transport, Way};
-use crate::wire::{Hello, Protocol};
+use crate::transport::{Dialer, Transport};
+use crate::wire::{ConnectOptions, Protocol};
 
 /// A started broker must accept CONNECT within this time, and end within it after SIGTERM.
 const READY_WITHIN: Duration = Duration::from_secs(20);
@@ -109,7 +109,7 @@ impl Endpoint {
         let mut endpoint = Self::tcp(tcp.local_addr()?, None);
         let mut held = vec![tcp];
         for transport in Transport::ALL {
-            if transport != Transport::Tcp && command.contains(&place(transport)) {
+            if transport != Transport::Tcp && command.contains(&placeholder(transport)) {
                 let listener = draw()?;
                 endpoint.set(transport, listener.local_addr()?.port());
                 held.push(listener);
@@ -182,7 +182,7 @@ impl Endpoint {
         }
         for transport in Transport::ALL {
             if let Some(port) = self.ports[transport as usize] {
-                text = text.replace(&place(transport), &port.to_string());
+                text = text.replace(&placeholder(transport), &port.to_string());
             }
         }
         Ok(text)
@@ -190,7 +190,7 @@ impl Endpoint {
 }
 
 /// The placeholder for a transport's port in a command.
-fn place(transport: Transport) -> String {
+fn placeholder(transport: Transport) -> String {
     match transport {
         Transport::Tcp => "{port}".into(),
         other => format!("{{port.{other}}}"),
@@ -227,7 +227,7 @@ impl Target {
             None => (head, None),
         };
         ensure!(
-            at.is_some() || command.contains(&place(Transport::Tcp)),
+            at.is_some() || command.contains(&placeholder(Transport::Tcp)),
             "--spawn {name} names no @host:port and its command has no {{port}}"
         );
         Ok(Self {
@@ -243,9 +243,9 @@ impl Target {
             | Source::Spawned {
                 at: Some(endpoint), ..
             } => endpoint.addr(transport).is_ok(),
-            Source::Spawned { at: None, words } => {
-                words.iter().any(|word| word.contains(&place(transport)))
-            }
+            Source::Spawned { at: None, words } => words
+                .iter()
+                .any(|word| word.contains(&placeholder(transport))),
         }
     }
 
@@ -312,15 +312,15 @@ pub(crate) struct Running {
 impl Running {
     fn wait_until_ready(&mut self, name: &str) -> Result<()> {
         let deadline = Instant::now() + READY_WITHIN;
-        let hello = Hello {
+        let options = ConnectOptions {
             protocol: Protocol::V311,
             client_id: "bench-ready".into(),
             clean: true,
             keep_alive_secs: 60,
         };
-        let dial = Way::tcp().to(&self.endpoint)?;
-        let greet = || -> Result<()> {
-            match Link::open(&dial, &hello) {
+        let dial = Dialer::tcp().to(&self.endpoint)?;
+        let is_ready = || -> Result<()> {
+            match Link::open(&dial, &options) {
                 Ok(link) => link.close(),
                 // a broker that asks for a login is ready too
                 Err(error) if matches!(error.downcast_ref(), Some(Refused(4 | 5))) => {}
@@ -332,7 +332,7 @@ impl Running {
             Ok(())
         };
         loop {
-            match greet() {
+            match is_ready() {
                 Ok(()) => return Ok(()),
                 Err(error) if Instant::now() >= deadline => {
                     return Err(error.context(format!("{name} did not accept CONNECT in time")));

@@ -22,7 +22,7 @@ use crate::relay::Relay;
 use crate::retained::{self, Retained};
 use crate::scenario::Figures;
 use crate::target::Endpoint;
-use crate::transport::{Transport, Way};
+use crate::transport::{Dialer, Transport};
 use crate::verify::Faults;
 use crate::wire::{self, Protocol, kind};
 use crate::{certificates, tls};
@@ -64,7 +64,7 @@ impl Drop for Certificates {
 struct Served {
     endpoint: Endpoint,
     /// Trusts the relay's certificate.
-    tls: Way,
+    tls: Dialer,
     _certificates: Certificates,
     stop: UnixStream,
     thread: Option<JoinHandle<()>>,
@@ -89,7 +89,7 @@ impl Served {
         endpoint.set(Transport::Tls, addrs[1].port());
         Self {
             endpoint,
-            tls: Way::tls(certificates.path("ca.pem")),
+            tls: Dialer::tls(certificates.path("ca.pem")),
             _certificates: certificates,
             stop,
             thread: Some(thread),
@@ -110,7 +110,7 @@ impl Drop for Served {
 
 fn load(shape: Shape, pace: Pace) -> Load {
     Load {
-        way: Way::tcp(),
+        dialer: Dialer::tcp(),
         shape,
         pace,
         protocol: Protocol::V311,
@@ -233,14 +233,14 @@ fn what_the_relay_cannot_do_fails_the_run() {
 
 /// What a faulty broker does to the tenth message.
 #[derive(Clone, Copy)]
-enum Lie {
+enum Misbehaviour {
     Drop,
     Double,
     Delay,
 }
 
 /// A broker for one subscriber and then one publisher, which forwards all messages correctly except one.
-fn lie_once(listener: &TcpListener, lie: Lie) -> std::io::Result<()> {
+fn misbehave_once(listener: &TcpListener, misbehaviour: Misbehaviour) -> std::io::Result<()> {
     let (mut subscriber, _) = listener.accept()?;
     answer(&mut subscriber, &[kind::CONNACK << 4, 2, 0, 0])?;
     answer(&mut subscriber, &[kind::SUBACK << 4, 3, 0, 1, 0])?;
@@ -252,10 +252,12 @@ fn lie_once(listener: &TcpListener, lie: Lie) -> std::io::Result<()> {
         if packet[0] >> 4 == kind::DISCONNECT {
             break;
         }
-        match (number, lie) {
-            (10, Lie::Drop) => {}
-            (10, Lie::Double) => subscriber.write_all(&[packet.clone(), packet].concat())?,
-            (10, Lie::Delay) => held = packet,
+        match (number, misbehaviour) {
+            (10, Misbehaviour::Drop) => {}
+            (10, Misbehaviour::Double) => {
+                subscriber.write_all(&[packet.clone(), packet].concat())?
+            }
+            (10, Misbehaviour::Delay) => held = packet,
             _ => subscriber.write_all(&[packet, std::mem::take(&mut held)].concat())?,
         }
     }
@@ -283,23 +285,23 @@ fn packet_of(client: &mut TcpStream) -> std::io::Result<Vec<u8>> {
 
 #[test]
 fn loss_duplicates_and_disorder_are_found() {
-    for (lie, faults) in [
+    for (misbehaviour, faults) in [
         (
-            Lie::Drop,
+            Misbehaviour::Drop,
             Faults {
                 lost: 1,
                 ..Faults::default()
             },
         ),
         (
-            Lie::Double,
+            Misbehaviour::Double,
             Faults {
                 duplicates: 1,
                 ..Faults::default()
             },
         ),
         (
-            Lie::Delay,
+            Misbehaviour::Delay,
             Faults {
                 misordered: 1,
                 ..Faults::default()
@@ -311,7 +313,7 @@ fn loss_duplicates_and_disorder_are_found() {
         let addr = listener
             .local_addr()
             .expect("a bound listener has an address");
-        let broker = thread::spawn(move || lie_once(&listener, lie));
+        let broker = thread::spawn(move || misbehave_once(&listener, misbehaviour));
         let shape = Shape::Pairs {
             pairs: 1,
             one_client: false,
@@ -341,7 +343,7 @@ fn a_load_over_tls_loses_nothing_either() {
         let outcome = run_at(
             &served,
             &Load {
-                way: served.tls.clone(),
+                dialer: served.tls.clone(),
                 payload_bytes,
                 measure_ns: SECOND_NS / 2,
                 ..load(shape, Pace::Window(window))
@@ -357,7 +359,7 @@ fn a_certificate_that_the_ca_did_not_sign_is_not_trusted() {
     let others = Certificates::new();
     let shape = Shape::FanOut { subscribers: 1 };
     let stranger = Load {
-        way: Way::tls(others.path("ca.pem")),
+        dialer: Dialer::tls(others.path("ca.pem")),
         ..load(shape, Pace::Window(1))
     };
     let error = load::run(&served.endpoint, &stranger)
@@ -386,9 +388,9 @@ fn certificates_are_complete() {
     assert!(tls::client_config(Path::new("/nowhere"), None).is_err());
 }
 
-fn storm(way: &Way) -> Storm {
+fn storm(dialer: &Dialer) -> Storm {
     Storm {
-        way: way.clone(),
+        dialer: dialer.clone(),
         protocol: Protocol::V311,
         connects: 60,
         concurrency: 10,
@@ -406,8 +408,8 @@ fn value(figures: &Figures, name: &str) -> f64 {
 #[test]
 fn a_storm_gets_all_its_connacks_on_every_transport() {
     let served = Served::new();
-    for way in [&Way::tcp(), &served.tls] {
-        let figures = connect::run(&served.endpoint, &storm(way)).expect("the relay accepts");
+    for dialer in [&Dialer::tcp(), &served.tls] {
+        let figures = connect::run(&served.endpoint, &storm(dialer)).expect("the relay accepts");
         assert!(figures.failures.is_empty());
         assert!(value(&figures, "connects_per_core_s") > 0.0);
         assert_eq!(figures.value("resumed_percent"), None);
@@ -436,7 +438,7 @@ fn a_storm_with_a_rate_takes_its_time() {
     let served = Served::new();
     let rated = Storm {
         rate: Some(600.0),
-        ..storm(&Way::tcp())
+        ..storm(&Dialer::tcp())
     };
     let started = Instant::now();
     let figures = connect::run(&served.endpoint, &rated).expect("the relay accepts");
@@ -451,7 +453,7 @@ fn idle_clients_are_counted_over_tls_too() {
     let figures = idle::run(
         &served.endpoint,
         &Idle {
-            way: served.tls.clone(),
+            dialer: served.tls.clone(),
             protocol: Protocol::V5,
             connections: 20,
             opening: 7,
@@ -468,7 +470,7 @@ fn a_probe_counts_what_it_sent_and_how_long_it_took() {
     let figures = probe::run(
         &served.endpoint,
         &Probe {
-            way: served.tls.clone(),
+            dialer: served.tls.clone(),
             protocol: Protocol::V311,
             rate: 1000.0,
             duration_ns: SECOND_NS / 10,
@@ -528,14 +530,14 @@ fn a_disturbance_is_judged_by_what_the_probe_says_beside_the_load() {
 
 /// A fake broker for retained QoS 1 messages and one subscriber of `#`.
 #[derive(Default)]
-struct Keeper {
+struct RetainedBroker {
     retained: BTreeMap<Vec<u8>, Vec<u8>>,
     subscriber: Option<TcpStream>,
     /// Old packets that the subscriber gets a second time after this many live messages.
     stale: Option<(u32, Vec<u8>)>,
 }
 
-impl Keeper {
+impl RetainedBroker {
     /// Serves two clients, each on a thread. With `stale_after`, old values are sent again after that many new ones.
     fn serve(stale_after: Option<u32>) -> Endpoint {
         let listener =
@@ -543,11 +545,11 @@ impl Keeper {
         let addr = listener
             .local_addr()
             .expect("a bound listener has an address");
-        let keeper = Arc::new(Mutex::new(Self::default()));
+        let broker = Arc::new(Mutex::new(Self::default()));
         thread::spawn(move || {
             for client in listener.incoming().take(2).flatten() {
-                let keeper = Arc::clone(&keeper);
-                thread::spawn(move || Self::serve_client(&keeper, client, stale_after));
+                let broker = Arc::clone(&broker);
+                thread::spawn(move || Self::serve_client(&broker, client, stale_after));
             }
         });
         Endpoint::tcp(addr, None)
@@ -555,24 +557,24 @@ impl Keeper {
 
     /// Serves one client until it disconnects.
     fn serve_client(
-        keeper: &Mutex<Self>,
+        broker: &Mutex<Self>,
         mut client: TcpStream,
         stale_after: Option<u32>,
     ) -> std::io::Result<()> {
         loop {
             let packet = packet_of(&mut client)?;
-            let mut keeper = keeper.lock().expect("no client panics");
+            let mut broker = broker.lock().expect("no client panics");
             match packet[0] >> 4 {
                 kind::CONNECT => client.write_all(&[kind::CONNACK << 4, 2, 0, 0])?,
-                kind::PUBLISH => keeper.publish(&mut client, packet)?,
+                kind::PUBLISH => broker.publish(&mut client, packet)?,
                 kind::SUBSCRIBE => {
-                    let pages: Vec<u8> = keeper.retained.values().flatten().copied().collect();
+                    let pages: Vec<u8> = broker.retained.values().flatten().copied().collect();
                     client.write_all(&[kind::SUBACK << 4, 3, 0, 1, 1])?;
                     client.write_all(&pages)?;
                     // another client's message, which a subscriber of `#` gets too
                     client.write_all(b"\x30\x06\x00\x03a/bx")?;
-                    keeper.subscriber = Some(client.try_clone()?);
-                    keeper.stale = stale_after.map(|after| (after, pages));
+                    broker.subscriber = Some(client.try_clone()?);
+                    broker.stale = stale_after.map(|after| (after, pages));
                 }
                 kind::PUBACK => {}
                 _ => return Ok(()),
@@ -608,7 +610,7 @@ impl Keeper {
 
 fn retained() -> Retained {
     Retained {
-        way: Way::tcp(),
+        dialer: Dialer::tcp(),
         protocol: Protocol::V311,
         topics: 300,
         payload_bytes: 64,
@@ -620,7 +622,8 @@ fn retained() -> Retained {
 
 #[test]
 fn a_join_ends_with_the_newest_value_of_every_topic() {
-    let figures = retained::run(&Keeper::serve(None), &retained()).expect("the keeper answers");
+    let figures =
+        retained::run(&RetainedBroker::serve(None), &retained()).expect("the keeper answers");
     assert!(figures.failures.is_empty(), "{:?}", figures.failures);
     assert!(value(&figures, "received") >= 300.0);
     assert_eq!(value(&figures, "behind"), 0.0);
@@ -629,7 +632,8 @@ fn a_join_ends_with_the_newest_value_of_every_topic() {
 
 #[test]
 fn an_old_value_behind_a_new_one_is_found() {
-    let figures = retained::run(&Keeper::serve(Some(0)), &retained()).expect("the keeper answers");
+    let figures =
+        retained::run(&RetainedBroker::serve(Some(0)), &retained()).expect("the keeper answers");
     assert!(value(&figures, "went_back") >= 1.0);
     assert!(!figures.failures.is_empty());
 }

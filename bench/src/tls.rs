@@ -52,7 +52,7 @@ pub(crate) fn client_config(ca: &Path, tickets: Option<Arc<Tickets>>) -> Result<
     let mut config = ClientConfig::builder_with_provider(provider())
         .with_safe_default_protocol_versions()?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::new(FirstInFull {
+        .with_custom_certificate_verifier(Arc::new(VerifyOnce {
             inner,
             certificate: OnceLock::new(),
             signed: OnceLock::new(),
@@ -138,14 +138,14 @@ pub(crate) fn encrypt(tls: &mut ConnectionCommon<impl SideData>, bytes: &[u8]) -
 
 /// Verifies a certificate and its signature once, and then trusts that certificate.
 #[derive(Debug)]
-struct FirstInFull {
+struct VerifyOnce {
     inner: Arc<WebPkiServerVerifier>,
     /// The certificate whose chain has been verified, and the one whose handshake signature has been.
     certificate: OnceLock<CertificateDer<'static>>,
     signed: OnceLock<CertificateDer<'static>>,
 }
 
-impl FirstInFull {
+impl VerifyOnce {
     fn signature(
         &self,
         certificate: &CertificateDer<'_>,
@@ -160,7 +160,7 @@ impl FirstInFull {
     }
 }
 
-impl ServerCertVerifier for FirstInFull {
+impl ServerCertVerifier for VerifyOnce {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -213,11 +213,11 @@ impl ServerCertVerifier for FirstInFull {
 }
 
 /// The tickets of all clients of a run, each used once, oldest first. rustls' own store keeps only eight per server.
-/// Until `give_out`, tickets are only collected.
+/// Until `enable_resumption`, tickets are only collected.
 #[derive(Debug, Default)]
 pub(crate) struct Tickets {
     waiting: Mutex<VecDeque<Tls13ClientSessionValue>>,
-    given_out: AtomicBool,
+    is_resuming: AtomicBool,
 }
 
 impl Tickets {
@@ -226,8 +226,8 @@ impl Tickets {
     }
 
     /// Lets clients resume sessions from now on.
-    pub(crate) fn give_out(&self) {
-        self.given_out.store(true, Ordering::Relaxed);
+    pub(crate) fn enable_resumption(&self) {
+        self.is_resuming.store(true, Ordering::Relaxed);
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -258,7 +258,7 @@ impl ClientSessionStore for Tickets {
     }
 
     fn take_tls13_ticket(&self, _: &ServerName<'static>) -> Option<Tls13ClientSessionValue> {
-        if !self.given_out.load(Ordering::Relaxed) {
+        if !self.is_resuming.load(Ordering::Relaxed) {
             return None;
         }
         self.lock().pop_front()

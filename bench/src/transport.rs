@@ -67,13 +67,13 @@ impl fmt::Display for Transport {
 
 /// A scenario's transport, CA and credentials, independent of the broker.
 #[derive(Clone, Debug)]
-pub(crate) struct Way {
+pub(crate) struct Dialer {
     pub(crate) transport: Transport,
     ca: Option<PathBuf>,
     credentials: Option<Credentials>,
 }
 
-impl Way {
+impl Dialer {
     pub(crate) fn tcp() -> Self {
         Self {
             transport: Transport::Tcp,
@@ -334,14 +334,14 @@ mod tests {
         let config = config.expect("they fit");
         let message: Vec<u8> = (0..40_000_u32).map(|at| at as u8).collect();
         for transport in Transport::ALL {
-            let way = Way {
+            let dialer = Dialer {
                 credentials: None,
                 transport,
                 ca: Some(path("ca.pem")),
             };
             let mut endpoint = Endpoint::tcp("127.0.0.1:1".parse().expect("an address"), None);
             endpoint.set(transport, 2);
-            let dial = way.to(&endpoint).expect("the CA is there");
+            let dial = dialer.to(&endpoint).expect("the CA is there");
             for size in [1, 7, 1000, 100_000] {
                 let mut client = Layers::new(&dial).expect("a good name");
                 assert_eq!(client.is_plain(), transport == Transport::Tcp);
@@ -382,7 +382,7 @@ mod tests {
         let config = tls::server_config(&path("server.pem"), &path("server-key.pem"));
         let mut endpoint = Endpoint::tcp("127.0.0.1:1".parse().expect("an address"), None);
         endpoint.set(Transport::Tls, 2);
-        let dial = Way::tls(path("ca.pem")).to(&endpoint);
+        let dial = Dialer::tls(path("ca.pem")).to(&endpoint);
         let mut client = Layers::new(&dial.expect("the CA is there")).expect("a good name");
         let tls = ServerConnection::new(config.expect("they fit")).expect("a good configuration");
         let mut server = Server {

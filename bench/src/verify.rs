@@ -17,16 +17,16 @@ pub(crate) struct Tally {
 impl Tally {
     /// Records an arrival. Returns false for a duplicate.
     #[inline]
-    pub(crate) fn mark(&mut self, sequence: u64) -> bool {
+    pub(crate) fn record(&mut self, sequence: u64) -> bool {
         if sequence == self.base && self.words.is_empty() {
             self.base += 1;
             return true;
         }
-        self.mark_apart(sequence)
+        self.record_out_of_order(sequence)
     }
 
     #[cold]
-    fn mark_apart(&mut self, sequence: u64) -> bool {
+    fn record_out_of_order(&mut self, sequence: u64) -> bool {
         if sequence < self.base {
             return false;
         }
@@ -111,9 +111,9 @@ mod tests {
     #[test]
     fn in_order_arrival_needs_no_bits() {
         let mut tally = Tally::default();
-        assert!((0..1000).all(|sequence| tally.mark(sequence)));
+        assert!((0..1000).all(|sequence| tally.record(sequence)));
         assert!(tally.words.is_empty());
-        assert!((0..1000).all(|sequence| !tally.mark(sequence)));
+        assert!((0..1000).all(|sequence| !tally.record(sequence)));
     }
 
     #[test]
@@ -121,21 +121,21 @@ mod tests {
         // 7919 is prime to 4096, so the walk visits each number once
         let mut tally = Tally::default();
         let order: Vec<u64> = (0..4096).map(|step| step * 7919 % 4096).collect();
-        assert!(order.iter().all(|&sequence| tally.mark(sequence)));
+        assert!(order.iter().all(|&sequence| tally.record(sequence)));
         assert_eq!(tally.base, 4096);
         assert!(tally.words.is_empty());
-        assert!(order.iter().all(|&sequence| !tally.mark(sequence)));
+        assert!(order.iter().all(|&sequence| !tally.record(sequence)));
     }
 
     #[test]
     fn a_gap_stays_open_until_it_is_filled() {
         let mut tally = Tally::default();
         for sequence in (0..300).filter(|&sequence| sequence != 70) {
-            assert!(tally.mark(sequence));
+            assert!(tally.record(sequence));
         }
         assert_eq!(tally.base, 70);
-        assert!(!tally.mark(299));
-        assert!(tally.mark(70));
+        assert!(!tally.record(299));
+        assert!(tally.record(70));
         assert_eq!(tally.base, 300);
     }
 

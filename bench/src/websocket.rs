@@ -95,7 +95,7 @@ impl WebSocket {
 
     /// Decodes `bytes` in place, moving the payload of data frames to the front. Returns the payload's length.
     pub(crate) fn handle_bytes(&mut self, bytes: &mut [u8]) -> Result<usize, WebSocketError> {
-        let (mut at, mut kept) = (0, 0);
+        let (mut at, mut payload_bytes) = (0, 0);
         while at < bytes.len() {
             match &mut self.state {
                 State::Upgrading(response) => {
@@ -123,9 +123,9 @@ impl WebSocket {
                     let available = bytes.len() - at;
                     let taken =
                         usize::try_from(*left).map_or(available, |left| left.min(available));
-                    bytes.copy_within(at..at + taken, kept);
+                    bytes.copy_within(at..at + taken, payload_bytes);
                     at += taken;
-                    kept += taken;
+                    payload_bytes += taken;
                     *left -= taken as u64;
                     if *left == 0 {
                         self.state = State::Head(Head::default());
@@ -142,7 +142,7 @@ impl WebSocket {
                 }
             }
         }
-        Ok(kept)
+        Ok(payload_bytes)
     }
 
     /// Enters the state after a frame's head. A frame without payload is complete at once.
@@ -321,8 +321,8 @@ mod tests {
         let mut all = Vec::new();
         for piece in bytes.chunks(size) {
             let mut piece = piece.to_vec();
-            let kept = web.handle_bytes(&mut piece)?;
-            all.extend_from_slice(&piece[..kept]);
+            let payload_bytes = web.handle_bytes(&mut piece)?;
+            all.extend_from_slice(&piece[..payload_bytes]);
         }
         Ok(all)
     }

@@ -143,7 +143,7 @@ fn put_packet(out: &mut Vec<u8>, first: u8, body: &[u8]) {
 
 /// The fields of a CONNECT.
 #[derive(Clone, Debug)]
-pub(crate) struct Hello {
+pub(crate) struct ConnectOptions {
     pub(crate) protocol: Protocol,
     pub(crate) client_id: String,
     /// Clean session (3.1.1), or Clean Start with no session expiry (5.0).
@@ -155,22 +155,26 @@ pub(crate) struct Hello {
 const SESSION_EXPIRY_SECS: u32 = 3600;
 
 /// `login`: user name and password.
-pub(crate) fn connect(out: &mut Vec<u8>, hello: &Hello, login: Option<(&str, Option<&str>)>) {
-    connect_with(out, hello, login, SESSION_EXPIRY_SECS, None);
+pub(crate) fn connect(
+    out: &mut Vec<u8>,
+    options: &ConnectOptions,
+    login: Option<(&str, Option<&str>)>,
+) {
+    connect_with(out, options, login, SESSION_EXPIRY_SECS, None);
 }
 
 /// `expiry_secs` applies to a persistent 5.0 session. `will` is the topic and payload of a will with QoS 1.
 pub(crate) fn connect_with(
     out: &mut Vec<u8>,
-    hello: &Hello,
+    options: &ConnectOptions,
     login: Option<(&str, Option<&str>)>,
     expiry_secs: u32,
     will: Option<(&str, &str)>,
 ) {
     let (user, password) = login.map_or((None, None), |(user, password)| (Some(user), password));
-    let mut body = Vec::with_capacity(32 + hello.client_id.len());
+    let mut body = Vec::with_capacity(32 + options.client_id.len());
     put_text(&mut body, "MQTT");
-    body.push(match hello.protocol {
+    body.push(match options.protocol {
         Protocol::V311 => 4,
         Protocol::V5 => 5,
     });
@@ -178,20 +182,20 @@ pub(crate) fn connect_with(
         u8::from(user.is_some()) << 7
             | u8::from(password.is_some()) << 6
             | will.map_or(0, |_| 0x0c)
-            | u8::from(hello.clean) << 1,
+            | u8::from(options.clean) << 1,
     );
-    body.extend_from_slice(&hello.keep_alive_secs.to_be_bytes());
-    if hello.protocol == Protocol::V5 {
-        if hello.clean {
+    body.extend_from_slice(&options.keep_alive_secs.to_be_bytes());
+    if options.protocol == Protocol::V5 {
+        if options.clean {
             body.push(0);
         } else {
             body.extend_from_slice(&[5, 0x11]);
             body.extend_from_slice(&expiry_secs.to_be_bytes());
         }
     }
-    put_text(&mut body, &hello.client_id);
+    put_text(&mut body, &options.client_id);
     if let Some((topic, payload)) = will {
-        if hello.protocol == Protocol::V5 {
+        if options.protocol == Protocol::V5 {
             body.push(0);
         }
         put_text(&mut body, topic);
@@ -205,22 +209,22 @@ pub(crate) fn connect_with(
 
 /// What CONNACK says: the code (0 is success) and how many QoS 1/2 messages may be unacknowledged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Welcome {
+pub(crate) struct Connack {
     pub(crate) code: u8,
     pub(crate) receive_maximum: u16,
 }
 
-pub(crate) fn connack(body: &[u8], protocol: Protocol) -> Result<Welcome, WireError> {
+pub(crate) fn connack(body: &[u8], protocol: Protocol) -> Result<Connack, WireError> {
     const FIRST: u8 = kind::CONNACK << 4;
     let (&[_, code], mut rest) = body
         .split_first_chunk::<2>()
         .ok_or(WireError::Truncated(FIRST))?;
-    let mut welcome = Welcome {
+    let mut connack = Connack {
         code,
         receive_maximum: u16::MAX,
     };
     if protocol == Protocol::V311 {
-        return Ok(welcome);
+        return Ok(connack);
     }
     let Varint::Value(length, used) = varint(rest) else {
         return Err(WireError::Truncated(FIRST));
@@ -248,11 +252,11 @@ pub(crate) fn connack(body: &[u8], protocol: Protocol) -> Result<Welcome, WireEr
         };
         let value = after.get(..size).ok_or(WireError::Truncated(FIRST))?;
         if let (0x21, &[high, low]) = (id, value) {
-            welcome.receive_maximum = u16::from_be_bytes([high, low]);
+            connack.receive_maximum = u16::from_be_bytes([high, low]);
         }
         rest = &after[size..];
     }
-    Ok(welcome)
+    Ok(connack)
 }
 
 fn text_bytes(bytes: &[u8]) -> Option<usize> {
@@ -467,26 +471,26 @@ mod tests {
     #[test]
     fn connect_of_both_versions_is_the_specified_bytes() {
         let mut out = Vec::new();
-        let mut hello = Hello {
+        let mut options = ConnectOptions {
             protocol: Protocol::V311,
             client_id: "ab".into(),
             clean: true,
             keep_alive_secs: 60,
         };
-        connect(&mut out, &hello, None);
+        connect(&mut out, &options, None);
         assert_eq!(out, b"\x10\x0e\x00\x04MQTT\x04\x02\x00\x3c\x00\x02ab");
 
         out.clear();
-        connect(&mut out, &hello, Some(("u", Some("p"))));
+        connect(&mut out, &options, Some(("u", Some("p"))));
         assert_eq!(
             out,
             b"\x10\x14\x00\x04MQTT\x04\xc2\x00\x3c\x00\x02ab\x00\x01u\x00\x01p"
         );
 
         out.clear();
-        hello.protocol = Protocol::V5;
-        hello.clean = false;
-        connect(&mut out, &hello, None);
+        options.protocol = Protocol::V5;
+        options.clean = false;
+        connect(&mut out, &options, None);
         assert_eq!(
             out,
             b"\x10\x14\x00\x04MQTT\x05\x00\x00\x3c\x05\x11\x00\x00\x0e\x10\x00\x02ab"
@@ -507,7 +511,7 @@ mod tests {
     fn connack_yields_code_and_receive_maximum() {
         assert_eq!(
             connack(&[0, 5], Protocol::V311),
-            Ok(Welcome {
+            Ok(Connack {
                 code: 5,
                 receive_maximum: u16::MAX
             })
@@ -517,7 +521,7 @@ mod tests {
         body[2] = (properties.len() - 3) as u8;
         assert_eq!(
             connack(&body, Protocol::V5),
-            Ok(Welcome {
+            Ok(Connack {
                 code: 0,
                 receive_maximum: 20
             })

@@ -10,11 +10,11 @@
 use anyhow::ensure;
 
 use super::history::What;
-use super::world::{FOUNDED_MS, LAST_MS, NODES, Visit, World};
+use super::world::{ConnectOptions, DELIVERY_MS, FOUNDED_MS, NODES, World};
 
 const GROUP: &str = "$share/g/jobs";
 const REMOVED: [&str; 3] = ["r/0", "r/1", "r/2"];
-const KEPT: &str = "r/kept";
+const NOT_REMOVED: &str = "r/kept";
 const JOBS: usize = 30;
 /// The time within which a lost link must be noticed and its messages rerouted.
 const REROUTED_MS: u64 = 8_000;
@@ -43,11 +43,11 @@ impl Absence {
         // in half of the seeds, the publisher's node has no member of the group
         let first = usize::from(self.world.chance(2));
         for node in others[first..].iter().copied().chain([self.absent]) {
-            let is_kept = self.world.chance(3);
-            let member = self.connect(&format!("member{node}"), node, is_kept)?;
+            let is_persistent = self.world.chance(3);
+            let member = self.connect(&format!("member{node}"), node, is_persistent)?;
             self.world.subscribe(member, GROUP, 1);
         }
-        for topic in REMOVED.into_iter().chain([KEPT]) {
+        for topic in REMOVED.into_iter().chain([NOT_REMOVED]) {
             self.world.publish(publisher, topic, 1, true);
         }
         self.world.await_answers()?;
@@ -65,7 +65,7 @@ impl Absence {
             self.start(&others)?;
         }
         self.start(&[self.absent])?;
-        self.world.turn_until(LAST_MS, |_| false);
+        self.world.turn_until(DELIVERY_MS, |_| false);
         // an outbox that is read from the store may repeat QoS 1
         if !restarts {
             self.expect_once(&jobs, "not-again");
@@ -74,12 +74,17 @@ impl Absence {
         Ok((self.world.summary(1 + usize::from(restarts)), self.broken))
     }
 
-    fn connect(&mut self, client_id: &str, node: usize, is_kept: bool) -> anyhow::Result<usize> {
-        self.world.admit(Visit {
+    fn connect(
+        &mut self,
+        client_id: &str,
+        node: usize,
+        is_persistent: bool,
+    ) -> anyhow::Result<usize> {
+        self.world.admit(ConnectOptions {
             client_id: client_id.to_owned(),
             node,
-            is_kept,
-            ..Visit::default()
+            is_persistent,
+            ..ConnectOptions::default()
         })
     }
 
@@ -131,11 +136,11 @@ impl Absence {
             let probe = self.connect(&format!("probe{node}"), node, false)?;
             self.world.subscribe(probe, "r/+", 1);
             self.world.await_answers()?;
-            self.world.turn_until(LAST_MS / 10, |_| false);
+            self.world.turn_until(DELIVERY_MS / 10, |_| false);
             let received = self.world.history.received.iter();
             let received = received.filter(|each| each.connection == probe);
             let topics: Vec<_> = received.map(|each| each.topic.as_str()).collect();
-            if topics != [KEPT] {
+            if topics != [NOT_REMOVED] {
                 self.broken
                     .push(format!("removed: n{node} retains {topics:?}"));
             }

@@ -40,14 +40,14 @@ pub(super) const UNSUBACK: u8 = 11;
 #[derive(Debug)]
 pub(super) struct Wire {
     stream: UnixStream,
-    come: Vec<u8>,
+    inbound: Vec<u8>,
     /// Bytes that the kernel has not accepted yet.
-    left: Vec<u8>,
+    outbound: Vec<u8>,
 }
 
 /// The fields of a CONNECT.
 #[derive(Clone, Debug)]
-pub(super) struct Hello<'a> {
+pub(super) struct Connect<'a> {
     pub(super) client_id: &'a str,
     pub(super) clean_start: bool,
     pub(super) expiry_secs: u32,
@@ -80,35 +80,35 @@ impl Wire {
     pub(super) const fn new(stream: UnixStream) -> Self {
         Self {
             stream,
-            come: Vec::new(),
-            left: Vec::new(),
+            inbound: Vec::new(),
+            outbound: Vec::new(),
         }
     }
 
     fn send(&mut self, first: u8, body: &[u8]) {
-        self.left.extend(packet(first, body));
+        self.outbound.extend(packet(first, body));
         self.flush();
     }
 
     /// Ignores write errors, because the next read reports the closed connection.
     fn flush(&mut self) {
-        while !self.left.is_empty()
-            && let Ok(sent) = self.stream.write(&self.left)
+        while !self.outbound.is_empty()
+            && let Ok(sent) = self.stream.write(&self.outbound)
         {
-            self.left.drain(..sent);
+            self.outbound.drain(..sent);
         }
     }
 
-    pub(super) fn connect(&mut self, hello: &Hello<'_>) {
-        let mut flags = u8::from(hello.clean_start) << 1;
+    pub(super) fn connect(&mut self, connect: &Connect<'_>) {
+        let mut flags = u8::from(connect.clean_start) << 1;
         let mut body = text("MQTT");
-        if let Some((_, _, qos)) = hello.will {
-            flags |= 0b0000_0100 | qos << 3 | u8::from(hello.retains_will) << 5;
+        if let Some((_, _, qos)) = connect.will {
+            flags |= 0b0000_0100 | qos << 3 | u8::from(connect.retains_will) << 5;
         }
         body.extend([5, flags, 0, 0, 5, 0x11]);
-        body.extend(hello.expiry_secs.to_be_bytes());
-        body.extend(text(hello.client_id));
-        if let Some((topic, payload, _)) = hello.will {
+        body.extend(connect.expiry_secs.to_be_bytes());
+        body.extend(text(connect.client_id));
+        if let Some((topic, payload, _)) = connect.will {
             body.push(0);
             body.extend(text(topic));
             body.extend(text(payload));
@@ -168,14 +168,14 @@ impl Wire {
         let has_ended = loop {
             match self.stream.read(&mut buffer) {
                 Ok(0) => break true,
-                Ok(length) => self.come.extend_from_slice(&buffer[..length]),
+                Ok(length) => self.inbound.extend_from_slice(&buffer[..length]),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => break false,
                 Err(_) => break true,
             }
         };
         let mut packets = Vec::new();
-        while let Some((packet, length)) = first_packet(&self.come) {
-            self.come.drain(..length);
+        while let Some((packet, length)) = first_packet(&self.inbound) {
+            self.inbound.drain(..length);
             packets.push(Some(packet));
         }
         if has_ended {

@@ -74,7 +74,7 @@ struct Snapshot {
 
 /// The committed log, and what each node has stored of it.
 #[derive(Debug)]
-struct Group {
+struct SharedLog {
     dice: Dice,
     now_ms: u64,
     /// The entry with index 1 comes first.
@@ -104,12 +104,12 @@ struct Group {
 
 /// A handle to the log that all nodes share.
 #[derive(Clone, Debug)]
-pub(super) struct Log(Arc<Mutex<Group>>);
+pub(super) struct Log(Arc<Mutex<SharedLog>>);
 
 /// Whether two nodes run, and reach each other.
 pub(super) type Reach<'a> = &'a dyn Fn(NodeId, NodeId) -> bool;
 
-impl Group {
+impl SharedLog {
     fn last(&self) -> u64 {
         self.log.len() as u64
     }
@@ -169,8 +169,8 @@ impl Group {
         // the new leader may have received some of the former leader's uncommitted entries
         let offered = std::mem::take(&mut self.offered);
         if self.leader != Some(chosen) {
-            let kept = self.dice.roll() as usize % (offered.len() + 1);
-            for bytes in offered.into_iter().take(kept) {
+            let survivors = self.dice.roll() as usize % (offered.len() + 1);
+            for bytes in offered.into_iter().take(survivors) {
                 self.agree(Logged::Entry(bytes));
             }
         }
@@ -201,7 +201,7 @@ fn will_payloads(entry: Entry) -> Vec<String> {
 
 impl Log {
     pub(super) fn new(dice: Dice) -> Self {
-        Self(Arc::new(Mutex::new(Group {
+        Self(Arc::new(Mutex::new(SharedLog {
             dice,
             now_ms: 0,
             log: Vec::new(),
@@ -223,16 +223,16 @@ impl Log {
 
     /// Advances the log by one step, which may begin a stall or hold an election.
     pub(super) fn turn(&self, now_ms: u64, reaches: Reach<'_>) {
-        let mut group = lock(&self.0);
-        group.now_ms = now_ms;
-        if group.dice.roll().is_multiple_of(STALL_ONE_IN) {
-            group.stalled_until_ms = now_ms + group.dice.roll() % STALL_MS;
+        let mut shared = lock(&self.0);
+        shared.now_ms = now_ms;
+        if shared.dice.roll().is_multiple_of(STALL_ONE_IN) {
+            shared.stalled_until_ms = now_ms + shared.dice.roll() % STALL_MS;
         }
-        group.elect(reaches);
+        shared.elect(reaches);
     }
 
     /// Ends the current stall and the slow commits. Random stalls can still happen later.
-    pub(super) fn go_on(&self) {
+    pub(super) fn end_stalls(&self) {
         lock(&self.0).stalled_until_ms = 0;
         self.set_sync_ms(0);
     }
@@ -258,12 +258,12 @@ impl Log {
     }
 
     /// Creates the replica for a new process of node `me`, from that node's last snapshot.
-    pub(super) fn open(&self, me: NodeId, mut on_applied: OnApplied) -> Arc<Part> {
+    pub(super) fn open(&self, me: NodeId, mut on_applied: OnApplied) -> Arc<Replica> {
         let snapshot = {
-            let mut group = lock(&self.0);
+            let mut shared = lock(&self.0);
             // a restarted leader has to be elected again
-            group.leader = group.leader.filter(|leader| *leader != me);
-            group.snapshots.get(&me).cloned()
+            shared.leader = shared.leader.filter(|leader| *leader != me);
+            shared.snapshots.get(&me).cloned()
         };
         let mut view = View {
             members: lock(&self.0).known.get(&me).cloned().unwrap_or_default(),
@@ -283,7 +283,7 @@ impl Log {
             }
             None => Machine::new(me),
         };
-        Arc::new(Part {
+        Arc::new(Replica {
             me,
             log: self.clone(),
             machine: Mutex::new(machine),
@@ -295,18 +295,18 @@ impl Log {
 
 /// A proposal at a node that leads, or believes so.
 #[derive(Debug)]
-struct Writing {
+struct PendingWrite {
     what: Logged,
     due_ms: u64,
     /// Another node proposed the entry.
-    is_anothers: bool,
+    is_from_peer: bool,
     /// Set once the entry is committed.
     index: Option<u64>,
     answer: oneshot::Sender<Result<Agreed, RaftFailure>>,
 }
 
 #[derive(Debug)]
-struct Confirming {
+struct PendingRead {
     due_ms: u64,
     index: u64,
     answer: oneshot::Sender<Result<u64, RaftFailure>>,
@@ -324,12 +324,12 @@ struct View {
     heard_ms: u64,
     /// The process receives no entries before this time.
     lags_until_ms: u64,
-    writing: Vec<Writing>,
-    confirming: Vec<Confirming>,
+    writing: Vec<PendingWrite>,
+    confirming: Vec<PendingRead>,
 }
 
 /// One process's replica of the log, with its state machine.
-pub(super) struct Part {
+pub(super) struct Replica {
     me: NodeId,
     log: Log,
     machine: Mutex<Machine>,
@@ -337,23 +337,23 @@ pub(super) struct Part {
     view: Mutex<View>,
 }
 
-impl Part {
+impl Replica {
     /// Does one step's work as leader or follower, on the node's runtime.
     pub(super) fn turn(&self, reaches: Reach<'_>) {
-        let mut group = lock(&self.log.0);
+        let mut shared = lock(&self.log.0);
         let mut view = lock(&self.view);
-        let now_ms = group.now_ms;
+        let now_ms = shared.now_ms;
         if view.leader == Some(self.me) {
-            self.lead(&mut group, &mut view, reaches);
+            self.lead(&mut shared, &mut view, reaches);
         }
-        let leader = group.leader.filter(|leader| reaches(self.me, *leader));
+        let leader = shared.leader.filter(|leader| reaches(self.me, *leader));
         let is_member = |members: &Members| {
             members.voters.contains(&self.me) || members.learners.contains(&self.me)
         };
-        let is_heard = |leader| leader != self.me || group.has_quorum(leader, reaches);
+        let is_heard = |leader| leader != self.me || shared.has_quorum(leader, reaches);
         match leader {
-            Some(leader) if is_member(&group.members) && is_heard(leader) => {
-                (view.leader, view.term) = (Some(leader), group.term);
+            Some(leader) if is_member(&shared.members) && is_heard(leader) => {
+                (view.leader, view.term) = (Some(leader), shared.term);
                 view.heard_ms = now_ms;
             }
             _ if view.leader != Some(self.me) && view.heard_ms + FORGET_MS < now_ms => {
@@ -361,19 +361,19 @@ impl Part {
             }
             _ => {}
         }
-        if leader.is_none() || !is_member(&group.members) || view.lags_until_ms > now_ms {
+        if leader.is_none() || !is_member(&shared.members) || view.lags_until_ms > now_ms {
             return;
         }
-        let entries = self.next_entries(&mut group, &mut view);
+        let entries = self.next_entries(&mut shared, &mut view);
         if leader != Some(self.me) {
-            let lag_ms = match group.dice.roll() % 500 {
+            let lag_ms = match shared.dice.roll() % 500 {
                 0 => LAG_MAX_MS,
                 _ => LAG_MS,
             };
-            view.lags_until_ms = now_ms + group.dice.roll() % lag_ms;
+            view.lags_until_ms = now_ms + shared.dice.roll() % lag_ms;
         }
-        let snapshot = self.snapshot_from(&mut group, &view);
-        drop((group, view));
+        let snapshot = self.snapshot_from(&mut shared, &view);
+        drop((shared, view));
         match snapshot {
             Some(snapshot) => self.install(snapshot),
             None => self.apply(entries),
@@ -382,13 +382,13 @@ impl Part {
 
     /// Commits and confirms what is due if this node still leads. Fails the pending requests if it has learned of a new
     /// leader.
-    fn lead(&self, group: &mut Group, view: &mut View, reaches: Reach<'_>) {
-        let now_ms = group.now_ms;
+    fn lead(&self, shared: &mut SharedLog, view: &mut View, reaches: Reach<'_>) {
+        let now_ms = shared.now_ms;
         // a re-election that the node has not noticed yet is a new term, and counts as a new leader
-        let leads = group.leader == Some(self.me) && group.term == view.term;
-        if leads && group.has_quorum(self.me, reaches) {
+        let leads = shared.leader == Some(self.me) && shared.term == view.term;
+        if leads && shared.has_quorum(self.me, reaches) {
             view.heard_ms = now_ms;
-            if group.stalled_until_ms > now_ms {
+            if shared.stalled_until_ms > now_ms {
                 return;
             }
             for writing in view.writing.iter_mut() {
@@ -398,65 +398,69 @@ impl Part {
                 }
                 if writing.index.is_none() {
                     if let Logged::Members(members) = &writing.what {
-                        group.members = members.clone();
+                        shared.members = members.clone();
                     }
-                    writing.index = Some(group.agree(writing.what.clone()));
+                    writing.index = Some(shared.agree(writing.what.clone()));
                     if let Logged::Entry(bytes) = &writing.what
-                        && writing.is_anothers
-                        && group.dice.roll().is_multiple_of(AGAIN_ONE_IN)
+                        && writing.is_from_peer
+                        && shared.dice.roll().is_multiple_of(AGAIN_ONE_IN)
                     {
-                        let due_ms = now_ms + group.dice.roll() % AGAIN_MS;
-                        group.again.push((due_ms, bytes.clone()));
+                        let due_ms = now_ms + shared.dice.roll() % AGAIN_MS;
+                        shared.again.push((due_ms, bytes.clone()));
                     }
                 }
             }
-            if let Some(at) = group.again.iter().position(|(due_ms, _)| *due_ms <= now_ms) {
-                let (_, bytes) = group.again.remove(at);
-                group.agree(Logged::Entry(bytes));
+            if let Some(at) = shared
+                .again
+                .iter()
+                .position(|(due_ms, _)| *due_ms <= now_ms)
+            {
+                let (_, bytes) = shared.again.remove(at);
+                shared.agree(Logged::Entry(bytes));
             }
             let (due, later) = std::mem::take(&mut view.confirming)
                 .into_iter()
                 .partition(|each| each.due_ms <= now_ms);
             view.confirming = later;
             let waiting = view.writing.iter().filter(|of| of.index.is_none());
-            group.offered = waiting.filter_map(|of| of.what.entry()).collect();
+            shared.offered = waiting.filter_map(|of| of.what.entry()).collect();
             for confirming in due {
                 let _ = confirming.answer.send(Ok(confirming.index));
             }
-        } else if !leads && group.leader.is_some_and(|leader| reaches(self.me, leader)) {
+        } else if !leads && shared.leader.is_some_and(|leader| reaches(self.me, leader)) {
             for writing in view.writing.drain(..) {
                 let _ = writing
                     .answer
-                    .send(Err(RaftFailure::NotLeader(group.leader)));
+                    .send(Err(RaftFailure::NotLeader(shared.leader)));
             }
             for confirming in view.confirming.drain(..) {
                 let _ = confirming
                     .answer
-                    .send(Err(RaftFailure::NotLeader(group.leader)));
+                    .send(Err(RaftFailure::NotLeader(shared.leader)));
             }
-            view.leader = group.leader;
+            view.leader = shared.leader;
         }
     }
 
-    fn next_entries(&self, group: &mut Group, view: &mut View) -> Vec<Logged> {
+    fn next_entries(&self, shared: &mut SharedLog, view: &mut View) -> Vec<Logged> {
         let from = view.applied as usize;
-        let missing = group.log.len() - from;
+        let missing = shared.log.len() - from;
         // a follower sometimes gets only a part of the missing entries
-        let count = match group.dice.roll() % 4 {
-            0 if missing > 1 && group.leader != Some(self.me) => {
-                1 + group.dice.roll() as usize % missing
+        let count = match shared.dice.roll() % 4 {
+            0 if missing > 1 && shared.leader != Some(self.me) => {
+                1 + shared.dice.roll() as usize % missing
             }
             _ => missing,
         };
-        group.log[from..from + count].to_vec()
+        shared.log[from..from + count].to_vec()
     }
 
     /// A follower that is far behind may get another node's snapshot in place of the entries.
-    fn snapshot_from(&self, group: &mut Group, view: &View) -> Option<Snapshot> {
+    fn snapshot_from(&self, shared: &mut SharedLog, view: &View) -> Option<Snapshot> {
         let later = |each: &&Snapshot| each.index > view.applied + SNAPSHOT_ENTRIES / 2;
-        let mut all = group.snapshots.values();
+        let mut all = shared.snapshots.values();
         let found = all.find(later).cloned()?;
-        (group.leader != Some(self.me) && group.dice.roll().is_multiple_of(2)).then_some(found)
+        (shared.leader != Some(self.me) && shared.dice.roll().is_multiple_of(2)).then_some(found)
     }
 
     fn install(&self, snapshot: Snapshot) {
@@ -476,9 +480,9 @@ impl Part {
             view.members = snapshot.members.clone();
         }
         {
-            let mut group = lock(&self.log.0);
-            group.known.insert(self.me, snapshot.members.clone());
-            group.snapshots.insert(self.me, snapshot);
+            let mut shared = lock(&self.log.0);
+            shared.known.insert(self.me, snapshot.members.clone());
+            shared.snapshots.insert(self.me, snapshot);
         }
         lock(&self.on_applied)(applied);
     }
@@ -529,11 +533,11 @@ impl Part {
             (applied, snapshot)
         };
         {
-            let mut group = lock(&self.log.0);
+            let mut shared = lock(&self.log.0);
             let members = lock(&self.view).members.clone();
-            group.known.insert(self.me, members);
+            shared.known.insert(self.me, members);
             if let Some(snapshot) = snapshot {
-                group.snapshots.insert(self.me, snapshot);
+                shared.snapshots.insert(self.me, snapshot);
             }
         }
         lock(&self.on_applied)(applied);
@@ -547,17 +551,17 @@ impl Part {
     fn decide(&self, what: Logged) -> Deciding<'static, Agreed> {
         let (answer, answered) = oneshot::channel();
         {
-            let mut group = lock(&self.log.0);
+            let mut shared = lock(&self.log.0);
             let mut view = lock(&self.view);
             if view.leader != Some(self.me) {
                 let leader = view.leader;
                 return Box::pin(async move { Err(RaftFailure::NotLeader(leader)) });
             }
-            group.synced_ms = group.synced_ms.max(group.now_ms) + group.sync_ms;
-            let due_ms = group.synced_ms + group.dice.roll() % AGREE_MS;
+            shared.synced_ms = shared.synced_ms.max(shared.now_ms) + shared.sync_ms;
+            let due_ms = shared.synced_ms + shared.dice.roll() % AGREE_MS;
             let waiting = view.writing.iter().filter(|of| !of.answer.is_closed());
-            group.waiting_peak = group.waiting_peak.max(waiting.count() + 1);
-            let is_anothers = match &what {
+            shared.waiting_peak = shared.waiting_peak.max(waiting.count() + 1);
+            let is_from_peer = match &what {
                 Logged::Entry(bytes) => match decode_entry(bytes) {
                     Ok(Entry::Rows { node, .. }) => node != self.me,
                     Ok(Entry::Claim(claim) | Entry::ClaimWithWill { claim, .. }) => {
@@ -569,10 +573,10 @@ impl Part {
                 },
                 Logged::Blank | Logged::Members(_) => false,
             };
-            view.writing.push(Writing {
+            view.writing.push(PendingWrite {
                 what,
                 due_ms,
-                is_anothers,
+                is_from_peer,
                 index: None,
                 answer,
             });
@@ -588,15 +592,15 @@ impl Part {
     }
 }
 
-impl Consensus for Part {
+impl Consensus for Replica {
     fn standing(&self) -> Standing {
-        let group = lock(&self.log.0);
+        let shared = lock(&self.log.0);
         let view = lock(&self.view);
         let leads = view.leader == Some(self.me);
         let all = view.members.voters.iter().chain(&view.members.learners);
-        let heard_ms = group.now_ms.saturating_sub(view.heard_ms);
+        let heard_ms = shared.now_ms.saturating_sub(view.heard_ms);
         Standing {
-            term: group.term,
+            term: shared.term,
             last: view.applied,
             applied: view.applied,
             snapshot: view.snapshot,
@@ -606,7 +610,7 @@ impl Consensus for Part {
                 false => vec![view.members.voters.clone()],
             },
             learners: view.members.learners.iter().copied().collect(),
-            matched: all.map(|node| (*node, group.last())).collect(),
+            matched: all.map(|node| (*node, shared.last())).collect(),
             quorum_heard: leads.then(|| Duration::from_millis(heard_ms)),
         }
     }
@@ -620,14 +624,14 @@ impl Consensus for Part {
     }
 
     fn found(&self) -> Deciding<'_, ()> {
-        let mut group = lock(&self.log.0);
-        let founded = if group.log.is_empty() {
-            group.members.voters.insert(self.me);
-            group.term = 1;
-            group.leader = Some(self.me);
-            let members = group.members.clone();
-            group.agree(Logged::Members(members));
-            group.agree(Logged::Blank);
+        let mut shared = lock(&self.log.0);
+        let founded = if shared.log.is_empty() {
+            shared.members.voters.insert(self.me);
+            shared.term = 1;
+            shared.leader = Some(self.me);
+            let members = shared.members.clone();
+            shared.agree(Logged::Members(members));
+            shared.agree(Logged::Blank);
             Ok(())
         } else {
             Err(RaftFailure::Founded)
@@ -641,16 +645,16 @@ impl Consensus for Part {
 
     fn confirm(&self) -> Deciding<'_, u64> {
         let (answer, answered) = oneshot::channel();
-        let mut group = lock(&self.log.0);
+        let mut shared = lock(&self.log.0);
         let mut view = lock(&self.view);
         if view.leader != Some(self.me) {
             let leader = view.leader;
             return Box::pin(async move { Err(RaftFailure::NotLeader(leader)) });
         }
         // a deposed leader gets here too, but `lead` never confirms its request
-        let due_ms = group.now_ms + 1 + group.sync_ms + group.dice.roll() % AGREE_MS;
-        let index = group.last();
-        view.confirming.push(Confirming {
+        let due_ms = shared.now_ms + 1 + shared.sync_ms + shared.dice.roll() % AGREE_MS;
+        let index = shared.last();
+        view.confirming.push(PendingRead {
             due_ms,
             index,
             answer,

@@ -3,7 +3,7 @@
 //! from node to node while a watcher on each node listens.
 
 use super::history::STATUS;
-use super::world::{NODES, Visit, World};
+use super::world::{ConnectOptions, NODES, World};
 
 const DEVICES: usize = 4;
 /// The mean intervals at which a connected device moves, and at which a disconnected one tries to connect.
@@ -29,12 +29,12 @@ impl Devices {
                     world.subscribe(*connection, &format!("{STATUS}+"), 1);
                 }
                 _ if is_gone(world, *watcher) && happens(world, TRIES_EVERY_MS) => {
-                    let visit = Visit {
+                    let options = ConnectOptions {
                         client_id: format!("watcher{node}"),
                         node,
-                        ..Visit::default()
+                        ..ConnectOptions::default()
                     };
-                    *watcher = world.connect(visit).map(|connection| (connection, false));
+                    *watcher = world.connect(options).map(|connection| (connection, false));
                 }
                 _ => {}
             }
@@ -56,13 +56,13 @@ impl Devices {
                 if let Some((connection, _)) = live.filter(|_| world.chance(2)) {
                     world.leave(connection);
                 }
-                let visit = Visit {
+                let options = ConnectOptions {
                     client_id: format!("device{number}"),
                     node: world.dice.roll() as usize % NODES,
                     will: Some((topic, qos)),
-                    ..Visit::default()
+                    ..ConnectOptions::default()
                 };
-                let connection = world.connect(visit).map(|connection| (connection, false));
+                let connection = world.connect(options).map(|connection| (connection, false));
                 *device = connection.or(*device);
             }
         }
@@ -74,5 +74,5 @@ fn is_gone(world: &World, client: Option<(usize, bool)>) -> bool {
 }
 
 fn happens(world: &mut World, every_ms: u64) -> bool {
-    world.dice.roll() % every_ms < world.moment_ms
+    world.dice.roll() % every_ms < world.step_ms
 }

@@ -19,7 +19,7 @@ pub(super) enum Fault {
     Cut(usize, usize),
     Mend(usize, usize),
     /// Drops this percentage of datagrams, and duplicates the same percentage.
-    Trouble(u64),
+    PacketLoss(u64),
     /// Closes all links, which loses the frames in flight.
     Unlink,
     /// Each Raft entry takes the leader this many ms to commit.
@@ -35,7 +35,7 @@ impl Fault {
             self,
             Self::Start(_)
                 | Self::Mend(..)
-                | Self::Trouble(0)
+                | Self::PacketLoss(0)
                 | Self::SlowCommits(0)
                 | Self::Unlink
         )
@@ -83,8 +83,8 @@ impl Faults {
                 5 => self.planned.push((at_ms, Fault::Unlink)),
                 _ => {
                     let percent = 1 + world.dice.roll() % 15;
-                    self.planned.push((at_ms, Fault::Trouble(percent)));
-                    self.planned.push((until_ms, Fault::Trouble(0)));
+                    self.planned.push((at_ms, Fault::PacketLoss(percent)));
+                    self.planned.push((until_ms, Fault::PacketLoss(0)));
                 }
             }
         }
@@ -109,7 +109,7 @@ impl Faults {
         world.turn();
         self.crowd.turn(world);
         for node in 0..NODES {
-            if world.nodes[node].is_inherited() {
+            if world.nodes[node].is_adopted() {
                 self.planned.push((world.now_ms, Fault::Kill(node)));
                 self.planned.push((world.now_ms, Fault::Start(node)));
             }
@@ -133,7 +133,7 @@ impl Faults {
                 }
                 Fault::Cut(one, other) => world.network.set_cut(one, other, true),
                 Fault::Mend(one, other) => world.network.set_cut(one, other, false),
-                Fault::Trouble(percent) => world.network.troubled = percent,
+                Fault::PacketLoss(percent) => world.network.loss_percent = percent,
                 Fault::SlowCommits(sync_ms) => world.log.set_sync_ms(sync_ms),
                 Fault::Storm => self.crowd.arrive(world),
                 Fault::Unlink => {
@@ -158,7 +158,7 @@ impl Faults {
         log::info!("all is healed");
         self.planned.retain(|(at_ms, _)| *at_ms <= world.now_ms);
         world.network.mend();
-        world.log.go_on();
+        world.log.end_stalls();
         for number in 0..NODES {
             world.nodes[number].stopped_until_ms = 0;
             world.start(number)?;

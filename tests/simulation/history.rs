@@ -19,14 +19,14 @@ pub(super) struct Connection {
     pub(super) accepted_ms: Option<u64>,
     pub(super) ended_ms: Option<u64>,
     /// The client sent DISCONNECT, so there is no will if the broker has read it.
-    pub(super) is_goodbye: bool,
+    pub(super) has_sent_disconnect: bool,
     /// The broker may not have read the client's last packets: it sent DISCONNECT itself, or the client closed the
     /// socket with requests unanswered.
     pub(super) is_unread: bool,
     /// The connection has a will on a topic below `w/`.
     pub(super) has_will: bool,
     /// The session outlives the connection.
-    pub(super) is_kept: bool,
+    pub(super) is_persistent: bool,
     /// The connection was made after the healing, to check the final state.
     pub(super) is_probe: bool,
 }
@@ -122,10 +122,10 @@ impl History {
     }
 
     /// Records a step in which some node had no link to a peer.
-    pub(super) fn note_unlinked(&mut self, moment: Range<u64>) {
+    pub(super) fn note_unlinked(&mut self, step: Range<u64>) {
         match self.unlinked.last_mut() {
-            Some(last) if last.end == moment.start => last.end = moment.end,
-            _ => self.unlinked.push(moment),
+            Some(last) if last.end == step.start => last.end = step.end,
+            _ => self.unlinked.push(step),
         }
     }
 

@@ -20,10 +20,10 @@ mod client;
 mod consensus;
 mod coverage;
 mod devices;
+mod durability;
 mod faults;
 mod history;
 mod invariants;
-mod keeping;
 mod network;
 mod node;
 mod overload;
@@ -46,7 +46,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use absence::Absence;
 use coverage::Coverage;
-use keeping::Keeping;
+use durability::Durability;
 use trouble::Trouble;
 use world::World;
 
@@ -57,7 +57,7 @@ const CPU_SECS_MAX: u64 = 60;
 
 /// Simulates clusters of three nodes, one per seed, and says what went wrong.
 #[derive(Debug, FromArgs)]
-struct Asked {
+struct Options {
     /// how many seeds (default: 100)
     #[argh(option, default = "100")]
     seeds: u64,
@@ -114,7 +114,7 @@ struct Asked {
     twice: bool,
 }
 
-impl Asked {
+impl Options {
     /// False if the flags ask for runs that may have no fault.
     fn expects_faults(&self) -> bool {
         self.faults != Some(false) || self.kills == Some(true) || self.outage == Some(true)
@@ -153,29 +153,29 @@ impl Asked {
 /// When this program cannot be started again.
 #[must_use]
 pub fn main() -> ExitCode {
-    let asked: Asked = argh::from_env();
-    match asked.seed {
-        Some(seed) => one(seed, &asked),
-        None => all(&asked),
+    let options: Options = argh::from_env();
+    match options.seed {
+        Some(seed) => one(seed, &options),
+        None => all(&options),
     }
 }
 
-fn one(seed: u64, asked: &Asked) -> ExitCode {
+fn one(seed: u64, options: &Options) -> ExitCode {
     let limit = Rlimit {
         current: Some(CPU_SECS_MAX),
         ..getrlimit(Resource::Cpu)
     };
     // best effort: the limit only ends seeds that hang
     let _ = setrlimit(Resource::Cpu, limit);
-    if !asked.quiet {
+    if !options.quiet {
         log::set_logger(&Log).expect("there is no other one");
         log::set_max_level(log::LevelFilter::Debug);
     }
-    let ended = World::new(seed).and_then(|world| match asked.placement {
+    let ended = World::new(seed).and_then(|world| match options.placement {
         true => world.place(),
-        false if asked.absence => Absence::new(world).run(),
-        false if asked.overtaking => overtaking::run(world),
-        false if asked.keeping => Keeping::new(world, asked).run(),
+        false if options.absence => Absence::new(world).run(),
+        false if options.overtaking => overtaking::run(world),
+        false if options.keeping => Durability::new(world, options).run(),
         false => Trouble::new(world).run(),
     });
     let (summary, broken) = match ended {
@@ -194,15 +194,15 @@ fn one(seed: u64, asked: &Asked) -> ExitCode {
 }
 
 /// Runs each seed in a process of its own, so that no state leaks from one seed to the next.
-fn all(asked: &Asked) -> ExitCode {
-    let next = AtomicU64::new(asked.first);
-    let end = asked.first + asked.seeds;
+fn all(options: &Options) -> ExitCode {
+    let next = AtomicU64::new(options.first);
+    let end = options.first + options.seeds;
     let failed = Mutex::new(Vec::new());
     let covered = Mutex::new(Coverage::default());
     let program = std::env::current_exe().expect("this program");
     let run = |seed: u64| -> Output {
         let mut command = Command::new(&program);
-        command.arg("--quiet").args(asked.arguments(seed));
+        command.arg("--quiet").args(options.arguments(seed));
         command.output().expect("this program runs again")
     };
     let work = || {
@@ -212,16 +212,16 @@ fn all(asked: &Asked) -> ExitCode {
                 return;
             }
             let ended = run(seed);
-            let mut said = String::from_utf8_lossy(&ended.stdout).into_owned();
-            *covered.lock().expect("nobody panics with it") += Coverage::find(&said);
-            let is_other = asked.twice && run(seed).stdout != ended.stdout;
+            let mut output = String::from_utf8_lossy(&ended.stdout).into_owned();
+            *covered.lock().expect("nobody panics with it") += Coverage::find(&output);
+            let is_other = options.twice && run(seed).stdout != ended.stdout;
             if is_other {
-                said.push_str("  another run of it was another one\n");
+                output.push_str("  another run of it was another one\n");
             }
             if is_other || !ended.status.success() {
                 let errors = String::from_utf8_lossy(&ended.stderr);
-                let again = format!("corqtt-simulation {}", asked.arguments(seed).join(" "));
-                println!("{said}{errors}  {}; again: {again}", ended.status);
+                let again = format!("corqtt-simulation {}", options.arguments(seed).join(" "));
+                println!("{output}{errors}  {}; again: {again}", ended.status);
                 failed.lock().expect("nobody panics with it").push(seed);
             }
         }
@@ -236,14 +236,14 @@ fn all(asked: &Asked) -> ExitCode {
     let covered = covered.into_inner().expect("nobody panics with it");
     let mut gap = None;
     // placement has no faults, and checks the delivery of each message itself
-    if !asked.placement {
-        gap = covered.gap(asked.expects_faults());
+    if !options.placement {
+        gap = covered.gap(options.expects_faults());
         match gap {
             Some(gap) => println!("{covered}: the run proves nothing, because {gap}"),
             None => println!("{covered}"),
         }
     }
-    println!("{} seeds passed, {failed} failed", asked.seeds - failed);
+    println!("{} seeds passed, {failed} failed", options.seeds - failed);
     if failed == 0 && gap.is_none() {
         ExitCode::SUCCESS
     } else {
@@ -253,14 +253,14 @@ fn all(asked: &Asked) -> ExitCode {
 
 thread_local! {
     /// The node and the simulated time (ms) with which log lines are labelled.
-    static SPEAKER: Cell<(usize, u64)> = const { Cell::new((0, 0)) };
+    static LOG_SOURCE: Cell<(usize, u64)> = const { Cell::new((0, 0)) };
 }
 
 /// The log source for lines that come from no node.
 const WORLD: usize = usize::MAX;
 
 fn log_as(node: usize, now_ms: u64) {
-    SPEAKER.set((node, now_ms));
+    LOG_SOURCE.set((node, now_ms));
 }
 
 /// Prints the nodes' log lines with the simulated time.
@@ -286,17 +286,17 @@ impl log::Log for Log {
         if !self.enabled(record.metadata()) {
             return;
         }
-        let (node, now_ms) = SPEAKER.get();
+        let (node, now_ms) = LOG_SOURCE.get();
         let mut values = Values(String::new());
-        let _ = record.key_values().visit(&mut values);
+        let _ = record.key_values().options(&mut values);
         let (level, text) = (record.level(), record.args());
-        let whose = if node == WORLD {
+        let source = if node == WORLD {
             "--".to_owned()
         } else {
             format!("n{node}")
         };
         let mut errors = std::io::stderr().lock();
-        let _ = writeln!(errors, "{now_ms:6} {whose} {level:5} {text}{}", values.0);
+        let _ = writeln!(errors, "{now_ms:6} {source} {level:5} {text}{}", values.0);
     }
 
     fn flush(&self) {}

@@ -19,9 +19,9 @@ pub(super) struct Datagram {
 
 /// The datagrams that all sockets have sent since the last step.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Outbox(Arc<Mutex<Vec<Datagram>>>);
+pub(super) struct SendQueue(Arc<Mutex<Vec<Datagram>>>);
 
-impl Outbox {
+impl SendQueue {
     pub(super) fn put(&self, from: SocketAddr, to: SocketAddr, bytes: &[u8]) {
         let bytes = bytes.to_vec();
         let mut waiting = lock(&self.0);
@@ -37,14 +37,14 @@ impl Outbox {
 #[derive(Debug)]
 pub(super) struct Network {
     dice: Dice,
-    pub(super) outbox: Outbox,
+    pub(super) send_queue: SendQueue,
     /// By arrival time (ms), then by order of sending.
-    on_way: BTreeMap<(u64, u64), Datagram>,
+    in_flight: BTreeMap<(u64, u64), Datagram>,
     sent: u64,
     /// The longest delay of a datagram.
     delay_max_ms: u64,
     /// The percentage of datagrams that are dropped. The same percentage is duplicated.
-    pub(super) troubled: u64,
+    pub(super) loss_percent: u64,
     /// The pairs of nodes that cannot reach each other, the smaller number first.
     cut: BTreeSet<(usize, usize)>,
 }
@@ -53,10 +53,10 @@ impl Network {
     pub(super) fn new(mut dice: Dice) -> Self {
         Self {
             delay_max_ms: 1 + dice.roll() % 20,
-            troubled: 0,
+            loss_percent: 0,
             dice,
-            outbox: Outbox::default(),
-            on_way: BTreeMap::new(),
+            send_queue: SendQueue::default(),
+            in_flight: BTreeMap::new(),
             sent: 0,
             cut: BTreeSet::new(),
         }
@@ -74,7 +74,7 @@ impl Network {
 
     pub(super) fn mend(&mut self) {
         self.cut.clear();
-        self.troubled = 0;
+        self.loss_percent = 0;
     }
 
     pub(super) fn reaches(&self, one: usize, other: usize) -> bool {
@@ -83,9 +83,9 @@ impl Network {
 
     /// Schedules the newly sent datagrams, and returns those that arrive by `now_ms`.
     pub(super) fn carry(&mut self, now_ms: u64) -> Vec<Datagram> {
-        for datagram in self.outbox.take() {
-            let is_lost = self.dice.roll() % 100 < self.troubled;
-            let copies = 1 + u64::from(self.dice.roll() % 100 < self.troubled);
+        for datagram in self.send_queue.take() {
+            let is_lost = self.dice.roll() % 100 < self.loss_percent;
+            let copies = 1 + u64::from(self.dice.roll() % 100 < self.loss_percent);
             let (from, to) = (node_at(datagram.from), node_at(datagram.to));
             if is_lost || !self.reaches(from, to) {
                 continue;
@@ -97,11 +97,11 @@ impl Network {
                     bytes: datagram.bytes.clone(),
                     ..datagram
                 };
-                self.on_way.insert((due_ms, self.sent), copy);
+                self.in_flight.insert((due_ms, self.sent), copy);
             }
         }
-        let later = self.on_way.split_off(&(now_ms + 1, 0));
-        let due = std::mem::replace(&mut self.on_way, later).into_values();
+        let later = self.in_flight.split_off(&(now_ms + 1, 0));
+        let due = std::mem::replace(&mut self.in_flight, later).into_values();
         // a cut also drops the datagrams that were in flight
         due.filter(|each| !self.cut.contains(&pair(each))).collect()
     }

@@ -28,13 +28,13 @@ use tokio::runtime::Runtime;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
-use super::consensus::{Log, Part, Reach};
-use super::network::Outbox;
-use super::presence::Board;
+use super::consensus::{Log, Reach, Replica};
+use super::network::SendQueue;
+use super::presence::Gossip;
 use super::{BoxFuture, lock};
 use crate::cluster::{self, Lanes};
 use crate::settings::{ListenerSettings, ListenerSocket, Settings};
-use crate::store::simulated::{Disk, Disks, Writing};
+use crate::store::simulated::{Disk, Disks, SimulatedWriter};
 use crate::wiring;
 
 /// Simulated clocks start far in the future, so that the kernel timers that a shard sets never fire.
@@ -64,8 +64,8 @@ fn address(node: usize, port: u16) -> SocketAddr {
 /// What all nodes of a world share.
 #[derive(Clone)]
 pub(super) struct Shared {
-    pub(super) outbox: Outbox,
-    pub(super) board: Board,
+    pub(super) send_queue: SendQueue,
+    pub(super) gossip: Gossip,
     pub(super) log: Log,
     pub(super) identity: Identity,
     pub(super) settings: Settings,
@@ -138,7 +138,12 @@ impl Node {
     }
 
     /// Gives the node a store that outlives its processes, and sets its `holder-timeout`.
-    pub(super) fn keep(&mut self, disks: &Arc<Disks>, are_shared: bool, holder_timeout: Duration) {
+    pub(super) fn give_disk(
+        &mut self,
+        disks: &Arc<Disks>,
+        are_shared: bool,
+        holder_timeout: Duration,
+    ) {
         self.disk = Some(disks.0[self.number].clone());
         self.disks = are_shared.then(|| disks.clone());
         if let Some(cluster) = &mut self.shared.settings.cluster {
@@ -184,9 +189,9 @@ impl Node {
         let Some(process) = self.process.take() else {
             return false;
         };
-        if let Some(writing) = process.writing {
+        if let Some(writer) = process.writer {
             self.take_thread(now_ms);
-            writing.kill();
+            writer.kill();
             super::log_as(super::WORLD, now_ms);
         }
         drop(process.shards);
@@ -195,9 +200,9 @@ impl Node {
     }
 
     /// Whether the node's process has found out that another node adopted its store.
-    pub(super) fn is_inherited(&self) -> bool {
-        let writing = self.process.as_ref().and_then(|of| of.writing.as_ref());
-        writing.is_some_and(|writing| writing.is_refused)
+    pub(super) fn is_adopted(&self) -> bool {
+        let writer = self.process.as_ref().and_then(|of| of.writer.as_ref());
+        writer.is_some_and(|writer| writer.is_refused)
     }
 
     pub(super) const fn has_process(&self) -> bool {
@@ -222,14 +227,14 @@ impl Node {
 
     pub(super) fn bring(&self, from: SocketAddr, bytes: Vec<u8>) {
         if let Some(process) = &self.process {
-            process.around.socket.bring(from, bytes);
+            process.surroundings.socket.bring(from, bytes);
         }
     }
 
     /// Closes the link that this node dialled to `other`. The node will dial again.
     pub(super) fn unlink(&self, other: NodeId) {
         let peers = self.process.as_ref();
-        let peers = peers.and_then(|process| lock(&process.around.peers).clone());
+        let peers = peers.and_then(|process| lock(&process.surroundings.peers).clone());
         if let Some(link) = peers.and_then(|peers| peers.link(other)) {
             link.close("simulated");
         }
@@ -297,9 +302,9 @@ impl Replies {
     }
 
     fn are_there(&mut self) -> bool {
-        let mut come = Vec::new();
-        self.receiver.drain(&mut come);
-        self.left -= come.len();
+        let mut arrived = Vec::new();
+        self.receiver.drain(&mut arrived);
+        self.left -= arrived.len();
         self.left == 0
     }
 }
@@ -308,12 +313,12 @@ struct Process {
     runtime: Runtime,
     /// The process's start, on the runtime's clock and on the node's clock (ns).
     began: (Instant, u64),
-    around: Arc<Around>,
+    surroundings: Arc<SimulatedSurroundings>,
     shards: Vec<Shard>,
     inboxes: Vec<Sender<ToShard>>,
-    stores: Vec<Arc<Mutex<Keeping>>>,
+    stores: Vec<Arc<Mutex<PendingBatch>>>,
     /// Replaces `stores` if the node has a disk.
-    writing: Option<Writing>,
+    writer: Option<SimulatedWriter>,
     copies: Arc<Copies>,
     lease: Arc<Lease>,
     proposer: Proposer,
@@ -346,12 +351,13 @@ impl Process {
             .into_iter()
             .unzip();
         // without a disk, half of the processes get a `SlowStore`; the others get one that answers at once
-        let is_late = node.dice.roll().is_multiple_of(2);
-        let stores: Vec<Arc<Mutex<Keeping>>> = inboxes.iter().map(|_| Arc::default()).collect();
+        let is_slow = node.dice.roll().is_multiple_of(2);
+        let stores: Vec<Arc<Mutex<PendingBatch>>> =
+            inboxes.iter().map(|_| Arc::default()).collect();
         let started = opened.zip(node.disk.clone()).map(|(opened, disk)| {
-            Writing::start(opened, disk, &config, &inboxes, Dice::new(node.dice.roll()))
+            SimulatedWriter::start(opened, disk, &config, &inboxes, Dice::new(node.dice.roll()))
         });
-        let (writing, restored) = started.transpose()?.unzip();
+        let (writer, restored) = started.transpose()?.unzip();
         let mut restored = restored.into_iter().flatten();
         let admission = Arc::new(Admission::new(&config));
         let clients = Arc::default();
@@ -361,9 +367,9 @@ impl Process {
             let to_all = inboxes.iter().chain(&lanes.senders);
             let ports = Ports {
                 auth: Box::new(Anonymous),
-                store: match &writing {
-                    Some(writing) => writing.store(number),
-                    None if is_late => Box::new(Late(store)),
+                store: match &writer {
+                    Some(writer) => writer.store(number),
+                    None if is_slow => Box::new(SlowStore(store)),
                     None => Box::new(Memory),
                 },
                 claims: Some(lanes.claims.clone()),
@@ -383,13 +389,21 @@ impl Process {
             .enable_all()
             .start_paused(true)
             .build()?;
-        let (tell, joining) = mpsc::channel();
+        let (joined, joining) = mpsc::channel();
         let (stop, stopped) = oneshot::channel();
-        let around = Around::new(node);
+        let surroundings = SimulatedSurroundings::new(node);
         let (began, proposer) = runtime.block_on(async {
             let began = Instant::now();
             let opened = join(
-                node, settings, founds, &config, &inboxes, lanes, &copies, &around, tell,
+                node,
+                settings,
+                founds,
+                &config,
+                &inboxes,
+                lanes,
+                &copies,
+                &surroundings,
+                joined,
             );
             let (opened, proposer) = opened.await?;
             tokio::spawn(opened.run(stopped));
@@ -398,11 +412,11 @@ impl Process {
         Ok(Self {
             runtime,
             began: (began, began_ns),
-            around,
+            surroundings,
             shards,
             inboxes,
             stores,
-            writing,
+            writer,
             copies,
             lease,
             proposer,
@@ -415,26 +429,26 @@ impl Process {
         // the seed picks which of the process's threads runs first
         let count = self.shards.len() + 1;
         let first = dice.roll() as usize % count;
-        for thread in (0..count).map(|place| (first + place) % count) {
+        for thread in (0..count).map(|offset| (first + offset) % count) {
             match self.shards.get_mut(thread) {
                 Some(shard) => turn_shard(shard),
                 None => self.turn_cluster(passed_ns, reaches),
             }
         }
         for (store, inbox) in self.stores.iter().zip(&self.inboxes) {
-            let mut keeping = lock(store);
-            if let Some(token) = keeping.token
-                && *keeping
+            let mut pending = lock(store);
+            if let Some(token) = pending.token
+                && *pending
                     .due_ms
                     .get_or_insert_with(|| now_ms + dice.roll() % STORE_MS)
                     <= now_ms
             {
-                *keeping = Keeping::default();
+                *pending = PendingBatch::default();
                 inbox.push(ToShard::Store(Answer::Kept(token)));
             }
         }
-        if let Some(writing) = &mut self.writing {
-            writing.turn(now_ms);
+        if let Some(writer) = &mut self.writer {
+            writer.turn(now_ms);
         }
         self.open();
     }
@@ -442,15 +456,15 @@ impl Process {
     fn turn_cluster(&self, passed_ns: u64, reaches: Reach<'_>) {
         let (began, began_ns) = self.began;
         let now = began + Duration::from_nanos(passed_ns - began_ns);
-        let part = lock(&self.around.part).clone();
+        let replica = lock(&self.surroundings.replica).clone();
         self.runtime.block_on(async {
             let passed = now.saturating_duration_since(Instant::now());
             if passed > STOPPED {
                 // the node was paused: all overdue timers fire at once
                 tokio::time::advance(passed).await;
             }
-            if let Some(part) = part {
-                part.turn(reaches);
+            if let Some(replica) = replica {
+                replica.turn(reaches);
             }
             pin!(sleep_until(now)).await;
         });
@@ -495,8 +509,8 @@ async fn join(
     inboxes: &[Sender<ToShard>],
     lanes: Lanes,
     copies: &Arc<Copies>,
-    around: &Around,
-    tell: mpsc::Sender<()>,
+    surroundings: &SimulatedSurroundings,
+    joined: mpsc::Sender<()>,
 ) -> anyhow::Result<(Opened, Proposer)> {
     let of_cluster = settings.cluster.as_ref().context("it is of a cluster")?;
     let name = format!("n{}", node.number);
@@ -529,9 +543,9 @@ async fn join(
         cpu: None,
         estates: node.disks.clone().map(|disks| disks as _),
     };
-    let member = cluster::member(of_node, &lanes, of_cluster, tell)?;
+    let member = cluster::member(of_node, &lanes, of_cluster, joined)?;
     let (rows, ear, carrier) = (member.rows(), member.ear(), member.carrier());
-    let opened = corqtt_cluster::begin(core, rows, ear, carrier, around).await?;
+    let opened = corqtt_cluster::begin(core, rows, ear, carrier, surroundings).await?;
     let proposer = opened.proposer();
     cluster::attend(&member, &proposer, lanes, config.shards.into());
     Ok((opened, proposer))
@@ -539,15 +553,15 @@ async fn join(
 
 /// The batch that a [`SlowStore`] has not answered yet.
 #[derive(Debug, Default)]
-struct Keeping {
+struct PendingBatch {
     token: Option<Token>,
     due_ms: Option<u64>,
 }
 
 /// A store that answers after a delay, and stores nothing.
-struct Late(Arc<Mutex<Keeping>>);
+struct SlowStore(Arc<Mutex<PendingBatch>>);
 
-impl Store for Late {
+impl Store for SlowStore {
     fn records(&self) -> bool {
         true
     }
@@ -559,20 +573,20 @@ impl Store for Late {
 }
 
 /// A process's simulated socket, Raft and gossip.
-struct Around {
+struct SimulatedSurroundings {
     number: usize,
     shared: Shared,
     socket: Arc<Socket>,
     seed: [u8; 32],
-    part: Mutex<Option<Arc<Part>>>,
+    replica: Mutex<Option<Arc<Replica>>>,
     peers: Mutex<Option<Arc<Peers>>>,
 }
 
-impl Around {
+impl SimulatedSurroundings {
     fn new(node: &mut Node) -> Arc<Self> {
         let from = address(node.number, LINKS_PORT);
-        let outbox = node.shared.outbox.clone();
-        let post = Box::new(move |to, bytes: &[u8]| outbox.put(from, to, bytes));
+        let send_queue = node.shared.send_queue.clone();
+        let post = Box::new(move |to, bytes: &[u8]| send_queue.put(from, to, bytes));
         let mut seed = [0; 32];
         seed[..8].copy_from_slice(&node.dice.roll().to_le_bytes());
         Arc::new(Self {
@@ -580,13 +594,13 @@ impl Around {
             shared: node.shared.clone(),
             socket: Socket::new(from, post),
             seed,
-            part: Mutex::default(),
+            replica: Mutex::default(),
             peers: Mutex::default(),
         })
     }
 }
 
-impl Surroundings for Around {
+impl Surroundings for SimulatedSurroundings {
     fn endpoint(&self, _: &CoreSettings, identity: &Identity) -> Result<Endpoint, CoreError> {
         let endpoint = Endpoint::simulated(self.socket.clone(), self.seed, identity);
         Ok(endpoint.expect("a socket that cannot fail"))
@@ -599,14 +613,14 @@ impl Surroundings for Around {
         peers: Arc<Peers>,
         on_applied: OnApplied,
     ) -> BoxFuture<'a, Result<RaftNode, CoreError>> {
-        let part = self.shared.log.open(me, on_applied);
-        *lock(&self.part) = Some(part.clone());
+        let replica = self.shared.log.open(me, on_applied);
+        *lock(&self.replica) = Some(replica.clone());
         *lock(&self.peers) = Some(peers.clone());
-        Box::pin(async move { Ok(RaftNode::over(me, peers, part)) })
+        Box::pin(async move { Ok(RaftNode::over(me, peers, replica)) })
     }
 
     fn gossip(&self, settings: GossipSettings) -> BoxFuture<'_, Result<Gossiping, CoreError>> {
-        let joined = self.shared.board.join(self.number, settings);
+        let joined = self.shared.gossip.join(self.number, settings);
         Box::pin(async { Ok(joined) })
     }
 }

@@ -5,7 +5,7 @@
 //! all clients must have been served, the log must be idle, and the leader must never have had more than a few
 //! proposals per node waiting.
 
-use super::client::{Hello, Packet, Wire};
+use super::client::{Connect, Packet, Wire};
 use super::world::{NODES, World};
 
 const CLIENTS: usize = 90;
@@ -13,13 +13,13 @@ const RETRY_MS: (u64, u64) = (200, 600);
 /// The log is idle once it has had no new entry for this long.
 const QUIET_MS: u64 = 1_500;
 /// The time after the healing within which the crowd must be served and the log idle.
-pub(super) const RESTED_MS: u64 = 15_000;
+pub(super) const SETTLE_MS: u64 = 15_000;
 /// Per node, the leader may hold a batch, the node's rows, a membership entry, and one proposal given up at a leader change.
 const WAITING_MAX: usize = 4 * NODES;
 
 /// What a client's next connection is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Visit {
+enum Step {
     Begin,
     Move,
     End,
@@ -30,7 +30,7 @@ struct Client {
     id: String,
     node: usize,
     /// `None` once the client has ended its session.
-    visit: Option<Visit>,
+    step: Option<Step>,
     wire: Option<Wire>,
     comes_ms: u64,
 }
@@ -49,7 +49,7 @@ impl Crowd {
         let client = |number| Client {
             id: format!("crowd{number}"),
             node: number % NODES,
-            visit: Some(Visit::Begin),
+            step: Some(Step::Begin),
             wire: None,
             comes_ms: world.now_ms,
         };
@@ -61,10 +61,10 @@ impl Crowd {
             self.log_end = (world.log.last(), world.now_ms);
         }
         for client in &mut self.clients {
-            let visit = client.visit;
+            let step = client.step;
             let is_present = client.turn(world);
             self.sessions_lost +=
-                usize::from(visit == Some(Visit::Move) && is_present == Some(false));
+                usize::from(step == Some(Step::Move) && is_present == Some(false));
         }
     }
 
@@ -74,8 +74,8 @@ impl Crowd {
     }
 
     /// Why the cluster has not recovered from the crowd. `None` if it has, or if no crowd came.
-    pub(super) fn unrest(&self, world: &World) -> Option<String> {
-        let waiting = self.clients.iter().filter(|of| of.visit.is_some()).count();
+    pub(super) fn why_unsettled(&self, world: &World) -> Option<String> {
+        let waiting = self.clients.iter().filter(|of| of.step.is_some()).count();
         let peak = world.log.waiting_peak();
         if self.clients.is_empty() {
             None
@@ -93,10 +93,10 @@ impl Crowd {
 impl Client {
     /// Returns Session Present if the client is accepted in this step.
     fn turn(&mut self, world: &mut World) -> Option<bool> {
-        let visit = self.visit?;
+        let step = self.step?;
         let Some(wire) = &mut self.wire else {
             if self.comes_ms <= world.now_ms {
-                self.connect(visit, world);
+                self.connect(step, world);
             }
             return None;
         };
@@ -107,18 +107,18 @@ impl Client {
         };
         wire.disconnect();
         self.wire = None;
-        self.visit = match visit {
-            Visit::Begin => {
+        self.step = match step {
+            Step::Begin => {
                 self.node = (self.node + 1) % NODES;
-                Some(Visit::Move)
+                Some(Step::Move)
             }
-            Visit::Move => Some(Visit::End),
-            Visit::End => None,
+            Step::Move => Some(Step::End),
+            Step::End => None,
         };
         Some(is_present)
     }
 
-    fn connect(&mut self, visit: Visit, world: &mut World) {
+    fn connect(&mut self, step: Step, world: &mut World) {
         if world.nodes[self.node].is_lost {
             self.node = (self.node + 1) % NODES;
         }
@@ -126,11 +126,11 @@ impl Client {
             self.comes_ms = world.now_ms + world.between(RETRY_MS);
             return;
         };
-        self.wire.insert(Wire::new(stream)).connect(&Hello {
+        self.wire.insert(Wire::new(stream)).connect(&Connect {
             retains_will: false,
             client_id: &self.id,
-            clean_start: visit == Visit::End,
-            expiry_secs: if visit == Visit::End { 0 } else { 600 },
+            clean_start: step == Step::End,
+            expiry_secs: if step == Step::End { 0 } else { 600 },
             will: None,
         });
     }

@@ -8,7 +8,7 @@
 use anyhow::{Context, ensure};
 
 use super::history::What;
-use super::world::{FOUNDED_MS, LAST_MS, NODES, Visit, World};
+use super::world::{ConnectOptions, DELIVERY_MS, FOUNDED_MS, NODES, World};
 
 const TOPIC: &str = "readings";
 /// The numbers of messages before and after the move.
@@ -22,10 +22,10 @@ pub(super) fn run(mut world: World) -> anyhow::Result<(String, Vec<String>)> {
     let silent = world.dice.roll() as usize % NODES;
     let old = (silent + 1 + usize::from(world.chance(2))) % NODES;
     let new = NODES - silent - old;
-    let publisher = world.admit(Visit {
+    let publisher = world.admit(ConnectOptions {
         client_id: "publisher".to_owned(),
         node: silent,
-        ..Visit::default()
+        ..ConnectOptions::default()
     })?;
     let subscriber = world.admit(subscriber_at(old))?;
     world.subscribe(subscriber, TOPIC, 1);
@@ -51,13 +51,13 @@ pub(super) fn run(mut world: World) -> anyhow::Result<(String, Vec<String>)> {
     Ok((world.summary(1), broken))
 }
 
-fn subscriber_at(node: usize) -> Visit {
-    Visit {
+fn subscriber_at(node: usize) -> ConnectOptions {
+    ConnectOptions {
         client_id: "subscriber".to_owned(),
         node,
-        is_kept: true,
+        is_persistent: true,
         resumes: true,
-        ..Visit::default()
+        ..ConnectOptions::default()
     }
 }
 
@@ -86,7 +86,7 @@ fn check(world: &mut World) -> Option<String> {
     world.turn_until(FOUNDED_MS, |world| {
         first_arrivals(world).len() >= accepted.len()
     });
-    world.turn_until(LAST_MS, |_| false);
+    world.turn_until(DELIVERY_MS, |_| false);
     let arrived = first_arrivals(world);
     (arrived != accepted).then(|| format!("overtaken: {arrived:?} came for {accepted:?}"))
 }

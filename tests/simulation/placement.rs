@@ -6,11 +6,11 @@ use anyhow::Context;
 
 use super::history::What;
 use super::node::Node;
-use super::world::{FOUNDED_MS, LAST_MS, NODES, Visit, World};
+use super::world::{ConnectOptions, DELIVERY_MS, FOUNDED_MS, NODES, World};
 
 /// How a message reaches its subscribers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Way {
+enum Delivery {
     Plain,
     Wildcard,
     /// All subscribers are members of one shared group.
@@ -22,19 +22,19 @@ enum Way {
     Will,
 }
 
-const WAYS: [Way; 6] = [
-    Way::Plain,
-    Way::Wildcard,
-    Way::Shared,
-    Way::NoLocal,
-    Way::Retained,
-    Way::Will,
+const DELIVERIES: [Delivery; 6] = [
+    Delivery::Plain,
+    Delivery::Wildcard,
+    Delivery::Shared,
+    Delivery::NoLocal,
+    Delivery::Retained,
+    Delivery::Will,
 ];
 
 /// One message and its subscribers.
 #[derive(Debug)]
 struct Case {
-    way: Way,
+    delivery: Delivery,
     qos: u8,
     publisher: usize,
     /// By node: how many nodes have joined when its subscriber subscribes; 0 for no subscription.
@@ -46,24 +46,24 @@ struct Case {
 
 impl Case {
     fn filter(&self) -> String {
-        match self.way {
-            Way::Wildcard => self.topic.replace("/x", "/+"),
-            Way::Shared => format!("$share/g/{}", self.topic),
+        match self.delivery {
+            Delivery::Wildcard => self.topic.replace("/x", "/+"),
+            Delivery::Shared => format!("$share/g/{}", self.topic),
             _ => self.topic.clone(),
         }
     }
 
     fn options(&self) -> u8 {
-        self.qos | u8::from(self.way == Way::NoLocal) << 2
+        self.qos | u8::from(self.delivery == Delivery::NoLocal) << 2
     }
 
     /// Describes the violation, if `times` is not the right number of deliveries for each node.
     fn judge(&self, times: [usize; NODES]) -> Option<String> {
         let wants = |node: usize| {
-            let is_own = self.way == Way::NoLocal && node == self.publisher;
+            let is_own = self.delivery == Delivery::NoLocal && node == self.publisher;
             self.subscribed[node] > 0 && !is_own
         };
-        let is_right = if self.way == Way::Shared {
+        let is_right = if self.delivery == Delivery::Shared {
             let wanted = (0..NODES).all(|node| times[node] <= usize::from(wants(node)));
             wanted && times.iter().sum::<usize>() == 1
         } else {
@@ -94,12 +94,12 @@ fn orders() -> Vec<[usize; NODES]> {
 
 fn cases() -> Vec<Case> {
     let mut cases = Vec::new();
-    for way in WAYS {
+    for delivery in DELIVERIES {
         for subscribed in orders() {
             for (publisher, qos) in (0..NODES).flat_map(|node| (0..=2).map(move |qos| (node, qos)))
             {
                 cases.push(Case {
-                    way,
+                    delivery,
                     qos,
                     publisher,
                     subscribed,
@@ -125,7 +125,10 @@ impl World {
                 "a node does not join"
             );
             subscribers.push(self.client(joined - 1, None)?);
-            for case in cases.iter().filter(|case| case.way != Way::Retained) {
+            for case in cases
+                .iter()
+                .filter(|case| case.delivery != Delivery::Retained)
+            {
                 for (node, subscriber) in subscribers.iter().enumerate() {
                     if case.subscribed[node] == joined {
                         self.subscribe(*subscriber, &case.filter(), case.options());
@@ -137,22 +140,25 @@ impl World {
         let publishers = (0..NODES).map(|node| self.client(node, None));
         let publishers = publishers.collect::<anyhow::Result<Vec<_>>>()?;
         for case in &mut cases {
-            let publisher = match case.way {
-                Way::NoLocal => subscribers[case.publisher],
+            let publisher = match case.delivery {
+                Delivery::NoLocal => subscribers[case.publisher],
                 _ => publishers[case.publisher],
             };
-            case.what = Some(if case.way == Way::Will {
+            case.what = Some(if case.delivery == Delivery::Will {
                 let will = Some((case.topic.as_str(), case.qos));
-                let testator = self.client(case.publisher, will)?;
-                self.leave(testator);
-                What::Will(testator)
+                let will_client = self.client(case.publisher, will)?;
+                self.leave(will_client);
+                What::Will(will_client)
             } else {
-                let retain = case.way == Way::Retained;
+                let retain = case.delivery == Delivery::Retained;
                 What::Publish(self.publish(publisher, &case.topic, case.qos, retain))
             });
         }
         self.settle()?;
-        for case in cases.iter().filter(|case| case.way == Way::Retained) {
+        for case in cases
+            .iter()
+            .filter(|case| case.delivery == Delivery::Retained)
+        {
             for (node, subscriber) in subscribers.iter().enumerate() {
                 if case.subscribed[node] > 0 {
                     self.subscribe(*subscriber, &case.filter(), case.options());
@@ -176,13 +182,13 @@ impl World {
 
     /// Connects a new client and waits for its CONNACK. `will` is a topic and a QoS.
     fn client(&mut self, node: usize, will: Option<(&str, u8)>) -> anyhow::Result<usize> {
-        let visit = Visit {
+        let options = ConnectOptions {
             client_id: format!("client{}", self.history.connections.len()),
             node,
             will: will.map(|(topic, qos)| (topic.to_owned(), qos)),
-            ..Visit::default()
+            ..ConnectOptions::default()
         };
-        let connection = self.connect(visit);
+        let connection = self.connect(options);
         let connection = connection.context("a node that is open takes connections")?;
         let is_live = |world: &Self| world.history.is_live(connection);
         anyhow::ensure!(self.turn_until(FOUNDED_MS, is_live), "no CONNACK comes");
@@ -195,7 +201,7 @@ impl World {
         if !self.turn_until(FOUNDED_MS, is_answered) {
             anyhow::bail!(self.unanswered().unwrap_or_default());
         }
-        self.turn_until(LAST_MS, |_| false);
+        self.turn_until(DELIVERY_MS, |_| false);
         Ok(())
     }
 }

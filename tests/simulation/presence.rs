@@ -22,7 +22,7 @@ const GONE_MS: (u64, u64) = (1_000, 4_000);
 const EVENTS_MAX: usize = 256;
 
 /// What one node gossips, and what it knows of the other nodes.
-struct Here {
+struct Member {
     /// Includes the node's name and metadata.
     settings: GossipSettings,
     address: SocketAddr,
@@ -43,17 +43,17 @@ struct Known {
 
 /// The gossip state of all nodes.
 #[derive(Clone)]
-pub(super) struct Board(Arc<Mutex<Inner>>);
+pub(super) struct Gossip(Arc<Mutex<Inner>>);
 
 struct Inner {
     dice: Dice,
-    here: BTreeMap<usize, Here>,
+    members: BTreeMap<usize, Member>,
 }
 
-impl Board {
+impl Gossip {
     pub(super) fn new(dice: Dice) -> Self {
-        let here = BTreeMap::new();
-        Self(Arc::new(Mutex::new(Inner { dice, here })))
+        let members = BTreeMap::new();
+        Self(Arc::new(Mutex::new(Inner { dice, members })))
     }
 
     fn inner(&self) -> MutexGuard<'_, Inner> {
@@ -70,19 +70,22 @@ impl Board {
         let address = settings.advertise.unwrap_or(settings.bind);
         let mut inner = self.inner();
         // a restart counts as a change of the node's metadata
-        let version = inner.here.get(&node).map_or(0, |before| before.version + 1);
-        let here = Here {
+        let version = inner
+            .members
+            .get(&node)
+            .map_or(0, |before| before.version + 1);
+        let member = Member {
             settings,
             address,
             version,
             events: sender,
             known: BTreeMap::new(),
         };
-        inner.here.insert(node, here);
-        let board = self.clone();
+        inner.members.insert(node, member);
+        let gossip = self.clone();
         (
-            Arc::new(Place {
-                board,
+            Arc::new(GossipHandle {
+                gossip,
                 node,
                 address,
             }),
@@ -91,28 +94,28 @@ impl Board {
     }
 
     /// Reports the changes that are due. `reaches` says whether two nodes are connected, directly or through a third.
-    pub(super) fn tell(&self, now_ms: u64, reaches: impl Fn(usize, usize) -> bool) {
+    pub(super) fn report(&self, now_ms: u64, reaches: impl Fn(usize, usize) -> bool) {
         let mut inner = self.inner();
-        let Inner { dice, here } = &mut *inner;
-        let said = here.iter().map(|(node, of)| {
+        let Inner { dice, members } = &mut *inner;
+        let advertised = members.iter().map(|(node, of)| {
             let GossipSettings { name, card, .. } = &of.settings;
             (*node, name.clone(), of.address, card.clone(), of.version)
         });
-        let said: Vec<_> = said.collect();
-        for (me, place) in here {
-            for (node, name, address, card, version) in &said {
+        let advertised: Vec<_> = advertised.collect();
+        for (me, member) in members {
+            for (node, name, address, card, version) in &advertised {
                 if node == me {
                     continue;
                 }
                 let is_there = reaches(*me, *node);
-                let known = place.known.get(node);
+                let known = member.known.get(node);
                 let is_news = match known {
                     Some(known) => {
                         known.is_alive != is_there || (is_there && known.version != *version)
                     }
                     None => is_there,
                 };
-                let known = place.known.entry(*node).or_insert_with(|| Known {
+                let known = member.known.entry(*node).or_insert_with(|| Known {
                     card: card.clone(),
                     version: *version,
                     is_alive: false,
@@ -146,7 +149,7 @@ impl Board {
                     }
                 };
                 // if the queue is closed or full, a later step tries again
-                if place.events.try_send(event).is_ok() {
+                if member.events.try_send(event).is_ok() {
                     if is_there {
                         (known.card, known.version) = (card.clone(), *version);
                     }
@@ -158,22 +161,22 @@ impl Board {
 }
 
 /// One process's handle to the gossip.
-struct Place {
-    board: Board,
+struct GossipHandle {
+    gossip: Gossip,
     node: usize,
     address: SocketAddr,
 }
 
-impl Place {
+impl GossipHandle {
     fn change(&self, change: Change<'_>) {
-        if let Some(here) = self.board.inner().here.get_mut(&self.node) {
-            change(&mut here.settings.card);
-            here.version += 1;
+        if let Some(member) = self.gossip.inner().members.get_mut(&self.node) {
+            change(&mut member.settings.card);
+            member.version += 1;
         }
     }
 }
 
-impl Presence for Place {
+impl Presence for GossipHandle {
     fn address(&self) -> SocketAddr {
         self.address
     }

@@ -8,7 +8,7 @@ use anyhow::{Context, ensure};
 
 use super::coverage::Coverage;
 use super::history::trace;
-use super::world::{FOUNDED_MS, LAST_MS, NODES, Visit, World};
+use super::world::{ConnectOptions, DELIVERY_MS, FOUNDED_MS, NODES, World};
 use crate::store::simulated::{Disk, Disks};
 
 /// Longer than any scenario, so that no session is given up and started afresh.
@@ -19,21 +19,21 @@ impl World {
     pub(super) fn found_with_stores(&mut self) -> anyhow::Result<()> {
         let disks = Arc::new(Disks((0..NODES).map(|_| Disk::default()).collect()));
         for node in &mut self.nodes {
-            node.keep(&disks, false, HOLDER_TIMEOUT);
+            node.give_disk(&disks, false, HOLDER_TIMEOUT);
         }
         self.found()?;
-        self.turn_until(LAST_MS, |_| false);
+        self.turn_until(DELIVERY_MS, |_| false);
         Ok(())
     }
 
     /// Returns the connection once its CONNACK has come.
-    pub(super) fn admit(&mut self, visit: Visit) -> anyhow::Result<usize> {
-        let client_id = visit.client_id.clone();
-        let connection = self.connect(visit);
+    pub(super) fn admit(&mut self, options: ConnectOptions) -> anyhow::Result<usize> {
+        let client_id = options.client_id.clone();
+        let connection = self.connect(options);
         let connection = connection.context("an open node takes connections")?;
         let is_live = |world: &Self| world.history.is_live(connection);
         ensure!(
-            self.turn_until(LAST_MS, is_live),
+            self.turn_until(DELIVERY_MS, is_live),
             "{client_id} is not let in"
         );
         Ok(connection)

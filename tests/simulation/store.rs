@@ -164,7 +164,7 @@ impl Engine for Disk {
 }
 
 /// Stands in for the store thread. The batches that arrive during one commit form the next commit.
-pub(crate) struct Writing {
+pub(crate) struct SimulatedWriter {
     writer: Writer,
     disk: Disk,
     /// A commit was refused because the disk is fenced, so the process has to restart.
@@ -178,7 +178,7 @@ pub(crate) struct Writing {
     due_ms: u64,
 }
 
-impl Writing {
+impl SimulatedWriter {
     /// Restores the store. Also returns each shard's channel of restored operations.
     pub(crate) fn start(
         mut opened: Opened,

@@ -8,13 +8,13 @@ use super::coverage::Coverage;
 use super::devices::Devices;
 use super::faults::Faults;
 use super::history::{STATUS, matches, trace};
-use super::world::{LAST_MS, NODES, Visit, World};
+use super::world::{ConnectOptions, DELIVERY_MS, NODES, World};
 use super::{invariants, overload};
 
 /// The time after the healing within which the cluster must settle.
-const RESTED_MS: u64 = 5_000;
+const SETTLE_MS: u64 = 5_000;
 /// The cluster counts as settled once no check has found a difference for this long.
-const RESTS_MS: u64 = 200;
+const STABLE_MS: u64 = 200;
 /// The range of the length of the fault phase.
 const TROUBLE_MS: (u64, u64) = (4_000, 10_000);
 /// The first `CLEAN_CLIENTS` of the `CLIENTS` clients have clean sessions, the others persistent ones.
@@ -79,12 +79,12 @@ impl Trouble {
         let mut broken = Vec::from_iter(self.recover()?);
         let healed_ms = self.world.now_ms;
         // the tables must stay equal for a while, because a node's deltas may still wait for their Raft entry
-        while self.world.history.healed_ms + RESTS_MS > self.world.now_ms {
+        while self.world.history.healed_ms + STABLE_MS > self.world.now_ms {
             self.world.turn();
-            if let Some(why) = self.world.unrest() {
+            if let Some(why) = self.world.why_unsettled() {
                 self.world.history.healed_ms = self.world.now_ms;
-                if self.world.now_ms - healed_ms > RESTED_MS {
-                    broken.push(format!("tables: {RESTED_MS} ms after all was healed {why}"));
+                if self.world.now_ms - healed_ms > SETTLE_MS {
+                    broken.push(format!("tables: {SETTLE_MS} ms after all was healed {why}"));
                     break;
                 }
             }
@@ -93,7 +93,7 @@ impl Trouble {
         self.probe()?;
         self.note_disturbances();
         broken.extend(invariants::broken(&self.world.history));
-        broken.extend(self.farewell());
+        broken.extend(self.disconnect_all());
         let history = &self.world.history;
         let summary = format!(
             "founded after {founded_ms} ms, {coverage}, at rest after {rested_ms} ms; {} connections, {} publishes, {} messages, trace {:016x}",
@@ -107,12 +107,12 @@ impl Trouble {
 
     /// Runs until the cluster has recovered from a crowd, if one came. Returns the violation if it does not recover.
     fn recover(&mut self) -> anyhow::Result<Option<String>> {
-        let end_ms = self.world.now_ms + overload::RESTED_MS;
-        while self.world.now_ms < end_ms && self.faults.crowd.unrest(&self.world).is_some() {
+        let end_ms = self.world.now_ms + overload::SETTLE_MS;
+        while self.world.now_ms < end_ms && self.faults.crowd.why_unsettled(&self.world).is_some() {
             self.faults.turn(&mut self.world)?;
         }
         self.world.history.healed_ms = self.world.now_ms;
-        Ok(self.faults.crowd.unrest(&self.world))
+        Ok(self.faults.crowd.why_unsettled(&self.world))
     }
 
     fn note_disturbances(&mut self) {
@@ -139,16 +139,16 @@ impl Trouble {
     fn probe(&mut self) -> anyhow::Result<()> {
         let mut probes = Vec::new();
         for node in 0..NODES {
-            let probe = self.world.connect(Visit {
+            let probe = self.world.connect(ConnectOptions {
                 client_id: format!("probe{node}"),
                 node,
                 is_probe: true,
-                ..Visit::default()
+                ..ConnectOptions::default()
             });
             probes.push(probe.context("a node that is open takes connections")?);
         }
         let accepted = probes.clone();
-        self.world.turn_until(LAST_MS, |world| {
+        self.world.turn_until(DELIVERY_MS, |world| {
             accepted.iter().all(|probe| world.history.is_live(*probe))
         });
         for probe in probes {
@@ -161,14 +161,14 @@ impl Trouble {
             self.world.subscribe(probe, "r/+", qos);
             self.world.subscribe(probe, &format!("{STATUS}+"), qos);
         }
-        self.world.turn_until(LAST_MS, |_| false);
+        self.world.turn_until(DELIVERY_MS, |_| false);
         Ok(())
     }
 
     /// Replaces each client's session by a clean one on a random node, then disconnects all clients. Returns a
     /// violation if any route, client or will row is left.
-    fn farewell(&mut self) -> Option<String> {
-        let end_ms = self.world.now_ms + RESTED_MS;
+    fn disconnect_all(&mut self) -> Option<String> {
+        let end_ms = self.world.now_ms + SETTLE_MS;
         let mut last = [None; CLIENTS];
         let is_live =
             |world: &World, at: Option<usize>| at.is_some_and(|at| world.history.is_live(at));
@@ -181,10 +181,10 @@ impl Trouble {
                 if at.is_none_or(|at: usize| self.world.history.connections[at].ended_ms.is_some())
                 {
                     let node = self.world.dice.roll() as usize % NODES;
-                    *at = self.world.connect(Visit {
+                    *at = self.world.connect(ConnectOptions {
                         client_id: format!("c{client}"),
                         node,
-                        ..Visit::default()
+                        ..ConnectOptions::default()
                     });
                 }
             }
@@ -193,14 +193,14 @@ impl Trouble {
         for open in self.world.open.values_mut() {
             open.wire.disconnect();
         }
-        let are_gone = self.world.turn_until(RESTED_MS, |world| world.rows() == 0);
+        let are_gone = self.world.turn_until(SETTLE_MS, |world| world.rows() == 0);
         (!are_gone).then(|| format!("rows: {} are left at the end", self.world.rows()))
     }
 
     /// Gives each client a chance to act.
     fn act(&mut self) {
         for client in 0..CLIENTS {
-            if self.world.dice.roll() % self.acts_every_ms >= self.world.moment_ms {
+            if self.world.dice.roll() % self.acts_every_ms >= self.world.step_ms {
                 continue;
             }
             match self.clients[client] {
@@ -212,23 +212,23 @@ impl Trouble {
                     if self.world.history.connections[connection]
                         .ended_ms
                         .is_none() => {}
-                _ => self.come(client),
+                _ => self.connect(client),
             }
         }
     }
 
-    fn come(&mut self, client: usize) {
+    fn connect(&mut self, client: usize) {
         let node = self.world.dice.roll() as usize % NODES;
         let has_will = self.world.chance(2);
         let will = format!("w/{}", self.world.history.connections.len());
-        let visit = Visit {
+        let options = ConnectOptions {
             client_id: format!("c{client}"),
             node,
-            is_kept: client >= CLEAN_CLIENTS,
+            is_persistent: client >= CLEAN_CLIENTS,
             will: has_will.then_some((will, 1)),
-            ..Visit::default()
+            ..ConnectOptions::default()
         };
-        if let Some(connection) = self.world.connect(visit) {
+        if let Some(connection) = self.world.connect(options) {
             self.clients[client] = Some(connection);
         }
     }
@@ -273,14 +273,14 @@ impl Trouble {
                 }
             }
             83..86 => {
-                self.world.history.connections[connection].is_goodbye = true;
+                self.world.history.connections[connection].has_sent_disconnect = true;
                 if let Some(open) = self.world.open.get_mut(&connection) {
                     open.wire.disconnect();
                 }
             }
             86..88 => self.world.leave(connection),
             // a takeover: the client connects again while its old connection is open
-            88..91 => self.come(client),
+            88..91 => self.connect(client),
             _ => {}
         }
     }

@@ -9,21 +9,21 @@ use corqtt_cluster::{Identity, NodeId};
 use corqtt_port::doubles::Dice;
 use corqtt_port::kernel::simulated;
 
-use super::client::{self, Hello, Packet, Wire};
+use super::client::{self, Connect, Packet, Wire};
 use super::consensus::Log;
 use super::history::{Connection, History, Publish, Received, STATUS, Subscription, What};
 use super::network::Network;
 use super::node::{Node, Shared};
-use super::presence::Board;
+use super::presence::Gossip;
 use crate::settings::Settings;
 
 pub(super) const NODES: usize = 3;
 /// The time within which all nodes must have formed a cluster.
 pub(super) const FOUNDED_MS: u64 = 30_000;
 /// The step lengths that a seed draws from. Longer steps run faster and reorder more events.
-const MOMENTS_MS: [u64; 3] = [2, 5, 10];
+const STEPS_MS: [u64; 3] = [2, 5, 10];
 /// The time within which a message must arrive when there is no fault.
-pub(super) const LAST_MS: u64 = 2_000;
+pub(super) const DELIVERY_MS: u64 = 2_000;
 
 /// A request that awaits its answer, with its index in the history.
 #[derive(Debug)]
@@ -43,11 +43,11 @@ pub(super) struct Open {
 
 /// The node that a client connects to, and what its CONNECT asks for.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Visit {
+pub(super) struct ConnectOptions {
     pub(super) client_id: String,
     pub(super) node: usize,
     /// The session outlives the connection.
-    pub(super) is_kept: bool,
+    pub(super) is_persistent: bool,
     /// Clean Start is 0.
     pub(super) resumes: bool,
     /// The will's topic and QoS.
@@ -69,16 +69,16 @@ impl Open {
 }
 
 /// Which nodes can reach each other in one step.
-struct Ways {
+struct Reachability {
     ids: Vec<NodeId>,
     direct: [[bool; NODES]; NODES],
     over_others: [[bool; NODES]; NODES],
 }
 
-impl Ways {
+impl Reachability {
     fn reach(&self, one: NodeId, other: NodeId) -> bool {
-        let place = |id| self.ids.iter().position(|known| *known == id);
-        match (place(one), place(other)) {
+        let position = |id| self.ids.iter().position(|known| *known == id);
+        match (position(one), position(other)) {
             (Some(one), Some(other)) => self.direct[one][other],
             _ => false,
         }
@@ -94,11 +94,11 @@ pub(super) fn pairs() -> impl Iterator<Item = (usize, usize)> {
 pub(super) struct World {
     pub(super) dice: Dice,
     pub(super) now_ms: u64,
-    pub(super) moment_ms: u64,
+    pub(super) step_ms: u64,
     pub(super) nodes: Vec<Node>,
     pub(super) network: Network,
     pub(super) log: Log,
-    board: Board,
+    gossip: Gossip,
     pub(super) open: BTreeMap<usize, Open>,
     pub(super) history: History,
     directory: PathBuf,
@@ -152,11 +152,11 @@ impl World {
         });
         let mut dice = Dice::new(seed);
         let mut roll = || Dice::new(dice.roll());
-        let (network, log, board) = (Network::new(roll()), Log::new(roll()), Board::new(roll()));
+        let (network, log, gossip) = (Network::new(roll()), Log::new(roll()), Gossip::new(roll()));
         let directory = directory(seed);
         let shared = Shared {
-            outbox: network.outbox.clone(),
-            board: board.clone(),
+            send_queue: network.send_queue.clone(),
+            gossip: gossip.clone(),
             log: log.clone(),
             identity: Identity::simulated([7; 32])?,
             settings: settings(&mut roll())?,
@@ -168,13 +168,13 @@ impl World {
         let nodes = (0..NODES).map(|number| Node::new(number, &directory, shared.clone(), roll()));
         let nodes = nodes.collect::<anyhow::Result<Vec<_>>>()?;
         Ok(Self {
-            moment_ms: MOMENTS_MS[dice.roll() as usize % MOMENTS_MS.len()],
+            step_ms: STEPS_MS[dice.roll() as usize % STEPS_MS.len()],
             dice,
             now_ms: 0,
             nodes,
             network,
             log,
-            board,
+            gossip,
             open: BTreeMap::new(),
             history,
             directory,
@@ -212,7 +212,7 @@ impl World {
         Ok(())
     }
 
-    fn ways(&self) -> Ways {
+    fn reachability(&self) -> Reachability {
         let runs = |node: usize| self.nodes[node].runs(self.now_ms);
         let mut direct = [[false; NODES]; NODES];
         for (one, row) in direct.iter_mut().enumerate() {
@@ -222,11 +222,11 @@ impl World {
         }
         let mut over_others = direct;
         for (one, other) in pairs() {
-            let is_way = |middle: usize| direct[one][middle] && direct[middle][other];
-            over_others[one][other] = (0..NODES).any(is_way);
+            let is_path = |middle: usize| direct[one][middle] && direct[middle][other];
+            over_others[one][other] = (0..NODES).any(is_path);
         }
         let ids = self.nodes.iter().map(|node| node.id).collect();
-        Ways {
+        Reachability {
             ids,
             direct,
             over_others,
@@ -235,25 +235,25 @@ impl World {
 
     /// Advances the world by one step.
     pub(super) fn turn(&mut self) {
-        self.now_ms += self.moment_ms;
+        self.now_ms += self.step_ms;
         super::log_as(super::WORLD, self.now_ms);
         for datagram in self.network.carry(self.now_ms) {
             let to = super::node::node_at(datagram.to);
             self.nodes[to].bring(datagram.from, datagram.bytes);
         }
-        let ways = self.ways();
-        let reaches = |one, other| ways.reach(one, other);
+        let reachability = self.reachability();
+        let reaches = |one, other| reachability.reach(one, other);
         self.log.turn(self.now_ms, &reaches);
-        let is_seen = |one: usize, other: usize| ways.over_others[one][other];
-        self.board.tell(self.now_ms, is_seen);
+        let is_seen = |one: usize, other: usize| reachability.over_others[one][other];
+        self.gossip.report(self.now_ms, is_seen);
         let first = self.dice.roll() as usize % NODES;
-        for place in 0..NODES {
-            let number = (first + place) % NODES;
+        for position in 0..NODES {
+            let number = (first + position) % NODES;
             let node = &mut self.nodes[number];
             let before_ms = node.cut_off_ms;
             node.turn(self.now_ms, &reaches);
             if node.cut_off_ms == self.now_ms {
-                let since_ms = if before_ms + self.moment_ms < self.now_ms {
+                let since_ms = if before_ms + self.step_ms < self.now_ms {
                     self.now_ms
                 } else {
                     before_ms
@@ -263,7 +263,7 @@ impl World {
         }
         if self.nodes.iter().any(Node::lacks_link) {
             self.history
-                .note_unlinked(self.now_ms - self.moment_ms..self.now_ms);
+                .note_unlinked(self.now_ms - self.step_ms..self.now_ms);
         }
         super::log_as(super::WORLD, self.now_ms);
         let open: Vec<usize> = self.open.keys().copied().collect();
@@ -285,7 +285,7 @@ impl World {
     }
 
     /// Why the cluster has not settled: a node is not ready, the nodes' tables differ, or a client awaits an answer.
-    pub(super) fn unrest(&self) -> Option<String> {
+    pub(super) fn why_unsettled(&self) -> Option<String> {
         let live = (0..self.history.connections.len()).filter(|each| self.history.is_live(*each));
         let live = live.count();
         let mut first = None;
@@ -349,27 +349,27 @@ impl World {
 
     /// Sends a CONNECT and returns the connection's index; `None` if the node does not listen. The will's payload is
     /// `w` and that index.
-    pub(super) fn connect(&mut self, visit: Visit) -> Option<usize> {
-        let Visit {
+    pub(super) fn connect(&mut self, options: ConnectOptions) -> Option<usize> {
+        let ConnectOptions {
             client_id,
             node,
-            is_kept,
+            is_persistent,
             resumes,
             will,
             is_probe,
-        } = visit;
+        } = options;
         let stream = self.nodes[node].connect().ok()?;
         let connection = self.history.connections.len();
         let payload = format!("w{connection}");
         log::debug!("connection {connection} is {client_id} at n{node}");
         let mut wire = Wire::new(stream);
-        wire.connect(&Hello {
+        wire.connect(&Connect {
             retains_will: will
                 .as_ref()
                 .is_some_and(|(topic, _)| topic.starts_with(STATUS)),
             client_id: &client_id,
             clean_start: !resumes,
-            expiry_secs: if is_kept { 60 } else { 0 },
+            expiry_secs: if is_persistent { 60 } else { 0 },
             will: (will.as_ref()).map(|(topic, qos)| (topic.as_str(), payload.as_str(), *qos)),
         });
         let open = Open {
@@ -385,10 +385,10 @@ impl World {
             asked_ms: self.now_ms,
             accepted_ms: None,
             ended_ms: None,
-            is_goodbye: false,
+            has_sent_disconnect: false,
             is_unread: false,
             has_will: will.is_some_and(|(topic, _)| !topic.starts_with(STATUS)),
-            is_kept,
+            is_persistent,
             is_probe,
         });
         Some(connection)

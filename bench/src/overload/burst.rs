@@ -98,7 +98,7 @@ pub(super) fn run(args: &Args, endpoint: &Endpoint, run: u32) -> Result<Figures>
         while arrived < count
             && let Ok(stamp) = subscriber.receive()
         {
-            arrived += u32::from(tally.mark(stamp.sequence));
+            arrived += u32::from(tally.record(stamp.sequence));
         }
         figures.put("burst_s", clock::seconds(clock::now_ns() - begun_ns));
         is_over.store(true, Ordering::Relaxed);

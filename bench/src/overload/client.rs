@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 
 use crate::clock;
-use crate::wire::{self, Hello, Packet, Protocol, Stamp, Template, kind};
+use crate::wire::{self, ConnectOptions, Packet, Protocol, Stamp, Template, kind};
 
 /// The read and write timeout.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -41,13 +41,13 @@ impl Client {
             input: Vec::new(),
             start: 0,
         };
-        let hello = Hello {
+        let options = ConnectOptions {
             protocol,
             client_id,
             clean,
             keep_alive_secs: 600,
         };
-        client.send(|out| wire::connect(out, &hello, None))?;
+        client.send(|out| wire::connect(out, &options, None))?;
         let code = wire::connack(client.expect(kind::CONNACK)?.1, protocol)?.code;
         ensure!(code == 0, "the broker refused CONNECT with {code:#04x}");
         Ok(client)

@@ -20,7 +20,7 @@ use crate::load::{self, Load, Pace, Shape};
 use crate::scenario::{Figures, parse_protocol, positive, rate, seconds_ns};
 use crate::stats;
 use crate::target::Endpoint;
-use crate::transport::{Transport, Way};
+use crate::transport::{Dialer, Transport};
 use crate::wire::{Protocol, Template};
 
 const PAYLOAD_BYTES: usize = 256;
@@ -83,7 +83,7 @@ pub(super) fn run(args: &Args, endpoint: &Endpoint, run: u32) -> Result<Figures>
     let (pause_ns, after_ns) = (seconds_ns(args, "pause")?, seconds_ns(args, "after")?);
     ensure!(after_ns >= LAST_NS, "--after is 3 seconds or more");
     let load = Load {
-        way: Way::tcp(),
+        dialer: Dialer::tcp(),
         shape: Shape::Pairs {
             pairs: positive(args, "pairs")?,
             one_client: false,

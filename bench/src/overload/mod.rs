@@ -17,12 +17,12 @@ use anyhow::Result;
 
 use crate::args::Args;
 use crate::clock;
-use crate::compare::Field;
+use crate::compare::Testbed;
 use crate::scenario::Figures;
 
 /// Runs the scenario that the command names.
 pub(crate) fn run(args: &Args) -> Result<Figures> {
-    let broker = Field::parse(args)?.start_one()?;
+    let broker = Testbed::parse(args)?.start_one()?;
     // makes client ids and topics differ from those of earlier runs on the same broker
     let run = std::process::id() ^ clock::now_ns() as u32;
     match args.command.name {

@@ -14,7 +14,7 @@ use crate::clock::{self, SECOND_NS};
 use crate::link::{Link, Poller};
 use crate::opening::SCRATCH_BYTES;
 use crate::transport::Dial;
-use crate::wire::{self, Hello, Protocol, STAMP_BYTES, Template, kind};
+use crate::wire::{self, ConnectOptions, Protocol, STAMP_BYTES, Template, kind};
 
 const PROTOCOL: Protocol = Protocol::V311;
 /// The interval between a publisher's messages. It is an open loop: latency counts from the time that a message was due.
@@ -40,16 +40,16 @@ impl Bystanders {
         let mut clients = Vec::new();
         for (number, node) in nodes.iter().enumerate() {
             let topic = format!("bystander/{run:08x}/{number}");
-            let hello = |role: &str, clean| Hello {
+            let options = |role: &str, clean| ConnectOptions {
                 protocol: PROTOCOL,
                 client_id: format!("{role}-{run:08x}-{number}"),
                 clean,
                 keep_alive_secs: 0,
             };
             let next = &nodes[(number + 1) % nodes.len()];
-            let mut subscriber = Link::open(next, &hello("subscriber", false))?;
+            let mut subscriber = Link::open(next, &options("subscriber", false))?;
             subscriber.subscribe(std::slice::from_ref(&topic), 1)?;
-            let publisher = Link::open(node, &hello("publisher", true))?;
+            let publisher = Link::open(node, &options("publisher", true))?;
             let message = Template::new(PROTOCOL, &topic, 1, run, 0, STAMP_BYTES);
             let pair = [(subscriber, None), (publisher, Some(message))];
             clients.extend(pair.map(|(link, message)| Client {

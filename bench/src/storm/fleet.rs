@@ -14,7 +14,7 @@ use crate::clock::{self, SECOND_NS};
 use crate::link::{Link, Poller};
 use crate::opening::SCRATCH_BYTES;
 use crate::transport::Dial;
-use crate::wire::{self, Hello, Protocol, kind};
+use crate::wire::{self, ConnectOptions, Protocol, kind};
 
 const PROTOCOL: Protocol = Protocol::V5;
 /// The most sockets that are opened between two polls.
@@ -144,7 +144,7 @@ impl<'a> Fleet<'a> {
         let plan = self.plan;
         if *stage == Stage::Connecting {
             link.connected()?;
-            greet(&mut link.out, plan, device);
+            queue_connect(&mut link.out, plan, device);
             *stage = Stage::AwaitingConnack;
         }
         let mut next = *stage;
@@ -166,8 +166,8 @@ impl<'a> Fleet<'a> {
     }
 }
 
-fn greet(out: &mut Vec<u8>, plan: &Plan, device: usize) {
-    let hello = Hello {
+fn queue_connect(out: &mut Vec<u8>, plan: &Plan, device: usize) {
+    let options = ConnectOptions {
         protocol: PROTOCOL,
         client_id: format!("{}-{device}", plan.name),
         clean: plan.expiry_secs == 0,
@@ -175,7 +175,7 @@ fn greet(out: &mut Vec<u8>, plan: &Plan, device: usize) {
     };
     let will_topic = format!("{}/{device}/status", plan.name);
     let will = (will_topic.as_str(), "offline");
-    wire::connect_with(out, &hello, None, plan.expiry_secs, Some(will));
+    wire::connect_with(out, &options, None, plan.expiry_secs, Some(will));
 }
 
 /// The stage that a packet from the broker leads to.

@@ -19,7 +19,7 @@ use crate::clock;
 use crate::link::Link;
 use crate::scenario;
 use crate::target::Endpoint;
-use crate::transport::{Dial, Way};
+use crate::transport::{Dial, Dialer};
 use crate::wire;
 use bystanders::Bystanders;
 use fleet::{Fleet, Plan};
@@ -74,7 +74,7 @@ pub(crate) fn run(args: &Args) -> Result<bool> {
 fn dial(node: &str) -> Result<Dial> {
     let no_address = || format!("--node={node} is no host:port");
     let addr = node.to_socket_addrs().with_context(no_address)?.next();
-    Way::tcp().to(&Endpoint::tcp(addr.with_context(no_address)?, None))
+    Dialer::tcp().to(&Endpoint::tcp(addr.with_context(no_address)?, None))
 }
 
 /// Reads all that has arrived on a link, and calls `handle` with the first byte and the body of each packet.

@@ -11,10 +11,10 @@ pub(super) fn check(history: &History) -> Vec<String> {
     let mut lost = Vec::new();
     for (number, publish) in history.publishes.iter().enumerate() {
         let is_acknowledged = publish.answered.is_some_and(|(_, reason)| reason < 0x80);
-        let is_rested = publish.sent_ms >= history.healed_ms;
+        let is_healed = publish.sent_ms >= history.healed_ms;
         // this scenario has no disks, so messages for other nodes are lost when their publisher's node is killed
-        let is_kept = history.killed_ms(publish.connection).is_none();
-        let is_promised = is_rested || publish.qos > 0 && is_acknowledged && is_kept;
+        let has_survived = history.killed_ms(publish.connection).is_none();
+        let is_promised = is_healed || publish.qos > 0 && is_acknowledged && has_survived;
         if !is_promised {
             continue;
         }
@@ -22,7 +22,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
             subscription
                 .accepted_ms
                 .is_some_and(|at_ms| at_ms < publish.sent_ms)
-                && (is_rested || !subscription.is_unsure)
+                && (is_healed || !subscription.is_unsure)
                 && subscription.ended_ms.is_none()
                 && history.is_live(subscription.connection)
                 && matches(&subscription.filter, &publish.topic)
@@ -42,7 +42,7 @@ pub(super) fn check(history: &History) -> Vec<String> {
         let all = history.received.iter();
         if let Some(member) = shared.first()
             && !all.into_iter().any(|each| each.what == what)
-            && (is_rested || !may_be_gone_with_member(history, publish))
+            && (is_healed || !may_be_gone_with_member(history, publish))
         {
             lost.push(format!(
                 "publish {number} {publish:?} reached nobody of {}",
@@ -70,7 +70,7 @@ fn may_be_gone_with_member(history: &History, publish: &Publish) -> bool {
             at_ms < last_ms + CHOSEN_MS && (at_ms >= publish.sent_ms || cut_off().is_some())
         });
         // a persistent session is still a member, and may hold the message for its absent client
-        let stays = connection.is_kept && connection.ended_ms.is_some();
+        let stays = connection.is_persistent && connection.ended_ms.is_some();
         stays || has_gone && (publish.qos != 1 || member.qos == 0 || was_killed)
     })
 }

@@ -17,8 +17,8 @@ pub(super) fn check(history: &History) -> Vec<String> {
         if publish.topic.starts_with("s/") {
             continue;
         }
-        let way = (publish.connection, &publish.topic, publish.qos);
-        if let Some(before) = last.insert((each.connection, way), number)
+        let flow = (publish.connection, &publish.topic, publish.qos);
+        if let Some(before) = last.insert((each.connection, flow), number)
             && before > number
         {
             wrong.push(format!(

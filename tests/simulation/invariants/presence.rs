@@ -10,14 +10,14 @@ const LEASE_MS: u64 = 1_200;
 pub(super) fn check(history: &History) -> Vec<String> {
     let mut wrong = Vec::new();
     let received = history.received.iter().enumerate();
-    for (place, will) in received.filter(|(_, each)| each.topic.starts_with(STATUS)) {
+    for (position, will) in received.filter(|(_, each)| each.topic.starts_with(STATUS)) {
         let What::Will(earlier) = will.what else {
             continue;
         };
         let subscriber = will.connection;
         if !will.retain
             && let Some(number) =
-                overtaken_by(history, earlier, subscriber, &history.received[..place])
+                overtaken_by(history, earlier, subscriber, &history.received[..position])
         {
             wrong.push(format!("connection {subscriber} got the will of connection {earlier} after publish {number}"));
         }

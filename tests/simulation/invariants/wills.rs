@@ -4,7 +4,7 @@
 use super::super::history::{Connection, History, Subscription, What};
 
 /// The time within which a node's announcement is committed.
-const SAID_MS: u64 = 200;
+const ANNOUNCE_MS: u64 = 200;
 /// The longest time for which a node does not notice that it is cut off.
 const LEASE_MS: u64 = 1_000;
 
@@ -46,9 +46,10 @@ fn expected(
     let killed_ms = history.killed_ms(number);
     // a node that is cut off cannot announce anything, and loses its lease only a while later
     let node = connection.node;
-    let cut_off = |at_ms: u64| history.cut_off_since_ms(node, at_ms..at_ms + SAID_MS + LEASE_MS);
+    let cut_off =
+        |at_ms: u64| history.cut_off_since_ms(node, at_ms..at_ms + ANNOUNCE_MS + LEASE_MS);
     let is_heard = !connection.is_unread && killed_ms.is_none() && cut_off(ended_ms).is_none();
-    if connection.is_goodbye && is_heard {
+    if connection.has_sent_disconnect && is_heard {
         return Some((0, 0));
     }
     // if the node published the will but was killed or cut off before it could announce that, another node publishes it
@@ -61,10 +62,10 @@ fn expected(
     // other nodes may have published the will as soon as they lost contact with its node
     let gone_ms = cut_off(ended_ms).map_or(ended_ms, |at_ms| at_ms.min(ended_ms));
     let is_certain = cut_off(accepted_ms).is_none()
-        && ended_ms >= accepted_ms + SAID_MS
+        && ended_ms >= accepted_ms + ANNOUNCE_MS
         && !ended_before
         && !is_back
-        && !connection.is_goodbye
+        && !connection.has_sent_disconnect
         && !watcher.is_unsure
         && watcher.accepted_ms? < gone_ms;
     Some((usize::from(is_certain), 1 + usize::from(is_unheard)))

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A node without a lease sends nothing to a persistent session, whose client may have started a new one elsewhere.
 
-use super::super::record::{Part, Record};
+use super::super::record::{Component, Record};
 use super::super::roles::ROLES;
 use super::super::story::Finding;
 
@@ -9,7 +9,7 @@ use super::super::story::Finding;
 const EDGE_MS: u64 = 50;
 
 pub(super) fn check(record: &Record) -> Vec<Finding> {
-    let found = record.owed().filter_map(|(message, to)| {
+    let found = record.expected().filter_map(|(message, to)| {
         // A message that was published and read within one outage was also sent in it. A closing connection is exempt,
         // because it gets the output that was waiting.
         let is_written = message.deliveries(&to).any(|arrival| {
@@ -20,8 +20,8 @@ pub(super) fn check(record: &Record) -> Vec<Finding> {
             let mut outages = record.outages.iter();
             goes_on
                 && !ROLES[arrival.client].is_clean
-                && outages.any(|(part, during)| {
-                    *part == Part::Node(connection.node)
+                && outages.any(|(component, during)| {
+                    *component == Component::Node(connection.node)
                         && during.start + EDGE_MS < message.sent_ms()
                         && arrival.at_ms + EDGE_MS < during.end
                 })

@@ -2,8 +2,8 @@
 //! The invariants of the `--keeping` scenario, one per file. They are checked after the healing.
 
 mod connected;
+mod durable;
 mod fenced;
-mod kept;
 mod once;
 mod order;
 mod presence;
@@ -14,12 +14,12 @@ use super::client::Client;
 use super::record::Record;
 
 /// The most violations of one invariant that are described; the others are only counted.
-const TOLD_MAX: usize = 2;
+const DESCRIBED_MAX: usize = 2;
 
 /// Whether all clients are connected and no message or will is still missing.
 pub(super) fn is_complete(record: &Record, clients: &[Client]) -> bool {
     connected::check(record, clients).is_empty()
-        && kept::check(record).is_empty()
+        && durable::check(record).is_empty()
         && wills::lost(record).is_empty()
 }
 
@@ -28,7 +28,7 @@ pub(super) fn broken(record: &Record, clients: &[Client]) -> Vec<String> {
     let all = [
         ("connected", connected::check(record, clients)),
         ("present", present::check(record)),
-        ("kept", kept::check(record)),
+        ("kept", durable::check(record)),
         ("once", once::check(record)),
         ("order", order::check(record)),
         ("fenced", fenced::check(record)),
@@ -38,9 +38,9 @@ pub(super) fn broken(record: &Record, clients: &[Client]) -> Vec<String> {
     ];
     let mut lines = Vec::new();
     for (name, found) in all {
-        for (place, finding) in (1..=TOLD_MAX).zip(&found) {
-            let (count, story) = (found.len(), finding.tell(record));
-            lines.push(format!("{name}: ({place} of {count}) {story}"));
+        for (position, finding) in (1..=DESCRIBED_MAX).zip(&found) {
+            let (count, story) = (found.len(), finding.describe(record));
+            lines.push(format!("{name}: ({position} of {count}) {story}"));
         }
     }
     lines

@@ -5,7 +5,7 @@ use super::super::record::Record;
 use super::super::story::Finding;
 
 pub(super) fn check(record: &Record) -> Vec<Finding> {
-    let found = record.owed().filter_map(|(message, to)| {
+    let found = record.expected().filter_map(|(message, to)| {
         let is_promised = message.qos.min(to.qos) == 2 && !message.is_will && !message.is_doubted;
         let times = message.deliveries(&to).count();
         (is_promised && times > 1)

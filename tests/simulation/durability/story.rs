@@ -48,18 +48,18 @@ impl Finding {
     }
 
     /// The violation, then a line for each message, for each client, for the faults and for the outages.
-    pub(super) fn tell(&self, record: &Record) -> String {
+    pub(super) fn describe(&self, record: &Record) -> String {
         let mut lines = vec![self.what.clone()];
         let mut clients: BTreeSet<usize> = self.clients.iter().copied().collect();
         let mut last_ms = self.at_ms;
         for message in self.messages.iter().map(|at| &record.messages[*at]) {
-            lines.push(tell_message(record, message));
+            lines.push(describe_message(record, message));
             clients.insert(message.client);
             let times = message.arrivals.iter().map(|each| each.at_ms);
             last_ms = times.chain(message.acked_ms()).fold(last_ms, u64::max);
         }
         let near = self.at_ms.saturating_sub(NEAR_MS)..last_ms + NEAR_MS;
-        lines.extend(clients.iter().map(|at| tell_client(record, *at, &near)));
+        lines.extend(clients.iter().map(|at| describe_client(record, *at, &near)));
         let faults = record.faults.iter();
         let faults = faults.map(|(at_ms, fault)| format!("{at_ms} {fault:?}, "));
         let faults: String = faults.collect();
@@ -73,7 +73,7 @@ impl Finding {
     }
 }
 
-fn tell_message(record: &Record, message: &Message) -> String {
+fn describe_message(record: &Record, message: &Message) -> String {
     let on = |at: usize| format!("c{at}@n{}", record.connections[at].node);
     let Message {
         number,
@@ -101,18 +101,18 @@ fn tell_message(record: &Record, message: &Message) -> String {
 }
 
 /// A client's connections during `near`, with the nearest accepted ones before and after.
-fn tell_client(record: &Record, client: usize, near: &Range<u64>) -> String {
+fn describe_client(record: &Record, client: usize, near: &Range<u64>) -> String {
     let all = || record.connections_of(client);
     let accepted = || all().filter(|(_, of)| of.accepted_ms().is_some());
     let first = accepted().rfind(|(_, of)| of.asked_ms < near.start);
     let last = accepted().find(|(_, of)| of.asked_ms > near.end);
-    let told = first.map_or(0, |(at, _)| at)..=last.map_or(usize::MAX, |(at, _)| at);
-    let told: Vec<_> = all().filter(|(at, _)| told.contains(at)).collect();
+    let described = first.map_or(0, |(at, _)| at)..=last.map_or(usize::MAX, |(at, _)| at);
+    let described: Vec<_> = all().filter(|(at, _)| described.contains(at)).collect();
     let mut text = format!("{}:", ROLES[client].client_id);
-    for alike in told.chunk_by(|(_, one), (_, next)| {
+    for alike in described.chunk_by(|(_, one), (_, next)| {
         one.is_refused() && next.is_refused() && one.node == next.node
     }) {
-        text += &format!(" [c{}{}]", alike[0].0, tell_connection(alike[0].1));
+        text += &format!(" [c{}{}]", alike[0].0, describe_connection(alike[0].1));
         if alike.len() > 1 {
             text += &format!("x{}", alike.len());
         }
@@ -123,7 +123,7 @@ fn tell_client(record: &Record, client: usize, near: &Range<u64>) -> String {
     text
 }
 
-fn tell_connection(of: &Connection) -> String {
+fn describe_connection(of: &Connection) -> String {
     let mut text = format!("@n{} asked {}", of.node, of.asked_ms);
     match of.answered {
         Some((at_ms, 0)) if of.is_present => text += &format!(" present {at_ms}"),
@@ -131,7 +131,11 @@ fn tell_connection(of: &Connection) -> String {
         Some((at_ms, reason)) => return format!("{text} refused {at_ms} {reason:#04x}"),
         None => {}
     }
-    let left = if of.is_goodbye { "goodbye" } else { "left" };
+    let left = if of.has_sent_disconnect {
+        "goodbye"
+    } else {
+        "left"
+    };
     text.extend(of.left_ms.map(|at_ms| format!(" {left} {at_ms}")));
     text.extend(of.ended_ms.map(|at_ms| format!(" closed {at_ms}")));
     text.extend(of.dismissed.map(|reason| format!(" {reason:#04x}")));

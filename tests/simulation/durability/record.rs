@@ -7,7 +7,7 @@ use super::super::faults::Fault;
 use super::roles::{Audience, audiences};
 
 /// The longest time for which a node trusts its tables after its last lease was granted.
-pub(super) const TRUSTS_MS: u64 = 1_200;
+pub(super) const LEASE_MAX_MS: u64 = 1_200;
 /// The time within which a node notices a closed socket.
 const NOTICED_MS: u64 = 50;
 
@@ -25,7 +25,7 @@ pub(super) struct Connection {
     /// When either side closed the socket.
     pub(super) ended_ms: Option<u64>,
     /// The client sent DISCONNECT.
-    pub(super) is_goodbye: bool,
+    pub(super) has_sent_disconnect: bool,
     /// The reason code of the broker's DISCONNECT.
     pub(super) dismissed: Option<u8>,
 }
@@ -85,7 +85,7 @@ pub(super) struct Arrival {
     pub(super) connection: usize,
     pub(super) at_ms: u64,
     /// The arrival's position among all messages that the client read.
-    pub(super) place: usize,
+    pub(super) position: usize,
     pub(super) packet_id: u16,
     /// The unreleased QoS 2 message that had the same packet id. The client took this arrival for a repeat of that one.
     pub(super) taken_for: Option<usize>,
@@ -107,10 +107,10 @@ pub(super) struct Fresh {
 
 /// A component that can have an outage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Part {
+pub(super) enum Component {
     /// A node without a process or without a lease.
     Node(usize),
-    Way(usize, usize),
+    Link(usize, usize),
 }
 
 /// The events of a run. Entries refer to each other by their indexes in these vectors.
@@ -122,7 +122,7 @@ pub(super) struct Record {
     pub(super) connections: Vec<Connection>,
     pub(super) messages: Vec<Message>,
     pub(super) fresh: Vec<Fresh>,
-    pub(super) outages: Vec<(Part, Range<u64>)>,
+    pub(super) outages: Vec<(Component, Range<u64>)>,
     pub(super) faults: Vec<(u64, Fault)>,
     pub(super) healed_ms: u64,
 }
@@ -133,7 +133,7 @@ pub(super) const fn overlap(one: &Range<u64>, other: &Range<u64>) -> bool {
 
 impl Record {
     /// Each message, paired with each audience that subscribes to its topic.
-    pub(super) fn owed(&self) -> impl Iterator<Item = (&Message, Audience)> {
+    pub(super) fn expected(&self) -> impl Iterator<Item = (&Message, Audience)> {
         self.messages.iter().flat_map(|message| {
             let all = audiences(message.topic).into_iter();
             all.map(move |audience| (message, audience))
@@ -155,29 +155,29 @@ impl Record {
         all.filter(move |of| of.client == client && of.is_allowed)
     }
 
-    pub(super) fn note_outage(&mut self, part: Part, moment: Range<u64>) {
-        match self.outages.iter_mut().rfind(|(of, _)| *of == part) {
-            Some((_, known)) if known.end == moment.start => known.end = moment.end,
-            _ => self.outages.push((part, moment)),
+    pub(super) fn note_outage(&mut self, component: Component, step: Range<u64>) {
+        match self.outages.iter_mut().rfind(|(of, _)| *of == component) {
+            Some((_, known)) if known.end == step.start => known.end = step.end,
+            _ => self.outages.push((component, step)),
         }
     }
 
     /// The periods in which a component may count as down for `holder-timeout`. Other nodes learn of its return with a
     /// delay.
-    pub(super) fn timeouts(&self) -> impl Iterator<Item = (Part, Range<u64>)> {
-        self.outages.iter().filter_map(|(part, during)| {
-            let since_ms = during.start + self.holder_timeout_ms - TRUSTS_MS;
-            (since_ms <= during.end).then_some((*part, since_ms..during.end + TRUSTS_MS))
+    pub(super) fn timeouts(&self) -> impl Iterator<Item = (Component, Range<u64>)> {
+        self.outages.iter().filter_map(|(component, during)| {
+            let since_ms = during.start + self.holder_timeout_ms - LEASE_MAX_MS;
+            (since_ms <= during.end).then_some((*component, since_ms..during.end + LEASE_MAX_MS))
         })
     }
 
     /// Whether the messages of a replaced session may be forwarded during `times`, by its returning node or by an adopter.
-    fn hands_on(&self, times: &Range<u64>) -> bool {
+    fn may_forward(&self, times: &Range<u64>) -> bool {
         self.timeouts().any(|(_, during)| {
             let since_ms = if self.is_shared {
                 during.start
             } else {
-                during.end - TRUSTS_MS
+                during.end - LEASE_MAX_MS
             };
             overlap(times, &(since_ms..during.end))
         })
@@ -196,7 +196,7 @@ impl Record {
             all.any(|fresh| {
                 let without = fresh.since_ms..fresh.subscribed_ms;
                 overlap(matched, &without)
-                    || matched.start < without.start && self.hands_on(&without)
+                    || matched.start < without.start && self.may_forward(&without)
             })
         };
         let was_in_flight = |fresh: &Fresh| {

@@ -5,7 +5,7 @@ use super::super::record::Record;
 use super::super::story::Finding;
 
 pub(super) fn check(record: &Record) -> Vec<Finding> {
-    let found = record.owed().filter_map(|(message, to)| {
+    let found = record.expected().filter_map(|(message, to)| {
         let matched = message.sent_ms()..message.acked_ms()?;
         let is_lost =
             message.deliveries(&to).next().is_none() && !record.is_given_up(message, &to, &matched);

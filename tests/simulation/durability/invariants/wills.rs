@@ -4,19 +4,20 @@
 //! again.
 
 use super::super::super::faults::Fault;
-use super::super::record::{Connection, Message, Part, Record, TRUSTS_MS, overlap};
+use super::super::record::{Component, Connection, LEASE_MAX_MS, Message, Record, overlap};
 use super::super::story::Finding;
 
 pub(super) fn lost(record: &Record) -> Vec<Finding> {
-    let found = record.owed().filter_map(|(message, to)| {
+    let found = record.expected().filter_map(|(message, to)| {
         let of = connection(record, message)?;
         let (accepted_ms, _) = of.accepted_ms().zip(of.ended_ms)?;
         // CONNACK does not wait for the will's replication, so an outage just after it may lose the will
-        let said = accepted_ms..accepted_ms + TRUSTS_MS;
+        let announcing = accepted_ms..accepted_ms + LEASE_MAX_MS;
         let mut outages = record.outages.iter();
-        let is_unheard =
-            outages.any(|(part, during)| *part == Part::Node(of.node) && overlap(during, &said));
-        let is_lost = !of.is_goodbye
+        let is_unheard = outages.any(|(component, during)| {
+            *component == Component::Node(of.node) && overlap(during, &announcing)
+        });
+        let is_lost = !of.has_sent_disconnect
             && !is_unheard
             && !may_be_superseded(record, of)
             && message.deliveries(&to).next().is_none()
@@ -28,7 +29,7 @@ pub(super) fn lost(record: &Record) -> Vec<Finding> {
 }
 
 pub(super) fn too_many(record: &Record) -> Vec<Finding> {
-    let found = record.owed().filter_map(|(message, to)| {
+    let found = record.expected().filter_map(|(message, to)| {
         let of = connection(record, message)?;
         // even after DISCONNECT a will may come, because the broker may not have read that packet
         let is_due = of.ended_ms.is_some() && !of.is_refused();
@@ -54,16 +55,16 @@ fn may_be_superseded(record: &Record, of: &Connection) -> bool {
         .filter_map(Connection::accepted_ms)
         .filter(|at_ms| *at_ms >= of.asked_ms);
     back.any(|back_ms| {
-        let meanwhile = of.asked_ms.saturating_sub(TRUSTS_MS)..back_ms;
+        let window = of.asked_ms.saturating_sub(LEASE_MAX_MS)..back_ms;
         let slows = |(at_ms, fault): &(u64, Fault)| match fault {
-            Fault::Trouble(1..) | Fault::SlowCommits(1..) => *at_ms <= back_ms,
-            Fault::Unlink => meanwhile.contains(at_ms),
+            Fault::PacketLoss(1..) | Fault::SlowCommits(1..) => *at_ms <= back_ms,
+            Fault::Unlink => window.contains(at_ms),
             _ => false,
         };
         record
             .outages
             .iter()
-            .any(|(_, during)| overlap(during, &meanwhile))
+            .any(|(_, during)| overlap(during, &window))
             || record.faults.iter().any(slows)
     })
 }

@@ -14,11 +14,11 @@ const FILTER_ID: u16 = 60_000;
 
 /// The client's side of a connection.
 #[derive(Debug)]
-pub(super) struct Line {
+pub(super) struct OpenConnection {
     pub(super) connection: usize,
     pub(super) wire: Wire,
     /// Packets after CONNACK that the session has not handled yet.
-    pub(super) come: Vec<Packet>,
+    pub(super) inbound: Vec<Packet>,
 }
 
 #[derive(Debug, Default)]
@@ -86,7 +86,7 @@ impl Session {
     }
 
     /// [MQTT5-4.4.0-1] [MQTT5-4.6.0-1] Resends the unanswered packets in their original order.
-    pub(super) fn resume(&self, line: &mut Line, record: &mut Record, now_ms: u64) {
+    pub(super) fn resume(&self, line: &mut OpenConnection, record: &mut Record, now_ms: u64) {
         for id in &self.unsubscribed {
             let (filter, qos) = ROLES[self.client].filters[usize::from(id - FILTER_ID)];
             line.wire.subscribe(*id, filter, qos);
@@ -108,7 +108,7 @@ impl Session {
     /// Publishes a new message, unless [`INFLIGHT_MAX`] are in flight.
     pub(super) fn publish(
         &mut self,
-        line: &mut Line,
+        line: &mut OpenConnection,
         topic: &'static str,
         qos: u8,
         record: &mut Record,
@@ -143,7 +143,7 @@ impl Session {
 
     pub(super) fn handle(
         &mut self,
-        line: &mut Line,
+        line: &mut OpenConnection,
         packet: Packet,
         record: &mut Record,
         now_ms: u64,
@@ -163,7 +163,7 @@ impl Session {
                     client: self.client,
                     connection: line.connection,
                     at_ms: now_ms,
-                    place: self.arrivals,
+                    position: self.arrivals,
                     packet_id,
                     taken_for,
                 });
@@ -230,7 +230,7 @@ impl Session {
     /// Acknowledges a PUBLISH. Returns the earlier message if this one counts as its repeat [MQTT5-4.3.3-10].
     fn handle_publish(
         &mut self,
-        line: &mut Line,
+        line: &mut OpenConnection,
         number: usize,
         qos: u8,
         id: u16,
@@ -246,7 +246,7 @@ impl Session {
         (known == number || !is_doubted).then_some(known)
     }
 
-    pub(super) fn log(&self, line: &Line, what: std::fmt::Arguments<'_>) {
+    pub(super) fn log(&self, line: &OpenConnection, what: std::fmt::Arguments<'_>) {
         log::debug!(
             "{} c{} {what}",
             ROLES[self.client].client_id,

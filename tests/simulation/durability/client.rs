@@ -4,11 +4,11 @@
 //! The session uses one connection at a time. The client waits for the outcome of every CONNECT that it has sent, then
 //! continues on one of those connections. Packets on the others are ignored, as if lost in transit.
 
-use super::super::client::{Hello, Packet, Wire};
+use super::super::client::{Connect, Packet, Wire};
 use super::super::world::World;
-use super::record::{Connection, Fresh, Message, Part, Record, overlap};
+use super::record::{Component, Connection, Fresh, Message, Record, overlap};
 use super::roles::ROLES;
-use super::session::{Line, Session};
+use super::session::{OpenConnection, Session};
 
 /// No session expires within a run.
 const EXPIRY_SECS: u32 = 3_600;
@@ -16,8 +16,8 @@ const WILL_TOPIC: &str = "w/0";
 
 /// How a client leaves a connection.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Parting {
-    Goodbye,
+pub(super) enum Departure {
+    Disconnect,
     Close,
     /// The socket stays open until the broker closes it.
     Silence,
@@ -32,9 +32,9 @@ pub(super) struct Client {
     /// The client reads nothing before this time, so that messages pile up in flight.
     pub(super) reads_ms: u64,
     session: Session,
-    line: Option<Line>,
-    asking: Vec<Line>,
-    forsaken: Vec<Line>,
+    line: Option<OpenConnection>,
+    connecting: Vec<OpenConnection>,
+    abandoned: Vec<OpenConnection>,
     /// The first connection of the last attempt that was accepted. The nodes of earlier connections no longer hold the
     /// session.
     accepted: Option<usize>,
@@ -49,8 +49,8 @@ impl Client {
             reads_ms: 0,
             session: Session::new(number, reuses_ids),
             line: None,
-            asking: Vec::new(),
-            forsaken: Vec::new(),
+            connecting: Vec::new(),
+            abandoned: Vec::new(),
             accepted: None,
         }
     }
@@ -59,16 +59,16 @@ impl Client {
         self.line.is_some()
     }
 
-    pub(super) const fn is_asking(&self) -> bool {
-        !self.asking.is_empty()
+    pub(super) const fn is_connecting(&self) -> bool {
+        !self.connecting.is_empty()
     }
 
     /// Why the client has not settled: it is not connected, is connected twice, or awaits an answer.
-    pub(super) fn unrest(&self) -> Option<String> {
+    pub(super) fn why_unsettled(&self) -> Option<String> {
         if !self.is_connected() {
             return Some(format!("is not let in at n{}", self.node));
         }
-        if let Some(other) = self.forsaken.first() {
+        if let Some(other) = self.abandoned.first() {
             return Some(format!("is connected twice: c{} stays", other.connection));
         }
         Some(format!("waits for {}", self.session.awaited()?))
@@ -90,17 +90,17 @@ impl Client {
         let (connection, number) = (record.connections.len(), record.messages.len());
         let payload = format!("m{number}");
         let mut wire = Wire::new(stream);
-        wire.connect(&Hello {
+        wire.connect(&Connect {
             retains_will: false,
             client_id: role.client_id,
             clean_start: role.is_clean,
             expiry_secs: if role.is_clean { 0 } else { EXPIRY_SECS },
             will: has_will.then_some((WILL_TOPIC, &payload, 2)),
         });
-        let line = Line {
+        let line = OpenConnection {
             connection,
             wire,
-            come: Vec::new(),
+            inbound: Vec::new(),
         };
         self.session.log(&line, format_args!("connects to n{node}"));
         record.connections.push(Connection {
@@ -121,10 +121,10 @@ impl Client {
                 ..Message::default()
             });
         }
-        self.asking.push(line);
+        self.connecting.push(line);
     }
 
-    pub(super) fn leave(&mut self, how: Parting, record: &mut Record, now_ms: u64) {
+    pub(super) fn leave(&mut self, how: Departure, record: &mut Record, now_ms: u64) {
         let Some(mut line) = self.line.take() else {
             return;
         };
@@ -132,13 +132,13 @@ impl Client {
         let connection = &mut record.connections[line.connection];
         connection.left_ms = Some(now_ms);
         match how {
-            Parting::Goodbye => {
+            Departure::Disconnect => {
                 line.wire.disconnect();
-                connection.is_goodbye = true;
-                self.forsaken.push(line);
+                connection.has_sent_disconnect = true;
+                self.abandoned.push(line);
             }
-            Parting::Close => connection.ended_ms = Some(now_ms),
-            Parting::Silence => self.forsaken.push(line),
+            Departure::Close => connection.ended_ms = Some(now_ms),
+            Departure::Silence => self.abandoned.push(line),
         }
     }
 
@@ -156,19 +156,19 @@ impl Client {
 
     /// Reads the packets that have arrived, and answers them.
     pub(super) fn receive(&mut self, record: &mut Record, now_ms: u64) {
-        self.forsaken
+        self.abandoned
             .retain_mut(|line| read(&self.session, line, record, now_ms));
-        let mut are_decided = self.is_asking();
-        for line in &mut self.asking {
+        let mut are_decided = self.is_connecting();
+        for line in &mut self.connecting {
             let is_open = read(&self.session, line, record, now_ms);
             are_decided &= !is_open || record.connections[line.connection].answered.is_some();
         }
         if are_decided {
-            self.go_on(record, now_ms);
+            self.choose_connection(record, now_ms);
         }
         if let Some(line) = self.line.as_mut().filter(|_| self.reads_ms <= now_ms) {
             let is_open = read(&self.session, line, record, now_ms);
-            for packet in std::mem::take(&mut line.come) {
+            for packet in std::mem::take(&mut line.inbound) {
                 self.session.handle(line, packet, record, now_ms);
             }
             if !is_open {
@@ -178,8 +178,8 @@ impl Client {
     }
 
     /// Picks the connection to continue on, once every CONNECT has had its outcome.
-    fn go_on(&mut self, record: &mut Record, now_ms: u64) {
-        let mut lines = std::mem::take(&mut self.asking);
+    fn choose_connection(&mut self, record: &mut Record, now_ms: u64) {
+        let mut lines = std::mem::take(&mut self.connecting);
         let (first, is_race) = (lines[0].connection, lines.len() > 1);
         let mut is_fresh = false;
         for line in &lines {
@@ -200,7 +200,7 @@ impl Client {
         }
         for line in lines {
             record.connections[line.connection].left_ms = Some(now_ms);
-            self.forsaken.push(line);
+            self.abandoned.push(line);
         }
     }
 
@@ -223,9 +223,9 @@ impl Client {
         };
         let failed = since().find(|(at, of)| *at >= first || of.accepted_ms().is_none());
         let asked_ms = failed.map_or(of.asked_ms, |(_, of)| of.asked_ms);
-        let timeouts = record.timeouts().filter(|(part, during)| {
+        let timeouts = record.timeouts().filter(|(component, during)| {
             overlap(during, &(asked_ms..now_ms))
-                && since().any(|(_, of)| *part == Part::Node(of.node))
+                && since().any(|(_, of)| *component == Component::Node(of.node))
         });
         let allowed_ms = timeouts.map(|(_, during)| during.start.max(asked_ms)).min();
         match (of.answered, allowed_ms) {
@@ -246,7 +246,7 @@ impl Client {
 }
 
 /// Records CONNACK, DISCONNECT and a close, and buffers all other packets. Returns whether the connection is still open.
-fn read(session: &Session, line: &mut Line, record: &mut Record, now_ms: u64) -> bool {
+fn read(session: &Session, line: &mut OpenConnection, record: &mut Record, now_ms: u64) -> bool {
     let connection = &mut record.connections[line.connection];
     if connection.ended_ms.is_some() {
         return false;
@@ -265,7 +265,7 @@ fn read(session: &Session, line: &mut Line, record: &mut Record, now_ms: u64) ->
                 session.log(line, format_args!("gets DISCONNECT {reason:#04x}"));
                 connection.dismissed = Some(reason);
             }
-            Some(packet) => line.come.push(packet),
+            Some(packet) => line.inbound.push(packet),
             None => {
                 session.log(line, format_args!("is closed"));
                 connection.ended_ms = Some(now_ms);

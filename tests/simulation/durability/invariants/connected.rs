@@ -7,7 +7,7 @@ use super::super::story::Finding;
 
 pub(super) fn check(record: &Record, clients: &[Client]) -> Vec<Finding> {
     let found = clients.iter().enumerate().filter_map(|(number, client)| {
-        let why = client.unrest()?;
+        let why = client.why_unsettled()?;
         Some(Finding::of_client(number, record.healed_ms, &why))
     });
     found.collect()

@@ -4,21 +4,24 @@
 
 use std::collections::BTreeMap;
 
-use super::super::record::{Arrival, Message, Record, TRUSTS_MS, overlap};
+use super::super::record::{Arrival, LEASE_MAX_MS, Message, Record, overlap};
 use super::super::story::Finding;
 
 pub(super) fn check(record: &Record) -> Vec<Finding> {
-    let mut ways: BTreeMap<_, Vec<(&Message, &Arrival)>> = BTreeMap::new();
+    let mut flows: BTreeMap<_, Vec<(&Message, &Arrival)>> = BTreeMap::new();
     let mut found = Vec::new();
-    let owed: Vec<_> = record.owed().collect();
-    for (message, to) in owed.iter().filter(|(of, to)| !of.is_will && !to.is_group()) {
+    let expected: Vec<_> = record.expected().collect();
+    for (message, to) in expected
+        .iter()
+        .filter(|(of, to)| !of.is_will && !to.is_group())
+    {
         let Some(first) = message.deliveries(to).next() else {
             continue;
         };
-        let way = (message.client, message.topic, message.qos, first.client);
-        let earlier = ways.entry(way).or_default();
+        let flow = (message.client, message.topic, message.qos, first.client);
+        let earlier = flows.entry(flow).or_default();
         let overtaken = earlier.iter().find(|(other, arrival)| {
-            arrival.place > first.place
+            arrival.position > first.position
                 && was_behind(message, first, other)
                 && !may_be_late(record, other, arrival)
         });
@@ -51,19 +54,19 @@ fn was_behind(message: &Message, arrival: &Arrival, earlier: &Message) -> bool {
 /// Whether a message may rightly be late: a fresh start left it in the replaced session, or the session moved and the
 /// new holder stopped waiting for the old holder's forwarded messages.
 fn may_be_late(record: &Record, message: &Message, arrival: &Arrival) -> bool {
-    let on_way = message.sent_ms()..arrival.at_ms;
+    let in_transit = message.sent_ms()..arrival.at_ms;
     let mut fresh = record.fresh_of(arrival.client);
-    let is_stranded = fresh.any(|of| overlap(&on_way, &(of.since_ms..of.subscribed_ms)));
+    let is_left_behind = fresh.any(|of| overlap(&in_transit, &(of.since_ms..of.subscribed_ms)));
     // a node may match by its table from before the move until its lease ends
-    let since_ms = on_way.start.saturating_sub(TRUSTS_MS);
+    let since_ms = in_transit.start.saturating_sub(LEASE_MAX_MS);
     let all = || record.connections_of(arrival.client);
     let before = all().rfind(|(_, of)| of.accepted_ms().is_some_and(|at_ms| at_ms < since_ms));
-    let meanwhile = before.map_or(0, |(_, of)| of.asked_ms)..arrival.at_ms;
+    let window = before.map_or(0, |(_, of)| of.asked_ms)..arrival.at_ms;
     let node = record.connections[arrival.connection].node;
-    let has_moved = all().any(|(_, of)| meanwhile.contains(&of.asked_ms) && of.node != node);
-    is_stranded
+    let has_moved = all().any(|(_, of)| window.contains(&of.asked_ms) && of.node != node);
+    is_left_behind
         || has_moved
             && record
                 .timeouts()
-                .any(|(_, during)| overlap(&on_way, &during))
+                .any(|(_, during)| overlap(&in_transit, &during))
 }

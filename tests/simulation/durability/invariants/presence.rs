@@ -1,11 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! No persistent session gets the will of a client's earlier connection after a message of a later one, wherever it moves.
 
-use super::super::record::{Arrival, Connection, Message, Part, Record, TRUSTS_MS, overlap};
+use super::super::record::{
+    Arrival, Component, Connection, LEASE_MAX_MS, Message, Record, overlap,
+};
 use super::super::story::Finding;
 
 pub(super) fn check(record: &Record) -> Vec<Finding> {
-    let wills = record.owed().filter(|(message, _)| message.is_will);
+    let wills = record.expected().filter(|(message, _)| message.is_will);
     let found = wills.filter_map(|(will, to)| {
         let arrival = will.deliveries(&to).next()?;
         let mut messages = record.messages.iter();
@@ -21,20 +23,23 @@ fn overtakes(record: &Record, message: &Message, will: &Message, arrival: &Arriv
         return false;
     }
     let [old, new] = [will, message].map(|of| &record.connections[of.sent[0].1]);
-    let is_ahead = |each: &Arrival| each.client == arrival.client && each.place < arrival.place;
+    let is_ahead =
+        |each: &Arrival| each.client == arrival.client && each.position < arrival.position;
     // messages that a fresh start left in the replaced session are forwarded late and out of order
-    let is_stranded = || record.fresh_of(arrival.client).next().is_some();
+    let is_left_behind = || record.fresh_of(arrival.client).next().is_some();
     old.accepted_ms().is_some_and(|at_ms| at_ms <= new.asked_ms)
         && message.arrivals.iter().any(is_ahead)
         && !was_cut_off(record, old, 0)
-        && !was_cut_off(record, new, TRUSTS_MS)
-        && !is_stranded()
+        && !was_cut_off(record, new, LEASE_MAX_MS)
+        && !is_left_behind()
 }
 
 /// A node without a lease admits clean sessions without asking the others. A node whose lease ends within `after_ms` of a
 /// CONNACK was cut off already, and has not replicated that the earlier wills are superseded.
 fn was_cut_off(record: &Record, of: &Connection, after_ms: u64) -> bool {
-    let asking = of.asked_ms..of.accepted_ms().unwrap_or(of.asked_ms) + after_ms;
+    let connecting = of.asked_ms..of.accepted_ms().unwrap_or(of.asked_ms) + after_ms;
     let mut outages = record.outages.iter();
-    outages.any(|(part, during)| *part == Part::Node(of.node) && overlap(during, &asking))
+    outages.any(|(component, during)| {
+        *component == Component::Node(of.node) && overlap(during, &connecting)
+    })
 }

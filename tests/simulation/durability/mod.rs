@@ -15,22 +15,22 @@ mod story;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::Asked;
+use super::Options;
 use super::coverage::Coverage;
 use super::faults::{Fault, Faults};
 use super::history::trace;
 use super::overload;
 use super::world::{NODES, World, pairs};
 use crate::store::simulated::{Disk, Disks};
-use client::{Client, Parting};
-use record::{Part, Record};
+use client::{Client, Departure};
+use record::{Component, Record};
 use roles::{ROLES, TOPICS};
 
 /// The range of the length of the fault phase.
 const TROUBLE_MS: (u64, u64) = (3_000, 8_000);
 /// The time within which the cluster must settle when there is no fault, and the interval between checks for that.
-const RESTED_MS: u64 = 15_000;
-const LOOK_MS: u64 = 250;
+const SETTLE_MS: u64 = 15_000;
+const CHECK_MS: u64 = 250;
 /// How long the run goes on after the last publishes, so that duplicates can arrive.
 const ECHO_MS: u64 = 1_000;
 /// Values of `holder-timeout`: longer than any run, or just below or above `dead-node-timeout`.
@@ -45,7 +45,7 @@ const PAUSE_MS: (u64, u64) = (10, 300);
 const SLEEP_MS: (u64, u64) = (100, 3_000);
 const RETRY_MS: (u64, u64) = (50, 400);
 /// A kill that targets a hand-over comes within one of these times after the CONNECT.
-const AIMS_MS: [u64; 3] = [30, 120, 400];
+const HOP_KILL_WITHIN_MS: [u64; 3] = [30, 120, 400];
 /// The ranges of a killed node's downtime: short or long.
 const GONE_MS: [(u64, u64); 2] = [(20, 500), (500, 5_000)];
 
@@ -73,7 +73,7 @@ struct Kind {
 
 impl Kind {
     /// Also draws the features that a flag forces, so that the seed's later random numbers stay the same.
-    fn draw(world: &mut World, asked: &Asked) -> Self {
+    fn draw(world: &mut World, options: &Options) -> Self {
         let [
             stays,
             is_calm,
@@ -85,31 +85,33 @@ impl Kind {
             shared,
             bypass,
         ] = [4, 5, 2, 4, 3, 2, 3, 3, 3].map(|one_in| world.chance(one_in));
-        let hops = asked.hops.unwrap_or(!stays);
-        let faults = asked.faults.unwrap_or(!is_calm);
+        let hops = options.hops.unwrap_or(!stays);
+        let faults = options.faults.unwrap_or(!is_calm);
         Self {
             hops,
             faults,
-            races: asked.races.unwrap_or(hops && races),
-            kills: asked.kills.unwrap_or(faults && !spares),
-            short_timeout: asked.short_timeout.unwrap_or(is_short),
-            wills: asked.wills.unwrap_or(wills),
-            outage: asked.outage.unwrap_or(faults && outage),
-            shared: asked.shared.unwrap_or(shared),
-            bypass: asked.bypass.unwrap_or(faults && hops && !outage && bypass),
+            races: options.races.unwrap_or(hops && races),
+            kills: options.kills.unwrap_or(faults && !spares),
+            short_timeout: options.short_timeout.unwrap_or(is_short),
+            wills: options.wills.unwrap_or(wills),
+            outage: options.outage.unwrap_or(faults && outage),
+            shared: options.shared.unwrap_or(shared),
+            bypass: options
+                .bypass
+                .unwrap_or(faults && hops && !outage && bypass),
         }
     }
 }
 
 /// The state of the `--keeping` scenario.
-pub(super) struct Keeping {
+pub(super) struct Durability {
     world: World,
     kind: Kind,
     publishes_every_ms: u64,
     leaves_every_ms: u64,
     faults: Faults,
     /// The first move of a session after each of these times (ms) has its old or new node killed.
-    ambushes: Vec<u64>,
+    hop_kills: Vec<u64>,
     clients: Vec<Client>,
     record: Record,
 }
@@ -122,9 +124,9 @@ fn any_node(world: &mut World) -> usize {
     world.dice.roll() as usize % NODES
 }
 
-impl Keeping {
-    pub(super) fn new(mut world: World, asked: &Asked) -> Self {
-        let kind = Kind::draw(&mut world, asked);
+impl Durability {
+    pub(super) fn new(mut world: World, options: &Options) -> Self {
+        let kind = Kind::draw(&mut world, options);
         let short_ms = pick(&mut world, &SHORT_TIMEOUTS_MS);
         let holder_timeout_ms = if kind.short_timeout {
             short_ms
@@ -133,7 +135,7 @@ impl Keeping {
         };
         let disks = Arc::new(Disks((0..NODES).map(|_| Disk::default()).collect()));
         for node in &mut world.nodes {
-            node.keep(
+            node.give_disk(
                 &disks,
                 kind.shared,
                 Duration::from_millis(holder_timeout_ms),
@@ -147,7 +149,7 @@ impl Keeping {
             world,
             kind,
             faults: Faults::default(),
-            ambushes: Vec::new(),
+            hop_kills: Vec::new(),
             record: Record {
                 holder_timeout_ms,
                 is_shared: kind.shared,
@@ -194,8 +196,8 @@ impl Keeping {
 
     /// Runs until the cluster has recovered from a crowd, if one came. Returns the violation, if any.
     fn recover(&mut self) -> anyhow::Result<Option<String>> {
-        let end_ms = self.world.now_ms + overload::RESTED_MS;
-        while self.world.now_ms < end_ms && self.faults.crowd.unrest(&self.world).is_some() {
+        let end_ms = self.world.now_ms + overload::SETTLE_MS;
+        while self.world.now_ms < end_ms && self.faults.crowd.why_unsettled(&self.world).is_some() {
             self.turn(Self::come_back)?;
         }
         let lost = self.faults.crowd.sessions_lost();
@@ -203,7 +205,7 @@ impl Keeping {
         if lost > 0 && !self.kind.short_timeout {
             return Ok(Some(format!("overload: {lost} sessions were lost")));
         }
-        Ok(self.faults.crowd.unrest(&self.world))
+        Ok(self.faults.crowd.why_unsettled(&self.world))
     }
 
     fn summary(&self) -> String {
@@ -239,7 +241,7 @@ impl Keeping {
             }
         }
         for _ in 0..self.world.dice.roll() % 3 {
-            self.ambushes.push(self.world.between(during));
+            self.hop_kills.push(self.world.between(during));
         }
         self.faults.planned.retain(|(_, fault)| match fault {
             Fault::Kill(_) | Fault::Start(_) => self.kind.kills,
@@ -314,13 +316,13 @@ impl Keeping {
         for node in &self.world.nodes {
             if !node.is_open() || node.cut_off_ms == now_ms {
                 self.record
-                    .note_outage(Part::Node(node.number), since_ms..now_ms);
+                    .note_outage(Component::Node(node.number), since_ms..now_ms);
             }
         }
         for (one, other) in pairs() {
             if one < other && !self.world.network.reaches(one, other) {
                 self.record
-                    .note_outage(Part::Way(one, other), since_ms..now_ms);
+                    .note_outage(Component::Link(one, other), since_ms..now_ms);
             }
         }
         for client in 0..self.clients.len() {
@@ -337,11 +339,11 @@ impl Keeping {
         for client in &mut self.clients {
             client.comes_ms = began_ms;
         }
-        let mut look_ms = began_ms + least_ms;
-        while self.world.now_ms < began_ms + RESTED_MS {
+        let mut check_ms = began_ms + least_ms;
+        while self.world.now_ms < began_ms + SETTLE_MS {
             self.turn(Self::come_back)?;
-            if self.world.now_ms >= look_ms {
-                look_ms += LOOK_MS;
+            if self.world.now_ms >= check_ms {
+                check_ms += CHECK_MS;
                 if self
                     .world
                     .nodes
@@ -370,8 +372,9 @@ impl Keeping {
     /// Whether a client is due to try to connect. If so, its next attempt is scheduled.
     fn tries(&mut self, number: usize) -> bool {
         let client = &mut self.clients[number];
-        let tries =
-            !client.is_connected() && !client.is_asking() && client.comes_ms <= self.world.now_ms;
+        let tries = !client.is_connected()
+            && !client.is_connecting()
+            && client.comes_ms <= self.world.now_ms;
         if tries {
             client.comes_ms = self.world.now_ms + self.world.between(RETRY_MS);
         }
@@ -393,7 +396,7 @@ impl Keeping {
     fn act(&mut self, number: usize) {
         let (world, client, role) = (&mut self.world, &mut self.clients[number], &ROLES[number]);
         let now_ms = world.now_ms;
-        let is_time = |world: &mut World, every_ms: u64| world.chance(every_ms / world.moment_ms);
+        let is_time = |world: &mut World, every_ms: u64| world.chance(every_ms / world.step_ms);
         if role.publishes && is_time(world, self.publishes_every_ms) {
             let (topic, qos) = (pick(world, &TOPICS), pick(world, &[1, 2, 2]));
             // bursts, because only messages that are close together are likely to be reordered
@@ -405,7 +408,10 @@ impl Keeping {
             client.reads_ms = now_ms + world.between(PAUSE_MS);
         }
         if client.is_connected() && is_time(world, self.leaves_every_ms) {
-            let how = pick(world, &[Parting::Goodbye, Parting::Close, Parting::Silence]);
+            let how = pick(
+                world,
+                &[Departure::Disconnect, Departure::Close, Departure::Silence],
+            );
             client.leave(how, &mut self.record, now_ms);
             client.comes_ms = now_ms;
             if role.sleeps {
@@ -413,12 +419,12 @@ impl Keeping {
             }
         }
         if self.tries(number) {
-            self.come(number);
+            self.connect(number);
         }
     }
 
     /// Connects a client, possibly to another node, and possibly with two racing CONNECTs.
-    fn come(&mut self, number: usize) {
+    fn connect(&mut self, number: usize) {
         let client = &mut self.clients[number];
         let from = client.node;
         let is_race = self.world.chance(4) && self.kind.races;
@@ -431,14 +437,14 @@ impl Keeping {
             client.connect(&self.world, client.node, has_will, &mut self.record);
         }
         let (to, now_ms) = (client.node, self.world.now_ms);
-        let is_hop = to != from && client.is_asking() && !ROLES[number].is_clean;
+        let is_hop = to != from && client.is_connecting() && !ROLES[number].is_clean;
         if is_hop
             && self.kind.kills
-            && let Some(at) = self.ambushes.iter().position(|at_ms| *at_ms <= now_ms)
+            && let Some(at) = self.hop_kills.iter().position(|at_ms| *at_ms <= now_ms)
         {
-            self.ambushes.remove(at);
+            self.hop_kills.remove(at);
             let node = pick(&mut self.world, &[from, to]);
-            let within_ms = pick(&mut self.world, &AIMS_MS);
+            let within_ms = pick(&mut self.world, &HOP_KILL_WITHIN_MS);
             let at_ms = now_ms + self.world.between((1, within_ms));
             self.plan_kill(node, at_ms);
         }
