@@ -289,7 +289,7 @@ impl Lines {
     fn into_pipe(self) -> Result<ChildStdout> {
         ensure!(
             self.pipe.buffer().is_empty() && self.partial.is_empty(),
-            "the probe speaks out of turn"
+            "the probe printed something before its start"
         );
         Ok(self.pipe.into_inner())
     }

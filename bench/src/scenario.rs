@@ -149,7 +149,7 @@ fn parse_load(name: &str, args: &Args) -> Result<Load> {
         (STAMP_BYTES..200 << 20).contains(&load.payload_bytes),
         "--payload is from {STAMP_BYTES} bytes to 200 MiB"
     );
-    ensure!(load.measure_ns > 0, "--duration is more than nothing");
+    ensure!(load.measure_ns > 0, "--duration must be greater than 0");
     ensure!(
         !load.away || load.delivery_qos() > 0,
         "--away is for --qos=1 and 2: nothing else waits for its subscriber"
@@ -273,7 +273,7 @@ pub(crate) fn parse_protocol(args: &Args) -> Result<Protocol> {
 
 pub(crate) fn positive(args: &Args, name: &str) -> Result<u32> {
     let number = args.number(name)?;
-    ensure!(number > 0, "--{name} is more than nothing");
+    ensure!(number > 0, "--{name} must be greater than 0");
     Ok(number)
 }
 

@@ -486,7 +486,7 @@ impl Edit<'_> {
                 subscription_id,
             } => {
                 if !rows::fits(client_id, filter.len()) {
-                    log::warn!(filter_bytes = filter.len(), client_id_bytes = client_id.len(); "a subscription is not kept: filter and client id are too long together");
+                    log::warn!(filter_bytes = filter.len(), client_id_bytes = client_id.len(); "cannot store a subscription: filter and client id are too long together");
                     return Ok(());
                 }
                 let row = encode(&SubscriptionRow::new(options, *subscription_id));

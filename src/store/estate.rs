@@ -54,7 +54,7 @@ impl Estates for InRedis {
             let mut redis = Redis::open(&self.0, node)?;
             ensure!(
                 stored_number(&redis, FORMAT)? == Some(rows::FORMAT),
-                "there is none of this build's format: all nodes need the same redis and redis.prefix"
+                "the node has no store in this build's format: all nodes need the same redis and redis.prefix"
             );
             redis.inherit()?;
             redis.serve();

@@ -128,7 +128,8 @@ impl Fjall {
     }
 
     fn opened(&self) -> Result<&Open> {
-        let closed = || EngineError::Broken("it was not opened again".to_owned());
+        let closed =
+            || EngineError::Broken("the database was not reopened after an error".to_owned());
         self.open.as_ref().ok_or_else(closed)
     }
 
@@ -136,21 +137,23 @@ impl Fjall {
     fn write_anew(&mut self, keyspace: Keyspace) {
         let needed = keyspace.disk_space() + RESERVE_BYTES;
         if Reserve::new(&self.directory, RESERVE_BYTES).lacks(needed) {
-            log::warn!(table = &**keyspace.name(); "what was deleted from the store still takes room: the disk has none to write its table anew");
+            log::warn!(table = &**keyspace.name(); "cannot reclaim the space of deleted rows: the disk has no room for a copy of the table");
             self.tidying.rests_until = Instant::now() + NO_ROOM_PAUSE;
             return;
         }
         let run = move || {
             let begun = Instant::now();
             if let Err(error) = keyspace.major_compact() {
-                log::warn!(table = &**keyspace.name(), error:% = error; "what was deleted from the store still takes room: its table cannot be written anew");
+                log::warn!(table = &**keyspace.name(), error:% = error; "cannot reclaim the space of deleted rows: the table's compaction failed");
             }
             begun.elapsed()
         };
         let thread = std::thread::Builder::new().name("store-tidy".to_owned());
         match thread.spawn(run) {
             Ok(thread) => self.tidying.thread = Some(thread),
-            Err(error) => log::warn!(error:% = error; "no thread to write the store's tables anew"),
+            Err(error) => {
+                log::warn!(error:% = error; "cannot start the thread that compacts the store")
+            }
         }
     }
 
@@ -215,7 +218,7 @@ impl Engine for Fjall {
         let was_closed = self.open.is_none();
         if was_closed {
             if self.tidying.is_running() {
-                let text = "one of its tables is still being written anew".to_owned();
+                let text = "a table's compaction is still running".to_owned();
                 return Err(EngineError::Full(text));
             }
             let directory = self.directory.join(DIRECTORY);

@@ -54,7 +54,7 @@ impl Reserve {
 
     /// Logs that the store in `place` runs without a reserve.
     pub(crate) fn warn_of_none(place: &str) {
-        log::warn!(store = place, bytes = RESERVE_BYTES; "the disk has no room for a reserve: once it is full clients may wait until there is some");
+        log::warn!(store = place, bytes = RESERVE_BYTES; "the disk has no room for a reserve: once the disk is full, clients may wait until space is freed");
     }
 
     /// Whether the disk lacks space for the reserve plus `headroom` bytes. `own` bytes of free space in the store's

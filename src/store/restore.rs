@@ -459,7 +459,7 @@ impl Quiet<'_> {
             });
         }
         let row = self.engine.get(Table::Bodies, &id.to_bytes())?;
-        let row = row.context("a queue has a message that is not there")?;
+        let row = row.context("a queue refers to a missing message")?;
         let message = Arc::new(decode::<MessageRow<'_>>(&row)?.message()?);
         // the other queue rows with this body share the allocation
         let others = self.book.references(id).saturating_sub(1);

@@ -326,7 +326,7 @@ impl Writer {
                     return true;
                 }
                 let error = crate::restart::begin_anew();
-                log::error!(error:% = error; "this process cannot begin anew: start it again");
+                log::error!(error:% = error; "cannot restart this process: start it again");
             }
             log::error!(store = self.place, error:% = error; "the store failed, and nothing more would be kept: look at where it lies and the logs there, then run corqtt store check before the next start");
             let why = format!("the store in {} failed: {error}", self.place);
@@ -451,7 +451,7 @@ impl Writer {
             .backlog
             .store(backlog as u64, Ordering::Relaxed);
         if stops && backlog > 0 {
-            log::error!(store = self.place, operations = backlog; "the store takes nothing: what was not acknowledged yet is not kept");
+            log::error!(store = self.place, operations = backlog; "the store accepts no commit at shutdown: the waiting operations are lost");
         }
         self.tell_full();
         self.look(now)

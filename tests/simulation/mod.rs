@@ -216,7 +216,7 @@ fn all(options: &Options) -> ExitCode {
             *covered.lock().expect("nobody panics with it") += Coverage::find(&output);
             let is_other = options.twice && run(seed).stdout != ended.stdout;
             if is_other {
-                output.push_str("  another run of it was another one\n");
+                output.push_str("  a second run of this seed gave another result\n");
             }
             if is_other || !ended.status.success() {
                 let errors = String::from_utf8_lossy(&ended.stderr);
@@ -288,7 +288,7 @@ impl log::Log for Log {
         }
         let (node, now_ms) = LOG_SOURCE.get();
         let mut values = Values(String::new());
-        let _ = record.key_values().options(&mut values);
+        let _ = record.key_values().visit(&mut values);
         let (level, text) = (record.level(), record.args());
         let source = if node == WORLD {
             "--".to_owned()

@@ -14,11 +14,11 @@ use corqtt_cluster::{
     NodeId, OnApplied, Opened, Peers, Proposer, RaftNode, Surroundings,
 };
 use corqtt_port::auth::Anonymous;
-use corqtt_port::claims::Lease;
-use corqtt_port::copies::Copies;
+use corqtt_port::claims::LeaseGrant;
 use corqtt_port::doubles::Dice;
 use corqtt_port::kernel::simulated::{self, Clocks};
-use corqtt_port::lane::{self, Sender};
+use corqtt_port::mailbox::{self, Sender};
+use corqtt_port::replica::ReplicaState;
 use corqtt_port::store::{Answer, Batch, Memory, Store, Token};
 use corqtt_quic::Endpoint;
 use corqtt_quic::doubles::Socket;
@@ -287,13 +287,13 @@ enum Opening {
 }
 
 struct Replies {
-    receiver: lane::Receiver<ShardId>,
+    receiver: mailbox::Receiver<ShardId>,
     left: usize,
 }
 
 impl Replies {
     fn ask(inboxes: &[Sender<ToShard>], ask: fn(Sender<ShardId>) -> ToShard) -> Self {
-        let (reply, receiver) = lane::blocking();
+        let (reply, receiver) = mailbox::blocking();
         for inbox in inboxes {
             inbox.push(ask(reply.clone()));
         }
@@ -319,8 +319,8 @@ struct Process {
     stores: Vec<Arc<Mutex<PendingBatch>>>,
     /// Replaces `stores` if the node has a disk.
     writer: Option<SimulatedWriter>,
-    copies: Arc<Copies>,
-    lease: Arc<Lease>,
+    copies: Arc<ReplicaState>,
+    lease: Arc<LeaseGrant>,
     proposer: Proposer,
     opening: Opening,
     /// The cluster task ends when this is dropped.
@@ -342,11 +342,11 @@ impl Process {
             newest = opened.newest_stamp();
         }
         let config = Arc::new(config);
-        let copies = Arc::new(Copies::shared(newest, node.dice.roll()));
+        let copies = Arc::new(ReplicaState::shared(newest, node.dice.roll()));
         let lanes = Lanes::new()?;
         let lease = lanes.lease.clone();
         let (inboxes, receivers): (Vec<_>, Vec<_>) = (0..config.shards)
-            .map(|_| lane::polled())
+            .map(|_| mailbox::polled())
             .collect::<Result<Vec<_>, _>>()?
             .into_iter()
             .unzip();
@@ -508,7 +508,7 @@ async fn join(
     config: &Config,
     inboxes: &[Sender<ToShard>],
     lanes: Lanes,
-    copies: &Arc<Copies>,
+    copies: &Arc<ReplicaState>,
     surroundings: &SimulatedSurroundings,
     joined: mpsc::Sender<()>,
 ) -> anyhow::Result<(Opened, Proposer)> {

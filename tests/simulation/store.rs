@@ -11,8 +11,8 @@ use std::sync::{Arc, Mutex, mpsc};
 use std::time::Duration;
 
 use corqtt_port::doubles::Dice;
-use corqtt_port::estate::{Estate, Estates};
-use corqtt_port::lane::{self, Receiver, Sender};
+use corqtt_port::mailbox::{self, Receiver, Sender};
+use corqtt_port::orphan::{OrphanedStore, OrphanedStores};
 use corqtt_port::store::Store;
 use corqtt_shards::{Config, Restored, ToShard};
 
@@ -57,7 +57,7 @@ impl Disks {
     }
 }
 
-impl Estates for Disks {
+impl OrphanedStores for Disks {
     /// An idle simulated store writes no heartbeat, so running nodes get adopted too.
     fn pulse_period(&self) -> Duration {
         Duration::from_millis(500)
@@ -67,7 +67,7 @@ impl Estates for Disks {
         Ok(*lock(&self.of(node).writer))
     }
 
-    fn open(&self, node: &str) -> io::Result<Box<dyn Estate>> {
+    fn open(&self, node: &str) -> io::Result<Box<dyn OrphanedStore>> {
         let mut disk = self.of(node);
         disk.take_over()?;
         Inherited::open(Box::new(disk), node).map_err(io::Error::other)
@@ -197,7 +197,7 @@ impl SimulatedWriter {
             engine: opened.engine,
             book: opened.book,
             // unused: `turn` hands the batches to the writer
-            from: lane::blocking().1,
+            from: mailbox::blocking().1,
             tell: inboxes.iter().cloned().map(tell).collect(),
             sync: opened.sync,
             bytes_max: opened.bytes_max,
@@ -209,7 +209,7 @@ impl SimulatedWriter {
             place: opened.place,
             lock: None,
         });
-        let (to, from) = lane::blocking();
+        let (to, from) = mailbox::blocking();
         let writing = Self {
             writer,
             disk,

@@ -174,7 +174,7 @@ impl Trouble {
             |world: &World, at: Option<usize>| at.is_some_and(|at| world.history.is_live(at));
         while !last.iter().all(|at| is_live(&self.world, *at)) {
             if self.world.now_ms > end_ms {
-                return Some("rows: a client is not let in at the end".to_owned());
+                return Some("rows: a client is not accepted at the end".to_owned());
             }
             for (client, at) in last.iter_mut().enumerate() {
                 // retry, because a node without a lease may refuse the client

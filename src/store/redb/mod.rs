@@ -99,11 +99,11 @@ fn read_ahead(path: &Path) {
     let thread = std::thread::Builder::new().name("store-ahead".to_owned());
     let run = move || {
         if let Err(error) = run() {
-            log::debug!(error:% = error; "the store is not read ahead");
+            log::debug!(error:% = error; "cannot read the store's file ahead");
         }
     };
     if let Err(error) = thread.spawn(run) {
-        log::debug!(error:% = error; "the store is not read ahead");
+        log::debug!(error:% = error; "cannot read the store's file ahead");
     }
 }
 
@@ -140,7 +140,7 @@ impl Redb {
         let path = self.path();
         // redb would silently create a new database in an empty file
         if std::fs::metadata(&path).is_ok_and(|file| file.len() == 0) {
-            let text = format!("{FILE} is empty, and was not when it was made");
+            let text = format!("{FILE} is empty: the file was truncated");
             return Err(EngineError::Broken(text));
         }
         read_ahead(&path);
@@ -165,7 +165,8 @@ impl Redb {
     }
 
     fn database(&self) -> Result<&Database> {
-        let closed = || EngineError::Broken("it was not opened again".to_owned());
+        let closed =
+            || EngineError::Broken("the database was not reopened after an error".to_owned());
         self.database.as_ref().ok_or_else(closed)
     }
 

@@ -314,7 +314,7 @@ impl Redis {
             self.send(*number, last, true, parts)?;
             last = *number;
         }
-        log::warn!(place = self.place, commits = commits.len() - from; "redis had lost what it had taken last, and was given it again; set appendfsync always there, or redis.replicas, or it is gone when the broker ends with it");
+        log::warn!(place = self.place, commits = commits.len() - from; "redis had lost its last commits, which were sent again; set appendfsync always there, or redis.replicas, or they are lost if the broker fails together with Redis");
         Ok(())
     }
 
@@ -333,7 +333,7 @@ impl Redis {
             // reconnecting replays the lost commits
             self.link.disconnect();
             return Err(EngineError::Away(format!(
-                "{} has lost what it had taken last",
+                "{} has lost its last commits",
                 self.place
             )));
         }
