@@ -15,14 +15,14 @@ use super::stored_number;
 pub(super) const ALIVE: &[u8] = b"alive";
 pub(super) const ALIVE_WALL: &[u8] = b"alive-wall";
 /// Keys in `Table::Meta`: the machine's boot id at the last start, and the calendar's time at that boot.
-pub(super) const BOOT: &[u8] = b"boot";
+pub(super) const BOOT_ID: &[u8] = b"boot";
 pub(super) const ORIGIN: &[u8] = b"origin";
 
 /// 1 January 2020. A wall clock that shows an earlier time has never been set.
 const SET_MS: u64 = 1_577_836_800_000;
 
 /// The first 64 bits of the kernel's boot id; 0 if it is unknown.
-pub(super) fn boot() -> u64 {
+pub(super) fn boot_id() -> u64 {
     let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     let digits: String = id.chars().filter(char::is_ascii_hexdigit).collect();
     let first = digits.get(..16);
@@ -31,15 +31,15 @@ pub(super) fn boot() -> u64 {
 
 /// The clock rows that the previous process left in the store.
 #[derive(Clone, Copy, Debug)]
-struct Last {
+struct StoredClock {
     alive_ms: u64,
     alive_wall_ms: u64,
     boot: u64,
     origin_ms: u64,
 }
 
-impl Last {
-    fn goes_on(self, boot: u64, wall_ms: u64) -> Calendar {
+impl StoredClock {
+    fn resume(self, boot: u64, wall_ms: u64) -> Calendar {
         let same = Calendar {
             origin_ms: self.origin_ms,
         };
@@ -60,14 +60,14 @@ pub(super) fn of_store(engine: &dyn Engine) -> Result<Calendar> {
     let Some(alive_ms) = stored_number(engine, ALIVE)? else {
         return Ok(Calendar::begin());
     };
-    let last = Last {
+    let last = StoredClock {
         alive_ms,
         // earlier builds have no such row: their calendar was the wall clock
         alive_wall_ms: stored_number(engine, ALIVE_WALL)?.unwrap_or(alive_ms),
-        boot: stored_number(engine, BOOT)?.unwrap_or(0),
+        boot: stored_number(engine, BOOT_ID)?.unwrap_or(0),
         origin_ms: stored_number(engine, ORIGIN)?.unwrap_or(0),
     };
-    Ok(last.goes_on(boot(), wall_ms()))
+    Ok(last.resume(boot_id(), wall_ms()))
 }
 
 #[cfg(test)]
@@ -80,17 +80,17 @@ mod tests {
     fn the_wall_clock_counts_only_where_the_machine_has_not_run_on() {
         let alive_wall_ms = SET_MS + 100 * HOUR_MS;
         let began = Calendar::with(5 * HOUR_MS);
-        let last = Last {
+        let last = StoredClock {
             alive_ms: 5 * HOUR_MS,
             alive_wall_ms,
             boot: 7,
             origin_ms: began.origin_ms,
         };
         for wall_ms in [0, alive_wall_ms - HOUR_MS, alive_wall_ms + HOUR_MS] {
-            assert_eq!(last.goes_on(7, wall_ms), began);
+            assert_eq!(last.resume(7, wall_ms), began);
         }
-        let passed = |last: Last, boot, wall_ms| {
-            let ms = last.goes_on(boot, wall_ms).now_ms() - last.alive_ms;
+        let passed = |last: StoredClock, boot, wall_ms| {
+            let ms = last.resume(boot, wall_ms).now_ms() - last.alive_ms;
             // whole hours, because the test itself takes some time
             ms / HOUR_MS
         };
@@ -98,18 +98,18 @@ mod tests {
             assert_eq!(passed(last, boot, alive_wall_ms + HOUR_MS), 1);
             assert_eq!(passed(last, boot, alive_wall_ms - HOUR_MS), 0, "set back");
         }
-        let unset = Last {
+        let unset = StoredClock {
             alive_wall_ms: HOUR_MS,
             ..last
         };
         assert_eq!(passed(unset, 8, alive_wall_ms), 0);
-        let unknown = Last { boot: 0, ..last };
+        let unknown = StoredClock { boot: 0, ..last };
         assert_eq!(passed(unknown, 0, alive_wall_ms + HOUR_MS), 1);
     }
 
     #[test]
     fn a_start_of_the_machine_has_a_number() {
-        assert_ne!(boot(), 0);
-        assert_eq!(boot(), boot());
+        assert_ne!(boot_id(), 0);
+        assert_eq!(boot_id(), boot_id());
     }
 }

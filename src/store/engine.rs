@@ -29,7 +29,7 @@ pub(crate) enum Table {
     /// By client id and packet id: inbound QoS 2 messages that await PUBREL.
     Received,
     /// By message id: intent records, for messages that some shards have yet to receive.
-    Owed,
+    Intents,
     /// By topic.
     Retained,
     /// By client id: banned clients.
@@ -37,9 +37,9 @@ pub(crate) enum Table {
     /// By peer and message id: messages that other nodes have yet to receive.
     Outbox,
     /// By stream: the number of the last message received from a peer, for deduplication.
-    Marks,
+    Watermarks,
     /// By client id and Raft index: which late messages to forward for sessions that have moved.
-    Tenures,
+    ForwardingRecords,
 }
 
 impl Table {
@@ -52,12 +52,12 @@ impl Table {
         Self::Flights,
         Self::Bodies,
         Self::Received,
-        Self::Owed,
+        Self::Intents,
         Self::Retained,
         Self::Bans,
         Self::Outbox,
-        Self::Marks,
-        Self::Tenures,
+        Self::Watermarks,
+        Self::ForwardingRecords,
     ];
 
     /// The table's name in an engine and in a dump. These names are stored, and never change.
@@ -71,12 +71,12 @@ impl Table {
             Self::Flights => "flights",
             Self::Bodies => "bodies",
             Self::Received => "received",
-            Self::Owed => "owed",
+            Self::Intents => "owed",
             Self::Retained => "retained",
             Self::Bans => "bans",
             Self::Outbox => "outbox",
-            Self::Marks => "marks",
-            Self::Tenures => "tenures",
+            Self::Watermarks => "marks",
+            Self::ForwardingRecords => "tenures",
         }
     }
 
@@ -99,18 +99,18 @@ pub(crate) enum EngineError {
     /// failed: then the rows may be on disk.
     Full(String),
     /// The server cannot be reached. A commit has an unknown outcome, and must be repeated with the same rows.
-    Away(String),
+    Unreachable(String),
     /// A failure that no retry can mend.
     Broken(String),
     /// Another node took this node for dead and adopted its store, so this process's sessions are stale.
-    Inherited,
+    Adopted,
 }
 
 impl fmt::Display for EngineError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Full(text) | Self::Away(text) | Self::Broken(text) => f.write_str(text),
-            Self::Inherited => f.write_str("another node has taken the store over"),
+            Self::Full(text) | Self::Unreachable(text) | Self::Broken(text) => f.write_str(text),
+            Self::Adopted => f.write_str("another node has taken the store over"),
         }
     }
 }
@@ -177,7 +177,7 @@ pub(crate) trait Engine: Send {
     fn serve(&mut self) {}
 
     /// Fails with `Full` if a test write does not fit. Works without [`Engine::ready`].
-    fn room(&self) -> Result<()>;
+    fn probe_space(&self) -> Result<()>;
 
     /// Whether the engine is full, and commits succeed only by exceeding its limit.
     fn is_overdrawn(&self) -> bool {
@@ -230,7 +230,7 @@ pub(crate) trait Engine: Send {
     }
 
     /// Takes one step towards freeing the space of deleted rows, for an engine that needs a push. Does not wait.
-    fn tidy(&mut self) -> Result<()>;
+    fn reclaim_space(&mut self) -> Result<()>;
 
     /// A value that changes with each commit, for an engine without a lock file. Offline tools detect a running broker
     /// by it.

@@ -29,7 +29,7 @@ const FILES_MAX: usize = 256;
 /// One thread flushes while the other compacts.
 const WORKERS: usize = 2;
 /// After a table's major compaction, the next one waits this many times as long as it took.
-const TIDY_PAUSES: u32 = 3;
+const RECLAIM_PAUSES: u32 = 3;
 /// The pause after a major compaction was skipped because the disk had no space for the table's copy.
 const NO_ROOM_PAUSE: Duration = Duration::from_secs(60);
 
@@ -73,12 +73,12 @@ pub(crate) struct Fjall {
     open: Option<Open>,
     /// Failures of fjall's background threads since the last successful commit.
     poisonings: u32,
-    tidying: Tidying,
+    reclaiming: Reclaiming,
     budget: Budget,
 }
 
 /// The progress of reclaiming the space of deleted rows, by a major compaction of one table after another.
-struct Tidying {
+struct Reclaiming {
     /// Rows have changed since the current round of compactions began.
     is_behind: bool,
     /// The tables that this round has yet to compact, the largest last.
@@ -88,7 +88,7 @@ struct Tidying {
     rests_until: Instant,
 }
 
-impl Tidying {
+impl Reclaiming {
     fn is_running(&self) -> bool {
         let thread = self.thread.as_ref();
         thread.is_some_and(|thread| !thread.is_finished())
@@ -118,7 +118,7 @@ impl Fjall {
             open: Some(open(directory, synced, budget)?),
             budget,
             poisonings: 0,
-            tidying: Tidying {
+            reclaiming: Reclaiming {
                 is_behind: true,
                 left: Vec::new(),
                 thread: None,
@@ -134,11 +134,11 @@ impl Fjall {
     }
 
     /// Starts a major compaction, which copies a table without its deleted rows. The disk must hold both copies meanwhile.
-    fn write_anew(&mut self, keyspace: Keyspace) {
+    fn start_compaction(&mut self, keyspace: Keyspace) {
         let needed = keyspace.disk_space() + RESERVE_BYTES;
-        if Reserve::new(&self.directory, RESERVE_BYTES).lacks(needed) {
+        if Reserve::new(&self.directory, RESERVE_BYTES).disk_lacks(needed) {
             log::warn!(table = &**keyspace.name(); "cannot reclaim the space of deleted rows: the disk has no room for a copy of the table");
-            self.tidying.rests_until = Instant::now() + NO_ROOM_PAUSE;
+            self.reclaiming.rests_until = Instant::now() + NO_ROOM_PAUSE;
             return;
         }
         let run = move || {
@@ -150,7 +150,7 @@ impl Fjall {
         };
         let thread = std::thread::Builder::new().name("store-tidy".to_owned());
         match thread.spawn(run) {
-            Ok(thread) => self.tidying.thread = Some(thread),
+            Ok(thread) => self.reclaiming.thread = Some(thread),
             Err(error) => {
                 log::warn!(error:% = error; "cannot start the thread that compacts the store")
             }
@@ -217,7 +217,7 @@ impl Engine for Fjall {
     fn ready(&mut self) -> Result<bool> {
         let was_closed = self.open.is_none();
         if was_closed {
-            if self.tidying.is_running() {
+            if self.reclaiming.is_running() {
                 let text = "a table's compaction is still running".to_owned();
                 return Err(EngineError::Full(text));
             }
@@ -225,12 +225,12 @@ impl Engine for Fjall {
             forget_unwritten(&directory).map_err(|error| EngineError::of_io(&error))?;
             // not `synced`: a failed write may have left several bad batches, none of them acknowledged
             self.open = Some(open(&self.directory, false, self.budget)?);
-            self.tidying.is_behind = true;
+            self.reclaiming.is_behind = true;
         }
         Ok(was_closed)
     }
 
-    fn room(&self) -> Result<()> {
+    fn probe_space(&self) -> Result<()> {
         probe(&self.directory)
     }
 
@@ -264,7 +264,7 @@ impl Engine for Fjall {
         }
         batch.commit().map_err(|error| self.failed(error))?;
         self.poisonings = 0;
-        self.tidying.is_behind |= changes;
+        self.reclaiming.is_behind |= changes;
         Ok(())
     }
 
@@ -326,20 +326,20 @@ impl Engine for Fjall {
         self.open.as_ref().map_or(0, bytes)
     }
 
-    fn tidy(&mut self) -> Result<()> {
+    fn reclaim_space(&mut self) -> Result<()> {
         // fjall compacts only when enough new tables have been flushed, and a full store flushes hardly any
-        let tidying = &mut self.tidying;
-        if tidying.is_running() {
+        let reclaiming = &mut self.reclaiming;
+        if reclaiming.is_running() {
             return Ok(());
         }
         let now = Instant::now();
-        if let Some(Ok(took)) = tidying.thread.take().map(JoinHandle::join) {
-            tidying.rests_until = now + TIDY_PAUSES * took;
+        if let Some(Ok(took)) = reclaiming.thread.take().map(JoinHandle::join) {
+            reclaiming.rests_until = now + RECLAIM_PAUSES * took;
             // fjall deletes the replaced files when the next memtable is rotated
             self.opened()?.keyspaces[Table::Meta as usize].rotate_memtable()?;
             return Ok(());
         }
-        if now < tidying.rests_until {
+        if now < reclaiming.rests_until {
             return Ok(());
         }
         let keyspaces = self.opened()?.keyspaces.clone();
@@ -347,16 +347,16 @@ impl Engine for Fjall {
         if !keyspaces.iter().all(is_flushed) {
             return Ok(());
         }
-        if let Some(table) = self.tidying.left.pop() {
-            self.write_anew(keyspaces[table as usize].clone());
-        } else if self.tidying.is_behind {
+        if let Some(table) = self.reclaiming.left.pop() {
+            self.start_compaction(keyspaces[table as usize].clone());
+        } else if self.reclaiming.is_behind {
             for keyspace in &keyspaces {
                 keyspace.rotate_memtable()?;
             }
             let mut left = Table::ALL.to_vec();
             left.sort_by_key(|table| keyspaces[*table as usize].disk_space());
-            self.tidying.left = left;
-            self.tidying.is_behind = false;
+            self.reclaiming.left = left;
+            self.reclaiming.is_behind = false;
         }
         Ok(())
     }

@@ -22,18 +22,18 @@ const FILE: &str = "LOCK";
 const TEXT_BYTES: u64 = 39;
 
 /// How often the heartbeat is written. It is not synced: it survives a killed process, but perhaps not a power cut.
-pub(super) const PULSE: Duration = Duration::from_secs(1);
+pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// What the previous process left in the lock file.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Former {
+pub(super) struct PreviousRun {
     /// The last heartbeat (calendar time); 0 if unknown.
     pub(super) alive_at_ms: u64,
     /// The process synced each commit before it wrote the next one.
     pub(super) synced: bool,
 }
 
-impl Former {
+impl PreviousRun {
     fn read(text: &str) -> Self {
         let mut lines = text.lines().skip(1);
         let alive_at_ms = lines.next().and_then(|line| line.trim().parse().ok());
@@ -48,7 +48,7 @@ impl Former {
 #[derive(Debug)]
 pub(super) struct Lock {
     file: File,
-    pub(super) former: Former,
+    pub(super) previous: PreviousRun,
 }
 
 impl Drop for Lock {
@@ -94,15 +94,15 @@ impl Lock {
                 return Err(errno).with_context(|| format!("{} cannot be locked", path.display()));
             }
         }
-        let former = Former::read(&text);
-        let lock = Self { file, former };
-        lock.write(former)
+        let previous = PreviousRun::read(&text);
+        let lock = Self { file, previous };
+        lock.write(previous)
             .and_then(|()| lock.file.set_len(TEXT_BYTES))
             .with_context(|| format!("{} cannot be written", path.display()))?;
         Ok(lock)
     }
 
-    fn write(&self, now: Former) -> std::io::Result<()> {
+    fn write(&self, now: PreviousRun) -> std::io::Result<()> {
         let sync = if now.synced { "always" } else { "later" };
         let (process, alive_at_ms) = (std::process::id(), now.alive_at_ms);
         let text = format!("{process:<10}\n{alive_at_ms:<20}\n{sync:<6}\n");
@@ -111,17 +111,17 @@ impl Lock {
 
     /// Records durably whether this process syncs each commit.
     pub(super) fn begin(&self, synced: bool) -> std::io::Result<()> {
-        self.write(Former {
+        self.write(PreviousRun {
             synced,
-            ..self.former
+            ..self.previous
         })?;
         self.file.sync_all()
     }
 
     /// `alive_at_ms` is calendar time.
-    pub(super) fn says_alive(&self, synced: bool, alive_at_ms: u64) {
+    pub(super) fn write_heartbeat(&self, synced: bool, alive_at_ms: u64) {
         // the next heartbeat makes up for a failed one
-        let _ = self.write(Former {
+        let _ = self.write(PreviousRun {
             alive_at_ms,
             synced,
         });
@@ -140,24 +140,24 @@ mod tests {
         let take = || Lock::take(&directory);
         let take_free = || take().expect("it is free");
         let lock = take_free();
-        assert_eq!(lock.former, Former::default());
+        assert_eq!(lock.previous, PreviousRun::default());
         let refused = take().expect_err("it is held").to_string();
         let process = format!("by process {};", std::process::id());
         assert!(refused.contains(&process), "{refused}");
         lock.begin(true).expect("a file");
-        lock.says_alive(true, 1234);
+        lock.write_heartbeat(true, 1234);
         // like the copy that a child process has between fork and exec
         let _copy = lock.file.try_clone().expect("a descriptor");
         drop(lock);
-        let former = Former {
+        let previous = PreviousRun {
             alive_at_ms: 1234,
             synced: true,
         };
         // taking the lock without a heartbeat leaves the previous one in place
-        assert_eq!(take_free().former, former);
-        assert_eq!(take_free().former, former);
+        assert_eq!(take_free().previous, previous);
+        assert_eq!(take_free().previous, previous);
         std::fs::write(directory.join(FILE), b"77\n\xFF").expect("a file");
-        assert_eq!(take_free().former, Former::default());
+        assert_eq!(take_free().previous, PreviousRun::default());
         std::fs::remove_dir_all(&directory).expect("it is there");
     }
 }

@@ -1,25 +1,26 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The stores: what shards must keep, on the disk or in redis before it is acknowledged.
+//! The store: commits the shards' state changes to disk or to Redis before they are acknowledged.
 //!
 //! ```text
-//!   shards ──batches──► writer thread ──► book (operations -> rows) ──► engine (redb, fjall, redis): one commit
+//!   shards ──batches──► store thread ──► index (operations -> rows) ──► engine (redb, fjall, Redis): one commit
 //!      ▲                     │
-//!      └────── "kept" ───────┘          at a start: engine ──► restore ──operations──► shards
+//!      └───── "durable" ─────┘          at start: engine ──► restore ──operations──► shards
 //! ```
 //!
-//! * One process has a store (`lock`; of redis it is the one that came last), and one thread of it writes.
-//! * What a start was given is what was committed: all of a commit or nothing.
+//! * One thread of one process writes to a store. An embedded store has a lock file; in Redis, the process that opened
+//!   the store last fences the others.
+//! * Commits are atomic: a restore sees all rows of a commit or none.
 
-mod book;
 mod budget;
 mod calendar;
 mod engine;
-mod estate;
 mod fjall;
+mod index;
 mod journal;
 mod key;
 mod lock;
 pub(crate) mod offline;
+mod orphan;
 mod peers;
 mod redb;
 mod redis;
@@ -47,50 +48,50 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use corqtt_port::calendar::Calendar;
-use corqtt_port::lane::{self, Sender};
+use corqtt_port::mailbox::{self, Sender};
 use corqtt_port::store::{Op, Store};
 use corqtt_session::Change;
 use corqtt_shards::Restored;
 
-use book::{Book, Group};
 use budget::Budget;
-use calendar::{ALIVE, BOOT, ORIGIN};
+use calendar::{ALIVE, BOOT_ID, ORIGIN};
 pub(crate) use engine::forget_unwritten;
 use engine::{Engine, EngineError, Table};
-use lock::{Former, Lock, PULSE};
-use reserve::{BESIDE_BYTES, RESERVE_BYTES, Reserve};
-use restore::{Cleared, Quiet, Take};
+use index::{StoreIndex, WriteBatch};
+use lock::{HEARTBEAT_INTERVAL, Lock, PreviousRun};
+use reserve::{HEADROOM_BYTES, RESERVE_BYTES, Reserve};
+use restore::{IdleStore, OpSink, RestoreCounts};
+pub(crate) use writer::{AnswerSender, StoreMetrics};
 use writer::{Handle, Parts, ToWriter, Writer};
-pub(crate) use writer::{StoreNumbers, Tell};
 
 use crate::numbers::{LASTING, Lasting};
 use crate::redis_client::Cause;
 use crate::settings::{RedisSettings, Settings, StorageSettings, StorageSync, StorageWay};
-pub(crate) use estate::estates;
+pub(crate) use orphan::orphaned_stores;
 
-/// Where an embedded store is while it is made.
+/// The subdirectory in which an embedded store is built before it is renamed into place.
 const NEW: &str = "NEW";
 
-/// Rows of [`Table::Meta`], each a number of 64 bits.
+/// Keys in [`Table::Meta`]. Each value is a big-endian `u64`.
 const FORMAT: &[u8] = b"format";
 const STARTS: &[u8] = b"start";
 const SEED: &[u8] = b"seed";
 
-/// The format of a store into which a dump is being loaded.
+/// The format number of a store into which a dump has been loaded only in part.
 const UNFINISHED: u64 = 0;
 
-/// Operations that a shard is given at once at a start.
+/// Operations in one chunk that a restore sends to a shard.
 const RESTORED_OPS: usize = 1024;
-/// Such portions that wait for a shard at most.
-const RESTORED_PORTIONS: usize = 4;
+/// Chunks that may wait for one shard before the restore blocks.
+const RESTORED_CHUNKS: usize = 4;
 
-/// Where a store is.
+/// The settings that say where a store is.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Location<'a> {
     storage: &'a StorageSettings,
-    /// How redis is reached, and the name of this node.
+    /// The Redis settings and this node's name.
     redis: Option<(&'a RedisSettings, &'a str)>,
-    /// All settings of the node; tests have none.
+    /// All settings of the node; `None` in unit tests.
     node: Option<&'a Settings>,
 }
 
@@ -116,7 +117,7 @@ impl<'a> From<&'a StorageSettings> for Location<'a> {
 }
 
 impl Location<'_> {
-    /// For people.
+    /// The store's directory or Redis address, for logs and errors.
     fn place(&self) -> String {
         match self.redis {
             Some((redis, _)) if self.storage.way == StorageWay::Redis => redis::place(redis),
@@ -124,7 +125,7 @@ impl Location<'_> {
         }
     }
 
-    /// The way to an embedded one.
+    /// The directory of an embedded store; `None` for Redis.
     fn directory(&self) -> Option<&Path> {
         (self.storage.way != StorageWay::Redis).then_some(&*self.storage.path)
     }
@@ -134,11 +135,11 @@ impl Location<'_> {
         Budget::of(self.node.map_or(0, memory_max))
     }
 
-    /// Connects or opens; `writes`: makes an embedded one where there is none.
-    fn engine(&self, writes: bool, care: Care) -> anyhow::Result<Box<dyn Engine>> {
+    /// Connects to Redis or opens the embedded store. If `writes`, a missing embedded store is created.
+    fn engine(&self, writes: bool, options: EngineOptions) -> anyhow::Result<Box<dyn Engine>> {
         match (self.storage.way, self.redis) {
             (StorageWay::Redis, Some((settings, node))) => {
-                let opened = redis::Redis::open_own(settings, node, writes, care.budget);
+                let opened = redis::Redis::open_own(settings, node, writes, options.budget);
                 let opened = opened.map_err(|error| {
                     let advice = match error.cause {
                         Cause::Network | Cause::Login => "; start it, see --redis, --redis-user, --redis-pass and redis.tls, or name another --storage-way",
@@ -146,7 +147,7 @@ impl Location<'_> {
                     };
                     anyhow::anyhow!("{} cannot be used as a store: {error}{advice}", self.place())
                 })?;
-                if care.serves {
+                if options.serves {
                     opened.allow_overdraft();
                     if let Some(node) = self.node {
                         renamed::warn_of_redis_stores(node, &self.place(), &opened.others_if_new());
@@ -164,32 +165,34 @@ impl Location<'_> {
                         )
                     })?;
                 }
-                open_engine(way, path, care)
+                open_engine(way, path, options)
             }
         }
     }
 }
 
-/// What is known of a store, and wanted, before it is opened.
+/// How to open an engine.
 #[derive(Clone, Copy, Debug, Default)]
-struct Care {
-    /// Each commit was on the disk before the next one was written.
+struct EngineOptions {
+    /// The previous process synced each commit before it wrote the next one.
     synced: bool,
-    /// All of it is looked at for damage.
+    /// Verify all pages while opening (redb only).
     checks: bool,
     /// A broker opens it, not an offline tool.
     serves: bool,
     budget: Budget,
 }
 
-fn open_engine(way: StorageWay, path: &Path, care: Care) -> anyhow::Result<Box<dyn Engine>> {
+fn open_engine(
+    way: StorageWay,
+    path: &Path,
+    options: EngineOptions,
+) -> anyhow::Result<Box<dyn Engine>> {
     let opened: Result<Box<dyn Engine>, EngineError> = match way {
-        StorageWay::Redb => {
-            redb::Redb::open(path, care.checks, care.budget).map(|engine| Box::new(engine) as _)
-        }
-        StorageWay::Fjall => {
-            fjall::Fjall::open(path, care.synced, care.budget).map(|engine| Box::new(engine) as _)
-        }
+        StorageWay::Redb => redb::Redb::open(path, options.checks, options.budget)
+            .map(|engine| Box::new(engine) as _),
+        StorageWay::Fjall => fjall::Fjall::open(path, options.synced, options.budget)
+            .map(|engine| Box::new(engine) as _),
         StorageWay::Memory | StorageWay::Redis => {
             bail!("storage-way {way} has no embedded store: name redb or fjall")
         }
@@ -202,7 +205,7 @@ fn open_engine(way: StorageWay, path: &Path, care: Care) -> anyhow::Result<Box<d
     })
 }
 
-/// What an embedded store of that kind is, below its path.
+/// The name of an embedded engine's file or directory below `storage-path`.
 const fn name(way: StorageWay) -> Option<&'static str> {
     match way {
         StorageWay::Redb => Some(redb::FILE),
@@ -211,7 +214,7 @@ const fn name(way: StorageWay) -> Option<&'static str> {
     }
 }
 
-/// Whether there is a store of that kind.
+/// Whether `path` holds an embedded store of this engine.
 fn exists(way: StorageWay, path: &Path) -> bool {
     name(way).is_some_and(|name| path.join(name).exists())
 }
@@ -221,7 +224,7 @@ fn is_store(path: &Path) -> bool {
     exists(StorageWay::Redb, path) || exists(StorageWay::Fjall, path)
 }
 
-/// Makes an empty store. It gets its name when it is whole: one that a crash left half made could not be opened.
+/// Creates an empty store in [`NEW`] and renames it into place, so that a crash cannot leave a half-made store.
 fn create(way: StorageWay, path: &Path) -> anyhow::Result<()> {
     let Some(name) = name(way) else { return Ok(()) };
     let new = path.join(NEW);
@@ -229,15 +232,15 @@ fn create(way: StorageWay, path: &Path) -> anyhow::Result<()> {
         std::fs::remove_dir_all(&new)?;
     }
     std::fs::create_dir(&new)?;
-    let mut engine = open_engine(way, &new, Care::default())?;
-    // one without it has lost its beginning
+    let mut engine = open_engine(way, &new, EngineOptions::default())?;
+    // `check_format` takes an embedded store without this row for a damaged one
     let format = rows::FORMAT.to_be_bytes();
     let row = (Table::Meta, FORMAT, Some(&format[..]));
     engine.commit(&mut std::iter::once(row), true)?;
     engine.sync()?;
     drop(engine);
     let (made, name) = (new.join(name), path.join(name));
-    // what clients said is nobody else's business
+    // the store holds clients' messages, so only its owner may read it
     let mode = if made.is_dir() { 0o700 } else { 0o600 };
     std::fs::set_permissions(&made, Permissions::from_mode(mode))?;
     sync_names(std::slice::from_ref(&new))?;
@@ -253,25 +256,25 @@ fn stored_number(engine: &dyn Engine, name: &[u8]) -> Result<Option<u64>, Engine
     }
 }
 
-/// Fails for a store that a later version has written, and for one that an earlier one left in the middle of its work. Only
-/// redis may be new.
+/// Fails unless this build can use the store. Only a Redis store may lack the format row, because it is not created
+/// first. The previous format is accepted if it has no intent records, whose encoding has changed.
 fn check_format(engine: &dyn Engine, location: &Location<'_>) -> anyhow::Result<()> {
     let place = location.place();
     match stored_number(engine, FORMAT)? {
         Some(rows::FORMAT) => Ok(()),
         None if location.directory().is_none() => Ok(()),
         None => bail!(
-            "the store in {place} has lost its beginning: somebody has emptied or deleted one of its files; put back a copy, or name another --storage-path"
+            "the store in {place} has lost its beginning: one of its files was emptied or deleted; put back a copy, or name another --storage-path"
         ),
-        Some(rows::FORMER_FORMAT) => {
-            let mut is_owed = false;
-            engine.scan(Table::Owed, &[], &mut |_, _| {
-                is_owed = true;
+        Some(rows::PREVIOUS_FORMAT) => {
+            let mut has_intents = false;
+            engine.scan(Table::Intents, &[], &mut |_, _| {
+                has_intents = true;
                 ControlFlow::Break(())
             })?;
             ensure!(
-                !is_owed,
-                "the store in {place} is of an earlier build that was killed: start that one once more, stop it (SIGTERM), then start this one"
+                !has_intents,
+                "the store in {place} has the previous format and was not closed cleanly: start the previous build once more, stop it (SIGTERM), then start this build"
             );
             Ok(())
         }
@@ -285,8 +288,7 @@ fn check_format(engine: &dyn Engine, location: &Location<'_>) -> anyhow::Result<
     }
 }
 
-/// The directories that hold the names of a store's files: its own, and those above it up to the first that was there
-/// before.
+/// The directories to sync once a store is created in `path`: `path` and its ancestors, up to the first that exists now.
 fn directories(path: &Path) -> Vec<PathBuf> {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let mut directories: Vec<PathBuf> = Vec::new();
@@ -299,7 +301,7 @@ fn directories(path: &Path) -> Vec<PathBuf> {
     directories
 }
 
-/// A file whose content is synced may still lose its name in a power cut, and with it everything: fsync(2).
+/// Syncs directories. Without that, a power cut can lose a synced file together with its directory entry: see fsync(2).
 fn sync_names(directories: &[PathBuf]) -> anyhow::Result<()> {
     for path in directories {
         File::open(path)
@@ -309,14 +311,14 @@ fn sync_names(directories: &[PathBuf]) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Makes the directory of an embedded store where there is none, and takes it for this process.
+/// Creates the directory of an embedded store if it is missing, and locks it for this process.
 fn lock(way: StorageWay, path: &Path) -> anyhow::Result<Lock> {
     ensure!(
         !path.is_file(),
         "{} is a file, and --storage-path names a directory: name another one; comqtt's database is not imported",
         path.display()
     );
-    // what clients said is nobody else's business
+    // the store holds clients' messages, so only its owner may read it
     let mut maker = std::fs::DirBuilder::new();
     maker.recursive(true).mode(0o700);
     maker.create(path).with_context(|| {
@@ -328,35 +330,36 @@ fn lock(way: StorageWay, path: &Path) -> anyhow::Result<Lock> {
     let lock = Lock::take(path)?;
     for other in [StorageWay::Redb, StorageWay::Fjall] {
         if other != way && exists(other, path) && !exists(way, path) {
-            log::warn!(path:% = path.display(), way:% = way, other:% = other; "a new store begins beside one of another storage-way, which is not read; corqtt store dump and load move one to the other");
+            log::warn!(path:% = path.display(), way:% = way, other:% = other; "a new store begins beside one of another storage-way, which is not read; move the data with corqtt store dump and load");
         }
     }
     Ok(lock)
 }
 
-/// A store that no shard uses yet.
+/// An open store that has not been restored to the shards yet.
 pub(crate) struct Opened {
     engine: Box<dyn Engine>,
-    book: Book,
-    /// Of an embedded one.
+    index: StoreIndex,
+    /// `None` for Redis.
     lock: Option<Lock>,
     reserve: Option<Reserve>,
     place: String,
     sync: StorageSync,
     bytes_max: u64,
-    /// What expires does so by it.
+    /// The clock for expiry times, which continues across restarts.
     pub(crate) calendar: Calendar,
-    /// When the last process that had it said that it lives (by the calendar, ms).
+    /// The previous process's last heartbeat (calendar time in ms).
     alive_at_ms: u64,
-    /// What that one had counted.
-    lasting: [u64; LASTING.len()],
-    /// What was over when it was restored.
-    cleared: Cleared,
-    /// A session that has expired here may have been stranded before that, which only the cluster knows.
+    /// The node's counters as the previous process left them.
+    counters: [u64; LASTING.len()],
+    /// What the restore removed or replayed.
+    counts: RestoreCounts,
+    /// A cluster node leaves expired sessions for its shards to end: if the client had begun a new session elsewhere
+    /// before the expiry, which only the cluster knows, the queued messages are forwarded.
     is_of_cluster: bool,
-    /// Starts on this store before this one.
+    /// The number of earlier starts on this store.
     pub(crate) start: u32,
-    /// Keyed hash of client ids: the same in every start, since what is owed is owed to shards.
+    /// Seeds the hash that assigns client ids to shards. It never changes, because intent records name shards.
     pub(crate) hash_seed: u64,
 }
 
@@ -368,12 +371,11 @@ impl std::fmt::Debug for Opened {
     }
 }
 
-/// Opens the store that the settings name, and counts this start; `None` for memory. `bytes_max`: what it may take on
-/// the disk, 0 for no limit.
+/// Opens the store that the settings name and counts this start. Returns `None` for `storage-way: memory`. `bytes_max`
+/// is `store-bytes`, 0 for no limit.
 ///
 /// # Errors
-/// When its directory cannot be had or another process has it, when redis cannot be reached, when it is of another
-/// version, or cannot be read.
+/// When the directory is unusable or locked, Redis is unreachable, or the store has another format or cannot be read.
 pub(crate) fn open<'a>(
     location: impl Into<Location<'a>>,
     bytes_max: u64,
@@ -391,25 +393,26 @@ pub(crate) fn open<'a>(
     let lock = lock.transpose()?;
     let reserve = location.directory();
     let reserve = reserve.map(|path| Reserve::new(path, RESERVE_BYTES));
-    // a start writes, too, and so does an engine that mends what a crash has left
-    reserve.as_ref().map(Reserve::give_back);
+    // free the reserve, because crash recovery and the restore need disk space too
+    reserve.as_ref().map(Reserve::release);
     let place = location.place();
-    let former = lock
+    let previous = lock
         .as_ref()
-        .map_or_else(Former::default, |lock| lock.former);
-    let care = Care {
-        synced: former.synced,
+        .map_or_else(PreviousRun::default, |lock| lock.previous);
+    let options = EngineOptions {
+        synced: previous.synced,
         checks: false,
         serves: true,
         budget: location.budget(),
     };
-    let mut engine = location.engine(true, care)?;
+    let mut engine = location.engine(true, options)?;
     check_format(&*engine, &location)?;
-    // who can't use it does not end the broker that does; and what is read from here on is what that one left
+    // Fence only after the format check, so that a build that cannot use the store does not stop the running broker.
+    // Later reads see that broker's final state.
     engine
         .take_over()
         .with_context(|| format!("the store in {place} cannot be written"))?;
-    let opened = begin(engine, &place, former)?;
+    let opened = begin(engine, &place, previous)?;
     if let Some(lock) = &lock {
         let synced = settings.sync == StorageSync::Always;
         lock.begin(synced)
@@ -425,8 +428,13 @@ pub(crate) fn open<'a>(
     }))
 }
 
-/// Counts a start on an engine that is this process's alone, and reads what the last one left of itself.
-fn begin(mut engine: Box<dyn Engine>, place: &str, former: Former) -> anyhow::Result<Opened> {
+/// Counts a start and reads the previous process's clock, heartbeat and counters. The caller has locked or fenced the
+/// engine.
+fn begin(
+    mut engine: Box<dyn Engine>,
+    place: &str,
+    previous: PreviousRun,
+) -> anyhow::Result<Opened> {
     let start = stored_number(&*engine, STARTS)?.unwrap_or(0);
     let hash_seed = match stored_number(&*engine, SEED)? {
         Some(seed) => seed,
@@ -434,34 +442,34 @@ fn begin(mut engine: Box<dyn Engine>, place: &str, former: Former) -> anyhow::Re
     };
     let calendar = calendar::of_store(&*engine)?;
     let alive_at_ms = stored_number(&*engine, ALIVE)?.unwrap_or_else(|| calendar.now_ms());
-    // it may have lived until just before it would have said so again: nobody's session ends early
-    let pulse_ms = PULSE.as_millis() as u64;
-    let alive_at_ms = alive_at_ms.max(calendar.now_ms().min(former.alive_at_ms + pulse_ms));
-    let mut lasting = [0; LASTING.len()];
-    for (value, name) in lasting.iter_mut().zip(LASTING) {
+    // the process may have lived for up to one interval after its last heartbeat, and no session may expire early
+    let heartbeat_ms = HEARTBEAT_INTERVAL.as_millis() as u64;
+    let alive_at_ms = alive_at_ms.max(calendar.now_ms().min(previous.alive_at_ms + heartbeat_ms));
+    let mut counters = [0; LASTING.len()];
+    for (value, name) in counters.iter_mut().zip(LASTING) {
         *value = stored_number(&*engine, name.as_bytes())?.unwrap_or(0);
     }
-    let numbers = [
+    let meta = [
         (FORMAT, rows::FORMAT),
         (STARTS, start + 1),
         (SEED, hash_seed),
-        (BOOT, calendar::boot()),
+        (BOOT_ID, calendar::boot_id()),
         (ORIGIN, calendar.origin_ms),
     ];
-    let mut group = Group::default();
-    for (name, number) in numbers {
-        group.set(Table::Meta, name, number.to_be_bytes().into());
+    let mut writes = WriteBatch::default();
+    for (name, number) in meta {
+        writes.set(Table::Meta, name, number.to_be_bytes().into());
     }
-    let mut book = Book::open(&*engine)?;
-    Quiet {
+    let mut index = StoreIndex::open(&*engine)?;
+    IdleStore {
         engine: &mut *engine,
-        book: &mut book,
+        index: &mut index,
     }
-    .commit(group)
+    .commit(writes)
     .with_context(|| format!("the store in {place} cannot be written"))?;
     Ok(Opened {
         engine,
-        book,
+        index,
         lock: None,
         reserve: None,
         place: place.to_owned(),
@@ -469,16 +477,16 @@ fn begin(mut engine: Box<dyn Engine>, place: &str, former: Former) -> anyhow::Re
         bytes_max: 0,
         calendar,
         alive_at_ms,
-        cleared: Cleared::default(),
+        counts: RestoreCounts::default(),
         is_of_cluster: false,
-        lasting,
+        counters,
         start: u32::try_from(start).context("a store has been started too often")?,
         hash_seed,
     })
 }
 
 impl Opened {
-    /// It is the store of these shards, whose names and times go on from its own.
+    /// Copies the store's hash seed, start count and calendar into the shards' configuration.
     pub(crate) const fn serve(&mut self, config: &mut corqtt_shards::Config) {
         config.hash_seed = self.hash_seed;
         config.start = self.start;
@@ -486,33 +494,33 @@ impl Opened {
         self.is_of_cluster = config.nodes > 0;
     }
 
-    /// The time of the newest stamp that a retained message in it ever had (ns).
+    /// The time of the newest stamp that any retained message in this store has had (ns).
     #[must_use]
     pub(crate) const fn newest_stamp(&self) -> u64 {
-        self.book.stamp
+        self.index.newest_stamp
     }
 
-    /// Settles what is owed, takes out what is over by `now_ms` (of the calendar), and gives back everything else: each session
-    /// with what belongs to it to `each`, and retained messages to `retain`, at the same time.
+    /// Replays the intent records, removes what has expired by `now_ms` (calendar time), and reads everything else.
+    /// Retained messages go to `retain`, possibly on another thread; all other operations go to `each`.
     ///
     /// # Errors
-    /// What those say; when a row can't be read or the disk can't be written.
+    /// When a callback fails, a row cannot be read, or a commit fails.
     pub(crate) fn restore(
         &mut self,
         now_ms: u64,
-        each: Take<'_>,
+        each: OpSink<'_>,
         retain: &mut (dyn FnMut(Op) -> anyhow::Result<()> + Send),
     ) -> anyhow::Result<()> {
         let begun = Instant::now();
-        let mut cleared = Cleared::default();
+        let mut counts = RestoreCounts::default();
         if self.is_of_cluster {
-            self.book.keep_tombstones(&*self.engine)?;
+            self.index.keep_tombstones(&*self.engine)?;
         }
-        let mut quiet = Quiet {
+        let mut idle = IdleStore {
             engine: &mut *self.engine,
-            book: &mut self.book,
+            index: &mut self.index,
         };
-        quiet.settle(self.hash_seed, &mut cleared)?;
+        idle.replay_intents(self.hash_seed, &mut counts)?;
         let (mut sessions, mut messages, mut retained) = (0_u64, 0_u64, 0_u64);
         let mut each = |op| {
             match &op {
@@ -531,65 +539,65 @@ impl Opened {
             retained += u64::from(is_value);
             retain(op)
         };
-        quiet.give_back(
+        idle.restore(
             self.alive_at_ms,
             now_ms,
             !self.is_of_cluster,
-            &mut cleared,
+            &mut counts,
             &mut each,
             &mut retain,
         )?;
-        if cleared.lost > 0 {
-            log::error!(store = self.place, messages = cleared.lost; "the store has lost messages that were in queues");
+        if counts.lost > 0 {
+            log::error!(store = self.place, messages = counts.lost; "the store has lost messages that were in queues");
         }
         if self
             .reserve
             .as_ref()
-            .is_some_and(|reserve| !reserve.take(BESIDE_BYTES))
+            .is_some_and(|reserve| !reserve.allocate(HEADROOM_BYTES))
         {
             Reserve::warn_of_none(&self.place);
         }
         let took_ms = u64::try_from(begun.elapsed().as_millis()).unwrap_or(u64::MAX);
-        log::info!(store = self.place, took_ms = took_ms, sessions = sessions, messages = messages, retained = retained, expired_sessions = cleared.sessions, expired_messages = cleared.messages, expired_retained = cleared.retained, settled = cleared.settled; "store is restored");
-        self.cleared = cleared;
+        log::info!(store = self.place, took_ms = took_ms, sessions = sessions, messages = messages, retained = retained, expired_sessions = counts.sessions, expired_messages = counts.messages, expired_retained = counts.retained, settled = counts.settled; "store is restored");
+        self.counts = counts;
         Ok(())
     }
 
-    /// Starts the thread. First it gives every shard what is its own, through `restored`, and then it writes.
-    /// `owner` says which shard that is; `tell` is how each is answered.
+    /// Starts the store thread, which first restores each shard's state through `restored` and then commits batches.
+    /// `owner` maps a client id or topic to its shard; `answer_senders` has one entry per shard.
     ///
     /// # Errors
-    /// If no thread can be had.
+    /// When the thread cannot be spawned.
     pub(crate) fn start(
         mut self,
         restored: Vec<ToShard>,
         owner: impl Fn(&str) -> usize + Send + Sync + 'static,
-        tell: Vec<Tell>,
-    ) -> anyhow::Result<Keeper> {
-        let (to, from) = lane::blocking();
-        let numbers = Arc::new(StoreNumbers::default());
-        let shown = numbers.clone();
-        let kept_lasting = self.lasting;
-        let lasting = Arc::new(Lasting::new(kept_lasting));
-        let counted = lasting.clone();
+        answer_senders: Vec<AnswerSender>,
+    ) -> anyhow::Result<StoreThread> {
+        let (to, from) = mailbox::blocking();
+        let metrics = Arc::new(StoreMetrics::default());
+        let shown = metrics.clone();
+        let stored_counters = self.counters;
+        let counters = Arc::new(Lasting::new(stored_counters));
+        let counted = counters.clone();
         let (ends, ended) = mpsc::channel();
         let run = move || {
             let _ends = ends;
-            if let Err(error) = self.give_back(restored, owner) {
+            if let Err(error) = self.restore_to_shards(restored, owner) {
                 let place = self.place;
                 log::error!(store = place; "the store cannot be restored: {error:#}; corqtt store check says what is wrong with it");
                 panic!("the store in {place} cannot be restored: {error:#}");
             }
             for (to, value) in [
-                (&numbers.expired_sessions, self.cleared.sessions),
-                (&numbers.expired_messages, self.cleared.messages),
-                (&numbers.expired_retained, self.cleared.retained),
+                (&metrics.expired_sessions, self.counts.sessions),
+                (&metrics.expired_messages, self.counts.messages),
+                (&metrics.expired_retained, self.counts.retained),
             ] {
                 to.store(value, Ordering::Relaxed);
             }
             let Self {
                 engine,
-                book,
+                index,
                 lock,
                 reserve,
                 place,
@@ -600,16 +608,16 @@ impl Opened {
             } = self;
             let parts = Parts {
                 engine,
-                book,
+                index,
                 from,
-                tell,
+                answer_senders,
                 sync,
                 bytes_max,
                 calendar,
                 reserve,
-                numbers,
-                lasting,
-                kept_lasting,
+                metrics,
+                counters,
+                stored_counters,
                 place,
                 lock,
             };
@@ -618,23 +626,23 @@ impl Opened {
         let thread = std::thread::Builder::new()
             .name("store".to_owned())
             .spawn(run)
-            .context("no thread for the store")?;
-        Ok(Keeper {
+            .context("cannot start the store thread")?;
+        Ok(StoreThread {
             to,
             thread,
             ended,
-            numbers: shown,
-            lasting: counted,
+            metrics: shown,
+            counters: counted,
         })
     }
 
-    fn give_back(
+    fn restore_to_shards(
         &mut self,
         restored: Vec<ToShard>,
         owner: impl Fn(&str) -> usize + Sync,
     ) -> anyhow::Result<()> {
-        let mut sessions = Portions::new(&restored, &owner);
-        let mut retained = Portions::new(&restored, &owner);
+        let mut sessions = Chunks::new(&restored, &owner);
+        let mut retained = Chunks::new(&restored, &owner);
         self.restore(
             self.calendar.now_ms(),
             &mut |op| {
@@ -648,52 +656,48 @@ impl Opened {
         )?;
         sessions.finish();
         retained.finish();
-        // what reading took would count as what clients hold
+        // return the restore's freed buffers to the kernel, or they would count towards `memory-max`
         crate::memory::trim();
         Ok(())
     }
 }
 
-/// What each shard is given, some of it at once.
-struct Portions<'a, F> {
+/// Sorts restored operations by shard and sends them in chunks.
+struct Chunks<'a, F> {
     to: &'a [ToShard],
     owner: &'a F,
-    portions: Vec<Vec<Op>>,
+    chunks: Vec<Vec<Op>>,
 }
 
-impl<'a, F: Fn(&str) -> usize> Portions<'a, F> {
+impl<'a, F: Fn(&str) -> usize> Chunks<'a, F> {
     fn new(to: &'a [ToShard], owner: &'a F) -> Self {
-        let portions = to.iter().map(|_| Vec::new()).collect();
-        Self {
-            to,
-            owner,
-            portions,
-        }
+        let chunks = to.iter().map(|_| Vec::new()).collect();
+        Self { to, owner, chunks }
     }
 
     fn push(&mut self, op: Op) {
         let shard = match &op {
-            // where its publisher's next messages come behind it
-            Op::Posted(parcel) => usize::from(parcel.id.shard),
-            op => (self.owner)(whose(op)),
-        } % self.portions.len();
-        let portion = &mut self.portions[shard];
-        portion.push(op);
-        if portion.len() >= RESTORED_OPS {
-            // a shard that has ended needs nothing
-            drop(self.to[shard].send(std::mem::take(portion)));
+            // an outbox entry returns to the shard that made it, where its publisher's later messages queue behind it
+            Op::Posted(entry) => usize::from(entry.id.shard),
+            op => (self.owner)(owner_key(op)),
+        } % self.chunks.len();
+        let chunk = &mut self.chunks[shard];
+        chunk.push(op);
+        if chunk.len() >= RESTORED_OPS {
+            // the send fails only if the shard has ended
+            drop(self.to[shard].send(std::mem::take(chunk)));
         }
     }
 
     fn finish(self) {
-        for (shard, portion) in self.to.iter().zip(self.portions) {
-            drop(shard.send(portion));
+        for (shard, chunk) in self.to.iter().zip(self.chunks) {
+            drop(shard.send(chunk));
         }
     }
 }
 
-/// What decides which shard an operation is for.
-fn whose(op: &Op) -> &str {
+/// The client id or topic whose hash picks the shard for a restored operation.
+fn owner_key(op: &Op) -> &str {
     match op {
         Op::Session { client_id, .. }
         | Op::Left { client_id, .. }
@@ -704,7 +708,7 @@ fn whose(op: &Op) -> &str {
         | Op::Changed { client_id, .. }
         | Op::TenureOver { client_id, .. }
         | Op::Ban { client_id, .. } => client_id,
-        Op::Tenure(tenure) => &tenure.client_id,
+        Op::Tenure(record) => &record.client_id,
         Op::Retained { message, .. } => &message.topic,
         Op::Owed { .. }
         | Op::Settled { .. }
@@ -715,19 +719,19 @@ fn whose(op: &Op) -> &str {
     }
 }
 
-/// A store that is written to.
+/// The handle of the running store thread.
 #[derive(Debug)]
-pub(crate) struct Keeper {
+pub(crate) struct StoreThread {
     to: Sender<ToWriter>,
     thread: JoinHandle<()>,
-    /// Disconnected when the thread is over; nothing comes.
+    /// Carries nothing, and disconnects when the thread ends.
     ended: mpsc::Receiver<()>,
-    numbers: Arc<StoreNumbers>,
-    lasting: Arc<Lasting>,
+    metrics: Arc<StoreMetrics>,
+    counters: Arc<Lasting>,
 }
 
-impl Keeper {
-    /// A shard's way to it.
+impl StoreThread {
+    /// The interface through which `shard` sends its batches.
     #[must_use]
     pub(crate) fn store(&self, shard: u8) -> Box<dyn Store> {
         Box::new(Handle {
@@ -736,42 +740,54 @@ impl Keeper {
         })
     }
 
-    /// What it says of itself.
     #[must_use]
-    pub(crate) fn numbers(&self) -> Arc<StoreNumbers> {
-        self.numbers.clone()
+    pub(crate) fn metrics(&self) -> Arc<StoreMetrics> {
+        self.metrics.clone()
     }
 
-    /// The node's counters: at first as the last process left them, then what is to be kept of them.
+    /// The node's counters that survive restarts. They begin with their stored values, and each commit stores their changes.
     #[must_use]
-    pub(crate) fn lasting(&self) -> Arc<Lasting> {
-        self.lasting.clone()
+    pub(crate) fn counters(&self) -> Arc<Lasting> {
+        self.counters.clone()
     }
 
-    /// Writes what is left, when all shards have ended; returns when it is on the disk.
+    /// Commits the remaining batches and waits until they are on disk. All shards must have ended.
     pub(crate) fn stop(self) {
         self.to.push(ToWriter::Stop);
-        // a panic of its own has ended the process
+        // a panic in the store thread has already ended the process
         drop(self.thread.join());
     }
 
-    /// Writes what was answered, while shards may still run: what they hand over from now on is neither kept nor answered.
-    /// Returns when it is on the disk, or after `longest`.
+    /// Like [`Self::stop`], but shards may still run, and the wait ends after `longest`. Batches that shards send later
+    /// are neither committed nor answered.
     pub(crate) fn stop_within(self, longest: Duration) {
         self.to.push(ToWriter::Stop);
         if self.ended.recv_timeout(longest) == Err(mpsc::RecvTimeoutError::Timeout) {
-            log::error!("the store has not come to its end: what it was still to write is lost");
+            log::error!("the store thread did not stop in time: its unwritten changes are lost");
         }
     }
 }
 
-/// A shard's part of a restored store goes in here.
+/// Sends a shard its chunks of restored operations.
 type ToShard = SyncSender<Vec<Op>>;
 
-/// What shards take their part of a restored store from.
+/// One channel per shard for its restored operations.
 #[must_use]
 pub(crate) fn channels(shards: u8) -> (Vec<ToShard>, Vec<Restored>) {
     (0..shards)
-        .map(|_| mpsc::sync_channel(RESTORED_PORTIONS))
+        .map(|_| mpsc::sync_channel(RESTORED_CHUNKS))
         .unzip()
+}
+
+// Former names, until src/wiring and src/edge use the new ones.
+pub(crate) use {StoreMetrics as StoreNumbers, StoreThread as Keeper, orphaned_stores as estates};
+
+impl StoreThread {
+    pub(crate) fn numbers(&self) -> Arc<StoreMetrics> {
+        self.metrics()
+    }
+
+    pub(crate) fn lasting(&self) -> Arc<Lasting> {
+        self.counters()
+    }
 }

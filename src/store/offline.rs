@@ -20,16 +20,17 @@ use rustix::thread::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::book::{Group, read_all};
 use super::engine::{Engine, Table};
+use super::index::{WriteBatch, read_all};
 use super::peers;
 use super::reserve::{RESERVE_BYTES, Reserve};
 use super::rows::{
-    self, FlightRow, MessageRow, OwedRow, QueueRow, ReceivedRow, RetainedRow, SessionRow,
+    self, FlightRow, IntentRow, MessageRow, QueueRow, ReceivedRow, RetainedRow, SessionRow,
     SubscriptionRow, Unreadable, WillRow, decode,
 };
 use super::{
-    Care, FORMAT, Location, UNFINISHED, check_format, directories, exists, lock, name, sync_names,
+    EngineOptions, FORMAT, Location, UNFINISHED, check_format, directories, exists, lock, name,
+    sync_names,
 };
 use crate::args::StoreCommand;
 use crate::settings::StorageWay;
@@ -88,15 +89,15 @@ pub(crate) fn run(
     };
     if let Some(path) = location.directory() {
         // opening an engine needs disk space; the broker's next start allocates the reserve again
-        Reserve::new(path, RESERVE_BYTES).give_back();
+        Reserve::new(path, RESERVE_BYTES).release();
     }
-    let care = Care {
-        synced: lock.as_ref().is_some_and(|lock| lock.former.synced),
+    let options = EngineOptions {
+        synced: lock.as_ref().is_some_and(|lock| lock.previous.synced),
         checks: matches!(command, StoreCommand::Check | StoreCommand::Dump),
         serves: false,
         budget: location.budget(),
     };
-    let mut engine = location.engine(loads, care)?;
+    let mut engine = location.engine(loads, options)?;
     check_format(&*engine, &location)?;
     let version = engine.version()?;
     let ensure_still = |engine: &dyn Engine| {
@@ -182,15 +183,15 @@ fn about(table: Table, key: &[u8]) -> String {
     let readable = match table {
         Table::Meta | Table::Sessions | Table::Wills | Table::Retained | Table::Bans => None,
         Table::Subscriptions => of_client(|of| Some(rows::text(of).ok()?.to_owned())),
-        Table::Queue | Table::Flights | Table::Tenures => {
+        Table::Queue | Table::Flights | Table::ForwardingRecords => {
             of_client(|of| Some(rows::number(of).ok()?.to_string()))
         }
         Table::Received => of_client(|of| Some(rows::packet_id(of).ok()?.value().to_string())),
-        Table::Bodies | Table::Owed => rows::message_id(key).ok().map(message),
-        Table::Outbox => peers::split_parcel_key(key)
+        Table::Bodies | Table::Intents => rows::message_id(key).ok().map(message),
+        Table::Outbox => peers::split_outbox_key(key)
             .ok()
             .map(|(peer, id)| format!("{peer:016x} {}", message(id))),
-        Table::Marks => rows::number(key)
+        Table::Watermarks => rows::number(key)
             .ok()
             .map(|stream| format!("{stream:016x}")),
     };
@@ -231,14 +232,16 @@ fn read(table: Table, key: &[u8], value: &[u8]) -> Result<(), Unreadable> {
             of_client(size_of::<u16>())?;
             decode::<ReceivedRow>(value)?;
         }
-        Table::Owed => drop(decode::<OwedRow<'_>>(value)?.owed(rows::message_id(key)?)?),
+        Table::Intents => drop(decode::<IntentRow<'_>>(value)?.intent(rows::message_id(key)?)?),
         Table::Retained => {
             let message = decode::<RetainedRow<'_>>(value)?.message.message()?;
             if message.topic.as_bytes() != key {
                 return Err(Unreadable);
             }
         }
-        Table::Outbox | Table::Marks | Table::Tenures => drop(peers::op_of(table, key, value)?),
+        Table::Outbox | Table::Watermarks | Table::ForwardingRecords => {
+            drop(peers::op_of(table, key, value)?);
+        }
         Table::Bans => {
             rows::text(key)?;
             if !value.is_empty() {
@@ -402,13 +405,13 @@ fn load(
     let head: Head = serde_json::from_str(&head).context("line 1 is not that of a dump")?;
     // intent records of the previous format are reported and left out like any unreadable row
     ensure!(
-        [rows::FORMAT, rows::FORMER_FORMAT].contains(&head.format),
+        [rows::FORMAT, rows::PREVIOUS_FORMAT].contains(&head.format),
         "the dump has format {}, and this build knows {}",
         head.format,
         rows::FORMAT
     );
     engine.take_over()?;
-    let mut group = Group::default();
+    let mut writes = WriteBatch::default();
     // the format row is committed last, so that no broker opens a half-loaded store
     let mut meta = vec![(FORMAT.to_vec(), rows::FORMAT.to_be_bytes().to_vec())];
     let (mut count, mut left_out, mut bytes) = (0, 0, 0);
@@ -452,12 +455,12 @@ fn load(
         } else if table == Table::Meta {
             meta.push((key, value));
         } else {
-            group.set(table, &key, value);
+            writes.set(table, &key, value);
         }
-        if group.len() >= LOADED_ROWS || bytes >= LOADED_BYTES {
+        if writes.len() >= LOADED_ROWS || bytes >= LOADED_BYTES {
             bytes = 0;
-            group.set(Table::Meta, FORMAT, UNFINISHED.to_be_bytes().into());
-            engine.commit(&mut std::mem::take(&mut group).rows(), true)?;
+            writes.set(Table::Meta, FORMAT, UNFINISHED.to_be_bytes().into());
+            engine.commit(&mut std::mem::take(&mut writes).rows(), true)?;
         }
     }
     let end =
@@ -468,9 +471,9 @@ fn load(
         end.rows
     );
     for (key, value) in meta {
-        group.set(Table::Meta, &key, value);
+        writes.set(Table::Meta, &key, value);
     }
-    engine.commit(&mut group.rows(), true)?;
+    engine.commit(&mut writes.rows(), true)?;
     Ok((count - left_out, left_out))
 }
 

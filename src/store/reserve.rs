@@ -16,7 +16,7 @@ const FILE: &str = "RESERVE";
 pub(crate) const RESERVE_BYTES: u64 = 32 << 20;
 
 /// The least free space that must remain on the disk after the reserve is allocated.
-pub(crate) const BESIDE_BYTES: u64 = RESERVE_BYTES / 8;
+pub(crate) const HEADROOM_BYTES: u64 = RESERVE_BYTES / 8;
 
 /// A preallocated file without content in the store's directory.
 #[derive(Debug)]
@@ -34,22 +34,22 @@ impl Reserve {
     }
 
     /// Allocates the reserve unless it exists. Returns false if the disk has no space for it plus `headroom` bytes.
-    pub(crate) fn take(&self, beside: u64) -> bool {
-        if self.is_taken() {
+    pub(crate) fn allocate(&self, headroom: u64) -> bool {
+        if self.is_allocated() {
             return true;
         }
         // a failing fallocate would fill the disk for a moment, for other processes too
-        if self.has_no_place(beside, 0) {
+        if self.does_not_fit(headroom, 0) {
             return false;
         }
-        let taken = File::create(&self.path).and_then(|file| {
+        let allocated = File::create(&self.path).and_then(|file| {
             fallocate(&file, FallocateFlags::empty(), 0, self.bytes).map_err(io::Error::from)
         });
-        if taken.is_err() {
-            self.give_back();
+        if allocated.is_err() {
+            self.release();
         }
         // a file system without fallocate can never have a reserve, so other errors count as success
-        !taken.is_err_and(|error| matches!(EngineError::of_io(&error), EngineError::Full(_)))
+        !allocated.is_err_and(|error| matches!(EngineError::of_io(&error), EngineError::Full(_)))
     }
 
     /// Logs that the store in `place` runs without a reserve.
@@ -59,17 +59,17 @@ impl Reserve {
 
     /// Whether the disk lacks space for the reserve plus `headroom` bytes. `own` bytes of free space in the store's
     /// files count as free.
-    pub(crate) fn has_no_place(&self, beside: u64, own: u64) -> bool {
-        self.lacks(self.bytes.saturating_add(beside).saturating_sub(own))
+    pub(crate) fn does_not_fit(&self, headroom: u64, own: u64) -> bool {
+        self.disk_lacks(self.bytes.saturating_add(headroom).saturating_sub(own))
     }
 
-    pub(crate) fn is_taken(&self) -> bool {
+    pub(crate) fn is_allocated(&self) -> bool {
         std::fs::metadata(&self.path).is_ok_and(|file| file.len() == self.bytes)
     }
 
     /// Whether the disk has fewer than `bytes` free, not counting the reserve file. False if the file system reports no
     /// size.
-    pub(crate) fn lacks(&self, bytes: u64) -> bool {
+    pub(crate) fn disk_lacks(&self, bytes: u64) -> bool {
         let directory = self.path.parent().unwrap_or(&self.path);
         let is_less = |disk: StatVfs| {
             disk.f_blocks > 0 && disk.f_bavail.saturating_mul(disk.f_frsize) < bytes
@@ -78,7 +78,7 @@ impl Reserve {
     }
 
     /// Deletes the reserve file. Returns false if there was none.
-    pub(crate) fn give_back(&self) -> bool {
+    pub(crate) fn release(&self) -> bool {
         std::fs::remove_file(&self.path).is_ok()
     }
 }
@@ -88,18 +88,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_taken_once_and_only_where_there_is_so_much() {
+    fn the_reserve_is_allocated_once_and_only_if_it_fits() {
         let directory = std::env::temp_dir().join(format!("corqtt-reserve-{}", std::process::id()));
         std::fs::create_dir_all(&directory).expect("a directory");
         let reserve = Reserve::new(&directory, 1 << 20);
-        assert!(!reserve.give_back());
-        assert!(!reserve.take(1 << 62) && !reserve.is_taken());
-        assert!(reserve.take(0) && reserve.take(1 << 62) && reserve.is_taken());
-        assert!(reserve.give_back() && !reserve.give_back());
+        assert!(!reserve.release());
+        assert!(!reserve.allocate(1 << 62) && !reserve.is_allocated());
+        assert!(reserve.allocate(0) && reserve.allocate(1 << 62) && reserve.is_allocated());
+        assert!(reserve.release() && !reserve.release());
         let endless = Reserve::new(&directory, 1 << 62);
-        assert!(endless.lacks(1 << 62) && !endless.lacks(1));
-        assert!(!endless.take(0));
-        assert!(!endless.give_back(), "nothing is left of it");
+        assert!(endless.disk_lacks(1 << 62) && !endless.disk_lacks(1));
+        assert!(!endless.allocate(0));
+        assert!(!endless.release(), "nothing is left of it");
         std::fs::remove_dir(&directory).expect("it is empty");
     }
 }

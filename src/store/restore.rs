@@ -8,16 +8,16 @@ use std::sync::Arc;
 
 use anyhow::Context;
 use corqtt_codec::{Message, MessageId, PacketId, QoS, TopicFilter, TopicName};
-use corqtt_port::store::{Op, Owed};
+use corqtt_port::store::{IntentRecord, Op};
 use corqtt_session::{Change, Delivery};
 use corqtt_shards::NameHasher;
 use corqtt_topics::ShardId;
 
-use super::book::{Book, ByMessage, Edit, Group, read_all, try_each};
 use super::engine::{Each, Engine, Result, Table};
-use super::peers::{self, MarkRow};
+use super::index::{ByMessage, Edit, StoreIndex, WriteBatch, read_all, try_each};
+use super::peers::{self, WatermarkRow};
 use super::rows::{
-    self, FlightRow, MessageRow, OwedRow, QueueRow, ReceivedRow, RetainedRow, SessionRow,
+    self, FlightRow, IntentRow, MessageRow, QueueRow, ReceivedRow, RetainedRow, SessionRow,
     SubscriptionRow, Unreadable, WillRow, body_of, client_key, decode, has_expired,
 };
 
@@ -26,23 +26,23 @@ const STEP_ROWS: usize = 10_000;
 
 /// Message bodies up to this total size are read in key order before the queues, which saves random reads. The shards
 /// will hold all of them in memory anyway.
-const AHEAD_BYTES_MAX: usize = 512 << 20;
+const PRELOAD_BYTES_MAX: usize = 512 << 20;
 
 /// The most entries that [`PreloadedBodies`] allocates up front.
-const AHEAD_MESSAGES: usize = 1 << 20;
+const PRELOAD_CAPACITY_MAX: usize = 1 << 20;
 
 /// The most streams whose watermarks survive a restore. Each shard of each peer begins a stream at each start.
-const MARKS_MAX: usize = 1 << 14;
+const WATERMARKS_MAX: usize = 1 << 14;
 
 /// Decoded message bodies, each with the number of queue rows that have yet to be restored with it.
-pub(crate) type Ahead = ByMessage<(Arc<Message>, u32)>;
+pub(crate) type PreloadedBodies = ByMessage<(Arc<Message>, u32)>;
 
 /// Receives restored operations.
-pub(crate) type Take<'a> = &'a mut dyn FnMut(Op) -> anyhow::Result<()>;
+pub(crate) type OpSink<'a> = &'a mut dyn FnMut(Op) -> anyhow::Result<()>;
 
 /// Counts what a restore removed or replayed.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Cleared {
+pub(crate) struct RestoreCounts {
     pub(crate) sessions: u64,
     pub(crate) messages: u64,
     /// Queue rows whose message body was missing.
@@ -53,17 +53,17 @@ pub(crate) struct Cleared {
 }
 
 /// A store that no shard writes to: during a restore, or after an adoption.
-pub(crate) struct Quiet<'a> {
+pub(crate) struct IdleStore<'a> {
     pub(crate) engine: &'a mut dyn Engine,
-    pub(crate) book: &'a mut Book,
+    pub(crate) index: &'a mut StoreIndex,
 }
 
-impl Quiet<'_> {
-    pub(crate) fn commit(&mut self, group: Group) -> Result<()> {
-        if !group.is_empty() {
-            self.engine.commit(&mut group.rows(), true)?;
+impl IdleStore<'_> {
+    pub(crate) fn commit(&mut self, writes: WriteBatch) -> Result<()> {
+        if !writes.is_empty() {
+            self.engine.commit(&mut writes.rows(), true)?;
         }
-        self.book.committed(group);
+        self.index.committed(writes);
         Ok(())
     }
 
@@ -71,14 +71,14 @@ impl Quiet<'_> {
     fn sweep<T>(
         &mut self,
         table: Table,
-        mut pick: impl FnMut(&Book, &[u8], &[u8]) -> std::result::Result<Option<T>, Unreadable>,
+        mut pick: impl FnMut(&StoreIndex, &[u8], &[u8]) -> std::result::Result<Option<T>, Unreadable>,
         mut change: impl FnMut(&mut Edit<'_>, T) -> Result<()>,
     ) -> Result<()> {
         let mut from = Vec::new();
         loop {
             let (mut picked, mut last, mut outcome) = (Vec::new(), None, Ok(()));
             self.engine.scan(table, &from, &mut |key, value| {
-                match pick(self.book, key, value) {
+                match pick(self.index, key, value) {
                     Ok(found) => picked.extend(found),
                     Err(error) => outcome = Err(error),
                 }
@@ -89,14 +89,14 @@ impl Quiet<'_> {
                 ControlFlow::Break(())
             })?;
             outcome?;
-            let mut group = Group::default();
+            let mut writes = WriteBatch::default();
             for found in picked {
-                change(&mut self.book.edit(self.engine, &mut group), found)?;
-                if group.len() >= STEP_ROWS {
-                    self.commit(std::mem::take(&mut group))?;
+                change(&mut self.index.edit(self.engine, &mut writes), found)?;
+                if writes.len() >= STEP_ROWS {
+                    self.commit(std::mem::take(&mut writes))?;
                 }
             }
-            self.commit(group)?;
+            self.commit(writes)?;
             let Some(mut last) = last else { return Ok(()) };
             // the smallest key after `last`
             last.push(0);
@@ -108,13 +108,13 @@ impl Quiet<'_> {
     ///
     /// Sessions that were connected count as disconnected since `alive_at_ms`, the previous process's last heartbeat.
     /// Without `ends_sessions`, expired sessions stay for their shards to end.
-    pub(crate) fn clear(
+    pub(crate) fn remove_expired(
         &mut self,
         alive_at_ms: u64,
         now_ms: u64,
         ends_sessions: bool,
-        cleared: &mut Cleared,
-    ) -> Result<Ahead> {
+        counts: &mut RestoreCounts,
+    ) -> Result<PreloadedBodies> {
         self.sweep(
             Table::Sessions,
             |_, key, value| {
@@ -132,49 +132,49 @@ impl Quiet<'_> {
                     && edit.get(Table::Wills, client_id.as_bytes())?.is_none()
                     && !edit.has_shared(&client_id)?
                 {
-                    cleared.sessions += 1;
-                    return edit.end(&client_id);
+                    counts.sessions += 1;
+                    return edit.end_session(&client_id);
                 }
                 match left_at_ms {
-                    None => edit.leave(&client_id, alive_at_ms),
+                    None => edit.mark_disconnected(&client_id, alive_at_ms),
                     Some(_) => Ok(()),
                 }
             },
         )?;
-        self.forget_marks()?;
+        self.trim_watermarks()?;
         let mut expired = HashSet::new();
-        let mut ahead = Ahead::default();
-        ahead.reserve(self.book.bodies().min(AHEAD_MESSAGES));
-        let mut ahead_bytes = 0;
+        let mut preloaded = PreloadedBodies::default();
+        preloaded.reserve(self.index.bodies().min(PRELOAD_CAPACITY_MAX));
+        let mut preloaded_bytes = 0;
         let mut bodies = 0;
         self.sweep(
             Table::Bodies,
-            |book, key, value| {
+            |index, key, value| {
                 let id = rows::message_id(key)?;
-                let entries = book.references(id);
+                let entries = index.references(id);
                 if entries == 0 {
                     return Ok(Some(id));
                 }
                 bodies += 1;
                 if has_expired(value, now_ms)? {
                     expired.insert(id);
-                } else if ahead_bytes < AHEAD_BYTES_MAX {
-                    ahead_bytes += value.len();
+                } else if preloaded_bytes < PRELOAD_BYTES_MAX {
+                    preloaded_bytes += value.len();
                     let message = decode::<MessageRow<'_>>(value)?.message()?;
-                    ahead.insert(id, (Arc::new(message), entries));
+                    preloaded.insert(id, (Arc::new(message), entries));
                 }
                 Ok(None)
             },
             |edit, id| {
-                edit.group.remove(Table::Bodies, &id.to_bytes());
+                edit.writes.remove(Table::Bodies, &id.to_bytes());
                 Ok(())
             },
         )?;
-        if bodies < self.book.bodies() {
-            self.clear_lost(cleared)?;
+        if bodies < self.index.bodies() {
+            self.remove_dangling_rows(counts)?;
         }
         if expired.is_empty() {
-            return Ok(ahead);
+            return Ok(preloaded);
         }
         let mut begun = HashSet::new();
         read_all(&*self.engine, Table::Flights, &[], |key, _| {
@@ -190,39 +190,39 @@ impl Quiet<'_> {
                 Ok(goes.then(|| (key.to_vec(), body)))
             },
             |edit, (key, body)| {
-                cleared.messages += 1;
+                counts.messages += 1;
                 edit.dequeue(&key, body);
                 Ok(())
             },
         )?;
-        Ok(ahead)
+        Ok(preloaded)
     }
 
     /// Removes the watermarks of the longest silent streams, beyond the newest [`WATERMARKS_MAX`].
-    fn forget_marks(&mut self) -> Result<()> {
-        let mut marks = Vec::new();
-        read_all(&*self.engine, Table::Marks, &[], |key, value| {
-            let row: MarkRow = decode(value)?;
+    fn trim_watermarks(&mut self) -> Result<()> {
+        let mut watermarks = Vec::new();
+        read_all(&*self.engine, Table::Watermarks, &[], |key, value| {
+            let row: WatermarkRow = decode(value)?;
             // number 0 is the watermark of a will, which the shards remove themselves
-            marks.extend((row.number > 0).then(|| (row.at_ms, key.to_vec())));
+            watermarks.extend((row.number > 0).then(|| (row.at_ms, key.to_vec())));
             Result::Ok(())
         })?;
-        marks.sort_unstable();
-        let mut group = Group::default();
-        for (_, key) in marks.iter().rev().skip(MARKS_MAX) {
-            group.remove(Table::Marks, key);
+        watermarks.sort_unstable();
+        let mut writes = WriteBatch::default();
+        for (_, key) in watermarks.iter().rev().skip(WATERMARKS_MAX) {
+            writes.remove(Table::Watermarks, key);
         }
-        self.commit(group)
+        self.commit(writes)
     }
 
     /// Removes queue rows whose message body is missing. An engine that has lost its last commits can have such rows.
-    fn clear_lost(&mut self, cleared: &mut Cleared) -> Result<()> {
+    fn remove_dangling_rows(&mut self, counts: &mut RestoreCounts) -> Result<()> {
         self.sweep(
             Table::Queue,
             |_, key, value| Ok(body_of(value)?.map(|id| (key.to_vec(), id))),
             |edit, (key, id)| {
                 if edit.get(Table::Bodies, &id.to_bytes())?.is_none() {
-                    cleared.lost += 1;
+                    counts.lost += 1;
                     edit.dequeue(&key, Some(id));
                 }
                 Ok(())
@@ -232,18 +232,22 @@ impl Quiet<'_> {
 
     /// Replays all intent records in one commit. Each message is queued and retained as the shards that the record
     /// still names would have done before the crash.
-    pub(crate) fn settle(&mut self, hash_seed: u64, cleared: &mut Cleared) -> Result<()> {
+    pub(crate) fn replay_intents(
+        &mut self,
+        hash_seed: u64,
+        counts: &mut RestoreCounts,
+    ) -> Result<()> {
         let mut all = Vec::new();
-        read_all(&*self.engine, Table::Owed, &[], |key, value| {
-            let row: OwedRow<'_> = decode(value)?;
+        read_all(&*self.engine, Table::Intents, &[], |key, value| {
+            let row: IntentRow<'_> = decode(value)?;
             let publisher = row.publisher();
             let received = |(client_id, id): (&str, PacketId)| {
                 client_key(client_id, &id.value().to_be_bytes())
             };
-            all.push(Debt {
+            all.push(Replay {
                 publisher: publisher.map(|(client_id, _)| client_id.to_owned()),
                 received: publisher.map(received),
-                owed: row.owed(rows::message_id(key)?)?,
+                intent: row.intent(rows::message_id(key)?)?,
                 plain: BTreeMap::new(),
                 members: BTreeMap::new(),
             });
@@ -254,16 +258,16 @@ impl Quiet<'_> {
         }
         let hasher = NameHasher::new(hash_seed);
         find_receivers(&*self.engine, &mut all, &hasher)?;
-        let mut group = Group::default();
-        let mut edit = self.book.edit(&*self.engine, &mut group);
-        settle_tenures(&*self.engine, &mut all, &hasher, &mut edit)?;
-        let mut queues: HashMap<String, Known> = HashMap::new();
-        for debt in all {
-            cleared.settled += 1;
-            let owed = &debt.owed;
-            let members = debt.members.into_values();
+        let mut writes = WriteBatch::default();
+        let mut edit = self.index.edit(&*self.engine, &mut writes);
+        apply_forwarding_records(&*self.engine, &mut all, &hasher, &mut edit)?;
+        let mut queues: HashMap<String, KnownQueue> = HashMap::new();
+        for replay in all {
+            counts.settled += 1;
+            let intent = &replay.intent;
+            let members = replay.members.into_values();
             let members = members.map(|(_, client_id, delivery)| (client_id, delivery));
-            let plain = debt.plain.into_iter();
+            let plain = replay.plain.into_iter();
             for (client_id, delivery) in members.chain(plain) {
                 if delivery.qos == QoS::AtMostOnce || !rows::fits(&client_id, size_of::<u64>()) {
                     continue;
@@ -271,35 +275,38 @@ impl Quiet<'_> {
                 let queue = match queues.entry(client_id) {
                     Entry::Occupied(known) => known.into_mut(),
                     Entry::Vacant(new) => {
-                        let known = Known::read(&*self.engine, new.key())?;
+                        let known = KnownQueue::read(&*self.engine, new.key())?;
                         new.insert(known)
                     }
                 };
                 // already queued: the record still names the shard because another of its sessions refused the message
-                if queue.messages.contains(&(owed.id, delivery.group.clone())) {
+                if queue
+                    .messages
+                    .contains(&(intent.id, delivery.group.clone()))
+                {
                     continue;
                 }
                 queue.last += 1;
                 let key = [&*queue.prefix, &u64::to_be_bytes(queue.last)].concat();
-                edit.enqueue(&key, owed.id, &owed.message, &delivery);
+                edit.enqueue(&key, intent.id, &intent.message, &delivery);
             }
-            let topic = &owed.message.topic;
-            if let Some(stamp) = owed.retained
-                && owed.shards & shard_of(hasher.hash(topic), owed).bit() != 0
-                && edit.newest(topic)? < Some(stamp)
+            let topic = &intent.message.topic;
+            if let Some(stamp) = intent.retained
+                && intent.shards & shard_of(hasher.hash(topic), intent).bit() != 0
+                && edit.newest_stamp(topic)? < Some(stamp)
             {
-                let message = owed.message.clone();
+                let message = intent.message.clone();
                 edit.apply(&Op::Retained { message, stamp })?;
             }
-            edit.group.remove(Table::Owed, &owed.id.to_bytes());
-            if let Some(received) = debt.received
+            edit.writes.remove(Table::Intents, &intent.id.to_bytes());
+            if let Some(received) = replay.received
                 && self.engine.get(Table::Received, &received)?.is_some()
             {
                 let row = rows::encode(&ReceivedRow::new(None));
-                edit.group.set(Table::Received, &received, row);
+                edit.writes.set(Table::Received, &received, row);
             }
         }
-        self.commit(group)
+        self.commit(writes)
     }
 
     /// Removes what has expired by `now_ms` and reads the rest. Retained messages and tombstones go to `retain`, on a
@@ -307,47 +314,47 @@ impl Quiet<'_> {
     ///
     /// # Errors
     /// When a callback fails, a row cannot be read, or a commit fails.
-    pub(crate) fn give_back(
+    pub(crate) fn restore(
         &mut self,
         alive_at_ms: u64,
         now_ms: u64,
         ends_sessions: bool,
-        cleared: &mut Cleared,
-        each: Take<'_>,
+        counts: &mut RestoreCounts,
+        each: OpSink<'_>,
         retain: &mut (dyn FnMut(Op) -> anyhow::Result<()> + Send),
     ) -> anyhow::Result<()> {
         let walk = self.engine.walk(Table::Retained)?;
-        let mut give_sessions = |quiet: &mut Self| {
-            let ahead = quiet.clear(alive_at_ms, now_ms, ends_sessions, cleared)?;
-            quiet.stream(ahead, each)
+        let mut restore_sessions = |idle: &mut Self| {
+            let preloaded = idle.remove_expired(alive_at_ms, now_ms, ends_sessions, counts)?;
+            idle.stream(preloaded, each)
         };
         let expired = match walk {
             None => {
-                give_sessions(self)?;
+                restore_sessions(self)?;
                 let walk = |each: Each<'_>| self.engine.scan(Table::Retained, &[], each);
                 stream_retained(walk, now_ms, retain)?
             }
             Some(walk) => std::thread::scope(|scope| {
-                let beside = std::thread::Builder::new().name("store-retained".to_owned());
-                let beside =
-                    beside.spawn_scoped(scope, || stream_retained(walk, now_ms, retain))?;
-                give_sessions(self)?;
-                let ended = beside.join();
+                let reader = std::thread::Builder::new().name("store-retained".to_owned());
+                let reader =
+                    reader.spawn_scoped(scope, || stream_retained(walk, now_ms, retain))?;
+                restore_sessions(self)?;
+                let ended = reader.join();
                 ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
             })?,
         };
-        self.forget_retained(&expired)?;
-        cleared.retained += expired.len() as u64;
-        self.book.tombstones().try_for_each(retain)
+        self.remove_expired_retained(&expired)?;
+        counts.retained += expired.len() as u64;
+        self.index.tombstones().try_for_each(retain)
     }
 
-    fn forget_retained(&mut self, topics: &[Vec<u8>]) -> Result<()> {
+    fn remove_expired_retained(&mut self, topics: &[Vec<u8>]) -> Result<()> {
         for topics in topics.chunks(STEP_ROWS) {
-            let mut group = Group::default();
+            let mut writes = WriteBatch::default();
             for topic in topics {
-                self.book.edit(self.engine, &mut group).expire(topic)?;
+                self.index.edit(self.engine, &mut writes).expire(topic)?;
             }
-            self.commit(group)?;
+            self.commit(writes)?;
         }
         Ok(())
     }
@@ -356,7 +363,11 @@ impl Quiet<'_> {
     ///
     /// # Errors
     /// When `each` fails or a row cannot be read.
-    pub(crate) fn stream(&self, mut ahead: Ahead, each: Take<'_>) -> anyhow::Result<()> {
+    pub(crate) fn stream(
+        &self,
+        mut preloaded: PreloadedBodies,
+        each: OpSink<'_>,
+    ) -> anyhow::Result<()> {
         read_all(&*self.engine, Table::Sessions, &[], |key, value| {
             let client_id: Arc<str> = rows::text(key)?.into();
             let row: SessionRow<'_> = decode(value)?;
@@ -369,7 +380,7 @@ impl Quiet<'_> {
                 let client_id = client_id.clone();
                 each(Op::Left { client_id, at_ms })?;
             }
-            self.stream_session(&client_id, &mut ahead, each)
+            self.stream_session(&client_id, &mut preloaded, each)
                 .with_context(|| format!("of client {client_id:?}"))
         })?;
         for table in peers::TABLES {
@@ -387,8 +398,8 @@ impl Quiet<'_> {
     pub(crate) fn stream_session(
         &self,
         client_id: &Arc<str>,
-        ahead: &mut Ahead,
-        each: Take<'_>,
+        preloaded: &mut PreloadedBodies,
+        each: OpSink<'_>,
     ) -> anyhow::Result<()> {
         if let Some(row) = self.engine.get(Table::Wills, client_id.as_bytes())? {
             let row: WillRow<'_> = decode(&row)?;
@@ -427,7 +438,7 @@ impl Quiet<'_> {
             let body = row.body();
             let message = match body {
                 None => Arc::new(Message::placeholder()),
-                Some(id) => self.body(id, ahead)?,
+                Some(id) => self.body(id, preloaded)?,
             };
             let flight = flights.get(&seq);
             each(changed(Change::Enqueued {
@@ -448,8 +459,8 @@ impl Quiet<'_> {
         })
     }
 
-    fn body(&self, id: MessageId, ahead: &mut Ahead) -> anyhow::Result<Arc<Message>> {
-        if let Entry::Occupied(mut read) = ahead.entry(id) {
+    fn body(&self, id: MessageId, preloaded: &mut PreloadedBodies) -> anyhow::Result<Arc<Message>> {
+        if let Entry::Occupied(mut read) = preloaded.entry(id) {
             let (message, entries) = read.get_mut();
             *entries -= 1;
             return Ok(if *entries == 0 {
@@ -462,9 +473,9 @@ impl Quiet<'_> {
         let row = row.context("a queue refers to a missing message")?;
         let message = Arc::new(decode::<MessageRow<'_>>(&row)?.message()?);
         // the other queue rows with this body share the allocation
-        let others = self.book.references(id).saturating_sub(1);
+        let others = self.index.references(id).saturating_sub(1);
         if others > 0 {
-            ahead.insert(id, (message.clone(), others));
+            preloaded.insert(id, (message.clone(), others));
         }
         Ok(message)
     }
@@ -474,7 +485,7 @@ impl Quiet<'_> {
 pub(crate) fn stream_retained(
     walk: impl FnOnce(Each<'_>) -> Result<()>,
     now_ms: u64,
-    retain: Take<'_>,
+    retain: OpSink<'_>,
 ) -> anyhow::Result<Vec<Vec<u8>>> {
     let mut expired = Vec::new();
     try_each(walk, |topic, value| {
@@ -491,12 +502,12 @@ pub(crate) fn stream_retained(
 }
 
 /// An intent record, and the sessions that its message goes to.
-struct Debt {
+struct Replay {
     /// The publisher's client id; `None` for the broker itself.
     publisher: Option<String>,
     /// The key of the publisher's packet id in [`Table::Received`].
     received: Option<Vec<u8>>,
-    owed: Owed,
+    intent: IntentRecord,
     /// The receivers through non-shared subscriptions, by client id.
     plain: BTreeMap<String, Delivery>,
     /// One receiver per shared group, by position in the record's `groups`. The flag says that the receiver is on the
@@ -506,15 +517,15 @@ struct Debt {
 
 /// Fills in the receivers of all intent records, with one scan of the subscriptions. A filter without wildcards is
 /// looked up by topic; one with wildcards is matched against every record.
-fn find_receivers(engine: &dyn Engine, all: &mut [Debt], hasher: &NameHasher) -> Result<()> {
+fn find_receivers(engine: &dyn Engine, all: &mut [Replay], hasher: &NameHasher) -> Result<()> {
     let mut by_topic: HashMap<String, Vec<usize>> = HashMap::new();
     let mut by_group: HashMap<String, Vec<(usize, usize)>> = HashMap::new();
-    for (at, debt) in all.iter().enumerate() {
-        let topic = debt.owed.message.topic.to_string();
+    for (at, replay) in all.iter().enumerate() {
+        let topic = replay.intent.message.topic.to_string();
         by_topic.entry(topic).or_default().push(at);
-        for (place, (group, _)) in debt.owed.groups.iter().enumerate() {
-            let places = by_group.entry(group.to_string()).or_default();
-            places.push((at, place));
+        for (position, (group, _)) in replay.intent.groups.iter().enumerate() {
+            let positions = by_group.entry(group.to_string()).or_default();
+            positions.push((at, position));
         }
     }
     read_all(engine, Table::Subscriptions, &[], |key, value| {
@@ -525,37 +536,42 @@ fn find_receivers(engine: &dyn Engine, all: &mut [Debt], hasher: &NameHasher) ->
         let options = row.options()?;
         let id = (row.id != 0).then_some(row.id);
         let hash = hasher.hash(client_id);
-        let shard_of = |owed: &Owed| shard_of(hash, owed);
-        let delivery = |owed: &Owed, group| Delivery {
-            qos: options.qos.min(owed.message.qos),
-            retain: owed.message.retain && options.retain_as_published,
+        let shard_of = |intent: &IntentRecord| shard_of(hash, intent);
+        let delivery = |intent: &IntentRecord, group| Delivery {
+            qos: options.qos.min(intent.message.qos),
+            retain: intent.message.retain && options.retain_as_published,
             ids: id.map(|id| [id].into()),
             group,
         };
         if filter.is_shared() {
-            for (at, place) in by_group.get(full).into_iter().flatten() {
-                let Debt { owed, members, .. } = &mut all[*at];
-                let chosen = owed.groups[*place].1;
-                if owed.shards & chosen.bit() == 0 || options.qos == QoS::AtMostOnce {
+            for (at, position) in by_group.get(full).into_iter().flatten() {
+                let Replay {
+                    intent, members, ..
+                } = &mut all[*at];
+                let chosen = intent.groups[*position].1;
+                if intent.shards & chosen.bit() == 0 || options.qos == QoS::AtMostOnce {
                     continue;
                 }
-                let is_chosen = chosen == shard_of(owed);
-                if members.get(place).is_none_or(|known| is_chosen && !known.0) {
-                    let delivery = delivery(owed, Some(full.into()));
-                    members.insert(*place, (is_chosen, client_id.to_owned(), delivery));
+                let is_chosen = chosen == shard_of(intent);
+                if members
+                    .get(position)
+                    .is_none_or(|known| is_chosen && !known.0)
+                {
+                    let delivery = delivery(intent, Some(full.into()));
+                    members.insert(*position, (is_chosen, client_id.to_owned(), delivery));
                 }
             }
             return Result::Ok(());
         }
-        let offer = |debt: &mut Debt| {
-            let Debt { owed, plain, .. } = debt;
+        let offer = |replay: &mut Replay| {
+            let Replay { intent, plain, .. } = replay;
 
-            let is_own = options.no_local && debt.publisher.as_deref() == Some(client_id);
-            if !is_owed_to(owed, client_id, hash) || is_own {
+            let is_own = options.no_local && replay.publisher.as_deref() == Some(client_id);
+            if !is_pending_for(intent, client_id, hash) || is_own {
                 return;
             }
             // once, however many filters match [MQTT5-3.3.4-2]
-            let new = delivery(owed, None);
+            let new = delivery(intent, None);
             match plain.get_mut(client_id) {
                 None => drop(plain.insert(client_id.to_owned(), new)),
                 Some(old) => {
@@ -568,10 +584,10 @@ fn find_receivers(engine: &dyn Engine, all: &mut [Debt], hasher: &NameHasher) ->
             }
         };
         if filter.has_wildcard() {
-            for debt in all.iter_mut() {
-                let topic = debt.owed.message.topic.clone();
+            for replay in all.iter_mut() {
+                let topic = replay.intent.message.topic.clone();
                 if filter.matches(TopicName::trusted(&topic)) {
-                    offer(debt);
+                    offer(replay);
                 }
             }
         } else {
@@ -585,52 +601,52 @@ fn find_receivers(engine: &dyn Engine, all: &mut [Debt], hasher: &NameHasher) ->
 
 /// Applies the forwarding records to the intent records. A message that was matched before a session moved away is not
 /// queued here. If the forwarding record covers it, it joins that record's late messages.
-fn settle_tenures(
+fn apply_forwarding_records(
     engine: &dyn Engine,
-    all: &mut [Debt],
+    all: &mut [Replay],
     hasher: &NameHasher,
     edit: &mut Edit<'_>,
 ) -> Result<()> {
-    read_all(engine, Table::Tenures, &[], |key, value| {
-        let mut tenure = peers::tenure(key, value)?;
-        let (hash, before) = (hasher.hash(&tenure.client_id), tenure.late.len());
-        for Debt { owed, plain, .. } in all.iter_mut() {
-            if !(1..tenure.until).contains(&owed.index) {
+    read_all(engine, Table::ForwardingRecords, &[], |key, value| {
+        let mut record = peers::forwarding_record(key, value)?;
+        let (hash, before) = (hasher.hash(&record.client_id), record.late.len());
+        for Replay { intent, plain, .. } in all.iter_mut() {
+            if !(1..record.until).contains(&intent.index) {
                 continue;
             }
-            plain.remove(&*tenure.client_id);
-            let topic = TopicName::trusted(&owed.message.topic);
-            let mut filters = tenure
+            plain.remove(&*record.client_id);
+            let topic = TopicName::trusted(&intent.message.topic);
+            let mut filters = record
                 .filters
                 .iter()
                 .flat_map(|filter| TopicFilter::parse(filter));
-            if owed.index >= tenure.since
-                && is_owed_to(owed, &tenure.client_id, hash)
+            if intent.index >= record.since
+                && is_pending_for(intent, &record.client_id, hash)
                 && filters.any(|filter| filter.matches(topic))
             {
-                tenure.late.push(owed.message.clone());
+                record.late.push(intent.message.clone());
             }
         }
-        if tenure.late.len() > before {
-            edit.apply(&Op::Tenure(Box::new(tenure)))?;
+        if record.late.len() > before {
+            edit.apply(&Op::Tenure(Box::new(record)))?;
         }
         Ok(())
     })
 }
 
 /// Whether an intent record still covers the non-shared subscriptions of a client whose id has this `hash`.
-fn is_owed_to(owed: &Owed, client_id: &str, hash: u64) -> bool {
-    owed.shards & owed.plain & shard_of(hash, owed).bit() != 0
-        && owed.only.as_deref().is_none_or(|only| only == client_id)
+fn is_pending_for(intent: &IntentRecord, client_id: &str, hash: u64) -> bool {
+    intent.shards & intent.plain & shard_of(hash, intent).bit() != 0
+        && intent.only.as_deref().is_none_or(|only| only == client_id)
 }
 
 /// The shard that owned a client id or topic with this `hash` when the intent record was written.
-fn shard_of(hash: u64, owed: &Owed) -> ShardId {
-    ShardId((hash % u64::from(owed.of.max(1))) as u8)
+fn shard_of(hash: u64, intent: &IntentRecord) -> ShardId {
+    ShardId((hash % u64::from(intent.of.max(1))) as u8)
 }
 
 /// The committed queue of a client that an intent record delivers to.
-struct Known {
+struct KnownQueue {
     prefix: Vec<u8>,
     /// The highest sequence number in the queue.
     last: u64,
@@ -638,7 +654,7 @@ struct Known {
     messages: HashSet<(MessageId, Option<Arc<str>>)>,
 }
 
-impl Known {
+impl KnownQueue {
     fn read(engine: &dyn Engine, client_id: &str) -> Result<Self> {
         let prefix = client_key(client_id, &[]);
         let (mut last, mut messages) = (0, HashSet::new());

@@ -10,7 +10,7 @@ use bytes::Bytes;
 use corqtt_codec::{
     Message, MessageId, PacketId, QoS, RetainHandling, SubscribeOptions, TopicName, Version,
 };
-use corqtt_port::store::{NAMES_BYTES_MAX, Owed, Terms, Will};
+use corqtt_port::store::{IntentRecord, NAMES_BYTES_MAX, Terms, Will};
 use corqtt_session::Delivery;
 use corqtt_topics::{ShardId, Stamp};
 use serde::{Deserialize, Serialize};
@@ -21,7 +21,7 @@ use super::engine::{EngineError, KEY_BYTES_MAX};
 pub(crate) const FORMAT: u64 = 3;
 
 /// The previous version, which differs only in the rows of [`Table::Intents`](super::engine::Table::Intents).
-pub(crate) const FORMER_FORMAT: u64 = 2;
+pub(crate) const PREVIOUS_FORMAT: u64 = 2;
 
 /// A row's key or value cannot be decoded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -337,23 +337,23 @@ impl FlightRow {
 /// The packet id of an inbound QoS 2 message that awaits PUBREL. Its value links to the message's intent record, if any.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ReceivedRow {
-    owed: Option<MessageKey>,
+    intent: Option<MessageKey>,
 }
 
 impl ReceivedRow {
-    pub(crate) fn new(owed: Option<MessageId>) -> Self {
+    pub(crate) fn new(intent: Option<MessageId>) -> Self {
         Self {
-            owed: owed.map(MessageId::to_bytes),
+            intent: intent.map(MessageId::to_bytes),
         }
     }
 
-    pub(crate) fn owed(&self) -> Option<MessageId> {
-        self.owed.map(MessageId::from_bytes)
+    pub(crate) fn intent(&self) -> Option<MessageId> {
+        self.intent.map(MessageId::from_bytes)
     }
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(crate) struct OwedRow<'a> {
+pub(crate) struct IntentRow<'a> {
     #[serde(borrow)]
     message: MessageRow<'a>,
     /// The publisher's client id and packet id, for a QoS 2 message.
@@ -372,20 +372,20 @@ pub(crate) struct OwedRow<'a> {
     only: Option<&'a str>,
 }
 
-impl<'a> OwedRow<'a> {
-    pub(crate) fn new(publisher: Option<(&'a str, PacketId)>, owed: &'a Owed) -> Self {
-        let groups = owed.groups.iter();
+impl<'a> IntentRow<'a> {
+    pub(crate) fn new(publisher: Option<(&'a str, PacketId)>, intent: &'a IntentRecord) -> Self {
+        let groups = intent.groups.iter();
         Self {
-            message: MessageRow::new(&owed.message),
+            message: MessageRow::new(&intent.message),
             publisher: publisher.map(|(client_id, id)| (client_id, id.0)),
-            publisher_hash: owed.publisher,
-            shards: owed.shards,
-            plain: owed.plain,
-            of: owed.of,
+            publisher_hash: intent.publisher,
+            shards: intent.shards,
+            plain: intent.plain,
+            of: intent.of,
             groups: groups.map(|(group, shard)| (&**group, shard.0)).collect(),
-            retained: owed.retained.map(|stamp| (stamp.time, stamp.origin)),
-            index: owed.index,
-            only: owed.only.as_deref(),
+            retained: intent.retained.map(|stamp| (stamp.time, stamp.origin)),
+            index: intent.index,
+            only: intent.only.as_deref(),
         }
     }
 
@@ -411,9 +411,9 @@ impl<'a> OwedRow<'a> {
             .map(|(client_id, id)| (client_id, PacketId(id)))
     }
 
-    pub(crate) fn owed(&self, id: MessageId) -> Read<Owed> {
+    pub(crate) fn intent(&self, id: MessageId) -> Read<IntentRecord> {
         let groups = self.groups.iter();
-        Ok(Owed {
+        Ok(IntentRecord {
             id,
             message: Arc::new(self.message.message()?),
             publisher: self.publisher_hash,

@@ -13,21 +13,21 @@ use std::time::Duration;
 
 use corqtt_codec::{Message, MessageId, PacketId, QoS, SubscribeOptions, Version};
 use corqtt_port::doubles::Dice;
-use corqtt_port::lane;
-use corqtt_port::store::{Answer, Batch, Op, Owed, Terms, Token};
-use corqtt_port::suite::{self, Kept};
+use corqtt_port::mailbox;
+use corqtt_port::store::{Answer, Batch, IntentRecord, Op, Terms, Token};
+use corqtt_port::suite::{self, StoreUnderTest};
 use corqtt_session::{Change, Delivery};
 use corqtt_topics::ShardId;
 
 use super::engine::Each;
-use super::restore::{Ahead, stream_retained};
+use super::restore::{PreloadedBodies, stream_retained};
 use super::*;
 use crate::args::StoreCommand;
 use crate::logging::Ended;
 use crate::settings::Secret;
 
 #[cfg(feature = "doubles")]
-mod estates;
+mod orphans;
 
 /// The embedded engines.
 const WAYS: [StorageWay; 2] = [StorageWay::Redb, StorageWay::Fjall];
@@ -142,7 +142,7 @@ struct Reopened {
     /// Opens an engine that has no directory: Redis or the simulated disk.
     remote: Option<Box<dyn Fn() -> Box<dyn Engine>>>,
     directory: Directory,
-    open: Option<(Box<dyn Engine>, Book)>,
+    open: Option<(Box<dyn Engine>, StoreIndex)>,
 }
 
 impl Reopened {
@@ -167,24 +167,24 @@ impl Reopened {
         }
     }
 
-    fn open(&mut self) -> Quiet<'_> {
+    fn open(&mut self) -> IdleStore<'_> {
         let (way, path, remote) = (self.way, &self.directory.0, &self.remote);
-        let (engine, book) = self.open.get_or_insert_with(|| {
+        let (engine, index) = self.open.get_or_insert_with(|| {
             let engine = match remote {
                 Some(open) => open(),
                 None => {
                     if !exists(way, path) {
                         create(way, path).expect("it is made");
                     }
-                    open_engine(way, path, Care::default()).expect("it opens")
+                    open_engine(way, path, EngineOptions::default()).expect("it opens")
                 }
             };
-            let book = Book::open(&*engine).expect("it can be read");
-            (engine, book)
+            let index = StoreIndex::open(&*engine).expect("it can be read");
+            (engine, index)
         });
-        Quiet {
+        IdleStore {
             engine: &mut **engine,
-            book,
+            index,
         }
     }
 
@@ -204,11 +204,11 @@ fn rows(engine: &dyn Engine, table: Table) -> Vec<(Vec<u8>, Vec<u8>)> {
 }
 
 /// Restores the store. Returns the operations in the model's order: sessions, retained messages, bans.
-fn give_back(
-    quiet: &mut Quiet<'_>,
+fn restore_all(
+    idle: &mut IdleStore<'_>,
     alive_at_ms: u64,
     now_ms: u64,
-    cleared: &mut Cleared,
+    counts: &mut RestoreCounts,
 ) -> Vec<Op> {
     let (mut ops, mut retained) = (Vec::new(), Vec::new());
     let mut each = |op| {
@@ -219,8 +219,7 @@ fn give_back(
         retained.push(op);
         Ok(())
     };
-    quiet
-        .give_back(alive_at_ms, now_ms, true, cleared, &mut each, &mut retain)
+    idle.restore(alive_at_ms, now_ms, true, counts, &mut each, &mut retain)
         .expect("it can be read");
     in_order(ops, retained)
 }
@@ -233,44 +232,42 @@ fn in_order(mut ops: Vec<Op>, retained: Vec<Op>) -> Vec<Op> {
 }
 
 /// Reads the store like `restore_all`, but without removing or preloading anything.
-fn given_back(quiet: &Quiet<'_>) -> Vec<Op> {
+fn read_back(idle: &IdleStore<'_>) -> Vec<Op> {
     let (mut ops, mut retained) = (Vec::new(), Vec::new());
     let mut each = |op| {
         ops.push(op);
         Ok(())
     };
-    quiet
-        .stream(Ahead::default(), &mut each)
+    idle.stream(PreloadedBodies::default(), &mut each)
         .expect("it can be read");
     let mut retain = |op| {
         retained.push(op);
         Ok(())
     };
-    let walk = |each: Each<'_>| quiet.engine.scan(Table::Retained, &[], each);
+    let walk = |each: Each<'_>| idle.engine.scan(Table::Retained, &[], each);
     stream_retained(walk, 0, &mut retain).expect("it can be read");
     in_order(ops, retained)
 }
 
-impl Kept for Reopened {
+impl StoreUnderTest for Reopened {
     fn keep(&mut self, ops: Vec<Op>) {
-        let mut group = Group::default();
-        let mut quiet = self.open();
-        let mut edit = quiet.book.edit(quiet.engine, &mut group);
+        let mut writes = WriteBatch::default();
+        let mut idle = self.open();
+        let mut edit = idle.index.edit(idle.engine, &mut writes);
         for op in &ops {
             edit.apply(op).expect("it applies");
         }
-        quiet.commit(group).expect("a commit");
+        idle.commit(writes).expect("a commit");
     }
 
     fn restored(&mut self) -> Vec<Op> {
         self.open = None;
-        let mut cleared = Cleared::default();
-        let mut quiet = self.open();
-        quiet
-            .settle(HASH_SEED, &mut cleared)
+        let mut counts = RestoreCounts::default();
+        let mut idle = self.open();
+        idle.replay_intents(HASH_SEED, &mut counts)
             .expect("it is settled");
-        let ops = give_back(&mut quiet, ALIVE_AT_MS, NOW_MS, &mut cleared);
-        let again = given_back(&quiet);
+        let ops = restore_all(&mut idle, ALIVE_AT_MS, NOW_MS, &mut counts);
+        let again = read_back(&idle);
         assert_eq!(again, ops, "the same, whether it is read ahead or not");
         // the store has exactly the bodies that queue rows refer to
         let bodies: BTreeSet<MessageId> = ops
@@ -284,7 +281,7 @@ impl Kept for Reopened {
             })
             .collect();
         assert_eq!(self.count(Table::Bodies), bodies.len());
-        assert_eq!(self.count(Table::Owed), 0);
+        assert_eq!(self.count(Table::Intents), 0);
         let mut report = Vec::new();
         let problems = offline::check(self.open().engine, &mut report).expect("it can be read");
         assert_eq!(problems, 0, "{}", String::from_utf8_lossy(&report));
@@ -317,7 +314,10 @@ fn redis_does_a_commit_once_and_for_its_last_writer_only() {
     let bytes = engine.used_bytes();
     assert_eq!(bytes, 4);
     engine.lose_answers(1);
-    assert!(matches!(add(&mut engine, b"2"), Err(EngineError::Away(_))));
+    assert!(matches!(
+        add(&mut engine, b"2"),
+        Err(EngineError::Unreachable(_))
+    ));
     engine.ready().expect("it is there");
     // Redis has already applied this commit number, so it ignores the new value
     add(&mut engine, b"2").expect("a repeat");
@@ -417,7 +417,10 @@ fn redis_is_given_again_what_it_had_answered_and_lost() {
     // Redis loses commits while the connection stays open, as behind a proxy: the next commit notices
     run(COME_BACK);
     let again = |engine: &mut redis::Redis| set(engine, b"new", Some(b"after"));
-    assert!(matches!(again(&mut engine), Err(EngineError::Away(_))));
+    assert!(matches!(
+        again(&mut engine),
+        Err(EngineError::Unreachable(_))
+    ));
     assert!(engine.ready().expect("it is there"));
     again(&mut engine).expect("a commit");
     assert!(!engine.ready().expect("it is there"));
@@ -439,8 +442,8 @@ fn redis_is_given_again_what_it_had_answered_and_lost() {
 #[test]
 fn rows_of_a_client_are_found_whatever_was_deleted_behind_them() {
     const DELETED: u32 = 100_000;
-    let mut kept = Reopened::new(StorageWay::Fjall);
-    let engine = kept.open().engine;
+    let mut store = Reopened::new(StorageWay::Fjall);
+    let engine = store.open().engine;
     let key = |at: u32| [b"b".as_slice(), &at.to_be_bytes()].concat();
     let keys: Vec<Vec<u8>> = (0..DELETED).map(key).collect();
     for value in [Some(b"".as_slice()), None] {
@@ -580,8 +583,8 @@ fn enqueued(client_id: &str, seq: u64, message: Arc<Message>, packet_id: Option<
 }
 
 /// An intent record for a node with a single shard.
-fn owed(number: u64) -> Owed {
-    Owed {
+fn intent(number: u64) -> IntentRecord {
+    IntentRecord {
         id: id(number),
         message: message("a/b", None),
         publisher: 0,
@@ -639,12 +642,11 @@ fn an_expired_session_is_given_back_with_what_others_of_its_group_are_to_get() {
             session("alone", 10),
             enqueued("alone", 1, message("t", None), None),
         ]);
-        let mut cleared = Cleared::default();
-        let mut quiet = store.open();
-        quiet
-            .clear(1_000, 60_000, true, &mut cleared)
+        let mut counts = RestoreCounts::default();
+        let mut idle = store.open();
+        idle.remove_expired(1_000, 60_000, true, &mut counts)
             .expect("it is cleared");
-        assert_eq!(cleared.sessions, 1, "{way}");
+        assert_eq!(counts.sessions, 1, "{way}");
         let ops = store.restored();
         assert_eq!(messages_of(&ops, "member"), [(1, "t".to_owned())]);
         assert_eq!(messages_of(&ops, "alone"), []);
@@ -672,9 +674,9 @@ fn what_expired_meanwhile_is_gone() {
             enqueued("there", 2, message("begun", Some(15_000)), Some(1)),
             enqueued("there", 3, message("lasts", Some(90_000)), None),
             // an expired session with a will is restored, so that its shard publishes the will
-            session("testator", 10),
+            session("with will", 10),
             Op::Will {
-                client_id: "testator".into(),
+                client_id: "with will".into(),
                 will: Some(corqtt_port::store::Will {
                     message: message("will", None),
                     delay_secs: 0,
@@ -682,24 +684,24 @@ fn what_expired_meanwhile_is_gone() {
                     name: 0,
                 }),
             },
-            left("testator", 1_000),
+            left("with will", 1_000),
             session("connected", 60),
             session("for ever", u32::MAX),
             left("for ever", 0),
             retained("gone", Some(19_999)),
             retained("stays", None),
         ]);
-        let mut cleared = Cleared::default();
-        let ops = give_back(&mut store.open(), 10_000, 20_000, &mut cleared);
-        let expected = Cleared {
+        let mut counts = RestoreCounts::default();
+        let ops = restore_all(&mut store.open(), 10_000, 20_000, &mut counts);
+        let expected = RestoreCounts {
             sessions: 1,
             messages: 1,
             lost: 0,
             retained: 1,
             settled: 0,
         };
-        assert_eq!(cleared, expected);
-        assert_eq!(given_back(&store.open()), ops);
+        assert_eq!(counts, expected);
+        assert_eq!(read_back(&store.open()), ops);
         let names: Vec<_> = ops
             .iter()
             .filter_map(|op| match op {
@@ -710,7 +712,7 @@ fn what_expired_meanwhile_is_gone() {
             .collect();
         assert_eq!(
             names,
-            ["connected", "for ever", "testator", "there", "stays"]
+            ["connected", "for ever", "there", "with will", "stays"]
         );
         let expected = [(2, "begun".to_owned()), (3, "lasts".to_owned())];
         assert_eq!(messages_of(&ops, "there"), expected);
@@ -720,11 +722,10 @@ fn what_expired_meanwhile_is_gone() {
             _ => None,
         });
         assert_eq!(left_at_ms, Some(10_000));
-        let mut quiet = store.open();
-        quiet
-            .clear(60_000, 70_000, true, &mut cleared)
+        let mut idle = store.open();
+        idle.remove_expired(60_000, 70_000, true, &mut counts)
             .expect("it can be read");
-        assert_eq!(cleared.sessions, 2);
+        assert_eq!(counts.sessions, 2);
     }
 }
 
@@ -737,9 +738,9 @@ fn an_entry_whose_message_is_lost_does_not_keep_the_others() {
             enqueued("client", 1, message("lost", None), None),
             enqueued("client", 2, message("there", None), None),
         ]);
-        let mut group = Group::default();
-        group.remove(Table::Bodies, &id(1).to_bytes());
-        store.open().commit(group).expect("a commit");
+        let mut writes = WriteBatch::default();
+        writes.remove(Table::Bodies, &id(1).to_bytes());
+        store.open().commit(writes).expect("a commit");
         let ops = store.restored();
         assert_eq!(messages_of(&ops, "client"), [(2, "there".to_owned())]);
         assert_eq!(store.count(Table::Queue), 1);
@@ -768,12 +769,12 @@ fn what_a_shard_was_owed_goes_to_its_sessions_and_nobody_elses() {
         });
         ops.push(Op::Owed {
             publisher: Some((client_id, packet_id)),
-            owed: Box::new(Owed {
+            owed: Box::new(IntentRecord {
                 shards: 0b11,
                 plain: 0b11,
                 of: 2,
                 groups: vec![("$share/g/a/b".into(), ShardId(1))],
-                ..owed(99)
+                ..intent(99)
             }),
         });
         // the first shard has received the message
@@ -782,10 +783,9 @@ fn what_a_shard_was_owed_goes_to_its_sessions_and_nobody_elses() {
             shard: ShardId(0),
         });
         store.keep(ops);
-        let mut cleared = Cleared::default();
-        let mut quiet = store.open();
-        quiet
-            .settle(HASH_SEED, &mut cleared)
+        let mut counts = RestoreCounts::default();
+        let mut idle = store.open();
+        idle.replay_intents(HASH_SEED, &mut counts)
             .expect("it is settled");
         let ops = store.restored();
         let mut copies = 0;
@@ -815,12 +815,12 @@ fn a_shared_message_for_a_shard_without_members_goes_to_another_one() {
     let mut names = (0..).map(|n| format!("c{n}"));
     let member = names.find(|name| hasher.hash(name).is_multiple_of(2));
     let member = member.expect("one of them");
-    let owed = Owed {
+    let owed = IntentRecord {
         shards: 0b10,
         plain: 0,
         of: 2,
         groups: vec![("$share/g/a/b".into(), ShardId(1))],
-        ..owed(99)
+        ..intent(99)
     };
     store.keep(vec![
         session(&member, u32::MAX),
@@ -830,8 +830,8 @@ fn a_shared_message_for_a_shard_without_members_goes_to_another_one() {
             owed: Box::new(owed),
         },
     ]);
-    let mut cleared = Cleared::default();
-    let settled = store.open().settle(HASH_SEED, &mut cleared);
+    let mut counts = RestoreCounts::default();
+    let settled = store.open().replay_intents(HASH_SEED, &mut counts);
     settled.expect("it is settled");
     let messages = messages_of(&store.restored(), &member);
     assert_eq!(messages, [(1, "a/b".to_owned())]);
@@ -850,7 +850,7 @@ fn who_has_a_message_already_is_not_owed_it() {
             subscribed("refused", "a/b"),
             Op::Owed {
                 publisher: None,
-                owed: Box::new(owed(99)),
+                owed: Box::new(intent(99)),
             },
         ]);
         let ops = store.restored();
@@ -870,19 +870,19 @@ fn a_message_that_was_cleared_is_not_retained_again_by_its_record() {
             let mut store = Reopened::new(way);
             let record = Op::Owed {
                 publisher: None,
-                owed: Box::new(Owed {
+                owed: Box::new(IntentRecord {
                     retained: Some(at(1)),
-                    ..owed(99)
+                    ..intent(99)
                 }),
             };
-            let cleared = Op::Retained {
+            let removal = Op::Retained {
                 message: Arc::new(Message {
                     payload: bytes::Bytes::new(),
                     ..(*message("a/b", None)).clone()
                 }),
                 stamp: at(2),
             };
-            let mut ops = [record, cleared];
+            let mut ops = [record, removal];
             if is_late {
                 ops.reverse();
             }
@@ -943,7 +943,7 @@ fn a_store_of_another_format_opens_or_says_what_to_do() {
     let settings = directory.settings(StorageWay::Redb);
     drop(open(&settings, 0).expect("it opens"));
     let set = |table, key: &[u8], value: &[u8]| {
-        let opened = open_engine(StorageWay::Redb, &directory.0, Care::default());
+        let opened = open_engine(StorageWay::Redb, &directory.0, EngineOptions::default());
         let mut engine = opened.expect("it opens");
         let mut rows = [(table, key, Some(value))].into_iter();
         engine.commit(&mut rows, true).expect("a commit");
@@ -952,10 +952,10 @@ fn a_store_of_another_format_opens_or_says_what_to_do() {
         let error = open(&settings, 0).expect_err("it is refused").to_string();
         assert!(error.contains(wanted), "{error}");
     };
-    set(Table::Meta, FORMAT, &rows::FORMER_FORMAT.to_be_bytes());
+    set(Table::Meta, FORMAT, &rows::PREVIOUS_FORMAT.to_be_bytes());
     drop(open(&settings, 0).expect("a former one whose broker was stopped"));
-    set(Table::Meta, FORMAT, &rows::FORMER_FORMAT.to_be_bytes());
-    set(Table::Owed, b"of", b"the former format");
+    set(Table::Meta, FORMAT, &rows::PREVIOUS_FORMAT.to_be_bytes());
+    set(Table::Intents, b"of", b"the former format");
     refused("stop it (SIGTERM)");
     let later = rows::FORMAT + 1;
     set(Table::Meta, FORMAT, &later.to_be_bytes());
@@ -987,8 +987,8 @@ fn a_journal_that_no_crash_has_damaged_is_not_cut() {
 
 /// A running store thread for two shards, with their answers and restored operations.
 struct Running {
-    keeper: Keeper,
-    answers: Vec<lane::Receiver<Answer>>,
+    store_thread: StoreThread,
+    answers: Vec<mailbox::Receiver<Answer>>,
     restored: Vec<mpsc::Receiver<Vec<Op>>>,
 }
 
@@ -998,21 +998,23 @@ fn run(settings: &StorageSettings, bytes_max: u64) -> Running {
         .expect("a store");
     let (to, restored) = channels(2);
     let mut answers = Vec::new();
-    let mut tell: Vec<Tell> = Vec::new();
+    let mut answer_senders: Vec<AnswerSender> = Vec::new();
     for _ in 0..2 {
-        let (sender, receiver) = lane::blocking();
-        tell.push(Box::new(move |answer| sender.push(answer)));
+        let (sender, receiver) = mailbox::blocking();
+        answer_senders.push(Box::new(move |answer| sender.push(answer)));
         answers.push(receiver);
     }
-    let keeper = opened.start(to, |name| name.len(), tell).expect("a thread");
+    let store_thread = opened
+        .start(to, |name| name.len(), answer_senders)
+        .expect("a thread");
     Running {
-        keeper,
+        store_thread,
         answers,
         restored,
     }
 }
 
-fn next(from: &lane::Receiver<Answer>) -> Vec<Answer> {
+fn next(from: &mailbox::Receiver<Answer>) -> Vec<Answer> {
     let mut all = Vec::new();
     from.wait(&mut all, Some(Duration::from_secs(10)));
     all
@@ -1039,7 +1041,7 @@ fn each_shard_is_answered_and_gets_its_own_back() {
                     enqueued(name, 1, message("topic", None), None),
                 ];
                 let token = Token(1);
-                let mut store = running.keeper.store(shard);
+                let mut store = running.store_thread.store(shard);
                 assert!(store.records());
                 assert_eq!(
                     store.put(Batch {
@@ -1051,7 +1053,7 @@ fn each_shard_is_answered_and_gets_its_own_back() {
                 let answers = next(&running.answers[usize::from(shard)]);
                 assert_eq!(answers, [Answer::Kept(token)]);
             }
-            running.keeper.stop();
+            running.store_thread.stop();
             let running = run(&settings, 0);
             for (shard, restored) in running.restored.iter().enumerate() {
                 let ops: Vec<Op> = restored.iter().flatten().collect();
@@ -1059,7 +1061,7 @@ fn each_shard_is_answered_and_gets_its_own_back() {
                 assert!(matches!(&ops[0], Op::Session { client_id, .. } if **client_id == *name));
                 assert_eq!(messages_of(&ops, name), [(1, "topic".to_owned())]);
             }
-            running.keeper.stop();
+            running.store_thread.stop();
         }
     }
 }
@@ -1071,13 +1073,13 @@ fn what_the_node_has_counted_is_there_at_the_next_start() {
         let settings = directory.settings(way);
         let counted = [9, 8, 7, 6, 5, 4, 3, 2, 1];
         let running = run(&settings, 0);
-        assert_eq!(running.keeper.lasting().values(), [0; 9]);
+        assert_eq!(running.store_thread.counters().values(), [0; 9]);
         // only the counters change in this run
-        running.keeper.lasting().set(counted);
-        running.keeper.stop();
+        running.store_thread.counters().set(counted);
+        running.store_thread.stop();
         let running = run(&settings, 0);
-        assert_eq!(running.keeper.lasting().values(), counted);
-        running.keeper.stop();
+        assert_eq!(running.store_thread.counters().values(), counted);
+        running.store_thread.stop();
     }
 }
 
@@ -1085,7 +1087,7 @@ fn what_the_node_has_counted_is_there_at_the_next_start() {
 fn a_store_above_its_limit_says_so_and_when_it_is_not() {
     let directory = Directory::new();
     let running = run(&directory.settings(StorageWay::Redb), 1);
-    let mut store = running.keeper.store(0);
+    let mut store = running.store_thread.store(0);
     let ops = vec![session("client", u32::MAX)];
     store.put(Batch {
         token: Token(1),
@@ -1097,7 +1099,7 @@ fn a_store_above_its_limit_says_so_and_when_it_is_not() {
     }
     assert_eq!(answers, [Answer::Kept(Token(1)), Answer::Full(true)]);
     assert_eq!(next(&running.answers[1]), [Answer::Full(true)]);
-    running.keeper.stop();
+    running.store_thread.stop();
 }
 
 /// The contents of every file below `directory`, by relative path.
@@ -1167,10 +1169,10 @@ fn a_commit_that_the_power_cut_tore_is_whole_or_none() {
 
 /// An engine in memory whose failures the test controls.
 #[derive(Clone, Default)]
-struct Double(Arc<(Mutex<Told>, Condvar)>);
+struct FakeEngine(Arc<(Mutex<EngineState>, Condvar)>);
 
 #[derive(Default)]
-struct Told {
+struct EngineState {
     tables: BTreeMap<(Table, Vec<u8>), Vec<u8>>,
     /// For each commit, the number of rows outside the meta table, and its `durable` flag.
     commits: Vec<(usize, bool)>,
@@ -1188,28 +1190,28 @@ struct Told {
     /// While this file exists, a full disk stays full.
     reserve: Option<PathBuf>,
     is_broken: bool,
-    is_away: bool,
+    is_unreachable: bool,
     is_closed: bool,
     used_bytes: u64,
     /// Calls of `probe_space` and of `used_bytes`.
-    asked_room: usize,
-    asked_size: usize,
+    space_probes: usize,
+    size_queries: usize,
 }
 
-impl Told {
+impl EngineState {
     fn has_room(&self) -> bool {
         !self.is_full || self.reserve.as_ref().is_some_and(|file| !file.exists())
     }
 }
 
-impl Double {
-    fn tell(&self, change: impl FnOnce(&mut Told)) {
+impl FakeEngine {
+    fn with_state(&self, change: impl FnOnce(&mut EngineState)) {
         change(&mut self.0.0.lock().expect("no panic"));
         self.0.1.notify_all();
     }
 
     /// Polls the engine's state until `look` returns a value.
-    fn wait_for<T>(&self, look: impl Fn(&Told) -> Option<T>) -> T {
+    fn wait_for<T>(&self, look: impl Fn(&EngineState) -> Option<T>) -> T {
         let deadline = Instant::now() + Duration::from_secs(10);
         loop {
             if let Some(found) = look(&self.0.0.lock().expect("no panic")) {
@@ -1220,29 +1222,29 @@ impl Double {
         }
     }
 
-    fn open(&self) -> engine::Result<std::sync::MutexGuard<'_, Told>> {
-        let told = self.0.0.lock().expect("no panic");
-        if told.is_closed {
+    fn open(&self) -> engine::Result<std::sync::MutexGuard<'_, EngineState>> {
+        let state = self.0.0.lock().expect("no panic");
+        if state.is_closed {
             return Err(EngineError::Broken("it is closed".to_owned()));
         }
-        Ok(told)
+        Ok(state)
     }
 }
 
-impl Engine for Double {
+impl Engine for FakeEngine {
     fn ready(&mut self) -> engine::Result<bool> {
-        let mut told = self.0.0.lock().expect("no panic");
-        if told.is_away {
-            told.tries += 1;
-            return Err(EngineError::Away("away".to_owned()));
+        let mut state = self.0.0.lock().expect("no panic");
+        if state.is_unreachable {
+            state.tries += 1;
+            return Err(EngineError::Unreachable("away".to_owned()));
         }
-        Ok(std::mem::take(&mut told.is_closed))
+        Ok(std::mem::take(&mut state.is_closed))
     }
 
-    fn room(&self) -> engine::Result<()> {
-        let mut told = self.0.0.lock().expect("no panic");
-        told.asked_room += 1;
-        if !told.has_room() {
+    fn probe_space(&self) -> engine::Result<()> {
+        let mut state = self.0.0.lock().expect("no panic");
+        state.space_probes += 1;
+        if !state.has_room() {
             return Err(EngineError::Full("full".to_owned()));
         }
         Ok(())
@@ -1253,32 +1255,32 @@ impl Engine for Double {
         rows: &mut dyn Iterator<Item = engine::Row<'_>>,
         durable: bool,
     ) -> engine::Result<()> {
-        let mut told = self.open()?;
-        told.begun += 1;
-        while told.holds {
-            told = self.0.1.wait(told).expect("no panic");
+        let mut state = self.open()?;
+        state.begun += 1;
+        while state.holds {
+            state = self.0.1.wait(state).expect("no panic");
         }
         let all: Vec<_> = rows.collect();
         let adds = |(table, _, value): &engine::Row<'_>| *table != Table::Meta && value.is_some();
-        if told.is_stuck || (!told.has_room() && all.iter().any(adds)) {
-            told.is_closed = true;
+        if state.is_stuck || (!state.has_room() && all.iter().any(adds)) {
+            state.is_closed = true;
             return Err(EngineError::Full("full".to_owned()));
         }
-        if told.is_away {
-            return Err(EngineError::Away("away".to_owned()));
+        if state.is_unreachable {
+            return Err(EngineError::Unreachable("away".to_owned()));
         }
-        if told.is_broken {
+        if state.is_broken {
             return Err(EngineError::Broken("broken".to_owned()));
         }
         let count = all
             .iter()
             .filter(|(table, ..)| *table != Table::Meta)
             .count();
-        told.commits.push((count, durable));
+        state.commits.push((count, durable));
         for (table, key, value) in all {
             match value {
-                Some(value) => drop(told.tables.insert((table, key.into()), value.into())),
-                None => drop(told.tables.remove(&(table, key.to_vec()))),
+                Some(value) => drop(state.tables.insert((table, key.into()), value.into())),
+                None => drop(state.tables.remove(&(table, key.to_vec()))),
             }
         }
         Ok(())
@@ -1311,12 +1313,12 @@ impl Engine for Double {
     }
 
     fn used_bytes(&self) -> u64 {
-        let mut told = self.0.0.lock().expect("no panic");
-        told.asked_size += 1;
-        told.used_bytes
+        let mut state = self.0.0.lock().expect("no panic");
+        state.size_queries += 1;
+        state.used_bytes
     }
 
-    fn tidy(&mut self) -> engine::Result<()> {
+    fn reclaim_space(&mut self) -> engine::Result<()> {
         Ok(())
     }
 
@@ -1326,51 +1328,56 @@ impl Engine for Double {
 }
 
 /// A writer thread on a [`FakeEngine`], with the answers to its four shards.
-struct Writing {
-    double: Double,
+struct RunningWriter {
+    engine: FakeEngine,
     to: Sender<ToWriter>,
     thread: JoinHandle<()>,
-    answers: Vec<lane::Receiver<Answer>>,
-    numbers: Arc<StoreNumbers>,
+    answers: Vec<mailbox::Receiver<Answer>>,
+    metrics: Arc<StoreMetrics>,
 }
 
-impl Writing {
-    fn new(double: Double, sync: StorageSync, bytes_max: u64) -> Self {
-        Self::with(double, sync, bytes_max, None)
+impl RunningWriter {
+    fn new(engine: FakeEngine, sync: StorageSync, bytes_max: u64) -> Self {
+        Self::with(engine, sync, bytes_max, None)
     }
 
-    fn with(double: Double, sync: StorageSync, bytes_max: u64, reserve: Option<Reserve>) -> Self {
-        let (to, from) = lane::blocking();
+    fn with(
+        engine: FakeEngine,
+        sync: StorageSync,
+        bytes_max: u64,
+        reserve: Option<Reserve>,
+    ) -> Self {
+        let (to, from) = mailbox::blocking();
         let mut answers = Vec::new();
-        let mut tell: Vec<Tell> = Vec::new();
+        let mut answer_senders: Vec<AnswerSender> = Vec::new();
         for _ in 0..4 {
-            let (sender, receiver) = lane::blocking();
-            tell.push(Box::new(move |answer| sender.push(answer)));
+            let (sender, receiver) = mailbox::blocking();
+            answer_senders.push(Box::new(move |answer| sender.push(answer)));
             answers.push(receiver);
         }
-        let numbers = Arc::new(StoreNumbers::default());
+        let metrics = Arc::new(StoreMetrics::default());
         let parts = Parts {
-            engine: Box::new(double.clone()),
-            book: Book::default(),
+            engine: Box::new(engine.clone()),
+            index: StoreIndex::default(),
             from,
-            tell,
+            answer_senders,
             sync,
             bytes_max,
             calendar: Calendar::begin(),
             reserve,
-            numbers: numbers.clone(),
-            lasting: Arc::default(),
-            kept_lasting: [0; LASTING.len()],
+            metrics: metrics.clone(),
+            counters: Arc::default(),
+            stored_counters: [0; LASTING.len()],
             place: "double".to_owned(),
             lock: None,
         };
         let thread = std::thread::spawn(|| Writer::new(parts).run());
         Self {
-            double,
+            engine,
             to,
             thread,
             answers,
-            numbers,
+            metrics,
         }
     }
 
@@ -1399,14 +1406,14 @@ impl Writing {
         }
     }
 
-    fn stop(self) -> Double {
+    fn stop(self) -> FakeEngine {
         self.to.push(ToWriter::Stop);
         self.thread.join().expect("it ended by itself");
-        self.double
+        self.engine
     }
 }
 
-fn kept(token: u64) -> Answer {
+fn durable(token: u64) -> Answer {
     Answer::Kept(Token(token))
 }
 
@@ -1419,71 +1426,73 @@ fn dequeued(client_id: &str, seq: u64) -> Op {
 
 #[test]
 fn what_comes_during_a_commit_is_one_commit_of_all_shards() {
-    let writing = Writing::new(Double::default(), StorageSync::Always, 0);
-    writing.double.tell(|told| told.holds = true);
-    writing.put(0, 1, vec![session("a", u32::MAX)]);
-    writing
-        .double
-        .wait_for(|told| (told.begun == 1).then_some(()));
+    let writer = RunningWriter::new(FakeEngine::default(), StorageSync::Always, 0);
+    writer.engine.with_state(|state| state.holds = true);
+    writer.put(0, 1, vec![session("a", u32::MAX)]);
+    writer
+        .engine
+        .wait_for(|state| (state.begun == 1).then_some(()));
     for shard in 1..4 {
         let name = format!("of {shard}");
-        writing.put(shard, 1, vec![session(&name, u32::MAX)]);
+        writer.put(shard, 1, vec![session(&name, u32::MAX)]);
     }
-    writing.double.tell(|told| told.holds = false);
+    writer.engine.with_state(|state| state.holds = false);
     for shard in 0..4 {
-        writing.expect(shard, &[kept(1)]);
+        writer.expect(shard, &[durable(1)]);
     }
-    let numbers = writing.numbers.clone();
-    writing.stop().tell(|told| {
-        assert_eq!(told.commits, [(1, true), (3, true)]);
+    let metrics = writer.metrics.clone();
+    writer.stop().with_state(|state| {
+        assert_eq!(state.commits, [(1, true), (3, true)]);
     });
     let count = |of: &AtomicU64| of.load(Ordering::Relaxed);
-    assert_eq!(count(&numbers.commits), 2);
-    assert_eq!(count(&numbers.batches), 4);
-    assert_eq!(count(&numbers.operations), 4);
-    assert_eq!(numbers.commits_by_ns.iter().map(count).sum::<u64>(), 2);
+    assert_eq!(count(&metrics.commits), 2);
+    assert_eq!(count(&metrics.batches), 4);
+    assert_eq!(count(&metrics.operations), 4);
+    assert_eq!(metrics.commits_by_ns.iter().map(count).sum::<u64>(), 2);
 }
 
 #[test]
 fn what_changes_nothing_is_answered_without_a_commit() {
-    let writing = Writing::new(Double::default(), StorageSync::Always, 0);
-    writing.put(0, 1, vec![dequeued("nobody", 7)]);
-    writing.expect(0, &[kept(1)]);
+    let writer = RunningWriter::new(FakeEngine::default(), StorageSync::Always, 0);
+    writer.put(0, 1, vec![dequeued("nobody", 7)]);
+    writer.expect(0, &[durable(1)]);
     let came_and_went = vec![
         enqueued("client", 1, message("topic", None), Some(1)),
         dequeued("client", 1),
     ];
-    writing.put(0, 2, came_and_went);
-    writing.expect(0, &[kept(2)]);
-    writing.stop().tell(|told| assert_eq!(told.commits, []));
+    writer.put(0, 2, came_and_went);
+    writer.expect(0, &[durable(2)]);
+    writer
+        .stop()
+        .with_state(|state| assert_eq!(state.commits, []));
 }
 
 #[test]
 fn a_full_disk_takes_deletions_and_everything_once_there_is_room() {
-    let writing = Writing::new(Double::default(), StorageSync::Always, 0);
+    let writer = RunningWriter::new(FakeEngine::default(), StorageSync::Always, 0);
     let before = vec![
         session("b", u32::MAX),
         enqueued("b", 1, message("topic", None), None),
     ];
-    writing.put(1, 1, before);
-    writing.expect(1, &[kept(1)]);
-    writing.double.tell(|told| told.is_full = true);
-    writing.put(0, 1, vec![session("a", u32::MAX)]);
+    writer.put(1, 1, before);
+    writer.expect(1, &[durable(1)]);
+    writer.engine.with_state(|state| state.is_full = true);
+    writer.put(0, 1, vec![session("a", u32::MAX)]);
     for shard in [0, 2, 3] {
-        writing.expect(shard, &[Answer::Full(true)]);
+        writer.expect(shard, &[Answer::Full(true)]);
     }
-    writing.put(1, 2, vec![dequeued("b", 1)]);
-    writing.expect(1, &[Answer::Full(true), kept(2)]);
-    writing.double.tell(|told| {
-        let left: Vec<_> = told.tables.keys().map(|(table, _)| *table).collect();
+    writer.put(1, 2, vec![dequeued("b", 1)]);
+    writer.expect(1, &[Answer::Full(true), durable(2)]);
+    writer.engine.with_state(|state| {
+        let left: Vec<_> = state.tables.keys().map(|(table, _)| *table).collect();
         assert_eq!(left, [Table::Meta, Table::Meta, Table::Sessions]);
-        told.is_full = false;
+        state.is_full = false;
     });
-    writing.expect(0, &[kept(1), Answer::Full(false)]);
-    writing.expect(1, &[Answer::Full(false)]);
-    writing.put(1, 3, vec![enqueued("b", 2, message("topic", None), None)]);
-    writing.expect(1, &[kept(3)]);
-    writing.stop();
+    writer.expect(0, &[durable(1), Answer::Full(false)]);
+    writer.expect(1, &[Answer::Full(false)]);
+    writer.put(1, 3, vec![enqueued("b", 2, message("topic", None), None)]);
+    writer.expect(1, &[durable(3)]);
+    writer.stop();
 }
 
 #[test]
@@ -1493,180 +1502,190 @@ fn who_is_not_refused_while_the_disk_is_full_has_the_reserve() {
     std::fs::write(&file, b"").expect("a file");
     // a reserve too large for any disk, so that it is never allocated again
     let reserve = Reserve::new(&directory.0, 1 << 62);
-    let double = Double::default();
-    double.tell(|told| (told.is_full, told.reserve) = (true, Some(file)));
-    let writing = Writing::with(double, StorageSync::Always, 0, Some(reserve));
+    let engine = FakeEngine::default();
+    engine.with_state(|state| (state.is_full, state.reserve) = (true, Some(file)));
+    let writer = RunningWriter::with(engine, StorageSync::Always, 0, Some(reserve));
     let under_way = enqueued("a", 1, message("topic", None), None);
-    writing.put(0, 1, vec![session("a", u32::MAX), under_way]);
-    writing.expect(0, &[Answer::Full(true), kept(1)]);
-    writing.put(1, 1, vec![session("b", u32::MAX)]);
-    writing.expect(1, &[Answer::Full(true), kept(1)]);
-    writing.expect(2, &[Answer::Full(true)]);
-    writing.expect(3, &[Answer::Full(true)]);
-    writing.expect_nothing();
-    writing.stop();
+    writer.put(0, 1, vec![session("a", u32::MAX), under_way]);
+    writer.expect(0, &[Answer::Full(true), durable(1)]);
+    writer.put(1, 1, vec![session("b", u32::MAX)]);
+    writer.expect(1, &[Answer::Full(true), durable(1)]);
+    writer.expect(2, &[Answer::Full(true)]);
+    writer.expect(3, &[Answer::Full(true)]);
+    writer.expect_nothing();
+    writer.stop();
 }
 
 #[test]
 fn a_full_disk_leaves_what_was_answered_in_its_order() {
-    let double = Double::default();
-    double.tell(|told| told.always_syncs = true);
-    let writing = Writing::new(double, StorageSync::Every(Duration::from_secs(60)), 0);
+    let engine = FakeEngine::default();
+    engine.with_state(|state| state.always_syncs = true);
+    let writer = RunningWriter::new(engine, StorageSync::Every(Duration::from_secs(60)), 0);
     let packet_id = PacketId::new(5).expect("not 0");
     let change = |change| Op::Changed {
         client_id: "a".into(),
         change,
     };
     let received = change(Change::Received { packet_id });
-    let (publisher, owed) = (None, Box::new(owed(9)));
+    let (publisher, owed) = (None, Box::new(intent(9)));
     let owed = Op::Owed { publisher, owed };
-    writing.put(0, 1, vec![session("a", u32::MAX), received, owed]);
-    writing.expect(0, &[kept(1)]);
-    writing.put(0, 2, vec![change(Change::Freed { packet_id })]);
-    writing.expect(0, &[kept(2)]);
+    writer.put(0, 1, vec![session("a", u32::MAX), received, owed]);
+    writer.expect(0, &[durable(1)]);
+    writer.put(0, 2, vec![change(Change::Freed { packet_id })]);
+    writer.expect(0, &[durable(2)]);
     let (id, shard) = (id(9), ShardId(0));
-    writing.put(1, 1, vec![Op::Settled { id, shard }]);
-    writing.expect(1, &[kept(1)]);
-    writing.double.tell(|told| told.is_full = true);
+    writer.put(1, 1, vec![Op::Settled { id, shard }]);
+    writer.expect(1, &[durable(1)]);
+    writer.engine.with_state(|state| state.is_full = true);
     // more operations than may wait for the next sync
     let many = (0..=100_000).map(|seq| dequeued("a", seq));
-    writing.put(0, 3, many.collect());
-    writing.expect(0, &[kept(3), Answer::Full(true)]);
-    writing
-        .double
-        .wait_for(|told| (told.asked_room >= 2).then_some(()));
-    writing.double.tell(|told| told.is_full = false);
-    writing.expect(0, &[Answer::Full(false)]);
-    writing.stop().tell(|told| {
-        let left: Vec<_> = told.tables.keys().map(|(table, _)| *table).collect();
+    writer.put(0, 3, many.collect());
+    writer.expect(0, &[durable(3), Answer::Full(true)]);
+    writer
+        .engine
+        .wait_for(|state| (state.space_probes >= 2).then_some(()));
+    writer.engine.with_state(|state| state.is_full = false);
+    writer.expect(0, &[Answer::Full(false)]);
+    writer.stop().with_state(|state| {
+        let left: Vec<_> = state.tables.keys().map(|(table, _)| *table).collect();
         assert_eq!(left, [Table::Meta, Table::Meta, Table::Sessions]);
     });
 }
 
 #[test]
 fn a_disk_that_takes_nothing_loses_nothing() {
-    let writing = Writing::new(Double::default(), StorageSync::Always, 0);
-    writing.put(1, 1, vec![session("b", u32::MAX)]);
-    writing.expect(1, &[kept(1)]);
-    writing
-        .double
-        .tell(|told| (told.is_full, told.is_stuck) = (true, true));
-    writing.put(0, 1, vec![session("a", u32::MAX)]);
+    let writer = RunningWriter::new(FakeEngine::default(), StorageSync::Always, 0);
+    writer.put(1, 1, vec![session("b", u32::MAX)]);
+    writer.expect(1, &[durable(1)]);
+    writer
+        .engine
+        .with_state(|state| (state.is_full, state.is_stuck) = (true, true));
+    writer.put(0, 1, vec![session("a", u32::MAX)]);
     let client_id = "b".into();
-    writing.put(1, 2, vec![Op::SessionEnded { client_id }]);
+    writer.put(1, 2, vec![Op::SessionEnded { client_id }]);
     for shard in 0..4 {
-        writing.expect(shard, &[Answer::Full(true)]);
+        writer.expect(shard, &[Answer::Full(true)]);
     }
     // wait until the deletion has been tried alone, and the disk has been probed again
-    writing
-        .double
-        .wait_for(|told| (told.begun >= 3 && told.asked_room >= 2).then_some(()));
-    writing.expect_nothing();
-    writing
-        .double
-        .tell(|told| (told.is_full, told.is_stuck) = (false, false));
-    writing.expect(0, &[kept(1), Answer::Full(false)]);
-    writing.expect(1, &[kept(2), Answer::Full(false)]);
-    writing
+    writer
+        .engine
+        .wait_for(|state| (state.begun >= 3 && state.space_probes >= 2).then_some(()));
+    writer.expect_nothing();
+    writer
+        .engine
+        .with_state(|state| (state.is_full, state.is_stuck) = (false, false));
+    writer.expect(0, &[durable(1), Answer::Full(false)]);
+    writer.expect(1, &[durable(2), Answer::Full(false)]);
+    writer
         .stop()
-        .tell(|told| assert_eq!(told.commits, [(1, true), (2, true)]));
+        .with_state(|state| assert_eq!(state.commits, [(1, true), (2, true)]));
 }
 
 #[test]
 fn an_engine_that_is_away_gets_what_it_was_sent_before_anything_else() {
-    let writing = Writing::new(Double::default(), StorageSync::Always, 0);
-    writing.double.tell(|told| told.is_away = true);
-    writing.put(0, 1, vec![session("a", u32::MAX)]);
-    writing
-        .double
-        .wait_for(|told| (told.tries >= 1).then_some(()));
-    writing.put(1, 1, vec![session("b", u32::MAX), session("c", u32::MAX)]);
-    writing
-        .double
-        .wait_for(|told| (told.tries >= 2).then_some(()));
-    writing.double.tell(|told| {
-        assert_eq!((told.begun, &told.commits[..]), (1, &[][..]));
-        told.is_away = false;
+    let writer = RunningWriter::new(FakeEngine::default(), StorageSync::Always, 0);
+    writer
+        .engine
+        .with_state(|state| state.is_unreachable = true);
+    writer.put(0, 1, vec![session("a", u32::MAX)]);
+    writer
+        .engine
+        .wait_for(|state| (state.tries >= 1).then_some(()));
+    writer.put(1, 1, vec![session("b", u32::MAX), session("c", u32::MAX)]);
+    writer
+        .engine
+        .wait_for(|state| (state.tries >= 2).then_some(()));
+    writer.engine.with_state(|state| {
+        assert_eq!((state.begun, &state.commits[..]), (1, &[][..]));
+        state.is_unreachable = false;
     });
-    writing.expect(0, &[kept(1)]);
-    writing.expect(1, &[kept(1)]);
-    writing
+    writer.expect(0, &[durable(1)]);
+    writer.expect(1, &[durable(1)]);
+    writer
         .stop()
-        .tell(|told| assert_eq!(told.commits, [(1, true), (2, true)]));
+        .with_state(|state| assert_eq!(state.commits, [(1, true), (2, true)]));
 }
 
 #[test]
 fn everybody_hears_that_a_store_is_there_again_before_anything_goes_on() {
-    let writing = Writing::new(Double::default(), StorageSync::Always, 0);
-    writing.double.tell(|told| told.is_away = true);
-    writing.put(0, 1, vec![session("a", u32::MAX)]);
+    let writer = RunningWriter::new(FakeEngine::default(), StorageSync::Always, 0);
+    writer
+        .engine
+        .with_state(|state| state.is_unreachable = true);
+    writer.put(0, 1, vec![session("a", u32::MAX)]);
     for shard in 0..4 {
-        writing.expect(shard, &[Answer::Full(true)]);
+        writer.expect(shard, &[Answer::Full(true)]);
     }
-    writing.double.tell(|told| told.is_away = false);
-    writing.expect(0, &[Answer::Full(false), kept(1)]);
-    writing.expect(1, &[Answer::Full(false)]);
-    writing.stop();
+    writer
+        .engine
+        .with_state(|state| state.is_unreachable = false);
+    writer.expect(0, &[Answer::Full(false), durable(1)]);
+    writer.expect(1, &[Answer::Full(false)]);
+    writer.stop();
 }
 
 #[test]
 fn an_engine_that_has_lost_rows_gets_all_that_is_referred_to() {
-    let writing = Writing::new(Double::default(), StorageSync::Always, 0);
+    let writer = RunningWriter::new(FakeEngine::default(), StorageSync::Always, 0);
     // both queue rows refer to the same message id
     let entry = |client_id| enqueued(client_id, 1, message("topic", None), None);
-    writing.put(0, 1, vec![session("a", u32::MAX), entry("a")]);
-    writing.expect(0, &[kept(1)]);
-    writing.double.tell(|told| told.is_away = true);
-    writing.put(0, 2, vec![session("b", u32::MAX), entry("b")]);
-    writing
-        .double
-        .wait_for(|told| (told.tries >= 1).then_some(()));
-    writing.double.tell(|told| {
-        told.tables.clear();
-        (told.is_away, told.is_closed) = (false, true);
+    writer.put(0, 1, vec![session("a", u32::MAX), entry("a")]);
+    writer.expect(0, &[durable(1)]);
+    writer
+        .engine
+        .with_state(|state| state.is_unreachable = true);
+    writer.put(0, 2, vec![session("b", u32::MAX), entry("b")]);
+    writer
+        .engine
+        .wait_for(|state| (state.tries >= 1).then_some(()));
+    writer.engine.with_state(|state| {
+        state.tables.clear();
+        (state.is_unreachable, state.is_closed) = (false, true);
     });
-    writing.expect(0, &[kept(2)]);
-    writing.stop().tell(|told| {
-        let count = |table| told.tables.keys().filter(|(of, _)| *of == table).count();
+    writer.expect(0, &[durable(2)]);
+    writer.stop().with_state(|state| {
+        let count = |table| state.tables.keys().filter(|(of, _)| *of == table).count();
         assert_eq!((count(Table::Queue), count(Table::Bodies)), (1, 1));
     });
 }
 
 #[test]
 fn each_way_of_syncing_syncs_when_it_says() {
-    let put = |writing: &Writing| {
-        writing.put(0, 1, vec![session("a", u32::MAX)]);
-        writing.expect(0, &[kept(1)]);
+    let put = |writer: &RunningWriter| {
+        writer.put(0, 1, vec![session("a", u32::MAX)]);
+        writer.expect(0, &[durable(1)]);
     };
     let every = StorageSync::Every(Duration::from_millis(20));
-    let writing = Writing::new(Double::default(), every, 0);
-    put(&writing);
-    writing
-        .double
-        .wait_for(|told| (told.syncs == 1).then_some(()));
-    writing.stop().tell(|told| {
-        assert_eq!((&told.commits[..], told.syncs), (&[(1, false)][..], 1));
+    let writer = RunningWriter::new(FakeEngine::default(), every, 0);
+    put(&writer);
+    writer
+        .engine
+        .wait_for(|state| (state.syncs == 1).then_some(()));
+    writer.stop().with_state(|state| {
+        assert_eq!((&state.commits[..], state.syncs), (&[(1, false)][..], 1));
     });
 
-    let writing = Writing::new(Double::default(), StorageSync::Never, 0);
-    put(&writing);
-    writing
-        .double
-        .wait_for(|told| (told.commits.len() == 1).then_some(()));
-    writing.double.tell(|told| assert_eq!(told.syncs, 0));
-    writing.stop().tell(|told| assert_eq!(told.syncs, 1));
+    let writer = RunningWriter::new(FakeEngine::default(), StorageSync::Never, 0);
+    put(&writer);
+    writer
+        .engine
+        .wait_for(|state| (state.commits.len() == 1).then_some(()));
+    writer.engine.with_state(|state| assert_eq!(state.syncs, 0));
+    writer.stop().with_state(|state| assert_eq!(state.syncs, 1));
 
     // an engine that syncs every commit gets fewer commits
-    let double = Double::default();
-    double.tell(|told| told.always_syncs = true);
-    let writing = Writing::new(double, StorageSync::Every(Duration::from_secs(60)), 0);
-    put(&writing);
-    writing.put(0, 2, vec![session("b", u32::MAX)]);
-    writing.expect(0, &[kept(2)]);
-    writing.double.tell(|told| assert_eq!(told.commits, []));
-    writing
+    let engine = FakeEngine::default();
+    engine.with_state(|state| state.always_syncs = true);
+    let writer = RunningWriter::new(engine, StorageSync::Every(Duration::from_secs(60)), 0);
+    put(&writer);
+    writer.put(0, 2, vec![session("b", u32::MAX)]);
+    writer.expect(0, &[durable(2)]);
+    writer
+        .engine
+        .with_state(|state| assert_eq!(state.commits, []));
+    writer
         .stop()
-        .tell(|told| assert_eq!(told.commits, [(2, false)]));
+        .with_state(|state| assert_eq!(state.commits, [(2, false)]));
 }
 
 #[test]
@@ -1687,7 +1706,7 @@ fn a_commit_counts_when_replicas_have_it() {
     engine.serve();
     for _ in 0..2 {
         let error = commit(&mut engine, b"b").expect_err("there is none");
-        assert!(matches!(error, EngineError::Away(_)), "{error}");
+        assert!(matches!(error, EngineError::Unreachable(_)), "{error}");
         // the second round repeats the commit over a new connection
         engine.lose_answers(0);
     }
@@ -1695,68 +1714,68 @@ fn a_commit_counts_when_replicas_have_it() {
     let _replica = Server::start_with(&["--replicaof", "127.0.0.1", port]);
     let deadline = Instant::now() + Duration::from_secs(30);
     while let Err(error) = commit(&mut engine, b"b") {
-        assert!(matches!(error, EngineError::Away(_)), "{error}");
+        assert!(matches!(error, EngineError::Unreachable(_)), "{error}");
         assert!(Instant::now() < deadline, "{error}");
     }
 }
 
 #[test]
 fn a_store_that_breaks_ends_its_thread_with_a_panic() {
-    let writing = Writing::new(Double::default(), StorageSync::Always, 0);
-    writing.double.tell(|told| told.is_broken = true);
-    writing.put(0, 1, vec![session("a", u32::MAX)]);
-    let ended = writing.thread.join();
+    let writer = RunningWriter::new(FakeEngine::default(), StorageSync::Always, 0);
+    writer.engine.with_state(|state| state.is_broken = true);
+    writer.put(0, 1, vec![session("a", u32::MAX)]);
+    let ended = writer.thread.join();
     let cause = ended.expect_err("it panics");
     let Ended(cause) = cause.downcast_ref().expect("it says why");
     assert_eq!(cause, "the store in double failed: broken");
     let mut answers = Vec::new();
-    writing.answers[0].drain(&mut answers);
+    writer.answers[0].drain(&mut answers);
     assert_eq!(answers, []);
 }
 
 #[test]
 fn a_store_above_its_limit_goes_on_and_says_when_there_is_room() {
-    let writing = Writing::new(Double::default(), StorageSync::Always, 1000);
-    writing.double.tell(|told| told.used_bytes = 1000);
-    writing.put(0, 1, vec![session("a", u32::MAX)]);
-    writing.expect(0, &[kept(1), Answer::Full(true)]);
-    writing.put(0, 2, vec![session("b", u32::MAX)]);
-    writing.expect(0, &[kept(2)]);
+    let writer = RunningWriter::new(FakeEngine::default(), StorageSync::Always, 1000);
+    writer.engine.with_state(|state| state.used_bytes = 1000);
+    writer.put(0, 1, vec![session("a", u32::MAX)]);
+    writer.expect(0, &[durable(1), Answer::Full(true)]);
+    writer.put(0, 2, vec![session("b", u32::MAX)]);
+    writer.expect(0, &[durable(2)]);
     for shard in [1, 2, 3] {
-        writing.expect(shard, &[Answer::Full(true)]);
+        writer.expect(shard, &[Answer::Full(true)]);
     }
     let mut asked = 0;
-    writing
-        .double
-        .tell(|told| (told.used_bytes, asked) = (951, told.asked_size));
-    writing
-        .double
-        .wait_for(|told| (told.asked_size > asked + 1).then_some(()));
-    writing.expect_nothing();
-    writing.double.tell(|told| told.used_bytes = 949);
-    writing.expect(3, &[Answer::Full(false)]);
-    writing.expect(0, &[Answer::Full(false)]);
-    writing.stop();
+    writer
+        .engine
+        .with_state(|state| (state.used_bytes, asked) = (951, state.size_queries));
+    writer
+        .engine
+        .wait_for(|state| (state.size_queries > asked + 1).then_some(()));
+    writer.expect_nothing();
+    writer.engine.with_state(|state| state.used_bytes = 949);
+    writer.expect(3, &[Answer::Full(false)]);
+    writer.expect(0, &[Answer::Full(false)]);
+    writer.stop();
 }
 
 #[test]
 fn the_size_is_looked_at_as_soon_as_it_may_have_reached_the_limit() {
     const LOOKS: u64 = 20;
-    let writing = Writing::new(Double::default(), StorageSync::Always, 100_000);
+    let writer = RunningWriter::new(FakeEngine::default(), StorageSync::Always, 100_000);
     let large = Arc::new(Message {
         payload: vec![b'x'; 60_000].into(),
         ..(*message("topic", None)).clone()
     });
-    writing.put(0, 1, vec![session("a", u32::MAX)]);
-    writing.expect(0, &[kept(1)]);
+    writer.put(0, 1, vec![session("a", u32::MAX)]);
+    writer.expect(0, &[durable(1)]);
     for seq in 2..2 + LOOKS {
-        writing.put(0, seq, vec![enqueued("a", seq, large.clone(), None)]);
-        writing.expect(0, &[kept(seq)]);
+        writer.put(0, seq, vec![enqueued("a", seq, large.clone(), None)]);
+        writer.expect(0, &[durable(seq)]);
     }
-    writing
-        .double
-        .wait_for(|told| (told.asked_size >= LOOKS as usize).then_some(()));
-    writing.stop();
+    writer
+        .engine
+        .wait_for(|state| (state.size_queries >= LOOKS as usize).then_some(()));
+    writer.stop();
 }
 
 /// A session with `count` queued messages of this payload.
@@ -1783,11 +1802,11 @@ fn used_bytes_follow_what_is_there() {
         store.keep(vec![Op::SessionEnded {
             client_id: "client".into(),
         }]);
-        let quiet = store.open();
-        quiet.engine.compact().expect("it compacts");
-        let left = quiet.engine.used_bytes();
+        let idle = store.open();
+        idle.engine.compact().expect("it compacts");
+        let left = idle.engine.used_bytes();
         assert!(left < 1_000_000, "{way}: {left}");
-        assert!(quiet.engine.bytes() > 0);
+        assert!(idle.engine.bytes() > 0);
     }
 }
 
@@ -1806,7 +1825,7 @@ fn what_was_deleted_gives_its_room_back_to_a_store_that_is_used() {
         let deadline = Instant::now() + Duration::from_secs(30);
         while engine.used_bytes() > 1_000_000 {
             assert!(Instant::now() < deadline, "{way}: {}", engine.used_bytes());
-            engine.tidy().expect("it begins");
+            engine.reclaim_space().expect("it begins");
             std::thread::yield_now();
         }
     }
@@ -1882,9 +1901,12 @@ fn what_one_engine_dumped_another_loads() {
     let file = other.directory.0.join("dump");
     std::fs::write(&file, &dump).expect("a file");
     let load = || StoreCommand::Load(file.display().to_string());
-    let (_, told) = offline(load(), &settings).expect("it loads");
+    let (_, output) = offline(load(), &settings).expect("it loads");
     // a dump has a first and a last line beside its rows
-    assert_eq!(told, format!("{} rows loaded\n", dump.lines().count() - 2));
+    assert_eq!(
+        output,
+        format!("{} rows loaded\n", dump.lines().count() - 2)
+    );
     let (_, again) = offline(StoreCommand::Dump, &settings).expect("a dump");
     assert_eq!(again, dump);
     let error = offline(load(), &settings).expect_err("it is not empty");
@@ -1945,15 +1967,15 @@ fn a_row_that_cannot_be_read_does_not_keep_the_others_out() {
     ];
     std::fs::write(&file, lines.join("\n")).expect("a file");
     let load = StoreCommand::Load(file.display().to_string());
-    let (code, told) = offline(load, &settings).expect("it loads");
+    let (code, output) = offline(load, &settings).expect("it loads");
     assert_eq!(code, 1);
     assert_eq!(
-        told,
+        output,
         "line 2, bans a: cannot be read, and is left out\n1 rows loaded\n1 left out\n"
     );
-    let (code, told) = offline(StoreCommand::Check, &settings).expect("a check");
+    let (code, output) = offline(StoreCommand::Check, &settings).expect("a check");
     assert_eq!(code, 0);
-    assert!(told.contains("bans: 1\n"), "{told}");
+    assert!(output.contains("bans: 1\n"), "{output}");
 }
 
 #[test]
@@ -2040,9 +2062,9 @@ fn a_check_finds_what_cannot_be_read_and_what_refers_to_nothing() {
         (Table::Flights, &flight, Some(&[1, 0])),
         (Table::Sessions, b"other", Some(b"nonsense")),
     ];
-    let quiet = store.open();
+    let idle = store.open();
     let mut broken = broken.iter_mut().map(|row| *row);
-    quiet.engine.commit(&mut broken, true).expect("a commit");
+    idle.engine.commit(&mut broken, true).expect("a commit");
     store.open = None;
     let settings = store.directory.settings(StorageWay::Redb);
     let (code, text) = offline(StoreCommand::Check, &settings).expect("a check");
@@ -2084,14 +2106,14 @@ fn a_start_gives_back_and_then_writes() {
             .restore(NOW_MS, &mut { none }, &mut none)
             .expect("nothing is there");
         let (to, _restored) = channels(1);
-        let keeper = opened.start(to, |_| 0, Vec::new()).expect("a thread");
+        let store_thread = opened.start(to, |_| 0, Vec::new()).expect("a thread");
         let ops = vec![session("client", u32::MAX)];
         let token = Token(1);
-        keeper.store(0).put(Batch {
+        store_thread.store(0).put(Batch {
             token,
             ops: ops.into_iter().collect(),
         });
-        keeper.stop();
+        store_thread.stop();
         let mut opened = open(&settings, 0).expect("it opens").expect("a store");
         let before = opened.calendar.now_ms();
         let mut each = |op| {
@@ -2113,7 +2135,10 @@ fn a_start_gives_back_and_then_writes() {
 }
 
 /// Collects a shard's answers until one satisfies `wanted`.
-fn answers_until(from: &lane::Receiver<Answer>, wanted: impl Fn(&Answer) -> bool) -> Vec<Answer> {
+fn answers_until(
+    from: &mailbox::Receiver<Answer>,
+    wanted: impl Fn(&Answer) -> bool,
+) -> Vec<Answer> {
     let deadline = Instant::now() + Duration::from_secs(60);
     let mut all = Vec::new();
     while !all.iter().any(&wanted) {
@@ -2138,7 +2163,7 @@ fn a_disk_that_is_really_full_loses_nothing_and_recovers() {
         // larger than the reserve, so that removing it ends the full state
         std::fs::write(&ballast, vec![1; 64 << 20]).expect("a file");
         let running = run(&settings, 0);
-        let mut store = running.keeper.store(0);
+        let mut store = running.store_thread.store(0);
         let large = Arc::new(Message {
             payload: random.clone().into(),
             ..(*message("topic", None)).clone()
@@ -2152,7 +2177,7 @@ fn a_disk_that_is_really_full_loses_nothing_and_recovers() {
         let mut number = 1;
         let mut all = loop {
             let all = answers_until(&running.answers[0], |answer| {
-                matches!(answer, Answer::Full(true)) || *answer == kept(number)
+                matches!(answer, Answer::Full(true)) || *answer == durable(number)
             });
             if all.contains(&Answer::Full(true)) {
                 break all;
@@ -2171,15 +2196,15 @@ fn a_disk_that_is_really_full_loses_nothing_and_recovers() {
         });
         let token = Token(1);
         let ops = (2..number / 2).map(|seq| dequeued("client", seq));
-        running.keeper.store(1).put(Batch {
+        running.store_thread.store(1).put(Batch {
             token,
             ops: ops.collect(),
         });
         // the released reserve has space for the deletions and for the batch in flight
-        answers_until(&running.answers[1], |answer| *answer == kept(1));
-        if !all.contains(&kept(number)) {
+        answers_until(&running.answers[1], |answer| *answer == durable(1));
+        if !all.contains(&durable(number)) {
             all.extend(answers_until(&running.answers[0], |answer| {
-                *answer == kept(number)
+                *answer == durable(number)
             }));
         }
         std::fs::remove_file(&ballast).expect("it is there");
@@ -2188,13 +2213,13 @@ fn a_disk_that_is_really_full_loses_nothing_and_recovers() {
                 matches!(answer, Answer::Full(false))
             });
         }
-        running.keeper.stop();
+        running.store_thread.stop();
         let running = run(&settings, 0);
         let ops: Vec<Op> = running.restored.iter().flatten().flatten().collect();
         let left = messages_of(&ops, "client");
         let seqs: Vec<u64> = left.iter().map(|(seq, _)| *seq).collect();
         assert_eq!(seqs, (number / 2..=number).collect::<Vec<_>>());
-        running.keeper.stop();
+        running.store_thread.stop();
     }
 }
 

@@ -20,15 +20,15 @@ use std::time::{Duration, Instant};
 use corqtt_port::calendar::Calendar;
 use corqtt_port::histogram::Histogram;
 use corqtt_port::kernel::wall_ms;
-use corqtt_port::lane::{Receiver, Sender};
+use corqtt_port::mailbox::{Receiver, Sender};
 use corqtt_port::store::{Answer, Batch, Store, Token};
 use corqtt_topics::ShardId;
 
-use super::book::{Book, Group, only_takes_away, read_for, scanned_for};
 use super::calendar::{ALIVE, ALIVE_WALL};
 use super::engine::{Engine, EngineError, Result, Table};
-use super::lock::{Lock, PULSE};
-use super::reserve::{BESIDE_BYTES, RESERVE_BYTES, Reserve};
+use super::index::{StoreIndex, WriteBatch, keys_read_by, only_frees_space, prefixes_scanned_by};
+use super::lock::{HEARTBEAT_INTERVAL, Lock};
+use super::reserve::{HEADROOM_BYTES, RESERVE_BYTES, Reserve};
 use crate::logging::Ended;
 use crate::numbers::{LASTING, Lasting};
 use crate::settings::StorageSync;
@@ -36,13 +36,13 @@ use crate::settings::StorageSync;
 /// The pause between attempts to commit on a full disk.
 const FULL_RETRY: Duration = Duration::from_millis(200);
 /// The pause between attempts to commit only deletions, once even those have failed. Each attempt reopens the engine.
-const TAKE_RETRY: Duration = Duration::from_secs(5);
+const DELETIONS_RETRY: Duration = Duration::from_secs(5);
 /// How often an idle store commits a heartbeat.
 pub(super) const ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the store's size is measured. Writes that may reach `store-bytes` cause an earlier check.
-const LOOK_INTERVAL: Duration = Duration::from_secs(1);
+const SIZE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// A store above `store-bytes` is asked to reclaim space at every so many size checks.
-const LOOKS_UNTIL_TIDY: u32 = 5;
+const CHECKS_PER_RECLAIM: u32 = 5;
 /// A store that has reached `store-bytes` counts as full until it is below this percentage of the limit.
 const ROOM_PERCENT: u64 = 95;
 /// With `storage-sync: never`, the interval between commits to an engine that syncs every commit.
@@ -52,13 +52,13 @@ const PAGE_BYTES: u64 = 4096;
 /// Caps that estimate for a whole commit, because the rows of one queue share pages.
 const PAGES_BYTES_MAX: u64 = RESERVE_BYTES / 2;
 /// With more answered but uncommitted operations than this, the commit does not wait for the sync interval.
-const HELD_OPS_MAX: usize = 100_000;
+const DEFERRED_OPS_MAX: usize = 100_000;
 
 /// The first pause before an unreachable engine is tried again. Each failure doubles the pause.
-const AWAY_RETRY: Duration = Duration::from_millis(100);
-const AWAY_RETRY_MAX: Duration = Duration::from_secs(1);
+const OUTAGE_RETRY: Duration = Duration::from_millis(100);
+const OUTAGE_RETRY_MAX: Duration = Duration::from_secs(1);
 /// After an outage of this length, the shards refuse what needs the store.
-const AWAY_PATIENCE: Duration = Duration::from_secs(10);
+const OUTAGE_PATIENCE: Duration = Duration::from_secs(10);
 
 /// A message to the store thread.
 #[derive(Debug)]
@@ -88,11 +88,11 @@ impl Store for Handle {
 }
 
 /// Delivers an answer to one shard.
-pub(crate) type Tell = Box<dyn Fn(Answer) + Send>;
+pub(crate) type AnswerSender = Box<dyn Fn(Answer) + Send>;
 
 /// The store's metrics since start. Only the store thread writes them.
 #[derive(Debug, Default)]
-pub(crate) struct StoreNumbers {
+pub(crate) struct StoreMetrics {
     pub(crate) commits: AtomicU64,
     /// Batches of shards in those commits.
     pub(crate) batches: AtomicU64,
@@ -133,7 +133,7 @@ fn operations(batches: &[Waiting]) -> usize {
     batches.iter().map(|waiting| waiting.batch.ops.len()).sum()
 }
 
-impl StoreNumbers {
+impl StoreMetrics {
     /// The store's state, as `/readyz` names it.
     pub(crate) fn state(&self) -> &'static str {
         if self.unreachable.load(Ordering::Relaxed) > 0 {
@@ -145,14 +145,14 @@ impl StoreNumbers {
         }
     }
 
-    fn committed(&self, batches: &[Waiting], group: &Group, bytes: u64, took: Duration) {
+    fn committed(&self, batches: &[Waiting], writes: &WriteBatch, bytes: u64, took: Duration) {
         let ns = u64::try_from(took.as_nanos()).unwrap_or(u64::MAX);
         let bounds = Histogram::BOUNDS_NS.iter();
         let bucket = bounds.take_while(|bound| ns > **bound).count();
         add(&self.commits, 1);
         add(&self.batches, batches.len() as u64);
         add(&self.operations, operations(batches) as u64);
-        add(&self.rows, group.len() as u64);
+        add(&self.rows, writes.len() as u64);
         add(&self.written_bytes, bytes);
         add(&self.commit_ns, ns);
         add(&self.commits_by_ns[bucket], 1);
@@ -173,7 +173,7 @@ struct Waiting {
 struct Full {
     retry_at: Instant,
     /// When to try a commit of deletions only.
-    take_at: Instant,
+    deletions_at: Instant,
     /// The last commit fitted into the released reserve or into free space in the store's files. New batches are then
     /// tried without a pause.
     fits: bool,
@@ -182,7 +182,7 @@ struct Full {
 }
 
 /// The retry state while the engine is unreachable.
-struct Away {
+struct Outage {
     since: Instant,
     retry_at: Instant,
     pause: Duration,
@@ -190,25 +190,25 @@ struct Away {
     why: String,
     batches: Vec<Waiting>,
     /// The rows that were sent for `batches`. The engine may or may not have committed them.
-    group: Option<Box<Group>>,
+    writes: Option<Box<WriteBatch>>,
 }
 
 /// A failed commit: the error, its batches, and their rows if those were sent to the engine.
-type NotCommitted = (EngineError, Vec<Waiting>, Option<Box<Group>>);
+type NotCommitted = (EngineError, Vec<Waiting>, Option<Box<WriteBatch>>);
 
 pub(crate) struct Writer {
     engine: Box<dyn Engine>,
-    book: Book,
+    index: StoreIndex,
     from: Receiver<ToWriter>,
-    tell: Vec<Tell>,
+    answer_senders: Vec<AnswerSender>,
     sync: StorageSync,
     /// `store-bytes`, 0 for no limit.
     bytes_max: u64,
     calendar: Calendar,
-    numbers: Arc<StoreNumbers>,
-    lasting: Arc<Lasting>,
+    metrics: Arc<StoreMetrics>,
+    counters: Arc<Lasting>,
     /// The values of `counters` that the store has.
-    kept_lasting: [u64; LASTING.len()],
+    stored_counters: [u64; LASTING.len()],
     /// The store's directory or Redis address, for logs and errors.
     place: String,
     /// In order of arrival.
@@ -222,36 +222,36 @@ pub(crate) struct Writer {
     /// Released while the disk is full.
     reserve: Option<Reserve>,
     /// The free space that must remain beside the reserve when it is allocated again.
-    beside_bytes: u64,
-    away: Option<Away>,
+    headroom_bytes: u64,
+    outage: Option<Outage>,
     /// Size checks since the store reached `store-bytes`; `None` while it is below.
-    looks_above: Option<u32>,
+    checks_above: Option<u32>,
     /// `None` before the first size check.
-    looked_at: Option<Instant>,
-    is_looked_at: bool,
+    size_checked_at: Option<Instant>,
+    is_size_current: bool,
     /// The value of `written_bytes` that forces a size check, because the store may have reached its limit by then.
-    looks_at_bytes: u64,
+    size_check_at_bytes: u64,
     /// The last [`Answer::Full`] that the shards got.
-    told_full: bool,
+    reported_full: bool,
     /// The lock file, which takes the heartbeats. `None` for Redis.
     lock: Option<Lock>,
-    pulsed_at: Instant,
+    heartbeat_at: Instant,
 }
 
 /// The arguments of [`Writer::new`].
 pub(crate) struct Parts {
     pub(crate) engine: Box<dyn Engine>,
-    pub(crate) book: Book,
+    pub(crate) index: StoreIndex,
     pub(crate) from: Receiver<ToWriter>,
-    pub(crate) tell: Vec<Tell>,
+    pub(crate) answer_senders: Vec<AnswerSender>,
     pub(crate) sync: StorageSync,
     pub(crate) bytes_max: u64,
     pub(crate) calendar: Calendar,
     pub(crate) reserve: Option<Reserve>,
-    pub(crate) numbers: Arc<StoreNumbers>,
-    pub(crate) lasting: Arc<Lasting>,
+    pub(crate) metrics: Arc<StoreMetrics>,
+    pub(crate) counters: Arc<Lasting>,
     /// The values of `counters` that the store has.
-    pub(crate) kept_lasting: [u64; LASTING.len()],
+    pub(crate) stored_counters: [u64; LASTING.len()],
     pub(crate) place: String,
     /// `None` for Redis.
     pub(crate) lock: Option<Lock>,
@@ -261,31 +261,31 @@ impl Writer {
     pub(crate) fn new(parts: Parts) -> Self {
         Self {
             engine: parts.engine,
-            book: parts.book,
+            index: parts.index,
             from: parts.from,
-            tell: parts.tell,
+            answer_senders: parts.answer_senders,
             sync: parts.sync,
             bytes_max: parts.bytes_max,
             calendar: parts.calendar,
             reserve: parts.reserve,
-            beside_bytes: BESIDE_BYTES,
-            numbers: parts.numbers,
-            lasting: parts.lasting,
-            kept_lasting: parts.kept_lasting,
+            headroom_bytes: HEADROOM_BYTES,
+            metrics: parts.metrics,
+            counters: parts.counters,
+            stored_counters: parts.stored_counters,
             place: parts.place,
             waiting: Vec::new(),
             unsynced_since: None,
             committed_at: Instant::now(),
             begun: Instant::now(),
             full: None,
-            away: None,
-            looks_above: None,
-            looked_at: None,
-            is_looked_at: false,
-            looks_at_bytes: u64::MAX,
-            told_full: false,
+            outage: None,
+            checks_above: None,
+            size_checked_at: None,
+            is_size_current: false,
+            size_check_at_bytes: u64::MAX,
+            reported_full: false,
             lock: parts.lock,
-            pulsed_at: Instant::now(),
+            heartbeat_at: Instant::now(),
         }
     }
 
@@ -297,9 +297,9 @@ impl Writer {
         }
         let mut messages = Vec::new();
         loop {
-            self.pulse();
-            let patience = self.patience().min(PULSE);
-            self.from.wait(&mut messages, Some(patience));
+            self.write_heartbeat();
+            let wait_time = self.wait_time().min(HEARTBEAT_INTERVAL);
+            self.from.wait(&mut messages, Some(wait_time));
             if self.turn(&mut messages) {
                 return;
             }
@@ -320,7 +320,7 @@ impl Writer {
             }
         }
         if let Err(error) = self.step(stops) {
-            if matches!(error, EngineError::Inherited) {
+            if matches!(error, EngineError::Adopted) {
                 log::warn!(store = self.place; "another node took this one for dead and adopted its sessions: this process begins anew");
                 if stops {
                     return true;
@@ -337,21 +337,21 @@ impl Writer {
 
     /// Writes a heartbeat to the lock file. After a crash, sessions that were connected count their expiry from the
     /// last one.
-    fn pulse(&mut self) {
+    fn write_heartbeat(&mut self) {
         if let Some(lock) = &self.lock
-            && self.pulsed_at.elapsed() >= PULSE
+            && self.heartbeat_at.elapsed() >= HEARTBEAT_INTERVAL
         {
             let synced = self.sync == StorageSync::Always;
-            lock.says_alive(synced, self.calendar.now_ms());
-            self.pulsed_at = Instant::now();
+            lock.write_heartbeat(synced, self.calendar.now_ms());
+            self.heartbeat_at = Instant::now();
         }
     }
 
     /// The time until the next retry, sync, heartbeat commit or size check.
-    fn patience(&self) -> Duration {
+    fn wait_time(&self) -> Duration {
         let now = Instant::now();
-        if let Some(away) = &self.away {
-            return away.retry_at.saturating_duration_since(now);
+        if let Some(outage) = &self.outage {
+            return outage.retry_at.saturating_duration_since(now);
         }
         if let Some(full) = &self.full {
             return full.retry_at.saturating_duration_since(now);
@@ -360,15 +360,18 @@ impl Writer {
         if let Some(at) = self.sync_at() {
             until = until.min(at);
         }
-        if !self.is_looked_at {
-            until = until.min(self.looked_at.map_or(now, |at| at + LOOK_INTERVAL));
+        if !self.is_size_current {
+            until = until.min(
+                self.size_checked_at
+                    .map_or(now, |at| at + SIZE_CHECK_INTERVAL),
+            );
         }
         until.saturating_duration_since(now)
     }
 
     /// Whether batches are answered first and committed later. That is how an engine that syncs every commit syncs less
     /// often.
-    fn holds(&self) -> bool {
+    fn defers_commits(&self) -> bool {
         self.sync != StorageSync::Always && self.engine.always_syncs()
     }
 
@@ -386,24 +389,24 @@ impl Writer {
         let now = Instant::now();
         let is_due = |at: Instant| stops || at <= now;
         if let Some(full) = self.full.as_mut().filter(|_| stops) {
-            full.take_at = now;
+            full.deletions_at = now;
         }
-        if let Some(away) = self.away.take_if(|away| is_due(away.retry_at)) {
-            self.reach(away)?;
+        if let Some(outage) = self.outage.take_if(|outage| is_due(outage.retry_at)) {
+            self.reconnect(outage)?;
         }
         match &self.full {
-            _ if self.away.is_some() => {}
+            _ if self.outage.is_some() => {}
             Some(full) if is_due(full.retry_at) => self.retry(now)?,
             Some(full) if full.fits && !self.waiting.is_empty() => self.commit_while_full()?,
             Some(_) => {}
             None => {
                 let is_silent = self.committed_at + ALIVE_INTERVAL <= now;
                 let mut commits = !self.waiting.is_empty();
-                if self.holds() && commits {
+                if self.defers_commits() && commits {
                     self.unsynced_since.get_or_insert(now);
-                    self.answer_held();
+                    self.answer_deferred();
                     commits = is_silent
-                        || operations(&self.waiting) > HELD_OPS_MAX
+                        || operations(&self.waiting) > DEFERRED_OPS_MAX
                         || self.sync_at().is_none_or(is_due);
                 }
                 if commits {
@@ -413,17 +416,17 @@ impl Writer {
                         self.retry(Instant::now())?;
                     }
                 } else if is_silent && self.waiting.is_empty() {
-                    self.say_alive()?;
+                    self.commit_heartbeat()?;
                 }
                 // the last commit may have found the disk full or the engine unreachable
-                let takes_more = self.full.is_none() && self.away.is_none();
-                if stops && takes_more && self.lasting.values() != self.kept_lasting {
-                    self.commit_alone()?;
+                let takes_more = self.full.is_none() && self.outage.is_none();
+                if stops && takes_more && self.counters.values() != self.stored_counters {
+                    self.commit_meta()?;
                 }
             }
         }
         if !self.is_stuck()
-            && self.away.is_none()
+            && self.outage.is_none()
             && self.unsynced_since.is_some()
             && (stops || self.sync_at().is_some_and(is_due))
         {
@@ -443,32 +446,32 @@ impl Writer {
             }
         }
         let sent = self
-            .away
+            .outage
             .as_ref()
-            .map_or(0, |away| operations(&away.batches));
+            .map_or(0, |outage| operations(&outage.batches));
         let backlog = operations(&self.waiting) + sent;
-        self.numbers
+        self.metrics
             .backlog
             .store(backlog as u64, Ordering::Relaxed);
         if stops && backlog > 0 {
             log::error!(store = self.place, operations = backlog; "the store accepts no commit at shutdown: the waiting operations are lost");
         }
-        self.tell_full();
-        self.look(now)
+        self.report_full();
+        self.check_size(now)
     }
 
-    fn answer(tell: &[Tell], waiting: &mut Waiting) {
+    fn answer(answer_senders: &[AnswerSender], waiting: &mut Waiting) {
         if !waiting.is_answered
-            && let Some(tell) = tell.get(usize::from(waiting.shard))
+            && let Some(send) = answer_senders.get(usize::from(waiting.shard))
         {
-            tell(Answer::Kept(waiting.batch.token));
+            send(Answer::Kept(waiting.batch.token));
         }
         waiting.is_answered = true;
     }
 
-    fn answer_held(&mut self) {
+    fn answer_deferred(&mut self) {
         for waiting in &mut self.waiting {
-            Self::answer(&self.tell, waiting);
+            Self::answer(&self.answer_senders, waiting);
         }
     }
 
@@ -482,41 +485,41 @@ impl Writer {
     }
 
     /// Applies the operations of `batches` to a new write batch.
-    fn gather(&self, batches: &[Waiting]) -> Result<Group> {
+    fn build_writes(&self, batches: &[Waiting]) -> Result<WriteBatch> {
         let ops = || batches.iter().flat_map(|waiting| waiting.batch.ops.iter());
         self.engine
-            .fetch(&mut ops().filter_map(read_for).flatten())?;
+            .fetch(&mut ops().filter_map(keys_read_by).flatten())?;
         self.engine
-            .fetch_prefixes(ops().filter_map(scanned_for).flatten().collect())?;
-        let mut group = Group::default();
-        let mut edit = self.book.edit(&*self.engine, &mut group);
+            .fetch_prefixes(ops().filter_map(prefixes_scanned_by).flatten().collect())?;
+        let mut writes = WriteBatch::default();
+        let mut edit = self.index.edit(&*self.engine, &mut writes);
         for op in ops() {
             edit.apply(op)?;
         }
-        Ok(group)
+        Ok(writes)
     }
 
     /// Tries to reach the engine again and to finish the interrupted commit.
-    fn reach(&mut self, away: Away) -> Result<()> {
-        let Away {
+    fn reconnect(&mut self, outage: Outage) -> Result<()> {
+        let Outage {
             since,
             pause,
-            why: told,
+            why: logged,
             batches,
-            group,
+            writes,
             ..
-        } = away;
+        } = outage;
         let reached = self.engine.ready().and_then(|has_changed| {
             if has_changed {
-                self.book.reopen(&*self.engine)?;
+                self.index.reopen(&*self.engine)?;
             }
             Ok(has_changed)
         });
         let outcome = match reached {
             // the engine's rows have changed, so the write batch is built again
-            Ok(true) => self.commit_group(batches, None),
-            Ok(false) => self.commit_group(batches, group),
-            Err(error) => Err((error, batches, group)),
+            Ok(true) => self.commit_batches(batches, None),
+            Ok(false) => self.commit_batches(batches, writes),
+            Err(error) => Err((error, batches, writes)),
         };
         match outcome {
             Ok(()) => {
@@ -524,27 +527,27 @@ impl Writer {
                 log::info!(store = self.place, away_ms = away_ms; "the store is reached again");
                 Ok(())
             }
-            Err((EngineError::Away(why), batches, group)) => {
+            Err((EngineError::Unreachable(why), batches, writes)) => {
                 // a new cause, such as a wrong password, needs the operator's attention
-                let level = if why == told {
+                let level = if why == logged {
                     log::Level::Debug
                 } else {
                     log::Level::Error
                 };
                 log::log!(level, store = self.place, error = why.as_str(); "the store is still not reached");
-                let pause = (pause * 2).min(AWAY_RETRY_MAX);
-                self.away = Some(Away {
+                let pause = (pause * 2).min(OUTAGE_RETRY_MAX);
+                self.outage = Some(Outage {
                     since,
                     retry_at: Instant::now() + pause,
                     pause,
                     why,
                     batches,
-                    group,
+                    writes,
                 });
                 Ok(())
             }
             Err(other) => {
-                let left = self.put_off(other)?;
+                let left = self.postpone(other)?;
                 self.waiting.splice(0..0, left);
                 Ok(())
             }
@@ -552,51 +555,51 @@ impl Writer {
     }
 
     /// Handles a failed commit. An outage keeps the batches; a full disk returns them. Any other error is fatal.
-    fn put_off(&mut self, (error, batches, group): NotCommitted) -> Result<Vec<Waiting>> {
+    fn postpone(&mut self, (error, batches, writes): NotCommitted) -> Result<Vec<Waiting>> {
         match error {
-            EngineError::Away(why) => {
-                self.is_away(&why, batches, group);
+            EngineError::Unreachable(why) => {
+                self.begin_outage(&why, batches, writes);
                 Ok(Vec::new())
             }
             EngineError::Full(why) => {
                 self.disk_is_full(&why);
                 Ok(batches)
             }
-            broken @ (EngineError::Broken(_) | EngineError::Inherited) => Err(broken),
+            broken @ (EngineError::Broken(_) | EngineError::Adopted) => Err(broken),
         }
     }
 
     /// Commits `batches`. Returns them all if the disk is full, and none otherwise.
     fn try_commit(&mut self, batches: Vec<Waiting>) -> Result<Vec<Waiting>> {
-        match self.commit_group(batches, None) {
+        match self.commit_batches(batches, None) {
             Ok(()) => Ok(Vec::new()),
-            Err(why) => self.put_off(why),
+            Err(why) => self.postpone(why),
         }
     }
 
     /// Commits `batches` and answers their shards. `writes` holds their rows if an earlier attempt has already sent those.
-    fn commit_group(
+    fn commit_batches(
         &mut self,
         mut batches: Vec<Waiting>,
-        group: Option<Box<Group>>,
+        writes: Option<Box<WriteBatch>>,
     ) -> std::result::Result<(), NotCommitted> {
         self.begun = Instant::now();
-        let group = match group {
-            Some(group) => *group,
-            None => match self.gather(&batches) {
-                Ok(group) => group,
+        let writes = match writes {
+            Some(writes) => *writes,
+            None => match self.build_writes(&batches) {
+                Ok(writes) => writes,
                 Err(error) => return Err((error, batches, None)),
             },
         };
-        if group.is_empty() {
-            self.book.committed(group);
-        } else if let Err((error, group)) = self.commit(&batches, group) {
-            return Err((error, batches, Some(group)));
+        if writes.is_empty() {
+            self.index.committed(writes);
+        } else if let Err((error, writes)) = self.commit(&batches, writes) {
+            return Err((error, batches, Some(writes)));
         }
         // after an outage, the shards must stop refusing before they act on the answers
-        self.tell_full();
+        self.report_full();
         for waiting in &mut batches {
-            Self::answer(&self.tell, waiting);
+            Self::answer(&self.answer_senders, waiting);
         }
         Ok(())
     }
@@ -604,33 +607,33 @@ impl Writer {
     fn commit(
         &mut self,
         batches: &[Waiting],
-        mut group: Group,
-    ) -> std::result::Result<(), (EngineError, Box<Group>)> {
+        mut writes: WriteBatch,
+    ) -> std::result::Result<(), (EngineError, Box<WriteBatch>)> {
         for (name, now_ms) in [(ALIVE, self.calendar.now_ms()), (ALIVE_WALL, wall_ms())] {
-            group.set(Table::Meta, name, now_ms.to_be_bytes().into());
+            writes.set(Table::Meta, name, now_ms.to_be_bytes().into());
         }
-        let lasting = self.lasting.values();
-        for ((name, value), kept) in LASTING.iter().zip(lasting).zip(self.kept_lasting) {
-            if value != kept {
+        let counters = self.counters.values();
+        for ((name, value), stored) in LASTING.iter().zip(counters).zip(self.stored_counters) {
+            if value != stored {
                 let value = value.to_be_bytes().into();
-                group.set(Table::Meta, name.as_bytes(), value);
+                writes.set(Table::Meta, name.as_bytes(), value);
             }
         }
         let durable = self.sync == StorageSync::Always;
         let begun = Instant::now();
-        let bytes = group.bytes();
-        let room = self.leaves_room(&group, bytes);
-        let committed = room.and_then(|()| self.engine.commit(&mut group.rows(), durable));
+        let bytes = writes.bytes();
+        let room = self.leaves_room(&writes, bytes);
+        let committed = room.and_then(|()| self.engine.commit(&mut writes.rows(), durable));
         if let Err(error) = committed {
-            return Err((error, Box::new(group)));
+            return Err((error, Box::new(writes)));
         }
         let now = Instant::now();
-        self.numbers.committed(batches, &group, bytes, now - begun);
-        self.book.committed(group);
-        self.kept_lasting = lasting;
+        self.metrics.committed(batches, &writes, bytes, now - begun);
+        self.index.committed(writes);
+        self.stored_counters = counters;
         self.committed_at = now;
-        self.is_looked_at = false;
-        if self.holds() {
+        self.is_size_current = false;
+        if self.defers_commits() {
             self.unsynced_since = None;
         } else if !durable {
             self.unsynced_since.get_or_insert(now);
@@ -640,62 +643,62 @@ impl Writer {
 
     /// Fails with `Full` if the commit may not fit while the reserve is allocated. Releasing the reserve early is
     /// cheaper than a failed write, after which the engine has to be reopened and may read all its files.
-    fn leaves_room(&mut self, group: &Group, bytes: u64) -> Result<()> {
+    fn leaves_room(&mut self, writes: &WriteBatch, bytes: u64) -> Result<()> {
         let Some(reserve) = self.reserve.as_ref().filter(|_| self.full.is_none()) else {
             return Ok(());
         };
-        let pages = (group.len() as u64 * PAGE_BYTES).min(PAGES_BYTES_MAX);
+        let pages = (writes.len() as u64 * PAGE_BYTES).min(PAGES_BYTES_MAX);
         let needed = 2 * bytes + pages;
-        if reserve.lacks(needed)
-            && reserve.is_taken()
-            && reserve.lacks(needed.saturating_sub(self.engine.free_bytes()))
+        if reserve.disk_lacks(needed)
+            && reserve.is_allocated()
+            && reserve.disk_lacks(needed.saturating_sub(self.engine.free_bytes()))
         {
-            self.beside_bytes = needed.clamp(BESIDE_BYTES, RESERVE_BYTES);
+            self.headroom_bytes = needed.clamp(HEADROOM_BYTES, RESERVE_BYTES);
             return Err(EngineError::Full("the disk is nearly full".to_owned()));
         }
         Ok(())
     }
 
     /// Commits a heartbeat, unless the store has no session or retained message that could expire.
-    fn say_alive(&mut self) -> Result<()> {
+    fn commit_heartbeat(&mut self) -> Result<()> {
         self.begun = Instant::now();
-        let mut has_clocks = false;
+        let mut can_expire = false;
         let scanned = [Table::Sessions, Table::Retained]
             .into_iter()
             .try_for_each(|table| {
                 self.engine.scan(table, &[], &mut |_, _| {
-                    has_clocks = true;
+                    can_expire = true;
                     ControlFlow::Break(())
                 })
             });
         self.committed_at = Instant::now();
         match scanned {
-            Ok(()) if has_clocks => self.commit_alone(),
+            Ok(()) if can_expire => self.commit_meta(),
             Ok(()) => Ok(()),
-            Err(error) => self.put_off((error, Vec::new(), None)).map(drop),
+            Err(error) => self.postpone((error, Vec::new(), None)).map(drop),
         }
     }
 
     /// Commits only the heartbeat and the node's counters.
-    fn commit_alone(&mut self) -> Result<()> {
+    fn commit_meta(&mut self) -> Result<()> {
         self.begun = Instant::now();
-        match self.commit(&[], Group::default()) {
+        match self.commit(&[], WriteBatch::default()) {
             Ok(()) => Ok(()),
-            Err((error, group)) => self.put_off((error, Vec::new(), Some(group))).map(drop),
+            Err((error, writes)) => self.postpone((error, Vec::new(), Some(writes))).map(drop),
         }
     }
 
-    fn is_away(&mut self, why: &str, batches: Vec<Waiting>, group: Option<Box<Group>>) {
+    fn begin_outage(&mut self, why: &str, batches: Vec<Waiting>, writes: Option<Box<WriteBatch>>) {
         log::error!(store = self.place, error = why; "the store cannot be reached: acknowledgements wait, and what would have to be kept is refused if that lasts");
         let now = Instant::now();
-        self.away = Some(Away {
+        self.outage = Some(Outage {
             // clients have waited since then
             since: self.begun,
-            retry_at: now + AWAY_RETRY,
-            pause: AWAY_RETRY,
+            retry_at: now + OUTAGE_RETRY,
+            pause: OUTAGE_RETRY,
             why: why.to_owned(),
             batches,
-            group,
+            writes,
         });
     }
 
@@ -705,41 +708,46 @@ impl Writer {
             Some(full) => (full.retry_at, full.fits) = (now + FULL_RETRY, false),
             None => {
                 log::error!(store = self.place, error = why; "the store has no room: what would have to be kept is refused until there is some");
-                let has_reserve = self.reserve.as_ref().is_some_and(Reserve::give_back);
+                let had_reserve = self.reserve.as_ref().is_some_and(Reserve::release);
                 self.full = Some(Full {
-                    retry_at: if has_reserve { now } else { now + FULL_RETRY },
-                    take_at: now,
+                    retry_at: if had_reserve { now } else { now + FULL_RETRY },
+                    deletions_at: now,
                     fits: false,
                     has_own_room: false,
                 });
             }
         }
-        self.tell_full();
+        self.report_full();
     }
 
     /// Retries on a full disk: first all waiting batches, then those that only free space. Ends the full state once the
     /// batches are committed and there is space for the reserve.
     fn retry(&mut self, now: Instant) -> Result<()> {
-        let Some(Full { take_at, fits, .. }) = self.full else {
+        let Some(Full {
+            deletions_at, fits, ..
+        }) = self.full
+        else {
             return Ok(());
         };
-        if self.opens(!fits)? {
+        if self.reopen_engine(!fits)? {
             self.commit_while_full()?;
             // heartbeats go on while the disk is full, or a crash would expire connected sessions early
-            if !self.is_stuck() && self.away.is_none() && self.committed_at + ALIVE_INTERVAL <= now
+            if !self.is_stuck()
+                && self.outage.is_none()
+                && self.committed_at + ALIVE_INTERVAL <= now
             {
-                self.say_alive()?;
+                self.commit_heartbeat()?;
             }
-            if !self.is_stuck() && self.waiting.is_empty() && self.has_reserve() {
+            if !self.is_stuck() && self.waiting.is_empty() && self.regain_reserve() {
                 log::info!(store = self.place; "the store has room again");
                 self.full = None;
-                self.beside_bytes = BESIDE_BYTES;
-                self.tell_full();
+                self.headroom_bytes = HEADROOM_BYTES;
+                self.report_full();
                 return Ok(());
             }
         }
-        if take_at <= now {
-            self.take_away(now)?;
+        if deletions_at <= now {
+            self.commit_deletions(now)?;
         }
         if let Some(full) = &mut self.full {
             full.retry_at = now + FULL_RETRY;
@@ -749,15 +757,15 @@ impl Writer {
 
     /// Allocates the reserve again, and returns whether the store may leave the full state. On a small disk the reserve
     /// may never fit, so half of the free space in the store's own files counts too.
-    fn has_reserve(&self) -> bool {
+    fn regain_reserve(&self) -> bool {
         let Some(reserve) = &self.reserve else {
             return !self.engine.is_overdrawn();
         };
-        if reserve.take(self.beside_bytes) {
+        if reserve.allocate(self.headroom_bytes) {
             return true;
         }
         let own_bytes = self.engine.free_bytes() / 2;
-        let has_room = !reserve.has_no_place(self.beside_bytes, own_bytes);
+        let has_room = !reserve.does_not_fit(self.headroom_bytes, own_bytes);
         if has_room {
             Reserve::warn_of_none(&self.place);
         }
@@ -785,81 +793,87 @@ impl Writer {
 
     /// Reopens the engine if an error closed it, and returns whether it is usable. With `probes`, a test write must
     /// succeed first.
-    fn opens(&mut self, asks: bool) -> Result<bool> {
-        let room = if asks { self.engine.room() } else { Ok(()) };
+    fn reopen_engine(&mut self, probes: bool) -> Result<bool> {
+        let room = if probes {
+            self.engine.probe_space()
+        } else {
+            Ok(())
+        };
         match room.and_then(|()| self.engine.ready()) {
             Ok(was_closed) => {
                 if was_closed {
                     // a commit whose sync failed may be on disk after all
-                    self.book.reopen(&*self.engine)?;
+                    self.index.reopen(&*self.engine)?;
                 }
                 Ok(true)
             }
-            Err(EngineError::Full(_) | EngineError::Away(_)) => Ok(false),
+            Err(EngineError::Full(_) | EngineError::Unreachable(_)) => Ok(false),
             Err(broken) => Err(broken),
         }
     }
 
-    fn take_away(&mut self, now: Instant) -> Result<()> {
+    fn commit_deletions(&mut self, now: Instant) -> Result<()> {
         // Batches of different shards may be reordered, because a shard that depends on another's batch waits for its
         // answer. So no batch may overtake one of its own shard, or one that has been answered.
         let mut held_up = 0;
         let all = std::mem::take(&mut self.waiting);
-        let (takes, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|waiting| {
+        let (deletions, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|waiting| {
             let shard = ShardId(waiting.shard).bit();
-            if !waiting.batch.ops.iter().all(only_takes_away) {
+            if !waiting.batch.ops.iter().all(only_frees_space) {
                 held_up |= if waiting.is_answered { u64::MAX } else { shard };
             }
             held_up & shard == 0
         });
         self.waiting = others;
-        if takes.is_empty() {
+        if deletions.is_empty() {
             return Ok(());
         }
-        let left = if self.opens(false)? {
-            self.try_commit(takes)?
+        let left = if self.reopen_engine(false)? {
+            self.try_commit(deletions)?
         } else {
-            takes
+            deletions
         };
         let fits = left.is_empty();
         self.waiting.splice(0..0, left);
         if let Some(full) = &mut self.full {
-            full.take_at = if fits { now } else { now + TAKE_RETRY };
+            full.deletions_at = if fits { now } else { now + DELETIONS_RETRY };
         }
         Ok(())
     }
 
     /// Measures the store's size when that is due, and compares it with `store-bytes`.
-    fn look(&mut self, now: Instant) -> Result<()> {
-        let written = self.numbers.written_bytes.load(Ordering::Relaxed);
-        let is_due = self.looked_at.is_none_or(|at| at + LOOK_INTERVAL <= now)
-            || written >= self.looks_at_bytes;
-        if self.is_looked_at || !is_due || self.is_stuck() || self.away.is_some() {
+    fn check_size(&mut self, now: Instant) -> Result<()> {
+        let written = self.metrics.written_bytes.load(Ordering::Relaxed);
+        let is_due = self
+            .size_checked_at
+            .is_none_or(|at| at + SIZE_CHECK_INTERVAL <= now)
+            || written >= self.size_check_at_bytes;
+        if self.is_size_current || !is_due || self.is_stuck() || self.outage.is_some() {
             return Ok(());
         }
-        self.looked_at = Some(now);
-        self.is_looked_at = true;
+        self.size_checked_at = Some(now);
+        self.is_size_current = true;
         let (bytes, used) = (self.engine.bytes(), self.engine.used_bytes());
-        self.numbers.bytes.store(bytes, Ordering::Relaxed);
-        self.numbers.used_bytes.store(used, Ordering::Relaxed);
+        self.metrics.bytes.store(bytes, Ordering::Relaxed);
+        self.metrics.used_bytes.store(used, Ordering::Relaxed);
         let limit = self.bytes_max;
         if limit == 0 {
             return Ok(());
         }
         let room = u128::from(limit) * u128::from(ROOM_PERCENT) / 100;
-        match &mut self.looks_above {
+        match &mut self.checks_above {
             None if used >= limit => {
                 log::warn!(used_bytes = used, limit = limit; "the store has reached store-bytes: what would have to be kept is refused");
-                self.looks_above = Some(0);
+                self.checks_above = Some(0);
             }
             Some(_) if u128::from(used) < room => {
                 log::info!(used_bytes = used, limit = limit; "the store has room again");
-                self.looks_above = None;
+                self.checks_above = None;
             }
-            Some(looks) => {
-                *looks += 1;
-                if looks.is_multiple_of(LOOKS_UNTIL_TIDY)
-                    && let Err(broken @ EngineError::Broken(_)) = self.engine.tidy()
+            Some(checks) => {
+                *checks += 1;
+                if checks.is_multiple_of(CHECKS_PER_RECLAIM)
+                    && let Err(broken @ EngineError::Broken(_)) = self.engine.reclaim_space()
                 {
                     return Err(broken);
                 }
@@ -867,30 +881,30 @@ impl Writer {
             None => {}
         }
         // above the limit the checks go on without commits, because compaction frees space in the background
-        self.is_looked_at = self.looks_above.is_none();
-        self.looks_at_bytes = match self.looks_above {
+        self.is_size_current = self.checks_above.is_none();
+        self.size_check_at_bytes = match self.checks_above {
             // on the disk rows take up to twice their bytes
             None => written + (limit.saturating_sub(used) / 2).max(limit / 1024),
             Some(_) => u64::MAX,
         };
-        self.tell_full();
+        self.report_full();
         Ok(())
     }
 
-    fn tell_full(&mut self) {
-        let is_away = self.away.is_some();
-        self.numbers
+    fn report_full(&mut self) {
+        let is_unreachable = self.outage.is_some();
+        self.metrics
             .unreachable
-            .store(is_away.into(), Ordering::Relaxed);
-        let is_gone = |away: &Away| away.since.elapsed() >= AWAY_PATIENCE;
+            .store(is_unreachable.into(), Ordering::Relaxed);
+        let is_gone = |outage: &Outage| outage.since.elapsed() >= OUTAGE_PATIENCE;
         let is_full = self.full.as_ref().is_some_and(|full| !full.has_own_room)
-            || self.looks_above.is_some()
-            || self.away.as_ref().is_some_and(is_gone);
-        if self.told_full != is_full {
-            self.told_full = is_full;
-            self.numbers.full.store(is_full.into(), Ordering::Relaxed);
-            for tell in &self.tell {
-                tell(Answer::Full(is_full));
+            || self.checks_above.is_some()
+            || self.outage.as_ref().is_some_and(is_gone);
+        if self.reported_full != is_full {
+            self.reported_full = is_full;
+            self.metrics.full.store(is_full.into(), Ordering::Relaxed);
+            for send in &self.answer_senders {
+                send(Answer::Full(is_full));
             }
         }
     }

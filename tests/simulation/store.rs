@@ -18,9 +18,9 @@ use corqtt_shards::{Config, Restored, ToShard};
 
 use super::Opened;
 use super::engine::{Each, Engine, EngineError, Result, Row, Table};
-use super::estate::Inherited;
-use super::lock::Former;
-use super::writer::{Handle, Parts, Tell, ToWriter, Writer};
+use super::lock::PreviousRun;
+use super::orphan::AdoptedStore;
+use super::writer::{AnswerSender, Handle, Parts, ToWriter, Writer};
 use crate::numbers::Lasting;
 use crate::simulation::lock;
 use crate::wiring;
@@ -31,7 +31,7 @@ const COMMIT_MS: [u64; 3] = [2, 10, 30];
 const STALL_MS: u64 = 300;
 const STALL_ONE_IN: u64 = 100;
 /// Holds all chunks of a restore, because a simulated shard reads none before the restore has ended.
-const PORTIONS_MAX: usize = 1024;
+const CHUNKS_MAX: usize = 1024;
 
 type Rows = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -70,7 +70,7 @@ impl OrphanedStores for Disks {
     fn open(&self, node: &str) -> io::Result<Box<dyn OrphanedStore>> {
         let mut disk = self.of(node);
         disk.take_over()?;
-        Inherited::open(Box::new(disk), node).map_err(io::Error::other)
+        AdoptedStore::open(Box::new(disk), node).map_err(io::Error::other)
     }
 }
 
@@ -78,7 +78,7 @@ impl Disk {
     /// Takes the disk over and counts a start on it.
     pub(crate) fn open(&mut self) -> anyhow::Result<Opened> {
         self.take_over()?;
-        super::begin(Box::new(self.clone()), "simulated", Former::default())
+        super::begin(Box::new(self.clone()), "simulated", PreviousRun::default())
     }
 
     /// Whether another handle has taken the disk over.
@@ -104,13 +104,13 @@ impl Engine for Disk {
         Ok(())
     }
 
-    fn room(&self) -> Result<()> {
+    fn probe_space(&self) -> Result<()> {
         Ok(())
     }
 
     fn commit(&mut self, rows: &mut dyn Iterator<Item = Row<'_>>, _: bool) -> Result<()> {
         if self.is_fenced() {
-            return Err(EngineError::Inherited);
+            return Err(EngineError::Adopted);
         }
         lock(&self.writer).1 += 1;
         let mut tables = lock(&self.tables);
@@ -154,7 +154,7 @@ impl Engine for Disk {
         0
     }
 
-    fn tidy(&mut self) -> Result<()> {
+    fn reclaim_space(&mut self) -> Result<()> {
         Ok(())
     }
 
@@ -187,30 +187,30 @@ impl SimulatedWriter {
         inboxes: &[Sender<ToShard>],
         mut dice: Dice,
     ) -> anyhow::Result<(Self, Vec<Restored>)> {
-        let channels = (0..config.shards).map(|_| mpsc::sync_channel(PORTIONS_MAX));
+        let channels = (0..config.shards).map(|_| mpsc::sync_channel(CHUNKS_MAX));
         let (to_shards, restored) = channels.unzip();
-        opened.give_back(to_shards, wiring::owner(config))?;
-        let tell = |inbox: Sender<ToShard>| -> Tell {
+        opened.restore_to_shards(to_shards, wiring::owner(config))?;
+        let sender = |inbox: Sender<ToShard>| -> AnswerSender {
             Box::new(move |answer| inbox.push(ToShard::Store(answer)))
         };
         let writer = Writer::new(Parts {
             engine: opened.engine,
-            book: opened.book,
+            index: opened.index,
             // unused: `turn` hands the batches to the writer
             from: mailbox::blocking().1,
-            tell: inboxes.iter().cloned().map(tell).collect(),
+            answer_senders: inboxes.iter().cloned().map(sender).collect(),
             sync: opened.sync,
             bytes_max: opened.bytes_max,
             calendar: opened.calendar,
             reserve: None,
-            numbers: Arc::default(),
-            lasting: Arc::new(Lasting::new(opened.lasting)),
-            kept_lasting: opened.lasting,
+            metrics: Arc::default(),
+            counters: Arc::new(Lasting::new(opened.counters)),
+            stored_counters: opened.counters,
             place: opened.place,
             lock: None,
         });
         let (to, from) = mailbox::blocking();
-        let writing = Self {
+        let simulated = Self {
             writer,
             disk,
             is_refused: false,
@@ -221,7 +221,7 @@ impl SimulatedWriter {
             begun: Vec::new(),
             due_ms: 0,
         };
-        Ok((writing, restored))
+        Ok((simulated, restored))
     }
 
     /// The interface through which `shard` sends its batches.
@@ -248,8 +248,8 @@ impl SimulatedWriter {
         let mut waiting = Vec::new();
         self.from.drain(&mut waiting);
         self.begun.append(&mut waiting);
-        let kept = self.dice.roll() as usize % (self.begun.len() + 1);
-        for batch in self.begun.drain(kept..) {
+        let committed = self.dice.roll() as usize % (self.begun.len() + 1);
+        for batch in self.begun.drain(committed..) {
             log::debug!("store loses {batch:?}");
         }
         self.commit();

@@ -219,7 +219,7 @@ impl Engine for Redb {
         self.serves = true;
     }
 
-    fn room(&self) -> Result<()> {
+    fn probe_space(&self) -> Result<()> {
         probe(&self.directory)
     }
 
@@ -276,7 +276,7 @@ impl Engine for Redb {
         self.bytes().saturating_sub(self.used_bytes())
     }
 
-    fn tidy(&mut self) -> Result<()> {
+    fn reclaim_space(&mut self) -> Result<()> {
         Ok(())
     }
 

@@ -15,7 +15,7 @@
 //!   lagging replica took over. This process buffers its recent commits and replays them.
 //! * Beyond that, durability depends on Redis's `appendonly` and `appendfsync`.
 
-mod link;
+mod connection;
 mod pages;
 mod scripts;
 mod survey;
@@ -27,7 +27,7 @@ use std::time::{Duration, Instant};
 
 use redis::cmd;
 
-use link::Link;
+use connection::MasterConnection;
 use pages::{Entry, Page, PageCache};
 use scripts::{BEGIN_EPOCH, COMMIT, PAGE, RANGES, ROOM, TOUCH};
 use survey::Durability;
@@ -61,7 +61,7 @@ type Fetched<T> = RefCell<HashMap<(Table, Vec<u8>), T>>;
 
 /// The latest confirmed commits, buffered for a replay if Redis loses them.
 #[derive(Default)]
-struct Recent {
+struct ReplayBuffer {
     /// Each commit's number and packed rows, in ascending order.
     commits: VecDeque<(u64, Vec<Vec<u8>>)>,
     bytes: usize,
@@ -69,7 +69,7 @@ struct Recent {
     forgotten: u64,
 }
 
-impl Recent {
+impl ReplayBuffer {
     fn push(&mut self, number: u64, parts: Vec<Vec<u8>>, bytes_max: usize) {
         let bytes = |parts: &[Vec<u8>]| -> usize {
             let parts = parts.iter().map(|part| size_of_val(part) + part.capacity());
@@ -87,7 +87,7 @@ impl Recent {
 }
 
 pub(crate) struct Redis {
-    link: Link,
+    connection: MasterConnection,
     /// The server's address without credentials, for logs and errors.
     place: String,
     prefix: String,
@@ -99,14 +99,14 @@ pub(crate) struct Redis {
     durability: Option<Durability>,
     budget: Budget,
     /// This writer's epoch; 0 for a reader.
-    start: u64,
+    epoch: u64,
     /// The last commit number that is used up: confirmed, or refused because Redis was full.
     commits: u64,
     /// The number of the last confirmed commit.
     answered: u64,
-    recent: Recent,
+    recent: ReplayBuffer,
     /// Lost commits were replayed, so earlier reads may have missed their rows.
-    is_misled: Cell<bool>,
+    has_stale_reads: Cell<bool>,
     /// Set while Redis is full: the size of all rows up to which commits exceed `maxmemory` (bytes). Like the reserve of an
     /// embedded store, this lets clients connect and empty their queues.
     overdraft: Cell<Option<u64>>,
@@ -120,7 +120,7 @@ pub(crate) struct Redis {
     /// The restore is over. A restore's commits do not wait for replicas, because the next restore would repeat them.
     serves: bool,
     /// This is the orphaned store of another node.
-    is_heir: bool,
+    is_adopter: bool,
 }
 
 impl From<Error> for EngineError {
@@ -128,7 +128,7 @@ impl From<Error> for EngineError {
         match error.cause {
             Cause::Full => Self::Full(error.to_string()),
             Cause::Data => Self::Broken(error.to_string()),
-            _ => Self::Away(error.to_string()),
+            _ => Self::Unreachable(error.to_string()),
         }
     }
 }
@@ -145,7 +145,7 @@ impl Redis {
     /// Connects to the store of `node`, as a reader.
     pub(crate) fn open(settings: &RedisSettings, node: &str) -> Result<Self> {
         let mut redis = Self::new(settings, node)?;
-        redis.link.connect()?;
+        redis.connection.connect()?;
         redis.read_used_bytes()?;
         Ok(redis)
     }
@@ -161,20 +161,20 @@ impl Redis {
         redis.budget = budget;
         redis.pages = RefCell::new(Some(PageCache::new(budget.cache_bytes())));
         if writes {
-            redis.link.require_master();
+            redis.connection.require_master();
         }
         log::info!(place = redis.place; "connecting to redis service");
         let mut deadline = Instant::now() + START_PATIENCE;
-        let mut told = None;
-        while let Err(error) = redis.link.connect() {
+        let mut reported = None;
+        while let Err(error) = redis.connection.connect() {
             match error.cause {
                 Cause::Loading => deadline = Instant::now() + START_PATIENCE,
                 Cause::Replica | Cause::Busy | Cause::Ask(_) if Instant::now() < deadline => {}
                 _ => return Err(error),
             }
-            if told.as_ref() != Some(&error.cause) {
+            if reported.as_ref() != Some(&error.cause) {
                 log::warn!(place = redis.place, error:% = error; "waiting for redis");
-                told = Some(error.cause);
+                reported = Some(error.cause);
             }
             std::thread::sleep(START_RETRY);
         }
@@ -182,7 +182,9 @@ impl Redis {
         if writes && redis.replicas > 0 {
             // a denied WAIT would stall every acknowledgement
             let mut wait = cmd("WAIT");
-            redis.link.ask(|link| wait.arg(0).arg(1).exec(link))?;
+            redis
+                .connection
+                .ask(|connection| wait.arg(0).arg(1).exec(connection))?;
         }
         redis.read_used_bytes()?;
         redis.warn_of_settings();
@@ -196,18 +198,18 @@ impl Redis {
             keys.extend([format!("{base}:{table}"), format!("{base}:{table}:keys")]);
         }
         Ok(Self {
-            link: Link::new(settings, [keys[0].clone(), keys[1].clone()])?,
+            connection: MasterConnection::new(settings, [keys[0].clone(), keys[1].clone()])?,
             place: place(settings),
             prefix: settings.prefix.clone(),
             base,
             keys,
             durability: None,
             budget: Budget::default(),
-            start: 0,
+            epoch: 0,
             commits: 0,
             answered: 0,
-            recent: Recent::default(),
-            is_misled: Cell::new(false),
+            recent: ReplayBuffer::default(),
+            has_stale_reads: Cell::new(false),
             overdraft: Cell::new(None),
             used_bytes: Cell::new(0),
             fetched: RefCell::default(),
@@ -215,14 +217,14 @@ impl Redis {
             pages: RefCell::new(None),
             replicas: settings.replicas,
             serves: false,
-            is_heir: false,
+            is_adopter: false,
         })
     }
 
     fn read_used_bytes(&self) -> std::result::Result<(), Error> {
         let mut get = cmd("HGET");
         get.arg(self.writer()).arg("bytes");
-        let bytes: Option<u64> = self.link.ask(|link| get.query(link))?;
+        let bytes: Option<u64> = self.connection.ask(|connection| get.query(connection))?;
         self.used_bytes.set(bytes.unwrap_or(0));
         Ok(())
     }
@@ -240,22 +242,24 @@ impl Redis {
         if self.used_bytes.get() > 0 {
             return Vec::new();
         }
-        let mut others = survey::other_stores(&self.link, &self.prefix, &self.place);
+        let mut others = survey::other_stores(&self.connection, &self.prefix, &self.place);
         others.retain(|other| format!("{}:{}", self.prefix, other.node) != self.base);
         others
     }
 
     /// Takes the store over from a node that is taken for dead.
-    pub(crate) fn inherit(&mut self) -> Result<()> {
-        self.is_heir = true;
+    pub(crate) fn adopt(&mut self) -> Result<()> {
+        self.is_adopter = true;
         self.begin_epoch()
     }
 
     fn begin_epoch(&mut self) -> Result<()> {
-        self.link.require_master();
+        self.connection.require_master();
         // the previous writer may have changed anything until now
         self.forget_reads(Table::ALL);
-        self.start = self.link.run(&BEGIN_EPOCH, &self.keys[..1], self.is_heir)?;
+        self.epoch = self
+            .connection
+            .run(&BEGIN_EPOCH, &self.keys[..1], self.is_adopter)?;
         Ok(())
     }
 
@@ -271,10 +275,10 @@ impl Redis {
     /// The error for a writer that has been fenced, by an adopter or by another process with the same node name.
     fn fenced(&self) -> Result<EngineError> {
         let writer = self.writer();
-        let heir: Option<bool> =
-            self.ask(|link| cmd("HGET").arg(writer).arg("heir").query(link))?;
-        if heir == Some(true) {
-            return Ok(EngineError::Inherited);
+        let is_adopted: Option<bool> =
+            self.ask(|connection| cmd("HGET").arg(writer).arg("heir").query(connection))?;
+        if is_adopted == Some(true) {
+            return Ok(EngineError::Adopted);
         }
         Ok(EngineError::Broken(format!(
             "another process has taken over {}* in {}; give each node its own --node-name or redis.prefix",
@@ -284,8 +288,8 @@ impl Redis {
 
     /// Warns of settings of Redis that can lose data, if they have changed. A new master may have other settings.
     fn warn_of_settings(&mut self) {
-        let durability = Durability::of(&self.link);
-        if self.link.is_connected() && self.durability.as_ref() != Some(&durability) {
+        let durability = Durability::of(&self.connection);
+        if self.connection.is_connected() && self.durability.as_ref() != Some(&durability) {
             durability.warn(&self.place);
             self.durability = Some(durability);
         }
@@ -293,13 +297,13 @@ impl Redis {
 
     /// Replays the confirmed commits that Redis has lost, after a restart with `appendfsync everysec` or a failover.
     /// Fails with `Broken` if the buffer does not reach back far enough.
-    fn look_for_loss(&self) -> Result<()> {
+    fn replay_lost_commits(&self) -> Result<()> {
         let (start, held) = self.position()?;
         // a newer epoch has its own commit numbers, and the next commit will find this writer fenced
-        if start > self.start || start == self.start && held >= self.answered {
+        if start > self.epoch || start == self.epoch && held >= self.answered {
             return Ok(());
         }
-        if start < self.start || held < self.recent.forgotten {
+        if start < self.epoch || held < self.recent.forgotten {
             return Err(EngineError::Broken(format!(
                 "{} came back without what it had as {}*, or with an older copy than this process can complete; give it its file back, or start the broker again with what is there",
                 self.place, self.base
@@ -308,7 +312,7 @@ impl Redis {
         let commits = &self.recent.commits;
         let from = commits.partition_point(|(number, _)| *number <= held);
         // the next commit may have been built from reads that missed the lost rows
-        self.is_misled.set(true);
+        self.has_stale_reads.set(true);
         let mut last = held;
         for (number, parts) in commits.range(from..) {
             self.send(*number, last, true, parts)?;
@@ -327,12 +331,12 @@ impl Redis {
         overdraws: bool,
         parts: &[Vec<u8>],
     ) -> Result<Option<u64>> {
-        let arguments = (self.start, number, after, overdraws, parts);
-        let bytes: Option<i64> = self.link.run(&COMMIT, &self.keys, arguments)?;
+        let arguments = (self.epoch, number, after, overdraws, parts);
+        let bytes: Option<i64> = self.connection.run(&COMMIT, &self.keys, arguments)?;
         if bytes.is_some_and(|bytes| bytes < 0) {
             // reconnecting replays the lost commits
-            self.link.disconnect();
-            return Err(EngineError::Away(format!(
+            self.connection.disconnect();
+            return Err(EngineError::Unreachable(format!(
                 "{} has lost its last commits",
                 self.place
             )));
@@ -349,34 +353,35 @@ impl Redis {
         let mut wait = ::redis::pipe();
         wait.cmd("EVAL").arg(TOUCH).arg(1).arg(writer).ignore();
         wait.cmd("WAIT").arg(self.replicas).arg(REPLICAS_TIMEOUT_MS);
-        match self.ask(|link| wait.query::<(u64,)>(link)) {
+        match self.ask(|connection| wait.query::<(u64,)>(connection)) {
             Ok((have,)) if have >= u64::from(self.replicas) => Ok(()),
             Ok((have,)) => {
                 // the replicas may follow another master by now
-                self.link.disconnect();
-                Err(EngineError::Away(format!(
+                self.connection.disconnect();
+                Err(EngineError::Unreachable(format!(
                     "{have} replicas of {} have what was written, and redis.replicas is {}",
                     self.place, self.replicas
                 )))
             }
             // the commit has been applied, and `Full` would claim that nothing changed
-            Err(EngineError::Full(why)) => Err(EngineError::Away(why)),
+            Err(EngineError::Full(why)) => Err(EngineError::Unreachable(why)),
             Err(error) => Err(error),
         }
     }
 
     /// The epoch and the last commit that Redis has.
     fn position(&self) -> Result<(u64, u64)> {
-        let mut look = cmd("HMGET");
-        look.arg(self.writer()).arg("start").arg("commit");
-        let (start, commit): (Option<u64>, Option<u64>) = self.ask(|link| look.query(link))?;
+        let mut query = cmd("HMGET");
+        query.arg(self.writer()).arg("start").arg("commit");
+        let (start, commit): (Option<u64>, Option<u64>) =
+            self.ask(|connection| query.query(connection))?;
         Ok((start.unwrap_or(0), commit.unwrap_or(0)))
     }
 
     /// Fails while Redis is full.
     fn probe_room(&self) -> Result<()> {
         let keys = self.keys_of(Table::Meta);
-        self.link.run::<i64>(&ROOM, keys, 0)?;
+        self.connection.run::<i64>(&ROOM, keys, 0)?;
         self.overdraft.set(None);
         Ok(())
     }
@@ -398,7 +403,7 @@ impl Redis {
         let mut pages = self.pages.borrow_mut();
         let rows_max = if pages.is_some() { PAGE_ROWS } else { rows_max };
         let arguments = ([b"[", from].concat(), rows_max, PAGE_BYTES);
-        let rows = entries(self.link.run(&PAGE, self.keys_of(table), arguments)?);
+        let rows = entries(self.connection.run(&PAGE, self.keys_of(table), arguments)?);
         let bytes: usize = rows
             .iter()
             .map(|(key, value)| key.len() + value.len())
@@ -431,7 +436,7 @@ impl Redis {
         &self,
         question: impl FnOnce(&mut redis::Connection) -> redis::RedisResult<T>,
     ) -> Result<T> {
-        Ok(self.link.ask(question)?)
+        Ok(self.connection.ask(question)?)
     }
 }
 
@@ -458,25 +463,25 @@ impl Redis {
         let answered = self.answered;
         let commits = &mut self.recent.commits;
         commits.retain(|(number, _)| *number <= answered);
-        self.link.disconnect();
+        self.connection.disconnect();
     }
 }
 
 impl Engine for Redis {
     fn ready(&mut self) -> Result<bool> {
-        if !self.link.is_connected() {
+        if !self.connection.is_connected() {
             self.forget_reads(Table::ALL);
-            self.link.connect()?;
-            if let Err(error) = self.look_for_loss() {
+            self.connection.connect()?;
+            if let Err(error) = self.replay_lost_commits() {
                 // without a connection, the next attempt checks again
-                self.link.disconnect();
+                self.connection.disconnect();
                 return Err(error);
             }
             log::debug!(place = self.place; "connected to redis service");
             self.warn_of_settings();
         }
         // unless commits were replayed, Redis has the same rows, and the pending commit can be sent unchanged
-        Ok(self.is_misled.get())
+        Ok(self.has_stale_reads.get())
     }
 
     fn take_over(&mut self) -> Result<()> {
@@ -486,12 +491,12 @@ impl Engine for Redis {
     fn serve(&mut self) {
         self.serves = true;
         self.pages.take();
-        self.link.watch_master();
+        self.connection.watch_master();
     }
 
-    fn room(&self) -> Result<()> {
+    fn probe_space(&self) -> Result<()> {
         // without a connection, the next commit finds out
-        if self.has_overdraft_left() || !self.link.is_connected() {
+        if self.has_overdraft_left() || !self.connection.is_connected() {
             return Ok(());
         }
         self.probe_room()
@@ -515,8 +520,8 @@ impl Engine for Redis {
         if parts.is_empty() {
             return Ok(());
         }
-        self.link.follow_master()?;
-        self.is_misled.set(false);
+        self.connection.follow_master()?;
+        self.has_stale_reads.set(false);
         let number = self.commits + 1;
         let overdraws = self.has_overdraft_left() || removes && self.overdraft.get().is_some();
         let answer = self.send(number, self.answered, overdraws, &parts);
@@ -527,8 +532,8 @@ impl Engine for Redis {
         }
         let Some(bytes) = answer? else {
             // the epoch also differs if Redis has lost data or has become a replica
-            self.link.check()?;
-            self.look_for_loss()?;
+            self.connection.check()?;
+            self.replay_lost_commits()?;
             return Err(self.fenced()?);
         };
         self.await_replicas()?;
@@ -562,7 +567,7 @@ impl Engine for Redis {
         for (table, key) in &keys {
             pipe.cmd("HGET").arg(self.hash(*table)).arg(key);
         }
-        let values: Vec<Option<Vec<u8>>> = self.ask(|link| pipe.query(link))?;
+        let values: Vec<Option<Vec<u8>>> = self.ask(|connection| pipe.query(connection))?;
         fetched.extend(keys.into_iter().zip(values));
         Ok(())
     }
@@ -577,7 +582,7 @@ impl Engine for Redis {
                 (*table as usize, from, bound_above(prefix))
             });
             let arguments = (PREFIX_ROWS, PAGE_BYTES, ranges.collect::<Vec<_>>());
-            let found: Vec<Vec<Vec<u8>>> = self.link.run(&RANGES, &self.keys, arguments)?;
+            let found: Vec<Vec<Vec<u8>>> = self.connection.run(&RANGES, &self.keys, arguments)?;
             let (answered, rest) = left.split_at(found.len().clamp(1, left.len()));
             for (prefix, rows) in answered.iter().zip(found.into_iter().map(entries)) {
                 // a longer range is scanned when it is needed
@@ -604,7 +609,7 @@ impl Engine for Redis {
         if self.pages.borrow().is_some() && !matches!(table, Table::Bodies | Table::Retained) {
             return Ok(self.page(table, key, PAGE_ROWS)?.value(key));
         }
-        self.ask(|link| cmd("HGET").arg(self.hash(table)).arg(key).query(link))
+        self.ask(|connection| cmd("HGET").arg(self.hash(table)).arg(key).query(connection))
     }
 
     fn scan(&self, table: Table, from: &[u8], each: Each<'_>) -> Result<()> {
@@ -645,7 +650,7 @@ impl Engine for Redis {
         self.used_bytes.get()
     }
 
-    fn tidy(&mut self) -> Result<()> {
+    fn reclaim_space(&mut self) -> Result<()> {
         Ok(())
     }
 

@@ -3,7 +3,7 @@
 
 use std::sync::LazyLock;
 
-use super::link::Lua;
+use super::connection::Lua;
 
 /// Applies one commit.
 ///

@@ -6,7 +6,7 @@ use std::collections::{BTreeSet, HashMap};
 use corqtt_port::kernel::wall_ms;
 use redis::{InfoDict, cmd};
 
-use super::link::Link;
+use super::connection::MasterConnection;
 use crate::store::calendar::ALIVE_WALL;
 use crate::store::engine::Table;
 use crate::store::rows;
@@ -26,14 +26,17 @@ pub(super) struct Durability {
 }
 
 impl Durability {
-    pub(super) fn of(link: &Link) -> Self {
-        let info = link.ask(|link| cmd("INFO").query::<InfoDict>(link)).ok();
+    pub(super) fn of(connection: &MasterConnection) -> Self {
+        let info = connection
+            .ask(|connection| cmd("INFO").query::<InfoDict>(connection))
+            .ok();
         let setting = |field: &str, name: &str| {
-            let told = info.as_ref().and_then(|info| info.get::<String>(field));
-            told.or_else(|| {
+            let reported = info.as_ref().and_then(|info| info.get::<String>(field));
+            reported.or_else(|| {
                 let mut get = cmd("CONFIG");
                 get.arg("GET").arg(name);
-                let answer = link.ask(|link| get.query::<HashMap<String, String>>(link));
+                let answer =
+                    connection.ask(|connection| get.query::<HashMap<String, String>>(connection));
                 answer.ok()?.remove(name)
             })
         };
@@ -68,7 +71,11 @@ pub(in crate::store) struct OtherStore {
     pub(in crate::store) is_recent: bool,
 }
 
-pub(super) fn other_stores(link: &Link, prefix: &str, place: &str) -> Vec<OtherStore> {
+pub(super) fn other_stores(
+    connection: &MasterConnection,
+    prefix: &str,
+    place: &str,
+) -> Vec<OtherStore> {
     let mut pattern = String::new();
     for character in prefix.chars() {
         if "\\*?[]".contains(character) {
@@ -82,7 +89,9 @@ pub(super) fn other_stores(link: &Link, prefix: &str, place: &str) -> Vec<OtherS
         let mut scan = cmd("SCAN");
         scan.arg(cursor).arg("MATCH").arg(&pattern);
         scan.arg("COUNT").arg(SCAN_KEYS);
-        let Ok((next, keys)) = link.ask(|link| scan.query::<(u64, Vec<String>)>(link)) else {
+        let Ok((next, keys)) =
+            connection.ask(|connection| scan.query::<(u64, Vec<String>)>(connection))
+        else {
             log::info!(place = place; "a new store begins; Redis denies SCAN, so data of another node name would go unnoticed");
             break;
         };
@@ -100,10 +109,11 @@ pub(super) fn other_stores(link: &Link, prefix: &str, place: &str) -> Vec<OtherS
     }
     let describe = |node: String| {
         let key = |table: Table| format!("{prefix}:{node}:{}", table.name());
-        let mut look = redis::pipe();
-        look.cmd("EXISTS").arg(key(Table::Sessions));
-        look.cmd("HGET").arg(key(Table::Meta)).arg(ALIVE_WALL);
-        let answer = link.ask(|link| look.query::<(bool, Option<Vec<u8>>)>(link));
+        let mut query = redis::pipe();
+        query.cmd("EXISTS").arg(key(Table::Sessions));
+        query.cmd("HGET").arg(key(Table::Meta)).arg(ALIVE_WALL);
+        let answer =
+            connection.ask(|connection| query.query::<(bool, Option<Vec<u8>>)>(connection));
         let (has_sessions, alive) = answer.unwrap_or((true, None));
         let alive_ms = alive.and_then(|bytes| rows::number(&bytes).ok());
         OtherStore {

@@ -11,36 +11,36 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use corqtt_codec::{Message, MessageId, QoS, RetainHandling};
 use corqtt_port::calendar::Calendar;
-use corqtt_port::estate::{Estate, Estates, Onward};
-use corqtt_port::handover::{Carried, Fate, Filter, SessionCopy, Tenure};
-use corqtt_port::outbox::{Parcel, page};
+use corqtt_port::handover::{Fate, Filter, ForwardingRecord, SessionCopy, TransferredMessage};
+use corqtt_port::orphan::{ForwardTargets, OrphanedStore, OrphanedStores};
+use corqtt_port::outbox::{OutboxEntry, page};
 use corqtt_port::routes::{Batch, Item, Serial};
-use corqtt_port::store::{Op, Owed};
+use corqtt_port::store::{IntentRecord, Op};
 use corqtt_session::Change;
 use corqtt_topics::Subscription;
 
-use super::book::{Group, read_all};
 use super::calendar::ALIVE;
 use super::engine::{Engine, Result, Table};
-use super::lock::Former;
-use super::peers::{self, MarkRow};
+use super::index::{WriteBatch, read_all};
+use super::lock::PreviousRun;
+use super::peers::{self, WatermarkRow};
 use super::redis::Redis;
-use super::restore::{Ahead, Cleared, Quiet};
+use super::restore::{IdleStore, PreloadedBodies, RestoreCounts};
 use super::rows::{self, SessionRow, SubscriptionRow, client_key, decode};
 use super::writer::ALIVE_INTERVAL;
 use super::{FORMAT, Opened, begin, stored_number};
 use crate::settings::{RedisSettings, Settings, StorageWay};
 
 /// Access to the other nodes' stores; `None` unless the store is Redis.
-pub(crate) fn estates(settings: &Settings) -> Option<Arc<dyn Estates>> {
+pub(crate) fn orphaned_stores(settings: &Settings) -> Option<Arc<dyn OrphanedStores>> {
     let is_shared = settings.storage.way == StorageWay::Redis;
-    is_shared.then(|| Arc::new(InRedis(settings.redis.clone())) as _)
+    is_shared.then(|| Arc::new(RedisStores(settings.redis.clone())) as _)
 }
 
 /// The stores of all nodes that share this node's Redis and `redis.prefix`.
-pub(super) struct InRedis(pub(super) RedisSettings);
+pub(super) struct RedisStores(pub(super) RedisSettings);
 
-impl Estates for InRedis {
+impl OrphanedStores for RedisStores {
     fn pulse_period(&self) -> Duration {
         ALIVE_INTERVAL + Duration::from_secs(1)
     }
@@ -49,73 +49,76 @@ impl Estates for InRedis {
         Ok(Redis::open(&self.0, node)?.version()?.unwrap_or_default())
     }
 
-    fn open(&self, node: &str) -> io::Result<Box<dyn Estate>> {
+    fn open(&self, node: &str) -> io::Result<Box<dyn OrphanedStore>> {
         let open = || {
             let mut redis = Redis::open(&self.0, node)?;
             ensure!(
                 stored_number(&redis, FORMAT)? == Some(rows::FORMAT),
                 "the node has no store in this build's format: all nodes need the same redis and redis.prefix"
             );
-            redis.inherit()?;
+            redis.adopt()?;
             redis.serve();
-            Inherited::open(Box::new(redis), node)
+            AdoptedStore::open(Box::new(redis), node)
         };
         open().map_err(io::Error::other)
     }
 }
 
 /// An orphaned store that this node has taken over.
-pub(super) struct Inherited {
+pub(super) struct AdoptedStore {
     store: Opened,
     /// The stream of the serials that this adoption assigns; chosen at random.
     stream: u64,
-    named: u64,
+    last_number: u64,
 }
 
-impl Inherited {
+impl AdoptedStore {
     /// Counts a start on the store, so that the message ids assigned here are unique.
-    pub(super) fn open(engine: Box<dyn Engine>, node: &str) -> anyhow::Result<Box<dyn Estate>> {
+    pub(super) fn open(
+        engine: Box<dyn Engine>,
+        node: &str,
+    ) -> anyhow::Result<Box<dyn OrphanedStore>> {
         Ok(Box::new(Self {
-            store: begin(engine, node, Former::default())?,
+            store: begin(engine, node, PreviousRun::default())?,
             stream: crate::random::draw().context("no random numbers")?,
-            named: 0,
+            last_number: 0,
         }))
     }
 
-    fn quiet(&mut self) -> Quiet<'_> {
-        Quiet {
+    fn idle(&mut self) -> IdleStore<'_> {
+        IdleStore {
             engine: &mut *self.store.engine,
-            book: &mut self.store.book,
+            index: &mut self.store.index,
         }
     }
 
     /// Commits `ops`. Even without any, it writes a row, and so fails if another process has taken the store over.
     fn commit(&mut self, ops: impl IntoIterator<Item = Op>) -> Result<()> {
-        let mut group = Group::default();
-        group.set(
+        let mut writes = WriteBatch::default();
+        writes.set(
             Table::Meta,
             ALIVE,
             self.store.alive_at_ms.to_be_bytes().into(),
         );
-        let mut edit = self.store.book.edit(&*self.store.engine, &mut group);
+        let mut edit = self.store.index.edit(&*self.store.engine, &mut writes);
         ops.into_iter().try_for_each(|op| edit.apply(&op))?;
-        self.quiet().commit(group)
+        self.idle().commit(writes)
     }
 
-    fn name(&mut self) -> MessageId {
-        self.named += 1;
+    fn next_message_id(&mut self) -> MessageId {
+        self.last_number += 1;
         MessageId {
             start: self.store.start,
-            number: self.named,
+            number: self.last_number,
             shard: 0,
         }
     }
 
     /// An outbox entry for the adopter, without receivers yet.
-    fn parcel(&mut self, message: Arc<Message>, onward: &Onward) -> Parcel {
-        let (id, stream) = (self.name(), self.stream);
-        Parcel {
-            peer: onward.heir,
+    fn outbox_entry(&mut self, message: Arc<Message>, targets: &ForwardTargets) -> OutboxEntry {
+        let (id, stream) = (self.next_message_id(), self.stream);
+        OutboxEntry {
+            peer: targets.heir,
             id,
             serial: (message.qos == QoS::ExactlyOnce).then_some(Serial {
                 stream,
@@ -127,17 +130,17 @@ impl Inherited {
             groups: Vec::new(),
             passed_on: 0,
             retained: None,
-            index: onward.index,
+            index: targets.index,
             only: None,
             at_ms: self.store.calendar.now_ms(),
         }
     }
 
-    fn pass_on(&mut self, message: Arc<Message>, group: &str, onward: &Onward) -> Op {
+    fn pass_on(&mut self, message: Arc<Message>, group: &str, targets: &ForwardTargets) -> Op {
         let groups = vec![group.into()];
-        Op::Posted(Box::new(Parcel {
+        Op::Posted(Box::new(OutboxEntry {
             groups,
-            ..self.parcel(message, onward)
+            ..self.outbox_entry(message, targets)
         }))
     }
 
@@ -145,21 +148,21 @@ impl Inherited {
         &mut self,
         message: Arc<Message>,
         client_id: &str,
-        onward: &Onward,
+        targets: &ForwardTargets,
         ops: &mut Vec<Op>,
     ) {
-        let parcel = Parcel {
+        let entry = OutboxEntry {
             plain: true,
             only: Some(client_id.into()),
-            ..self.parcel(message, onward)
+            ..self.outbox_entry(message, targets)
         };
         let each = |&peer: &u64| {
-            Op::Posted(Box::new(Parcel {
+            Op::Posted(Box::new(OutboxEntry {
                 peer,
-                ..parcel.clone()
+                ..entry.clone()
             }))
         };
-        ops.extend(onward.members.iter().map(each));
+        ops.extend(targets.members.iter().map(each));
     }
 
     fn session(&mut self, client_id: &str) -> io::Result<Option<SessionCopy>> {
@@ -184,9 +187,11 @@ impl Inherited {
             add_to(&mut copy, op);
             Ok(())
         };
-        let read = self
-            .quiet()
-            .stream_session(&client_id.into(), &mut Ahead::default(), &mut each);
+        let read = self.idle().stream_session(
+            &client_id.into(),
+            &mut PreloadedBodies::default(),
+            &mut each,
+        );
         read.map_err(io::Error::other)?;
         Ok(Some(copy))
     }
@@ -209,21 +214,21 @@ impl Inherited {
 
     /// A forwarding record for the session's messages from its last record's end up to the Raft index `until`. `None`
     /// if that range is empty.
-    fn end_tenure(&mut self, client_id: &str, until: u64) -> io::Result<Option<Op>> {
+    fn forwarding_record(&mut self, client_id: &str, until: u64) -> io::Result<Option<Op>> {
         let mut since = 0;
         read_all(
             &*self.store.engine,
-            Table::Tenures,
+            Table::ForwardingRecords,
             &client_key(client_id, &[]),
             |key, value| {
-                since = peers::tenure(key, value)?.until;
+                since = peers::forwarding_record(key, value)?.until;
                 Result::Ok(())
             },
         )?;
         let filters = self.filters(client_id)?.unwrap_or_default();
         let filters = filters.iter().map(|of| (&*of.filter, of.subscription));
-        let tenure = Tenure::new(client_id.into(), since..until, filters);
-        Ok((since < until).then(|| Op::Tenure(Box::new(tenure))))
+        let record = ForwardingRecord::new(client_id.into(), since..until, filters);
+        Ok((since < until).then(|| Op::Tenure(Box::new(record))))
     }
 }
 
@@ -239,7 +244,7 @@ fn add_to(copy: &mut SessionCopy, op: Op) {
                 packet_id,
                 ..
             } => {
-                copy.messages.push(Carried {
+                copy.messages.push(TransferredMessage {
                     seq,
                     message: Some(message),
                     delivery,
@@ -259,7 +264,7 @@ fn add_to(copy: &mut SessionCopy, op: Op) {
     }
 }
 
-impl Estate for Inherited {
+impl OrphanedStore for AdoptedStore {
     fn calendar(&self) -> Calendar {
         self.store.calendar
     }
@@ -269,12 +274,12 @@ impl Estate for Inherited {
         client_id: &str,
         epoch: u64,
         fate: Fate,
-        onward: &Onward,
+        targets: &ForwardTargets,
     ) -> io::Result<()> {
         let has_shared = self
             .store
-            .book
-            .edit(&*self.store.engine, &mut Group::default())
+            .index
+            .edit(&*self.store.engine, &mut WriteBatch::default())
             .has_shared(client_id)?;
         let copy = if has_shared || fate == Fate::Stranded {
             self.session(client_id)?
@@ -283,20 +288,20 @@ impl Estate for Inherited {
         };
         let mut ops = Vec::new();
         if fate == Fate::Stranded {
-            ops.extend(self.end_tenure(client_id, epoch)?);
+            ops.extend(self.forwarding_record(client_id, epoch)?);
         }
-        for carried in copy
+        for queued in copy
             .into_iter()
             .flat_map(|copy| copy.messages)
-            .filter(Carried::may_go_elsewhere)
+            .filter(TransferredMessage::may_go_elsewhere)
         {
-            let Some(message) = carried.message else {
+            let Some(message) = queued.message else {
                 continue;
             };
-            match (carried.delivery.group, fate) {
-                (Some(_), Fate::Copied { shared_upto }) if carried.seq <= shared_upto => {}
-                (Some(group), _) => ops.push(self.pass_on(message, &group, onward)),
-                (None, Fate::Stranded) => self.relay(message, client_id, onward, &mut ops),
+            match (queued.delivery.group, fate) {
+                (Some(_), Fate::Copied { shared_upto }) if queued.seq <= shared_upto => {}
+                (Some(group), _) => ops.push(self.pass_on(message, &group, targets)),
+                (None, Fate::Stranded) => self.relay(message, client_id, targets, &mut ops),
                 (None, _) => {}
             }
         }
@@ -305,7 +310,7 @@ impl Estate for Inherited {
         Ok(self.commit(ops)?)
     }
 
-    fn receive(&mut self, mut batch: Batch, onward: &Onward) -> io::Result<()> {
+    fn receive(&mut self, mut batch: Batch, targets: &ForwardTargets) -> io::Result<()> {
         let (mut ops, at_ms) = (Vec::new(), self.store.calendar.now_ms());
         let streams: BTreeSet<u64> = batch
             .items
@@ -317,7 +322,7 @@ impl Estate for Inherited {
             .collect();
         let mut keys = streams
             .iter()
-            .map(|stream| (Table::Marks, stream.to_be_bytes().into()));
+            .map(|stream| (Table::Watermarks, stream.to_be_bytes().into()));
         self.store.engine.fetch(&mut keys)?;
         // an outbox may hold the same will twice
         let mut seen = BTreeSet::new();
@@ -326,15 +331,15 @@ impl Estate for Inherited {
                 continue;
             };
             if let Some(serial) = publish.dedup_serial() {
-                let mark = self
+                let watermark = self
                     .store
                     .engine
-                    .get(Table::Marks, &serial.stream.to_be_bytes())?;
-                let mark = mark
-                    .map(|row| decode::<MarkRow>(&row))
+                    .get(Table::Watermarks, &serial.stream.to_be_bytes())?;
+                let watermark = watermark
+                    .map(|row| decode::<WatermarkRow>(&row))
                     .transpose()
                     .map_err(io::Error::other)?;
-                if mark.is_some_and(|mark| mark.number >= serial.number)
+                if watermark.is_some_and(|watermark| watermark.number >= serial.number)
                     || !seen.insert((serial.stream, serial.number))
                 {
                     publish.blank();
@@ -344,12 +349,12 @@ impl Estate for Inherited {
             }
             let message = Arc::new(batch.message(&publish).to_message());
             for group in batch.name_of(&publish.groups).split_terminator('\0') {
-                ops.push(self.pass_on(message.clone(), group, onward));
+                ops.push(self.pass_on(message.clone(), group, targets));
             }
             if publish.plain {
                 // the record treats the dead node as having a single shard
-                let owed = Box::new(Owed {
-                    id: self.name(),
+                let intent = Box::new(IntentRecord {
+                    id: self.next_message_id(),
                     message,
                     publisher: publish.publisher,
                     shards: 1,
@@ -362,27 +367,36 @@ impl Estate for Inherited {
                 });
                 ops.push(Op::Owed {
                     publisher: None,
-                    owed,
+                    owed: intent,
                 });
             }
         }
         Ok(self.commit(ops)?)
     }
 
-    fn settle(&mut self, onward: &Onward) -> io::Result<()> {
+    fn settle(&mut self, targets: &ForwardTargets) -> io::Result<()> {
         let hash_seed = self.store.hash_seed;
-        self.quiet().settle(hash_seed, &mut Cleared::default())?;
+        self.idle()
+            .replay_intents(hash_seed, &mut RestoreCounts::default())?;
         let mut late = Vec::new();
-        read_all(&*self.store.engine, Table::Tenures, &[], |key, value| {
-            late.extend(Some(peers::tenure(key, value)?).filter(|tenure| !tenure.late.is_empty()));
-            Result::Ok(())
-        })?;
-        for mut tenure in late {
+        read_all(
+            &*self.store.engine,
+            Table::ForwardingRecords,
+            &[],
+            |key, value| {
+                late.extend(
+                    Some(peers::forwarding_record(key, value)?)
+                        .filter(|record| !record.late.is_empty()),
+                );
+                Result::Ok(())
+            },
+        )?;
+        for mut record in late {
             let mut ops = Vec::new();
-            for message in std::mem::take(&mut tenure.late) {
-                self.relay(message, &tenure.client_id, onward, &mut ops);
+            for message in std::mem::take(&mut record.late) {
+                self.relay(message, &record.client_id, targets, &mut ops);
             }
-            ops.push(Op::Tenure(Box::new(tenure)));
+            ops.push(Op::Tenure(Box::new(record)));
             self.commit(ops)?;
         }
         Ok(())
@@ -414,34 +428,34 @@ impl Estate for Inherited {
 
     fn copy(&mut self, client_id: &str, cut: u64, is_whole: bool) -> io::Result<SessionCopy> {
         let copy = self.session(client_id)?.ok_or(io::ErrorKind::NotFound)?;
-        let tenure = if is_whole {
+        let record = if is_whole {
             None
         } else {
-            self.end_tenure(client_id, cut)?
+            self.forwarding_record(client_id, cut)?
         };
         // a commit after the read proves that no other process has written to the store meanwhile
-        self.commit(tenure)?;
+        self.commit(record)?;
         Ok(copy)
     }
 
-    fn parcels(&mut self, peer: u64, delivered: &[Parcel]) -> io::Result<Vec<Parcel>> {
+    fn parcels(&mut self, peer: u64, delivered: &[OutboxEntry]) -> io::Result<Vec<OutboxEntry>> {
         if !delivered.is_empty() {
             self.commit(
                 delivered
                     .iter()
-                    .map(|&Parcel { peer, id, .. }| Op::Unposted { peer, id }),
+                    .map(|&OutboxEntry { peer, id, .. }| Op::Unposted { peer, id }),
             )?;
         }
-        let (mut parcels, mut fits) = (Vec::new(), page());
+        let (mut entries, mut fits) = (Vec::new(), page());
         self.store
             .engine
             .scan_prefix(Table::Outbox, &peer.to_be_bytes(), &mut |key, value| {
-                match peers::parcel(key, value) {
-                    Ok(parcel) if !fits(&parcel) => return ControlFlow::Break(()),
-                    read => parcels.push(read.map_err(io::Error::other)),
+                match peers::outbox_entry(key, value) {
+                    Ok(entry) if !fits(&entry) => return ControlFlow::Break(()),
+                    read => entries.push(read.map_err(io::Error::other)),
                 }
                 ControlFlow::Continue(())
             })?;
-        parcels.into_iter().collect()
+        entries.into_iter().collect()
     }
 }

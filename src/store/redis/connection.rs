@@ -38,7 +38,7 @@ impl Lua {
     }
 }
 
-pub(super) struct Link {
+pub(super) struct MasterConnection {
     connector: Connector,
     prefix: String,
     /// Two of the store's keys, with which a probe makes a Redis Cluster redirect to their owner.
@@ -59,7 +59,7 @@ pub(super) struct Link {
     sends_source: Cell<bool>,
 }
 
-impl Link {
+impl MasterConnection {
     pub(super) fn new(settings: &RedisSettings, keys: [String; 2]) -> Result<Self, Error> {
         Ok(Self {
             connector: Connector::new(settings)?,
@@ -157,7 +157,7 @@ impl Link {
 
     /// Fails unless the connected server can hold the store. An open connection can turn into one to a replica.
     pub(super) fn check(&self) -> Result<(), Error> {
-        let role = self.optional(|link| cmd("ROLE").query::<Vec<Value>>(link))?;
+        let role = self.optional(|connection| cmd("ROLE").query::<Vec<Value>>(connection))?;
         let role = role.and_then(|role| String::from_redis_value_ref(role.first()?).ok());
         if role.as_deref() == Some("sentinel") {
             let text = "this address is a Sentinel; name it in redis.sentinel.addrs, with redis.sentinel.master-name";
@@ -180,7 +180,8 @@ impl Link {
     /// Remembers the nodes of a Redis Cluster. Other servers refuse the command.
     fn learn_cluster(&mut self) {
         self.learned_at = Instant::now();
-        let slots = self.ask(|link| cmd("CLUSTER").arg("SLOTS").query::<Vec<Value>>(link));
+        let slots =
+            self.ask(|connection| cmd("CLUSTER").arg("SLOTS").query::<Vec<Value>>(connection));
         let slots = slots.unwrap_or_default();
         let ranges = slots.iter().filter_map(Value::as_sequence);
         // a range is its first and last slot, then its nodes
@@ -240,14 +241,14 @@ impl Link {
         arguments: impl ToRedisArgs,
     ) -> Result<T, Error> {
         if !self.sends_source.get() {
-            match self.ask(|link| lua.script.key(keys).arg(&arguments).invoke(link)) {
+            match self.ask(|connection| lua.script.key(keys).arg(&arguments).invoke(connection)) {
                 Err(error) if error.cause == Cause::Denied => {}
                 answer => return answer,
             }
         }
         let mut eval = cmd("EVAL");
         eval.arg(lua.source).arg(keys.len()).arg(keys);
-        let answer = self.ask(|link| eval.arg(&arguments).query(link));
+        let answer = self.ask(|connection| eval.arg(&arguments).query(connection));
         self.sends_source.set(answer.is_ok());
         answer
     }

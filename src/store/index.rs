@@ -18,15 +18,15 @@ use smallvec::{SmallVec, smallvec};
 
 use super::engine::{Each, Engine, EngineError, Result, Row, Table};
 use super::key::Key;
-use super::peers::{self, MarkRow};
+use super::peers::{self, WatermarkRow};
 use super::rows::{
-    self, FlightRow, MessageRow, OwedRow, QueueRow, ReceivedRow, RetainedRow, SessionRow,
+    self, FlightRow, IntentRow, MessageRow, QueueRow, ReceivedRow, RetainedRow, SessionRow,
     SubscriptionRow, WillRow, body_of, client_key, decode, encode, encode_sized,
 };
 use super::tombstones::{self, Tombstones};
 
 /// The tables whose keys begin with a client id and which end with its session. Sessions and wills have the bare id as key.
-const OF_CLIENT: [Table; 4] = [
+const SESSION_TABLES: [Table; 4] = [
     Table::Subscriptions,
     Table::Queue,
     Table::Flights,
@@ -41,7 +41,7 @@ pub(crate) const STAMP: &[u8] = b"stamp";
 
 /// A row that a write batch sets, or removes if `value` is `None`.
 #[derive(Debug)]
-struct Pending {
+struct PendingRow {
     value: Option<Vec<u8>>,
     /// The store has no row with this key, so removing the row in the same batch writes nothing.
     is_new: bool,
@@ -49,19 +49,19 @@ struct Pending {
 
 /// The rows that one commit sets and removes. The last change to a key wins.
 #[derive(Debug, Default)]
-pub(crate) struct Group {
-    tables: [BTreeMap<Key, Pending>; Table::ALL.len()],
+pub(crate) struct WriteBatch {
+    tables: [BTreeMap<Key, PendingRow>; Table::ALL.len()],
     /// The new reference count of each message body whose count this batch changes.
     references: ByMessage<u32>,
     /// The time of the newest retained-message stamp if this batch raises it, else 0.
-    stamp: u64,
+    newest_stamp: u64,
     /// The intent records in this batch whose message a shard has yet to retain.
-    retaining: BTreeSet<Record>,
+    retain_intents: BTreeSet<RetainIntent>,
     /// The retained messages that this batch removes: the newest removal's stamp by topic hash.
     removals: HashMap<u64, Stamp>,
 }
 
-impl Group {
+impl WriteBatch {
     pub(crate) fn is_empty(&self) -> bool {
         self.tables.iter().all(BTreeMap::is_empty)
     }
@@ -108,7 +108,7 @@ impl Group {
     fn write(&mut self, table: Table, key: &[u8], value: Vec<u8>, is_new: bool) {
         let row = self.tables[table as usize]
             .entry(Key::new(key))
-            .or_insert(Pending {
+            .or_insert(PendingRow {
                 value: None,
                 is_new,
             });
@@ -121,7 +121,7 @@ impl Group {
 
     /// Removes a row. Returns true if the row existed only in this batch.
     fn take(&mut self, table: Table, key: &[u8]) -> bool {
-        let gone = Pending {
+        let gone = PendingRow {
             value: None,
             is_new: false,
         };
@@ -136,45 +136,45 @@ impl Group {
 
 /// Facts about the committed rows, held in memory so that a commit need not read them.
 #[derive(Debug, Default)]
-pub(crate) struct Book {
+pub(crate) struct StoreIndex {
     /// For each message body, the number of queue rows that refer to it. No count is 0.
     references: ByMessage<u32>,
     /// The time of the newest stamp that any retained message has had.
-    pub(crate) stamp: u64,
+    pub(crate) newest_stamp: u64,
     /// Hashes topics for `retain_intents` and `removals`.
     hasher: RandomState,
-    retaining: Retaining,
-    removals: Removals,
+    retain_intents: RetainIntents,
+    removals: RecentRemovals,
     /// `None` without a cluster, where no peer can undo a removal.
     tombstones: Option<Tombstones>,
 }
 
 /// An intent record whose message a shard has yet to retain: topic hash, stamp and message id.
-type Record = (u64, Stamp, MessageId);
+type RetainIntent = (u64, Stamp, MessageId);
 
 /// The committed intent records that would retain a message, ordered by topic and stamp.
 #[derive(Debug, Default)]
-struct Retaining {
-    records: BTreeSet<Record>,
-    named: HashMap<MessageId, (u64, Stamp)>,
+struct RetainIntents {
+    records: BTreeSet<RetainIntent>,
+    by_id: HashMap<MessageId, (u64, Stamp)>,
 }
 
-impl Retaining {
-    fn add(&mut self, (topic, stamp, id): Record) {
+impl RetainIntents {
+    fn add(&mut self, (topic, stamp, id): RetainIntent) {
         self.records.insert((topic, stamp, id));
-        self.named.insert(id, (topic, stamp));
+        self.by_id.insert(id, (topic, stamp));
     }
 
     fn remove(&mut self, id: MessageId) {
-        if let Some((topic, stamp)) = self.named.remove(&id) {
+        if let Some((topic, stamp)) = self.by_id.remove(&id) {
             self.records.remove(&(topic, stamp, id));
         }
     }
 }
 
 /// The message ids of a topic's intent records with `after < stamp <= upto`.
-fn records_of(
-    records: &BTreeSet<Record>,
+fn intents_between(
+    records: &BTreeSet<RetainIntent>,
     topic: u64,
     after: Option<Stamp>,
     upto: Stamp,
@@ -195,12 +195,12 @@ const REMOVALS_MIN: usize = 1 << 16;
 /// The intent record of an older message can reach the store after the removal, in the next batch of its publisher's
 /// shard. That record must not retain the message again.
 #[derive(Debug, Default)]
-struct Removals {
+struct RecentRemovals {
     newer: HashMap<u64, Stamp>,
     older: HashMap<u64, Stamp>,
 }
 
-impl Removals {
+impl RecentRemovals {
     fn note(&mut self, topic: u64, stamp: Stamp) {
         if self.newer.len() >= REMOVALS_MIN {
             self.older = std::mem::take(&mut self.newer);
@@ -242,7 +242,7 @@ pub(crate) fn try_each<E: From<EngineError>>(
     outcome
 }
 
-impl Book {
+impl StoreIndex {
     /// Builds the index from the engine's rows.
     pub(crate) fn open(engine: &dyn Engine) -> Result<Self> {
         Self::read(engine, RandomState::new())
@@ -250,12 +250,12 @@ impl Book {
 
     /// Rebuilds the index after the engine's rows may have changed. Recent removals have no rows, and are carried over.
     pub(crate) fn reopen(&mut self, engine: &dyn Engine) -> Result<()> {
-        let mut book = Self::read(engine, self.hasher.clone())?;
+        let mut index = Self::read(engine, self.hasher.clone())?;
         if self.tombstones.is_some() {
-            book.keep_tombstones(engine)?;
+            index.keep_tombstones(engine)?;
         }
         let removals = std::mem::take(&mut self.removals);
-        *self = Self { removals, ..book };
+        *self = Self { removals, ..index };
         Ok(())
     }
 
@@ -276,29 +276,29 @@ impl Book {
     }
 
     fn read(engine: &dyn Engine, hasher: RandomState) -> Result<Self> {
-        let mut book = Self {
+        let mut index = Self {
             hasher,
             ..Self::default()
         };
         read_all(engine, Table::Queue, &[], |_, value| {
             if let Some(id) = body_of(value)? {
-                *book.references.entry(id).or_default() += 1;
+                *index.references.entry(id).or_default() += 1;
             }
             Result::Ok(())
         })?;
-        read_all(engine, Table::Owed, &[], |key, value| {
-            let row: OwedRow<'_> = decode(value)?;
+        read_all(engine, Table::Intents, &[], |key, value| {
+            let row: IntentRow<'_> = decode(value)?;
             if let Some(stamp) = row.retained() {
-                let topic = book.hasher.hash_one(row.topic());
+                let topic = index.hasher.hash_one(row.topic());
                 let id = rows::message_id(key)?;
-                book.retaining.add((topic, stamp, id));
+                index.retain_intents.add((topic, stamp, id));
             }
             Result::Ok(())
         })?;
         if let Some(stamp) = engine.get(Table::Meta, STAMP)? {
-            book.stamp = rows::number(&stamp)?;
+            index.newest_stamp = rows::number(&stamp)?;
         }
-        Ok(book)
+        Ok(index)
     }
 
     /// The number of queue rows that refer to a message body.
@@ -312,53 +312,60 @@ impl Book {
     }
 
     /// Begins to add operations to `writes`.
-    pub(crate) fn edit<'a>(&'a self, engine: &'a dyn Engine, group: &'a mut Group) -> Edit<'a> {
+    pub(crate) fn edit<'a>(
+        &'a self,
+        engine: &'a dyn Engine,
+        writes: &'a mut WriteBatch,
+    ) -> Edit<'a> {
         Edit {
             engine,
-            book: self,
-            group,
+            index: self,
+            writes,
         }
     }
 
     /// Updates the index after `writes` has been committed.
-    pub(crate) fn committed(&mut self, group: Group) {
-        for record in &group.retaining {
+    pub(crate) fn committed(&mut self, writes: WriteBatch) {
+        for record in &writes.retain_intents {
             // the same batch may have removed the record again
-            if matches!(group.get(Table::Owed, &record.2.to_bytes()), Some(Some(_))) {
-                self.retaining.add(*record);
+            if matches!(
+                writes.get(Table::Intents, &record.2.to_bytes()),
+                Some(Some(_))
+            ) {
+                self.retain_intents.add(*record);
             }
         }
-        if !self.retaining.named.is_empty() {
-            for (key, row) in &group.tables[Table::Owed as usize] {
+        if !self.retain_intents.by_id.is_empty() {
+            for (key, row) in &writes.tables[Table::Intents as usize] {
                 if row.value.is_none()
                     && let Ok(id) = rows::message_id(key)
                 {
-                    self.retaining.remove(id);
+                    self.retain_intents.remove(id);
                 }
             }
         }
-        for (topic, stamp) in &group.removals {
+        for (topic, stamp) in &writes.removals {
             self.removals.note(*topic, *stamp);
         }
         if let Some(tombstones) = &mut self.tombstones {
-            let meta = group.tables[Table::Meta as usize].iter();
+            let meta = writes.tables[Table::Meta as usize].iter();
             for (key, row) in meta.filter(|(key, _)| key.starts_with(tombstones::PREFIX)) {
                 let time = row.value.as_deref().map(rows::number);
                 tombstones.set(key, time.and_then(|time| time.ok()));
             }
         }
-        for (id, references) in group.references {
+        for (id, references) in writes.references {
             match references {
                 0 => drop(self.references.remove(&id)),
                 references => drop(self.references.insert(id, references)),
             }
         }
-        self.stamp = self.stamp.max(group.stamp);
+        self.newest_stamp = self.newest_stamp.max(writes.newest_stamp);
     }
 }
 
 /// Whether an operation frees space or needs next to none, so that it is worth trying on a full disk.
-pub(crate) fn only_takes_away(op: &Op) -> bool {
+pub(crate) fn only_frees_space(op: &Op) -> bool {
     match op {
         Op::Left { .. }
         | Op::SessionEnded { .. }
@@ -393,7 +400,7 @@ pub(crate) fn only_takes_away(op: &Op) -> bool {
 type Keys = SmallVec<[(Table, Vec<u8>); 2]>;
 
 /// The rows that applying `op` reads, so that a remote engine can prefetch them.
-pub(crate) fn read_for(op: &Op) -> Option<Keys> {
+pub(crate) fn keys_read_by(op: &Op) -> Option<Keys> {
     let client = |client_id: &str| client_id.as_bytes().to_vec();
     if let Some(client_id) = ended_by(op) {
         let tables = [Table::Sessions, Table::Wills];
@@ -401,7 +408,7 @@ pub(crate) fn read_for(op: &Op) -> Option<Keys> {
     }
     Some(match op {
         Op::Left { client_id, .. } => smallvec![(Table::Sessions, client(client_id))],
-        Op::Settled { id, .. } => smallvec![(Table::Owed, id.to_bytes().into())],
+        Op::Settled { id, .. } => smallvec![(Table::Intents, id.to_bytes().into())],
         Op::Changed { client_id, change } => match change {
             Change::Released { seq } => {
                 let key = client_key(client_id, &seq.to_be_bytes());
@@ -423,9 +430,9 @@ pub(crate) fn read_for(op: &Op) -> Option<Keys> {
 }
 
 /// The key prefixes that applying `op` scans, so that a remote engine can prefetch them.
-pub(crate) fn scanned_for(op: &Op) -> Option<[(Table, Vec<u8>); OF_CLIENT.len()]> {
+pub(crate) fn prefixes_scanned_by(op: &Op) -> Option<[(Table, Vec<u8>); SESSION_TABLES.len()]> {
     let prefix = client_key(ended_by(op)?, &[]);
-    Some(OF_CLIENT.map(|table| (table, prefix.clone())))
+    Some(SESSION_TABLES.map(|table| (table, prefix.clone())))
 }
 
 /// The client whose session `op` deletes.
@@ -444,13 +451,13 @@ fn ended_by(op: &Op) -> Option<&str> {
 /// Adds operations to a write batch. Reads see the batch's rows first, then the engine's.
 pub(crate) struct Edit<'a> {
     engine: &'a dyn Engine,
-    book: &'a Book,
-    pub(crate) group: &'a mut Group,
+    index: &'a StoreIndex,
+    pub(crate) writes: &'a mut WriteBatch,
 }
 
 impl Edit<'_> {
     pub(crate) fn get(&self, table: Table, key: &[u8]) -> Result<Option<Cow<'_, [u8]>>> {
-        match self.group.get(table, key) {
+        match self.writes.get(table, key) {
             Some(row) => Ok(row.map(Cow::Borrowed)),
             None => Ok(self.engine.get(table, key)?.map(Cow::Owned)),
         }
@@ -465,19 +472,19 @@ impl Edit<'_> {
                 fresh,
             } => {
                 if *fresh {
-                    self.end(client_id)?;
+                    self.end_session(client_id)?;
                 }
                 let row = encode(&SessionRow::new(terms));
-                self.group.set(Table::Sessions, client_id.as_bytes(), row);
+                self.writes.set(Table::Sessions, client_id.as_bytes(), row);
             }
-            Op::Left { client_id, at_ms } => self.leave(client_id, *at_ms)?,
-            Op::SessionEnded { client_id } => self.end(client_id)?,
+            Op::Left { client_id, at_ms } => self.mark_disconnected(client_id, *at_ms)?,
+            Op::SessionEnded { client_id } => self.end_session(client_id)?,
             Op::Will { client_id, will } => match will {
                 Some(will) => {
                     let row = encode(&WillRow::new(will));
-                    self.group.set(Table::Wills, client_id.as_bytes(), row);
+                    self.writes.set(Table::Wills, client_id.as_bytes(), row);
                 }
-                None => self.group.remove(Table::Wills, client_id.as_bytes()),
+                None => self.writes.remove(Table::Wills, client_id.as_bytes()),
             },
             Op::Subscribed {
                 client_id,
@@ -491,100 +498,111 @@ impl Edit<'_> {
                 }
                 let row = encode(&SubscriptionRow::new(options, *subscription_id));
                 let key = client_key(client_id, filter.as_bytes());
-                self.group.set(Table::Subscriptions, &key, row);
+                self.writes.set(Table::Subscriptions, &key, row);
             }
             Op::Unsubscribed { client_id, filter } => {
                 if rows::fits(client_id, filter.len()) {
                     let key = client_key(client_id, filter.as_bytes());
-                    self.group.remove(Table::Subscriptions, &key);
+                    self.writes.remove(Table::Subscriptions, &key);
                 }
             }
             Op::Changed { client_id, change } => self.change(client_id, change)?,
-            Op::Owed { publisher, owed } => {
+            Op::Owed {
+                publisher,
+                owed: intent,
+            } => {
                 if let Some((client_id, packet_id)) = publisher
                     // the same limit as in `change`, which could not remove this row otherwise
                     && rows::fits(client_id, size_of::<u64>())
                 {
                     let key = client_key(client_id, &packet_id.value().to_be_bytes());
-                    let received = encode(&ReceivedRow::new(Some(owed.id)));
-                    self.group.set(Table::Received, &key, received);
+                    let received = encode(&ReceivedRow::new(Some(intent.id)));
+                    self.writes.set(Table::Received, &key, received);
                 }
                 let publisher = publisher
                     .as_ref()
                     .map(|(client_id, id)| (&**client_id, *id));
-                let mut row = OwedRow::new(publisher, owed);
-                if let Some(stamp) = owed.retained {
-                    let topic = self.book.hasher.hash_one(owed.message.topic.as_str());
-                    if self.removed(topic) >= Some(stamp) {
+                let mut row = IntentRow::new(publisher, intent);
+                if let Some(stamp) = intent.retained {
+                    let topic = self.index.hasher.hash_one(intent.message.topic.as_str());
+                    if self.last_removal(topic) >= Some(stamp) {
                         row = row.without_retained();
                     } else {
-                        self.group.retaining.insert((topic, stamp, owed.id));
+                        self.writes.retain_intents.insert((topic, stamp, intent.id));
                     }
                 }
-                let key = owed.id.to_bytes();
-                self.group.set_new(Table::Owed, &key, encode(&row));
+                let key = intent.id.to_bytes();
+                self.writes.set_new(Table::Intents, &key, encode(&row));
             }
             Op::Settled { id, shard } => {
                 let key = id.to_bytes();
-                let Some(row) = self.get(Table::Owed, &key)? else {
+                let Some(row) = self.get(Table::Intents, &key)? else {
                     return Ok(());
                 };
-                let mut row: OwedRow<'_> = decode(&row)?;
+                let mut row: IntentRow<'_> = decode(&row)?;
                 row.shards &= !shard.bit();
                 let left = (row.shards != 0).then(|| encode(&row));
                 match left {
-                    Some(row) => self.group.set(Table::Owed, &key, row),
-                    None => self.group.remove(Table::Owed, &key),
+                    Some(row) => self.writes.set(Table::Intents, &key, row),
+                    None => self.writes.remove(Table::Intents, &key),
                 }
             }
             Op::Retained { message, stamp } => {
                 if message.payload.is_empty() {
-                    self.clear(&message.topic, *stamp)?;
+                    self.remove_retained(&message.topic, *stamp)?;
                 } else {
                     let key = message.topic.as_bytes();
                     let row = encode(&RetainedRow::new(message, *stamp));
-                    self.group.set(Table::Retained, key, row);
+                    self.writes.set(Table::Retained, key, row);
                     self.remove_tombstone(&message.topic);
                 }
-                if stamp.time > self.book.stamp.max(self.group.stamp) {
-                    self.group.stamp = stamp.time;
+                if stamp.time > self.index.newest_stamp.max(self.writes.newest_stamp) {
+                    self.writes.newest_stamp = stamp.time;
                     let newest = stamp.time.to_be_bytes();
-                    self.group.set(Table::Meta, STAMP, newest.into());
+                    self.writes.set(Table::Meta, STAMP, newest.into());
                 }
             }
-            Op::Posted(parcel) => {
-                let key = peers::parcel_key(parcel.peer, parcel.id);
-                self.group
-                    .set_new(Table::Outbox, &key, peers::parcel_row(parcel));
+            Op::Posted(entry) => {
+                let key = peers::outbox_key(entry.peer, entry.id);
+                self.writes
+                    .set_new(Table::Outbox, &key, peers::outbox_row(entry));
             }
             Op::Unposted { peer, id } => {
-                self.group
-                    .remove(Table::Outbox, &peers::parcel_key(*peer, *id));
+                self.writes
+                    .remove(Table::Outbox, &peers::outbox_key(*peer, *id));
             }
             Op::Marked { serial, at_ms } => {
                 let (number, at_ms) = (serial.number, *at_ms);
                 let key = serial.stream.to_be_bytes();
-                self.group
-                    .set(Table::Marks, &key, encode(&MarkRow { number, at_ms }));
+                self.writes.set(
+                    Table::Watermarks,
+                    &key,
+                    encode(&WatermarkRow { number, at_ms }),
+                );
             }
             Op::Unmarked(serial) => self
-                .group
-                .remove(Table::Marks, &serial.stream.to_be_bytes()),
-            Op::Tenure(tenure) => {
-                let key = peers::tenure_key(&tenure.client_id, tenure.until);
-                self.group
-                    .set(Table::Tenures, &key, peers::tenure_row(tenure));
+                .writes
+                .remove(Table::Watermarks, &serial.stream.to_be_bytes()),
+            Op::Tenure(record) => {
+                let key = peers::forwarding_key(&record.client_id, record.until);
+                self.writes.set(
+                    Table::ForwardingRecords,
+                    &key,
+                    peers::forwarding_row(record),
+                );
             }
             Op::TenureOver { client_id, until } => {
-                self.group
-                    .remove(Table::Tenures, &peers::tenure_key(client_id, *until));
+                self.writes.remove(
+                    Table::ForwardingRecords,
+                    &peers::forwarding_key(client_id, *until),
+                );
             }
             Op::Ban { client_id, banned } => {
                 let key = client_id.as_bytes();
                 if *banned {
-                    self.group.set(Table::Bans, key, Vec::new());
+                    self.writes.set(Table::Bans, key, Vec::new());
                 } else {
-                    self.group.remove(Table::Bans, key);
+                    self.writes.remove(Table::Bans, key);
                 }
             }
         }
@@ -592,25 +610,30 @@ impl Edit<'_> {
     }
 
     /// Removes a topic's retained message, and stops the intent records of older messages from retaining theirs.
-    fn clear(&mut self, topic: &str, stamp: Stamp) -> Result<()> {
-        self.group.remove(Table::Retained, topic.as_bytes());
+    fn remove_retained(&mut self, topic: &str, stamp: Stamp) -> Result<()> {
+        self.writes.remove(Table::Retained, topic.as_bytes());
         self.add_tombstone(topic, stamp);
-        let topic = self.book.hasher.hash_one(topic);
+        let topic = self.index.hasher.hash_one(topic);
         // records up to the previous removal's stamp were handled by that removal, or when they arrived
-        let last = self.removed(topic);
-        let newest = self.group.removals.entry(topic).or_default();
+        let last = self.last_removal(topic);
+        let newest = self.writes.removals.entry(topic).or_default();
         *newest = stamp.max(*newest);
-        let known = records_of(&self.book.retaining.records, topic, last, stamp);
-        let records = known.chain(records_of(&self.group.retaining, topic, last, stamp));
+        let known = intents_between(&self.index.retain_intents.records, topic, last, stamp);
+        let records = known.chain(intents_between(
+            &self.writes.retain_intents,
+            topic,
+            last,
+            stamp,
+        ));
         for id in records.collect::<Vec<_>>() {
             let key = id.to_bytes();
-            let Some(row) = self.get(Table::Owed, &key)? else {
+            let Some(row) = self.get(Table::Intents, &key)? else {
                 continue;
             };
-            let row: OwedRow<'_> = decode(&row)?;
+            let row: IntentRow<'_> = decode(&row)?;
             if row.retained().is_some_and(|of| of <= stamp) {
                 let row = encode(&row.without_retained());
-                self.group.set(Table::Owed, &key, row);
+                self.writes.set(Table::Intents, &key, row);
             }
         }
         Ok(())
@@ -619,59 +642,59 @@ impl Edit<'_> {
     /// Removes a retained message that expired while the node was down. In a cluster that leaves a tombstone, because a
     /// peer may still have the topic's previous message.
     pub(crate) fn expire(&mut self, topic: &[u8]) -> Result<()> {
-        if self.book.tombstones.is_some()
+        if self.index.tombstones.is_some()
             && let Some(row) = self.engine.get(Table::Retained, topic)?
         {
             let stamp = decode::<RetainedRow<'_>>(&row)?.stamp();
-            return self.clear(rows::text(topic)?, stamp);
+            return self.remove_retained(rows::text(topic)?, stamp);
         }
-        self.group.remove(Table::Retained, topic);
+        self.writes.remove(Table::Retained, topic);
         Ok(())
     }
 
     fn add_tombstone(&mut self, topic: &str, stamp: Stamp) {
-        let Some(tombstones) = &self.book.tombstones else {
+        let Some(tombstones) = &self.index.tombstones else {
             return;
         };
         // the first removal in each commit evicts the tombstones that exceed the limits
-        if self.group.removals.is_empty() {
+        if self.writes.removals.is_empty() {
             for key in tombstones.excess() {
-                self.group.remove(Table::Meta, key);
+                self.writes.remove(Table::Meta, key);
             }
         }
         if let Some(key) = tombstones::key(topic) {
             let time = stamp.time.to_be_bytes();
-            self.group.set(Table::Meta, &key, time.into());
+            self.writes.set(Table::Meta, &key, time.into());
         }
     }
 
     fn remove_tombstone(&mut self, topic: &str) {
-        if let Some(tombstones) = &self.book.tombstones
+        if let Some(tombstones) = &self.index.tombstones
             && let Some(key) = tombstones::key(topic)
-            && (tombstones.contains(&key) || self.group.get(Table::Meta, &key).is_some())
+            && (tombstones.contains(&key) || self.writes.get(Table::Meta, &key).is_some())
         {
-            self.group.remove(Table::Meta, &key);
+            self.writes.remove(Table::Meta, &key);
         }
     }
 
     /// The stamp of the newest remembered removal for a topic hash.
-    fn removed(&self, topic: u64) -> Option<Stamp> {
-        let here = self.group.removals.get(&topic).copied();
-        here.max(self.book.removals.last(topic))
+    fn last_removal(&self, topic: u64) -> Option<Stamp> {
+        let here = self.writes.removals.get(&topic).copied();
+        here.max(self.index.removals.last(topic))
     }
 
     /// The stamp of a topic's retained message or of its last remembered removal, whichever is newer.
-    pub(crate) fn newest(&self, topic: &str) -> Result<Option<Stamp>> {
-        let removed = self.removed(self.book.hasher.hash_one(topic));
+    pub(crate) fn newest_stamp(&self, topic: &str) -> Result<Option<Stamp>> {
+        let last_removal = self.last_removal(self.index.hasher.hash_one(topic));
         let retained = match self.get(Table::Retained, topic.as_bytes())? {
             Some(row) => Some(decode::<RetainedRow<'_>>(&row)?.stamp()),
             None => None,
         };
-        Ok(retained.max(removed))
+        Ok(retained.max(last_removal))
     }
 
     /// Notes that a session lost its connection at `at_ms` (calendar time). Does nothing if there is no such session.
-    pub(crate) fn leave(&mut self, client_id: &str, at_ms: u64) -> Result<()> {
+    pub(crate) fn mark_disconnected(&mut self, client_id: &str, at_ms: u64) -> Result<()> {
         let key = client_id.as_bytes();
         let left = match self.get(Table::Sessions, key)? {
             Some(row) => {
@@ -681,7 +704,7 @@ impl Edit<'_> {
             }
             None => return Ok(()),
         };
-        self.group.set(Table::Sessions, key, left);
+        self.writes.set(Table::Sessions, key, left);
         Ok(())
     }
 
@@ -702,15 +725,15 @@ impl Edit<'_> {
                 self.enqueue(&at(*seq), *id, message, delivery);
                 if let Some(id) = packet_id {
                     let row = encode(&FlightRow::new(*id));
-                    self.group.set_new(Table::Flights, &at(*seq), row);
+                    self.writes.set_new(Table::Flights, &at(*seq), row);
                 }
             }
             Change::Begun { seq, packet_id } => {
                 let (key, row) = (at(*seq), encode(&FlightRow::new(*packet_id)));
-                if self.group.is_new(Table::Queue, &key) {
-                    self.group.set_new(Table::Flights, &key, row);
+                if self.writes.is_new(Table::Queue, &key) {
+                    self.writes.set_new(Table::Flights, &key, row);
                 } else {
-                    self.group.set(Table::Flights, &key, row);
+                    self.writes.set(Table::Flights, &key, row);
                 }
             }
             Change::Released { seq } => self.release(&at(*seq))?,
@@ -725,18 +748,18 @@ impl Edit<'_> {
             Change::Received { packet_id } => {
                 let key = of(packet_id.value());
                 // an `Op::Owed` in this batch may have set the row already, with a link to its intent record
-                if !matches!(self.group.get(Table::Received, &key), Some(Some(_))) {
+                if !matches!(self.writes.get(Table::Received, &key), Some(Some(_))) {
                     let row = encode(&ReceivedRow::new(None));
-                    self.group.set(Table::Received, &key, row);
+                    self.writes.set(Table::Received, &key, row);
                 }
             }
             Change::Freed { packet_id } => {
                 let key = of(packet_id.value());
-                let owed = match self.get(Table::Received, &key)? {
-                    Some(row) => decode::<ReceivedRow>(&row)?.owed(),
+                let intent = match self.get(Table::Received, &key)? {
+                    Some(row) => decode::<ReceivedRow>(&row)?.intent(),
                     None => return Ok(()),
                 };
-                self.free(&key, owed);
+                self.free(&key, intent);
             }
         }
         Ok(())
@@ -753,28 +776,28 @@ impl Edit<'_> {
         if references == 0 {
             let row = encode_sized(&MessageRow::new(message), message.size());
             let key = id.to_bytes();
-            if self.book.references(id) == 0 {
-                self.group.set_new(Table::Bodies, &key, row);
+            if self.index.references(id) == 0 {
+                self.writes.set_new(Table::Bodies, &key, row);
             } else {
-                self.group.set(Table::Bodies, &key, row);
+                self.writes.set(Table::Bodies, &key, row);
             }
         }
-        self.group.references.insert(id, references + 1);
+        self.writes.references.insert(id, references + 1);
         let row = encode(&QueueRow::new(id, delivery));
-        self.group.set_new(Table::Queue, key, row);
+        self.writes.set_new(Table::Queue, key, row);
     }
 
     fn references(&self, id: MessageId) -> u32 {
-        let changed = self.group.references.get(&id);
-        changed.map_or_else(|| self.book.references(id), |references| *references)
+        let changed = self.writes.references.get(&id);
+        changed.map_or_else(|| self.index.references(id), |references| *references)
     }
 
     /// Removes one reference to a message body, and the body with the last reference.
-    fn forget(&mut self, id: MessageId) {
+    fn drop_reference(&mut self, id: MessageId) {
         let references = self.references(id).saturating_sub(1);
-        self.group.references.insert(id, references);
+        self.writes.references.insert(id, references);
         if references == 0 {
-            self.group.remove(Table::Bodies, &id.to_bytes());
+            self.writes.remove(Table::Bodies, &id.to_bytes());
         }
     }
 
@@ -794,42 +817,42 @@ impl Edit<'_> {
         };
         if let Some((body, row)) = entry {
             if let Some(id) = body {
-                self.forget(id);
+                self.drop_reference(id);
             }
-            self.group.set(Table::Queue, key, row);
+            self.writes.set(Table::Queue, key, row);
         }
-        self.group.set(Table::Flights, key, encode(&flight));
+        self.writes.set(Table::Flights, key, encode(&flight));
         Ok(())
     }
 
     pub(crate) fn dequeue(&mut self, key: &[u8], body: Option<MessageId>) {
         if let Some(id) = body {
-            self.forget(id);
+            self.drop_reference(id);
         }
-        let was_new = self.group.take(Table::Queue, key);
-        let never_begun = was_new && self.group.get(Table::Flights, key).is_none();
+        let was_new = self.writes.take(Table::Queue, key);
+        let never_begun = was_new && self.writes.get(Table::Flights, key).is_none();
         if !never_begun {
-            self.group.remove(Table::Flights, key);
+            self.writes.remove(Table::Flights, key);
         }
     }
 
-    fn free(&mut self, key: &[u8], owed: Option<MessageId>) {
-        if let Some(id) = owed {
-            self.group.remove(Table::Owed, &id.to_bytes());
+    fn free(&mut self, key: &[u8], intent: Option<MessageId>) {
+        if let Some(id) = intent {
+            self.writes.remove(Table::Intents, &id.to_bytes());
         }
-        self.group.remove(Table::Received, key);
+        self.writes.remove(Table::Received, key);
     }
 
     /// A table's rows under a client's key prefix, with the write batch's changes applied.
     fn of_client(&self, table: Table, prefix: &[u8]) -> Result<Vec<(Vec<u8>, Vec<u8>)>> {
         let mut found = Vec::new();
         read_all(self.engine, table, prefix, |key, value| {
-            if self.group.get(table, key).is_none() {
+            if self.writes.get(table, key).is_none() {
                 found.push((key.to_vec(), value.to_vec()));
             }
             Result::Ok(())
         })?;
-        let pending = self.group.tables[table as usize].range(Key::new(prefix)..);
+        let pending = self.writes.tables[table as usize].range(Key::new(prefix)..);
         for (key, row) in pending.take_while(|(key, _)| key.starts_with(prefix)) {
             if let Some(value) = &row.value {
                 found.push((key.to_vec(), value.clone()));
@@ -855,20 +878,20 @@ impl Edit<'_> {
     }
 
     /// Removes a session with its will, subscriptions, queue and packet ids.
-    pub(crate) fn end(&mut self, client_id: &str) -> Result<()> {
+    pub(crate) fn end_session(&mut self, client_id: &str) -> Result<()> {
         let prefix = client_key(client_id, &[]);
-        for table in OF_CLIENT {
+        for table in SESSION_TABLES {
             for (key, value) in self.of_client(table, &prefix)? {
                 match table {
                     Table::Queue => self.dequeue(&key, body_of(&value)?),
-                    Table::Received => self.free(&key, decode::<ReceivedRow>(&value)?.owed()),
-                    table => self.group.remove(table, &key),
+                    Table::Received => self.free(&key, decode::<ReceivedRow>(&value)?.intent()),
+                    table => self.writes.remove(table, &key),
                 }
             }
         }
         for table in [Table::Sessions, Table::Wills] {
             if self.get(table, client_id.as_bytes())?.is_some() {
-                self.group.remove(table, client_id.as_bytes());
+                self.writes.remove(table, client_id.as_bytes());
             }
         }
         Ok(())

@@ -1,24 +1,24 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tests of adoption, run against both Redis and the simulation's disk to show that the two behave alike.
 
-use corqtt_port::estate::{Estates, Onward};
-use corqtt_port::outbox::Parcel;
+use corqtt_port::orphan::{ForwardTargets, OrphanedStores};
+use corqtt_port::outbox::OutboxEntry;
 use corqtt_port::routes::{self, Serial};
 
 use super::super::engine::EngineError;
-use super::super::estate::InRedis;
+use super::super::orphan::RedisStores;
 use super::super::simulated::{Disk, Disks};
 use super::*;
 
 const NODE: &str = "n0";
-const ONWARD: Onward = Onward {
+const TARGETS: ForwardTargets = ForwardTargets {
     heir: 2,
     members: Vec::new(),
     index: 9,
 };
 
 /// For Redis and for the simulated disk: a store as its own node uses it, and the other nodes' access to it.
-fn both() -> [(Reopened, Box<dyn Estates>); 2] {
+fn both() -> [(Reopened, Box<dyn OrphanedStores>); 2] {
     let (server, disk) = (Arc::new(Server::start()), Disk::default());
     let disks = Disks(vec![disk.clone()]);
     let double = Reopened::remote(move || {
@@ -29,7 +29,7 @@ fn both() -> [(Reopened, Box<dyn Estates>); 2] {
     [
         (
             Reopened::redis(&server, NODE),
-            Box::new(InRedis(server.settings())),
+            Box::new(RedisStores(server.settings())),
         ),
         (double, Box::new(disks)),
     ]
@@ -37,16 +37,16 @@ fn both() -> [(Reopened, Box<dyn Estates>); 2] {
 
 /// Commits the format row, without which no adopter opens the store.
 fn write_format(store: &mut Reopened) -> engine::Result<()> {
-    let mut group = Group::default();
-    group.set(Table::Meta, FORMAT, rows::FORMAT.to_be_bytes().into());
-    store.open().commit(group)
+    let mut writes = WriteBatch::default();
+    writes.set(Table::Meta, FORMAT, rows::FORMAT.to_be_bytes().into());
+    store.open().commit(writes)
 }
 
 /// A batch with one message per serial. Each topic is `STREAM/NUMBER`.
-fn parcels(serials: &[(u64, u64)]) -> routes::Batch {
+fn publishes(serials: &[(u64, u64)]) -> routes::Batch {
     let mut batch = routes::Batch::new(ShardId(0), 1);
     for &(stream, number) in serials {
-        let parcel = Parcel {
+        let entry = OutboxEntry {
             peer: 1,
             id: MessageId::default(),
             serial: Some(Serial { stream, number }),
@@ -64,7 +64,7 @@ fn parcels(serials: &[(u64, u64)]) -> routes::Batch {
             only: None,
             at_ms: 0,
         };
-        let item = parcel.put(&mut batch, true);
+        let item = entry.put(&mut batch, true);
         batch.items.push(item);
     }
     batch
@@ -83,30 +83,30 @@ fn the_double_has_the_rows_that_redis_has() {
 
 #[test]
 fn whoever_has_opened_a_store_last_is_the_only_one_who_commits() {
-    for (mut store, estates) in both() {
-        let pulse = || estates.pulse(NODE).expect("it answers");
+    for (mut store, orphans) in both() {
+        let pulse = || orphans.pulse(NODE).expect("it answers");
         write_format(&mut store).expect("it is its own");
         let before = pulse();
         assert_eq!(pulse(), before);
         write_format(&mut store).expect("it is its own");
         assert_ne!(pulse(), before);
 
-        let mut estate = estates.open(NODE).expect("it is there");
-        let inherited = pulse();
+        let mut orphan = orphans.open(NODE).expect("it is there");
+        let adopted = pulse();
         assert!(matches!(
             write_format(&mut store),
-            Err(EngineError::Inherited)
+            Err(EngineError::Adopted)
         ));
-        assert_eq!(pulse(), inherited);
-        estate
-            .receive(parcels(&[(5, 1)]), &ONWARD)
+        assert_eq!(pulse(), adopted);
+        orphan
+            .receive(publishes(&[(5, 1)]), &TARGETS)
             .expect("it is the heir's");
 
         store.open = None;
         write_format(&mut store).expect("its node is back");
-        assert!(estate.receive(parcels(&[(6, 1)]), &ONWARD).is_err());
+        assert!(orphan.receive(publishes(&[(6, 1)]), &TARGETS).is_err());
         assert_eq!(
-            (store.count(Table::Marks), store.count(Table::Owed)),
+            (store.count(Table::Watermarks), store.count(Table::Intents)),
             (1, 1)
         );
     }
@@ -114,7 +114,7 @@ fn whoever_has_opened_a_store_last_is_the_only_one_who_commits() {
 
 #[test]
 fn an_heir_takes_each_serial_and_each_will_once() {
-    for (mut store, estates) in both() {
+    for (mut store, orphans) in both() {
         write_format(&mut store).expect("it is its own");
         let terms = Terms {
             username: None,
@@ -138,12 +138,14 @@ fn an_heir_takes_each_serial_and_each_will_once() {
                 subscription_id: 0,
             },
         ]);
-        let mut estate = estates.open(NODE).expect("it is there");
+        let mut orphan = orphans.open(NODE).expect("it is there");
         for page in [[(5, 1), (8, 0), (8, 0)], [(5, 1), (5, 2), (8, 0)]] {
-            estate.receive(parcels(&page), &ONWARD).expect("a commit");
+            orphan
+                .receive(publishes(&page), &TARGETS)
+                .expect("a commit");
         }
-        estate.settle(&ONWARD).expect("a commit");
-        let copy = estate.copy("c", ONWARD.index, true).expect("a session");
+        orphan.settle(&TARGETS).expect("a commit");
+        let copy = orphan.copy("c", TARGETS.index, true).expect("a session");
         let messages = copy.messages.iter().flat_map(|each| &each.message);
         let topics: Vec<_> = messages.map(|message| message.topic.as_str()).collect();
         assert_eq!(topics, ["5/1", "8/0", "5/2"]);
