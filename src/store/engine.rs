@@ -193,6 +193,11 @@ pub(crate) trait Engine: Send {
     /// Whether every commit syncs, whatever its `durable` says. Fewer syncs then need fewer commits.
     fn always_syncs(&self) -> bool;
 
+    /// Whether the rows are on a server, where they can change between two calls: by a failover, or through an adopter.
+    fn is_remote(&self) -> bool {
+        false
+    }
+
     /// Announces rows that [`Engine::get`] will read before the next commit. A remote engine fetches them in one round trip.
     fn fetch(&self, _keys: &mut dyn Iterator<Item = (Table, Vec<u8>)>) -> Result<()> {
         Ok(())

@@ -4,6 +4,8 @@
 //! A [`WriteBatch`] collects the row changes of one commit, and can be discarded if that commit fails. The
 //! [`StoreIndex`] holds facts about the committed rows, and changes only after a commit has succeeded.
 
+mod invariants;
+
 use std::borrow::Cow;
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -326,6 +328,9 @@ impl StoreIndex {
 
     /// Updates the index after `writes` has been committed.
     pub(crate) fn committed(&mut self, writes: WriteBatch) {
+        if cfg!(debug_assertions) {
+            self.assert_commit(&writes);
+        }
         for record in &writes.retain_intents {
             // the same batch may have removed the record again
             if matches!(

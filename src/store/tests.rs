@@ -26,6 +26,7 @@ use crate::args::StoreCommand;
 use crate::logging::Ended;
 use crate::settings::Secret;
 
+mod invariants;
 #[cfg(feature = "doubles")]
 mod orphans;
 
@@ -135,6 +136,8 @@ impl Drop for Server {
 const ALIVE_AT_MS: u64 = 5;
 const NOW_MS: u64 = 10;
 const HASH_SEED: u64 = 7;
+/// A store with more messages is not checked against its index after every commit.
+const CHECKED_BODIES_MAX: usize = 1024;
 
 /// A store that is closed and reopened for every restore.
 struct Reopened {
@@ -186,6 +189,12 @@ impl Reopened {
             engine: &mut **engine,
             index,
         }
+    }
+
+    /// Changes a row without the index's knowledge.
+    fn damage(&mut self, row: engine::Row<'_>) {
+        let committed = self.open().engine.commit(&mut std::iter::once(row), true);
+        committed.expect("a commit");
     }
 
     fn count(&mut self, table: Table) -> usize {
@@ -258,6 +267,9 @@ impl StoreUnderTest for Reopened {
             edit.apply(op).expect("it applies");
         }
         idle.commit(writes).expect("a commit");
+        if idle.index.bodies() <= CHECKED_BODIES_MAX {
+            idle.index.assert_matches(idle.engine);
+        }
     }
 
     fn restored(&mut self) -> Vec<Op> {
@@ -738,9 +750,7 @@ fn an_entry_whose_message_is_lost_does_not_keep_the_others() {
             enqueued("client", 1, message("lost", None), None),
             enqueued("client", 2, message("there", None), None),
         ]);
-        let mut writes = WriteBatch::default();
-        writes.remove(Table::Bodies, &id(1).to_bytes());
-        store.open().commit(writes).expect("a commit");
+        store.damage((Table::Bodies, &id(1).to_bytes(), None));
         let ops = store.restored();
         assert_eq!(messages_of(&ops, "client"), [(2, "there".to_owned())]);
         assert_eq!(store.count(Table::Queue), 1);

@@ -52,6 +52,10 @@ impl Tombstones {
         }
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.times.len()
+    }
+
     pub(super) fn contains(&self, key: &[u8]) -> bool {
         self.times.contains_key(key)
     }

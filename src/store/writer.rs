@@ -60,6 +60,11 @@ const OUTAGE_RETRY_MAX: Duration = Duration::from_secs(1);
 /// After an outage of this length, the shards refuse what needs the store.
 const OUTAGE_PATIENCE: Duration = Duration::from_secs(10);
 
+/// With debug assertions, the index is checked against whole tables after every so many commits.
+const COMMITS_PER_INVARIANT_CHECK: u64 = 16;
+/// Those checks end once the store's size and all writes since start add up to this, or they would slow down large tests.
+const INVARIANT_CHECK_BYTES_MAX: u64 = 1 << 20;
+
 /// A message to the store thread.
 #[derive(Debug)]
 pub(crate) enum ToWriter {
@@ -638,7 +643,22 @@ impl Writer {
         } else if !durable {
             self.unsynced_since.get_or_insert(now);
         }
+        if cfg!(debug_assertions) {
+            self.assert_invariants();
+        }
         Ok(())
+    }
+
+    /// Called right after a successful commit, when the index and the rows must agree.
+    fn assert_invariants(&self) {
+        let read = |metric: &AtomicU64| metric.load(Ordering::Relaxed);
+        let bytes = read(&self.metrics.used_bytes) + read(&self.metrics.written_bytes);
+        if read(&self.metrics.commits).is_multiple_of(COMMITS_PER_INVARIANT_CHECK)
+            && bytes <= INVARIANT_CHECK_BYTES_MAX
+            && !self.engine.is_remote()
+        {
+            self.index.assert_matches(&*self.engine);
+        }
     }
 
     /// Fails with `Full` if the commit may not fit while the reserve is allocated. Releasing the reserve early is

@@ -556,6 +556,10 @@ impl Engine for Redis {
         false
     }
 
+    fn is_remote(&self) -> bool {
+        true
+    }
+
     fn fetch(&self, keys: &mut dyn Iterator<Item = (Table, Vec<u8>)>) -> Result<()> {
         let keys: Vec<_> = keys.collect();
         let mut fetched = self.fetched.borrow_mut();
