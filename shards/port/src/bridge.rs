@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A shard's way to the Kafka bridge: batches of entries go out, confirmations come back.
+//! A shard's interface to the Kafka bridge: batches of entries go out, confirmations come back.
 //!
 //! * A shard hands over at most one [`Batch`] per turn, and asks [`Backlog::has_room`] before it adds an entry.
 //! * The bridge takes every entry that it is handed, so a shard decides alone whether a publish is refused.
@@ -15,10 +15,10 @@ pub use backlog::Backlog;
 pub use entry::{Action, Entry, Publish};
 pub use rules::Rules;
 
-/// Bridge to shard. Nobody retries: an inbox drops a message only when its shard has ended.
+/// Bridge to shard. Nobody retries: a mailbox drops a message only when its shard has ended.
 #[derive(Debug)]
 pub enum FromBridge {
-    /// Sent once, before the shard starts: from now on its events go to the bridge.
+    /// Sent once, before the shard starts. From then on the shard's events go to the bridge.
     Attach(Box<Port>),
     /// The entries of the shard's batches up to this number are on disk or in Kafka.
     Durable(u64),
@@ -54,10 +54,10 @@ pub trait Sink: Debug + Send {
 /// Shard to bridge: the entries of one turn, in order.
 #[derive(Debug)]
 pub struct Batch {
-    /// Counts the shard's batches from 1.
+    /// Numbers the shard's batches from 1.
     pub number: u64,
     /// The shard waits for [`FromBridge::Durable`] with this number.
     pub is_awaited: bool,
-    /// One [`Entry::encode`] after the other.
+    /// The entries, concatenated as [`Entry::encode`] writes them.
     pub entries: Vec<u8>,
 }

@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The beginning of a packet whose end has not come yet, kept between reads.
+//! Holds the start of an incomplete packet between two reads.
 //!
-//! An idle connection, and one whose packets come whole, keeps nothing.
+//! An idle connection holds nothing, and neither does one whose packets arrive whole.
 
 /// From this size on a packet is collected in a buffer of its own, which then becomes the shared payload (bytes).
 pub const LARGE_PACKET_BYTES_MIN: usize = 16 * 1024;
 
-/// Such a buffer is made for so many bytes at once (or the whole packet, if it has fewer), and doubled from there on.
-/// Memory of that size comes from the kernel page by page as it is written, and goes back when it is freed, so a packet
-/// that stays half sent takes what came of it and leaves no holes behind.
+/// The initial capacity of a large packet's buffer, unless the packet is smaller. The buffer then doubles. The kernel maps
+/// memory of this size page by page as it is written, and takes it back when it is freed. A half-sent packet thus costs only
+/// the bytes that have arrived, and does not fragment the heap.
 pub const LARGE_BUFFER_BYTES: usize = 256 * 1024;
 
 /// What an earlier read left over.
@@ -19,8 +19,8 @@ pub enum Carry {
     Empty,
     /// Bytes to be put before the next read: the beginning of a small packet, or whole packets that had to wait.
     Small(Vec<u8>),
-    /// A large packet being collected; `bytes.len() <= packet_bytes`, and beyond [`LARGE_BUFFER_BYTES`] its capacity grows
-    /// with what came, not with what was announced.
+    /// A large packet that is being collected; `bytes.len() <= packet_bytes`. Beyond [`LARGE_BUFFER_BYTES`] the capacity
+    /// grows with the received bytes, not with the announced size.
     Large {
         /// What came so far.
         bytes: Vec<u8>,
@@ -30,7 +30,8 @@ pub enum Carry {
 }
 
 impl Carry {
-    /// Keeps `rest`, the end of a read. `packet_bytes`: size of the packet it begins with, where that is known.
+    /// Saves `rest`, the unprocessed end of a read. `packet_bytes` is the size of the packet that `rest` begins with, if
+    /// known.
     #[must_use]
     pub fn keep(rest: &[u8], packet_bytes: Option<usize>) -> Self {
         match packet_bytes {
@@ -50,7 +51,7 @@ impl Carry {
         }
     }
 
-    /// Bytes of memory that it holds; of a large buffer, the pages that were written.
+    /// The memory that the leftover bytes take. For a large buffer, only the pages that were written.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         match self {
@@ -68,10 +69,11 @@ impl Carry {
     }
 }
 
-/// The kernel's, on most machines (bytes).
+/// The kernel's page size on most machines.
 const PAGE_BYTES: usize = 4096;
 
-/// Makes room for the next read of a large packet: at most as much again as came already, never more than is missing.
+/// Grows a large packet's buffer if it is full: by its current length, at least [`LARGE_BUFFER_BYTES`], but never beyond the
+/// end of the packet.
 pub fn reserve_for_read(bytes: &mut Vec<u8>, packet_bytes: usize) {
     let missing = packet_bytes.saturating_sub(bytes.len());
     if bytes.capacity() == bytes.len() {

@@ -15,7 +15,7 @@ use crate::websocket::{HEAD_BYTES_MAX, Origins, WebSocket, WebSocketError};
 #[cfg(test)]
 mod tests;
 
-/// A request that is accepted.
+/// A valid WebSocket upgrade request.
 pub(crate) const REQUEST: &[u8] = b"GET /mqtt HTTP/1.1\r\n\
     Host: broker.example\r\n\
     Upgrade: websocket\r\n\
@@ -24,20 +24,20 @@ pub(crate) const REQUEST: &[u8] = b"GET /mqtt HTTP/1.1\r\n\
     Sec-WebSocket-Protocol: mqtt\r\n\
     Sec-WebSocket-Version: 13\r\n\r\n";
 
-/// What the first byte chooses.
+/// The layer under test, selected by the input's first byte.
 #[derive(Clone, Copy)]
 enum Subject {
     /// The beginning of a connection that should have a PROXY header.
     Proxy,
     /// A connection to a WebSocket listener.
     Request,
-    /// The same behind an accepted request.
+    /// WebSocket frames after a valid upgrade request.
     Frames,
     /// Commands to a client that keeps to the rules.
     Client,
     /// A connection to a TLS listener.
     Hello,
-    /// What a TLS client sends, with some of it changed on the way.
+    /// A TLS client's records, with some bytes corrupted on the way.
     Records,
 }
 
@@ -50,7 +50,7 @@ const SUBJECTS: [Subject; 6] = [
     Subject::Records,
 ];
 
-/// Bytes to begin with: what the tables of the unit tests have, behind the two bytes that choose subject and cuts.
+/// The fuzzer's initial inputs. Each starts with the two bytes that select the subject and how the rest is split.
 #[must_use]
 pub fn seeds() -> Vec<Vec<u8>> {
     let mut seeds = Vec::new();
@@ -93,7 +93,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     }
     add(Subject::Client, b"\0\x01\x02\x03\x04\x05\x06\x07\x08\x09");
     let mut hello = Vec::new();
-    // memory takes everything
+    // writing to a vector cannot fail
     let _ = tls_client().write_tls(&mut hello);
     add(Subject::Hello, &hello);
     add(Subject::Hello, b"\x15\x03\x01\0\x02\x02\x28");
@@ -104,7 +104,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Reads the first byte as a subject, the second as how the others are cut.
+/// Checks one input. The first byte selects the subject, and the second how the remaining bytes are split into reads.
 ///
 /// # Panics
 /// When a property does not hold.
@@ -122,7 +122,7 @@ pub fn check(data: &[u8]) {
     }
 }
 
-/// Calls for each piece of `bytes`: byte for byte, or of up to as many as `cuts` says.
+/// Splits `bytes` into pseudo-random pieces of at most `cuts` bytes, and calls `handle` for each until it returns false.
 fn for_each_piece(bytes: &[u8], cuts: u8, mut handle: impl FnMut(&[u8]) -> bool) {
     let mut rest = bytes;
     let mut random = u32::from(cuts);
@@ -137,7 +137,7 @@ fn for_each_piece(bytes: &[u8], cuts: u8, mut handle: impl FnMut(&[u8]) -> bool)
     }
 }
 
-/// `None` until the last byte of the header is there, the same from then on; what is refused stays refused.
+/// Checks every prefix: the result is `None` until the header is complete and constant from then on, and an error is final.
 fn check_proxy(bytes: &[u8]) {
     let whole = proxy::parse(bytes);
     let header_bytes = whole.map_or(None, |header| Some(header?.bytes));
@@ -157,7 +157,7 @@ fn check_proxy(bytes: &[u8]) {
     assert!(whole != Ok(None) || bytes.len() < proxy::HEADER_BYTES_MAX);
 }
 
-/// A certificate for `localhost`, made once, and who trusts it.
+/// Server terms with a certificate for `localhost`, and a client configuration that trusts it. Created once.
 fn tls_ends() -> &'static (Terms, Arc<ClientConfig>) {
     static ENDS: OnceLock<(Terms, Arc<ClientConfig>)> = OnceLock::new();
     ENDS.get_or_init(|| {
@@ -190,10 +190,10 @@ fn tls_client() -> ClientConnection {
     ClientConnection::new(tls_ends().1.clone(), name).expect("a configuration that serves")
 }
 
-/// What TLS may keep of a peer: a handshake message, and the read that it came with.
+/// The most memory that TLS may hold for a peer: a handshake message, and the read that it came with.
 const TLS_KEPT_BYTES_MAX: usize = 2 * (64 + 64) * 1024;
 
-/// Nobody gets through with bytes of his own, and what they cost is bounded; after an error nothing more is said.
+/// Arbitrary bytes never complete a handshake and take bounded memory. Closing afterwards sends nothing.
 fn check_tls(bytes: &[u8], cuts: u8) {
     let mut server = Tls::new(&tls_ends().0).expect("a configuration that serves");
     let (mut plain, mut answer) = (Vec::new(), Vec::new());
@@ -211,8 +211,8 @@ fn check_tls(bytes: &[u8], cuts: u8) {
     assert_eq!(answer.len(), sent);
 }
 
-/// A handshake and a message, of which `changes` turns some bytes: (where, by what). What arrives is the beginning of what
-/// was sent, or nothing.
+/// Runs a handshake and one message, corrupting bytes as `changes` says in (offset, XOR mask) pairs. The server must receive
+/// a prefix of the message, possibly empty.
 fn check_records(changes: &[u8], cuts: u8) {
     const SENT: &[u8] = b"a message that is to arrive";
     let mut server = Tls::new(&tls_ends().0).expect("a configuration that serves");
@@ -251,21 +251,21 @@ fn check_records(changes: &[u8], cuts: u8) {
     assert!(changed || plain == SENT);
 }
 
-/// What a connection came to.
+/// Everything observable about a WebSocket connection after its input.
 #[derive(Debug, PartialEq, Eq)]
 struct Outcome {
     result: Result<(), WebSocketError>,
     mqtt: Vec<u8>,
     /// The HTTP response.
     response: Vec<u8>,
-    /// Of what was sent behind it: all but pongs, and the last pong.
+    /// The frames sent after the response, without pongs. `pong` is the last pong.
     frames: Vec<(u8, Vec<u8>)>,
     pong: Option<Vec<u8>>,
     is_open: bool,
     is_ended: bool,
 }
 
-/// All pieces give what the whole gives.
+/// Checks that the outcome is the same whether `bytes` arrive whole or in pieces.
 fn check_web_socket(bytes: &[u8], cuts: u8) -> Outcome {
     let mut whole = Connection::new();
     if !bytes.is_empty() {
@@ -295,7 +295,7 @@ impl Connection {
         }
     }
 
-    /// False: no more is to be handed in.
+    /// Returns false after an error, when no more bytes may be passed in.
     fn handle_bytes(&mut self, bytes: &[u8]) -> bool {
         self.result =
             self.socket
@@ -311,7 +311,7 @@ impl Connection {
     }
 
     fn outcome(mut self, bytes: usize) -> Outcome {
-        // an error stays, the end stays, and neither says anything more
+        // an error or the end is final, and later calls produce no output
         if self.result.is_err() || self.socket.is_ended() {
             let before = (self.mqtt.clone(), self.answer.clone());
             let again =
@@ -323,7 +323,7 @@ impl Connection {
             assert!(!self.socket.is_open());
             assert_eq!(self.socket.memory_bytes(), 0);
         }
-        // nobody gets more out than was put in, but for one response
+        // no amplification: apart from one HTTP response, the output is no larger than the input
         assert!(self.mqtt.len() <= bytes);
         assert!(self.answer.len() <= 512 + bytes);
         let head_end = self.answer.windows(4).position(|end| end == b"\r\n\r\n");
@@ -383,7 +383,7 @@ pub(crate) fn client_frame(first: u8, payload: &[u8], mask: [u8; 4]) -> Vec<u8> 
     frame
 }
 
-/// What a client sends in frames of any kind and size arrives.
+/// Checks that a valid client's bytes arrive, in frames of any kind and size.
 fn check_client(commands: &[u8], cuts: u8) {
     let mut sent = REQUEST.to_vec();
     let (mut mqtt, mut pong) = (Vec::new(), None);

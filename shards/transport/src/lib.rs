@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Between the bytes of a socket and the bytes of MQTT, without input or output.
+//! The layers between the bytes of a socket and the bytes of MQTT, without input or output.
 //!
 //! ```text
 //!              ┌───────────────── Transport ─────────────────┐
@@ -8,10 +8,10 @@
 //!              └─────────────────────────────────────────────┘
 //! ```
 //!
-//! * Each layer takes bytes in any cut and returns bytes; none waits, reads a clock or owns a descriptor.
-//! * What a peer announces allocates nothing: memory follows what has come, and an idle connection holds none of it.
-//! * Plain TCP carries MQTT as it is: such a connection has no [`Transport`] at all.
-//! * Another way in (a QUIC stream, say) is another way to fill and empty the two ends; nothing here knows sockets.
+//! * Each layer takes bytes in pieces of any size and returns bytes. No layer waits, reads a clock or owns a descriptor.
+//! * A length that a peer announces allocates nothing: memory follows the received bytes, and an idle connection holds none.
+//! * Plain TCP carries MQTT unchanged, so such a connection has no [`Transport`] at all.
+//! * Nothing here knows sockets, so another source of bytes, such as a QUIC stream, can use the same layers.
 #![forbid(unsafe_code)]
 
 mod carry;

@@ -1,12 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The header that a load balancer puts before a connection to name its client: PROXY protocol, versions 1 and 2.
 //!
-//! * A header is believed only where it comes from a trusted network; that is the caller's to know.
-//! * Bytes that cannot become a header are refused as soon as they are there, so a client that speaks to the wrong
-//!   listener is told apart from a slow one: signatures byte by byte, fields of version 1 when they end (and when a byte
-//!   comes that none of them can have), the fixed part of version 2 byte by byte, its addresses when all are there.
-//! * Nothing is allocated, and nothing is kept: the caller hands in all bytes from the connection's first on, again
-//!   when there are more.
+//! * The caller must accept a header only from a trusted network.
+//! * Invalid bytes are refused as early as possible, so that a client on the wrong listener is not mistaken for a slow one.
+//!   Signatures and the fixed part of version 2 are checked byte by byte. A field of version 1 is checked at its end or at
+//!   an impossible byte, and the addresses of version 2 when the header is complete.
+//! * The parser has no state and allocates nothing. Each call gets all bytes from the start of the connection.
 //!
 //! Sections are those of haproxy's `proxy-protocol.txt`.
 
@@ -38,9 +37,10 @@ pub fn is_header(bytes: &[u8]) -> bool {
 /// What a header says.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// Where the client is. `None` (UNKNOWN, LOCAL, an unspecified or unix family): the connection's own address holds.
+    /// The client's address. `None` for UNKNOWN, LOCAL, and the unspecified or Unix family: the socket's own peer address
+    /// applies.
     pub source: Option<SocketAddr>,
-    /// Size of the header; what follows is the client's.
+    /// The size of the header. The bytes after it are the client's.
     pub bytes: usize,
 }
 
@@ -48,7 +48,7 @@ pub struct Header {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum ProxyError {
-    /// Neither version begins like that.
+    /// The bytes begin with neither version's signature.
     Signature,
     /// Version 1: no line end within 107 bytes.
     LineTooLong,
@@ -58,7 +58,7 @@ pub enum ProxyError {
     Protocol,
     /// Version 1: not two addresses and two ports with one space between them.
     Fields,
-    /// Version 1: an address that is none of its family.
+    /// Version 1: an address that is not valid for its family.
     Address,
     /// Version 1: a port that is no decimal number up to 65,535, or is written with zeros in front.
     Port,
@@ -74,7 +74,7 @@ pub enum ProxyError {
     TooShort,
     /// Version 2: longer than [`HEADER_BYTES_MAX`].
     TooLong,
-    /// Version 2: an extension ends behind the header, or has the wrong size.
+    /// Version 2: an extension extends beyond the header, has the wrong size, or is a second checksum.
     Extension,
     /// Version 2: the checksum says that the header is damaged.
     Checksum,
@@ -124,7 +124,7 @@ pub fn parse(bytes: &[u8]) -> Result<Option<Header>, ProxyError> {
     }
 }
 
-/// As far as `bytes` go, they are those of `signature`.
+/// Whether `bytes` and `signature` agree up to the length of the shorter one.
 fn begins(bytes: &[u8], signature: &[u8]) -> bool {
     bytes
         .iter()
@@ -151,16 +151,16 @@ fn parse_v1(bytes: &[u8]) -> Result<Option<Header>, ProxyError> {
     }
 }
 
-/// What is behind `PROXY ` in a line.
+/// The result of parsing the fields after `PROXY ` in a line of version 1.
 enum Fields {
-    /// Nothing is wrong so far.
+    /// The fields are incomplete, but valid so far.
     Begun,
     Whole(Option<SocketAddr>),
 }
 
 fn parse_fields(fields: &[u8], line_ended: bool) -> Result<Fields, ProxyError> {
     let mut fields = fields.split(|&byte| byte == b' ').peekable();
-    // a field, and whether no byte can be added to it
+    // the next field, and whether it is complete
     let mut next = || {
         let field = fields.next().ok_or(ProxyError::Fields)?;
         Ok((field, line_ended || fields.peek().is_some()))
@@ -227,7 +227,7 @@ const fn is_address_byte(byte: u8, is_v6: bool) -> bool {
     }
 }
 
-/// What begins a port is one too.
+/// Parses a port. Every non-empty prefix of a valid port is valid too, so this also checks an incomplete field.
 fn parse_port(field: &[u8]) -> Result<u16, ProxyError> {
     match field {
         [b'0', _, ..] | [] => Err(ProxyError::Port),
@@ -241,17 +241,17 @@ fn parse_port(field: &[u8]) -> Result<u16, ProxyError> {
     }
 }
 
-/// Who the connection is from, section 2.2.
+/// The address family of a version 2 header, section 2.2.
 #[derive(Clone, Copy)]
 enum V2Family {
-    /// LOCAL, or a family that names nobody: what follows is not to be looked at.
+    /// LOCAL, or the unspecified family. The rest of the header is ignored.
     Unspecified,
     Inet,
     Inet6,
     Unix,
 }
 
-/// Binary, section 2.2.
+/// Parses the binary header of version 2, section 2.2.
 fn parse_v2(bytes: &[u8]) -> Result<Option<Header>, ProxyError> {
     let Some(&version_command) = bytes.get(V2_SIGNATURE.len()) else {
         return Ok(None);
@@ -288,7 +288,7 @@ fn parse_v2(bytes: &[u8]) -> Result<Option<Header>, ProxyError> {
     if V2_FIXED_BYTES + rest_bytes > HEADER_BYTES_MAX {
         return Err(ProxyError::TooLong);
     }
-    // nothing of it may be read before all of it is there
+    // wait for the whole header before reading its addresses
     let Some(rest) = rest.get(..rest_bytes) else {
         return Ok(None);
     };
@@ -307,7 +307,7 @@ fn parse_v2(bytes: &[u8]) -> Result<Option<Header>, ProxyError> {
     }))
 }
 
-/// Two addresses of `N` bytes, then two ports; each time the source comes first.
+/// The source address from two addresses of `N` bytes and two ports. The source comes first in both pairs.
 fn v2_source<const N: usize, A: From<[u8; N]> + Into<IpAddr>>(
     addresses: &[u8],
 ) -> Option<SocketAddr> {
@@ -321,7 +321,8 @@ fn v2_source<const N: usize, A: From<[u8; N]> + Into<IpAddr>>(
 /// PP2_TYPE_CRC32C
 const EXTENSION_CRC32C: u8 = 3;
 
-/// Type, length and value of each must fit. None is of use here; a checksum is checked (section 2.2.3).
+/// Checks that each extension's type, length and value fit the header. Extensions are ignored, except that a checksum is
+/// verified (section 2.2.3).
 fn check_extensions(header: &[u8], mut extensions: &[u8]) -> Result<(), ProxyError> {
     let mut checksum = None;
     while !extensions.is_empty() {
@@ -335,7 +336,7 @@ fn check_extensions(header: &[u8], mut extensions: &[u8]) -> Result<(), ProxyErr
         if kind == EXTENSION_CRC32C {
             let value: [u8; 4] = value.try_into().map_err(|_| ProxyError::Extension)?;
             let behind = rest.len();
-            // two of them can't both be right, and each costs a pass over the header
+            // refuse a second checksum, since each would cost a pass over the header
             if checksum
                 .replace((u32::from_be_bytes(value), behind))
                 .is_some()
@@ -348,7 +349,7 @@ fn check_extensions(header: &[u8], mut extensions: &[u8]) -> Result<(), ProxyErr
     let Some((expected, behind)) = checksum else {
         return Ok(());
     };
-    // taken while the field itself was 0
+    // the checksum is computed with its own field set to 0
     let (before, after) = header.split_at(header.len() - behind);
     let crc = crc32c(!0, &before[..before.len() - 4]);
     let crc = crc32c(crc, &[0; 4]);
@@ -359,7 +360,8 @@ fn check_extensions(header: &[u8], mut extensions: &[u8]) -> Result<(), ProxyErr
     }
 }
 
-/// CRC-32C (Castagnoli, RFC 4960 appendix B) of bytes before, gone on with `bytes`; begins with all ones, ends inverted.
+/// Continues the CRC-32C `before` over `bytes` (Castagnoli, RFC 4960 appendix B). Start with all ones, and invert the final
+/// value.
 fn crc32c(before: u32, bytes: &[u8]) -> u32 {
     bytes.iter().fold(before, |crc, &byte| {
         (crc >> 8) ^ CRC32C_TABLE[usize::from(crc as u8 ^ byte)]

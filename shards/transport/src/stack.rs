@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The layers between one socket and its MQTT bytes, put on top of each other.
+//! Stacks the layers between one socket and its MQTT bytes.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -12,35 +12,32 @@ use crate::websocket::{Forwarding, Origins, ReverseProxies, WebSocket, WebSocket
 /// Which layers a connection has, from the socket up.
 #[derive(Clone, Debug, Default)]
 pub struct Layers {
-    /// A load balancer says first for whom it speaks.
+    /// The connection begins with a PROXY header.
     pub proxy: bool,
-    /// The listener's certificates as they are now.
+    /// The listener's current TLS configuration.
     pub tls: Option<Arc<Terms>>,
-    /// Who may open a WebSocket.
+    /// For a WebSocket listener, the origins that may connect.
     pub websocket: Option<Arc<Origins>>,
 }
 
 /// Buffers that layers need while they work; one for all connections of a thread.
 #[derive(Debug, Default)]
 pub struct Workspace {
-    /// Between TLS and WebSocket, in either direction.
+    /// The plaintext between TLS and WebSocket, in either direction.
     plain: Vec<u8>,
 }
 
-/// A layer cannot go on: the connection is over.
+/// A layer has failed, which ends the connection.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub enum TransportError {
-    /// The PROXY header.
     Proxy(ProxyError),
-    /// TLS.
     Tls(TlsError),
-    /// The WebSocket.
     WebSocket(WebSocketError),
 }
 
 impl TransportError {
-    /// The word for the layer that cannot go on.
+    /// The name of the layer that failed.
     #[must_use]
     pub const fn layer(&self) -> &'static str {
         match self {
@@ -81,33 +78,33 @@ impl From<WebSocketError> for TransportError {
     }
 }
 
-/// What is still to tell the client's address.
+/// The parts of a connection that may still reveal the client's real address.
 #[derive(Debug, Default)]
 struct Front {
-    /// The PROXY header, as far as it has come.
+    /// The bytes of the PROXY header so far; `None` if no header is awaited.
     header: Option<Vec<u8>>,
-    /// For the WebSocket request. Once there is no `header` to wait for, its peer is trusted.
+    /// Reads `X-Forwarded-For` from the WebSocket request. Once no `header` is awaited, this is set only for a trusted peer.
     forwarding: Option<Forwarding>,
 }
 
-/// The layers of one connection; plain TCP has none of it.
+/// The layers of one connection. Plain TCP has no `Transport`.
 ///
-/// Contract: all bytes of the socket go through [`Transport::handle_bytes`] in their order, and everything that calls
-/// append to `socket` leaves through it in that order. After an error only what was appended may still be sent.
+/// Contract: all bytes from the socket go through [`Transport::handle_bytes`] in order, and everything that a call appends
+/// to `socket_out` is written to the socket in order. After an error, only the bytes already appended may be sent.
 #[derive(Debug)]
 pub struct Transport {
-    /// `None`: the address is known.
+    /// `None` once the client's address is known.
     front: Option<Box<Front>>,
     source: Option<SocketAddr>,
-    // boxed: rustls' state is a kilobyte, and a WebSocket alone has none
+    // Boxed, because rustls' state takes a kilobyte, which a plain WebSocket should not pay for.
     tls: Option<Box<Tls>>,
     websocket: Option<WebSocket>,
-    /// The client's, where TLS was terminated elsewhere.
+    /// The client's certificate, if TLS was terminated elsewhere.
     certificate: Option<Box<[u8]>>,
 }
 
 impl Transport {
-    /// Before the socket's first byte; `None` if there is no layer.
+    /// Creates the layers for a new connection; `None` if there is no layer.
     ///
     /// # Errors
     /// If the TLS configuration cannot serve any version.
@@ -130,8 +127,8 @@ impl Transport {
         }))
     }
 
-    /// Before the socket's first byte: believes `X-Forwarded-For` in the WebSocket request of one of `proxies`. The sender
-    /// is `peer`, or whom the PROXY header names.
+    /// Trusts `X-Forwarded-For` in the WebSocket request if its sender is one of `proxies`. The sender is `peer`, or the
+    /// address in the PROXY header. Call this before the socket's first byte.
     #[must_use]
     pub fn with_reverse_proxies(
         mut self,
@@ -157,8 +154,8 @@ impl Transport {
         }
     }
 
-    /// Takes bytes of the socket (they are scratch afterwards). Appends MQTT bytes to `mqtt`, and what layers have to
-    /// answer to `socket_out`. `wall_ms`: now.
+    /// Processes bytes from the socket, and may overwrite them. Appends MQTT bytes to `mqtt`, and the layers' responses to
+    /// `socket_out`. `wall_ms` is the current time.
     ///
     /// # Errors
     /// The connection is over; `socket_out` ends with what the peer should still be told.
@@ -218,7 +215,7 @@ impl Transport {
                 let plain = &mut workspace.plain;
                 plain.clear();
                 let decrypted = tls.handle_bytes(socket, plain, socket_out, wall_ms);
-                // what came before an error counts
+                // plaintext that was decrypted before an error is still processed
                 if plain.is_empty() {
                     return Ok(decrypted?);
                 }
@@ -235,8 +232,8 @@ impl Transport {
         Ok(())
     }
 
-    /// Wraps MQTT bytes, `parts` one behind the other, and appends what is to be written to `socket_out`. Only once
-    /// MQTT bytes have come, so that all layers are open.
+    /// Wraps the MQTT bytes in `parts`, and appends the result to `socket_out`. Call this only after MQTT bytes have been
+    /// received, when all layers are open.
     ///
     /// # Errors
     /// When the TLS key is used up.
@@ -246,7 +243,7 @@ impl Transport {
         socket_out: &mut Vec<u8>,
         workspace: &mut Workspace,
     ) -> Result<(), TransportError> {
-        // Close was said, by either side: nobody listens to what was under way
+        // one side has sent a WebSocket Close, so pending output is discarded
         if self.websocket.as_ref().is_some_and(|each| !each.is_open()) {
             return Ok(());
         }
@@ -270,8 +267,8 @@ impl Transport {
         Ok(())
     }
 
-    /// Says goodbye on every layer that has one and is open. Nothing may be wrapped afterwards. `going_away`: since the
-    /// broker stops, not since this connection is done.
+    /// Appends a WebSocket Close and a TLS close_notify, for the layers that are open. Nothing may be wrapped afterwards.
+    /// `going_away` selects the Close code 1001 Going Away, as for a broker that stops, instead of 1000 Normal Closure.
     pub fn close(&mut self, going_away: bool, socket_out: &mut Vec<u8>) {
         let mut frame = Vec::new();
         if let Some(websocket) = &mut self.websocket {
@@ -286,7 +283,7 @@ impl Transport {
             None => socket_out.append(&mut frame),
             Some(tls) => {
                 if !frame.is_empty() && !tls.is_handshaking() {
-                    // it is closing: that the frame does not leave is seen by nobody
+                    // the connection is closing anyway, so a failure to send the Close frame is harmless
                     let _ = tls.wrap(&frame, socket_out);
                 }
                 tls.close(socket_out);
@@ -294,7 +291,7 @@ impl Transport {
         }
     }
 
-    /// The client for whom a load balancer or a reverse proxy speaks, once.
+    /// The client's address as reported by a load balancer or reverse proxy. Returns `Some` only once.
     pub fn poll_source(&mut self) -> Option<SocketAddr> {
         self.source.take()
     }
@@ -308,14 +305,14 @@ impl Transport {
         }
     }
 
-    /// TLS is still at its handshake, whose steps take long.
+    /// Whether the TLS handshake, whose steps are expensive, is still in progress.
     #[inline]
     #[must_use]
     pub fn is_handshaking(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.is_handshaking())
     }
 
-    /// A layer is open that ends with a goodbye.
+    /// Whether a layer is open for which [`Self::close`] sends a closing message.
     #[must_use]
     pub fn is_open(&self) -> bool {
         match &self.tls {
@@ -324,7 +321,7 @@ impl Transport {
         }
     }
 
-    /// Every layer is done: the socket carries plain MQTT from here on, and this may be thrown away.
+    /// Whether no layer is left: the socket carries plain MQTT from here on, and this value may be dropped.
     #[must_use]
     pub const fn is_transparent(&self) -> bool {
         self.front.is_none()
@@ -333,14 +330,14 @@ impl Transport {
             && self.certificate.is_none()
     }
 
-    /// The peer said that nothing more will come.
+    /// Whether the peer has closed its side, with a TLS close_notify or a WebSocket Close.
     #[must_use]
     pub fn is_ended(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.is_ended())
             || self.websocket.as_ref().is_some_and(WebSocket::is_ended)
     }
 
-    /// Bytes of memory that wait for their rest.
+    /// The memory held for incomplete headers, records and frames.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         let header = self.front.as_ref().and_then(|front| front.header.as_ref());

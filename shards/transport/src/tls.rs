@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The server's side of TLS 1.2 and 1.3, over rustls' unbuffered connection.
 //!
-//! rustls keeps no buffers of its own in that form: bytes are decrypted where they were read, and only the beginning of
-//! a record or a handshake message whose end has not come is kept here, in the records that it came in. After an error
-//! rustls is not asked again: it would want the bytes back that it failed at, and panics without them.
+//! In that form rustls has no buffers of its own. Bytes are decrypted where they were read, and this module holds only the
+//! records of an incomplete record or handshake message. After an error rustls is not called again: it would expect the
+//! failed bytes once more, and panics without them.
 
 use std::fmt;
 use std::sync::Arc;
@@ -22,19 +22,19 @@ use self::record_size::{Request, align_messages};
 
 mod record_size;
 
-/// What a listener's TLS stands on; exchanged as a whole when certificates are read again.
+/// A listener's TLS configuration. It is replaced as a whole when the certificates are reloaded.
 #[derive(Debug)]
 pub struct Terms {
     /// Certificate, versions and ticketer.
     pub config: Arc<ServerConfig>,
-    /// Who judges clients' certificates, where clients must show one: the same as in `config`.
+    /// The verifier of client certificates, if clients must present one. The same verifier as in `config`.
     pub clients: Option<Arc<dyn ClientCertVerifier>>,
 }
 
 /// A handshake or a record failed, or the keys are used up.
 #[derive(Clone, Debug, PartialEq)]
 pub enum TlsError {
-    /// What rustls says; the peer has been told by an alert where there is one.
+    /// An error from rustls. The peer has been sent an alert, if the error has one.
     Rustls(Error),
     /// No more records may be sent under this key.
     KeyExhausted,
@@ -63,28 +63,29 @@ impl From<Error> for TlsError {
 
 /// A record's header, its tag, and what 1.2 or 1.3 add to a fragment (bytes).
 const RECORD_OVERHEAD_BYTES: usize = 64;
-/// Room for most messages of a handshake; a certificate says how much it takes.
+/// The initial buffer size for a handshake message. For a longer one, such as a certificate, rustls reports the size it
+/// needs.
 const MESSAGE_BYTES: usize = 512;
-/// Bytes of the peer that may wait for others: a handshake message of 64 KiB with room for how it is cut, and a record
-/// behind it. Records that are cut smaller than anybody does, or padded, would hold a thousand times as much.
+/// The limit on a peer's buffered, incomplete data: a handshake message of 64 KiB with its record overhead, plus one more
+/// record. Without it, tiny or padded records could make the broker hold a thousand times as much.
 const PARTIAL_BYTES_MAX: usize = 160 * 1024;
 /// Plain bytes of a record, at most.
 const FRAGMENT_BYTES_MAX: usize = 16 * 1024;
 
 /// One connection's TLS.
 ///
-/// Contract: all bytes of the socket go through [`Tls::handle_bytes`] in their order; what it and the verbs append to
-/// `answer` or `socket` leaves in that order too. After an error only what was appended may still be sent.
+/// Contract: all bytes from the socket go through [`Tls::handle_bytes`] in order, and everything that a call appends to
+/// `answer` or `socket` is written in order. After an error, only the bytes already appended may be sent.
 pub struct Tls {
     connection: UnbufferedServerConnection,
-    /// What of the peer's bytes cannot be handled yet. Must stand in front of what comes next.
+    /// The peer's bytes that cannot be processed yet. The next read is appended to them.
     partial: Vec<u8>,
     /// The listener's configuration, until the ClientHello has come. rustls has not seen `partial` before that.
     before_hello: Option<Arc<ServerConfig>>,
     clients: Option<Arc<dyn ClientCertVerifier>>,
     is_established: bool,
     is_ended: bool,
-    /// rustls must not be asked again: it would want the bytes back that it failed at.
+    /// After a failure rustls must not be called again, because it would expect the failed bytes once more.
     has_failed: bool,
 }
 
@@ -98,7 +99,7 @@ impl fmt::Debug for Tls {
     }
 }
 
-/// What a pass over the peer's bytes is for.
+/// The purpose of a call to [`Tls::process`].
 enum Aim<'a> {
     Read,
     Write(&'a [u8]),
@@ -106,7 +107,7 @@ enum Aim<'a> {
 }
 
 impl Tls {
-    /// Before the peer's first byte.
+    /// The TLS state of a new connection.
     ///
     /// # Errors
     /// If the configuration cannot serve any version.
@@ -122,8 +123,8 @@ impl Tls {
         })
     }
 
-    /// Takes bytes of the socket, decrypting in place. Appends what they hold to `plain` and what must be answered to
-    /// `answer`: handshake messages, tickets, alerts. `wall_ms` is when a resumed client's certificate must be valid.
+    /// Processes bytes from the socket, decrypting in place. Appends the plaintext to `plain`, and handshake messages,
+    /// tickets and alerts to `answer`. A resumed client's certificate must be valid at the time `wall_ms`.
     ///
     /// # Errors
     /// The connection is over; `answer` ends with the alert that says so.
@@ -134,7 +135,7 @@ impl Tls {
         answer: &mut Vec<u8>,
         wall_ms: u64,
     ) -> Result<(), TlsError> {
-        // rustls is not to be asked again: it would panic for some
+        // rustls may panic if it is called after an error
         if self.has_failed {
             return Ok(());
         }
@@ -201,20 +202,20 @@ impl Tls {
         }
         if !self.is_established && !self.connection.is_handshaking() {
             if let Err(error) = self.check_resumed(wall_ms) {
-                // nothing that came behind the handshake counts; the client believes to be connected
+                // discard data that came with the handshake, and send close_notify, since the client thinks it is connected
                 plain.truncate(before);
                 let _ = self.act(Aim::Close, answer);
                 self.has_failed = true;
                 return Err(error);
             }
             self.is_established = true;
-            // it holds the revocation list, which may be exchanged while the client stays
+            // the verifier holds the revocation list, which a long-lived connection should not keep in memory after a reload
             self.clients = None;
         }
         Ok(())
     }
 
-    /// What came before an error counts, unless nobody has looked at who sent it.
+    /// Passes `result` on. After an error, discards this read's plaintext unless the client had already been verified.
     fn vouched(
         &self,
         result: Result<(), TlsError>,
@@ -227,7 +228,8 @@ impl Tls {
         result
     }
 
-    /// A ticket remembers the client's certificate but not that it was revoked, or its authority replaced, since.
+    /// Verifies a resumed client's certificate again. The ticket holds the certificate, but it may have been revoked, or its
+    /// authority replaced, since.
     fn check_resumed(&self, wall_ms: u64) -> Result<(), TlsError> {
         if let Some(clients) = &self.clients
             && self.connection.handshake_kind() == Some(HandshakeKind::Resumed)
@@ -250,7 +252,7 @@ impl Tls {
         self.act(Aim::Write(plain), socket)
     }
 
-    /// Says that nothing more will be sent.
+    /// Appends a close_notify, if the handshake is complete.
     pub fn close(&mut self, socket: &mut Vec<u8>) {
         if self.is_established {
             // a connection that fails here is closed all the same
@@ -258,14 +260,14 @@ impl Tls {
         }
     }
 
-    /// An act of ours, with what is left of the peer's bytes: rustls must see it in front of what comes next.
+    /// Writes or closes. rustls is also given the peer's buffered bytes, which it expects in every call.
     fn act(&mut self, aim: Aim<'_>, socket: &mut Vec<u8>) -> Result<(), TlsError> {
-        // nobody listens behind an alert, or before the ClientHello
+        // nothing can be sent after a fatal alert, or before the ClientHello
         if self.has_failed || self.before_hello.is_some() {
             return Ok(());
         }
         let mut partial = std::mem::take(&mut self.partial);
-        // whole records were handled when they came, so there is nothing to read among them
+        // complete records were processed on arrival, so `partial` yields no plaintext
         let mut plain = Vec::new();
         let (used, result) = self.process(&mut partial, aim, &mut plain, socket);
         debug_assert!(plain.is_empty());
@@ -274,7 +276,7 @@ impl Tls {
         result
     }
 
-    /// Lets rustls look at the peer's bytes until it wants more; returns how many are done with.
+    /// Runs rustls over the peer's bytes until it needs more. Returns how many bytes were consumed.
     fn process(
         &mut self,
         bytes: &mut [u8],
@@ -302,7 +304,7 @@ impl Tls {
                     None
                 }
                 Ok(ConnectionState::TransmitTlsData(data)) => {
-                    // it leaves with the rest of `answer`, whose order is kept
+                    // the data is already in `answer`, which the caller sends in order
                     data.done();
                     None
                 }
@@ -346,9 +348,9 @@ impl Tls {
         }
     }
 
-    /// After an error: what rustls still wants to tell the peer.
+    /// After an error, appends the alert that rustls has queued for the peer.
     fn alert(&mut self, answer: &mut Vec<u8>) {
-        // what waits to be sent comes before rustls looks at any bytes, and it must not look at those again
+        // rustls yields pending output before it reads input, so stop before it would read the failed bytes again
         while self.connection.wants_write() {
             match self.connection.process_tls_records(&mut []).state {
                 Ok(ConnectionState::EncodeTlsData(mut data)) => {
@@ -372,21 +374,22 @@ impl Tls {
         !self.is_established
     }
 
-    /// The peer said that it sends nothing more.
+    /// Whether the peer has closed its side of the TLS connection.
     #[inline]
     #[must_use]
     pub const fn is_ended(&self) -> bool {
         self.is_ended
     }
 
-    /// Bytes of memory that wait for the rest of a record; rustls' own state is not counted.
+    /// The memory held for incomplete records. rustls' own state is not counted.
     #[must_use]
     pub fn memory_bytes(&self) -> usize {
         self.partial.capacity()
     }
 }
 
-/// A size, or how much room it takes, or nothing.
+/// The result of a write into a buffer: the bytes written, or an error with the required size, or `Err(None)` for any other
+/// failure.
 type Sized = Result<usize, Option<InsufficientSizeError>>;
 
 fn encoded(result: Result<usize, EncodeError>) -> Sized {
@@ -403,7 +406,8 @@ fn encrypted(result: Result<usize, EncryptError>) -> Sized {
     })
 }
 
-/// Lets `write` fill the end of `into`: `room` bytes of it, or as many as it asks for; `None` if it cannot write at all.
+/// Appends the output of `write` to `into`. Offers `room` bytes first, and more if `write` asks for more. Returns the bytes
+/// written, or `None` if `write` fails for another reason.
 fn encode(
     into: &mut Vec<u8>,
     mut room: usize,

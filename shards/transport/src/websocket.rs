@@ -8,12 +8,13 @@
 //!       └───────► Failed ◄─────────┘
 //! ```
 //!
-//! * What data frames carry is passed on as it comes; nothing waits for the end of a frame, and no memory is taken
-//!   because a length was announced `[MQTT-6.0.0-2] [MQTT5-6.0.0-2]`.
-//! * Until the upgrade the request head is kept, up to [`HEAD_BYTES_MAX`]; then at most one control frame (125 bytes)
-//!   of which a part is missing. Between frames nothing is kept.
-//! * The result does not depend on how the bytes were cut, but for pings: of those in one call the last is answered.
-//! * No extension is agreed on, so messages of several frames are just frames here.
+//! * The payload of data frames is passed on as it arrives. Nothing waits for the end of a frame, and an announced length
+//!   allocates no memory `[MQTT-6.0.0-2] [MQTT5-6.0.0-2]`.
+//! * Until the upgrade, the request head is buffered, up to [`HEAD_BYTES_MAX`]. Afterwards at most one incomplete control
+//!   frame (125 bytes) is buffered, and nothing between frames.
+//! * The result does not depend on how the bytes were split into reads, except that at most 16 pings of a read are answered,
+//!   the last ping included.
+//! * No extension is negotiated, so a message of several frames is treated as just frames.
 
 use std::sync::Arc;
 
@@ -35,10 +36,10 @@ pub use origins::{InvalidOrigin, Origins};
 use frame::Frames;
 use handshake::Handshake;
 
-/// One connection's state; see the module for what it holds.
+/// One connection's WebSocket state.
 ///
-/// Bytes of the socket go to [`WebSocket::handle_bytes`] in order and all of them. Frames may be sent to the peer while
-/// [`WebSocket::is_open`]: [`WebSocket::header`], then as many bytes as it says.
+/// All bytes from the socket go to [`WebSocket::handle_bytes`] in order. Frames may be sent to the peer while
+/// [`WebSocket::is_open`]: first [`WebSocket::header`], then the announced payload.
 #[derive(Debug)]
 pub struct WebSocket {
     stage: Stage,
@@ -55,7 +56,7 @@ enum Stage {
 }
 
 impl WebSocket {
-    /// Waits for the request; `origins`: which pages may send one.
+    /// A connection that waits for its upgrade request. `origins` says which web pages may connect.
     #[must_use]
     pub const fn new(origins: Arc<Origins>) -> Self {
         Self {
@@ -63,12 +64,12 @@ impl WebSocket {
         }
     }
 
-    /// Takes what was read from the socket, which is unmasked in place; appends what it carries of MQTT to `mqtt` and
-    /// what must be sent to `answer`: the answer to the request, pongs, the answer to Close.
+    /// Processes bytes from the socket, unmasking them in place. Appends the MQTT bytes to `mqtt`. Appends the HTTP
+    /// response, pongs and the reply to Close to `answer`.
     ///
     /// # Errors
-    /// When the peer broke a rule. `mqtt` and `answer` hold what came before, and `answer` also what tells the peer: an
-    /// HTTP error or a Close frame. It must be sent and the connection closed; further calls return the same error.
+    /// When the peer broke a rule. `mqtt` and `answer` hold the results up to the error, and `answer` ends with an HTTP
+    /// error or a Close frame. Send it and close the connection; further calls return the same error.
     pub fn handle_bytes(
         &mut self,
         socket: &mut [u8],
@@ -126,14 +127,14 @@ impl WebSocket {
         matches!(&self.stage, Stage::Open(frames) if !frames.close_sent())
     }
 
-    /// The peer has sent Close, and its answer was given; or [`WebSocket::close`] came before the upgrade. Nothing that
-    /// follows is looked at: once the answer is out, the connection can be closed.
+    /// Whether the peer has sent Close and the reply is in `answer`, or [`WebSocket::close`] came before the upgrade.
+    /// Further bytes are ignored, and the connection can be closed once the reply is written.
     #[must_use]
     pub const fn is_ended(&self) -> bool {
         matches!(self.stage, Stage::Ended)
     }
 
-    /// Begins a frame of `payload_bytes`, which are to follow as they are.
+    /// Appends the header of a frame. The caller appends `payload_bytes` of payload, unmasked.
     // [MQTT-6.0.0-1] [MQTT5-6.0.0-1]: one binary frame, which need not hold whole packets
     #[inline]
     pub fn header(&self, payload_bytes: usize, into: &mut Vec<u8>) {
@@ -141,8 +142,8 @@ impl WebSocket {
         frame::write_binary_header(payload_bytes, into);
     }
 
-    /// Sends Close, once: not if one was sent before, nor before the upgrade, when there are no frames yet.
-    /// From then on data is ignored; the peer's own Close still ends the connection in order.
+    /// Appends a Close frame, unless one was sent before or the upgrade has not happened. Data is ignored from then on, but
+    /// the peer's own Close still ends the connection cleanly.
     pub fn close(&mut self, code: u16, into: &mut Vec<u8>) {
         match &mut self.stage {
             Stage::Open(frames) => frames.close(code, into),
@@ -151,7 +152,7 @@ impl WebSocket {
         }
     }
 
-    /// Bytes of memory that it holds beside itself.
+    /// The heap memory that the connection holds.
     #[must_use]
     pub const fn memory_bytes(&self) -> usize {
         match &self.stage {

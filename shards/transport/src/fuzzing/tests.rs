@@ -34,7 +34,7 @@ fn random_bytes_hold() {
     for _ in 0..40_000 {
         let bytes = random.below(40);
         let mut data: Vec<u8> = (0..bytes).map(|_| random.byte()).collect();
-        // most often a frame that may be there, else few would get past their first byte
+        // usually start with a valid frame header, or few inputs would get past their first byte
         if let [choice, _, first, second, ..] = &mut data[..]
             && matches!(
                 SUBJECTS[usize::from(*choice) % SUBJECTS.len()],
@@ -80,7 +80,7 @@ fn random_clients_hold() {
     for _ in 0..1_000 {
         let commands = random.below(60);
         let mut data = vec![Subject::Client as u8, random.byte()];
-        // Close is rare, else nothing would follow
+        // make Close rare, because it ends the input
         data.extend((0..commands).map(|_| match random.byte() {
             close if close & 0xf == 0xf && random.below(4) > 0 => close & 0xf0,
             command => command,

@@ -10,9 +10,10 @@ const CIPHER_BYTES_MAX: usize = 8 + 16;
 const HEADER_BYTES: usize = 5;
 /// The lowest limit that RFC 8449 allows.
 const RECORD_BYTES_MIN: usize = 64;
-/// A limit from here on is no limit.
+/// A requested limit of this size or more has no effect.
 const FULL_RECORD_BYTES: usize = 16 * 1024;
-/// So much of a ClientHello is waited for. It is copied at each read, so this bounds the work for a client that drips it.
+/// At most this much of a ClientHello is awaited. It is copied at each read, so this bounds the work for a client that sends
+/// it byte by byte.
 const HELLO_BYTES_MAX: usize = 4096;
 const HELLO_RECORDS_MAX: usize = 16;
 
@@ -32,7 +33,7 @@ pub fn max_fragment_size(record_bytes: usize) -> usize {
 pub(super) enum Request {
     /// More of the ClientHello has to come.
     Incomplete,
-    /// No limit, or no ClientHello: rustls judges that.
+    /// The client requests no limit, or sent no valid ClientHello, which rustls will then reject.
     None,
     Bytes(usize),
 }
@@ -103,7 +104,7 @@ pub(super) fn align_messages(flight: &[u8], fragment_size: usize) -> Vec<u8> {
     while !messages.is_empty() {
         let whole = message_bytes(messages).and_then(|bytes| messages.split_at_checked(bytes));
         let (message, behind) = whole.unwrap_or((messages, &[]));
-        // without a cipher there is room for as many bytes more
+        // an unencrypted record can also use the bytes that are reserved for the cipher
         let room = (fragment_size + CIPHER_BYTES_MAX - HEADER_BYTES).min(FULL_RECORD_BYTES);
         for fragment in message.chunks(room) {
             aligned.extend_from_slice(&[HANDSHAKE, 3, 3]);

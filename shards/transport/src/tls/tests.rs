@@ -121,7 +121,7 @@ impl Pair {
         self.talk_with(b"")
     }
 
-    /// The same; `behind` follows what the client sends after its handshake.
+    /// As [`Self::talk`], and appends `behind` to the client's last handshake bytes.
     fn talk_with(&mut self, behind: &[u8]) -> Result<(), TlsError> {
         loop {
             let mut sent = Vec::new();
@@ -279,7 +279,7 @@ fn nothing_is_written_behind_an_alert() {
     pair.server
         .wrap(b"late", &mut answer)
         .expect("it is dropped");
-    // whatever the client sends behind it
+    // further bytes from the client change nothing
     for _ in 0..2 {
         pair.server
             .handle_bytes(&mut record, &mut pair.plain, &mut answer, NOW_MS)
@@ -352,11 +352,11 @@ fn a_ticket_does_not_outlive_the_authority_that_vouched_for_its_client() {
         assert_eq!(pair.client.handshake_kind(), Some(HandshakeKind::Resumed));
 
         let mut after = terms(&authority, Some(&others));
-        // as after a reload: the same ticketer
+        // a reload keeps the ticketer
         let mut kept = ServerConfig::clone(&after.config);
         kept.ticketer = before.config.ticketer.clone();
         after.config = Arc::new(kept);
-        // alone, and with a record behind it that fails before anybody has looked at the ticket
+        // once alone, and once followed by a record that fails before the ticket's certificate is checked
         for behind in [&b""[..], b"\x17\x03\x03\0\x14aaaaaaaaaaaaaaaaaaaa"] {
             let mut pair = Pair::new(&after, &config, usize::MAX);
             pair.client.writer().write_all(b"CONNECT").expect("memory");

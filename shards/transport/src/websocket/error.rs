@@ -7,7 +7,7 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum WebSocketError {
-    // The request, answered with an HTTP status.
+    // Errors in the upgrade request, answered with an HTTP status.
     /// The bytes are no HTTP request.
     Request,
     /// The request head is too large, or has too many headers.
@@ -16,7 +16,7 @@ pub enum WebSocketError {
     Method,
     /// Not HTTP/1.1.
     HttpVersion,
-    /// A header is missing that must be there once, or is there twice: Host, Sec-WebSocket-Key, -Version or Origin.
+    /// Host, Sec-WebSocket-Key or Sec-WebSocket-Version is missing, or one of them or Origin occurs twice.
     HeaderCount,
     /// The request has a body.
     Body,
@@ -31,7 +31,7 @@ pub enum WebSocketError {
     /// `mqtt` is not among the subprotocols.
     Subprotocol,
 
-    // Frames, answered with Close.
+    // Errors in frames, answered with Close.
     /// A reserved bit is set, though no extension was agreed on.
     ReservedBits,
     /// An opcode that does not exist.
@@ -40,13 +40,13 @@ pub enum WebSocketError {
     Text,
     /// A frame of a client that is not masked.
     Unmasked,
-    /// A continuation of nothing, or a message begun inside another.
+    /// A continuation frame outside a message, or a new message inside an unfinished one.
     Continuation,
     /// A control frame in fragments.
     FragmentedControl,
     /// A control frame of more than 125 bytes.
     ControlTooLong,
-    /// A length in more bytes than it needs, or of more than 63 bits.
+    /// A payload length that is not in its shortest form, or has more than 63 bits.
     Length,
     /// A Close frame with half a code, or with one that must not be sent.
     CloseCode,
@@ -58,7 +58,7 @@ pub enum WebSocketError {
 }
 
 impl WebSocketError {
-    /// Status of the HTTP response; `None` for what is wrong behind the upgrade.
+    /// The status of the HTTP response; `None` for an error after the upgrade.
     #[must_use]
     pub const fn http_status(self) -> Option<u16> {
         match self {

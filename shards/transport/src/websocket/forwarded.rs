@@ -13,17 +13,17 @@ use super::WebSocketError;
 
 /// The reverse proxies that a listener trusts.
 pub trait ReverseProxies: Debug + Send + Sync + RefUnwindSafe {
-    /// Whether `address` is one of them. An IPv4 address is never given in its IPv6 form.
+    /// Whether `address` is a trusted proxy. An IPv4 address is never given in its IPv6 form.
     fn contains(&self, address: IpAddr) -> bool;
 }
 
-/// Who sends a request, and whom the listener trusts.
+/// Finds a request's client address from its sender and the listener's trusted proxies.
 #[derive(Debug)]
 pub(crate) struct Forwarding {
     proxies: Arc<dyn ReverseProxies>,
-    /// The other end of the socket, or whom a PROXY header names.
+    /// The socket's peer address, or the address in a PROXY header.
     pub(crate) peer: SocketAddr,
-    /// Known once the request is accepted.
+    /// The client's address, known once the request is accepted.
     client: Option<SocketAddr>,
 }
 

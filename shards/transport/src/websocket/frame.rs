@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Frames: taken apart as they come (RFC 6455 section 5), and begun.
+//! Parses a client's frames as their bytes arrive (RFC 6455 section 5), and writes the server's frame headers.
 //!
-//! Headers are read here and not by tungstenite's `FrameHeader`, which waits for a whole header before it says that its
-//! first byte is wrong and takes lengths in more bytes than they need.
+//! tungstenite's `FrameHeader` is not used: it reports a bad first byte only once the header is whole, and accepts lengths
+//! that are not in their shortest form.
 
 use std::mem;
 
@@ -14,7 +14,7 @@ pub const HEADER_BYTES_MAX: usize = 10;
 /// A client's header has a mask too.
 const CLIENT_HEADER_BYTES_MAX: usize = HEADER_BYTES_MAX + 4;
 const CONTROL_BYTES_MAX: u8 = 125;
-/// So many pings of one read are each answered.
+/// At most this many pings of one read are answered.
 const PONGS_MAX: usize = 16;
 
 const FINAL: u8 = 0x80;
@@ -30,18 +30,18 @@ enum Opcode {
     Pong = 10,
 }
 
-/// Where the next byte belongs.
+/// The frame parser's state: `part` says what the next byte belongs to.
 #[derive(Debug)]
 pub(super) struct Frames {
     part: Part,
-    /// A message has begun whose last frame has not.
+    /// A fragmented message has begun, and its final frame has not.
     in_message: bool,
     close_sent: bool,
 }
 
 #[derive(Debug)]
 enum Part {
-    /// `bytes[..kept]` came so far.
+    /// A frame header, of which `bytes[..kept]` have arrived.
     Header {
         bytes: [u8; CLIENT_HEADER_BYTES_MAX],
         kept: u8,
@@ -93,7 +93,7 @@ impl Frames {
         }
     }
 
-    /// Takes all bytes; true: the peer's Close was among them.
+    /// Consumes all of `socket`. Returns true if the peer's Close was among the frames.
     pub(super) fn handle_bytes(
         &mut self,
         mut socket: &mut [u8],
@@ -176,7 +176,8 @@ impl Frames {
                             return Ok(true);
                         }
                         Opcode::Ping if !self.close_sent => {
-                            // only the last of many need be answered (5.5.3), so that pings don't pile up here
+                            // beyond the limit, each pong replaces the previous one, since only the latest ping needs an
+                            // answer (5.5.3)
                             if pongs == PONGS_MAX {
                                 answer.truncate(pong_at);
                             } else {
@@ -200,7 +201,7 @@ struct ClientHeader {
     is_final: bool,
     payload_bytes: u64,
     mask: [u8; 4],
-    /// Of the header.
+    /// The size of the header.
     bytes: usize,
 }
 
@@ -292,7 +293,7 @@ fn close_code(payload: &[u8]) -> Result<Option<u16>, WebSocketError> {
     Ok(Some(code))
 }
 
-/// Section 5.3. Leaves in `mask` what the next byte needs.
+/// Unmasks `payload` in place (section 5.3), and rotates `mask` for the bytes that follow.
 fn unmask(payload: &mut [u8], mask: &mut [u8; 4]) {
     let [a, b, c, d] = *mask;
     let twice = [a, b, c, d, a, b, c, d];
@@ -318,7 +319,7 @@ fn write_control(opcode: Opcode, payload: &[u8], into: &mut Vec<u8>) {
     into.extend_from_slice(payload);
 }
 
-/// Of a whole message in one frame; a server does not mask (5.1).
+/// Writes the header of a message in a single frame. A server does not mask (5.1).
 #[inline]
 fn write_header(opcode: Opcode, payload_bytes: usize, into: &mut Vec<u8>) {
     let first = FINAL | opcode as u8;

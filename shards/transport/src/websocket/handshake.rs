@@ -18,9 +18,9 @@ pub const HEAD_BYTES_MAX: usize = 32 * 1024;
 /// A browser sends about 15, a proxy adds a few.
 const HEADERS_MAX: usize = 64;
 
-/// The names of MQTT, the preferred one first.
-// [MQTT-6.0.0-3] [MQTT-6.0.0-4] [MQTT5-6.0.0-3] [MQTT5-6.0.0-4]: `mqtt` is offered and answered. What was written
-// before that, for MQTT 3.1, offers only the other and fails unless that is answered.
+/// The subprotocol names of MQTT, the preferred one first.
+// [MQTT-6.0.0-3] [MQTT-6.0.0-4] [MQTT5-6.0.0-3] [MQTT5-6.0.0-4]: clients offer `mqtt`, and the server selects it. Older MQTT
+// 3.1 clients offer only `mqttv3.1`, and fail unless that is selected.
 const SUBPROTOCOLS: [&str; 2] = ["mqtt", "mqttv3.1"];
 
 /// The request, as far as it came.
@@ -223,14 +223,14 @@ impl<'a> Headers<'a> {
             .any(|element| element.eq_ignore_ascii_case(token.as_bytes()))
     }
 
-    /// Their case matters.
+    /// Subprotocol names are case-sensitive.
     fn offers_subprotocol(&self, subprotocol: &str) -> bool {
         self.elements("Sec-WebSocket-Protocol")
             .any(|element| element == subprotocol.as_bytes())
     }
 }
 
-/// Base64 of 16 bytes. Their last four bits are padding, which decoders ignore; so does this.
+/// Whether `key` is the base64 of 16 bytes. The last four bits are padding, which decoders ignore, so they are not checked.
 fn is_key(key: &[u8]) -> bool {
     key.len() == 24
         && key.strip_suffix(b"==").is_some_and(|digits| {

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Which web pages may connect: the rule for the Origin header (RFC 6454, RFC 6455 section 10.2).
 //!
-//! A browser lets any page open a WebSocket to any address, and names the page. Without a rule, every page that its
-//! user visits could talk to a broker that listens on loopback because it has no password. What sends no Origin is no
-//! browser and is not hindered by this.
+//! A browser lets any page open a WebSocket to any address, and names the page in the Origin header. Without a rule, any
+//! page that a user visits could talk to a broker that has no password because it listens on loopback. A client that sends
+//! no Origin is not a browser, and is not restricted.
 
 use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr};
@@ -18,7 +18,7 @@ enum Rule {
     Any,
     Loopback,
     Listed {
-        /// Pages without an origin: files, sandboxed frames.
+        /// Whether the origin `null` is allowed, which local files and sandboxed frames send.
         null: bool,
         origins: Box<[Origin<Box<str>>]>,
     },
@@ -107,7 +107,7 @@ struct Origin<Text> {
     scheme: Text,
     /// An IPv6 address has its brackets.
     host: Text,
-    /// None: the scheme's own, which browsers leave out.
+    /// `None` for the scheme's default port, which browsers leave out.
     port: Option<u16>,
 }
 

@@ -26,7 +26,7 @@ impl Client {
         }
     }
 
-    /// Behind the upgrade.
+    /// A connection whose upgrade is complete.
     fn open() -> Self {
         let mut client = Self::new();
         client.send(REQUEST).unwrap();
@@ -44,7 +44,7 @@ impl Client {
         std::str::from_utf8(&self.answer).unwrap()
     }
 
-    /// The Close frame that is all of the answer.
+    /// The code of the Close frame, which must be the whole answer.
     fn close_code(&self) -> u16 {
         match &server_frames(&self.answer)[..] {
             [(0x88, code)] => u16::from_be_bytes(code[..].try_into().unwrap()),
@@ -53,7 +53,7 @@ impl Client {
     }
 }
 
-/// [`REQUEST`] with something else in it.
+/// [`REQUEST`] with `line` replaced by `instead`.
 fn request_with(line: &str, instead: &str) -> Vec<u8> {
     let request = std::str::from_utf8(REQUEST).unwrap();
     assert!(request.contains(line), "{line:?}");
@@ -304,7 +304,7 @@ fn a_head_of_32_kib_is_accepted_and_a_longer_one_refused_at_once() {
 
 #[test]
 fn more_than_64_headers_are_refused() {
-    // there are six others
+    // the request already has six headers, and the limit is 64
     for (more, expected) in [(58, Ok(())), (59, Err(WebSocketError::HeadTooLarge))] {
         let mut client = Client::new();
         let request = request_with("Host", &format!("{}Host", "X: y\r\n".repeat(more)));
