@@ -91,6 +91,8 @@ pub(super) struct SourceFile {
     pub(super) auth_mode: AuthWay,
     /// The key of a client's rules; `Anonymous`: every topic is allowed.
     pub(super) acl_mode: AuthWay,
+    /// `acl-mode` is written in the file, not only its default.
+    pub(super) names_acl_mode: bool,
     pub(super) cache: cache::Settings,
     /// Bounds one lookup, and the wait for a password hash.
     pub(super) timeout: Duration,
@@ -145,6 +147,10 @@ impl SourceFile {
         self.auth_mode != AuthWay::Anonymous
     }
 
+    pub(super) fn judges_rules(&self) -> bool {
+        self.acl_mode != AuthWay::Anonymous
+    }
+
     pub(super) const fn take_users_text(&mut self) -> Option<String> {
         self.users_text.take()
     }
@@ -152,6 +158,7 @@ impl SourceFile {
     fn build(root: &mut Block<'_>, settings: &AuthSettings, overrides: &Entries) -> Option<Self> {
         let path = Self::path(settings);
         let kind = settings.source;
+        let names_acl_mode = root.has("acl-mode");
         let (auth_mode, acl_mode) = (kind.mode(root, "auth-mode"), kind.mode(root, "acl-mode"));
         let cache = cache::Settings::read(&mut root.take("cache").block());
         let field = root.take("timeout");
@@ -203,6 +210,7 @@ impl SourceFile {
         Some(Self {
             auth_mode,
             acl_mode,
+            names_acl_mode,
             cache,
             timeout,
             source,

@@ -38,6 +38,7 @@ struct InForce {
     /// `None` until this node's copy of the cluster state is current.
     shared: Option<SharedUsers>,
     is_clustered: bool,
+    judges_rules: bool,
 }
 
 impl Loader {
@@ -55,6 +56,7 @@ impl Loader {
             overrides: Entries::new(),
             shared: None,
             is_clustered,
+            judges_rules: source.judges_rules(),
         };
         has_users.send_replace(in_force.text.is_none());
         Self {
@@ -154,6 +156,12 @@ impl Loader {
                 "auth-mode would become 0, which admits everybody; that needs a restart".into(),
             );
         }
+        if in_force.judges_rules && !source.judges_rules() && !source.names_acl_mode {
+            return Err(
+                "acl-mode is gone, which allows every topic; write acl-mode: 0 if you mean that"
+                    .into(),
+            );
+        }
         let text = source.take_users_text().filter(|_| in_force.is_clustered);
         let mut overrides = Entries::new();
         if let (Some(text), Some(shared)) = (&text, &mut in_force.shared) {
@@ -162,6 +170,7 @@ impl Loader {
                 source = SourceFile::parse(&self.settings, text.clone(), &overrides)?;
             }
         }
+        in_force.judges_rules = source.judges_rules();
         in_force.paths.clone_from(&source.paths);
         (in_force.text, in_force.overrides) = (text, overrides);
         Ok(source)

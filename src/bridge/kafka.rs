@@ -90,6 +90,12 @@ impl<'a> Kafka<'a> {
         self.topics.clear();
     }
 
+    /// Asks another broker for the leaders. One that is cut off from the controller keeps naming outdated ones.
+    pub(super) fn change_contact(&mut self) {
+        self.contact = None;
+        self.contact_turn += 1;
+    }
+
     /// What has silently ended one connection has often ended the others, and each would cost a timeout.
     pub(super) fn disconnect(&mut self) {
         self.contact = None;

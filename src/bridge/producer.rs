@@ -240,6 +240,12 @@ impl<'a> Producer<'a> {
         let pause = BACKOFF_MIN.saturating_mul(2_u32.saturating_pow(*times));
         *times = times.saturating_add(1);
         if self.is_lasting(cause) {
+            if matches!(
+                cause,
+                Cause::Connection | Cause::MissingTopic | Cause::Kafka
+            ) {
+                self.kafka.change_contact();
+            }
             let mut health = self.health.borrow_mut();
             health.failed(self.queue, topic, failure);
         }

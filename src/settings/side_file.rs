@@ -129,6 +129,12 @@ impl<'a> Block<'a> {
         Field::new(self.report, join(&self.path, key), node)
     }
 
+    /// Whether `key` has a value and has not been taken.
+    pub(crate) fn has(&self, key: &str) -> bool {
+        let is_it = |(name, node): &(String, Node)| name == key && !node.content.is_empty();
+        self.pairs.iter().any(is_it)
+    }
+
     /// Accepts all keys that were not taken, for a caller that needs only some.
     pub fn ignore_rest(&mut self) {
         self.pairs.clear();

@@ -35,15 +35,16 @@ def test_anonymous_clients_beside_tokens(open_site, tmp_path):
 @pytest.mark.parametrize("name", ["redis", "users"])
 def test_a_client_id_brings_an_anonymous_client_no_rules(sources, open_site, name):
     more = {"allow-anonymous": True, "auth-mode": 2, "acl-mode": 2} | ({"acl": {"all/#": BOTH}} if name == "users" else {})
-    site = open_site(sources(name), more)
+    site = open_site(sources(name), more, blacklist={"acl": [{"client": "ops", "filters": {"#": BOTH}}]})
     device = site.user({"plant/#": BOTH})
     nameless = ("", "unused")
     site.source.put(*nameless, {"public/#": BOTH})
     site.user()
     try:
-        client = site.connect(NOBODY, device.name)
+        client = site.connect(NOBODY, "ops")
         assert [may_publish(client, topic) for topic in ("public/a", "plant/a", "all/a")] == [True, False, False]
-        assert [site.login((None, password), device.name) for password in ("wrong", device.password)] == [BAD_LOGIN, ACCEPTED]
+        reasons = [site.login((None, password), device.name) for password in (None, "wrong", device.password)]
+        assert reasons == [BAD_LOGIN, BAD_LOGIN, ACCEPTED]
     finally:
         site.source.put(*nameless, {})
         site.source.delete("")

@@ -138,3 +138,14 @@ def test_a_password_that_cannot_be_checked_in_time_is_told_to_retry_whether_the_
     site = open_site(Settings("file", {"users": {"ann": {"password": slow}}}), {"timeout": "20ms"})
     assert [site.login((name, "pw")) for name in ("nobody", "ann")] == [BUSY, BUSY]
     assert site.broker.metric("corqtt_auth_logins_total", result="busy") == 2
+
+
+def test_a_file_that_has_lost_its_acl_mode_leaves_the_old_one_in_force(sources, open_site):
+    site = open_site(sources("redis"))
+    client = site.connect(site.user({"a": BOTH}))
+    text = site.file.read_text()
+    site.file.write_text(text.replace("acl-mode: 1\n", ""))
+    assert "acl-mode is gone" in site.reload()
+    assert not may_publish(client, "b")
+    site.file.write_text(text.replace("acl-mode: 1\n", "acl-mode: 0\n"))
+    assert "read again" in site.reload()

@@ -71,6 +71,7 @@ def test_the_answers_to_a_login(open_site, service, allow_204):
         (Reply(403, "slow down", {"Retry-After": 3}), UNAVAILABLE),
         (Reply(200, PAGE), UNAVAILABLE),
         (Reply(404, PAGE), UNAVAILABLE),
+        (Reply(404, "404 page not found\n"), UNAVAILABLE),
         (Reply(200, '{"result": "al'), UNAVAILABLE),
         (Reply(200, "1" * 5_000_000), UNAVAILABLE),
     ]:
@@ -92,7 +93,7 @@ def test_only_a_definite_answer_means_no_rules(open_site, service):
         assert not may_publish(site.connect((unique("u"), "")), "t"), reply
     assert site.broker.metric("corqtt_auth_source_failures_total") == 0
     cut = Reply(200, "{}", {"Content-Length": 99, "Connection": "close"})
-    pages = [Reply(status, PAGE) for status in (200, 403, 404)]
+    pages = [Reply(status, PAGE) for status in (200, 403, 404)] + [Reply(404, "404 page not found\n")]
     for reply in [Reply(429, "{}"), Reply(408), Reply(425), Reply(302), *pages, cut, Reply(200, '{"#": 3'), Reply(200, "busy")]:
         service.reply = lambda _, reply=reply: reply
         assert site.login((unique("u"), "")) == UNAVAILABLE, reply

@@ -118,7 +118,19 @@ impl Policy {
         account_age: Option<Duration>,
         purpose: Purpose,
     ) -> Result<Lease, Refusal> {
-        let (acl, rules_age) = match self.layers(client) {
+        // the list's rules for a client id are for the client that proves that id
+        let is_unproved =
+            self.login_key(client) == LoginKey::ClientId && is_anonymous(client, proof);
+        let layers = if self.file.allows_anonymous && is_unproved {
+            let client_id = Arc::default();
+            self.layers(&Identity {
+                client_id,
+                ..client.clone()
+            })
+        } else {
+            self.layers(client)
+        };
+        let (acl, rules_age) = match layers {
             Layers::AllowAll => (None, None),
             Layers::Complete(layers) => (Some(self.acl(layers, no_rules())), None),
             Layers::Partial(layers) => {

@@ -10,7 +10,7 @@ use crate::auth::certificate;
 use crate::auth::directory::Purpose;
 use crate::auth::pool::Flow;
 use crate::auth::refusal::Refusal;
-use crate::auth::source::{Attempt, Jwt, Logins};
+use crate::auth::source::{Account, Attempt, Jwt, Logins};
 
 impl Policy {
     /// `None`: no certificate gives this client its user name.
@@ -41,10 +41,7 @@ impl Policy {
         password: Option<&[u8]>,
     ) -> Result<Verdict, Refusal> {
         let key = self.login_key(client);
-        // where the client id is the key, a password is a login even without a user name
-        let is_anonymous =
-            client.username.is_none() && (key == LoginKey::Username || password.is_none());
-        let password = password.unwrap_or_default();
+        let (sent, password) = (password, password.unwrap_or_default());
         let grant = match self.file.source.logins() {
             logins if key == LoginKey::None => {
                 self.admit_unchecked(client, logins, password).await?
@@ -52,7 +49,7 @@ impl Policy {
             _ if self.is_whitelisted(client, Refusal::login)? => {
                 self.grant(client, key, Proof::List, None).await?
             }
-            _ if is_anonymous && self.file.allows_anonymous => {
+            _ if self.is_anonymous(client, key, sent).await? => {
                 self.grant(client, LoginKey::None, Proof::Unchecked, None)
                     .await?
             }
@@ -72,6 +69,30 @@ impl Policy {
             Logins::Token(jwt) => self.admit_by_token(jwt, client, key, password).await?,
         };
         Ok(Verdict::Grant(grant))
+    }
+
+    /// Whether `allow-anonymous` admits the client.
+    async fn is_anonymous(
+        &self,
+        client: &Identity,
+        key: LoginKey,
+        password: Option<&[u8]>,
+    ) -> Result<bool, Refusal> {
+        let may_be = self.file.allows_anonymous && client.username.is_none();
+        if !may_be || key != LoginKey::ClientId {
+            return Ok(may_be);
+        }
+        // the client id is the login here, so a password, or an account under that id, has to be checked
+        match (password, self.file.source.logins()) {
+            (Some(_), _) => Ok(false),
+            (None, Logins::Stored(accounts)) => {
+                let account = self
+                    .directory
+                    .account(accounts, &client.client_id, Purpose::Login);
+                Ok(account.await?.value == Account::Unknown)
+            }
+            (None, Logins::Service(_) | Logins::Token(_)) => Ok(true),
+        }
     }
 
     /// With `auth-mode: 0` everybody gets in, but only a valid token brings a token's rules.

@@ -17,6 +17,8 @@ const BODY_BYTES_MAX: usize = 4 << 20;
 /// Statuses below 500 that say nothing about the user: Proxy Authentication Required, Request Timeout, Misdirected Request,
 /// Too Early, Too Many Requests, and nginx's Client Closed Request.
 const TEMPORARY: [u16; 6] = [407, 408, 421, 425, 429, 499];
+/// What Traefik, Go's router and ingress-nginx answer in plain text when they have no route to the service.
+const NO_ROUTE: [&[u8]; 2] = [b"404 page not found", b"default backend - 404"];
 
 pub(super) struct Answer {
     status: StatusCode,
@@ -94,6 +96,9 @@ impl Answer {
     fn check_not_a_page(&self) -> Result<(), Failure> {
         if self.begins_with(b"<") {
             return Err(self.failure("an HTML page, as a proxy sends for a missing service"));
+        }
+        if self.status == StatusCode::NOT_FOUND && NO_ROUTE.contains(&self.body.trim_ascii()) {
+            return Err(self.failure("a router's text for a missing service"));
         }
         Ok(())
     }
