@@ -2,9 +2,11 @@
 """A cluster whose nodes each have a users file."""
 
 import contextlib
+from concurrent.futures import ThreadPoolExecutor
 
 from auth.deployment import ACCEPTED, SOURCE, UNAVAILABLE, eventually
 from auth.test_files import passwd
+from cluster.keeping import READY_SECONDS
 from cluster.sessions import attempt
 from harness import V5, Deadline, unique
 from harness.cluster import Cluster
@@ -14,17 +16,22 @@ USERS = "/api/v1/auth/users"
 
 
 class Nodes:
-    """`users` maps names to passwords. `count` nodes start, and one more can join."""
+    """`users` maps names to passwords. `count` nodes start, and one more can join. `stored`: they have run in `directory`."""
 
-    def __init__(self, directory, users, count=3):
+    def __init__(self, directory, users, count=3, *, stored=False, kind=Cluster):
         self._directory = directory
-        self._token = dashboard_command("token", directory / "tokens", "test", "--role=admin")
+        self._token = dashboard_command("token", directory / "tokens", unique("test"), "--role=admin")
         for name, password in users.items():
             self.passwd(0, name, "--acl=#=3", password=password)
         self.first_text = self.file(0).read_text()
-        self.cluster = Cluster(0, places=count + 1, directory=directory, at_once=True)
+        self.cluster = kind(0, places=count + 1, directory=directory, at_once=not stored)
         try:
-            for _ in range(count):
+            if stored:
+                # no node is up before it has found a majority
+                with ThreadPoolExecutor(count) as pool:
+                    self.cluster.nodes.extend(pool.map(self.spawn, range(count)))
+                self.cluster.await_ready(seconds=READY_SECONDS)
+            while len(self.cluster.nodes) < count:
                 self.join(self.first_text)
             self.cluster.await_votes()
         except BaseException:

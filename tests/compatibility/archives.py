@@ -31,6 +31,10 @@ return lines
 """
 
 
+def releases_with(name: str) -> list[Path]:
+    return [release for release in RELEASES if (release / name).exists()]
+
+
 def pack(folder: Path, archive: Path) -> None:
     flags = ["--sparse", "--sort=name", "--owner=0", "--group=0", "--numeric-owner"]
     archive.write_bytes(lzma.compress(subprocess.check_output(["tar", "-c", *flags, "-C", folder, "."]), preset=9))

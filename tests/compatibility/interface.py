@@ -11,9 +11,11 @@ from pathlib import Path
 
 from cluster.figures import running
 from cluster.sessions import admitted, await_held, sleeper
+from compatibility import services
 from harness import DEADLINE, V5, Deadline
 from harness.broker import Broker, SpawnedBroker, binary
 from harness.cluster import get
+from harness.login import bearer
 from harness.redis import store_flags
 
 JSON_TYPES = {dict: "object", list: "array", str: "string", int: "integer", float: "number", bool: "boolean", type(None): "null"}
@@ -25,6 +27,10 @@ NODE_ROUTES = (
     *("/cluster/conf", "/api/v1/mqtt/config", "/api/v1/node/config"),
 )
 CLUSTER_ROUTES = ("/cluster/ms", "/api/v1/cluster/nodes", "/api/v1/cluster/stat/online", "/api/v1/cluster/stat/overall")
+API_ROUTES = (
+    *(f"/api/v1/mqtt/{rest}" for rest in ("clients", "clients/device", "subscriptions", "retained", "blacklist")),
+    *(f"/api/v1/auth/{rest}" for rest in ("source", "users", "users/ann/acl", "check?username=ann&topic=a/b&action=publish")),
+)
 
 
 def command_line(folder: Path) -> Iterator[str]:
@@ -70,7 +76,24 @@ def cluster(folder: Path) -> Iterator[str]:
         yield from answer(first, "DELETE", "/api/v1/node/node3?force=true")
 
 
-PARTS: dict[str, Callable[[Path], Iterator[str]]] = {"command": command_line, "node": single_node, "cluster": cluster}
+def api(folder: Path) -> Iterator[str]:
+    """All routes, and the answers and metrics of a broker with a login, MQTT users and a bridge."""
+    token = services.prepare(folder / "api")
+    with services.running(folder / "api") as broker:
+        admin = bearer(broker, token)
+        for path, methods in admin.get("/openapi.json")["paths"].items():
+            yield from (f"route {method.upper()} {path}" for method in methods)
+        admin.post("/api/v1/auth/users", {"username": "ann", "password": "secret", "allow": True})
+        admin.post("/api/v1/auth/users/ann/acl", {"topic": "a/#", "access": 3})
+        client, _ = admitted(broker, V5, "device", **services.ANN)
+        client.subscribe("a/#", 1)
+        client.publish("retained", b"x", qos=1, retain=True)
+        for path in API_ROUTES:
+            yield from shape(f"GET {path} 200 body", admin.get(path))
+        yield from metrics(broker)
+
+
+PARTS: dict[str, Callable[[Path], Iterator[str]]] = {"command": command_line, "node": single_node, "cluster": cluster, "api": api}
 
 
 def describe(part: str, folder: Path) -> set[str]:

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Writes the fixtures of a release. They are written once, and never again with a later binary.
 
-    CORQTT_BIN=RELEASE PYTHONPATH=tests target/test-venv/bin/python -m compatibility.write COMMIT --banning=PATCHED
+    CORQTT_BIN=RELEASE PYTHONPATH=tests target/test-venv/bin/python -m compatibility.write COMMIT
 
-8f472fa stores bans but has no route that makes one. PATCHED is that commit built with 8f472fa/ban.patch. It runs only
-while a ban is made; RELEASE writes everything else. Brokers end by SIGKILL, so their files are as a crash leaves them.
+Brokers end by SIGKILL, so their files are as a crash leaves them. 8f472fa has no route that makes a ban; its bans were
+written by that commit with 8f472fa/ban.patch.
 """
 
 import argparse
@@ -16,11 +16,12 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from cluster.sessions import admitted, attempt, await_held
-from compatibility import archives, interface
+from compatibility import archives, interface, services
 from compatibility.content import BANNED, Content
 from harness import V5, Deadline
 from harness.broker import SpawnedBroker, binary
 from harness.cluster import Cluster
+from harness.http import Api
 from harness.redis import Redis, store_flags
 from harness.wire import UNSUBACK, unsubscribe
 
@@ -32,40 +33,28 @@ class ClusterApart(Cluster):
         return f"127.84.72.{place + 1}"
 
 
-def await_ban(node: SpawnedBroker, client_id: str) -> None:
+def ban(nodes: Sequence[SpawnedBroker], client_id: str) -> None:
+    Api(nodes[0]).post(f"/api/v1/mqtt/blacklist/{client_id}")
     deadline = Deadline(f"{client_id} is banned")
-    while attempt(node, V5, client_id, clean=True, block=None)[1].reason != BANNED:
-        # The patch makes the ban when metrics are read.
-        node.metric("corqtt_store_full")
+    while any(attempt(node, V5, client_id, clean=True, block=None)[1].reason != BANNED for node in nodes):
         deadline.pause()
 
 
-def write_store(flags: Sequence[str], banning: Path) -> None:
-    broker = SpawnedBroker(arguments=flags, program=banning, env={"BAN": "single-banned"})
-    await_ban(broker, "single-banned")
-    broker.stop()
+def write_store(flags: Sequence[str]) -> None:
     broker = SpawnedBroker(arguments=flags, shards=2)
     content = Content("single", [broker])
+    ban([broker], content.banned)
     content.write()
     broker.kill()
 
 
-def write_cluster(folder: Path, banning: Path) -> None:
+def write_cluster(folder: Path) -> None:
     """The content "early" is in the raft snapshot, the content "late" in the log after it."""
     cluster = ClusterApart(3, directory=folder, cluster={"link-stall": "1s"}, shards=2, level="info")
 
-    def restart(**settings: object) -> None:
-        cluster.kill()
-        cluster.settings.update({"program": None, "env": None} | settings)
-        cluster.bring_back(0, 1, 2)
-        cluster.await_ready()
-
     def write(prefix: str) -> Content:
         content = Content(prefix, cluster.nodes)
-        restart(program=banning, env={"BAN": content.banned})
-        for node in cluster.nodes:
-            await_ban(node, content.banned)
-        restart()
+        ban(cluster.nodes, content.banned)
         content.write()
         return content
 
@@ -95,22 +84,25 @@ def fill_log(cluster: Cluster) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("commit", help="names the folder of the fixtures")
-    parser.add_argument("--banning", type=lambda path: Path(path).resolve(), required=True, metavar="PATCHED")
     arguments = parser.parse_args()
     release = archives.HERE / arguments.commit
     release.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory() as temporary:
         folder = Path(temporary)
         for way in ("redb", "fjall"):
-            write_store(store_flags(way, folder / way), arguments.banning)
+            write_store(store_flags(way, folder / way))
             archives.pack(folder / way, release / f"{way}.tar.xz")
         dump = subprocess.check_output([binary(), "store", "dump", *store_flags("redb", folder / "redb")])
         (release / "dump.xz").write_bytes(lzma.compress(dump))
         with contextlib.closing(Redis()) as redis:
-            write_store(store_flags("redis", None, redis), arguments.banning)
+            write_store(store_flags("redis", None, redis))
             archives.export_keys(redis, release / "redis.xz")
-        write_cluster(folder / "cluster", arguments.banning)
+        write_cluster(folder / "cluster")
         archives.pack(folder / "cluster", release / "cluster.tar.xz")
+        services.write(folder / "services")
+        archives.pack(folder / "services", release / services.ARCHIVE)
+        services.write_cluster(folder / "users", ClusterApart)
+        archives.pack(folder / "users", release / services.CLUSTER_ARCHIVE)
         lines = sorted(line for part in interface.PARTS for line in interface.describe(part, folder))
         (release / "interface.txt").write_text("".join(f"{line}\n" for line in lines))
 
