@@ -241,6 +241,8 @@ impl Random {
         let levels = ["a", "ann", "$s", "", "+", "+", "%u", "%c", "x-%u"];
         (0..self.below(count_max))
             .map(|_| (self.levels(&levels, true), self.below(4) as i64))
+            // the empty text is no filter, and malformed rules have their own test
+            .filter(|(filter, _)| !filter.is_empty())
             .collect()
     }
 }
