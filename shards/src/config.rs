@@ -290,7 +290,7 @@ pub struct Config {
 impl Config {
     /// All lanes that a shard has, its own place among them.
     #[must_use]
-    pub const fn lanes(&self) -> u8 {
+    pub const fn stream_count(&self) -> u8 {
         if self.nodes == 0 {
             self.shards
         } else {
@@ -305,12 +305,12 @@ impl Config {
     }
 
     /// What is behind a lane is another node.
-    pub(crate) const fn is_node(&self, lane: ShardId) -> bool {
-        lane.0 > self.shards
+    pub(crate) const fn is_node(&self, stream: ShardId) -> bool {
+        stream.0 > self.shards
     }
 
     /// The shards of this node, a bit each.
-    pub(crate) const fn here(&self) -> u64 {
+    pub(crate) const fn local_shards(&self) -> u64 {
         u64::MAX >> (64 - self.shards as u32)
     }
 }

@@ -16,6 +16,7 @@
 
 mod access;
 mod cluster;
+mod compat;
 mod config;
 mod limits;
 mod mqtt;

@@ -159,8 +159,8 @@ impl Broker {
     /// `equip` changes what each shard is given.
     fn on(setup: Setup, change: impl FnOnce(&mut Config), equip: impl Fn(&mut Ports)) -> Self {
         let config = config(setup, change);
-        let lanes = (0..setup.shards).map(|_| lane::polled().expect("an eventfd"));
-        let (inboxes, receivers): (Vec<_>, Vec<_>) = lanes.unzip();
+        let mailboxes = (0..setup.shards).map(|_| lane::polled().expect("an eventfd"));
+        let (inboxes, receivers): (Vec<_>, Vec<_>) = mailboxes.unzip();
         let admission = Arc::new(Admission::new(&config));
         let copies = Arc::new(Copies::default());
         let shards = (0..setup.shards).zip(receivers).map(|(shard, inbox)| {
@@ -200,7 +200,7 @@ impl Broker {
         client
     }
 
-    fn numbers(&self) -> Vec<Numbers> {
+    fn metrics(&self) -> Vec<Numbers> {
         let (reply, replies) = lane::blocking();
         for (id, inbox) in (0..).zip(&self.inboxes) {
             let (ask, reply) = (Ask::Numbers, reply.clone());
@@ -212,7 +212,7 @@ impl Broker {
         }
         all.into_iter()
             .map(|reply| match reply.answer {
-                Answer::Numbers(numbers) => *numbers,
+                Answer::Numbers(metrics) => *metrics,
                 other => panic!("numbers were asked for: {other:?}"),
             })
             .collect()
@@ -250,8 +250,8 @@ impl Broker {
     }
 
     fn dropped(&self, reason: &str) -> u64 {
-        let all = self.numbers();
-        let dropped = all.iter().flat_map(|numbers| &numbers.dropped);
+        let all = self.metrics();
+        let dropped = all.iter().flat_map(|metrics| &metrics.dropped);
         dropped
             .filter(|(name, _)| *name == reason)
             .map(|(_, n)| n)
@@ -603,9 +603,9 @@ fn a_storm_of_take_overs_leaves_one_connection() {
         });
         let alive: Vec<_> = alive.collect();
         assert_eq!(alive.len(), 1, "{setup:?}");
-        let numbers = broker.numbers();
-        let connected: u64 = numbers.iter().map(|n| n.clients_connected).sum();
-        let sessions: u64 = numbers.iter().map(|n| n.clients_total).sum();
+        let metrics = broker.metrics();
+        let connected: u64 = metrics.iter().map(|n| n.clients_connected).sum();
+        let sessions: u64 = metrics.iter().map(|n| n.clients_total).sum();
         assert_eq!((connected, sessions), (1, 1), "{setup:?}");
         broker.drain(alive);
     });
@@ -671,39 +671,42 @@ fn retained_pages_never_follow_newer_live_messages() {
 fn a_drain_publishes_wills_and_says_goodbye() {
     each(&ALL, |setup| {
         let broker = Broker::start(setup);
-        let mut heirs: Vec<_> = (0..8)
+        let mut will_subscribers: Vec<_> = (0..8)
             .map(|n| {
-                let mut heir = Client::open(broker.address);
-                heir.send(&connect_bytes(5, &format!("heir-{n}"), 0x02, &[]));
-                assert_eq!(heir.packet().0, 0x20);
-                heir.send(&[0x82, 9, 0, 1, 0, 0, 3, b'e', b'n', b'd', 1]);
-                assert_eq!(heir.packet().0, 0x90);
-                heir
+                let mut will_subscriber = Client::open(broker.address);
+                will_subscriber.send(&connect_bytes(5, &format!("heir-{n}"), 0x02, &[]));
+                assert_eq!(will_subscriber.packet().0, 0x20);
+                will_subscriber.send(&[0x82, 9, 0, 1, 0, 0, 3, b'e', b'n', b'd', 1]);
+                assert_eq!(will_subscriber.packet().0, 0x90);
+                will_subscriber
             })
             .collect();
-        let mut testator = Client::open(broker.address);
-        testator.send(&connect_bytes(
+        let mut with_will_client = Client::open(broker.address);
+        with_will_client.send(&connect_bytes(
             4,
             "testator",
             0x06,
             b"\x00\x03end\x00\x02it",
         ));
-        assert_eq!(testator.packet().0, 0x20);
+        assert_eq!(with_will_client.packet().0, 0x20);
         let mut opening = Client::open(broker.address);
         opening.send(&[0x10]);
         broker.step(DrainStep::Wills);
-        for heir in &mut heirs {
+        for will_subscriber in &mut will_subscribers {
             // no properties
-            assert_eq!(heir.packet(), (0x30, b"\x00\x03end\x00it".to_vec()));
+            assert_eq!(
+                will_subscriber.packet(),
+                (0x30, b"\x00\x03end\x00it".to_vec())
+            );
         }
         std::thread::scope(|scope| {
             scope.spawn(|| broker.step(DrainStep::Close));
-            for heir in &mut heirs {
-                heir.expect_goodbye(0x8B);
-                heir.expect_end();
+            for will_subscriber in &mut will_subscribers {
+                will_subscriber.expect_goodbye(0x8B);
+                will_subscriber.expect_end();
             }
-            testator.expect_end();
-            drop((heirs, testator, opening));
+            with_will_client.expect_end();
+            drop((will_subscribers, with_will_client, opening));
         });
         for shard in broker.shards {
             shard.join().expect("the shard ends");
@@ -814,7 +817,7 @@ fn a_listener_pauses_without_descriptors_and_goes_on() {
     setrlimit(Resource::Nofile, limit).expect("the limit before");
     assert_eq!(client.packet().0, 0x20);
     wait_for("listener goes on");
-    let limited = &broker.numbers()[0].limited;
+    let limited = &broker.metrics()[0].limited;
     assert!(
         limited
             .iter()
@@ -870,8 +873,8 @@ fn system_messages_go_on_over_turns_in_their_order() {
         // [MQTT-4.7.2-1]
         all.send(&publish_bytes(0x30, "own", 0, b""));
         assert_eq!(all.message().0, "own");
-        let numbers = broker.numbers();
-        let sum = |of: fn(&Numbers) -> u64| numbers.iter().map(of).sum::<u64>();
+        let metrics = broker.metrics();
+        let sum = |of: fn(&Numbers) -> u64| metrics.iter().map(of).sum::<u64>();
         assert_eq!(sum(|n| n.retained), 0, "{setup:?}");
         assert_eq!(sum(|n| n.messages_received), 1);
         assert_eq!(sum(|n| n.messages_sent), u64::from(MESSAGES) * 20 + 1);
@@ -902,7 +905,7 @@ fn what_is_in_flight_is_counted_once() {
             assert_eq!(kind, 0x34);
             ids.push([body[3], body[4]]);
         }
-        let inflight = || broker.numbers().iter().map(|n| n.inflight).sum::<u64>();
+        let inflight = || broker.metrics().iter().map(|n| n.inflight).sum::<u64>();
         assert_eq!(inflight(), u64::from(messages), "{setup:?}");
         for [high, low] in &ids {
             subscriber.send(&[0x50, 2, *high, *low]);
@@ -916,7 +919,7 @@ fn what_is_in_flight_is_counted_once() {
         }
         wait_until(|| inflight() == 0);
         let dropped = |n: &Numbers| n.inflight_dropped;
-        assert_eq!(broker.numbers().iter().map(dropped).sum::<u64>(), 0);
+        assert_eq!(broker.metrics().iter().map(dropped).sum::<u64>(), 0);
         broker.drain((publisher, subscriber));
     });
 }
@@ -942,7 +945,7 @@ fn every_gauge_comes_back_to_nothing() {
         }
         subscriber.send(&[0xC0, 0]);
         assert_eq!(subscriber.packet().0, 0xD0);
-        let sum = |of: fn(&Numbers) -> u64| broker.numbers().iter().map(of).sum::<u64>();
+        let sum = |of: fn(&Numbers) -> u64| broker.metrics().iter().map(of).sum::<u64>();
         assert_eq!(sum(|n| n.inflight), u64::from(messages / 2), "{setup:?}");
         assert_eq!(sum(|n| n.clients_connected), 2);
         assert_eq!(sum(|n| n.connections_opening), 0);
@@ -954,8 +957,8 @@ fn every_gauge_comes_back_to_nothing() {
             4 + u64::from(messages / 2) + u64::from(messages),
             "{setup:?}"
         );
-        for numbers in broker.numbers() {
-            assert!(numbers.turn_cpu.total() >= numbers.turn_wall.total());
+        for metrics in broker.metrics() {
+            assert!(metrics.turn_cpu.total() >= metrics.turn_wall.total());
         }
         assert!(sum(|n| n.turn_wall.total()) > 0);
         let opening = Client::open(broker.address);
@@ -967,7 +970,7 @@ fn every_gauge_comes_back_to_nothing() {
         assert_eq!(sum(|n| n.inflight), 0);
         assert_eq!(sum(|n| n.inflight_dropped), u64::from(messages / 2));
         let ended = |of: fn(&Numbers) -> &[(&'static str, u64)]| {
-            let all = broker.numbers();
+            let all = broker.metrics();
             let counts = all.iter().flat_map(of);
             counts.map(|(_, count)| count).sum::<u64>()
         };

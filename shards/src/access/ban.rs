@@ -62,7 +62,7 @@ impl Shard {
     }
 
     /// What the cluster has agreed on: its log keeps it.
-    pub(crate) fn ban_is_agreed(&mut self, client_id: &Arc<str>, banned: bool) {
+    pub(crate) fn handle_agreed_ban(&mut self, client_id: &Arc<str>, banned: bool) {
         if banned != self.access.bans().contains(client_id) {
             self.change_ban(client_id, banned);
         }

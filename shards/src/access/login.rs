@@ -33,7 +33,7 @@ impl Shard {
     }
 
     /// What to ask about a live connection.
-    pub(crate) fn question(&self, slot: ConnectionSlot, wish: Wish) -> Question {
+    pub(crate) fn question(&self, slot: ConnectionSlot, action: Wish) -> Question {
         let session = self.connections[slot].session;
         let state = &self.sessions[session].session;
         Question {
@@ -42,7 +42,7 @@ impl Shard {
                 login: self.access.login(session),
                 ..self.identity(slot, state.client_id(), state.username())
             },
-            wish,
+            wish: action,
         }
     }
 

@@ -87,8 +87,8 @@ impl Shard {
         };
         self.budget.spend(RENEWAL_WORK);
         let (reason, cause) = match verdict {
-            Verdict::Renew(lease) => {
-                return self.apply_terms(session, Terms::new(lease, self.now.mono_ms));
+            Verdict::Renew(permissions) => {
+                return self.apply_terms(session, Terms::new(permissions, self.now.mono_ms));
             }
             Verdict::Refuse { reason, cause } => (reason, cause),
             Verdict::Deny(reason) => (reason, "not authorized".into()),

@@ -63,11 +63,11 @@ pub(crate) struct Terms {
 }
 
 impl Terms {
-    pub(super) fn new(lease: Lease, now_ms: u64) -> Self {
+    pub(super) fn new(permissions: Lease, now_ms: u64) -> Self {
         Self {
-            acl: lease.acl,
-            renew_at_ms: at_ms(lease.renew_in, now_ms),
-            lapses_at_ms: at_ms(lease.lapses_in, now_ms),
+            acl: permissions.acl,
+            renew_at_ms: at_ms(permissions.renew_in, now_ms),
+            lapses_at_ms: at_ms(permissions.lapses_in, now_ms),
         }
     }
 }
@@ -482,12 +482,12 @@ mod tests {
     /// Renewed after a second, lapsed after two.
     fn terms(filter: &str) -> Terms {
         let rules = acl::Rules::new([Rule::new(filter, Permission::Write)], Matching::Longest);
-        let lease = Lease {
+        let permissions = Lease {
             acl: Some(Arc::new(Acl::new(Vec::new(), Arc::new(rules)))),
             renew_in: Some(Duration::from_secs(1)),
             lapses_in: Some(Duration::from_secs(2)),
         };
-        Terms::new(lease, 0)
+        Terms::new(permissions, 0)
     }
 
     fn connected(sessions: usize) -> Access {

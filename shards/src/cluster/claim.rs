@@ -31,12 +31,12 @@ impl Shard {
         let client_id = admitted.client_id(connect);
         // a claim for a deleted user only ends that user's session, and leaves none
         let is_own = !matches!(admitted.replacing, Replacing::ClaimingAs(_));
-        let said = if is_own && connect.will.is_some() {
+        let request = if is_own && connect.will.is_some() {
             ToCluster::ClaimWithWill
         } else {
             ToCluster::Claim
         };
-        self.cluster.send(said(Claim {
+        self.cluster.send(request(Claim {
             shard: self.me,
             connection: self.connections.key(slot),
             client_id: client_id.into(),
@@ -63,18 +63,18 @@ impl Shard {
             let username = self.login_key(session).map(Into::into);
             let slot = &mut self.sessions[session];
             slot.is_held = true;
-            let said = ToCluster::Held {
+            let request = ToCluster::Held {
                 client_id: slot.client_id(),
                 username,
                 expiry_secs: slot.session.session_expiry_secs(),
             };
-            self.cluster.send(said);
+            self.cluster.send(request);
         }
     }
 
     /// What the cluster tells of a client.
-    pub(crate) fn handle_told(&mut self, told: FromCluster) {
-        match told {
+    pub(crate) fn handle_cluster(&mut self, message: FromCluster) {
+        match message {
             FromCluster::Verdict {
                 connection,
                 client_id,
@@ -139,7 +139,7 @@ impl Shard {
                 self.send_will(will, owner);
                 self.announce_behind_wills(&client_id, ToCluster::WillSent { number });
             }
-            FromCluster::Ban { client_id, banned } => self.ban_is_agreed(&client_id, banned),
+            FromCluster::Ban { client_id, banned } => self.handle_agreed_ban(&client_id, banned),
             FromCluster::Over { number, wills } => {
                 for client_id in wills {
                     self.forget_will(&client_id);

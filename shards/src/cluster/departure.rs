@@ -22,7 +22,7 @@ pub(crate) struct Redirects {
 
 impl Redirects {
     /// Other nodes take the sessions.
-    pub(crate) fn is_for_good(&self) -> bool {
+    pub(crate) fn is_leaving(&self) -> bool {
         self.directions.departure == Some(Departure::Leaving)
     }
 

@@ -25,7 +25,7 @@ pub(crate) struct ForwardingRecords {
     /// The highest `until` among them; 0: there is none.
     until: u64,
     /// Peers whose messages from below an index have outlived the tenures: (raft id, that index).
-    wound_up: Vec<(u64, u64)>,
+    expired_peers: Vec<(u64, u64)>,
 }
 
 impl ForwardingRecords {
@@ -61,15 +61,15 @@ impl ForwardingRecords {
         self.stand_ins.get(&slot).map(|key| &self.all[key].0)
     }
 
-    pub(super) fn set_wound_up(&mut self, wound_up: Vec<(u64, u64)>) {
-        self.wound_up = wound_up;
+    pub(super) fn set_expired_peers(&mut self, expired_peers: Vec<(u64, u64)>) {
+        self.expired_peers = expired_peers;
     }
 
     /// The peers whose messages of that index have outlived the records.
     #[inline]
-    pub(super) fn wound_up_peers(&self, index: u64) -> impl Iterator<Item = u64> {
+    pub(super) fn peers_expired_at(&self, index: u64) -> impl Iterator<Item = u64> {
         let later = self
-            .wound_up
+            .expired_peers
             .iter()
             .filter(move |(_, died_at)| (1..*died_at).contains(&index));
         later.map(|(peer, _)| *peer)

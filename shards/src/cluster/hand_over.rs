@@ -18,7 +18,7 @@ use crate::mqtt::connect::stored_will;
 use crate::persist::restore::will_of;
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
-use crate::shard::job::Former;
+use crate::shard::job::FormerOwner;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
 fn parsed(filters: &[Filter]) -> impl Iterator<Item = (TopicFilter<'_>, &Filter)> {
@@ -49,7 +49,7 @@ impl Shard {
                 applied,
             } => {
                 self.outboxes.set_members(&members, &full);
-                self.forwarding.set_wound_up(wound_up);
+                self.forwarding.set_expired_peers(wound_up);
                 self.tidy_forwarding(&arrived, applied);
                 Reply::Left(Left {
                     until: self.forwarding.until(),
@@ -88,9 +88,9 @@ impl Shard {
         let waiter = Waiter::Reply(ticket);
         let mut answers = 1;
         if tells_routes {
-            for (lane, item) in self.outbound.unconfirmed_interest() {
-                if skipped != Some(ShardId(lane)) {
-                    self.outbound[ShardId(lane)].wait_done(item, waiter);
+            for (stream, item) in self.outbound.unconfirmed_interest() {
+                if skipped != Some(ShardId(stream)) {
+                    self.outbound[ShardId(stream)].wait_done(item, waiter);
                     answers += 1;
                 }
             }
@@ -116,8 +116,9 @@ impl Shard {
 
     /// See [`Ask::Floor`].
     fn floor(&self, peer: Option<u64>) -> u64 {
-        let lanes = self.outbound.iter();
-        let lanes = lanes.filter(|(lane, _)| self.cluster.replica().nodes().behind(*lane) == peer);
+        let streams = self.outbound.iter();
+        let streams =
+            streams.filter(|(stream, _)| self.cluster.replica().nodes().behind(*stream) == peer);
         let waiting = match peer {
             Some(peer) => self.outboxes.floor(peer),
             None => {
@@ -126,8 +127,8 @@ impl Shard {
                 all.filter(|index| *index > 0).min()
             }
         };
-        lanes
-            .map(|(_, lane)| lane.floor())
+        streams
+            .map(|(_, stream)| stream.floor())
             .chain(waiting)
             .chain(self.wills.floor())
             .fold(self.fence.applied(), u64::min)
@@ -135,7 +136,7 @@ impl Shard {
 
     fn freeze(&mut self, client_id: &str, began: u64) -> Reply {
         // it may have said DISCONNECT before it went to the other node
-        if self.last_words(client_id).is_some() {
+        if self.unread_input(client_id).is_some() {
             return Reply::NotYet;
         }
         if let Some(session) = self.sessions.find(client_id) {
@@ -146,7 +147,7 @@ impl Shard {
             match self.sessions[session].connection {
                 // this node stops, and has asked for it
                 slot if slot != ConnectionSlot::NONE && self.lifecycle.is_draining() => {
-                    let close = self.farewell(slot);
+                    let close = self.departure_close(slot);
                     self.close_now(slot, close);
                 }
                 _ => self.close_taken(session),
@@ -195,18 +196,22 @@ impl Shard {
     fn copy(&mut self, session: SessionSlot, cut: u64, is_whole: bool) -> Reply {
         let slot = &self.sessions[session];
         let (state, generation) = (&slot.session, slot.generation);
-        let member = Former::Member {
+        let member = FormerOwner::Member {
             session,
             generation,
         };
 
         // a packet id that moves makes a repeat count as kept: its message has to be so
         let publishes = self.persistence.has_store() && state.acks_waiting() > 0;
-        let is_owed = self
+        let has_earlier_fan_out = self
             .fan_outs
             .indexes()
             .any(|index| (1..cut).contains(&index));
-        if slot.effects > 0 || publishes || is_owed || self.jobs.is_redispatching(member) {
+        if slot.effects > 0
+            || publishes
+            || has_earlier_fan_out
+            || self.jobs.is_redispatching(member)
+        {
             return Reply::NotYet;
         }
 
@@ -220,7 +225,7 @@ impl Shard {
             will: state.will().map(stored_will),
             messages: state
                 .carried()
-                .filter(|carried| !self.hand_overs.is_from(session, cut, carried))
+                .filter(|message_copy| !self.hand_overs.is_from(session, cut, message_copy))
                 .collect(),
             received: state.received().collect(),
         };
@@ -242,7 +247,7 @@ impl Shard {
         } = copy;
         // one without a name is from a dead node's store; where it was a row it is due already
         let will = will.map(|will| Box::new(will_of(&will)));
-        let will = will.filter(|will| will.name != 0 || !self.is_wills_row(will));
+        let will = will.filter(|will| will.name != 0 || !self.is_will_replicated(will));
         let slot = &mut self.sessions[session];
         let client_id = slot.client_id();
         let owner = Owner::decode(terms.username.as_deref());
@@ -260,17 +265,23 @@ impl Shard {
         let filters = self.hand_overs.take_filters(session);
         let own: Vec<Carried> = shadow
             .carried()
-            .filter(|carried| self.hand_overs.is_from(session, cut, carried))
+            .filter(|message_copy| self.hand_overs.is_from(session, cut, message_copy))
             .collect();
-        for mut carried in messages {
-            carried.message = carried
+        for mut message_copy in messages {
+            message_copy.message = message_copy
                 .message
                 .map(|message| self.restored_message(message));
-            self.take_carried(session, carried);
+            self.restore_transferred(session, message_copy);
         }
-        for carried in own {
+        for message_copy in own {
             let seq = self.sessions[session].session.last_seq() + 1;
-            self.take_carried(session, Carried { seq, ..carried });
+            self.restore_transferred(
+                session,
+                Carried {
+                    seq,
+                    ..message_copy
+                },
+            );
         }
         for packet_id in received {
             self.sessions[session].session.restore_received(packet_id);
@@ -298,7 +309,7 @@ impl Shard {
         Reply::Done
     }
 
-    fn take_carried(&mut self, session: SessionSlot, carried: Carried) {
+    fn restore_transferred(&mut self, session: SessionSlot, message_copy: Carried) {
         self.budget.spend(1);
         if let Some(id) = self.persistence.name(self.me) {
             let Carried {
@@ -306,7 +317,7 @@ impl Shard {
                 message,
                 delivery,
                 packet_id,
-            } = carried.clone();
+            } = message_copy.clone();
             let message = message.unwrap_or_else(|| Arc::new(Message::placeholder()));
             self.store_change(
                 session,
@@ -318,11 +329,11 @@ impl Shard {
                     packet_id,
                 },
             );
-            if carried.message.is_none() {
+            if message_copy.message.is_none() {
                 self.store_change(session, Change::Released { seq });
             }
         }
-        self.sessions[session].session.take_carried(carried);
+        self.sessions[session].session.take_carried(message_copy);
     }
 
     fn store_change(&mut self, session: SessionSlot, change: Change) {
@@ -353,7 +364,7 @@ impl Shard {
                 slot.session.keep_shared_above(shared_upto);
             }
             Fate::Stranded => {
-                let is_plain = |carried: &Carried| carried.delivery.group.is_none();
+                let is_plain = |message_copy: &Carried| message_copy.delivery.group.is_none();
                 stranded.extend(slot.session.carried().filter(is_plain));
                 slot.session.keep_shared_above(0);
                 self.begin_forwarding(client_id.clone(), epoch, Some(session));
@@ -365,9 +376,9 @@ impl Shard {
             Fate::Copied { .. } => self.remove_session(session),
             Fate::Ended | Fate::Stranded => self.drop_session(session),
         }
-        for carried in stranded {
-            match &carried.message {
-                Some(message) if carried.may_go_elsewhere() => {
+        for message_copy in stranded {
+            match &message_copy.message {
+                Some(message) if message_copy.may_go_elsewhere() => {
                     self.relay(&client_id, epoch, message)
                 }
                 Some(_) => self.metrics.count_drop(DropReason::Stranded),

@@ -22,11 +22,11 @@ const LOOK_MS: u64 = 20;
 
 impl Shard {
     /// Whether this turn leaves persistent sessions alone.
-    pub(crate) fn look_at_fence(&mut self) {
+    pub(crate) fn update_fence(&mut self) {
         if !self.fence.is_on() {
             return;
         }
-        self.look_at_lease();
+        self.schedule_lease_check();
         self.fence.begin_turn(self.now.mono_ms);
     }
 
@@ -81,7 +81,7 @@ impl Shard {
     }
 
     /// The next look is due soon.
-    fn look_at_lease(&mut self) {
+    fn schedule_lease_check(&mut self) {
         if !self.fence.replace_timer(true) {
             self.timers
                 .schedule(self.now.mono_ms + LOOK_MS, Timer::Lease);
@@ -100,19 +100,19 @@ impl Shard {
             self.resume_held();
             self.resume_fenced();
         } else {
-            self.give_up_tables();
+            self.release_clean_subacks();
             self.close_fenced();
         }
-        self.look_at_lease();
+        self.schedule_lease_check();
     }
 
     /// SUBACKs of clean sessions leave: nobody knows when the cluster can answer again.
-    fn give_up_tables(&mut self) {
-        let Some(lane) = self.routes_stream() else {
+    fn release_clean_subacks(&mut self) {
+        let Some(stream) = self.routes_stream() else {
             return;
         };
         let sessions = &mut self.sessions;
-        let given_up = self.outbound[lane].give_up_done(|waiter| match waiter {
+        let given_up = self.outbound[stream].give_up_done(|waiter| match waiter {
             Waiter::Ack {
                 session,
                 generation,
@@ -143,7 +143,7 @@ impl Shard {
         for key in self.fence.take_fenced() {
             if let Some(slot) = self.connections.find(key) {
                 // what it said meanwhile was not read
-                self.connections[slot].heard(self.now.mono_ms);
+                self.connections[slot].note_activity(self.now.mono_ms);
                 self.connections.make_dirty(slot);
                 self.connections.make_ready(slot);
             }
@@ -180,7 +180,7 @@ impl Shard {
                 && std::mem::take(&mut self.connections[slot].throttled)
             {
                 // it was not silent: it was not read
-                self.connections[slot].heard(self.now.mono_ms);
+                self.connections[slot].note_activity(self.now.mono_ms);
                 self.connections.make_ready(slot);
             }
         }

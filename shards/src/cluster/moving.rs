@@ -28,10 +28,10 @@ struct Moving {
 
 impl Moving {
     /// Whether a message is the new holder's.
-    fn is_from(&self, cut: u64, carried: &Carried) -> bool {
+    fn is_from(&self, cut: u64, message: &Carried) -> bool {
         let found = self
             .taken
-            .binary_search_by_key(&carried.seq, |(seq, _)| *seq);
+            .binary_search_by_key(&message.seq, |(seq, _)| *seq);
         found.is_ok_and(|at| self.taken[at].1 >= cut)
     }
 }
@@ -77,8 +77,8 @@ impl HandOvers {
     }
 
     /// Whether a queued message was matched at or after the cut, and so belongs to the new holder.
-    pub(super) fn is_from(&self, session: SessionSlot, cut: u64, carried: &Carried) -> bool {
-        self.moving[&session].is_from(cut, carried)
+    pub(super) fn is_from(&self, session: SessionSlot, cut: u64, message: &Carried) -> bool {
+        self.moving[&session].is_from(cut, message)
     }
 
     /// A reply is sent after so many [`HandOvers::confirm`].

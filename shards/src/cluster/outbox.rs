@@ -49,7 +49,7 @@ pub(crate) struct Outboxes {
 }
 
 /// The other parts of the shard that the outboxes work with.
-pub(super) struct Surroundings<'a> {
+pub(super) struct OutboxContext<'a> {
     pub(super) limits: &'a Limits,
     pub(super) replica: &'a Copies,
     pub(super) persistence: &'a mut Persistence,
@@ -71,7 +71,7 @@ struct Outbox {
     /// The indexes at which they were matched.
     indexes: Tally,
     /// What the other shards were told last, and the bytes that they had then.
-    told: Backlog,
+    reported: Backlog,
     others_bytes: u64,
     /// How many of [`WARNED_AT`] it has reached.
     warned: usize,
@@ -83,7 +83,7 @@ struct Outbox {
 
 #[derive(Debug)]
 pub(super) struct Entry {
-    parcel: Parcel,
+    record: Parcel,
     _counted: Counted,
     /// Its number on the lane, once it is sent.
     item: u64,
@@ -144,12 +144,12 @@ impl Outboxes {
     }
 
     /// The store gives a parcel back.
-    pub(crate) fn restore(&mut self, parcel: Parcel) {
-        let outbox = self.peers.entry(parcel.peer).or_default();
+    pub(crate) fn restore(&mut self, record: Parcel) {
+        let outbox = self.peers.entry(record.peer).or_default();
         outbox.push(Entry {
             is_stored: true,
             is_accepted: true,
-            ..Entry::new(parcel)
+            ..Entry::new(record)
         });
         outbox.spilled += 1;
     }
@@ -170,7 +170,7 @@ impl Outboxes {
             }
         }
         self.peers
-            .retain(|_, outbox| !outbox.is_removed || outbox.bytes + outbox.told.bytes > 0);
+            .retain(|_, outbox| !outbox.is_removed || outbox.bytes + outbox.reported.bytes > 0);
     }
 
     /// The last turn left something that the next one can do.
@@ -197,30 +197,30 @@ impl Outboxes {
     pub(super) fn make_room(
         &mut self,
         peer: u64,
-        is_there: bool,
+        is_linked: bool,
         is_accepted: bool,
-        around: Surroundings<'_>,
+        context: OutboxContext<'_>,
     ) -> Result<(), DropReason> {
-        let Surroundings {
+        let OutboxContext {
             limits,
             replica,
             persistence,
             drops,
-        } = around;
-        if persistence.is_full() && !is_there && !is_accepted {
+        } = context;
+        if persistence.is_full() && !is_linked && !is_accepted {
             return Err(DropReason::StoreFull);
         }
         let bytes_max = limits
             .outbox_bytes()
             .saturating_mul(1 + u64::from(is_accepted));
         let outbox = self.peers.entry(peer).or_default();
-        if is_there && !outbox.is_paused && !is_accepted {
+        if is_linked && !outbox.is_paused && !is_accepted {
             // backpressure bounds what clients add for a live peer
             return Ok(());
         }
-        if !is_there && outbox.entries.is_empty() {
+        if !is_linked && outbox.entries.is_empty() {
             outbox.others_bytes = replica.backlogs().of(peer).bytes;
-        } else if is_there && outbox.spilled == 0 {
+        } else if is_linked && outbox.spilled == 0 {
             outbox.others_bytes = 0;
         }
         while outbox.bytes + outbox.others_bytes >= bytes_max {
@@ -251,7 +251,7 @@ impl Outboxes {
         stream: Option<&mut Stream>,
         persistence: &Persistence,
     ) {
-        let outbox = self.peers.entry(entry.parcel.peer).or_default();
+        let outbox = self.peers.entry(entry.record.peer).or_default();
         outbox.push(entry);
         if let Some(stream) = stream.filter(|_| !outbox.is_paused) {
             outbox.send_next(me, stream, persistence);
@@ -273,27 +273,27 @@ impl Outboxes {
     pub(super) fn handle_ack(
         &mut self,
         peer: u64,
-        mark: &Mark,
+        ack: &Mark,
         resolved: &mut Vec<(Waiter, bool)>,
-        around: Surroundings<'_>,
+        context: OutboxContext<'_>,
     ) {
-        let Surroundings {
+        let OutboxContext {
             persistence, drops, ..
-        } = around;
+        } = context;
         let Some(outbox) = self.peers.get_mut(&peer) else {
             return;
         };
         while outbox.sent > 0
-            && outbox.entries[0].item <= mark.kept
+            && outbox.entries[0].item <= ack.kept
             && let Some(entry) = outbox.remove(0, persistence)
         {
-            let is_refused = mark.refused.binary_search(&entry.item).is_ok();
+            let is_refused = ack.refused.binary_search(&entry.item).is_ok();
             match entry.waiter {
                 Some(waiter) => resolved.push((waiter, is_refused)),
                 None if is_refused => drops.count(DropReason::OutboxRefused),
                 None => {}
             }
-            corqtt_session::recycle(entry.parcel.message);
+            corqtt_session::recycle(entry.record.message);
         }
     }
 
@@ -302,7 +302,7 @@ impl Outboxes {
     pub(super) fn collect(
         &mut self,
         peer: u64,
-        kept: Option<MessageId>,
+        adopted_upto: Option<MessageId>,
         below: u64,
         persistence: &mut Persistence,
     ) -> Option<Vec<Parcel>> {
@@ -310,7 +310,7 @@ impl Outboxes {
         while outbox
             .entries
             .front()
-            .is_some_and(|first| Some(first.parcel.id) <= kept)
+            .is_some_and(|first| Some(first.record.id) <= adopted_upto)
         {
             if let Some(waiter) = outbox.remove(0, persistence).and_then(|entry| entry.waiter) {
                 persistence.wait(waiter);
@@ -320,29 +320,29 @@ impl Outboxes {
         let next = outbox
             .entries
             .iter()
-            .take_while(|entry| entry.parcel.index < below && fits(&entry.parcel));
+            .take_while(|entry| entry.record.index < below && fits(&entry.record));
         next.map(|entry| {
             persistence
                 .is_durable(entry.after)
-                .then(|| entry.parcel.clone())
+                .then(|| entry.record.clone())
         })
         .collect()
     }
 
     /// Once a turn: sends what may go, and spills what has waited long enough.
-    pub(super) fn tend(
+    pub(super) fn advance(
         &mut self,
         me: ShardId,
         outbound: &mut OutboundStreams,
         now_ms: u64,
-        around: Surroundings<'_>,
+        context: OutboxContext<'_>,
     ) {
-        let Surroundings {
+        let OutboxContext {
             limits,
             replica,
             persistence,
             drops,
-        } = around;
+        } = context;
         let mut has_more = false;
         for (&peer, outbox) in &mut self.peers {
             let mut linked = bits(replica.linked()).map(ShardId);
@@ -358,10 +358,11 @@ impl Outboxes {
                     true
                 });
             } else if !outbox.is_paused
-                && let Some(lane) = linked.find(|lane| replica.nodes().behind(*lane) == Some(peer))
+                && let Some(stream) =
+                    linked.find(|stream| replica.nodes().behind(*stream) == Some(peer))
             {
-                let lane = &mut outbound[lane];
-                has_more |= steps(|| outbox.send_next(me, lane, persistence));
+                let stream = &mut outbound[stream];
+                has_more |= steps(|| outbox.send_next(me, stream, persistence));
                 let stalled_ms = now_ms.saturating_sub(limits.link_stall.as_millis() as u64);
                 has_more |= steps(|| outbox.spill_next(stalled_ms, persistence));
             } else {
@@ -369,7 +370,7 @@ impl Outboxes {
                 has_more |= steps(|| outbox.expire_next(now_ms, persistence, drops));
             }
             let backlog = outbox.backlog(now_ms);
-            if std::mem::replace(&mut outbox.told, backlog) != backlog {
+            if std::mem::replace(&mut outbox.reported, backlog) != backlog {
                 let backlogs = replica.backlogs();
                 backlogs.set(peer, me, backlog);
                 outbox.others_bytes = backlogs.of(peer).bytes - backlog.bytes;
@@ -394,16 +395,16 @@ impl Outboxes {
 }
 
 impl Entry {
-    pub(super) fn new(parcel: Parcel) -> Self {
-        let payload = parcel.message.payload.len();
+    pub(super) fn new(record: Parcel) -> Self {
+        let payload = record.message.payload.len();
         let counted_apart = if payload >= SHARED_PAYLOAD_BYTES_MIN {
             payload
         } else {
             0
         };
         Self {
-            _counted: Counted::new(ENTRY_BYTES + parcel.message.size() - counted_apart),
-            parcel,
+            _counted: Counted::new(ENTRY_BYTES + record.message.size() - counted_apart),
+            record,
             item: 0,
             after: Token(0),
             is_stored: false,
@@ -413,12 +414,12 @@ impl Entry {
     }
 
     fn bytes(&self) -> u64 {
-        (ENTRY_BYTES + self.parcel.message.size()) as u64
+        (ENTRY_BYTES + self.record.message.size()) as u64
     }
 
     pub(super) fn store(&mut self, persistence: &mut Persistence) {
         if !std::mem::replace(&mut self.is_stored, true) {
-            persistence.push(Op::Posted(Box::new(self.parcel.clone())));
+            persistence.push(Op::Posted(Box::new(self.record.clone())));
         }
     }
 }
@@ -426,41 +427,41 @@ impl Entry {
 impl Outbox {
     fn push(&mut self, entry: Entry) {
         self.bytes += entry.bytes();
-        self.indexes.add(entry.parcel.index);
-        self.unsent.add(entry.parcel.publisher);
+        self.indexes.add(entry.record.index);
+        self.unsent.add(entry.record.publisher);
         self.entries.push_back(entry);
     }
 
     fn remove(&mut self, at: usize, persistence: &mut Persistence) -> Option<Entry> {
         let entry = self.entries.remove(at)?;
         self.bytes -= entry.bytes();
-        self.indexes.remove(entry.parcel.index);
+        self.indexes.remove(entry.record.index);
         self.spilled -= usize::from(at < self.spilled);
         if at < self.sent {
             self.sent -= 1;
             self.sent_bytes -= entry.bytes();
         } else {
-            self.unsent.remove(entry.parcel.publisher);
+            self.unsent.remove(entry.record.publisher);
         }
         if entry.is_stored {
-            let (peer, id) = (entry.parcel.peer, entry.parcel.id);
+            let (peer, id) = (entry.record.peer, entry.record.id);
             persistence.push(Op::Unposted { peer, id });
         }
         Some(entry)
     }
 
     /// Sends the next parcel; false if none may go.
-    fn send_next(&mut self, me: ShardId, lane: &mut Stream, persistence: &Persistence) -> bool {
+    fn send_next(&mut self, me: ShardId, stream: &mut Stream, persistence: &Persistence) -> bool {
         let has_room = self.sent < WINDOW_ENTRIES && self.sent_bytes < WINDOW_BYTES;
         let next = self.entries.get_mut(self.sent);
         let Some(entry) = next.filter(|entry| has_room && persistence.is_durable(entry.after))
         else {
             return false;
         };
-        entry.item = lane.push_outbox_entry(me, &entry.parcel, entry.is_accepted);
+        entry.item = stream.push_outbox_entry(me, &entry.record, entry.is_accepted);
         self.sent += 1;
         self.sent_bytes += entry.bytes();
-        self.unsent.remove(entry.parcel.publisher);
+        self.unsent.remove(entry.record.publisher);
         true
     }
 
@@ -468,7 +469,7 @@ impl Outbox {
     fn spill_next(&mut self, upto_ms: u64, persistence: &mut Persistence) -> bool {
         let next = self.entries.get_mut(self.spilled);
         let Some(entry) =
-            next.filter(|entry| entry.parcel.at_ms <= upto_ms && !persistence.is_full())
+            next.filter(|entry| entry.record.at_ms <= upto_ms && !persistence.is_full())
         else {
             return false;
         };
@@ -489,7 +490,7 @@ impl Outbox {
         drops: &mut Drops,
     ) -> bool {
         let oldest = self.entries.front().filter(|_| self.spilled > 0);
-        let expires_at_ms = oldest.and_then(|entry| entry.parcel.message.expires_at_ms);
+        let expires_at_ms = oldest.and_then(|entry| entry.record.message.expires_at_ms);
         let has_expired = expires_at_ms.is_some_and(|at_ms| at_ms <= now_ms);
         if has_expired {
             self.remove(0, persistence);
@@ -503,14 +504,14 @@ impl Outbox {
         oldest.map_or_else(Backlog::default, |oldest| Backlog {
             messages: self.entries.len() as u64,
             bytes: self.bytes,
-            age_secs: now_ms.saturating_sub(oldest.parcel.at_ms) / 1000,
+            age_secs: now_ms.saturating_sub(oldest.record.at_ms) / 1000,
         })
     }
 
     fn warn(&mut self, peer: u64, bytes_max: u64) {
-        let percent = (self.told.bytes + self.others_bytes) * 100 / bytes_max.max(1);
+        let percent = (self.reported.bytes + self.others_bytes) * 100 / bytes_max.max(1);
         let reached = WARNED_AT.iter().filter(|at| percent >= **at).count();
-        if self.told.messages == 0 {
+        if self.reported.messages == 0 {
             self.warned = 0;
         } else if reached > self.warned {
             self.warned = reached;

@@ -7,7 +7,7 @@ use corqtt_port::routes::Mark;
 use corqtt_session::DropReason;
 use corqtt_topics::{Publisher, ShardId, Stamp};
 
-use crate::cluster::outbox::{Entry, Outboxes, Surroundings};
+use crate::cluster::outbox::{Entry, OutboxContext, Outboxes};
 use crate::route::outbound_streams::OutboundStreams;
 use crate::route::routed::{Routed, bits};
 use crate::route::waiter::Waiter;
@@ -15,8 +15,8 @@ use crate::shard::Shard;
 
 /// A message, and whom it is for on another shard or node.
 #[derive(Clone, Copy)]
-pub(crate) struct Away<'a> {
-    pub(crate) lane: ShardId,
+pub(crate) struct PeerMessage<'a> {
+    pub(crate) stream: ShardId,
     pub(crate) message: &'a MessageRef<'a>,
     pub(crate) publisher: Publisher,
     pub(crate) plain: bool,
@@ -28,39 +28,44 @@ pub(crate) struct Away<'a> {
 
 impl Shard {
     /// A message with QoS above 0 for another node goes into its outbox, or is refused there. False: it needs none.
-    pub(crate) fn post(&mut self, away: &Away<'_>, routed: &mut Routed) -> bool {
-        let Away {
-            lane,
+    pub(crate) fn post_to_outbox(
+        &mut self,
+        outgoing: &PeerMessage<'_>,
+        routed: &mut Routed,
+    ) -> bool {
+        let PeerMessage {
+            stream,
             message,
             publisher,
             ..
-        } = *away;
-        let is_wanted = away.plain || !away.groups.is_empty();
+        } = *outgoing;
+        let is_wanted = outgoing.plain || !outgoing.groups.is_empty();
         let Some(peer) = self
             .cluster
             .replica()
             .nodes()
-            .behind(lane)
+            .behind(stream)
             .filter(|_| is_wanted)
         else {
             return false;
         };
-        let is_there = self.cluster.replica().linked() & lane.bit() != 0;
+        let is_linked = self.cluster.replica().linked() & stream.bit() != 0;
         let is_exactly_once = message.qos == QoS::ExactlyOnce;
         // it only changes its place: whoever had it before gives it up
-        let is_accepted = routed.moves || routed.passed_on > 0;
-        let is_recorded = is_accepted || is_exactly_once && self.is_kept(publisher);
-        let is_kept_there = away.waits && routed.copies & lane.bit() == 0;
+        let is_accepted = routed.is_move || routed.passed_on > 0;
+        let is_stored_at_once =
+            is_accepted || is_exactly_once && self.has_stored_session(publisher);
+        let needs_durable_ack = outgoing.waits && routed.retained_copies & stream.bit() == 0;
         let follows = || self.outboxes.has_unsent_of(peer, publisher.client_id_hash);
-        if !(is_kept_there || is_there && is_exactly_once && is_recorded || follows()) {
+        if !(needs_durable_ack || is_linked && is_exactly_once && is_stored_at_once || follows()) {
             return false;
         }
-        routed.copies &= !lane.bit();
+        routed.retained_copies &= !stream.bit();
         // it takes the room that it had in a queue, or in the outbox of another node
         let is_relayed = routed.only().is_some();
-        if !is_relayed && let Err(reason) = self.make_outbox_room(peer, is_there, is_accepted) {
+        if !is_relayed && let Err(reason) = self.make_outbox_room(peer, is_linked, is_accepted) {
             self.metrics.count_drop(reason);
-            routed.refused |= is_kept_there || is_there;
+            routed.refused |= needs_durable_ack || is_linked;
             return true;
         }
         let Some(id) = self.persistence.name(self.me) else {
@@ -71,30 +76,36 @@ impl Shard {
             peer,
             id,
             serial: routed
-                .will_serial(away.plain || serial.is_none())
+                .will_serial(outgoing.plain || serial.is_none())
                 .or(serial),
             message: corqtt_session::share(message),
             publisher: publisher.client_id_hash,
-            plain: away.plain,
-            groups: away.groups.iter().map(|group| (*group).into()).collect(),
+            plain: outgoing.plain,
+            groups: outgoing
+                .groups
+                .iter()
+                .map(|group| (*group).into())
+                .collect(),
             passed_on: routed.passed_on,
-            retained: away.retained,
+            retained: outgoing.retained,
             index: routed.index,
             only: routed.only().cloned(),
             at_ms: self.now.wall_ms,
         });
         entry.is_accepted = is_accepted;
-        if is_recorded && (!self.persistence.is_full() || is_relayed || routed.is_let_in) {
+        if is_stored_at_once
+            && (!self.persistence.is_full() || is_relayed || routed.ignores_full_store)
+        {
             entry.store(&mut self.persistence);
-            (routed.stored, routed.strict) = (true, true);
+            (routed.stored, routed.needs_commit) = (true, true);
             if is_exactly_once {
                 entry.after = self.persistence.last_token();
             }
         }
-        if away.waits && !is_accepted {
-            routed.posted |= lane.bit();
+        if outgoing.waits && !is_accepted {
+            routed.outboxes |= stream.bit();
         }
-        let stream = is_there.then(|| &mut self.outbound[lane]);
+        let stream = is_linked.then(|| &mut self.outbound[stream]);
         self.outboxes
             .push(entry, self.me, stream, &self.persistence);
         true
@@ -102,20 +113,20 @@ impl Shard {
 
     /// Whether the outboxes of these lanes take a client's message. Asked before anybody gets it: before 5.0 a publisher that is
     /// refused sends it again and again.
-    pub(crate) fn outboxes_have_room(&mut self, lanes: u64) -> bool {
-        let room = bits(lanes).map(ShardId).try_for_each(|lane| {
-            let is_there = self.cluster.replica().linked() & lane.bit() != 0;
-            let peer = self.cluster.replica().nodes().behind(lane);
-            peer.map_or(Ok(()), |peer| self.make_outbox_room(peer, is_there, false))
+    pub(crate) fn outboxes_have_room(&mut self, streams: u64) -> bool {
+        let room = bits(streams).map(ShardId).try_for_each(|stream| {
+            let is_linked = self.cluster.replica().linked() & stream.bit() != 0;
+            let peer = self.cluster.replica().nodes().behind(stream);
+            peer.map_or(Ok(()), |peer| self.make_outbox_room(peer, is_linked, false))
         });
         room.map_err(|reason| self.metrics.count_drop(reason))
             .is_ok()
     }
 
     /// `waiter` is told once for each of these lanes: when what was just posted for it is kept by its node or by the store.
-    pub(crate) fn await_posted(&mut self, lanes: u64, waiter: Waiter) {
-        for lane in bits(lanes) {
-            let peer = self.cluster.replica().nodes().behind(ShardId(lane));
+    pub(crate) fn await_outboxes(&mut self, streams: u64, waiter: Waiter) {
+        for stream in bits(streams) {
+            let peer = self.cluster.replica().nodes().behind(ShardId(stream));
             if !peer.is_some_and(|peer| self.outboxes.await_last(peer, waiter)) {
                 // its node was removed just now, and the lane is another one's
                 self.persistence.wait(waiter);
@@ -126,18 +137,18 @@ impl Shard {
     fn make_outbox_room(
         &mut self,
         peer: u64,
-        is_there: bool,
+        is_linked: bool,
         is_accepted: bool,
     ) -> Result<(), DropReason> {
-        let (outboxes, _, around) = self.outbox_parts();
-        outboxes.make_room(peer, is_there, is_accepted, around)
+        let (outboxes, _, context) = self.outbox_parts();
+        outboxes.make_room(peer, is_linked, is_accepted, context)
     }
 
     /// See [`Outboxes::handle_ack`].
     pub(crate) fn handle_outbox_ack(&mut self, ack: &Mark, resolved: &mut Vec<(Waiter, bool)>) {
         if let Some(peer) = self.cluster.replica().nodes().behind(ack.from) {
-            let (outboxes, _, around) = self.outbox_parts();
-            outboxes.handle_ack(peer, ack, resolved, around);
+            let (outboxes, _, context) = self.outbox_parts();
+            outboxes.handle_ack(peer, ack, resolved, context);
         }
     }
 
@@ -145,30 +156,30 @@ impl Shard {
     pub(crate) fn collect_outbox_entries(
         &mut self,
         peer: u64,
-        kept: Option<MessageId>,
+        adopted_upto: Option<MessageId>,
         below: u64,
     ) -> Option<Vec<Parcel>> {
         if self.fence.applied() < below {
             return None;
         }
         self.outboxes
-            .collect(peer, kept, below, &mut self.persistence)
+            .collect(peer, adopted_upto, below, &mut self.persistence)
     }
 
     /// See [`Outboxes::tend`].
-    pub(crate) fn tend_outboxes(&mut self) {
+    pub(crate) fn advance_outboxes(&mut self) {
         let (me, now_ms) = (self.me, self.now.wall_ms);
-        let (outboxes, outbound, around) = self.outbox_parts();
-        outboxes.tend(me, outbound, now_ms, around);
+        let (outboxes, outbound, context) = self.outbox_parts();
+        outboxes.advance(me, outbound, now_ms, context);
     }
 
-    fn outbox_parts(&mut self) -> (&mut Outboxes, &mut OutboundStreams, Surroundings<'_>) {
-        let around = Surroundings {
+    fn outbox_parts(&mut self) -> (&mut Outboxes, &mut OutboundStreams, OutboxContext<'_>) {
+        let context = OutboxContext {
             limits: &self.config.limits,
             replica: self.cluster.replica(),
             persistence: &mut self.persistence,
             drops: self.metrics.drops_mut(),
         };
-        (&mut self.outboxes, &mut self.outbound, around)
+        (&mut self.outboxes, &mut self.outbound, context)
     }
 }

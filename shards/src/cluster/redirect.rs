@@ -60,7 +60,7 @@ impl Shard {
             {
                 continue;
             }
-            let close = self.farewell(slot);
+            let close = self.departure_close(slot);
             self.connections.close_soon(slot, close);
             left -= 1;
             if left == 0 {
@@ -73,7 +73,7 @@ impl Shard {
     /// How a connection ends because this node departs; [`Shard::close`] adds the Server Reference.
     ///
     /// A will with a delay stays with a session that goes on; any other is deferred, if it is a row.
-    pub(crate) fn farewell(&mut self, slot: ConnectionSlot) -> Close {
+    pub(crate) fn departure_close(&mut self, slot: ConnectionSlot) -> Close {
         let connection = &self.connections[slot];
         let session = self.sessions.get(connection.session);
         let persistent = session
@@ -102,7 +102,7 @@ impl Shard {
     }
 
     /// What a CONNECT is refused with because this node departs; `None`: it does not.
-    pub(crate) fn unwelcome(&self) -> Option<(ReasonCode, &'static str)> {
+    pub(crate) fn departure_refusal(&self) -> Option<(ReasonCode, &'static str)> {
         match self.redirects.departure() {
             Some(Departure::Drained) => Some((ReasonCode::USE_ANOTHER_SERVER, DRAINED)),
             Some(Departure::Leaving) => Some((ReasonCode::SERVER_MOVED, LEAVING)),

@@ -35,17 +35,17 @@ impl Shard {
         let subscriptions = session
             .into_iter()
             .flat_map(|session| self.router.topics().subscriptions(session.key()));
-        let tenure = Tenure::new(client_id, since..until, subscriptions);
+        let record = Tenure::new(client_id, since..until, subscriptions);
         if self.persistence.has_store() {
-            self.persistence.push(Op::Tenure(Box::new(tenure.clone())));
+            self.persistence.push(Op::Tenure(Box::new(record.clone())));
         }
-        self.add_forwarding_record(tenure);
+        self.add_forwarding_record(record);
         self.spread_interest();
     }
 
     /// One that is new, or that the store gives back.
-    pub(crate) fn add_forwarding_record(&mut self, tenure: Tenure) {
-        let stand_in = (!tenure.filters.is_empty()).then(|| self.sessions.add_retired());
+    pub(crate) fn add_forwarding_record(&mut self, record: Tenure) {
+        let stand_in = (!record.filters.is_empty()).then(|| self.sessions.add_retired());
         if let Some(slot) = stand_in {
             self.router.declare(slot, true, false);
             let sub = Subscription {
@@ -54,7 +54,7 @@ impl Shard {
                 retain_as_published: false,
                 id: None,
             };
-            for filter in tenure
+            for filter in record
                 .filters
                 .iter()
                 .flat_map(|filter| TopicFilter::parse(filter))
@@ -62,15 +62,15 @@ impl Shard {
                 self.router.subscribe(slot, filter, sub);
             }
         }
-        self.forwarding.insert(tenure, stand_in);
+        self.forwarding.insert(record, stand_in);
     }
 
     /// Whether nobody can tell any more which sessions have had what came on a lane and was matched at that index.
     #[inline]
-    pub(crate) fn is_stale(&self, lane: ShardId, index: u64) -> bool {
+    pub(crate) fn is_stale(&self, stream: ShardId, index: u64) -> bool {
         self.forwarding
-            .wound_up_peers(index)
-            .any(|peer| self.cluster.replica().nodes().behind(lane) == Some(peer))
+            .peers_expired_at(index)
+            .any(|peer| self.cluster.replica().nodes().behind(stream) == Some(peer))
     }
 
     /// Whether a plain subscription of that slot takes a message; a stand-in relays it instead.
@@ -82,14 +82,14 @@ impl Shard {
         routed: &mut Routed,
     ) -> bool {
         let is_for = |client_id: &str| routed.only().is_none_or(|only| **only == *client_id);
-        if let Some(tenure) = self.forwarding.of_stand_in(slot) {
-            if (tenure.since.max(1)..tenure.until).contains(&routed.index)
-                && is_for(&tenure.client_id)
+        if let Some(record) = self.forwarding.of_stand_in(slot) {
+            if (record.since.max(1)..record.until).contains(&routed.index)
+                && is_for(&record.client_id)
             {
-                let (client_id, until) = (tenure.client_id.clone(), tenure.until);
+                let (client_id, until) = (record.client_id.clone(), record.until);
                 self.relay(&client_id, until, &outgoing.keep());
                 routed.stored |= self.persistence.has_store();
-                routed.strict = true;
+                routed.needs_commit = true;
             }
             return false;
         }
@@ -108,8 +108,8 @@ impl Shard {
             is_accepted: true,
         };
         let mut routed = Routed {
-            strict: true,
-            moves: true,
+            needs_commit: true,
+            is_move: true,
             index: self.fence.applied().max(until),
             label: Some(Arc::new(label)),
             ..Routed::default()
@@ -120,13 +120,13 @@ impl Shard {
         outgoing.set_id(self.persistence.name(self.me));
         let (message, publisher) = (*outgoing.message(), Publisher::default());
         // on this node that client is this shard's
-        let nodes = !self.config.here();
+        let nodes = !self.config.local_shards();
         self.router
             .topics_mut()
             .matches_plain(message.topic, publisher, nodes, &mut matches);
-        for lane in bits(matches.shards) {
-            self.send_away(
-                lane,
+        for stream in bits(matches.shards) {
+            self.send_to_stream(
+                stream,
                 &message,
                 None,
                 publisher,

@@ -28,15 +28,15 @@ const STRIPES: usize = 16;
 /// Shared by all shards of a node.
 #[derive(Debug)]
 pub struct Admission {
-    connections: Places,
+    connections: ConnectionLimit,
     /// By number of the listener. Listeners of one name, several addresses of one setting, share theirs.
-    listeners: Vec<Arc<Places>>,
+    listeners: Vec<Arc<ConnectionLimit>>,
     addresses: Option<Addresses>,
     connects: Option<Rate>,
     /// Of `connects`.
     connect_due_ns: AtomicU64,
     /// CONNECT packets up to now.
-    heard: AtomicU32,
+    connect_number: AtomicU32,
     /// The largest packet of a connection that has not logged in, if `maximum-packet-size` is not lower.
     pub(crate) packet_bytes_max_before_login: u32,
     /// By number of the listener, for those that have any.
@@ -56,12 +56,12 @@ impl ReverseProxies for Networks {
 
 /// Places, some of them taken; `taken <= maximum`.
 #[derive(Debug)]
-struct Places {
+struct ConnectionLimit {
     taken: AtomicUsize,
     maximum: usize,
 }
 
-impl Places {
+impl ConnectionLimit {
     /// A maximum of 0 is none.
     const fn new(maximum: usize) -> Self {
         Self {
@@ -99,12 +99,12 @@ impl Addresses {
         address: IpAddr,
         change: impl FnOnce(Entry<'_, IpAddr, u32, foldhash::fast::RandomState>) -> T,
     ) -> T {
-        let whose = whose(address);
-        let stripe = self.hasher.hash_one(whose) as usize % STRIPES;
+        let counted_address = counted_address(address);
+        let stripe = self.hasher.hash_one(counted_address) as usize % STRIPES;
         let mut counts = self.stripes[stripe]
             .lock()
             .unwrap_or_else(PoisonError::into_inner);
-        change(counts.entry(whose))
+        change(counts.entry(counted_address))
     }
 
     fn take(&self, address: IpAddr) -> bool {
@@ -135,7 +135,7 @@ impl Addresses {
 
 /// Who is counted for an address: IPv4 also where it is written as IPv6, and the whole /64 of an IPv6 address, which
 /// usually is one customer's.
-fn whose(address: IpAddr) -> IpAddr {
+fn counted_address(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => {
             let [a, b, c, d, ..] = address.segments();
@@ -173,16 +173,16 @@ impl Admission {
     #[must_use]
     pub fn new(config: &Config) -> Self {
         let limits = &config.limits;
-        let mut listeners: Vec<Arc<Places>> = Vec::new();
+        let mut listeners: Vec<Arc<ConnectionLimit>> = Vec::new();
         for (index, listener) in config.listeners.iter().enumerate() {
             let same = config.listeners[..index]
                 .iter()
                 .position(|other| other.id == listener.id);
-            let places = same.map_or_else(
-                || Arc::new(Places::new(listener.connections_max)),
+            let limit = same.map_or_else(
+                || Arc::new(ConnectionLimit::new(listener.connections_max)),
                 |same| listeners[same].clone(),
             );
-            listeners.push(places);
+            listeners.push(limit);
         }
         let addresses = (limits.connections_per_ip_max > 0).then(|| Addresses {
             stripes: std::array::from_fn(|_| Mutex::default()),
@@ -190,12 +190,12 @@ impl Admission {
             maximum: limits.connections_per_ip_max,
         });
         Self {
-            connections: Places::new(limits.connections_max),
+            connections: ConnectionLimit::new(limits.connections_max),
             listeners,
             addresses,
             connects: Rate::per_second(limits.connects_per_sec),
             connect_due_ns: AtomicU64::new(0),
-            heard: AtomicU32::new(1),
+            connect_number: AtomicU32::new(1),
             packet_bytes_max_before_login: u32::MAX,
             reverse_proxies: Vec::new(),
             lines: Lines::default(),
@@ -251,8 +251,8 @@ impl Admission {
     }
 
     /// The place of a CONNECT packet that was read now among all of them, never 0; it wraps.
-    pub(crate) fn hear(&self) -> u32 {
-        self.heard.fetch_add(1, Ordering::Relaxed).max(1)
+    pub(crate) fn next_connect_number(&self) -> u32 {
+        self.connect_number.fetch_add(1, Ordering::Relaxed).max(1)
     }
 
     /// One more CONNECT.

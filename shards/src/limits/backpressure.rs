@@ -113,7 +113,7 @@ impl Shard {
         );
         // every peer gets a copy of what is retained
         let peers = linked & if is_retained { u64::MAX } else { reach.lanes };
-        let peers = bits(peers).map(|lane| (Destination::Peer(ShardId(lane)), weight));
+        let peers = bits(peers).map(|stream| (Destination::Peer(ShardId(stream)), weight));
         let mut needs: Needs = peers.collect();
         // for a session on this node, or in the outbox for a peer that is down
         if is_retained || reach.persistent & !linked != 0 {
@@ -140,32 +140,33 @@ impl Shard {
     fn observe_peers(&mut self) {
         let linked = self.cluster.replica().linked();
         // a lane whose peer has gone may still have connections that wait
-        let lanes = if self.limits.paths().is_active() {
-            (self.config.shards + 1..self.config.lanes()).fold(0, |all, lane| all | 1 << lane)
+        let streams = if self.limits.paths().is_active() {
+            (self.config.shards + 1..self.config.stream_count())
+                .fold(0, |all, stream| all | 1 << stream)
         } else {
             linked
         };
-        for lane in bits(lanes).map(ShardId) {
-            let load = if linked & lane.bit() == 0 || !self.takes_publishes() {
+        for stream in bits(streams).map(ShardId) {
+            let load = if linked & stream.bit() == 0 || !self.takes_publishes() {
                 Load::UNLIMITED
             } else {
-                self.peer_load(lane)
+                self.peer_load(stream)
             };
             self.limits
                 .paths_mut()
-                .observe(Destination::Peer(lane), load);
+                .observe(Destination::Peer(stream), load);
         }
     }
 
-    fn peer_load(&self, lane: ShardId) -> Load {
+    fn peer_load(&self, stream: ShardId) -> Load {
         let weigh = |volume: Volume| volume.bytes + volume.items * MESSAGE_BYTES;
-        let peer = self.cluster.replica().nodes().behind(lane);
+        let peer = self.cluster.replica().nodes().behind(stream);
         let unsent = peer.map_or(0, |peer| self.outboxes.unsent_bytes(peer));
-        let lane = &self.outbound[lane];
+        let stream = &self.outbound[stream];
         Load {
-            queued: weigh(lane.outstanding()) + unsent,
+            queued: weigh(stream.outstanding()) + unsent,
             limit: PEER_BYTES_MAX.min(self.config.limits.outbox_bytes()),
-            drained: weigh(lane.delivered()),
+            drained: weigh(stream.delivered()),
         }
     }
 
@@ -230,7 +231,7 @@ impl Shard {
         };
         connection.asking = false;
         // it was not silent: it was not read
-        connection.heard(self.now.mono_ms);
+        connection.note_activity(self.now.mono_ms);
         if self.takes_publishes() {
             self.continue_publish(slot, &held.packet, &held.topic, &Verdict::Allow, false);
         } else {

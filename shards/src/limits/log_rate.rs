@@ -25,9 +25,9 @@ pub(crate) struct Lines {
 #[derive(Debug, Default)]
 pub(super) struct Line {
     /// Not in any line yet.
-    untold: AtomicU64,
+    unlogged: AtomicU64,
     /// Monotonic ms of the last line.
-    told_at_ms: AtomicU64,
+    logged_at_ms: AtomicU64,
 }
 
 impl Lines {
@@ -42,26 +42,26 @@ impl Lines {
 
 impl Line {
     pub(super) fn count(&self) {
-        self.untold.fetch_add(1, Ordering::Relaxed);
+        self.unlogged.fetch_add(1, Ordering::Relaxed);
     }
 
     /// How many the next line is about, if one is due and there is something to tell.
     pub(super) fn due(&self, now_ms: u64) -> Option<u64> {
-        let told_at_ms = self.told_at_ms.load(Ordering::Relaxed);
-        if self.untold.load(Ordering::Relaxed) == 0
-            || (told_at_ms != 0 && now_ms < told_at_ms + LINE_MS)
+        let logged_at_ms = self.logged_at_ms.load(Ordering::Relaxed);
+        if self.unlogged.load(Ordering::Relaxed) == 0
+            || (logged_at_ms != 0 && now_ms < logged_at_ms + LINE_MS)
         {
             return None;
         }
         // one shard tells it
-        let mine = self.told_at_ms.compare_exchange(
-            told_at_ms,
+        let mine = self.logged_at_ms.compare_exchange(
+            logged_at_ms,
             now_ms,
             Ordering::Relaxed,
             Ordering::Relaxed,
         );
         mine.ok()?;
-        Some(self.untold.swap(0, Ordering::Relaxed))
+        Some(self.unlogged.swap(0, Ordering::Relaxed))
     }
 }
 
@@ -70,13 +70,13 @@ impl Line {
 pub(super) struct FewLines {
     /// Monotonic ms of the first of them.
     since_ms: AtomicU64,
-    told: AtomicU64,
+    logged: AtomicU64,
     pub(super) left_out: Line,
 }
 
 impl FewLines {
     /// Whether the case at hand has a line of its own; else it is counted.
-    pub(super) fn may_tell(&self, now_ms: u64) -> bool {
+    pub(super) fn may_log(&self, now_ms: u64) -> bool {
         let since_ms = self.since_ms.load(Ordering::Relaxed);
         if now_ms >= since_ms + LINE_MS {
             // one shard begins anew
@@ -87,14 +87,14 @@ impl FewLines {
                 Ordering::Relaxed,
             );
             if begun.is_ok() {
-                self.told.store(0, Ordering::Relaxed);
+                self.logged.store(0, Ordering::Relaxed);
             }
         }
-        let is_told = self.told.fetch_add(1, Ordering::Relaxed) < REFUSED_LINES_MAX;
-        if !is_told {
+        let is_logged = self.logged.fetch_add(1, Ordering::Relaxed) < REFUSED_LINES_MAX;
+        if !is_logged {
             self.left_out.count();
         }
-        is_told
+        is_logged
     }
 }
 
@@ -129,11 +129,11 @@ mod tests {
     #[test]
     fn few_refused_connections_have_lines_and_the_others_are_counted() {
         let lines = FewLines::default();
-        let told = |now_ms| (0..1000).filter(|_| lines.may_tell(now_ms)).count() as u64;
-        assert_eq!(told(5000), REFUSED_LINES_MAX);
-        assert_eq!(told(5999), 0);
+        let logged = |now_ms| (0..1000).filter(|_| lines.may_log(now_ms)).count() as u64;
+        assert_eq!(logged(5000), REFUSED_LINES_MAX);
+        assert_eq!(logged(5999), 0);
         assert_eq!(lines.left_out.due(5999), Some(2000 - REFUSED_LINES_MAX));
-        assert!(lines.may_tell(6000));
+        assert!(lines.may_log(6000));
         assert_eq!(lines.left_out.due(7000), None);
     }
 }

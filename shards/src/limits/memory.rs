@@ -34,7 +34,7 @@ pub(crate) struct Memory {
     grain_bytes: usize,
     large_bytes: Arc<AtomicUsize>,
     /// What the other shards know of this one.
-    told_bytes: usize,
+    reported_bytes: usize,
 
     /// When the kernel was asked what the process takes.
     looked_ms: u64,
@@ -75,7 +75,7 @@ impl Memory {
             maximum,
             grain_bytes: part.clamp(1, GRAIN_BYTES),
             large_bytes: Arc::default(),
-            told_bytes: 0,
+            reported_bytes: 0,
 
             looked_ms: 0,
         }
@@ -125,15 +125,15 @@ impl Memory {
     }
 
     /// What the other shards know that this one holds.
-    pub(super) const fn told_bytes(&self) -> usize {
-        self.told_bytes
+    pub(super) const fn reported_bytes(&self) -> usize {
+        self.reported_bytes
     }
 
     /// Whether `held_bytes` differs enough to tell the other shards. If so, it counts as told.
-    pub(super) const fn should_tell(&mut self, held_bytes: usize) -> bool {
-        let differs = held_bytes.abs_diff(self.told_bytes) >= self.grain_bytes;
+    pub(super) const fn should_report(&mut self, held_bytes: usize) -> bool {
+        let differs = held_bytes.abs_diff(self.reported_bytes) >= self.grain_bytes;
         if differs {
-            self.told_bytes = held_bytes;
+            self.reported_bytes = held_bytes;
         }
         differs
     }

@@ -27,7 +27,7 @@ const LARGE_CONNECT_PERCENT: u64 = 75;
 const UNCOUNTED_PART: u64 = 2;
 /// Where what is on its way from and to clients is a smaller part of what a shard holds, what is half sent is let be: others
 /// fill memory.
-const MOVING_PART: usize = 16;
+const BUFFERED_PART: usize = 16;
 /// Connections closed in a turn because of what they have half sent, or do not take.
 const CLOSED_MAX: usize = 64;
 /// Who takes nothing for so long does not read, and is not only slow.
@@ -62,25 +62,25 @@ impl Shard {
             return;
         }
         let held = self.held_bytes();
-        let grown = held > self.limits.memory().told_bytes();
-        if self.limits.memory_mut().should_tell(held) {
+        let grown = held > self.limits.memory().reported_bytes();
+        if self.limits.memory_mut().should_report(held) {
             let me = usize::from(self.me.0);
             self.limits.shares().set_memory(me, held as u64);
             if grown || self.limits.is_memory_full() {
-                self.judge_memory();
+                self.check_memory();
             }
         } else if self.limits.is_memory_full() {
-            self.judge_memory();
+            self.check_memory();
         }
     }
 
     /// Looks at what all shards hold.
-    pub(crate) fn judge_memory(&mut self) {
+    pub(crate) fn check_memory(&mut self) {
         let maximum = self.limits.memory().maximum();
         if maximum == u64::MAX {
             return;
         }
-        self.look_at_process();
+        self.measure_process();
         let total = self.limits.shares().memory();
         let full = total >= maximum;
         if full && !self.limits.is_memory_full() {
@@ -94,7 +94,7 @@ impl Shard {
     }
 
     /// Counts what the process takes beside what its shards know of.
-    fn look_at_process(&mut self) {
+    fn measure_process(&mut self) {
         let Some(taken_bytes) = self.config.taken_bytes else {
             return;
         };
@@ -123,10 +123,10 @@ impl Shard {
         if self.connections.has_closing() {
             return;
         }
-        let reads = self.moving_bytes() >= self.limits.memory().told_bytes() / MOVING_PART;
+        let reads = self.buffered_bytes() >= self.limits.memory().reported_bytes() / BUFFERED_PART;
         let (over, own) = (
             total - self.limits.memory().maximum(),
-            self.limits.memory().told_bytes(),
+            self.limits.memory().reported_bytes(),
         );
         let part = u128::from(over) * own as u128 / u128::from(total.max(1));
         let mut left = part as usize + 1;
@@ -138,7 +138,7 @@ impl Shard {
             let (limit, (bytes, slot)) = if let Some(found) = partial {
                 (Limited::MemoryReads, found)
             } else if let Some(found) = self.connections.longest_stalled(stalled) {
-                if self.is_fenced(found.1) || self.takes_something(found.1) {
+                if self.is_fenced(found.1) || self.accepts_output(found.1) {
                     // it was written to, which takes its time
                     if self.budget.is_late() {
                         return;
@@ -164,13 +164,13 @@ impl Shard {
     }
 
     /// What is half sent, and what clients do not take, with large payloads wherever they wait.
-    fn moving_bytes(&self) -> usize {
+    fn buffered_bytes(&self) -> usize {
         let large = self.limits.memory().large_bytes();
         self.connections.held_bytes() + large.saturating_sub(self.retained.large_bytes())
     }
 
     /// The kernel says that a socket can be written to when a third of its buffer is free, which takes a slow client long.
-    fn takes_something(&mut self, slot: ConnectionSlot) -> bool {
+    fn accepts_output(&mut self, slot: ConnectionSlot) -> bool {
         let before = self.connections.bytes_sent();
         self.connections[slot].write_blocked = false;
         self.flush(slot);
@@ -193,7 +193,7 @@ impl Shard {
     /// it there is: who comes for what waits makes room.
     pub(crate) fn memory_for_connection(&self) -> Result<(), Limited> {
         let connections = self.connections.held_bytes() as u64 * u64::from(self.config.shards);
-        if connections < self.limits.memory().maximum() / MOVING_PART as u64 {
+        if connections < self.limits.memory().maximum() / BUFFERED_PART as u64 {
             return Ok(());
         }
         self.memory_below(ACCEPT_PERCENT)

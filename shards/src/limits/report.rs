@@ -113,7 +113,7 @@ impl Shard {
                 .admission()
                 .lines
                 .disconnects
-                .may_tell(self.now.mono_ms)
+                .may_log(self.now.mono_ms)
         {
             true => log::Level::Info,
             false => log::Level::Debug,
@@ -141,7 +141,7 @@ impl Shard {
                 .admission()
                 .lines
                 .connections
-                .may_tell(self.now.mono_ms)
+                .may_log(self.now.mono_ms)
         {
             return;
         }
@@ -154,7 +154,7 @@ impl Shard {
     }
 
     /// Tells what came since the last line, where a second has passed.
-    pub(crate) fn tell_limits(&self) {
+    pub(crate) fn log_limits(&self) {
         let left_out = &self.limits.admission().lines.connections.left_out;
         if let Some(times) = left_out.due(self.now.mono_ms) {
             log::info!(times = times; "more connections refused");

@@ -30,7 +30,7 @@ struct Share {
 
 /// Retained messages and their bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Retainable {
+pub(crate) struct RetainedTotals {
     pub(crate) messages: u64,
     pub(crate) bytes: u64,
     /// What they take, about.
@@ -45,7 +45,7 @@ impl Shares {
         }
     }
 
-    pub(crate) fn set_retained(&self, shard: usize, holds: Retainable) {
+    pub(crate) fn set_retained(&self, shard: usize, holds: RetainedTotals) {
         let share = &self.shares[shard];
         share
             .retained_messages
@@ -88,8 +88,8 @@ impl Shares {
         self.uncounted_bytes.store(bytes, Ordering::Relaxed);
     }
 
-    pub(crate) fn retained(&self) -> Retainable {
-        Retainable {
+    pub(crate) fn retained(&self) -> RetainedTotals {
+        RetainedTotals {
             messages: self.sum(|share| &share.retained_messages),
             bytes: self.sum(|share| &share.retained_bytes),
             memory_bytes: self.sum(|share| &share.retained_memory_bytes),

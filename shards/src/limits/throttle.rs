@@ -41,7 +41,7 @@ impl Shard {
                     && std::mem::take(&mut self.connections[slot].throttled)
                 {
                     // it was not silent: it was not read
-                    self.connections[slot].heard(now);
+                    self.connections[slot].note_activity(now);
                     self.connections.make_ready(slot);
                 }
             }

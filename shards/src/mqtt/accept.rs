@@ -24,11 +24,11 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 /// A CONNECT is late if so many others, or fewer, were read after it. Numbers wrap, and connections live for years.
 const LATE_MAX: u32 = 1 << 20;
 /// So long after it came a new connection of a client waits for what its old one has sent (ms), unless its CONNECT is large.
-const HEARD_OUT_MS: u64 = 1000;
+const UNREAD_INPUT_WAIT_MS: u64 = 1000;
 pub(crate) const OTHER_USER: &str = "its client id belongs to another user";
 
 /// What a client has sent on its old connection is still to be read.
-pub(crate) enum LastWords {
+pub(crate) enum UnreadInput {
     /// In the next turns.
     Soon,
     /// Once the store has what its CONNACK waits for.
@@ -43,7 +43,7 @@ impl Shard {
     }
 
     /// A client has closed its old connection, and what it sent there is not read yet: it may end with DISCONNECT.
-    pub(crate) fn last_words(&mut self, client_id: &str) -> Option<LastWords> {
+    pub(crate) fn unread_input(&mut self, client_id: &str) -> Option<UnreadInput> {
         let old = self.connection_of(client_id);
         let connection = self.connections.get(old)?;
         if connection.closing {
@@ -53,11 +53,11 @@ impl Shard {
             // who takes nothing is not read to the end either
             let goes_on = connection.stage == Stage::Live && self.is_held_back(connection.session);
             let has_more = goes_on && self.connections.has_hung_up(old);
-            return has_more.then_some(LastWords::BehindStore);
+            return has_more.then_some(UnreadInput::BehindStore);
         }
         if matches!(connection.pending.as_deref(), Some(Pending::Open(_))) {
             let has_more = self.connections.has_hung_up(old);
-            return has_more.then_some(LastWords::BehindStore);
+            return has_more.then_some(UnreadInput::BehindStore);
         }
         if connection.stage != Stage::Live {
             return None;
@@ -68,7 +68,7 @@ impl Shard {
         if has_more && is_read {
             self.connections.make_ready(old);
         }
-        has_more.then_some(LastWords::Soon)
+        has_more.then_some(UnreadInput::Soon)
     }
 
     /// The client may connect, as soon as its client id is its own.
@@ -83,8 +83,9 @@ impl Shard {
         let timeout = self.config.limits.connect_timeout;
         let deadline_ms = self.connections[slot].clock_ms;
         let begun_ms = deadline_ms.saturating_sub(timeout.as_millis() as u64);
-        let may_wait = self.now.mono_ms < begun_ms + HEARD_OUT_MS && packet.len() <= CARRY_BYTES;
-        if may_wait && let Some(words) = self.last_words(connect.client_id) {
+        let may_wait =
+            self.now.mono_ms < begun_ms + UNREAD_INPUT_WAIT_MS && packet.len() <= CARRY_BYTES;
+        if may_wait && let Some(words) = self.unread_input(connect.client_id) {
             let key = self.connections.key(slot);
             let connection = &mut self.connections[slot];
             connection.pending = Some(Box::new(Pending::Behind {
@@ -94,8 +95,8 @@ impl Shard {
             connection.asking = true;
             connection.stage = Stage::Connecting;
             return match words {
-                LastWords::Soon => self.jobs.push(Job::Packet(key)),
-                LastWords::BehindStore => self.persistence.wait(Waiter::Connect(key)),
+                UnreadInput::Soon => self.jobs.push(Job::Packet(key)),
+                UnreadInput::BehindStore => self.persistence.wait(Waiter::Connect(key)),
             };
         }
         self.take_client_id(slot, connect, packet, admitted);
@@ -156,7 +157,7 @@ impl Shard {
         }
         let other = &self.connections[other];
         let connection = &self.connections[slot];
-        let ahead = other.heard.wrapping_sub(connection.heard);
+        let ahead = other.connect_number.wrapping_sub(connection.connect_number);
         let is_late = (1..=LATE_MAX).contains(&ahead);
         !self.connections[slot].has_more_than_connect()
             && (is_late || self.connections.has_hung_up(slot))
@@ -252,18 +253,18 @@ impl Shard {
         // a claim may have ended a session before this was told of it
         ended |= claimed && connect.clean_start && self.persistence.lags();
         let state = &mut self.sessions[session].session;
-        let keeps = self.persistence.has_store() && (persistent || ended || state.is_kept());
-        if keeps {
+        let is_stored = self.persistence.has_store() && (persistent || ended || state.is_kept());
+        if is_stored {
             if persistent {
                 state.keep();
             }
             self.store_session(session, &terms.opening, !session_present);
         }
         let waiter = Waiter::Connect(self.connections.key(slot));
-        if keeps || will_waits {
+        if is_stored || will_waits {
             self.persistence.wait(waiter);
         }
-        if keeps || will_waits || self.wills.await_arrival(connect.client_id, waiter) {
+        if is_stored || will_waits || self.wills.await_arrival(connect.client_id, waiter) {
             let connection = &mut self.connections[slot];
             connection.asking = true;
             connection.pending = Some(Box::new(Pending::Open(Box::new(terms))));
@@ -351,8 +352,8 @@ impl Shard {
         let too_long = keep_alive_max > 0
             && (connect.keep_alive_secs == 0 || connect.keep_alive_secs > keep_alive_max);
         // a client before 5.0 cannot be told another one
-        let tell_keep_alive = too_long && connect.version.is_v5();
-        let keep_alive_secs = if tell_keep_alive {
+        let sends_keep_alive = too_long && connect.version.is_v5();
+        let keep_alive_secs = if sends_keep_alive {
             // [MQTT5-3.1.2-21] [MQTT5-3.2.2-21]
             keep_alive_max
         } else {
@@ -378,8 +379,8 @@ impl Shard {
             clean_start: connect.clean_start,
             assigned,
             keep_alive_secs,
-            tell_keep_alive,
-            tell_expiry: session_expiry_secs != wanted_expiry,
+            sends_keep_alive,
+            sends_expiry: session_expiry_secs != wanted_expiry,
             earlier_wills: Vec::new(),
             authentication,
         }
@@ -447,7 +448,7 @@ impl Shard {
             self.access.set_method(slot, Method::new(method.clone()));
         }
         if let Some(will) = &mut terms.opening.will
-            && self.is_wills_row(will)
+            && self.is_will_replicated(will)
         {
             let number = self.sessions[session].number;
             will.name = self.cluster.replica().will_name(number);
@@ -483,7 +484,7 @@ impl Shard {
         let properties = if version.is_v5() {
             ConnAckProperties {
                 session_expiry_secs: terms
-                    .tell_expiry
+                    .sends_expiry
                     .then_some(terms.opening.session_expiry_secs),
                 receive_maximum: NonZeroU16::new(limits.receive_maximum)
                     .filter(|maximum| maximum.get() != u16::MAX),
@@ -500,7 +501,7 @@ impl Shard {
                 wildcard_subscription_available: (!capabilities.wildcards).then_some(false),
                 subscription_ids_available: (!capabilities.subscription_ids).then_some(false),
                 shared_subscription_available: (!capabilities.shared).then_some(false),
-                server_keep_alive_secs: terms.tell_keep_alive.then_some(terms.keep_alive_secs),
+                server_keep_alive_secs: terms.sends_keep_alive.then_some(terms.keep_alive_secs),
                 authentication_method: terms.authentication.as_ref().map(|(method, _)| &**method),
                 authentication_data: terms.authentication.as_ref().map(|(_, data)| &**data),
                 ..ConnAckProperties::default()

@@ -92,9 +92,9 @@ impl Shard {
         let connection = &mut self.connections[slot];
         connection.version = connect.version;
         connection.bridge = connect.bridge;
-        connection.says_more = rest.len() > size;
-        if connection.heard == 0 {
-            connection.heard = self.limits.admission().hear();
+        connection.has_bytes_after_connect = rest.len() > size;
+        if connection.connect_number == 0 {
+            connection.connect_number = self.limits.admission().next_connect_number();
             connection.clock_ms = connection.clock_ms.max(self.now.mono_ms + ANSWER_MS);
             // once, and before anything that could refuse it for less
             if let Err(limit) = self.limits.admission().connect(self.now.mono_ms) {
@@ -186,7 +186,7 @@ impl Shard {
     fn check_connect(&mut self, connect: &Connect<'_>) -> Result<Option<Box<str>>, Refused> {
         let capabilities = &self.config.capabilities;
         let refused = |reason, why| Err(Refused { reason, why });
-        if let Some((reason, why)) = self.unwelcome() {
+        if let Some((reason, why)) = self.departure_refusal() {
             return refused(reason, why);
         }
         if connect.version < capabilities.minimum_version {
@@ -336,20 +336,20 @@ impl Shard {
             reason == ReasonCode::BAD_USER_NAME_OR_PASSWORD && matches!(why, Why::Denied(_));
         // comqtt's clients before 5.0 know a refused login by code 5
         let hides_login = !version.is_v5() || self.config.compatibilities.obscure_not_authorized;
-        let told = self.obscured(if is_bad_login && hides_login {
+        let sent_reason = self.obscured(if is_bad_login && hides_login {
             ReasonCode::NOT_AUTHORIZED
         } else {
             reason
         });
         // [MQTT-3.2.2-6] no return code says what is wrong with a will
-        let unspeakable = !version.is_v5()
+        let has_no_return_code = !version.is_v5()
             && matches!(
                 reason,
                 ReasonCode::QOS_NOT_SUPPORTED
                     | ReasonCode::RETAIN_NOT_SUPPORTED
                     | ReasonCode::TOPIC_NAME_INVALID
             );
-        if !unspeakable {
+        if !has_no_return_code {
             // who may not know that it is not authorized is not told in words either
             let is_obscure =
                 self.config.compatibilities.obscure_not_authorized && matches!(why, Why::Broker(_));
@@ -364,7 +364,7 @@ impl Shard {
                 // [MQTT-3.2.2-4] [MQTT5-3.2.2-6] no session present with an error
                 Packet::ConnAck(ConnAck {
                     session_present: false,
-                    reason: told,
+                    reason: sent_reason,
                     properties: ConnAckProperties {
                         reason_string,
                         server_reference,

@@ -87,9 +87,9 @@ impl Subscribing {
 /// Filters as on the wire.
 pub(crate) enum Filters<'a> {
     /// Of a packet that is being decoded; a large one is in a buffer of its own.
-    Passing(&'a [u8], Option<&'a Bytes>),
+    Borrowed(&'a [u8], Option<&'a Bytes>),
     /// Of one that had to wait.
-    Kept(Bytes),
+    Owned(Bytes),
 }
 
 impl Deref for Filters<'_> {
@@ -97,8 +97,8 @@ impl Deref for Filters<'_> {
 
     fn deref(&self) -> &[u8] {
         match self {
-            Self::Passing(filters, _) => filters,
-            Self::Kept(filters) => filters,
+            Self::Borrowed(filters, _) => filters,
+            Self::Owned(filters) => filters,
         }
     }
 }
@@ -106,8 +106,8 @@ impl Deref for Filters<'_> {
 impl Filters<'_> {
     pub(crate) fn keep(self, memory: &Memory) -> Bytes {
         match self {
-            Self::Passing(filters, whole) => memory.keep(filters, whole),
-            Self::Kept(filters) => filters,
+            Self::Borrowed(filters, whole) => memory.keep(filters, whole),
+            Self::Owned(filters) => filters,
         }
     }
 }
@@ -127,11 +127,11 @@ pub(crate) fn part<'a, T>(
 
 /// The filters of a SUBSCRIBE that want what is retained, where `places` says that they stand.
 pub(crate) fn wanting<'a>(
-    places: &'a [Wanted],
+    wanted_filters: &'a [Wanted],
     filters: &'a [u8],
     version: Version,
 ) -> impl Iterator<Item = (&'a str, Wanted)> {
-    places.iter().filter_map(move |wanted| {
+    wanted_filters.iter().filter_map(move |wanted| {
         let rest = SubscribeFilters::trusted(&filters[wanted.at as usize..], version);
         let (filter, _) = rest.iter().next()?;
         Some((filter, *wanted))

@@ -71,8 +71,8 @@ pub(crate) struct Terms {
     pub(super) assigned: Option<Box<str>>,
     pub(super) keep_alive_secs: u16,
     /// The client asked for more or less than it gets.
-    pub(super) tell_keep_alive: bool,
-    pub(super) tell_expiry: bool,
+    pub(super) sends_keep_alive: bool,
+    pub(super) sends_expiry: bool,
     /// See [`Admitted::earlier_wills`].
     pub(super) earlier_wills: Vec<u64>,
     pub(super) authentication: Option<(Box<str>, Box<[u8]>)>,

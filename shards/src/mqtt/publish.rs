@@ -166,7 +166,7 @@ impl Shard {
     ) {
         let connection = &self.connections[slot];
         let session = connection.session;
-        let told = if connection.version.is_v5() {
+        let sent_reason = if connection.version.is_v5() {
             self.obscured(reason)
         } else {
             ReasonCode::SUCCESS
@@ -174,7 +174,7 @@ impl Shard {
         self.publish_refused(session, topic.as_str(), reason);
         let out = self.connections.output(slot);
         let state = &mut self.sessions[session].session;
-        state.acknowledge(publish.qos, publish.packet_id, told, 0, out);
+        state.acknowledge(publish.qos, publish.packet_id, sent_reason, 0, out);
     }
 
     fn accept_publish(
@@ -241,8 +241,8 @@ impl Shard {
             rng: 0,
         };
         let (qos, id) = (publish.qos, publish.packet_id);
-        let is_kept = self.sessions[session].session.is_kept();
-        if qos == QoS::ExactlyOnce && is_kept && self.persistence.is_full() {
+        let is_stored_session = self.sessions[session].session.is_kept();
+        if qos == QoS::ExactlyOnce && is_stored_session && self.persistence.is_full() {
             // there is no room for its packet id, which PUBREC would wait for
             self.metrics.count_drop(DropReason::StoreFull);
             let refused = Routed {
@@ -305,17 +305,17 @@ impl Shard {
             return None;
         }
         // a QoS 2 publisher that is kept: PUBREC waits until the store has the packet id
-        let is_kept = self.sessions[session].session.is_kept();
+        let is_stored_session = self.sessions[session].session.is_kept();
         // [MQTT5-4.3.3-9] one that is refused is over, and its packet id stands for the next message
-        let recorded = is_kept && qos == QoS::ExactlyOnce && !routed.refused;
+        let recorded = is_stored_session && qos == QoS::ExactlyOnce && !routed.refused;
         routed.stored |= recorded;
-        routed.strict |= recorded;
-        let held = routed.held.take();
-        let owed = routed.owed.len() as u16
-            + routed.posted.count_ones() as u16
-            + held
+        routed.needs_commit |= recorded;
+        let intent = routed.intent.take();
+        let answers = routed.awaited.len() as u16
+            + routed.outboxes.count_ones() as u16
+            + intent
                 .as_ref()
-                .map_or(0, |owed| owed.receivers().count_ones() as u16)
+                .map_or(0, |intent| intent.receivers().count_ones() as u16)
             + u16::from(routed.stored)
             + u16::from(routed.continues)
             + more;
@@ -323,12 +323,19 @@ impl Shard {
         let state = &mut self.sessions[session];
         let key = state
             .session
-            .acknowledge(qos, id, routed.reason(), owed, out);
+            .acknowledge(qos, id, routed.reason(), answers, out);
         self.record_changes(session);
         if let Some(key) = key {
             let waiter = self.sessions.waiter(session, key);
-            if let (Some(owed), Some(packet_id)) = (held, id) {
-                self.hold(session, packet_id, *owed, waiter, recorded, routed.retained);
+            if let (Some(intent), Some(packet_id)) = (intent, id) {
+                self.commit_intent(
+                    session,
+                    packet_id,
+                    *intent,
+                    waiter,
+                    recorded,
+                    routed.retained,
+                );
             }
             self.await_answers(&routed, waiter);
             if routed.continues {
@@ -339,25 +346,25 @@ impl Shard {
     }
 
     /// The record of a QoS 2 message says which shards are still to get it, and they do once that is kept.
-    fn hold(
+    fn commit_intent(
         &mut self,
         session: SessionSlot,
         packet_id: PacketId,
-        owed: Owed,
+        intent: Owed,
         waiter: Waiter,
         recorded: bool,
         retained: Option<Stamp>,
     ) {
         if recorded {
             let client_id = self.sessions[session].client_id();
-            let owed = Box::new(owed.clone());
+            let intent = Box::new(intent.clone());
             self.persistence.push(Op::Owed {
                 publisher: Some((client_id, packet_id)),
-                owed,
+                owed: intent,
             });
         }
         self.persistence.forward(Forward {
-            owed,
+            intent,
             waiter: Some(waiter),
             recorded,
             retained,

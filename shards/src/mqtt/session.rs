@@ -6,7 +6,7 @@ use corqtt_port::store::Op;
 use corqtt_session::Deadline;
 
 use crate::shard::Shard;
-use crate::shard::job::{Former, Job};
+use crate::shard::job::{FormerOwner, Job};
 use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// Bytes of ended filters that cost one unit of work: they are found, told to other shards and freed.
@@ -61,7 +61,7 @@ impl Shard {
         if slot.session.is_kept() && !closed.ended {
             let client_id = slot.client_id();
             if had_will && !slot.session.has_will() {
-                self.unstore_will(session);
+                self.remove_stored_will(session);
             }
             let at_ms = self.now.wall_ms;
             self.persistence.push(Op::Left { client_id, at_ms });
@@ -70,7 +70,7 @@ impl Shard {
         self.access.disconnect(session);
         let slot = &mut self.sessions[session];
         // its row goes behind the will, not with the session
-        let said = (will.is_some() && std::mem::take(&mut slot.will_is_announced))
+        let announced = (will.is_some() && std::mem::take(&mut slot.will_is_announced))
             .then(|| slot.client_id());
         if closed.ended {
             self.end_session(session);
@@ -83,11 +83,11 @@ impl Shard {
             self.router.declare(session, persistent, false);
             self.spread_interest();
             self.record_changes(session);
-            if !self.keeps_place() && !self.hand_overs.is_moving(session) {
+            if !self.cannot_redispatch() && !self.hand_overs.is_moving(session) {
                 let slot = &mut self.sessions[session];
                 let has_other = |group: &str| self.router.topics().is_group_online(group);
                 let unsent = slot.session.take_unsent_shared(has_other);
-                let from = Former::Member {
+                let from = FormerOwner::Member {
                     session,
                     generation: slot.generation,
                 };
@@ -99,7 +99,7 @@ impl Shard {
         if let Some((will, owner)) = will {
             self.send_will(*will, owner);
         }
-        if let Some(client_id) = said {
+        if let Some(client_id) = announced {
             self.withdraw_will(client_id);
         } else if !closed.ended {
             self.announce_will(session);
@@ -107,7 +107,7 @@ impl Shard {
     }
 
     /// The will of a session is published or dropped: the store forgets it.
-    pub(crate) fn unstore_will(&mut self, session: SessionSlot) {
+    pub(crate) fn remove_stored_will(&mut self, session: SessionSlot) {
         let slot = &mut self.sessions[session];
         if slot.session.is_kept() {
             let client_id = slot.client_id();
@@ -137,23 +137,23 @@ impl Shard {
     pub(crate) fn remove_session(&mut self, session: SessionSlot) {
         let slot = &mut self.sessions[session];
         let will = slot.session.take_will();
-        let said = slot.will_is_announced.then(|| slot.client_id());
+        let announced = slot.will_is_announced.then(|| slot.client_id());
         let will = will.map(|will| (will, self.will_owner(session)));
         let slot = &mut self.sessions[session];
-        let kept = slot.session.is_kept();
-        let former = Former::Member {
+        let is_stored = slot.session.is_kept();
+        let former = FormerOwner::Member {
             session,
             generation: slot.generation,
         };
-        if kept {
+        if is_stored {
             self.persistence.end(slot.client_id(), slot.hash);
         }
         // what it was giving away when it left is in the same commit as its end
-        let ended = Former::Ended {
-            is_one_commit: kept,
+        let ended = FormerOwner::Ended {
+            is_one_commit: is_stored,
         };
         let restarted = self.jobs.restart_redispatch(former, ended);
-        if kept {
+        if is_stored {
             (0..restarted).for_each(|_| self.persistence.begin());
         }
         self.metrics.inflight_ended(slot.session.inflight_len());
@@ -161,7 +161,7 @@ impl Shard {
             .rates_mut()
             .end(session, slot.hash, self.now.mono_ms);
         let unsent = slot.session.into_unsent();
-        let is_one_commit = kept && unsent.is_shared();
+        let is_one_commit = is_stored && unsent.is_shared();
         if is_one_commit {
             self.persistence.begin();
         }
@@ -173,11 +173,11 @@ impl Shard {
         self.access.set_login(session, None);
         self.sessions.retire(session);
         self.end_subscriptions(session);
-        self.redispatch(unsent, Former::Ended { is_one_commit });
+        self.redispatch(unsent, FormerOwner::Ended { is_one_commit });
         if let Some((will, owner)) = will {
             self.send_will(*will, owner);
         }
-        if let Some(client_id) = said {
+        if let Some(client_id) = announced {
             self.withdraw_will(client_id);
         }
     }
@@ -226,7 +226,7 @@ impl Shard {
             Some(Deadline::Expiry(_)) => self.end_session(session),
             Some(Deadline::Will(_)) => {
                 if let Some(will) = slot.session.take_will() {
-                    self.unstore_will(session);
+                    self.remove_stored_will(session);
                     let slot = &self.sessions[session];
                     if let Some(next) = slot.session.poll_deadline() {
                         self.session_deadline(session, next.at_ms());

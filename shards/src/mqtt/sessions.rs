@@ -217,7 +217,7 @@ impl Sessions {
 
     /// Whether the slot still holds the session that it held when so many had [begun](Self::begun).
     #[inline]
-    pub(crate) fn is_since(&self, slot: SessionSlot, begun: u64) -> bool {
+    pub(crate) fn is_same_session(&self, slot: SessionSlot, begun: u64) -> bool {
         let slot = &self.slots[slot.index()];
         slot.used && slot.begun <= begun
     }
@@ -305,13 +305,13 @@ mod tests {
         let slot = sessions.add(Session::over());
         let begun = sessions.begun;
         let other = sessions.add(Session::over());
-        assert!(sessions.is_since(slot, begun));
-        assert!(!sessions.is_since(other, begun));
+        assert!(sessions.is_same_session(slot, begun));
+        assert!(!sessions.is_same_session(other, begun));
         sessions.retire(slot);
-        assert!(!sessions.is_since(slot, begun));
+        assert!(!sessions.is_same_session(slot, begun));
         sessions.release(slot);
         assert_eq!(sessions.add(Session::over()), slot);
-        assert!(!sessions.is_since(slot, begun));
-        assert!(sessions.is_since(slot, sessions.begun));
+        assert!(!sessions.is_same_session(slot, begun));
+        assert!(sessions.is_same_session(slot, sessions.begun));
     }
 }

@@ -41,7 +41,7 @@ enum Progress {
     /// It is acknowledged: the key, unless that left at once. `looks_first`: not before the other shards were looked at.
     Acknowledged {
         key: Option<AckKey>,
-        looks_first: bool,
+        awaits_first_pages: bool,
     },
     /// The next part waits for auth.
     Asked,
@@ -86,7 +86,7 @@ impl Shard {
         whole: Option<&Bytes>,
     ) {
         let progress = self.subscribe_step(slot, &mut under_way, filters, None);
-        let filters = Filters::Passing(filters, whole);
+        let filters = Filters::Borrowed(filters, whole);
         self.after_subscribing(slot, under_way, filters, &progress);
     }
 
@@ -99,7 +99,7 @@ impl Shard {
     ) {
         let filters = std::mem::take(&mut under_way.filters);
         let progress = self.subscribe_step(slot, &mut under_way, &filters, verdict);
-        self.after_subscribing(slot, under_way, Filters::Kept(filters), &progress);
+        self.after_subscribing(slot, under_way, Filters::Owned(filters), &progress);
     }
 
     /// What is retained follows the acknowledgement. Until then nothing more of the connection is decoded.
@@ -110,10 +110,14 @@ impl Shard {
         filters: Filters<'_>,
         progress: &Progress,
     ) {
-        if let Progress::Acknowledged { key, looks_first } = *progress {
+        if let Progress::Acknowledged {
+            key,
+            awaits_first_pages,
+        } = *progress
+        {
             self.send_retained(slot, filters, under_way.retained, key);
-            if let Some(ack) = key.filter(|_| looks_first) {
-                self.look_before(slot, ack);
+            if let Some(ack) = key.filter(|_| awaits_first_pages) {
+                self.delay_suback(slot, ack);
             }
             return;
         }
@@ -179,13 +183,21 @@ impl Shard {
         }
         // [MQTT-3.8.4-1] [MQTT-3.8.4-2] [MQTT5-3.8.4-1] [MQTT5-3.8.4-2] and for UNSUBSCRIBE, also where nothing ended,
         // [MQTT-3.10.4-4] [MQTT-3.10.4-5] [MQTT5-3.10.4-4] [MQTT5-3.10.4-5]
-        let looks_first = self.looks_first(slot, under_way, filters);
-        let key = self.acknowledge_subscription(slot, under_way, looks_first);
-        Progress::Acknowledged { key, looks_first }
+        let awaits_first_pages = self.awaits_first_pages(slot, under_way, filters);
+        let key = self.acknowledge_subscription(slot, under_way, awaits_first_pages);
+        Progress::Acknowledged {
+            key,
+            awaits_first_pages,
+        }
     }
 
     /// Whether SUBACK waits until the other shards were looked at.
-    fn looks_first(&self, slot: ConnectionSlot, under_way: &Subscribing, filters: &[u8]) -> bool {
+    fn awaits_first_pages(
+        &self,
+        slot: ConnectionSlot,
+        under_way: &Subscribing,
+        filters: &[u8],
+    ) -> bool {
         let connection = &self.connections[slot];
         under_way.retained.len() <= LOOK_FIRST_MAX
             && !connection.paging
@@ -480,7 +492,7 @@ impl Shard {
         &mut self,
         slot: ConnectionSlot,
         under_way: &Subscribing,
-        looks_first: bool,
+        awaits_first_pages: bool,
     ) -> Option<AckKey> {
         let session = self.connections[slot].session;
         let state = &self.sessions[session];
@@ -489,21 +501,21 @@ impl Shard {
         let is_persistent = state.session.is_persistent();
         let mut interest = self.outbound.unconfirmed_interest();
         if let Some(tables) = self.routes_stream()
-            && let Some(at) = interest.iter().position(|(lane, _)| *lane == tables.0)
+            && let Some(at) = interest.iter().position(|(stream, _)| *stream == tables.0)
             && !is_persistent
             && !self.fence.is_current()
         {
             interest.remove(at);
             self.limited_client(Limited::LeaseSubscribe, slot);
         }
-        let owed = interest.len() as u16 + u16::from(stored) + u16::from(looks_first);
+        let answers = interest.len() as u16 + u16::from(stored) + u16::from(awaits_first_pages);
         let out = self.connections.output(slot);
         let state = &mut self.sessions[session];
         let key = state.session.acknowledge_subscription(
             under_way.packet_id,
             under_way.unsubscribe,
             &under_way.codes,
-            owed,
+            answers,
             out,
         );
         if let Some(key) = key {

@@ -54,7 +54,7 @@ impl WillOwner {
 }
 
 /// Whether every node keeps it.
-fn is_row(will: &Will, bytes_max: usize) -> bool {
+fn is_replicated(will: &Will, bytes_max: usize) -> bool {
     let message = &will.message;
     message.topic.len() + message.properties.len() + message.payload.len() <= bytes_max
 }
@@ -123,50 +123,51 @@ impl Shard {
         };
         self.will_refused(&owner, will.message.topic.as_str(), rule);
         if will.name != 0 {
-            self.will_is_out(&owner.client_id);
+            self.finish_will(&owner.client_id);
         }
     }
 
     /// Publishes a will that is allowed.
     fn release_will(&mut self, client_id: Arc<str>, will: Will) {
-        let (is_row, index) = (will.name != 0, self.fence.applied());
-        let is_dropped = is_row && self.is_superseded(will.name);
-        if is_row && !is_dropped {
+        let (is_replicated, index) = (will.name != 0, self.fence.applied());
+        let is_dropped = is_replicated && self.is_superseded(will.name);
+        if is_replicated && !is_dropped {
             self.wills.note_published(&client_id, &will, index);
         }
         let is_stored = !is_dropped && self.publish_will(will);
-        if is_row && is_stored && !self.persistence.is_full() {
+        if is_replicated && is_stored && !self.persistence.is_full() {
             self.wills.await_store(client_id, index);
             self.persistence.wait(Waiter::Will);
-        } else if is_row {
-            self.will_is_out(&client_id);
+        } else if is_replicated {
+            self.finish_will(&client_id);
         }
     }
 
     /// The store has the first of those that wait for it.
     pub(crate) fn will_is_durable(&mut self) {
         if let Some(client_id) = self.wills.handle_durable() {
-            self.will_is_out(&client_id);
+            self.finish_will(&client_id);
         }
     }
 
-    fn will_is_out(&mut self, client_id: &str) {
+    fn finish_will(&mut self, client_id: &str) {
         for message in self.wills.finish(client_id, self.now.mono_ms) {
             self.cluster.send(message);
         }
     }
 
     /// Once a turn, when what waited for a commit is on its lanes.
-    pub(crate) fn tend_wills_in_transit(&mut self) {
+    pub(crate) fn poll_wills_in_transit(&mut self) {
         if !self.wills.are_in_transit() {
             return;
         }
         if self.fan_outs.is_empty() {
             self.wills.handle_sent(&self.outbound.unconfirmed_wills());
         }
-        let there = self.config.here() | self.cluster.replica().linked();
-        let has_arrived = |lane: u8, item| {
-            there & ShardId(lane).bit() == 0 || self.outbound[ShardId(lane)].has_released(item)
+        let reachable = self.config.local_shards() | self.cluster.replica().linked();
+        let has_arrived = |stream: u8, item| {
+            reachable & ShardId(stream).bit() == 0
+                || self.outbound[ShardId(stream)].has_released(item)
         };
         let mut resolved = self.wills.poll_arrived(self.now.mono_ms, has_arrived);
         self.resolve(&mut resolved);
@@ -178,10 +179,10 @@ impl Shard {
         let replica = self.cluster.replica();
         replica.superseded_wills().extend(names.iter().copied());
         let notice = superseded::notice(&names);
-        for (at, lane) in self.outbound.iter_mut() {
-            let has_room = replica.linked() & at.bit() != 0 || !lane.is_half_full();
+        for (at, stream) in self.outbound.iter_mut() {
+            let has_room = replica.linked() & at.bit() != 0 || !stream.is_half_full();
             if self.config.is_node(at) && replica.nodes().behind(at).is_some() && has_room {
-                lane.push_publish(self.me, &notice.as_ref(), 0, false, &[], false, None);
+                stream.push_publish(self.me, &notice.as_ref(), 0, false, &[], false, None);
             }
         }
         let client_id = self.sessions[session].client_id();
@@ -205,7 +206,7 @@ impl Shard {
             && self.sessions[session].session.take_will().is_some()
         {
             self.metrics.count_drop(DropReason::WillSuperseded);
-            self.unstore_will(session);
+            self.remove_stored_will(session);
             self.announce_will(session);
         }
     }
@@ -230,9 +231,9 @@ impl Shard {
     }
 
     /// Says something that would take the place of a row of that client, once no will needs the row.
-    pub(crate) fn announce_behind_wills(&mut self, client_id: &str, said: ToCluster) {
-        if let Some(said) = self.wills.withhold(client_id, said) {
-            self.cluster.send(said);
+    pub(crate) fn announce_behind_wills(&mut self, client_id: &str, message: ToCluster) {
+        if let Some(message) = self.wills.withhold(client_id, message) {
+            self.cluster.send(message);
         }
     }
 
@@ -244,7 +245,9 @@ impl Shard {
         let bytes_max = self.config.limits.will_row_bytes_max;
         let slot = &mut self.sessions[session];
         let will = slot.session.will();
-        let will = will.filter(|will| is_row(will, bytes_max)).map(stored_will);
+        let will = will
+            .filter(|will| is_replicated(will, bytes_max))
+            .map(stored_will);
         // [MQTT5-3.1.3-9] when the session ends, if that comes first
         let expiry_secs = slot.session.session_expiry_secs();
         let will = will.map(|will| store::Will {
@@ -284,8 +287,8 @@ impl Shard {
     }
 
     /// Whether a restored will is the cluster's: another node has sent it, or will.
-    pub(crate) fn is_wills_row(&self, will: &Will) -> bool {
-        self.cluster.is_on() && is_row(will, self.config.limits.will_row_bytes_max)
+    pub(crate) fn is_will_replicated(&self, will: &Will) -> bool {
+        self.cluster.is_on() && is_replicated(will, self.config.limits.will_row_bytes_max)
     }
 
     /// Its client is sent away: a will that is a row is the cluster's from now on.
@@ -294,7 +297,7 @@ impl Shard {
         if std::mem::take(&mut slot.will_is_announced) {
             let (client_id, number) = (slot.client_id(), slot.number);
             slot.session.take_will();
-            self.unstore_will(session);
+            self.remove_stored_will(session);
             self.announce_behind_wills(
                 &client_id.clone(),
                 ToCluster::WillDeferred { client_id, number },
@@ -309,7 +312,7 @@ impl Shard {
             && !self.wills.is_pending(client_id)
         {
             self.sessions[session].session.take_will();
-            self.unstore_will(session);
+            self.remove_stored_will(session);
             self.announce_will(session);
         }
     }

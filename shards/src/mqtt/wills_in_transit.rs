@@ -77,8 +77,11 @@ impl WillsInTransit {
         has_unsent: impl Fn(&str) -> bool,
     ) -> Vec<(Waiter, bool)> {
         let is_over = |will: &mut InTransit| {
-            let all_arrived =
-                |items: &Unconfirmed| items.iter().all(|&(lane, item)| has_arrived(lane, item));
+            let all_arrived = |items: &Unconfirmed| {
+                items
+                    .iter()
+                    .all(|&(stream, item)| has_arrived(stream, item))
+            };
             will.until_ms <= now_ms || will.items.as_ref().is_some_and(all_arrived)
         };
         let mut resolved = Vec::new();

@@ -116,7 +116,7 @@ impl Shard {
             let reference = self.next_reference(reason);
             let reference = reference.as_deref();
             // [MQTT5-3.14.2-2] no other property
-            let told = |reason_string, server_reference| {
+            let disconnect = |reason_string, server_reference| {
                 Packet::Disconnect(Disconnect {
                     reason_string,
                     server_reference,
@@ -125,12 +125,12 @@ impl Shard {
             };
             let out = self.connections.output(slot).bytes_mut();
             let before = out.len();
-            encode(&told(text.as_deref(), reference), version, out);
+            encode(&disconnect(text.as_deref(), reference), version, out);
             for reference in [reference, None] {
                 if out.len() - before > bytes_max {
                     // [MQTT5-3.14.2-3]; [MQTT5-3.1.2-24] the last one is shorter than the CONNACK that had room
                     out.truncate(before);
-                    encode(&told(None, reference), version, out);
+                    encode(&disconnect(None, reference), version, out);
                 }
             }
         }

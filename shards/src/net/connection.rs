@@ -69,9 +69,9 @@ pub(crate) struct Connection {
     pub(crate) address_counted: bool,
     pub(crate) listener: u16,
     /// Its place among the CONNECT packets of this node, by the shard that read it first; 0: it has not come.
-    pub(crate) heard: u32,
+    pub(crate) connect_number: u32,
     /// More came with CONNECT.
-    pub(crate) says_more: bool,
+    pub(crate) has_bytes_after_connect: bool,
     /// Seconds; 0: none.
     pub(crate) keep_alive_secs: u16,
     /// Monotonic ms: when the last sign of life came; for `Opening` and `Lingering` when that ends.
@@ -105,7 +105,7 @@ impl Connection {
 
     /// A sign of life: keep-alive begins again.
     #[inline]
-    pub(crate) fn heard(&mut self, now_ms: u64) {
+    pub(crate) fn note_activity(&mut self, now_ms: u64) {
         if self.stage == Stage::Live {
             self.clock_ms = now_ms;
         }
@@ -125,7 +125,7 @@ impl Connection {
     /// The client has sent more than CONNECT, or may have below its layers.
     pub(crate) fn has_more_than_connect(&self) -> bool {
         let unread = |fd| rustix::io::ioctl_fionread(fd).is_ok_and(|bytes| bytes > 0);
-        self.says_more
+        self.has_bytes_after_connect
             || self.layers.is_some()
             || !matches!(self.carry, Carry::Empty)
             || self.fd.as_ref().is_some_and(unread)

@@ -144,8 +144,8 @@ impl Connections {
             paging: false,
             address_counted,
             listener,
-            heard: 0,
-            says_more: false,
+            connect_number: 0,
+            has_bytes_after_connect: false,
             keep_alive_secs: 0,
             clock_ms: deadline_ms,
             timer,
@@ -315,9 +315,9 @@ impl Connections {
         let connection = &mut self.slots[slot.index()];
         if let Some(layers) = &mut connection.layers {
             let (now, before) = layers.count_memory();
-            let carried = connection.carry.memory_bytes();
+            let leftover = connection.carry.memory_bytes();
             self.held_bytes = self.held_bytes + now.all - before.all;
-            self.partial_changed(slot, carried + before.partial, carried + now.partial);
+            self.partial_changed(slot, leftover + before.partial, leftover + now.partial);
         }
     }
 
@@ -326,9 +326,9 @@ impl Connections {
         let connection = &mut self.slots[slot.index()];
         let mut layers = connection.layers.take()?;
         let before = layers.uncount_memory();
-        let carried = connection.carry.memory_bytes();
+        let leftover = connection.carry.memory_bytes();
         self.held_bytes -= before.all;
-        self.partial_changed(slot, carried + before.partial, carried);
+        self.partial_changed(slot, leftover + before.partial, leftover);
         Some(layers)
     }
 
@@ -460,7 +460,7 @@ impl Connections {
                         Err(error) => return Flushed::Broken(Why::Layers(error)),
                     }
                 }
-                _ if layers.say_goodbye() => {}
+                _ if layers.write_goodbye() => {}
                 _ => break,
             }
         }
@@ -724,7 +724,7 @@ impl Connections {
         );
         let ready: BTreeSet<_> = self.ready.iter().flatten().copied().collect();
         let dirty: BTreeSet<_> = self.dirty.iter().copied().collect();
-        let mut carried = 0;
+        let mut leftover = 0;
         for slot in self.in_use() {
             let connection = &self[slot];
             assert!(
@@ -735,9 +735,9 @@ impl Connections {
                 !connection.dirty || dirty.contains(&slot),
                 "output would never be written"
             );
-            carried += connection.carry.memory_bytes();
+            leftover += connection.carry.memory_bytes();
         }
-        assert!(carried <= self.held_bytes, "read buffers are not counted");
+        assert!(leftover <= self.held_bytes, "read buffers are not counted");
     }
 }
 

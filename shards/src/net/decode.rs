@@ -55,7 +55,7 @@ impl Shard {
         // the beginning of a large packet is as good as what follows
         let begins = rest.len() >= PROGRESS_BYTES && known.is_some_and(|whole| whole > rest.len());
         if used > 0 || begins {
-            self.connections[slot].heard(self.now.mono_ms);
+            self.connections[slot].note_activity(self.now.mono_ms);
         }
         self.budget.spend((rest.len() / BYTES_PER_WORK) as i64);
         self.connections.put_carry(slot, Carry::keep(rest, known));

@@ -13,7 +13,8 @@ impl Shard {
         let connection = &self.connections[slot];
         let (peer, listener, deadline_ms) =
             (connection.peer, connection.listener, connection.clock_ms);
-        let (address_counted, heard) = (connection.address_counted, connection.heard);
+        let (address_counted, connect_number) =
+            (connection.address_counted, connection.connect_number);
         let Some(fd) = self.unwatch(slot) else { return };
         self.metrics.uncount_packet();
         let hand_off = HandOff {
@@ -23,7 +24,7 @@ impl Shard {
             peer,
             listener,
             bytes: self.limits.memory().large(bytes.to_vec()),
-            heard,
+            connect_number,
             deadline_ms,
         };
         self.connections.remove(slot);
@@ -45,7 +46,7 @@ impl Shard {
         self.connections.count_layers(slot);
         self.connections.put_handed_off(slot, &hand_off.bytes);
         let connection = &mut self.connections[slot];
-        connection.heard = hand_off.heard;
+        connection.connect_number = hand_off.connect_number;
         if let Some(layers) = &connection.layers {
             connection.readable = layers.wants_read();
             self.connections.make_dirty(slot);

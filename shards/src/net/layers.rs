@@ -27,7 +27,7 @@ pub(crate) const HANDSHAKES_PART: Duration = Duration::from_micros(200);
 enum Goodbye {
     No,
     Due { going_away: bool },
-    Said,
+    Sent,
 }
 
 /// Bytes of memory that layers hold beside themselves.
@@ -188,11 +188,11 @@ impl Layered {
     }
 
     /// Everything is wrapped: the goodbye, if it is due. True if there is something to send now.
-    pub(crate) fn say_goodbye(&mut self) -> bool {
+    pub(crate) fn write_goodbye(&mut self) -> bool {
         let Goodbye::Due { going_away } = self.goodbye else {
             return false;
         };
-        self.goodbye = Goodbye::Said;
+        self.goodbye = Goodbye::Sent;
         self.transport.close(going_away, &mut self.sending);
         !self.sending.is_empty()
     }

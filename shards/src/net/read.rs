@@ -52,7 +52,7 @@ impl Shard {
         if connection.closing || waits && !connection.is_held() || self.is_fenced(slot) {
             return;
         }
-        if self.owes_too_much(slot) {
+        if self.has_too_many_replies(slot) {
             self.connections[slot].paused = true;
             return;
         }
@@ -84,7 +84,7 @@ impl Shard {
     }
 
     /// So many answers wait for this client that it is not to cause more of them.
-    fn owes_too_much(&self, slot: ConnectionSlot) -> bool {
+    fn has_too_many_replies(&self, slot: ConnectionSlot) -> bool {
         let connection = &self.connections[slot];
         let limits = &self.config.session;
         // messages stop at the limit for them, the last one above it; what is beyond are answers
@@ -117,20 +117,20 @@ impl Shard {
         }
     }
 
-    fn read_small(&mut self, slot: ConnectionSlot, carried: &[u8]) {
+    fn read_small(&mut self, slot: ConnectionSlot, leftover: &[u8]) {
         let mut scratch = self.connections.take_scratch();
         // whole packets that had to wait are handled before more is read
-        let mut filled = carried.len().min(scratch.len());
-        if carried.len() > scratch.len() {
-            scratch.resize(carried.len(), 0);
-            filled = carried.len();
+        let mut filled = leftover.len().min(scratch.len());
+        if leftover.len() > scratch.len() {
+            scratch.resize(leftover.len(), 0);
+            filled = leftover.len();
         }
-        scratch[..filled].copy_from_slice(carried);
+        scratch[..filled].copy_from_slice(leftover);
         let mut alive = true;
         let connection = &self.connections[slot];
         // an error ends a connection at once, and is read when nothing is left of what came before
         let ends_later = (connection.hangup || connection.layers.is_some())
-            && any_frame_len(carried).is_some_and(|size| size <= carried.len());
+            && any_frame_len(leftover).is_some_and(|size| size <= leftover.len());
         if filled <= CARRY_BYTES && connection.readable && !ends_later {
             let room = scratch.len().min(filled + READ_BYTES);
             match self.read(slot, &mut scratch[filled..room]) {
@@ -204,7 +204,7 @@ impl Shard {
         }
         self.connections.put_scratch(scratch);
         if bytes.len() / PROGRESS_BYTES > begun / PROGRESS_BYTES {
-            self.connections[slot].heard(self.now.mono_ms);
+            self.connections[slot].note_activity(self.now.mono_ms);
         }
         let opening = self.connections[slot].stage == Stage::Opening;
         let work_min = if opening { BULK_WORK } else { 1 };
@@ -339,7 +339,7 @@ impl Shard {
             self.connections.make_dirty(slot);
         }
         if let Some(source) = source {
-            self.told_source(slot, source);
+            self.handle_proxied_address(slot, source);
         }
         let why = match handled {
             Err(error) if count > 0 => {
@@ -364,7 +364,7 @@ impl Shard {
     }
 
     /// A load balancer or a reverse proxy said for whom it speaks.
-    fn told_source(&mut self, slot: ConnectionSlot, source: SocketAddr) {
+    fn handle_proxied_address(&mut self, slot: ConnectionSlot, source: SocketAddr) {
         let connection = &mut self.connections[slot];
         let source = SocketAddr::new(source.ip().to_canonical(), source.port());
         connection.peer = Peer::Ip(source);

@@ -71,7 +71,7 @@ impl Shard {
             return true;
         };
         let version = self.connections[slot].version;
-        let (mut kept, mut next, mut skipped) = (searched, searched, 0);
+        let (mut write_at, mut next, mut skipped) = (searched, searched, 0);
         while !self.budget.is_spent()
             && !self.connections[slot].closing
             && let Ok(Some((packet, size))) =
@@ -85,18 +85,18 @@ impl Shard {
                     self.handle_packet(slot, packet, &bytes[next..], size, None);
                 }
                 _ => {
-                    if kept < next {
-                        bytes.copy_within(next..next + size, kept);
+                    if write_at < next {
+                        bytes.copy_within(next..next + size, write_at);
                     }
-                    kept += size;
+                    write_at += size;
                     skipped += 1;
                 }
             }
             next += size;
         }
-        bytes.drain(kept..next);
+        bytes.drain(write_at..next);
         if let Some(searched) = self.searched(slot) {
-            *searched = kept;
+            *searched = write_at;
         }
         let is_searched = !self.budget.is_spent();
         self.budget.spend(skipped / SKIPPED_PER_WORK);

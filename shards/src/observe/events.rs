@@ -82,7 +82,7 @@ impl Shard {
         if routed.refused && id.is_some() {
             return self.acknowledge(slot, qos, id, routed);
         }
-        self.tell_lane(session, |client_id| Event::Published {
+        self.send_event(session, |client_id| Event::Published {
             client_id,
             message: Arc::new(message.to_message()),
         });
@@ -107,7 +107,8 @@ impl Shard {
         let (qos, id) = (publish.qos, publish.packet_id);
         let session = self.connections[slot].session;
         let acks_wait = self.observers.bridge().is_some_and(|feed| feed.acks_wait());
-        let asks_others = !routed.owed.is_empty() || routed.posted != 0 || routed.held.is_some();
+        let asks_others =
+            !routed.awaited.is_empty() || routed.outboxes != 0 || routed.intent.is_some();
         let may_be_refused = id.is_some() && (asks_others || routed.continues);
         let waiter = if id.is_some() && acks_wait || may_be_refused {
             self.acknowledge_later(slot, qos, id, routed, 1)
@@ -189,7 +190,7 @@ impl Shard {
         let config = self.config.clone();
         let listener = &config.listeners[usize::from(connection.listener)].id;
         let username = self.sessions[session].session.username();
-        self.tell_lane(session, |client_id| Event::Connected {
+        self.send_event(session, |client_id| Event::Connected {
             client_id,
             username: username.map(Into::into),
             remote: remote.as_str().into(),
@@ -202,7 +203,7 @@ impl Shard {
             version: version as u8,
             clean,
         };
-        self.tell_bridge(session, remote.len() + listener.len(), action);
+        self.push_bridge_entry(session, remote.len() + listener.len(), action);
     }
 
     /// The connection of a connected client ends.
@@ -215,7 +216,7 @@ impl Shard {
             (None, true) => ReasonCode::UNSPECIFIED_ERROR,
             (None, false) => ReasonCode::NORMAL_DISCONNECTION,
         };
-        self.tell_lane(session, |client_id| Event::Disconnected {
+        self.send_event(session, |client_id| Event::Disconnected {
             client_id,
             reason,
         });
@@ -223,7 +224,7 @@ impl Shard {
             Why::Disconnected(_) => String::new(),
             why => why.to_string(),
         };
-        self.tell_bridge(session, cause.len(), Action::Disconnect { cause: &cause });
+        self.push_bridge_entry(session, cause.len(), Action::Disconnect { cause: &cause });
     }
 
     /// These filters of a SUBSCRIBE were granted.
@@ -242,9 +243,9 @@ impl Shard {
                 packet_id: id.value(),
                 filters: taken,
             };
-            self.tell_bridge(session, bytes, action);
+            self.push_bridge_entry(session, bytes, action);
         }
-        self.tell_lane(session, |client_id| Event::Subscribed {
+        self.send_event(session, |client_id| Event::Subscribed {
             client_id,
             filters,
         });
@@ -263,9 +264,9 @@ impl Shard {
                 packet_id: id.value(),
                 filters: taken,
             };
-            self.tell_bridge(session, bytes, action);
+            self.push_bridge_entry(session, bytes, action);
         }
-        self.tell_lane(session, |client_id| Event::Unsubscribed {
+        self.send_event(session, |client_id| Event::Unsubscribed {
             client_id,
             filters,
         });
@@ -348,7 +349,7 @@ impl Shard {
     }
 
     /// Adds an entry that is no publish, behind all publishes of the session; `bytes` are those of its texts.
-    fn tell_bridge(&mut self, session: SessionSlot, bytes: usize, action: Action<'_>) {
+    fn push_bridge_entry(&mut self, session: SessionSlot, bytes: usize, action: Action<'_>) {
         let Some(feed) = self.observers.bridge() else {
             return;
         };
@@ -359,10 +360,10 @@ impl Shard {
         }
     }
 
-    fn tell_lane(&self, session: SessionSlot, event: impl FnOnce(Arc<str>) -> Event) {
-        if let Some(lane) = self.observers.mailbox() {
+    fn send_event(&self, session: SessionSlot, event: impl FnOnce(Arc<str>) -> Event) {
+        if let Some(stream) = self.observers.mailbox() {
             let client_id = self.sessions[session].session.client_id();
-            lane.push(event(client_id.into()));
+            stream.push(event(client_id.into()));
         }
     }
 }

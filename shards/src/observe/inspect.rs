@@ -42,9 +42,12 @@ impl Shard {
                         next: None,
                     })
                 }),
-            Request::Filters(scan) => {
-                listing::filters(self.router.topics(), self.config.here(), &scan, &mut cost)
-            }
+            Request::Filters(scan) => listing::filters(
+                self.router.topics(),
+                self.config.local_shards(),
+                &scan,
+                &mut cost,
+            ),
             Request::Subscribers(filters) => {
                 cost.add(filters.len() * COPY_COST, 0);
                 Response::Counts(
@@ -214,7 +217,7 @@ impl Shard {
             .subscribe(slot, TopicFilter::trusted(filter), options);
         self.spread_interest();
         let routed = Routed {
-            owed: self.outbound.unconfirmed_interest(),
+            awaited: self.outbound.unconfirmed_interest(),
             ..Routed::default()
         };
         let ticket = self.begin_order(caller, None);
@@ -252,7 +255,7 @@ impl Shard {
             ticket,
             &Routed {
                 stored,
-                strict: true,
+                needs_commit: true,
                 ..Routed::default()
             },
         );
@@ -283,10 +286,10 @@ impl Shard {
         let next = || Next::Release(Waiter::Operator(ticket));
         let mut routed = self.route(borrowed, Publisher::default(), source, None, next);
         debug_assert!(
-            routed.held.is_none(),
+            routed.intent.is_none(),
             "only a persistent publisher has intent records"
         );
-        routed.strict = true;
+        routed.needs_commit = true;
         self.await_order(ticket, &routed);
     }
 
@@ -328,8 +331,8 @@ impl Shard {
 
     /// Makes a request wait for everything that a PUBACK would wait for.
     pub(crate) fn await_order(&mut self, ticket: u64, routed: &Routed) {
-        let count = routed.owed.len()
-            + routed.posted.count_ones() as usize
+        let count = routed.awaited.len()
+            + routed.outboxes.count_ones() as usize
             + usize::from(routed.stored)
             + usize::from(routed.continues);
         let waiter = self.operators.expect(ticket, count);

@@ -38,7 +38,12 @@ pub(crate) const fn is_wanted<T>(scanned: &mut Scanned<T>, scan: &Scan) -> bool 
 }
 
 /// `here` has a bit for each shard of this node.
-pub(crate) fn filters(topics: &Partition, here: u64, scan: &Scan, cost: &mut Cost) -> Response {
+pub(crate) fn filters(
+    topics: &Partition,
+    local_shards: u64,
+    scan: &Scan,
+    cost: &mut Cost,
+) -> Response {
     let mut scanned = Scanned {
         rows: Vec::new(),
         matched: 0,
@@ -51,7 +56,7 @@ pub(crate) fn filters(topics: &Partition, here: u64, scan: &Scan, cost: &mut Cos
             break;
         }
         cost.add(1, row.filter.len());
-        let is_subscribed = row.subscribers > 0 || row.elsewhere & here != 0;
+        let is_subscribed = row.subscribers > 0 || row.elsewhere & local_shards != 0;
         if is_subscribed
             && scan.search.finds(row.filter, &mut scratch)
             && is_wanted(&mut scanned, scan)

@@ -123,7 +123,7 @@ impl Metrics {
             turns: Turns::default(),
             turn_count: 0,
             waits: Waits {
-                lanes: vec![None; shards],
+                streams: vec![None; shards],
                 store: None,
                 for_shards: Histogram::default(),
                 for_store: Histogram::default(),
@@ -275,12 +275,12 @@ impl Metrics {
     #[inline]
     pub(crate) fn waits_for_stream(&mut self, to: ShardId, item: u64) {
         self.waits
-            .lane(usize::from(to.0), item, self.turns.now_ns());
+            .stream(usize::from(to.0), item, self.turns.now_ns());
     }
 
     pub(crate) fn stream_acked(&mut self, to: ShardId, upto: u64) {
         self.waits
-            .marked(usize::from(to.0), upto, self.turns.now_ns());
+            .acked(usize::from(to.0), upto, self.turns.now_ns());
     }
 
     #[inline]
@@ -289,7 +289,7 @@ impl Metrics {
     }
 
     pub(crate) fn store_committed(&mut self, upto: Token) {
-        self.waits.kept(upto, self.turns.now_ns());
+        self.waits.committed(upto, self.turns.now_ns());
     }
 
     /// A copy of what is counted here, for a shard with so many connections. The other fields are 0.
@@ -384,7 +384,7 @@ impl Turns {
 #[derive(Debug)]
 struct Waits {
     /// By shard: the item that is followed, and since when.
-    lanes: Vec<Option<(u64, u64)>>,
+    streams: Vec<Option<(u64, u64)>>,
     /// The token that is followed, and since when.
     store: Option<(Token, u64)>,
     for_shards: Histogram,
@@ -394,8 +394,8 @@ struct Waits {
 impl Waits {
     /// Something waits for an item of a lane.
     #[inline]
-    fn lane(&mut self, shard: usize, item: u64, now_ns: u64) {
-        self.lanes[shard].get_or_insert((item, now_ns));
+    fn stream(&mut self, shard: usize, item: u64, now_ns: u64) {
+        self.streams[shard].get_or_insert((item, now_ns));
     }
 
     /// Something waits for the store.
@@ -406,15 +406,15 @@ impl Waits {
 
     /// A shard has marked its items up to `upto`.
     #[inline]
-    fn marked(&mut self, shard: usize, upto: u64, now_ns: u64) {
-        if let Some((_, since)) = self.lanes[shard].take_if(|(item, _)| *item <= upto) {
+    fn acked(&mut self, shard: usize, upto: u64, now_ns: u64) {
+        if let Some((_, since)) = self.streams[shard].take_if(|(item, _)| *item <= upto) {
             self.for_shards.record(now_ns.saturating_sub(since));
         }
     }
 
     /// The store has kept batches up to `upto`.
     #[inline]
-    fn kept(&mut self, upto: Token, now_ns: u64) {
+    fn committed(&mut self, upto: Token, now_ns: u64) {
         if let Some((_, since)) = self.store.take_if(|(token, _)| *token <= upto) {
             self.for_store.record(now_ns.saturating_sub(since));
         }
@@ -504,19 +504,19 @@ mod tests {
     #[test]
     fn one_wait_of_a_lane_is_followed_at_a_time() {
         let mut waits = Metrics::new(2, Arc::default()).waits;
-        waits.lane(1, 5, 100);
-        waits.lane(1, 6, 150);
-        waits.marked(1, 4, 200);
+        waits.stream(1, 5, 100);
+        waits.stream(1, 6, 150);
+        waits.acked(1, 4, 200);
         assert_eq!(waits.for_shards.total(), 0);
-        waits.marked(1, 6, 300);
+        waits.acked(1, 6, 300);
         assert_eq!(
             (waits.for_shards.total(), waits.for_shards.sum_ns()),
             (1, 200)
         );
         // the next wait is a new one
-        waits.marked(1, 7, 400);
-        waits.lane(1, 8, 500);
-        waits.marked(1, 8, 600);
+        waits.acked(1, 7, 400);
+        waits.stream(1, 8, 500);
+        waits.acked(1, 8, 600);
         assert_eq!(
             (waits.for_shards.total(), waits.for_shards.sum_ns()),
             (2, 300)

@@ -12,7 +12,7 @@ pub(crate) struct BatchWrites {
     /// Something.
     pub(crate) stored: bool,
     /// Not only messages of sessions that count for the receipt.
-    pub(crate) strict: bool,
+    pub(crate) needs_commit: bool,
     pub(crate) receipt: Option<Receipt>,
     /// Some of it is in the backlog.
     pub(crate) is_deferred: bool,
@@ -22,11 +22,11 @@ pub(crate) struct BatchWrites {
 
 impl BatchWrites {
     /// One more message of the batch went where it should.
-    pub(crate) fn add(&mut self, routed: &Routed, is_owed: bool) {
+    pub(crate) fn add(&mut self, routed: &Routed, has_intent: bool) {
         // of what goes on nobody tells it
-        let stored = routed.stored || is_owed || routed.continues;
+        let stored = routed.stored || has_intent || routed.continues;
         self.stored |= stored;
-        self.strict |= stored && routed.strict || routed.continues;
+        self.needs_commit |= stored && routed.needs_commit || routed.continues;
         self.receipt = routed.receipt.or(self.receipt);
         self.is_deferred |= routed.is_deferred;
     }
@@ -34,7 +34,7 @@ impl BatchWrites {
     /// The batch is complete, and `next` is the token of the store's batch that gathers now.
     pub(crate) fn finish(&mut self, next: Token) -> Self {
         // a receipt waits for one commit, and a batch that took several turns may be in more
-        self.strict |= self.stored && self.began_in != next;
+        self.needs_commit |= self.stored && self.began_in != next;
         std::mem::take(self)
     }
 }

@@ -204,42 +204,42 @@ impl Shard {
     /// The record of a message is kept: the shards that are owed it get it.
     fn send_forward(&mut self, forward: Forward) {
         let Forward {
-            owed,
+            intent,
             waiter,
             recorded,
             retained,
             label,
         } = forward;
-        let message: &Message = &owed.message;
+        let message: &Message = &intent.message;
         crate::crash_point("forward");
-        let receivers = owed.receivers();
-        for shard in bits(owed.shards) {
+        let receivers = intent.receivers();
+        for shard in bits(intent.shards) {
             // another one hears of the record behind what it retains, and nobody waits for that
             let is_receiver = receivers & ShardId(shard).bit() != 0;
 
-            let groups: smallvec::SmallVec<[&str; 4]> = owed
+            let groups: smallvec::SmallVec<[&str; 4]> = intent
                 .groups
                 .iter()
                 .filter(|(_, chosen)| chosen.0 == shard)
                 .map(|(group, _)| &**group)
                 .collect();
-            let plain = owed.plain & ShardId(shard).bit() != 0;
-            let lane = &mut self.outbound[ShardId(shard)];
-            let item = lane.push_publish(
+            let plain = intent.plain & ShardId(shard).bit() != 0;
+            let stream = &mut self.outbound[ShardId(shard)];
+            let item = stream.push_publish(
                 self.me,
                 &message.as_ref(),
-                owed.publisher,
+                intent.publisher,
                 plain,
                 &groups,
                 is_receiver,
-                Some((owed.id, recorded)),
+                Some((intent.id, recorded)),
             );
-            lane.label_last(owed.index, label.clone());
+            stream.label_last(intent.index, label.clone());
             if let Some(stamp) = retained.filter(|_| plain) {
-                lane.retain_last(stamp);
+                stream.retain_last(stamp);
             }
             if let Some(waiter) = waiter.filter(|_| is_receiver) {
-                lane.wait(item, waiter);
+                stream.wait(item, waiter);
                 self.metrics.waits_for_stream(ShardId(shard), item);
             }
         }

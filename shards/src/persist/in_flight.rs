@@ -16,7 +16,7 @@ const BLOCK: usize = u8::BITS as usize;
 struct Block {
     /// A bit for each of the places that has a message.
     used: u8,
-    places: [u32; BLOCK],
+    positions: [u32; BLOCK],
 }
 
 impl Block {
@@ -46,12 +46,12 @@ impl InFlight {
     }
 
     #[inline]
-    pub(super) fn insert(&mut self, session: SessionSlot, seq: u64, place: u32) {
+    pub(super) fn insert(&mut self, session: SessionSlot, seq: u64, position: u32) {
         let block = self.blocks.entry((session, seq / BLOCK as u64));
         let (block, at) = (block.or_default(), seq as usize % BLOCK);
         self.len += usize::from(!block.has(at));
         block.used |= 1 << at;
-        block.places[at] = place;
+        block.positions[at] = position;
     }
 
     /// Returns the message's place.
@@ -61,36 +61,42 @@ impl InFlight {
             return None;
         };
         let (found, at) = (block.get_mut(), seq as usize % BLOCK);
-        let place = found.has(at).then_some(found.places[at])?;
+        let position = found.has(at).then_some(found.positions[at])?;
         found.used &= !(1 << at);
         if found.used == 0 {
             block.remove();
         }
         self.len -= 1;
-        Some(place)
+        Some(position)
     }
 
     /// The session of each message whose place is below `end`.
     pub(super) fn sessions_below(&self, end: usize) -> impl Iterator<Item = SessionSlot> {
         self.blocks.iter().flat_map(move |((session, _), block)| {
-            let below =
-                (0..BLOCK).filter(move |at| block.has(*at) && (block.places[*at] as usize) < end);
+            let below = (0..BLOCK)
+                .filter(move |at| block.has(*at) && (block.positions[*at] as usize) < end);
             below.map(|_| *session)
         })
     }
 
     /// Moves the messages out of `ops`, in their order. Their places are those in the result from now on.
     pub(super) fn take_from(&mut self, ops: &mut Ops) -> Ops {
-        let mut places: Vec<&mut u32> = Vec::with_capacity(self.len);
-        for Block { used, places: all } in self.blocks.values_mut() {
+        let mut positions: Vec<&mut u32> = Vec::with_capacity(self.len);
+        for Block {
+            used,
+            positions: all,
+        } in self.blocks.values_mut()
+        {
             let all = all.iter_mut().enumerate();
-            places.extend(all.filter_map(|(at, place)| (*used >> at & 1 == 1).then_some(place)));
+            positions.extend(
+                all.filter_map(|(at, position)| (*used >> at & 1 == 1).then_some(position)),
+            );
         }
-        places.sort_unstable();
+        positions.sort_unstable();
         let mut taken = Ops::default();
-        for place in places {
-            let op = ops.take(*place as usize);
-            *place = taken.push(op.expect("a message in flight is in the batch")) as u32;
+        for position in positions {
+            let op = ops.take(*position as usize);
+            *position = taken.push(op.expect("a message in flight is in the batch")) as u32;
         }
         taken
     }
@@ -127,8 +133,8 @@ mod tests {
         };
         let mut ops: Ops = (0..5).map(op).collect();
         let mut in_flight = InFlight::default();
-        for (session, seq, place) in [(OTHER, 30, 1), (ONE, 1, 3), (OTHER, 31, 4)] {
-            in_flight.insert(session, seq, place);
+        for (session, seq, position) in [(OTHER, 30, 1), (ONE, 1, 3), (OTHER, 31, 4)] {
+            in_flight.insert(session, seq, position);
         }
         let taken = in_flight.take_from(&mut ops);
         assert!(taken.iter().eq(&[1, 3, 4].map(op)));

@@ -106,7 +106,7 @@ pub(crate) struct Persistence {
 /// A message whose record is on its way to the store.
 #[derive(Debug)]
 pub(crate) struct Forward {
-    pub(crate) owed: Owed,
+    pub(crate) intent: Owed,
     /// PUBREC, which waits for a mark of each of its shards; the broker's own messages have none.
     pub(crate) waiter: Option<Waiter>,
     /// There is a record, and the shards say when they have it.
@@ -142,7 +142,7 @@ impl AckDue {
 
 impl Persistence {
     pub(crate) fn new(store: Box<dyn Store>, config: &Config) -> Self {
-        let (shards, start) = (config.lanes(), config.start);
+        let (shards, start) = (config.stream_count(), config.start);
         Self {
             has_store: store.records(),
             store,
@@ -318,7 +318,7 @@ impl Persistence {
 
     /// All that was before `waiter` in the backlog is in the batch that gathers, or in an earlier one.
     pub(super) fn wait_for_slice(&mut self, waiter: Waiter) {
-        if let Waiter::Mark(from) = waiter {
+        if let Waiter::StreamAck(from) = waiter {
             let token = self.last_token();
             let mut marks = self.marks[usize::from(from.0)].iter_mut();
             if let Some(due) = marks.find(|due| due.token == BEHIND_BACKLOG) {
@@ -345,13 +345,13 @@ impl Persistence {
         let last = self.last_token();
         let lags = last > self.durable;
         if let Some(receipt) = batch.receipt {
-            if lags && !batch.strict && self.receipts.is_open(receipt) {
+            if lags && !batch.needs_commit && self.receipts.is_open(receipt) {
                 self.wait_for_receipt(receipt, waiter);
                 return true;
             }
             self.receipts.close(receipt);
         }
-        let is_stored = batch.strict || batch.stored && batch.receipt.is_none();
+        let is_stored = batch.needs_commit || batch.stored && batch.receipt.is_none();
         // a stream is durable in order
         let token = &mut self.peer_ack_tokens[usize::from(from.0)];
         if !lags || !is_stored && *token <= self.durable {
@@ -374,14 +374,14 @@ impl Persistence {
                 receipt: None,
                 upto,
             });
-            self.backlog.wait(Waiter::Mark(from));
+            self.backlog.wait(Waiter::StreamAck(from));
             return false;
         }
         let token = self.last_token();
         let is_done = |receipt| !self.receipts.is_open(receipt);
-        let is_received = !batch.strict && batch.receipt.is_some_and(is_done);
+        let is_received = !batch.needs_commit && batch.receipt.is_some_and(is_done);
         let waits = token > self.durable && batch.stored && !is_received;
-        let receipt = batch.receipt.filter(|_| waits && !batch.strict);
+        let receipt = batch.receipt.filter(|_| waits && !batch.needs_commit);
         if receipt.is_none()
             && let Some(unused) = batch.receipt
         {
@@ -398,8 +398,8 @@ impl Persistence {
                     upto,
                 });
                 match receipt {
-                    Some(receipt) => self.wait_for_receipt(receipt, Waiter::Mark(from)),
-                    None => self.wait(Waiter::Mark(from)),
+                    Some(receipt) => self.wait_for_receipt(receipt, Waiter::StreamAck(from)),
+                    None => self.wait(Waiter::StreamAck(from)),
                 }
             }
         }
@@ -508,12 +508,14 @@ impl Persistence {
 
     /// The indexes at which they were matched.
     pub(crate) fn forward_indexes(&self) -> impl Iterator<Item = u64> {
-        self.forwards.iter().map(|(_, forward)| forward.owed.index)
+        self.forwards
+            .iter()
+            .map(|(_, forward)| forward.intent.index)
     }
 
     /// The message goes on to its shards once everything up to now is kept.
     pub(crate) fn forward(&mut self, forward: Forward) {
-        for shard in bits(forward.owed.receivers()) {
+        for shard in bits(forward.intent.receivers()) {
             self.forwarding[usize::from(shard)] += 1;
         }
         self.forwards.push_back((self.last_token(), forward));
@@ -691,7 +693,7 @@ impl Persistence {
 
     pub(super) fn pop_forward(&mut self, durable: Token) -> Option<Forward> {
         let (_, forward) = self.forwards.pop_front_if(|(token, _)| *token <= durable)?;
-        for shard in bits(forward.owed.receivers()) {
+        for shard in bits(forward.intent.receivers()) {
             self.forwarding[usize::from(shard)] -= 1;
         }
         Some(forward)

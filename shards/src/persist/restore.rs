@@ -84,7 +84,7 @@ impl Shard {
             Op::Left { at_ms, .. } => restoring.left_at_ms = Some(at_ms),
             Op::Will { will, .. } => {
                 let will = will.map(|will| Box::new(will_of(&will)));
-                restoring.will = will.filter(|will| !self.is_wills_row(will));
+                restoring.will = will.filter(|will| !self.is_will_replicated(will));
             }
             Op::Subscribed {
                 filter,
@@ -112,11 +112,11 @@ impl Shard {
             Op::Ban { client_id, .. } => self.restore_ban(client_id),
             // they stay in the store until this node is in a cluster again
             Op::Posted(_) | Op::Tenure(_) if !self.cluster.is_on() => {}
-            Op::Posted(mut parcel) => {
-                parcel.message = self.restored_message(parcel.message);
-                self.outboxes.restore(*parcel);
+            Op::Posted(mut entry) => {
+                entry.message = self.restored_message(entry.message);
+                self.outboxes.restore(*entry);
             }
-            Op::Tenure(tenure) => self.add_forwarding_record(*tenure),
+            Op::Tenure(record) => self.add_forwarding_record(*record),
             Op::Marked { serial, at_ms } => {
                 self.persistence.note_watermark(serial, at_ms);
                 self.cluster.send(ToCluster::Marked(serial));

@@ -27,7 +27,7 @@ impl PageTable {
     }
 
     /// Numbers for `count` subscriptions; returns the first.
-    pub(super) const fn take_numbers(&mut self, count: usize) -> u64 {
+    pub(super) const fn allocate_numbers(&mut self, count: usize) -> u64 {
         let first = self.last_number + 1;
         self.last_number += count as u64;
         first

@@ -112,7 +112,7 @@ pub(super) struct Rest {
     pub(super) filters: Bytes,
     pub(super) version: Version,
     /// Those that get retained messages.
-    pub(super) places: Wanting,
+    pub(super) wanted_filters: Wanting,
     /// How many of them are done.
     pub(super) done: usize,
     /// Number of the first paging.

@@ -57,15 +57,15 @@ impl Shard {
         &mut self,
         slot: ConnectionSlot,
         filters: Filters<'_>,
-        places: Wanting,
+        wanted_filters: Wanting,
         after: Option<AckKey>,
     ) {
         let version = self.connections[slot].version;
-        let number = self.pages.take_numbers(places.len());
+        let number = self.pages.allocate_numbers(wanted_filters.len());
         let has_room = |pages: &Pages| pages.rest.is_empty() && pages.queue.len() < QUEUE_MAX;
         let mut done = 0;
         if self.pages.get(slot).is_none_or(has_room) {
-            let filters = wanting(&places, &filters, version);
+            let filters = wanting(&wanted_filters, &filters, version);
             for (filter, wanted) in part(filters, |(filter, _)| filter) {
                 self.budget.spend(filter_work(filter));
                 let number = number + done as u64;
@@ -82,12 +82,12 @@ impl Shard {
                 }
             }
         }
-        let left = places.len() - done;
+        let left = wanted_filters.len() - done;
         if left > 0 {
             let rest = Rest {
                 filters: filters.keep(self.limits.memory()),
                 version,
-                places,
+                wanted_filters,
                 done,
                 number,
                 after,
@@ -162,7 +162,7 @@ impl Shard {
         filter: TopicFilter<'_>,
         sub: Subscription,
     ) {
-        let number = self.pages.take_numbers(1);
+        let number = self.pages.allocate_numbers(1);
         let paging = self.paging(filter, sub, true, number, None);
         self.pages.parked_entry(session).push(paging);
     }
@@ -173,8 +173,8 @@ impl Shard {
         let before = rest.done;
         if goes_on {
             let client = self.connections[slot].session.key();
-            let places = &rest.places[rest.done..];
-            let filters = wanting(places, &rest.filters, rest.version);
+            let wanted_filters = &rest.wanted_filters[rest.done..];
+            let filters = wanting(wanted_filters, &rest.filters, rest.version);
             for (filter, wanted) in part(filters, |(filter, _)| filter) {
                 let number = rest.number + rest.done as u64;
                 rest.done += 1;
@@ -194,7 +194,7 @@ impl Shard {
         }
         if let Some(pages) = self.pages.get_mut(slot) {
             pages.waiting -= rest.done - before;
-            if rest.done < rest.places.len() {
+            if rest.done < rest.wanted_filters.len() {
                 pages.rest.push_front(rest);
             } else {
                 pages.waiting_bytes -= rest.filters.len();
@@ -282,7 +282,7 @@ impl Shard {
     }
 
     /// A SUBACK waits for the first pages of the subscriptions that are in the queue.
-    pub(crate) fn look_before(&mut self, slot: ConnectionSlot, ack: AckKey) {
+    pub(crate) fn delay_suback(&mut self, slot: ConnectionSlot, ack: AckKey) {
         let session = self.connections[slot].session;
         let generation = self.sessions[session].generation;
         let first = First {
@@ -391,7 +391,7 @@ impl Shard {
         };
         if let Some(first) = &pages.first {
             let (session, ack) = (first.session, first.ack);
-            return self.look_step(slot, session, ack);
+            return self.first_page_step(slot, session, ack);
         }
         let Some(paging) = pages.queue.front() else {
             if let Some(rest) = pages.rest.pop_front() {
@@ -451,7 +451,7 @@ impl Shard {
     }
 
     /// A step towards a SUBACK that waits for first pages. False: it waits.
-    fn look_step(&mut self, slot: ConnectionSlot, session: SessionSlot, ack: AckKey) -> bool {
+    fn first_page_step(&mut self, slot: ConnectionSlot, session: SessionSlot, ack: AckKey) -> bool {
         // the shards' interest first: what is retained behind a page comes live
         if self.sessions[session].session.answers_owed(ack) > 1 {
             return false;
@@ -553,7 +553,7 @@ impl Shard {
         };
         // nobody waits for it, and it is not remembered as a live copy
         let mut routed = Routed {
-            strict: true,
+            needs_commit: true,
             ..Routed::default()
         };
         self.deliver(session.key(), &mut outgoing, grant, &mut routed);

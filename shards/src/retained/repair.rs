@@ -27,12 +27,12 @@ impl Shard {
     }
 
     pub(crate) fn continue_repair(&mut self, mut repair: Repair) {
-        let lane = repair.difference.lane;
-        let is_linked = self.cluster.replica().linked() & lane.bit() != 0;
+        let stream = repair.difference.lane;
+        let is_linked = self.cluster.replica().linked() & stream.bit() != 0;
         if !is_linked || self.lifecycle.is_draining() {
             return;
         }
-        if self.outbound[lane].is_half_full() {
+        if self.outbound[stream].is_half_full() {
             return self.jobs.park(repair);
         }
         let mut found = Vec::new();
@@ -46,7 +46,7 @@ impl Shard {
         self.budget
             .spend(LOOK_WORK + found.len() as i64 * COPY_WORK);
         for copy in &found {
-            self.send_copy(lane, copy);
+            self.send_copy(stream, copy);
         }
         if !is_over {
             self.jobs.push(Job::Repair(repair));
@@ -55,8 +55,8 @@ impl Shard {
 
     /// Nobody there is to be delivered it: who wants it had it live, or asks for what is retained.
     fn send_copy(&mut self, to: ShardId, (message, stamp): &Stamped) {
-        let lane = &mut self.outbound[to];
-        lane.push_publish(
+        let stream = &mut self.outbound[to];
+        stream.push_publish(
             self.me,
             &Message::as_ref(message),
             0,
@@ -65,12 +65,12 @@ impl Shard {
             false,
             None,
         );
-        lane.retain_last(*stamp);
+        stream.retain_last(*stamp);
     }
 
     /// A node is not there: what it misses it gets when it is back.
-    pub(crate) fn handle_unlinked(&mut self, lane: ShardId) {
-        self.jobs.cancel_repairs(lane);
-        self.resolve_with(|shard, resolved| shard.outbound[lane].give_up_copies(resolved));
+    pub(crate) fn handle_unlinked(&mut self, stream: ShardId) {
+        self.jobs.cancel_repairs(stream);
+        self.resolve_with(|shard, resolved| shard.outbound[stream].give_up_copies(resolved));
     }
 }

@@ -8,8 +8,8 @@ use corqtt_session::{DropReason, Outgoing};
 use corqtt_topics::{Publisher, ShardId, Stamp};
 
 use crate::limits::limited::Limited;
-use crate::limits::shares::Retainable;
-use crate::route::outbound::hold_back;
+use crate::limits::shares::RetainedTotals;
+use crate::route::outbound::add_to_intent;
 use crate::route::routed::Routed;
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
@@ -57,7 +57,7 @@ impl Shard {
         if shard == usize::from(self.me.0) {
             if self.retain_here(message, stamp) {
                 routed.stored |= self.persistence.has_store();
-                routed.strict |= self.persistence.has_store();
+                routed.needs_commit |= self.persistence.has_store();
             } else {
                 routed.refused = true;
                 return None;
@@ -67,19 +67,19 @@ impl Shard {
             let item = self.outbound[ShardId(shard as u8)].push_retain(self.me, message, stamp);
             // kept, or refused by a limit: that shard knows, and behind its mark whoever subscribes gets it
             if qos > QoS::AtMostOnce {
-                routed.owed.push((shard as u8, item));
+                routed.awaited.push((shard as u8, item));
             }
             // it goes at once, so that who subscribes now gets it. But a repeat after a crash is not retained again, so the
             // record says that it is to be, until that shard has heard of the record: behind what it retains. A will is no more
             // in the store from now on, whatever its QoS
-            let is_moved = routed.moves && !is_system && !self.persistence.is_full();
+            let is_moved = routed.is_move && !is_system && !self.persistence.is_full();
             if self.persistence.has_store()
-                && (is_moved || self.is_recorded(qos, publisher, routed))
+                && (is_moved || self.needs_intent(qos, publisher, routed))
             {
                 let (shard, of) = (shard as u8, self.config.shards);
-                hold_back(outgoing, publisher, shard, false, &[], routed, of);
-                if let Some(owed) = &mut routed.held {
-                    owed.retained = Some(stamp);
+                add_to_intent(outgoing, publisher, shard, false, &[], routed, of);
+                if let Some(intent) = &mut routed.intent {
+                    intent.retained = Some(stamp);
                 }
             }
         }
@@ -104,12 +104,12 @@ impl Shard {
         let shard = self.retained_shard(&message.topic);
         self.limits.shares().will_retain(shard);
         if shard == usize::from(self.me.0) {
-            let is_kept = self.retain_here(message, stamp);
-            routed.stored |= is_kept && self.persistence.has_store();
+            let is_retained = self.retain_here(message, stamp);
+            routed.stored |= is_retained && self.persistence.has_store();
         } else {
             let item = self.outbound[ShardId(shard as u8)].push_retain(self.me, message, stamp);
-            routed.owed.push((shard as u8, item));
-            routed.copies |= ShardId(shard as u8).bit();
+            routed.awaited.push((shard as u8, item));
+            routed.retained_copies |= ShardId(shard as u8).bit();
         }
     }
 
@@ -189,7 +189,7 @@ impl Shard {
 
     /// Tells the other shards how much is retained here.
     pub(crate) fn share_retained(&self) {
-        let holds = Retainable {
+        let holds = RetainedTotals {
             messages: self.retained.of_clients() as u64,
             bytes: self.retained.bytes_of_clients() as u64,
             memory_bytes: self.retained.memory_bytes() as u64,

@@ -22,8 +22,8 @@ const RESOLVED_PER_WORK: usize = 4;
 impl Shard {
     /// Registers an acknowledgement with everything that it waits for.
     pub(crate) fn await_answers(&mut self, routed: &Routed, waiter: Waiter) {
-        let mut copies = routed.copies;
-        for (shard, item) in &routed.owed {
+        let mut copies = routed.retained_copies;
+        for (shard, item) in &routed.awaited {
             let bit = ShardId(*shard).bit();
             let is_copy = copies & bit != 0;
             copies &= !bit;
@@ -31,9 +31,9 @@ impl Shard {
             self.outbound[shard].wait_for(*item, waiter, is_copy);
             self.metrics.waits_for_stream(shard, *item);
         }
-        self.await_posted(routed.posted, waiter);
+        self.await_outboxes(routed.outboxes, waiter);
         match routed.receipt {
-            Some(receipt) if !routed.strict => {
+            Some(receipt) if !routed.needs_commit => {
                 if self.persistence.is_hurried() {
                     self.metrics.waits_for_store(self.persistence.last_token());
                 }
@@ -53,15 +53,15 @@ impl Shard {
 
     /// The acknowledgement of a message that goes on waits for what its last step sent to other shards, too.
     pub(crate) fn await_more(&mut self, next: Next, routed: &mut Routed) {
-        let owed = std::mem::take(&mut routed.owed);
-        let posted = std::mem::take(&mut routed.posted);
+        let awaited = std::mem::take(&mut routed.awaited);
+        let outboxes = std::mem::take(&mut routed.outboxes);
         if let Next::Release(Waiter::Operator(ticket)) = next {
             self.operators.expect(ticket, 1);
             return self.await_order(
                 ticket,
                 &Routed {
-                    owed,
-                    posted,
+                    awaited,
+                    outboxes,
                     ..Routed::default()
                 },
             );
@@ -75,10 +75,10 @@ impl Shard {
             && let Some(slot) = self.sessions.find_mut(session, generation)
             && slot
                 .session
-                .owe_more(key, owed.len() as u16 + posted.count_ones() as u16)
+                .owe_more(key, awaited.len() as u16 + outboxes.count_ones() as u16)
         {
-            self.await_posted(posted, waiter);
-            for (shard, item) in owed {
+            self.await_outboxes(outboxes, waiter);
+            for (shard, item) in awaited {
                 let shard = ShardId(shard);
                 self.outbound[shard].wait(item, waiter);
                 self.metrics.waits_for_stream(shard, item);
@@ -169,14 +169,14 @@ impl Shard {
                     }
                 }
                 Waiter::Connect(key) => self.connect_is_durable(key),
-                Waiter::Mark(to) => {
+                Waiter::StreamAck(to) => {
                     if let Some(upto) = self.persistence.take_ack(to) {
                         crate::crash_point("settled");
                         self.inbound.ack(to, upto, upto, true);
                     }
                 }
                 Waiter::Item { from, item } => self.inbound.confirm(from, item, refused),
-                Waiter::Given {
+                Waiter::GroupMove {
                     session,
                     generation,
                     seq,
@@ -185,9 +185,9 @@ impl Shard {
                         self.give_up(session, generation, seq);
                     }
                 }
-                Waiter::Settled(id) => {
+                Waiter::IntentDone(id) => {
                     if !refused {
-                        self.settled(id);
+                        self.complete_intent(id);
                     }
                 }
                 Waiter::Operator(ticket) => self.confirm_order(ticket, refused),
@@ -209,14 +209,14 @@ impl Shard {
     }
 
     /// This shard has all that it was owed of a message.
-    pub(super) fn settled(&mut self, id: MessageId) {
+    pub(super) fn complete_intent(&mut self, id: MessageId) {
         let shard = self.me;
         self.persistence.push(Op::Settled { id, shard });
     }
 
     /// What a session that is not kept says when it has done with a message that has another place until then.
     /// The first to say so is who gives it away: [`Self::receipt_done`].
-    pub(super) fn lend(&mut self, waiter: Waiter) -> Receipt {
+    pub(super) fn open_move_receipt(&mut self, waiter: Waiter) -> Receipt {
         let receipt = self.persistence.open_receipt();
         self.persistence.set_waiter(receipt, waiter);
         self.persistence.expect(receipt);

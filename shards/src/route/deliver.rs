@@ -36,7 +36,7 @@ impl Shard {
         if matches.hits.len() >= BROADCAST_SUBSCRIBERS_MIN {
             // QoS 2, and what leaves another place in the store, need all their copies in one commit
             routed.is_broadcast = outgoing.message().qos == QoS::AtLeastOnce
-                && !(routed.moves || routed.is_owed || routed.is_marked);
+                && !(routed.is_move || routed.has_intent || routed.has_watermark);
         }
         for hit in &matches.hits[..now] {
             let grant = Grant {
@@ -87,14 +87,14 @@ impl Shard {
                 Reading::Postponed => is_postponed = true,
             }
         }
-        let keeps = self.persistence.has_store()
+        let is_stored = self.persistence.has_store()
             && qos > QoS::AtMostOnce
             && self.sessions[session].session.is_kept();
-        if !keeps {
+        if !is_stored {
             // its acknowledgement is not that of a session before it, which the store does not have yet
-            let lent = Some(routed.lent).filter(|_| qos == QoS::AtLeastOnce);
-            outgoing.set_receipt(lent.unwrap_or_default());
-        } else if !self.may_keep(qos, outgoing, routed) {
+            let move_receipt = Some(routed.move_receipt).filter(|_| qos == QoS::AtLeastOnce);
+            outgoing.set_receipt(move_receipt.unwrap_or_default());
+        } else if !self.may_store(qos, outgoing, routed) {
             return;
         }
         let connection = self.sessions[session].connection;
@@ -162,26 +162,26 @@ impl Shard {
                 }
             }
         }
-        if keeps {
+        if is_stored {
             if reached {
                 routed.stored = true;
                 match routed.receipt {
                     Some(receipt) if outgoing.message().qos == QoS::AtLeastOnce => {
                         self.persistence.expect(receipt);
                     }
-                    _ => routed.strict = true,
+                    _ => routed.needs_commit = true,
                 }
             }
             if routed.is_broadcast
                 && connection == ConnectionSlot::NONE
                 && self.persistence.defer(session)
             {
-                (routed.is_deferred, routed.strict) = (true, true);
+                (routed.is_deferred, routed.needs_commit) = (true, true);
                 return;
             }
-        } else if reached && qos == QoS::AtLeastOnce && routed.lent != Receipt::default() {
-            self.persistence.expect(routed.lent);
-            routed.is_lent = true;
+        } else if reached && qos == QoS::AtLeastOnce && routed.move_receipt != Receipt::default() {
+            self.persistence.expect(routed.move_receipt);
+            routed.awaits_client_ack = true;
         }
         self.record_changes(session);
         // [MQTT5-3.3.4-5] a group's copy is one beside those of other filters, and does not stand for them
@@ -196,16 +196,17 @@ impl Shard {
     }
 
     /// Before a session is given a message that its store is to keep. False: there is no room in the store.
-    fn may_keep(&mut self, qos: QoS, outgoing: &mut Outgoing<'_>, routed: &mut Routed) -> bool {
+    fn may_store(&mut self, qos: QoS, outgoing: &mut Outgoing<'_>, routed: &mut Routed) -> bool {
         // what was accepted before only changes its place
-        let is_let_in = routed.is_let_in || outgoing.is_accepted() && !self.persistence.is_behind();
-        if self.persistence.is_full() && !is_let_in {
+        let ignores_full_store =
+            routed.ignores_full_store || outgoing.is_accepted() && !self.persistence.is_behind();
+        if self.persistence.is_full() && !ignores_full_store {
             self.metrics.count_drop(DropReason::StoreFull);
             routed.refused = true;
             return false;
         }
         let mut receipt = Receipt::default();
-        if qos == QoS::AtLeastOnce && outgoing.message().qos == qos && !routed.strict {
+        if qos == QoS::AtLeastOnce && outgoing.message().qos == qos && !routed.needs_commit {
             receipt = *routed
                 .receipt
                 .get_or_insert_with(|| self.persistence.open_receipt());

@@ -38,20 +38,20 @@ impl Shard {
         routed: &mut Routed,
     ) {
         routed.continues = true;
-        let mut is_kept = false;
+        let mut is_stored_session = false;
         if let Source::Client(key) = source
             && let Some(slot) = self.connections.find(key)
         {
             let connection = &mut self.connections[slot];
             connection.fanning_out = true;
             let session = &self.sessions[connection.session].session;
-            is_kept = session.is_kept();
+            is_stored_session = session.is_kept();
         }
         // what tells a repeat is kept with all that it stands for, and a record lasts until all have the message
         let is_exactly_once = outgoing.message().qos == QoS::ExactlyOnce;
-        let has_record = is_kept || matches!(source, Source::Shard(_));
+        let has_record = is_stored_session || matches!(source, Source::Shard(_));
         let is_one_commit =
-            self.persistence.has_store() && (routed.is_owed || has_record && is_exactly_once);
+            self.persistence.has_store() && (routed.has_intent || has_record && is_exactly_once);
         if is_one_commit {
             self.persistence.begin();
         }
@@ -72,9 +72,10 @@ impl Shard {
             is_one_commit,
             // what it began with has a receipt, the rest waits for the store
             routed: Routed {
-                strict: true,
-                moves: source == Source::Broker,
-                is_let_in: routed.is_let_in || is_kept && is_exactly_once,
+                needs_commit: true,
+                is_move: source == Source::Broker,
+                ignores_full_store: routed.ignores_full_store
+                    || is_stored_session && is_exactly_once,
                 retained: routed.retained,
                 index: routed.index,
                 label: routed.label.clone(),
@@ -111,7 +112,7 @@ impl Shard {
             for hit in &hits[job.position..end] {
                 if !self
                     .sessions
-                    .is_since(SessionSlot::of(hit.client), job.begun)
+                    .is_same_session(SessionSlot::of(hit.client), job.begun)
                     && !self.forwarding.is_stand_in(SessionSlot::of(hit.client))
                     && self.operators.tap(SessionSlot::of(hit.client)).is_none()
                 {

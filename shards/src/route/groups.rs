@@ -8,11 +8,11 @@ use corqtt_session::{DropReason, Frame, Grant, Leftover, Outgoing, Receipt};
 use corqtt_topics::{Choice, ClientKey, Publisher, ShardId};
 use smallvec::SmallVec;
 
-use crate::route::outbound::hold_back;
+use crate::route::outbound::add_to_intent;
 use crate::route::routed::Routed;
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
-use crate::shard::job::{Former, Job};
+use crate::shard::job::{FormerOwner, Job};
 use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// So many members of a group are passed over for one message, because they have just ended or have no room.
@@ -30,31 +30,37 @@ impl Shard {
         publisher: Publisher,
         routed: &mut Routed,
     ) {
-        let (here, there) = (self.config.here(), self.there());
+        let (local_shards, reachable) = (self.config.local_shards(), self.reachable());
         // another node chose this one, and none of its shards
         let is_open = self.config.is_node(from);
-        if is_open && self.leave_to_shard(group, outgoing, publisher, here, routed) {
+        if is_open && self.leave_to_shard(group, outgoing, publisher, local_shards, routed) {
             return;
         }
         let all = if routed.passed_on > PASSED_ON_MAX {
-            here
+            local_shards
         } else {
             u64::MAX
         };
         // its members here may have gone meanwhile
         let is_taken = if self.config.is_node(from) {
             let online = self.router.topics().online_lanes(group);
-            let others = there & all & !here;
+            let others = reachable & all & !local_shards;
             // who sent it may have some, and chose this node among others
-            let mut ways = [here, others & !from.bit(), others & from.bit()].into_iter();
+            let mut ways = [local_shards, others & !from.bit(), others & from.bit()].into_iter();
             let online = ways.find(|among| among & online != 0);
-            let mut among = [online.unwrap_or(here), here, there & all, all].into_iter();
+            let mut among = [
+                online.unwrap_or(local_shards),
+                local_shards,
+                reachable & all,
+                all,
+            ]
+            .into_iter();
             among.any(|among| self.deliver_to_group(group, outgoing, publisher, &[], among, routed))
         } else {
             // then this shard owes it to another one, since who sent it hears that it is kept
-            routed.moves = true;
+            routed.is_move = true;
             let is_taken = self.deliver_to_group(group, outgoing, publisher, &[], all, routed);
-            routed.moves = false;
+            routed.is_move = false;
             is_taken
         };
         if !is_taken {
@@ -83,10 +89,12 @@ impl Shard {
         among: u64,
         routed: &mut Routed,
     ) -> bool {
-        let there = self.there();
-        [among & there, among & !there].into_iter().any(|among| {
-            self.deliver_to_one(full_filter, outgoing, publisher, except, among, routed)
-        })
+        let reachable = self.reachable();
+        [among & reachable, among & !reachable]
+            .into_iter()
+            .any(|among| {
+                self.deliver_to_one(full_filter, outgoing, publisher, except, among, routed)
+            })
     }
 
     fn deliver_to_one(
@@ -111,10 +119,10 @@ impl Shard {
             let is_fit = match choice {
                 Some(Choice::Local { client, online, .. }) => {
                     !self.has_ended(client)
-                        && (online || !routed.has_place)
-                        && (!routed.wants_room || self.queue_takes(client, outgoing))
+                        && (online || !routed.stays_with_member)
+                        && (!routed.skips_full_queues || self.queue_takes(client, outgoing))
                 }
-                Some(Choice::Shard { online, .. }) => online || !routed.has_place,
+                Some(Choice::Shard { online, .. }) => online || !routed.stays_with_member,
                 None => true,
             };
             match choice {
@@ -185,13 +193,13 @@ impl Shard {
         let message = *outgoing.message();
         let groups = [full_filter];
         // what is lent is recorded for those too who are not kept
-        let is_lent = routed.lent != Receipt::default();
-        let waits = persistent || is_lent || self.hears_refusals(shard);
-        if self.holds_back(&message, publisher, shard.0, waits, routed) {
+        let awaits_client_ack = routed.move_receipt != Receipt::default();
+        let waits = persistent || awaits_client_ack || self.hears_refusals(shard);
+        if self.waits_for_intent(&message, publisher, shard.0, waits, routed) {
             let of = self.config.shards;
-            return hold_back(outgoing, publisher, shard.0, false, &groups, routed, of);
+            return add_to_intent(outgoing, publisher, shard.0, false, &groups, routed, of);
         }
-        self.send_away(
+        self.send_to_stream(
             shard.0,
             &message,
             outgoing.id(),
@@ -209,13 +217,13 @@ impl Shard {
     /// the commit that brings it to another one, or says which shard is still to get it, and a session that is over in the
     /// commit of all. Whoever is not kept gets it on loan: it leaves the store when that one's client has it. Not so one of
     /// QoS 2, which must not go to two clients, nor one that another node gets.
-    pub(crate) fn redispatch(&mut self, mut left: Leftover, from: Former) {
+    pub(crate) fn redispatch(&mut self, mut left: Leftover, from: FormerOwner) {
         // since its last step the store may be full, say
-        if let Former::Member {
+        if let FormerOwner::Member {
             session,
             generation,
         } = from
-            && self.keeps_place()
+            && self.cannot_redispatch()
         {
             return self.take_back(session, generation, left);
         }
@@ -238,26 +246,26 @@ impl Shard {
             let mut outgoing = Outgoing::held(&unsent.message, &mut frame);
             outgoing.set_accepted(true);
             outgoing.set_id(id);
-            let lent = match from {
-                Former::Member {
+            let move_receipt = match from {
+                FormerOwner::Member {
                     session,
                     generation,
-                } if self.persistence.has_store() => self.lend(Waiter::Given {
+                } if self.persistence.has_store() => self.open_move_receipt(Waiter::GroupMove {
                     session,
                     generation,
                     seq: unsent.seq,
                 }),
                 _ => unsent.receipt,
             };
-            let has_place = matches!(from, Former::Member { .. });
+            let stays_with_member = matches!(from, FormerOwner::Member { .. });
             // it stays in the batch where its former member gives it up
             let mut routed = Routed {
-                strict: true,
-                moves: true,
-                has_place,
-                wants_room: has_place || lent != Receipt::default(),
+                needs_commit: true,
+                is_move: true,
+                stays_with_member,
+                skips_full_queues: stays_with_member || move_receipt != Receipt::default(),
                 index: self.fence.applied(),
-                lent,
+                move_receipt,
                 ..Routed::default()
             };
             let except: SmallVec<[ClientKey; 1]> = from.member().into_iter().collect();
@@ -266,15 +274,15 @@ impl Shard {
                 self.deliver_to_group(group, &mut outgoing, publisher, &except, all, routed)
             };
             let mut is_taken = give(&mut routed);
-            if !is_taken && !has_place && routed.wants_room {
-                routed.wants_room = false;
+            if !is_taken && !stays_with_member && routed.skips_full_queues {
+                routed.skips_full_queues = false;
                 is_taken = give(&mut routed);
             }
-            if let Some(owed) = routed.held.take() {
-                self.move_away(*owed, None, None);
+            if let Some(intent) = routed.intent.take() {
+                self.forward_with_intent(*intent, None, None);
             }
-            if has_place && (!is_taken || routed.refused) {
-                self.persistence.close_receipt(lent);
+            if stays_with_member && (!is_taken || routed.refused) {
+                self.persistence.close_receipt(move_receipt);
                 left.put_back(unsent);
                 continue;
             }
@@ -282,31 +290,33 @@ impl Shard {
                 self.metrics.count_drop(DropReason::SessionEnded);
             } else if routed.refused {
                 // where it was lent from it still is, for the next start
-                self.persistence.close_receipt(lent);
+                self.persistence.close_receipt(move_receipt);
             }
-            match routed.owed.first() {
-                Some((shard, item)) if !routed.is_lent && lent != Receipt::default() => {
-                    self.outbound[ShardId(*shard)].wait(*item, Waiter::Receipt(lent));
+            match routed.awaited.first() {
+                Some((shard, item))
+                    if !routed.awaits_client_ack && move_receipt != Receipt::default() =>
+                {
+                    self.outbound[ShardId(*shard)].wait(*item, Waiter::Receipt(move_receipt));
                 }
-                _ => self.receipt_done(lent),
+                _ => self.receipt_done(move_receipt),
             }
         }
         match from {
             _ if !left.is_empty() => self.jobs.push(Job::Redispatch { left, from }),
-            Former::Member {
+            FormerOwner::Member {
                 session,
                 generation,
             } => self.take_back(session, generation, left),
-            Former::Ended {
+            FormerOwner::Ended {
                 is_one_commit: true,
             } => self.persistence.complete(),
-            Former::Ended { .. } => {}
+            FormerOwner::Ended { .. } => {}
         }
     }
 
     /// Whoever leaves keeps what it has: nobody can be given anything where the store or the memory has no room, and while the
     /// broker ends the others go too.
-    pub(crate) fn keeps_place(&self) -> bool {
+    pub(crate) fn cannot_redispatch(&self) -> bool {
         self.limits.is_memory_full()
             || self.persistence.has_store()
                 && (self.persistence.is_full() || self.lifecycle.is_draining())

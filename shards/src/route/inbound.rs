@@ -12,7 +12,7 @@ use crate::persist::persistence::Forward;
 use crate::route::fan_outs::Next;
 use crate::route::inbound_streams::Pause;
 use crate::route::matching::LOOKED_AT_PER_WORK;
-use crate::route::outbound::hold_back;
+use crate::route::outbound::add_to_intent;
 use crate::route::routed::{Routed, Source, bits};
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
@@ -52,7 +52,7 @@ impl Shard {
         let from = batch.from;
         let is_node = self.config.is_node(from);
         // a part of it may have been done in an earlier turn
-        let mut heard = position > 0;
+        let mut has_new_interest = position > 0;
         if position == 0 {
             self.inbound.writes(from).began_in = self.persistence.next_token();
         }
@@ -69,12 +69,12 @@ impl Shard {
             self.budget.spend(1);
             match item {
                 Item::Interest(interest) => {
-                    heard = true;
+                    has_new_interest = true;
                     self.router.topics_mut().apply_interest(from, interest);
                 }
                 Item::Retain(message, stamp) => {
                     let writes = self.inbound.writes(from);
-                    (writes.stored, writes.strict) = (true, true);
+                    (writes.stored, writes.needs_commit) = (true, true);
                     if !self.retain_here(message.clone(), *stamp) {
                         let number = batch.first + index as u64;
                         self.inbound.refuse(from, number);
@@ -95,7 +95,7 @@ impl Shard {
                     let routed = self.handle_forwarded(message, publish, groups, from, number);
                     self.inbound.writes(from).add(&routed, publish.is_owed);
                     if is_node {
-                        self.owe_item(from, number, &routed);
+                        self.await_forwarded_item(from, number, &routed);
                     }
                     if routed.refused {
                         self.inbound.refuse(from, number);
@@ -111,7 +111,7 @@ impl Shard {
         let upto = first + batch.items.len() as u64 - 1;
         // a node's lane has no turns in which it would come upon the mark
         let is_awaited = batch.is_awaited || is_node || self.lifecycle.is_draining();
-        if heard {
+        if has_new_interest {
             // what was matched without it, or is retained, is sent before they hear that it counts
             self.outbound.flush();
         }
@@ -128,10 +128,10 @@ impl Shard {
             }
             self.inbound.ack_peer(from, upto, is_awaited);
         } else {
-            let is_kept =
+            let is_durable =
                 !self.persistence.has_store() || self.persistence.may_ack(from, upto, writes);
-            let kept = if is_kept { upto } else { 0 };
-            self.inbound.ack(from, upto, kept, is_awaited);
+            let durable = if is_durable { upto } else { 0 };
+            self.inbound.ack(from, upto, durable, is_awaited);
         }
         true
     }
@@ -149,9 +149,9 @@ impl Shard {
     }
 
     /// An item of another node went on to other shards: it is kept when they have it.
-    fn owe_item(&mut self, from: ShardId, item: u64, routed: &Routed) {
-        let mut copies = routed.copies;
-        for (shard, sent) in &routed.owed {
+    fn await_forwarded_item(&mut self, from: ShardId, item: u64, routed: &Routed) {
+        let mut copies = routed.retained_copies;
+        for (shard, sent) in &routed.awaited {
             self.inbound.expect(from, item);
             let waiter = Waiter::Item { from, item };
             let bit = ShardId(*shard).bit();
@@ -190,7 +190,11 @@ impl Shard {
             // its timestamp decides whether it is retained
             groups = "";
         } else if publish.plain {
-            let among = if is_node { self.config.here() } else { 0 };
+            let among = if is_node {
+                self.config.local_shards()
+            } else {
+                0
+            };
             self.router
                 .topics_mut()
                 .matches_plain(message.topic, publisher, among, &mut matches);
@@ -217,14 +221,14 @@ impl Shard {
         });
         // its mark waits for the store, or until the sessions of its batch have done with their messages
         let is_ordinary = label.is_none() && publish.retained.is_none() && groups.is_empty();
-        let strict = publish.is_owed || is_node && !is_ordinary;
+        let needs_commit = publish.is_owed || is_node && !is_ordinary;
         let receipt = self.inbound.writes(from).receipt;
         let mut routed = Routed {
-            strict,
-            receipt: receipt.filter(|_| !strict),
-            is_owed: publish.is_owed,
+            needs_commit,
+            receipt: receipt.filter(|_| !needs_commit),
+            has_intent: publish.is_owed,
             // another node may have acknowledged it from its outbox; it soon hears that there is no room, and keeps the rest
-            is_let_in: publish.is_owed && publish.publisher != 0
+            ignores_full_store: publish.is_owed && publish.publisher != 0
                 || is_node
                 || publish.passed_on > 0
                 || label.is_some(),
@@ -240,7 +244,7 @@ impl Shard {
             && let Some(serial) = publish.dedup_serial()
         {
             self.persistence.push_watermark(serial, self.now.wall_ms);
-            (routed.is_marked, routed.stored) = (true, true);
+            (routed.has_watermark, routed.stored) = (true, true);
         }
         if is_node && let Some(stamp) = routed.retained {
             self.retain_copy(&mut outgoing, stamp, &mut routed);
@@ -253,25 +257,25 @@ impl Shard {
             && publish.retained.is_none()
             && groups.split_terminator('\0').count() == 1;
         if let (Some(id), true) = (publish.id, publish.is_owed && is_left_over) {
-            routed.lent = self.lend(Waiter::Settled(id));
+            routed.move_receipt = self.open_move_receipt(Waiter::IntentDone(id));
         }
         if !groups.is_empty() {
             for group in groups.split_terminator('\0') {
                 self.deliver_from(from, group, &mut outgoing, publisher, &mut routed);
             }
         }
-        if routed.is_lent {
-            self.receipt_done(routed.lent);
+        if routed.awaits_client_ack {
+            self.receipt_done(routed.move_receipt);
         } else {
-            self.persistence.close_receipt(routed.lent);
+            self.persistence.close_receipt(routed.move_receipt);
         }
         if is_node {
             self.forward_here(&mut outgoing, &matches, publisher, &mut routed);
             self.record_item(from, item, &mut routed);
         } else {
-            self.move_apart(&mut routed);
+            self.forward_with_own_intent(&mut routed);
             // without room there is no such record
-            routed.refused |= self.persistence.is_full() && !routed.owed.is_empty();
+            routed.refused |= self.persistence.is_full() && !routed.awaited.is_empty();
         }
         self.deliver_all(
             &mut outgoing,
@@ -286,8 +290,12 @@ impl Shard {
         let is_over = !routed.refused
             || label.is_some()
             || publish.publisher == 0 && !self.persistence.is_full();
-        if let (Some(id), true, true) = (publish.id, publish.is_owed, is_over && !routed.is_lent) {
-            self.settled(id);
+        if let (Some(id), true, true) = (
+            publish.id,
+            publish.is_owed,
+            is_over && !routed.awaits_client_ack,
+        ) {
+            self.complete_intent(id);
         }
         self.router.put_frame(frame);
         self.router.put_matches(matches);
@@ -296,20 +304,23 @@ impl Shard {
 
     /// An item of another node goes on to other shards behind the commit that holds its serial, and is kept when they have it.
     fn record_item(&mut self, from: ShardId, item: u64, routed: &mut Routed) {
-        let Some(owed) = routed.held.take() else {
+        let Some(intent) = routed.intent.take() else {
             return;
         };
-        for _ in bits(owed.receivers()) {
+        for _ in bits(intent.receivers()) {
             self.inbound.expect(from, item);
         }
-        if routed.is_marked {
-            let (publisher, owed) = (None, owed.clone());
-            self.persistence.push(Op::Owed { publisher, owed });
+        if routed.has_watermark {
+            let (publisher, intent) = (None, intent.clone());
+            self.persistence.push(Op::Owed {
+                publisher,
+                owed: intent,
+            });
         }
         self.persistence.forward(Forward {
-            owed: *owed,
+            intent: *intent,
             waiter: Some(Waiter::Item { from, item }),
-            recorded: routed.is_marked,
+            recorded: routed.has_watermark,
             retained: routed.retained,
             label: routed.label.clone(),
         });
@@ -329,13 +340,13 @@ impl Shard {
         });
         for shard in bits(matches.shards & shards) {
             let waits = self.is_awaited(matches, ShardId(shard));
-            if self.holds_back(&message, publisher, shard, waits, routed) {
+            if self.waits_for_intent(&message, publisher, shard, waits, routed) {
                 let of = self.config.shards;
-                hold_back(outgoing, publisher, shard, true, &[], routed, of);
+                add_to_intent(outgoing, publisher, shard, true, &[], routed, of);
                 continue;
             }
             let before = self.outbound[ShardId(shard)].last_will();
-            self.send_away(
+            self.send_to_stream(
                 shard,
                 &message,
                 outgoing.id(),
@@ -348,8 +359,8 @@ impl Shard {
             );
             // the next connection of a will's client waits until every subscriber's shard has the will
             let will = self.outbound[ShardId(shard)].last_will();
-            if will > before && routed.owed.last() != Some(&(shard, will)) {
-                routed.owed.push((shard, will));
+            if will > before && routed.awaited.last() != Some(&(shard, will)) {
+                routed.awaited.push((shard, will));
             }
         }
     }

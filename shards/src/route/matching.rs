@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 
 use crate::route::fan_out::fan_out_step;
 use crate::route::fan_outs::Next;
-use crate::route::outbound::hold_back;
+use crate::route::outbound::add_to_intent;
 use crate::route::routed::{NamedWill, Routed, Source, bits};
 use crate::shard::Shard;
 
@@ -62,17 +62,17 @@ impl Shard {
         }
         if will.is_some_and(|will| will.is_known) {
             matches.hits.clear();
-            matches.shards &= !self.config.here();
+            matches.shards &= !self.config.local_shards();
         }
         self.budget
             .spend((matches.looked_at / LOOKED_AT_PER_WORK) as i64);
-        let kept_away = matches.shards_persistent & !self.config.here();
-        if kept_away != 0
+        let persistent_peers = matches.shards_persistent & !self.config.local_shards();
+        if persistent_peers != 0
             && self.persistence.has_store()
             && message.qos > QoS::AtMostOnce
             && source != Source::Broker
             && matches.groups_left.is_none()
-            && !self.outboxes_have_room(kept_away)
+            && !self.outboxes_have_room(persistent_peers)
         {
             self.router.put_matches(matches);
             return Routed {
@@ -81,8 +81,8 @@ impl Shard {
             };
         }
         let copies = matches.hits.len() + matches.groups.len();
-        let kept = message.retain || !matches.is_empty();
-        let shared = self.share_payload(&message, kept, source != Source::Broker);
+        let is_wanted = message.retain || !matches.is_empty();
+        let shared = self.share_payload(&message, is_wanted, source != Source::Broker);
         let mut message = message;
         if let Some(bytes) = &shared {
             message.payload = Payload::shared(bytes);
@@ -90,8 +90,8 @@ impl Shard {
         let mut routed = Routed {
             matched: !matches.is_empty(),
             // nobody waits for what the broker says itself
-            strict: source == Source::Broker,
-            moves: source == Source::Broker,
+            needs_commit: source == Source::Broker,
+            is_move: source == Source::Broker,
             will: will.map_or(0, |will| will.name),
             index: match message.qos {
                 QoS::AtMostOnce => 0,
@@ -118,11 +118,17 @@ impl Shard {
             .flatten();
         routed.retained = retained;
         if self.outbound.has_others() || !matches.groups.is_empty() {
-            self.route_away(&mut outgoing, &matches, publisher, retained, &mut routed);
+            self.route_to_groups_and_streams(
+                &mut outgoing,
+                &matches,
+                publisher,
+                retained,
+                &mut routed,
+            );
         }
-        if self.is_owed_here(&outgoing, &matches, publisher, &routed) {
+        if self.needs_intent_for_self(&outgoing, &matches, publisher, &routed) {
             let (me, of) = (self.me.0, self.config.shards);
-            hold_back(&mut outgoing, publisher, me, true, &[], &mut routed, of);
+            add_to_intent(&mut outgoing, publisher, me, true, &[], &mut routed, of);
             // they get it from there; groups that are left go on from here
             matches.hits.clear();
         }
@@ -142,7 +148,7 @@ impl Shard {
     /// What the broker moves goes to so many here that it takes several turns. Until all of them have it this shard owes it to
     /// them, as to another shard: it comes back on the shard's own lane, and one after the other in a commit of its own. Whether
     /// their sessions are kept is not looked at: there may be hundreds of thousands.
-    fn is_owed_here(
+    fn needs_intent_for_self(
         &self,
         outgoing: &Outgoing<'_>,
         matches: &Matches,
@@ -150,9 +156,9 @@ impl Shard {
         routed: &Routed,
     ) -> bool {
         matches.hits.len() > fan_out_step(outgoing.message().size())
-            && routed.moves
+            && routed.is_move
             && self.persistence.has_store()
-            && self.is_recorded(outgoing.message().qos, publisher, routed)
+            && self.needs_intent(outgoing.message().qos, publisher, routed)
             && matches.hits.iter().any(|hit| hit.qos > QoS::AtMostOnce)
     }
 
@@ -176,7 +182,7 @@ impl Shard {
     }
 
     /// Groups, other shards, and nodes; all of these have what is retained.
-    fn route_away(
+    fn route_to_groups_and_streams(
         &mut self,
         outgoing: &mut Outgoing<'_>,
         matches: &Matches,
@@ -186,14 +192,14 @@ impl Shard {
     ) {
         let copies = retained.map_or(0, |_| self.cluster.replica().linked());
         let mut shards = matches.shards | copies;
-        if shards & !self.config.here() != 0
+        if shards & !self.config.local_shards() != 0
             && corqtt_topics::is_system(outgoing.message().topic.as_str())
         {
             // each node says its own to its own clients
-            shards &= self.config.here();
+            shards &= self.config.local_shards();
         }
         // a node that is not there keeps a message from nobody who is
-        let there = self.there();
+        let reachable = self.reachable();
         let mut elsewhere = SmallVec::<[&str; 2]>::new();
         for group in &matches.groups {
             match group.choice {
@@ -212,19 +218,19 @@ impl Shard {
                     self.deliver(client, outgoing, grant, routed);
                 }
                 Choice::Shard { shard, .. }
-                    if there & shard.bit() == 0
+                    if reachable & shard.bit() == 0
                         && (self.leave_to_shard(
                             &group.filter,
                             outgoing,
                             publisher,
-                            there,
+                            reachable,
                             routed,
                         ) || self.deliver_to_group(
                             &group.filter,
                             outgoing,
                             publisher,
                             &[],
-                            there,
+                            reachable,
                             routed,
                         )) =>
                 {
@@ -255,13 +261,13 @@ impl Shard {
             let is_copy = copies & bit != 0;
             if is_copy && !waits {
                 // not where a group's message is the first that goes there
-                if routed.owed.iter().all(|(lane, _)| *lane != shard) {
-                    routed.copies |= bit;
+                if routed.awaited.iter().all(|(stream, _)| *stream != shard) {
+                    routed.retained_copies |= bit;
                 }
                 waits = true;
             }
-            if self.holds_back(&message, publisher, shard, waits, routed) {
-                hold_back(
+            if self.waits_for_intent(&message, publisher, shard, waits, routed) {
+                add_to_intent(
                     outgoing,
                     publisher,
                     shard,
@@ -274,7 +280,7 @@ impl Shard {
             }
             // a shard compares it with pages that its subscribers still get
             let stamp = retained.filter(|_| plain || self.config.is_node(ShardId(shard)));
-            self.send_away(
+            self.send_to_stream(
                 shard,
                 &message,
                 outgoing.id(),
@@ -320,14 +326,14 @@ impl Shard {
             .choose_more(left, topic, publisher, &mut matches);
         self.budget
             .spend((matches.groups.len() / LOOKED_AT_PER_WORK) as i64);
-        self.route_away(outgoing, &matches, publisher, None, routed);
+        self.route_to_groups_and_streams(outgoing, &matches, publisher, None, routed);
         let left = matches.groups_left;
         self.router.put_matches(matches);
-        if self.persistence.is_full() && routed.held.take().is_some() {
+        if self.persistence.is_full() && routed.intent.take().is_some() {
             // without room there is no such record, and it does not go
             routed.refused = true;
         }
-        self.move_apart(routed);
+        self.forward_with_own_intent(routed);
         left
     }
 
@@ -354,7 +360,7 @@ impl Shard {
             will,
             || Next::Nothing,
         );
-        let is_stored = routed.stored || routed.held.is_some();
+        let is_stored = routed.stored || routed.intent.is_some();
         if let Some(serial) = routed.will_serial(routed.matched) {
             self.cluster.send(ToCluster::Marked(serial));
             if is_stored {
@@ -364,12 +370,12 @@ impl Shard {
         if let Some(receipt) = routed.receipt {
             self.persistence.close_receipt(receipt);
         }
-        if let Some(owed) = routed.held.take() {
+        if let Some(intent) = routed.intent.take() {
             let label = routed.will_serial(true).map(|serial| Label {
                 serial: Some(serial),
                 ..Label::default()
             });
-            self.move_away(*owed, routed.retained, label.map(Arc::new));
+            self.forward_with_intent(*intent, routed.retained, label.map(Arc::new));
         }
         is_stored
     }

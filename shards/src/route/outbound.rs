@@ -9,14 +9,14 @@ use corqtt_port::store::{Op, Owed};
 use corqtt_session::{Outgoing, QueueFull};
 use corqtt_topics::{Matches, Publisher, ShardId, Stamp};
 
-use crate::cluster::post::Away;
+use crate::cluster::post::PeerMessage;
 use crate::persist::persistence::Forward;
 use crate::route::routed::Routed;
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
 
 /// The message goes to that shard when its record is kept.
-pub(crate) fn hold_back(
+pub(crate) fn add_to_intent(
     outgoing: &mut Outgoing<'_>,
     publisher: Publisher,
     shard: u8,
@@ -28,7 +28,7 @@ pub(crate) fn hold_back(
     let Some(id) = outgoing.id() else { return };
     let bit = ShardId(shard).bit();
     let (index, only) = (routed.index, routed.only().cloned());
-    let owed = routed.held.get_or_insert_with(|| {
+    let intent = routed.intent.get_or_insert_with(|| {
         Box::new(Owed {
             id,
             message: outgoing.keep(),
@@ -42,12 +42,12 @@ pub(crate) fn hold_back(
             only,
         })
     });
-    owed.shards |= bit;
+    intent.shards |= bit;
     if plain {
-        owed.plain |= bit;
+        intent.plain |= bit;
     }
     let groups = groups.iter().map(|group| ((*group).into(), ShardId(shard)));
-    owed.groups.extend(groups);
+    intent.groups.extend(groups);
 }
 
 impl Shard {
@@ -62,7 +62,7 @@ impl Shard {
     /// what the broker moves, and a QoS 2 message of a publisher that is kept, whose repeat counts for nothing. Others of
     /// such publishers do not overtake it.
     #[inline]
-    pub(super) fn holds_back(
+    pub(super) fn waits_for_intent(
         &self,
         message: &MessageRef<'_>,
         publisher: Publisher,
@@ -73,21 +73,21 @@ impl Shard {
         let qos = message.qos;
         self.persistence.has_store()
             && !self.config.is_node(ShardId(shard))
-            && (waits && self.is_recorded(qos, publisher, routed)
+            && (waits && self.needs_intent(qos, publisher, routed)
                 || qos == QoS::ExactlyOnce
-                    && (routed.passed_on > 0 || self.is_kept(publisher))
+                    && (routed.passed_on > 0 || self.has_stored_session(publisher))
                     && self.persistence.is_forwarding(shard))
     }
 
     /// Whether there is to be a record of what other shards are still to get.
-    pub(crate) fn is_recorded(&self, qos: QoS, publisher: Publisher, routed: &Routed) -> bool {
-        qos == QoS::ExactlyOnce && self.is_kept(publisher)
-            || routed.is_marked
+    pub(crate) fn needs_intent(&self, qos: QoS, publisher: Publisher, routed: &Routed) -> bool {
+        qos == QoS::ExactlyOnce && self.has_stored_session(publisher)
+            || routed.has_watermark
             // without room it would be held up for as long
-            || qos > QoS::AtMostOnce && routed.moves && !self.persistence.is_full()
+            || qos > QoS::AtMostOnce && routed.is_move && !self.persistence.is_full()
     }
 
-    pub(crate) fn is_kept(&self, publisher: Publisher) -> bool {
+    pub(crate) fn has_stored_session(&self, publisher: Publisher) -> bool {
         publisher
             .client
             .is_some_and(|client| self.sessions[SessionSlot::of(client)].session.is_kept())
@@ -97,7 +97,7 @@ impl Shard {
         clippy::too_many_arguments,
         reason = "the parts of one entry of a batch"
     )]
-    pub(crate) fn send_away(
+    pub(crate) fn send_to_stream(
         &mut self,
         shard: u8,
         message: &MessageRef<'_>,
@@ -116,8 +116,8 @@ impl Shard {
         }
         let waits = waits && message.qos > QoS::AtMostOnce;
         if is_node && self.persistence.has_store() && message.qos > QoS::AtMostOnce {
-            let away = Away {
-                lane: ShardId(shard),
+            let for_peer = PeerMessage {
+                stream: ShardId(shard),
                 message,
                 publisher,
                 plain,
@@ -125,19 +125,19 @@ impl Shard {
                 waits,
                 retained,
             };
-            if self.post(&away, routed) {
+            if self.post_to_outbox(&for_peer, routed) {
                 return;
             }
         }
         let publisher = publisher.client_id_hash;
-        let is_there = self.there() & ShardId(shard).bit() != 0;
-        let lane = &mut self.outbound[ShardId(shard)];
-        let is_full = if is_node && is_there && message.qos > QoS::AtMostOnce {
+        let is_linked = self.reachable() & ShardId(shard).bit() != 0;
+        let stream = &mut self.outbound[ShardId(shard)];
+        let is_full = if is_node && is_linked && message.qos > QoS::AtMostOnce {
             // backpressure bounds what clients add for a live peer
-            (routed.moves || routed.passed_on > 0) && lane.is_overfull()
+            (routed.is_move || routed.passed_on > 0) && stream.is_overfull()
         } else {
             // what only clean sessions of a node that is gone want leaves room for what is kept for the others
-            lane.is_full() || !is_there && !waits && lane.is_half_full()
+            stream.is_full() || !is_linked && !waits && stream.is_half_full()
         };
         if is_full && (is_node || message.qos == QoS::AtMostOnce) && routed.only().is_none() {
             self.metrics.count_stream_full();
@@ -146,15 +146,15 @@ impl Shard {
             }
             // a copy comes with the next comparison
             let is_wanted = plain || !groups.is_empty();
-            let is_told = waits || is_there && message.qos > QoS::AtMostOnce;
-            routed.refused |= is_wanted && is_told;
+            let is_reported = waits || is_linked && message.qos > QoS::AtMostOnce;
+            routed.refused |= is_wanted && is_reported;
             return;
         }
         // nodes that pass messages on to each other could wait for each other for ever
         let is_passed_on = is_node && routed.passed_on > 0;
         let waits = waits && !is_passed_on;
         let name = id.map(|id| (id, false));
-        let item = lane.push_publish(self.me, message, publisher, plain, groups, waits, name);
+        let item = stream.push_publish(self.me, message, publisher, plain, groups, waits, name);
         let label = match routed.will_serial(true) {
             // a serial is between its sender and this node
             None => routed
@@ -166,15 +166,15 @@ impl Shard {
                 ..Label::default()
             })),
         };
-        lane.label_last(routed.index, label);
+        stream.label_last(routed.index, label);
         if routed.passed_on > 0 {
-            lane.pass_on_last(routed.passed_on);
+            stream.pass_on_last(routed.passed_on);
         }
         if let Some(stamp) = retained {
-            lane.retain_last(stamp);
+            stream.retain_last(stamp);
         }
         if waits {
-            routed.owed.push((shard, item));
+            routed.awaited.push((shard, item));
         }
     }
 
@@ -186,39 +186,42 @@ impl Shard {
 
     pub(super) fn hears_refusals(&self, shard: ShardId) -> bool {
         let rejects = self.config.session.queue_full == QueueFull::Reject;
-        rejects && self.config.here() & shard.bit() != 0
+        rejects && self.config.local_shards() & shard.bit() != 0
     }
 
     /// This node's shards, and the nodes whose links are up.
-    pub(super) fn there(&self) -> u64 {
-        self.config.here() | self.cluster.replica().linked()
+    pub(super) fn reachable(&self) -> u64 {
+        self.config.local_shards() | self.cluster.replica().linked()
     }
 
     /// What other shards are still to get of a message goes there behind a record of its own. To whoever gets it, it comes
     /// from the broker, which nobody can refuse.
-    pub(super) fn move_apart(&mut self, routed: &mut Routed) {
-        if let Some(mut owed) = routed.held.take() {
-            owed.id = self.persistence.name(self.me).unwrap_or(owed.id);
-            owed.publisher = 0;
-            self.move_away(*owed, routed.retained, None);
-            (routed.stored, routed.strict) = (true, true);
+    pub(super) fn forward_with_own_intent(&mut self, routed: &mut Routed) {
+        if let Some(mut intent) = routed.intent.take() {
+            intent.id = self.persistence.name(self.me).unwrap_or(intent.id);
+            intent.publisher = 0;
+            self.forward_with_intent(*intent, routed.retained, None);
+            (routed.stored, routed.needs_commit) = (true, true);
         }
     }
 
     /// Something of the broker's own goes to other shards behind its record, and behind those of clients.
-    pub(super) fn move_away(
+    pub(super) fn forward_with_intent(
         &mut self,
-        owed: Owed,
+        intent: Owed,
         retained: Option<Stamp>,
         label: Option<Arc<Label>>,
     ) {
         let recorded = !self.persistence.is_full();
         if recorded {
-            let (publisher, owed) = (None, Box::new(owed.clone()));
-            self.persistence.push(Op::Owed { publisher, owed });
+            let (publisher, intent) = (None, Box::new(intent.clone()));
+            self.persistence.push(Op::Owed {
+                publisher,
+                owed: intent,
+            });
         }
         self.persistence.forward(Forward {
-            owed,
+            intent,
             waiter: None,
             recorded,
             retained,

@@ -56,33 +56,33 @@ pub(crate) struct NamedWill {
 #[derive(Debug, Default)]
 pub(crate) struct Routed {
     /// (lane, item) whose mark the publisher waits for.
-    pub(crate) owed: SmallVec<[(u8, u64); 2]>,
+    pub(crate) awaited: SmallVec<[(u8, u64); 2]>,
     /// Those of the lanes, a bit each, whose first item of these is only a copy of what is retained.
-    pub(crate) copies: u64,
+    pub(crate) retained_copies: u64,
     /// Persistent sessions of this shard have it: the publisher waits for the store's next batch.
     pub(crate) stored: bool,
     /// Only for these sessions, and not longer than until they have done with it.
     pub(crate) receipt: Option<Receipt>,
     /// Something else is in that batch too: it is waited for in any case.
-    pub(crate) strict: bool,
+    pub(crate) needs_commit: bool,
     /// Who gets it without being kept says by this that its client has it: until then its former place lasts.
-    pub(crate) lent: Receipt,
+    pub(crate) move_receipt: Receipt,
     /// Somebody will.
-    pub(crate) is_lent: bool,
+    pub(crate) awaits_client_ack: bool,
     /// It has a place in the queue of a session that is away, and stays there if no member who is connected has room for it.
-    pub(crate) has_place: bool,
+    pub(crate) stays_with_member: bool,
     /// Members whose queue is full are passed over.
-    pub(crate) wants_room: bool,
+    pub(crate) skips_full_queues: bool,
     /// Shards that get it when its record is kept.
-    pub(crate) held: Option<Box<Owed>>,
+    pub(crate) intent: Option<Box<Owed>>,
     /// It is the broker's own, and the batch that gathers ends what the store had of it until now: a will, or a message that
     /// a session leaves over.
-    pub(crate) moves: bool,
+    pub(crate) is_move: bool,
     /// This shard is owed it by a record, and says in one commit with all that comes of it that it has it.
-    pub(crate) is_owed: bool,
+    pub(crate) has_intent: bool,
     /// It is QoS 2 of a publisher that is kept, and others have it: it gets past a store without room. Were it refused now, its
     /// publisher would repeat it (before 5.0), and that would be a new message to them.
-    pub(crate) is_let_in: bool,
+    pub(crate) ignores_full_store: bool,
     /// Somebody wants it.
     pub(crate) matched: bool,
     /// A full queue refused it, or it could not be retained, and its publisher is to be told.
@@ -94,12 +94,12 @@ pub(crate) struct Routed {
     /// What it is retained as, on whichever shard.
     pub(crate) retained: Option<Stamp>,
     /// Lanes, a bit each, in whose outbox the publisher waits for it.
-    pub(crate) posted: u64,
+    pub(crate) outboxes: u64,
     /// See [`Publish::index`].
     pub(crate) index: u64,
     pub(crate) label: Option<Arc<Label>>,
     /// It came from another node, and this shard commits its serial: all that comes of it is in that commit, or recorded there.
-    pub(crate) is_marked: bool,
+    pub(crate) has_watermark: bool,
     /// Its name, if it is a will that is published here and has one; else 0.
     pub(crate) will: u64,
     /// Its copies for offline sessions may wait in the store's backlog.
@@ -110,8 +110,8 @@ pub(crate) struct Routed {
 
 impl Routed {
     /// The serial of a will, for an entry that is to carry it.
-    pub(crate) fn will_serial(&self, is_carried: bool) -> Option<Serial> {
-        (is_carried && self.will != 0).then(|| Serial::of_will(self.will))
+    pub(crate) fn will_serial(&self, is_included: bool) -> Option<Serial> {
+        (is_included && self.will != 0).then(|| Serial::of_will(self.will))
     }
 
     /// The one client that it is for, if it is relayed.
@@ -123,8 +123,8 @@ impl Routed {
     /// Its publisher may hear of it at once.
     #[inline]
     pub(crate) fn is_done(&self) -> bool {
-        let waits = self.stored | self.continues | self.refused | (self.posted != 0);
-        !waits && self.owed.is_empty() && self.receipt.is_none() && self.held.is_none()
+        let waits = self.stored | self.continues | self.refused | (self.outboxes != 0);
+        !waits && self.awaited.is_empty() && self.receipt.is_none() && self.intent.is_none()
     }
 
     /// The reason for PUBACK or PUBREC `[MQTT5-3.4.2-1] [MQTT5-3.5.2-1]`.

@@ -53,9 +53,9 @@ pub(crate) struct Stream {
     /// Number of the next item.
     next: u64,
     /// The receiver is done with all items up to this one; `marked < next`.
-    marked: u64,
+    handled: u64,
     /// The receiver has kept what there was to keep of all items up to this one; at most `marked`.
-    kept: u64,
+    durable: u64,
     /// The last item that told an interest.
     last_interest: u64,
     /// The last item that is a will.
@@ -87,16 +87,16 @@ pub(crate) struct Stream {
 
 impl Stream {
     /// One of `lanes` that a shard has.
-    pub(crate) fn new(to: Sender<ToShard>, lanes: usize, is_to_node: bool) -> Self {
+    pub(crate) fn new(to: Sender<ToShard>, streams: usize, is_to_node: bool) -> Self {
         Self {
             to,
             emptied: Vec::new(),
-            emptied_max: (EMPTIED_MAX / lanes.max(1)).max(1),
+            emptied_max: (EMPTIED_MAX / streams.max(1)).max(1),
             last_size: (0, 0),
             is_to_node,
             next: 1,
-            marked: 0,
-            kept: 0,
+            handled: 0,
+            durable: 0,
             last_interest: 0,
             last_will: 0,
             retains: false,
@@ -114,9 +114,9 @@ impl Stream {
     /// Items up to this one take no memory any more: they are done, or kept by another node.
     const fn released(&self) -> u64 {
         if self.is_to_node {
-            self.kept
+            self.durable
         } else {
-            self.marked
+            self.handled
         }
     }
 
@@ -127,7 +127,7 @@ impl Stream {
 
     /// The last change of interest, if the receiver has not acknowledged it.
     pub(crate) fn unconfirmed_interest(&self) -> Option<u64> {
-        (self.last_interest > self.marked).then_some(self.last_interest)
+        (self.last_interest > self.handled).then_some(self.last_interest)
     }
 
     /// Something in the unsent batch is to be retained.
@@ -257,18 +257,18 @@ impl Stream {
     pub(crate) fn push_outbox_entry(
         &mut self,
         me: ShardId,
-        parcel: &Parcel,
+        entry: &Parcel,
         is_accepted: bool,
     ) -> u64 {
         if self.is_due() {
             self.flush();
         }
-        if parcel.publisher == 0 {
+        if entry.publisher == 0 {
             // for a shared group alone, a will of QoS 2 has an ordinary serial
             self.last_will = self.next;
         }
-        self.retains |= parcel.retained.is_some();
-        let item = parcel.put(self.batch(me), is_accepted);
+        self.retains |= entry.retained.is_some();
+        let item = entry.put(self.batch(me), is_accepted);
         self.push(me, item)
     }
 
@@ -388,19 +388,19 @@ impl Stream {
 
     /// The receiver marked items up to `upto`; who waited for them goes to `resolved`, with whether the
     /// item was refused.
-    pub(crate) fn handle_ack(&mut self, mark: &Mark, resolved: &mut Vec<(Waiter, bool)>) {
-        let upto = mark.upto;
+    pub(crate) fn handle_ack(&mut self, ack: &Mark, resolved: &mut Vec<(Waiter, bool)>) {
+        let upto = ack.upto;
         debug_assert!(upto < self.next);
-        self.marked = self.marked.max(upto);
-        self.kept = self.kept.max(mark.kept);
+        self.handled = self.handled.max(upto);
+        self.durable = self.durable.max(ack.kept);
         while let Some((item, waiter)) = self.awaiting_done.front()
-            && *item <= self.marked
+            && *item <= self.handled
         {
             resolved.push((*waiter, false));
             self.awaiting_done.pop_front();
         }
         // they may be far above what is kept
-        for refused in &mark.refused {
+        for refused in &ack.refused {
             if let Ok(at) = self
                 .awaiting
                 .binary_search_by_key(refused, |awaited| awaited.item)
@@ -414,7 +414,7 @@ impl Stream {
             }
         }
         while let Some(Awaited { item, waiter, .. }) = self.awaiting.front()
-            && *item <= self.kept
+            && *item <= self.durable
         {
             match waiter {
                 Some(waiter) => resolved.push((*waiter, false)),
@@ -434,8 +434,8 @@ impl Stream {
     }
 
     pub(crate) fn assert_invariants(&self) {
-        assert!(self.marked < self.next);
-        assert!(self.kept < self.next);
+        assert!(self.handled < self.next);
+        assert!(self.durable < self.next);
         let held = self.held.iter().map(|(_, bytes, _)| bytes);
         assert_eq!(held.sum::<usize>(), self.held_bytes);
         assert!(self.held.iter().is_sorted_by_key(|(last, ..)| last));
@@ -473,16 +473,16 @@ mod tests {
     #[test]
     fn a_batch_is_sent_before_it_is_large() {
         let (to, inbox) = lane::blocking();
-        let mut lane = Stream::new(to, 1, false);
+        let mut stream = Stream::new(to, 1, false);
         let many = BATCH_ITEMS_MAX as u64 * 2 + 1;
         for payload in [vec![b'x'; 2], vec![b'x'; SHARED_PAYLOAD_BYTES_MIN - 1]] {
             let message = message(&payload);
-            let first = lane.next;
+            let first = stream.next;
             for number in first..first + many {
-                let pushed = lane.push_publish(ShardId(0), &message, 0, true, &[], false, None);
+                let pushed = stream.push_publish(ShardId(0), &message, 0, true, &[], false, None);
                 assert_eq!(pushed, number);
             }
-            lane.flush();
+            stream.flush();
             let mut messages = Vec::new();
             inbox.wait(&mut messages, None);
             let mut expected = first;
@@ -502,9 +502,9 @@ mod tests {
     #[test]
     fn what_is_refused_takes_no_room_behind_what_waits() {
         let (to, _inbox) = lane::blocking();
-        let mut lane = Stream::new(to, 1, false);
-        let waiter = Waiter::Mark(ShardId(0));
-        let mut mark = Mark {
+        let mut stream = Stream::new(to, 1, false);
+        let waiter = Waiter::StreamAck(ShardId(0));
+        let mut ack = Mark {
             from: ShardId(1),
             upto: 0,
             kept: 0,
@@ -512,43 +512,43 @@ mod tests {
         };
         let mut refused = 0;
         for number in 0..10 * AWAITED_SWEPT_MIN {
-            let item = lane.push_publish(ShardId(0), &message(b"x"), 0, true, &[], true, None);
-            lane.wait(item, waiter);
-            mark.upto = item;
-            mark.refused = if number == 0 { vec![] } else { vec![item] };
+            let item = stream.push_publish(ShardId(0), &message(b"x"), 0, true, &[], true, None);
+            stream.wait(item, waiter);
+            ack.upto = item;
+            ack.refused = if number == 0 { vec![] } else { vec![item] };
             let mut resolved = Vec::new();
-            lane.handle_ack(&mark, &mut resolved);
+            stream.handle_ack(&ack, &mut resolved);
             refused += resolved.iter().filter(|(_, refused)| *refused).count();
-            assert!(lane.awaiting.len() <= 2 * AWAITED_SWEPT_MIN + 2);
+            assert!(stream.awaiting.len() <= 2 * AWAITED_SWEPT_MIN + 2);
         }
         assert_eq!(refused, 10 * AWAITED_SWEPT_MIN - 1);
-        mark.refused.clear();
-        mark.kept = mark.upto;
+        ack.refused.clear();
+        ack.kept = ack.upto;
         let mut resolved = Vec::new();
-        lane.handle_ack(&mark, &mut resolved);
+        stream.handle_ack(&ack, &mut resolved);
         assert_eq!(resolved.len(), 1, "the first one");
-        assert_eq!((lane.awaiting.len(), lane.given_up), (0, 0));
+        assert_eq!((stream.awaiting.len(), stream.given_up), (0, 0));
     }
 
     #[test]
     fn a_lane_to_a_node_is_full_of_what_that_has_not_kept() {
         for is_to_node in [false, true] {
             let (to, _inbox) = lane::blocking();
-            let mut lane = Stream::new(to, 1, is_to_node);
+            let mut stream = Stream::new(to, 1, is_to_node);
             let payload = vec![0; OUTSTANDING_BYTES_MAX + 1];
             let message = message(&payload);
-            let upto = lane.push_publish(ShardId(0), &message, 0, true, &[], true, None);
-            lane.flush();
-            assert!(lane.is_full());
-            for (kept, is_full) in [(0, is_to_node), (upto, false)] {
-                let mark = Mark {
+            let upto = stream.push_publish(ShardId(0), &message, 0, true, &[], true, None);
+            stream.flush();
+            assert!(stream.is_full());
+            for (durable, is_full) in [(0, is_to_node), (upto, false)] {
+                let ack = Mark {
                     from: ShardId(1),
                     upto,
-                    kept,
+                    kept: durable,
                     refused: Vec::new(),
                 };
-                lane.handle_ack(&mark, &mut Vec::new());
-                assert_eq!(lane.is_full(), is_full);
+                stream.handle_ack(&ack, &mut Vec::new());
+                assert_eq!(stream.is_full(), is_full);
             }
         }
     }

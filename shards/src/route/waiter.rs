@@ -20,20 +20,20 @@ pub(crate) enum Waiter {
     /// CONNACK.
     Connect(ConnectionKey),
     /// A mark that is due to another shard.
-    Mark(ShardId),
+    StreamAck(ShardId),
     /// An item of another node's stream that went on to another shard, or into the store.
     Item { from: ShardId, item: u64 },
     /// Whoever waits for that receipt.
     Receipt(Receipt),
     /// A message of a shared group goes to another member; when that one is kept too, or its client has it, the store has it no
     /// longer in this session.
-    Given {
+    GroupMove {
         session: SessionSlot,
         generation: u32,
         seq: u64,
     },
     /// The same with one that another shard owed to this one: then there is no record of it any more.
-    Settled(MessageId),
+    IntentDone(MessageId),
     /// The next operator who waits for a ban.
     Ban,
     /// The cluster, of the next session that was ended elsewhere.

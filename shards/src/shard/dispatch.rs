@@ -32,9 +32,9 @@ impl Shard {
                 ToShard::Recheck => self.access.renew_all(self.now.mono_ms),
                 ToShard::Store(answer) => self.handle_store(answer),
                 ToShard::Bridge(message) => self.handle_bridge(message),
-                ToShard::Told(told) => self.handle_told(told),
+                ToShard::Told(message) => self.handle_cluster(message),
                 ToShard::Difference(difference) => self.begin_repair(difference),
-                ToShard::Unlinked(lane) => self.handle_unlinked(lane),
+                ToShard::Unlinked(stream) => self.handle_unlinked(stream),
                 ToShard::Restored(reply) => self.lifecycle.await_restored(reply),
                 // its addresses were bound before: only descriptors can be missing, or a port that somebody took to listen meanwhile
                 ToShard::Listen(reply) => {

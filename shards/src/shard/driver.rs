@@ -157,12 +157,12 @@ pub fn start(me: ShardId, config: &Arc<Config>, ports: Ports) -> Result<Starting
 type Ready = mpsc::SyncSender<Result<(), String>>;
 
 fn build(me: ShardId, config: Arc<Config>, ports: Ports, ready: &Ready) -> Option<Shard> {
-    let (shard, told) = match Shard::new(me, config, ports) {
+    let (shard, result) = match Shard::new(me, config, ports) {
         Ok(shard) => (Some(shard), Ok(())),
         Err(errno) => (None, Err(errno.to_string())),
     };
     // main waits for it
-    drop(ready.send(told));
+    drop(ready.send(result));
     shard
 }
 

@@ -14,7 +14,7 @@ use crate::slot::SessionSlot;
 
 /// Whose messages go to others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Former {
+pub(crate) enum FormerOwner {
     /// A session that its client has left.
     Member {
         session: SessionSlot,
@@ -24,7 +24,7 @@ pub(crate) enum Former {
     Ended { is_one_commit: bool },
 }
 
-impl Former {
+impl FormerOwner {
     pub(crate) fn member(self) -> Option<ClientKey> {
         match self {
             Self::Member { session, .. } => Some(session.key()),
@@ -42,7 +42,7 @@ pub(crate) enum Job {
     /// Subscriptions of a session that is over; its slot is not used again before.
     End(SessionSlot),
     /// Messages that a session left over.
-    Redispatch { left: Leftover, from: Former },
+    Redispatch { left: Leftover, from: FormerOwner },
     /// Wills of the sessions from this slot on, while the broker goes down.
     Wills(usize),
     /// What another node may lack of the retained messages.
@@ -82,13 +82,13 @@ impl Jobs {
     }
 
     /// Whether messages of that session are still going to other members of its groups.
-    pub(crate) fn is_redispatching(&self, member: Former) -> bool {
+    pub(crate) fn is_redispatching(&self, member: FormerOwner) -> bool {
         let is_its = |job: &Job| matches!(job, Job::Redispatch { from, .. } if *from == member);
         self.queue.iter().any(is_its)
     }
 
     /// A session has ended while it was giving messages away. Returns how many of its jobs begin again, as those of `ended`.
-    pub(crate) fn restart_redispatch(&mut self, member: Former, ended: Former) -> usize {
+    pub(crate) fn restart_redispatch(&mut self, member: FormerOwner, ended: FormerOwner) -> usize {
         let mut count = 0;
         for job in &mut self.queue {
             if let Job::Redispatch { from, left } = job

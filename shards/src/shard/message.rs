@@ -87,7 +87,7 @@ pub struct HandOff {
     /// CONNECT and whatever came behind it; counts against memory-max while it waits in a mailbox.
     pub(crate) bytes: bytes::Bytes,
     /// The place of that CONNECT among all.
-    pub(crate) heard: u32,
+    pub(crate) connect_number: u32,
     /// Monotonic ms by which CONNECT is to be answered.
     pub(crate) deadline_ms: u64,
 }

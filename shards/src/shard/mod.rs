@@ -159,7 +159,8 @@ impl Shard {
         let poller = Poller::new(ports.inbox.fd())?;
         let (now, _) = clocks(config.calendar);
         let seed = kernel::random()?;
-        let mut topics = Partition::new(me, config.lanes(), config.hash_seed, config.strategy);
+        let mut topics =
+            Partition::new(me, config.stream_count(), config.hash_seed, config.strategy);
         for (group, strategy) in &config.group_strategies {
             topics.set_group_strategy(group, *strategy);
         }
@@ -195,7 +196,7 @@ impl Shard {
             forwarding: ForwardingRecords::default(),
             redirects: Redirects::default(),
             limits: Limiters::new(ports.admission, &config),
-            metrics: Metrics::new(usize::from(config.lanes()), ports.clients),
+            metrics: Metrics::new(usize::from(config.stream_count()), ports.clients),
             observers: Observers::new(ports.events),
             operators: Operators::default(),
             config,

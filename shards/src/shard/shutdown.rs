@@ -50,7 +50,7 @@ impl Shard {
     }
 
     /// Goodbye to all who have what waited for them; to the others later, or when nobody takes anything any more.
-    fn say_goodbyes(&mut self) {
+    fn close_drained_connections(&mut self) {
         let now_ms = self.now.mono_ms;
         let connections = &self.connections;
         let left = self
@@ -77,7 +77,7 @@ impl Shard {
                 missed.0 += 1;
                 missed.1 += self.sessions[session].session.queue_len();
             }
-            self.say_goodbye(slot);
+            self.close_for_shutdown(slot);
         }
         if missed.0 > 0 {
             log::warn!(clients = missed.0, messages = missed.1; "clients that read nothing for 10 s do not get what waited for them");
@@ -85,11 +85,11 @@ impl Shard {
         self.lifecycle.set_flushing(later);
     }
 
-    fn say_goodbye(&mut self, slot: ConnectionSlot) {
+    fn close_for_shutdown(&mut self, slot: ConnectionSlot) {
         if self.connections[slot].stage == Stage::Lingering {
             return;
         }
-        let close = self.farewell(slot);
+        let close = self.departure_close(slot);
         self.connections.close_soon(slot, close);
     }
 
@@ -99,7 +99,7 @@ impl Shard {
             Some(DrainStep::Wills) => !self.delivers(),
             Some(DrainStep::Close) => {
                 if !self.lifecycle.has_closed_all() && !self.delivers() {
-                    self.say_goodbyes();
+                    self.close_drained_connections();
                 }
                 self.connections.count() == 0
                     && self.lifecycle.has_closed_all()
@@ -116,7 +116,7 @@ impl Shard {
     pub(crate) fn publish_wills(&mut self, from: usize) {
         let (has_cluster, leaves) = (
             self.fence.is_current() && self.cluster.replica().linked() != 0,
-            self.redirects.is_for_good(),
+            self.redirects.is_leaving(),
         );
         let end = self.sessions.slot_count().min(from + WILLS_LOOKED_AT);
         for index in from..end {
@@ -135,7 +135,7 @@ impl Shard {
                 && !stays
                 && let Some(will) = slot.session.take_will()
             {
-                self.unstore_will(session);
+                self.remove_stored_will(session);
                 let owner = self.will_owner(session);
                 self.send_will(*will, owner);
                 self.announce_will(session);

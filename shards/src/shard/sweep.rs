@@ -32,8 +32,8 @@ impl Shard {
             self.forget_stored(message, stamp);
         }
         self.drop_expired();
-        self.judge_memory();
-        self.tell_limits();
+        self.check_memory();
+        self.log_limits();
         self.timers
             .schedule(self.now.mono_ms + pause_ms, Timer::Sweep);
     }

@@ -97,7 +97,7 @@ impl Shard {
         self.metrics.begin_turn(now_ns);
         self.budget.begin_input(now_ns);
         self.timers.begin_turn(self.now.mono_ms, due_ms);
-        self.look_at_fence();
+        self.update_fence();
         self.connections.begin_turn();
         let woken = self.has_events();
         for index in 0..self.poller.event_count() {
@@ -126,8 +126,8 @@ impl Shard {
         self.continue_backlog();
         self.commit();
         let busy = woken || self.budget.left() < WORK_MAX;
-        self.tend_outboxes();
-        self.tend_wills_in_transit();
+        self.advance_outboxes();
+        self.poll_wills_in_transit();
         self.outbound.flush();
         self.flush_dirty();
         self.close_connections();

@@ -89,12 +89,12 @@ impl Wheel {
     /// Puts an entry in; it fires in the first [`Wheel::advance`] to its tick or later.
     pub(crate) fn insert(&mut self, tick: u64, timer: Timer) {
         let tick = tick.max(self.now + 1);
-        let (level, slot) = self.place(tick);
+        let (level, slot) = self.position(tick);
         self.levels[level][slot].push((tick, timer));
         self.occupied[level] |= 1 << slot;
     }
 
-    fn place(&self, tick: u64) -> (usize, usize) {
+    fn position(&self, tick: u64) -> (usize, usize) {
         for level in 0..LEVELS {
             let shift = 6 * level as u32;
             let here = self.now >> shift;

@@ -89,28 +89,28 @@ fn a_banned_client_id_is_closed_and_refused_until_it_is_let_in_again() {
 
 #[test]
 fn in_a_cluster_a_ban_counts_once_it_is_agreed_on() {
-    let (claims, said) = lane::blocking();
+    let (claims, sent) = lane::blocking();
     let broker = Broker::on(SOME[0], |_| {}, |ports| ports.claims = Some(claims.clone()));
     let (reply, replies) = lane::blocking();
     let order = |ask, agreed| {
-        let (reply, mut heard) = (reply.clone(), Vec::new());
+        let (reply, mut received) = (reply.clone(), Vec::new());
         broker.inboxes[0].push(ToShard::Admin(Query { id: 7, ask, reply }));
-        said.wait(&mut heard, Some(DEADLINE));
+        sent.wait(&mut received, Some(DEADLINE));
         let [
             Said::Ban {
                 client_id,
                 banned: wanted,
             },
-        ] = &heard[..]
+        ] = &received[..]
         else {
-            panic!("an order for all nodes: {heard:?}");
+            panic!("an order for all nodes: {received:?}");
         };
         let before = banned(&broker);
-        let told = Told::Ban {
+        let message = Told::Ban {
             client_id: client_id.clone(),
             banned: if agreed { *wanted } else { !wanted },
         };
-        broker.inboxes[0].push(ToShard::Told(told));
+        broker.inboxes[0].push(ToShard::Told(message));
         (before, banned(&broker))
     };
     let bad = || vec![Box::<str>::from("bad")];

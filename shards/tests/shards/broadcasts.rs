@@ -61,7 +61,7 @@ fn broadcast(broker: &Broker, store: &Recording, shard: u64, payload: &[u8]) -> 
     }
     store.await_that(|batches| batches.iter().any(|ops| copies(ops) > 0));
     let handed_over = copies(&store.batches().concat());
-    let gathered = || broker.numbers()[0].store_gathered as usize;
+    let gathered = || broker.metrics()[0].store_gathered as usize;
     wait_until(|| handed_over + gathered() == SESSIONS * MESSAGES);
     publisher
 }
@@ -111,10 +111,10 @@ fn a_broadcast_is_acknowledged_when_all_its_copies_are_kept() {
 fn connack_waits_for_two_small_commits_whatever_is_broadcast() {
     let (store, broker) = fleet(1);
     let publisher = broadcast(&broker, &store, 0, b"x");
-    let gathered = broker.numbers()[0].store_gathered;
+    let gathered = broker.metrics()[0].store_gathered;
     let mut client = Client::open(broker.address);
     client.send(&connect_bytes(4, "unrelated", 0, &[]));
-    wait_until(|| broker.numbers()[0].store_gathered > gathered);
+    wait_until(|| broker.metrics()[0].store_gathered > gathered);
     commit(&store, &broker);
     commit(&store, &broker);
     assert_eq!(client.packet(), (0x20, vec![0, 0]));
@@ -131,10 +131,10 @@ fn connack_waits_for_two_small_commits_whatever_is_broadcast() {
 fn no_copy_is_written_behind_the_end_of_its_session() {
     let (store, broker) = fleet(1);
     let publisher = broadcast(&broker, &store, 0, b"x");
-    let (ended, gathered) = (on_shard(0, "s50-"), broker.numbers()[0].store_gathered);
+    let (ended, gathered) = (on_shard(0, "s50-"), broker.metrics()[0].store_gathered);
     let mut client = Client::open(broker.address);
     client.send(&connect_bytes(4, &ended, 0x02, &[]));
-    wait_until(|| broker.numbers()[0].store_gathered > gathered);
+    wait_until(|| broker.metrics()[0].store_gathered > gathered);
     store.hold(false);
     store.answer(&broker);
     assert_eq!(client.packet(), (0x20, vec![0, 0]));
@@ -163,12 +163,12 @@ fn a_publisher_that_outruns_the_store_waits_and_a_small_one_does_not() {
     store.await_that(|batches| batches.iter().any(|ops| copies(ops) > 0));
     publisher.send(&publish_bytes(0x32, "many", 1, b"x").repeat(SENT));
     wait_until(|| broker.limited("store-behind") == 1);
-    let gathered = broker.numbers()[0].store_gathered;
+    let gathered = broker.metrics()[0].store_gathered;
     assert!(gathered < 60 * SENT as u64, "{gathered}");
     expect_silence(&mut publisher);
     let mut sensor = broker.client("sensor");
     sensor.send(&publish_bytes(0x32, "one", 1, b"x"));
-    wait_until(|| broker.numbers()[0].store_gathered == gathered + 1);
+    wait_until(|| broker.metrics()[0].store_gathered == gathered + 1);
     store.hold(false);
     store.answer(&broker);
     assert_eq!(sensor.packet().0, 0x40);

@@ -7,15 +7,15 @@ use super::client::text;
 use super::*;
 
 /// A client with a will on the topic of its name, whose claim was answered.
-fn claimed(broker: &Broker, said: &Receiver<Said>, id: &str, verdict: Verdict) -> Client {
+fn claimed(broker: &Broker, sent: &Receiver<Said>, id: &str, verdict: Verdict) -> Client {
     let mut client = Client::open(broker.address);
     let will = [text(id), text("gone")].concat();
     client.send(&connect_bytes(4, id, 0x06, &will));
-    let (mut heard, mut asked) = (Vec::new(), None);
+    let (mut received, mut asked) = (Vec::new(), None);
     while asked.is_none() {
-        said.wait(&mut heard, Some(DEADLINE));
-        assert!(!heard.is_empty(), "it asks");
-        asked = heard.drain(..).find_map(|said| match said {
+        sent.wait(&mut received, Some(DEADLINE));
+        assert!(!received.is_empty(), "it asks");
+        asked = received.drain(..).find_map(|sent| match sent {
             Said::Claim(claim) | Said::ClaimWithWill(claim) => Some(claim),
             _ => None,
         });
@@ -31,7 +31,7 @@ fn claimed(broker: &Broker, said: &Receiver<Said>, id: &str, verdict: Verdict) -
 
 #[test]
 fn a_node_that_was_taken_for_dead_sends_the_wills_that_no_other_one_has() {
-    let (claims, said) = lane::blocking();
+    let (claims, sent) = lane::blocking();
     let broker = Broker::on(SOME[0], |_| {}, |ports| ports.claims = Some(claims.clone()));
     let come = |id: &str, number| {
         let clean_start = true;
@@ -39,7 +39,7 @@ fn a_node_that_was_taken_for_dead_sends_the_wills_that_no_other_one_has() {
             number,
             clean_start,
         };
-        let mut client = claimed(&broker, &said, id, granted);
+        let mut client = claimed(&broker, &sent, id, granted);
         assert_eq!(client.packet(), (0x20, vec![0, 0]));
         client
     };
@@ -61,9 +61,9 @@ fn a_node_that_was_taken_for_dead_sends_the_wills_that_no_other_one_has() {
 
 #[test]
 fn who_comes_while_too_much_waits_for_the_cluster_is_sent_away() {
-    let (claims, said) = lane::blocking();
+    let (claims, sent) = lane::blocking();
     let broker = Broker::on(SOME[0], |_| {}, |ports| ports.claims = Some(claims.clone()));
-    let mut client = claimed(&broker, &said, "c", Verdict::Behind);
+    let mut client = claimed(&broker, &sent, "c", Verdict::Behind);
     // [MQTT-3.2.2-5] server unavailable
     assert_eq!(client.packet(), (0x20, vec![0, 3]));
     client.expect_end();

@@ -5,7 +5,7 @@ use std::sync::Mutex;
 
 use corqtt_codec::{MessageId, RetainHandling};
 use corqtt_port::routes::{self, Item};
-use corqtt_port::store::{Answer as Kept, Batch, Op, Token};
+use corqtt_port::store::{Answer as StoreAnswer, Batch, Op, Token};
 use corqtt_session::{Change, QueueFull};
 use corqtt_topics::{Interest, Stamp, Want};
 
@@ -49,14 +49,14 @@ impl Recording {
 
     /// With lanes to the cluster's tables and to another node (2), whose end is given too.
     fn member(&self) -> (Broker, Receiver<ToShard>) {
-        let (lane, end) = lane::blocking();
+        let (mailbox, end) = lane::blocking();
         let broker = Broker::on(
             setup(1, Runtime::Epoll, false),
             |config| config.nodes = 1,
             |ports| {
                 ports.store = Box::new(self.clone());
-                for lanes in [&mut ports.shards, &mut ports.marks] {
-                    lanes.extend([lane.clone(), lane.clone()]);
+                for mailboxes in [&mut ports.shards, &mut ports.marks] {
+                    mailboxes.extend([mailbox.clone(), mailbox.clone()]);
                 }
             },
         );
@@ -82,7 +82,7 @@ impl Recording {
             .last()
             .map(|batch| batch.token);
         let token = token.expect("a batch");
-        broker.inboxes[0].push(ToShard::Store(Kept::Kept(token)));
+        broker.inboxes[0].push(ToShard::Store(StoreAnswer::Kept(token)));
     }
 
     /// The operations of each batch.
@@ -106,7 +106,7 @@ impl Recording {
 }
 
 /// CONNECT of 5.0 with a session that outlives the connection; `expiry` in seconds, `maximum` unacknowledged.
-fn kept(id: &str, clean: bool, expiry: u32, maximum: u16) -> Vec<u8> {
+fn persistent_connect(id: &str, clean: bool, expiry: u32, maximum: u16) -> Vec<u8> {
     let mut properties = vec![0x11];
     properties.extend(expiry.to_be_bytes());
     properties.push(0x21);
@@ -139,7 +139,7 @@ fn subscribe_v5(filter: &str) -> Vec<u8> {
 /// A new persistent session with one subscription.
 fn subscriber(broker: &Broker, id: &str, filter: &str) -> Client {
     let mut client = Client::open(broker.address);
-    client.send(&kept(id, true, 600, 9));
+    client.send(&persistent_connect(id, true, 600, 9));
     assert_eq!(client.packet().0, 0x20);
     client.send(&subscribe_v5(filter));
     assert_eq!(client.packet().0, 0x90);
@@ -226,8 +226,8 @@ fn a_message_for_many_groups_of_another_shard_is_acknowledged_when_all_have_kept
     publisher.send(&publish_bytes(0x32, "t", 1, b"x"));
     assert_eq!(publisher.packet(), (0x40, vec![0, 1]));
     let batches = store.batches();
-    let kept = batches.iter().map(|ops| count(ops, is_enqueued));
-    assert_eq!(kept.sum::<usize>(), GROUPS);
+    let stored = batches.iter().map(|ops| count(ops, is_enqueued));
+    assert_eq!(stored.sum::<usize>(), GROUPS);
 }
 
 #[test]
@@ -243,11 +243,11 @@ fn what_tells_a_repeat_is_kept_with_what_many_groups_of_another_shard_are_to_get
     let is_received = |change: &Change| matches!(change, Change::Received { .. });
     let batches = store.batches();
     let with = batches.iter().find(|ops| count(ops, is_received) > 0);
-    let owed = with.expect("a batch").iter().map(|op| match op {
+    let groups = with.expect("a batch").iter().map(|op| match op {
         Op::Owed { owed, .. } => owed.groups.len(),
         _ => 0,
     });
-    assert_eq!(owed.sum::<usize>(), GROUPS);
+    assert_eq!(groups.sum::<usize>(), GROUPS);
 }
 
 #[test]
@@ -289,7 +289,7 @@ fn a_message_of_a_group_leaves_its_member_in_the_commit_that_gives_it_to_another
     let broker = store.broker(1, |_| {});
     let subscribe = |id: &str| {
         let mut client = Client::open(broker.address);
-        client.send(&kept(id, true, 600, 1));
+        client.send(&persistent_connect(id, true, 600, 1));
         assert_eq!(client.packet().0, 0x20);
         let mut body = vec![0, 1, 0];
         body.extend(client::text("$share/g/t"));
@@ -338,7 +338,7 @@ const fn is_moved(op: &Op) -> bool {
 /// In the shared group `g` of `t`; takes one message at a time.
 fn member(broker: &Broker, id: &str) -> Client {
     let mut client = Client::open(broker.address);
-    client.send(&kept(id, true, 600, 1));
+    client.send(&persistent_connect(id, true, 600, 1));
     assert_eq!(client.packet().0, 0x20);
     client.send(&subscribe_v5("$share/g/t"));
     assert_eq!(client.packet().0, 0x90);
@@ -363,7 +363,7 @@ fn messages_of_a_group_stay_with_who_has_them_while_nobody_else_is_connected() {
     let is_left = |op: &Op| matches!(op, Op::Left { .. });
     assert!(store.batches()[before..].iter().flatten().all(is_left));
     let mut back = Client::open(broker.address);
-    back.send(&kept("last", false, 600, 9));
+    back.send(&persistent_connect("last", false, 600, 9));
     assert_eq!(back.packet().0, 0x20);
     for _ in 1..=4 {
         assert_eq!(back.packet().0 & 0xF0, 0x30);
@@ -403,7 +403,7 @@ fn a_message_of_a_group_is_never_without_a_member_or_a_record() {
 /// In the same group, with a session that ends with its connection.
 fn guest(broker: &Broker, id: &str) -> Client {
     let mut client = Client::open(broker.address);
-    client.send(&kept(id, true, 0, 9));
+    client.send(&persistent_connect(id, true, 0, 9));
     assert_eq!(client.packet().0, 0x20);
     client.send(&subscribe_v5("$share/g/t"));
     assert_eq!(client.packet().0, 0x90);
@@ -492,7 +492,7 @@ fn what_a_clean_session_leaves_unacknowledged_returns_to_the_member_that_is_kept
         };
         store.await_that(|batches| has(batches, is_enqueued) == 5);
         let mut back = Client::open(broker.address);
-        back.send(&kept(&first, false, 600, 9));
+        back.send(&persistent_connect(&first, false, 600, 9));
         assert_eq!(back.packet().0, 0x20);
         for kind in [0x3A, 0x32, 0x32] {
             assert_eq!(back.packet().0, kind);
@@ -525,7 +525,7 @@ fn a_member_keeps_its_messages_where_no_other_has_room() {
         assert_eq!(first.packet().0, 0x32);
         first.expect_end();
         let mut back = Client::open(broker.address);
-        back.send(&kept("first", false, 600, 9));
+        back.send(&persistent_connect("first", false, 600, 9));
         assert_eq!(back.packet().0, 0x20);
         for kind in [0x3A, 0x32, 0x32] {
             assert_eq!(back.packet().0, kind);
@@ -545,7 +545,7 @@ fn no_message_goes_to_a_member_that_has_just_ended() {
     let broker = Recording::default().broker(1, |_| {});
     let mut last = guest(&broker, "last");
     let mut ending = Client::open(broker.address);
-    ending.send(&kept("ending", true, 0, 9));
+    ending.send(&persistent_connect("ending", true, 0, 9));
     assert_eq!(ending.packet().0, 0x20);
     let mut filters = vec![0, 1, 0];
     for number in 0..GROUPS {
@@ -586,7 +586,7 @@ fn a_session_that_ends_is_in_the_store_until_others_have_its_shared_messages() {
     }
     let _other = member(&broker, "second");
     let mut again = Client::open(broker.address);
-    again.send(&kept("first", true, 600, 9));
+    again.send(&persistent_connect("first", true, 600, 9));
     assert_eq!(again.packet().0, 0x20);
     let is_end = |op: &Op| match op {
         Op::SessionEnded { client_id } => **client_id == *"first",
@@ -731,7 +731,7 @@ fn a_connect_without_its_connack_changes_nothing() {
     let store = Recording::default();
     let broker = store.broker(1, |_| {});
     let mut client = Client::open(broker.address);
-    client.send(&kept("c", true, 600, 9));
+    client.send(&persistent_connect("c", true, 600, 9));
     assert_eq!(client.packet().0, 0x20);
     client.send(&[0xE0, 0]);
     client.expect_end();
@@ -742,7 +742,7 @@ fn a_connect_without_its_connack_changes_nothing() {
     store.hold(true);
     let before = store.batches().len();
     let mut again = Client::open(broker.address);
-    again.send(&kept("c", false, 0, 9));
+    again.send(&persistent_connect("c", false, 0, 9));
     store.await_that(|batches| batches.len() > before);
     let expiry = |op: &Op| match op {
         Op::Session { terms, .. } => Some(terms.expiry_secs),
@@ -756,7 +756,7 @@ fn a_connect_without_its_connack_changes_nothing() {
     other.send(&[0xC0, 0]);
     assert_eq!(other.packet(), (0xD0, vec![]));
     let deadline = Instant::now() + DEADLINE;
-    while broker.numbers()[0].clients_connected > 1 || broker.numbers()[0].connections_opening > 0 {
+    while broker.metrics()[0].clients_connected > 1 || broker.metrics()[0].connections_opening > 0 {
         assert!(
             Instant::now() < deadline,
             "the connection is not seen to have gone"
@@ -769,7 +769,7 @@ fn a_connect_without_its_connack_changes_nothing() {
         last.iter().find_map(expiry) == Some(600) && matches!(last.last(), Some(Op::Left { .. }))
     });
     let mut once_more = Client::open(broker.address);
-    once_more.send(&kept("c", false, 600, 9));
+    once_more.send(&persistent_connect("c", false, 600, 9));
     let (kind, body) = once_more.packet();
     assert_eq!((kind, body[0]), (0x20, 1), "the session is there");
 }
@@ -780,7 +780,7 @@ fn a_session_expires_by_the_calendar_whatever_the_wall_clock_says() {
     let store = Recording::default();
     let broker = store.broker(1, |config| config.calendar = Calendar::with(NOW_MS));
     let mut client = Client::open(broker.address);
-    client.send(&kept("c", true, 600, 9));
+    client.send(&persistent_connect("c", true, 600, 9));
     assert_eq!(client.packet().0, 0x20);
     client.send(&[0xE0, 0]);
     client.expect_end();
@@ -804,7 +804,7 @@ fn a_client_whose_session_is_not_kept_in_time_is_told_so() {
     });
     store.hold(true);
     let mut client = Client::open(broker.address);
-    client.send(&kept("c", true, 600, 9));
+    client.send(&persistent_connect("c", true, 600, 9));
     let (kind, body) = client.packet();
     assert_eq!((kind, &body[..2]), (0x20, &[0, 0x88][..]));
     client.expect_end();
@@ -921,7 +921,7 @@ fn a_session_that_takes_no_message_does_not_stand_for_one_on_another_shard() {
     let mut small = Client::open(broker.address);
     small.send(&packet(0x10, &body));
     let mut away = Client::open(broker.address);
-    away.send(&kept(&on_shard(0, "away"), true, 600, 9));
+    away.send(&persistent_connect(&on_shard(0, "away"), true, 600, 9));
     for client in [&mut small, &mut away] {
         assert_eq!(client.packet().0, 0x20);
         client.send(&subscribe_v5("t"));
@@ -962,7 +962,7 @@ fn who_comes_for_what_waits_is_not_closed_because_it_is_too_much() {
     store.hold(true);
     let before = store.batches().len();
     let mut client = Client::open(broker.address);
-    client.send(&kept("away", false, 600, 9));
+    client.send(&persistent_connect("away", false, 600, 9));
     store.await_that(|batches| batches.len() > before);
     publisher.send(&publish_bytes(0x32, "t", 2, b"too much"));
     assert_eq!(publisher.packet(), (0x40, vec![0, 2]), "nobody keeps it");
@@ -985,7 +985,7 @@ fn a_refused_message_leaves_no_record_of_its_packet_id() {
     let (full, roomy) = (on_shard(1, "full"), on_shard(0, "roomy"));
     for (id, filters) in [(&full, &["first", "t"][..]), (&roomy, &["t"])] {
         let mut client = Client::open(broker.address);
-        client.send(&kept(id, true, 600, 9));
+        client.send(&persistent_connect(id, true, 600, 9));
         assert_eq!(client.packet().0, 0x20);
         for filter in filters {
             client.send(&subscribe_v5(filter));
@@ -995,7 +995,7 @@ fn a_refused_message_leaves_no_record_of_its_packet_id() {
         client.expect_end();
     }
     let mut publisher = Client::open(broker.address);
-    publisher.send(&kept(&on_shard(1, "p"), true, 600, 9));
+    publisher.send(&persistent_connect(&on_shard(1, "p"), true, 600, 9));
     assert_eq!(publisher.packet().0, 0x20);
     let publish = |topic: &str, id: u8| {
         let mut body = client::text(topic);
@@ -1025,7 +1025,7 @@ fn a_packet_id_is_free_in_the_store_before_its_message_is_refused() {
     full.send(&[0xE0, 0]);
     full.expect_end();
     let mut publisher = Client::open(broker.address);
-    publisher.send(&kept(&on_shard(0, "p"), true, 600, 9));
+    publisher.send(&persistent_connect(&on_shard(0, "p"), true, 600, 9));
     assert_eq!(publisher.packet().0, 0x20);
     publisher.send(&packet(0x34, &[0, 1, b't', 0, 1, 0, b'x']));
     assert_eq!(publisher.packet(), (0x50, vec![0, 1]));
@@ -1052,14 +1052,19 @@ fn a_shared_message_that_is_passed_on_has_a_record_before_its_publisher_hears() 
     });
     let mut members = [(0, 600), (1, 0)].map(|(shard, expiry)| {
         let mut client = Client::open(broker.address);
-        client.send(&kept(&on_shard(shard, "member"), true, expiry, 9));
+        client.send(&persistent_connect(
+            &on_shard(shard, "member"),
+            true,
+            expiry,
+            9,
+        ));
         assert_eq!(client.packet().0, 0x20);
         client.send(&subscribe_v5("$share/g/t"));
         assert_eq!(client.packet().0, 0x90);
         client
     });
     let mut publisher = Client::open(broker.address);
-    publisher.send(&kept(&on_shard(0, "p"), true, 600, 9));
+    publisher.send(&persistent_connect(&on_shard(0, "p"), true, 600, 9));
     assert_eq!(publisher.packet().0, 0x20);
     store.hold(true);
     // one for each member
@@ -1096,13 +1101,13 @@ fn a_shard_whose_members_have_gone_passes_a_message_on_before_it_marks_it_kept()
     let store = Recording::default();
     store.hold(true);
     // the test is the second shard, which takes the last member for one of the first
-    let (lane, end) = lane::blocking();
+    let (mailbox, end) = lane::blocking();
     let broker = Broker::on(
         setup(2, Runtime::Epoll, false),
         |_| {},
         |ports| {
             ports.store = Box::new(store.clone());
-            (ports.shards[1], ports.marks[1]) = (lane.clone(), lane.clone());
+            (ports.shards[1], ports.marks[1]) = (mailbox.clone(), mailbox.clone());
         },
     );
     let mut batch = routes::Batch {
@@ -1143,21 +1148,21 @@ fn a_shard_whose_members_have_gone_passes_a_message_on_before_it_marks_it_kept()
     ];
     broker.inboxes[0].push(ToShard::Batch(batch));
     let mut came = Vec::new();
-    let next_mark = |came: &mut Vec<ToShard>| loop {
-        let is_mark = |message: &ToShard| matches!(message, ToShard::Mark(_));
-        if let Some(at) = came.iter().position(is_mark)
-            && let ToShard::Mark(mark) = came.remove(at)
+    let next_ack = |came: &mut Vec<ToShard>| loop {
+        let is_watermark = |message: &ToShard| matches!(message, ToShard::Mark(_));
+        if let Some(at) = came.iter().position(is_watermark)
+            && let ToShard::Mark(ack) = came.remove(at)
         {
-            return (mark.upto, mark.kept);
+            return (ack.upto, ack.kept);
         }
         let before = came.len();
         end.wait(came, Some(DEADLINE));
         assert!(came.len() > before, "no mark");
     };
-    assert_eq!(next_mark(&mut came), (2, 0));
+    assert_eq!(next_ack(&mut came), (2, 0));
     store.await_that(|batches| matches!(batches, [ops] if matches!(ops[..], [Op::Owed { .. }])));
     store.answer(&broker);
-    assert_eq!(next_mark(&mut came), (2, 2));
+    assert_eq!(next_ack(&mut came), (2, 2));
 }
 
 #[test]
@@ -1166,7 +1171,7 @@ fn the_record_of_a_packet_id_says_what_another_shard_is_still_to_retain() {
     let store = Recording::default();
     let broker = store.broker(2, |_| {});
     let mut publisher = Client::open(broker.address);
-    publisher.send(&kept(&on_shard(1, "p"), true, 600, 9));
+    publisher.send(&persistent_connect(&on_shard(1, "p"), true, 600, 9));
     assert_eq!(publisher.packet().0, 0x20);
     let mut body = client::text(&on_shard(0, "t"));
     body.extend([0, 7, 0, b'x']);
@@ -1192,13 +1197,13 @@ fn the_record_of_a_packet_id_says_what_another_shard_is_still_to_retain() {
 fn a_message_that_waited_for_its_record_says_what_it_is_retained_as() {
     let store = Recording::default();
     // the test is the second shard
-    let (lane, end) = lane::blocking();
+    let (mailbox, end) = lane::blocking();
     let broker = Broker::on(
         setup(2, Runtime::Epoll, false),
         |_| {},
         |ports| {
             ports.store = Box::new(store.clone());
-            (ports.shards[1], ports.marks[1]) = (lane.clone(), lane.clone());
+            (ports.shards[1], ports.marks[1]) = (mailbox.clone(), mailbox.clone());
         },
     );
     let filter = on_shard(0, "t");
@@ -1214,7 +1219,7 @@ fn a_message_that_waited_for_its_record_says_what_it_is_retained_as() {
         ..routes::Batch::new(ShardId(1), 1)
     }));
     let mut publisher = Client::open(broker.address);
-    publisher.send(&kept(&on_shard(0, "p"), true, 600, 9));
+    publisher.send(&persistent_connect(&on_shard(0, "p"), true, 600, 9));
     assert_eq!(publisher.packet().0, 0x20);
     publisher.send(&packet(0x35, &body));
     let is_stamped = |message: &ToShard| match message {
@@ -1250,7 +1255,7 @@ fn who_is_refused_does_not_wait_for_what_the_store_has_not_kept() {
             .last()
             .is_some_and(|ops| count(ops, is_enqueued) == 1)
     });
-    broker.inboxes[0].push(ToShard::Store(Kept::Full(true)));
+    broker.inboxes[0].push(ToShard::Store(StoreAnswer::Full(true)));
     refused.send(&publish_bytes(0x32, "t", 2, b"x"));
     refused.expect_end();
     expect_silence(&mut waiting);
@@ -1264,17 +1269,17 @@ fn a_publisher_whose_packet_id_has_no_room_is_told_at_once() {
     let broker = store.broker(2, |_| {});
     let mut subscriber = broker.subscriber(&on_shard(1, "s"), "t", 2);
     let mut publisher = Client::open(broker.address);
-    publisher.send(&kept(&on_shard(0, "p"), true, 600, 9));
+    publisher.send(&persistent_connect(&on_shard(0, "p"), true, 600, 9));
     assert_eq!(publisher.packet().0, 0x20);
     let mut publish = |id| {
         publisher.send(&packet(0x34, &[0, 1, b't', 0, id, 0, b'x']));
         publisher.packet()
     };
-    broker.inboxes[0].push(ToShard::Store(Kept::Full(true)));
+    broker.inboxes[0].push(ToShard::Store(StoreAnswer::Full(true)));
     store.hold(true);
     assert_eq!(publish(1), (0x50, vec![0, 1, 0x97]));
     store.hold(false);
-    broker.inboxes[0].push(ToShard::Store(Kept::Full(false)));
+    broker.inboxes[0].push(ToShard::Store(StoreAnswer::Full(false)));
     assert_eq!(publish(2), (0x50, vec![0, 2]));
     assert_eq!(subscriber.message().0, "t");
 }
@@ -1295,7 +1300,7 @@ fn what_others_have_is_not_refused_by_a_shard_whose_store_has_no_room() {
     publisher.send(&connect_bytes(4, &on_shard(0, "p"), 0, &[]));
     assert_eq!(publisher.packet().0, 0x20);
     // the first shard has room, or has not heard yet that there is none
-    broker.inboxes[1].push(ToShard::Store(Kept::Full(true)));
+    broker.inboxes[1].push(ToShard::Store(StoreAnswer::Full(true)));
     publisher.send(&publish_bytes(0x34, "t", 1, b"x"));
     assert_eq!(publisher.packet(), (0x50, vec![0, 1]));
     let batches = store.batches();
@@ -1306,7 +1311,7 @@ fn what_others_have_is_not_refused_by_a_shard_whose_store_has_no_room() {
 }
 
 /// CONNECT of 3.1.1 with a will for `gone`.
-fn kept_with_will(id: &str) -> Vec<u8> {
+fn persistent_with_will(id: &str) -> Vec<u8> {
     let will = [client::text("gone"), client::text("dead")].concat();
     connect_bytes(4, id, 0x04, &will)
 }
@@ -1319,7 +1324,7 @@ fn flights(broker: &Broker, clients: usize) -> (Vec<Client>, Vec<u8>) {
     let mut clients: Vec<Client> = (0..clients)
         .map(|number| {
             let mut client = Client::open(broker.address);
-            client.send(&kept_with_will(&format!("s{number}")));
+            client.send(&persistent_with_will(&format!("s{number}")));
             assert_eq!(client.packet().0, 0x20);
             client.subscribe(1, "t", 2);
             client
@@ -1388,7 +1393,7 @@ fn clients_with_long_flights_do_not_fill_one_commit() {
             readers.iter().all(|reader| reader.is_finished())
         });
     });
-    answer_until(&store, &broker, || broker.numbers()[0].store_gathered == 0);
+    answer_until(&store, &broker, || broker.metrics()[0].store_gathered == 0);
     let released = |ops: &Vec<Op>| count(ops, |change| matches!(change, Change::Released { .. }));
     let released: Vec<usize> = store.batches().iter().map(released).collect();
     assert_eq!(
@@ -1421,7 +1426,7 @@ fn who_waits_for_a_long_commit_is_heard_out_before_its_next_connection() {
     watcher.subscribe(1, "gone", 0);
     drop(long_flights(&store, &broker, CLIENTS, &[0xE0, 0]));
     let mut again = Client::open(broker.address);
-    again.send(&kept_with_will("s4"));
+    again.send(&persistent_with_will("s4"));
     std::thread::scope(|scope| {
         let reader = scope.spawn(|| assert_eq!(again.packet(), (0x20, vec![1, 0])));
         answer_until(&store, &broker, || reader.is_finished());
@@ -1448,7 +1453,7 @@ fn who_comes_back_during_a_long_commit_gets_its_pubrels_in_order() {
     hang(&store, &broker);
     client.send(&[0x50, 2, 0, 2]);
     let mut again = Client::open(broker.address);
-    again.send(&kept("c", false, 600, 9));
+    again.send(&persistent_connect("c", false, 600, 9));
     assert_eq!(client.packet().0, 0xE0);
     // while both are kept a long batch gathers
     let before = store.batches().len();
@@ -1458,7 +1463,7 @@ fn who_comes_back_during_a_long_commit_gets_its_pubrels_in_order() {
         client.send(&acks);
     }
     let deadline = Instant::now() + DEADLINE;
-    while broker.numbers()[0].store_gathered < 1 << 14 {
+    while broker.metrics()[0].store_gathered < 1 << 14 {
         assert!(Instant::now() < deadline, "it is not long");
     }
     store.answer(&broker);
@@ -1476,7 +1481,7 @@ fn who_would_have_to_be_kept_is_refused_while_the_store_is_far_behind() {
         config.capabilities.packet_bytes_max = 8 << 20;
     });
     let mut client = Client::open(broker.address);
-    client.send(&kept("client", true, 600, 9));
+    client.send(&persistent_connect("client", true, 600, 9));
     assert_eq!(client.packet().0, 0x20);
     store.hold(true);
     let before = store.batches().len();
@@ -1490,14 +1495,14 @@ fn who_would_have_to_be_kept_is_refused_while_the_store_is_far_behind() {
     client.send(&packet(0x82, &filters));
     let await_gathered = |is: fn(u64) -> bool| {
         let deadline = Instant::now() + DEADLINE;
-        while !is(broker.numbers()[0].store_gathered) {
+        while !is(broker.metrics()[0].store_gathered) {
             assert!(Instant::now() < deadline, "they are there, or gone");
         }
     };
     await_gathered(|count| count >= FILTERS);
     let connect = |id: &str| {
         let mut client = Client::open(broker.address);
-        client.send(&kept(id, true, 600, 9));
+        client.send(&persistent_connect(id, true, 600, 9));
         client.packet().1[1]
     };
     assert_eq!(connect("refused"), 0x88);
@@ -1526,7 +1531,7 @@ fn nobody_is_told_of_a_fresh_session_before_the_end_of_the_former_one_is_kept() 
     second.send(&connect_bytes(4, "c", 2, &[]));
     // the second one has taken its place
     first.expect_end();
-    assert_eq!(broker.numbers()[0].clients_connected, 0);
+    assert_eq!(broker.metrics()[0].clients_connected, 0);
     store.hold(false);
     store.answer(&broker);
     assert_eq!(second.packet(), (0x20, vec![0, 0]));
@@ -1539,7 +1544,7 @@ fn the_store_hears_that_a_subscription_has_all_though_nothing_is_retained_any_mo
     let mut publisher = broker.client("p");
     publisher.send(&publish_bytes(0x31, "t", 0, b"x"));
     let mut client = Client::open(broker.address);
-    client.send(&kept("c", true, 600, 9));
+    client.send(&persistent_connect("c", true, 600, 9));
     assert_eq!(client.packet().0, 0x20);
     expect_silence(&mut publisher);
     store.hold(true);
@@ -1572,7 +1577,7 @@ fn what_is_too_long_for_the_keys_of_a_store_is_refused() {
     let broker = Recording::default().broker(1, |_| {});
     let connect = |id_bytes, expiry| {
         let mut client = Client::open(broker.address);
-        client.send(&kept(&"c".repeat(id_bytes), true, expiry, 9));
+        client.send(&persistent_connect(&"c".repeat(id_bytes), true, expiry, 9));
         let (kind, body) = client.packet();
         assert_eq!(kind, 0x20);
         (client, body[1])
@@ -1632,18 +1637,18 @@ fn no_message_of_a_node_is_kept_before_the_store_has_the_whole_batch() {
         items: items.into(),
         ..routes::Batch::new(ShardId(2), 1)
     }));
-    let next_mark = || {
+    let next_ack = || {
         let mut came = Vec::new();
         end.wait(&mut came, Some(DEADLINE));
         match &came[..] {
-            [ToShard::Mark(mark)] => (mark.upto, mark.kept),
+            [ToShard::Mark(ack)] => (ack.upto, ack.kept),
             other => panic!("a mark: {other:?}"),
         }
     };
-    assert_eq!(next_mark(), (3, 0));
+    assert_eq!(next_ack(), (3, 0));
     store.await_that(|batches| !batches.is_empty());
     store.answer(&broker);
-    assert_eq!(next_mark(), (3, 3));
+    assert_eq!(next_ack(), (3, 3));
 }
 
 #[test]
@@ -1666,7 +1671,7 @@ fn the_store_hears_of_a_retained_message_that_has_expired() {
         .collect()
     };
     store.await_that(|batches| payloads(batches) == [&b"x"[..], b""]);
-    assert_eq!(broker.numbers()[0].retained, 0);
+    assert_eq!(broker.metrics()[0].retained, 0);
 }
 
 #[test]

@@ -247,8 +247,8 @@ fn filters_are_denied_one_by_one() {
 fn a_will_that_is_denied_is_not_sent() {
     each(&ALL, |setup| {
         let broker = strict(setup);
-        let mut heir = open(&broker, 4, "heir");
-        heir.subscribe(1, "+/will", 1);
+        let mut will_subscriber = open(&broker, 4, "heir");
+        will_subscriber.subscribe(1, "+/will", 1);
         for topic in ["no/will", "yes/will"] {
             let mut client = Client::open(broker.address);
             let rest = [text(topic), text("gone")].concat();
@@ -260,10 +260,10 @@ fn a_will_that_is_denied_is_not_sent() {
             ));
             assert_eq!(client.packet(), (0x20, vec![0, 0]));
         }
-        assert_eq!(heir.message().0, "yes/will", "{setup:?}");
+        assert_eq!(will_subscriber.message().0, "yes/will", "{setup:?}");
         // the other was asked about before this one is
-        heir.send(&publish_bytes(0x30, "end/will", 0, b""));
-        assert_eq!(heir.message().0, "end/will", "{setup:?}");
-        broker.drain(heir);
+        will_subscriber.send(&publish_bytes(0x30, "end/will", 0, b""));
+        assert_eq!(will_subscriber.message().0, "end/will", "{setup:?}");
+        broker.drain(will_subscriber);
     });
 }

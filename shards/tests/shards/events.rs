@@ -8,7 +8,7 @@ use super::bans::{ask, done};
 use super::*;
 
 /// What happened, without what differs from run to run.
-fn told(event: Event) -> String {
+fn describe(event: Event) -> String {
     match event {
         Event::Connected {
             client_id,
@@ -67,7 +67,7 @@ fn what_happens_to_a_client_is_told_in_its_order() {
             assert!(!left.is_zero(), "only {all:?}");
             heard.wait(&mut all, Some(left));
         }
-        let all: Vec<String> = all.into_iter().map(told).collect();
+        let all: Vec<String> = all.into_iter().map(describe).collect();
         for (id, _) in &clients {
             let of_one = all.iter().filter(|text| text.starts_with(id));
             let expected = [

@@ -11,8 +11,8 @@ use super::*;
 
 impl Broker {
     pub(crate) fn limited(&self, reason: &str) -> u64 {
-        let all = self.numbers();
-        let limited = all.iter().flat_map(|numbers| &numbers.limited);
+        let all = self.metrics();
+        let limited = all.iter().flat_map(|metrics| &metrics.limited);
         let found: Vec<_> = limited.filter(|(name, _)| *name == reason).collect();
         assert!(!found.is_empty(), "{reason} is a reason");
         found.iter().map(|(_, n)| n).sum()
@@ -254,10 +254,10 @@ fn what_cannot_be_retained_is_delivered_and_its_publisher_told() {
         assert_eq!(retain(&mut client, "r/6", b"6"), NOBODY);
         assert_eq!(retain(&mut client, "r/7", b"7"), TOO_MUCH);
         let mut late = broker.subscriber("late", "r/#", 0);
-        let mut kept: Vec<_> = (0..2).map(|_| late.message().0).collect();
-        kept.sort_unstable();
-        assert_eq!(kept, ["r/2", "r/6"]);
-        let retained: u64 = broker.numbers().iter().map(|n| n.retained).sum();
+        let mut retained_count: Vec<_> = (0..2).map(|_| late.message().0).collect();
+        retained_count.sort_unstable();
+        assert_eq!(retained_count, ["r/2", "r/6"]);
+        let retained: u64 = broker.metrics().iter().map(|n| n.retained).sum();
         assert_eq!(retained, 2);
         broker.drain((client, live, older, late));
     });
@@ -428,7 +428,7 @@ fn what_is_half_sent_is_closed_where_it_takes_too_much_memory() {
         assert_eq!(other.packet().0, 0xD0, "everybody else goes on");
         // those that fit into the limit may stay, the others were told why
         broker.until_limited("memory-max-read", 16 - 4 * 4 / 3);
-        let told = attackers
+        let refused = attackers
             .into_iter()
             .filter(|client| {
                 let timeout = Some(Duration::from_millis(100));
@@ -441,7 +441,7 @@ fn what_is_half_sent_is_closed_where_it_takes_too_much_memory() {
                 matches!(read, Ok(3)) && (begin[0], begin[2]) == (0xE0, TOO_MUCH)
             })
             .count();
-        assert!(told > 0, "{setup:?}");
+        assert!(refused > 0, "{setup:?}");
         let late = broker.client_once_there_is_room("late");
         broker.drain((other, late));
     });
@@ -612,7 +612,7 @@ fn what_little_is_half_sent_stays_where_something_else_fills_memory() {
     subscribe_until_full(&mut eager);
     let message = publish_bytes(0x32, "t", 1, &[b'x'; 1900]);
     let (half, rest) = message.split_at(1500);
-    let received = || broker.numbers()[0].bytes_received;
+    let received = || broker.metrics()[0].bytes_received;
     let expected = received() + half.len() as u64;
     slow.send(half);
     wait_until(|| received() == expected);
@@ -661,20 +661,22 @@ fn small_messages_are_retained_up_to_their_part_of_memory() {
         config.limits.memory_bytes_max = 1 << 20;
     });
     let mut client = client_v5(&broker, "publisher");
-    let mut keeps = |number: usize, payload: usize| {
+    let mut retains = |number: usize, payload: usize| {
         let payload = vec![b'x'; payload];
         let code = retain(&mut client, &format!("r/{number}"), &payload);
         assert!([NOBODY, TOO_MUCH].contains(&code), "{code:#x}");
         code == NOBODY
     };
-    let kept = (0..1000).take_while(|number| keeps(*number, 1000)).count();
+    let retained_count = (0..1000)
+        .take_while(|number| retains(*number, 1000))
+        .count();
     // 1,200 bytes each, in three quarters of a mebibyte less what is kept free
-    assert!((480..=560).contains(&kept), "{kept}");
-    assert!(keeps(0, 1000), "in the place of the last one");
-    assert!(!keeps(0, 2020));
+    assert!((480..=560).contains(&retained_count), "{retained_count}");
+    assert!(retains(0, 1000), "in the place of the last one");
+    assert!(!retains(0, 2020));
     assert_eq!(broker.limited("memory-max-retained"), 2);
-    assert!(keeps(1, 0), "it is cleared");
-    assert!(keeps(1, 1000));
+    assert!(retains(1, 0), "it is cleared");
+    assert!(retains(1, 1000));
     // the rest is for everybody else
     assert_eq!(broker.limited("memory-max"), 0);
     let late = broker.client("late");
@@ -710,7 +712,7 @@ fn a_large_message_for_many_slow_readers_counts_once() {
 }
 
 /// What a store gives back of a session, and of what its queue holds.
-fn kept_session(client_id: &str, queue: &[(MessageId, Arc<Message>)]) -> Vec<Op> {
+fn stored_session(client_id: &str, queue: &[(MessageId, Arc<Message>)]) -> Vec<Op> {
     let client_id: Arc<str> = client_id.into();
     let terms = Terms {
         username: None,
@@ -764,7 +766,9 @@ fn what_a_store_gives_back_counts_once() {
         |ports| {
             let (sender, restored) = std::sync::mpsc::channel();
             for client_id in ["a", "b", "c"] {
-                sender.send(kept_session(client_id, &queue)).expect("room");
+                sender
+                    .send(stored_session(client_id, &queue))
+                    .expect("room");
             }
             let (message, stamp) = (message(LARGE), Stamp { time: 1, origin: 0 });
             let retained = vec![Op::Retained { message, stamp }];
@@ -772,7 +776,7 @@ fn what_a_store_gives_back_counts_once() {
             ports.restored = Some(restored);
         },
     );
-    let held = broker.numbers()[0].held_bytes as usize;
+    let held = broker.metrics()[0].held_bytes as usize;
     // beside the payloads: what each message takes, each session, and each for the other
     let beside = held - 2 * LARGE - 1000;
     assert!(beside < 3500, "{beside}");
@@ -786,15 +790,15 @@ fn the_payload_of_a_will_counts_once_it_is_published() {
     let mut will = text("will");
     will.extend(PAYLOAD.to_be_bytes());
     will.resize(will.len() + usize::from(PAYLOAD), b'x');
-    let mut testator = Client::open(broker.address);
+    let mut with_will_client = Client::open(broker.address);
     // with a will that is retained
-    testator.send(&connect_bytes(4, "testator", 0x26, &will));
-    assert_eq!(testator.packet().0, 0x20);
-    drop(testator);
-    let mut heir = broker.subscriber("heir", "will", 0);
-    assert_eq!(heir.message().1.len(), usize::from(PAYLOAD));
-    assert!(broker.numbers()[0].held_bytes >= PAYLOAD.into());
-    broker.drain(heir);
+    with_will_client.send(&connect_bytes(4, "testator", 0x26, &will));
+    assert_eq!(with_will_client.packet().0, 0x20);
+    drop(with_will_client);
+    let mut will_subscriber = broker.subscriber("heir", "will", 0);
+    assert_eq!(will_subscriber.message().1.len(), usize::from(PAYLOAD));
+    assert!(broker.metrics()[0].held_bytes >= PAYLOAD.into());
+    broker.drain(will_subscriber);
 }
 
 #[test]
@@ -807,9 +811,9 @@ fn refusals_are_counted_by_reason() {
     bytes.extend(subscribe_bytes(1, "a/+", 0));
     client.send(&bytes);
     assert_eq!(client.packet(), (0x90, vec![0, 1, 0x80]));
-    let numbers = broker.numbers().remove(0);
-    assert_eq!(numbers.publishes_refused, [("not-authorized", 1000)]);
-    let (reason, times) = numbers.subscriptions_refused[1];
+    let metrics = broker.metrics().remove(0);
+    assert_eq!(metrics.publishes_refused, [("not-authorized", 1000)]);
+    let (reason, times) = metrics.subscriptions_refused[1];
     assert_eq!((reason, times), ("wildcard-subscriptions-not-supported", 1));
     broker.drain(client);
 }
@@ -900,8 +904,8 @@ fn a_broker_that_goes_down_soon_takes_no_more_messages() {
             acknowledged += 1;
         }
         assert!(acknowledged > 0, "{setup:?}");
-        let refused = broker.numbers().into_iter();
-        let refused = refused.flat_map(|numbers| numbers.publishes_refused);
+        let refused = broker.metrics().into_iter();
+        let refused = refused.flat_map(|metrics| metrics.publishes_refused);
         let expected = ("server-shutting-down", 1);
         assert!(refused.into_iter().any(|of| of == expected), "{setup:?}");
         broker.drain(client);

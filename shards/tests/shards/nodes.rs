@@ -19,8 +19,8 @@ use super::*;
 
 #[path = "nodes/backpressure.rs"]
 mod backpressure;
-#[path = "nodes/keeping.rs"]
-mod keeping;
+#[path = "nodes/durability.rs"]
+mod durability;
 
 /// The lanes of two nodes behind that to the tables.
 const NODES: u8 = 2;
@@ -37,16 +37,16 @@ type Copied = (String, Vec<u8>, Stamp);
 
 /// What came out of a lane and was not looked at yet.
 struct End {
-    lane: ShardId,
+    stream: ShardId,
     from: Receiver<ToShard>,
     came: RefCell<VecDeque<ToShard>>,
 }
 
 impl End {
-    fn new(lane: u8) -> (Sender<ToShard>, Self) {
+    fn new(stream: u8) -> (Sender<ToShard>, Self) {
         let (sender, from) = lane::blocking();
         let end = Self {
-            lane: ShardId(lane),
+            stream: ShardId(stream),
             from,
             came: RefCell::default(),
         };
@@ -124,11 +124,11 @@ impl End {
     }
 
     /// Waits until a shard says that the items up to `upto` are kept; what it refused.
-    fn kept(&self, shard: ShardId, upto: u64) -> Vec<u64> {
+    fn await_durable(&self, shard: ShardId, upto: u64) -> Vec<u64> {
         self.take(|message| match message {
-            ToShard::Mark(mark) if mark.from == shard => {
-                assert!(mark.kept <= mark.upto);
-                (mark.kept == upto).then(|| mark.refused.clone())
+            ToShard::Mark(ack) if ack.from == shard => {
+                assert!(ack.kept <= ack.upto);
+                (ack.kept == upto).then(|| ack.refused.clone())
             }
             _ => None,
         })
@@ -150,7 +150,7 @@ struct Member {
     broker: Broker,
     tables: End,
     nodes: Vec<End>,
-    copies: Arc<Copies>,
+    replica: Arc<Copies>,
 }
 
 impl Member {
@@ -175,7 +175,7 @@ impl Member {
         let (to_tables, tables) = End::new(setup.shards);
         let ends = (0..NODES).map(|node| End::new(setup.shards + 1 + node));
         let (to_nodes, nodes): (Vec<_>, Vec<_>) = ends.unzip();
-        let copies = Arc::new(Copies::shared(0, 7));
+        let replica = Arc::new(Copies::shared(0, 7));
         let broker = Broker::on(
             setup,
             |config| {
@@ -184,10 +184,10 @@ impl Member {
             },
             |ports| {
                 equip(ports);
-                ports.copies = copies.clone();
-                for lane in [&to_tables].into_iter().chain(&to_nodes) {
-                    ports.shards.push(lane.clone());
-                    ports.marks.push(lane.clone());
+                ports.copies = replica.clone();
+                for stream in [&to_tables].into_iter().chain(&to_nodes) {
+                    ports.shards.push(stream.clone());
+                    ports.marks.push(stream.clone());
                 }
             },
         );
@@ -195,7 +195,7 @@ impl Member {
             broker,
             tables,
             nodes,
-            copies,
+            replica,
         }
     }
 
@@ -203,11 +203,11 @@ impl Member {
         &self.broker.inboxes[usize::from(shard.0)]
     }
 
-    fn mark(&self, end: &End, shard: ShardId, upto: u64, kept: u64, refused: &[u64]) {
+    fn ack(&self, end: &End, shard: ShardId, upto: u64, durable: u64, refused: &[u64]) {
         self.shard(shard).push(ToShard::Mark(Mark {
-            from: end.lane,
+            from: end.stream,
             upto,
-            kept,
+            kept: durable,
             refused: refused.to_vec(),
         }));
     }
@@ -218,7 +218,7 @@ impl Member {
         client.send(&subscribe_bytes(1, filter, qos));
         let (shard, number, interest) = self.tables.interest();
         assert_eq!(interest.filter, filter);
-        self.mark(&self.tables, shard, number, number, &[]);
+        self.ack(&self.tables, shard, number, number, &[]);
         assert_eq!(client.packet(), (0x90, vec![0, 1, qos]));
         client
     }
@@ -233,9 +233,9 @@ impl Member {
             self.shard(ShardId(shard as u8)).push(ToShard::Batch(Batch {
                 items: vec![Item::Interest(interest)],
                 is_awaited: true,
-                ..Batch::new(self.nodes[node].lane, first)
+                ..Batch::new(self.nodes[node].stream, first)
             }));
-            self.nodes[node].kept(ShardId(shard as u8), first);
+            self.nodes[node].await_durable(ShardId(shard as u8), first);
         }
     }
 
@@ -260,7 +260,7 @@ impl Member {
         groups: &str,
         change: impl FnOnce(&mut Publish),
     ) {
-        let from = self.nodes[node].lane;
+        let from = self.nodes[node].stream;
         let batch = batch_of(from, number, topic, plain, groups, change);
         self.shard(ShardId(shard)).push(ToShard::Batch(batch));
     }
@@ -317,7 +317,7 @@ fn suback_waits_for_the_tables_and_nodes_are_not_told() {
         // answers that do not wait overtake it
         client.send(&[0xC0, 0]);
         assert_eq!(client.packet().0, 0xD0);
-        member.mark(&member.tables, shard, number, number, &[]);
+        member.ack(&member.tables, shard, number, number, &[]);
         assert_eq!(client.packet(), (0x90, vec![0, 1, 1]));
         assert!(member.nodes.iter().all(End::is_quiet));
         member.broker.drain(client);
@@ -346,12 +346,12 @@ fn a_message_goes_to_each_node_that_wants_it_and_its_puback_waits_for_them() {
         assert_eq!(client.packet().0, 0xD0);
         let (node, shard, number) = waits[0];
         // done is not kept
-        member.mark(node, shard, number, number - 1, &[]);
+        member.ack(node, shard, number, number - 1, &[]);
         let (other, shard, number_there) = waits[1];
-        member.mark(other, shard, number_there, number_there, &[]);
+        member.ack(other, shard, number_there, number_there, &[]);
         client.send(&[0xC0, 0]);
         assert_eq!(client.packet().0, 0xD0);
-        member.mark(node, shard, number, number, &[]);
+        member.ack(node, shard, number, number, &[]);
         assert_eq!(client.packet(), (0x40, vec![0, 9]));
         // nobody waits for QoS 0, and nobody else is asked
         client.send(&publish_bytes(0x30, "u", 0, b"two"));
@@ -370,7 +370,7 @@ fn what_a_node_refuses_is_refused() {
         let mut client = member.broker.client("c");
         client.send(&publish_bytes(0x32, "t", 9, b"one"));
         let (shard, number, ..) = member.nodes[0].publish();
-        member.mark(&member.nodes[0], shard, number, number, &[number]);
+        member.ack(&member.nodes[0], shard, number, number, &[number]);
         // before 5.0 there is no other way to say so
         client.expect_end();
     });
@@ -397,7 +397,7 @@ fn who_took_over_is_not_closed_for_what_the_former_connection_sent() {
             client.send(&[0xC0, 0]);
             assert_eq!(client.packet().0, 0xD0);
         }
-        member.mark(&member.nodes[0], shard, number, number, &[number]);
+        member.ack(&member.nodes[0], shard, number, number, &[number]);
         // [MQTT-4.6.0-2] [MQTT5-4.6.0-2] it waited for its turn
         assert_eq!(client.packet(), (0x40, vec![0, 10]));
         member.broker.drain(client);
@@ -426,7 +426,7 @@ fn a_message_of_a_node_reaches_every_shard_once_and_is_kept_when_they_have_it() 
                     (0x32, "t/a/b")
                 );
             }
-            let refused = member.nodes[0].kept(ShardId(shard), 1);
+            let refused = member.nodes[0].await_durable(ShardId(shard), 1);
             assert_eq!(refused, []);
         }
         assert!(member.nodes[1].is_quiet());
@@ -448,13 +448,13 @@ fn a_groups_message_goes_to_the_node_that_was_chosen_and_stays_there() {
         for (shard, number) in (0..setup.shards).flat_map(|shard| [(shard, 1), (shard, 2)]) {
             member.publish(1, shard, number, "t", false, "$share/g/t\0");
             assert_eq!(here.message().0, "t");
-            member.nodes[1].kept(ShardId(shard), number);
+            member.nodes[1].await_durable(ShardId(shard), number);
         }
         // nobody here any more: to a node that has one and is there, not back
-        member.copies.set_linked(member.nodes[0].lane, true);
+        member.replica.set_linked(member.nodes[0].stream, true);
         drop(here);
         let (shard, number, _) = member.tables.interest();
-        member.mark(&member.tables, shard, number, number, &[]);
+        member.ack(&member.tables, shard, number, number, &[]);
         member.publish(1, 0, 3, "t", false, "$share/g/t\0");
         assert_eq!(member.nodes[0].publish().2, "t");
         assert!(member.nodes[1].is_quiet());
@@ -474,7 +474,7 @@ fn a_nodes_messages_for_a_group_are_spread_over_the_members_of_all_shards() {
             for number in 1..=2 {
                 member.publish(0, shard, number, "t", false, "$share/g/t\0");
             }
-            member.nodes[0].kept(ShardId(shard), 2);
+            member.nodes[0].await_durable(ShardId(shard), 2);
             // one for each, whichever shard they came to
             for client in &mut members {
                 assert_eq!(client.message().0, "t");
@@ -492,17 +492,17 @@ fn a_groups_message_goes_back_where_only_its_sender_has_members() {
     each(&SOME, |setup| {
         let member = Member::start(setup);
         let sender = &member.nodes[1];
-        member.copies.set_linked(sender.lane, true);
+        member.replica.set_linked(sender.stream, true);
         member.wants(1, 1, "$share/g/t", ONE_MEMBER);
         member.publish(1, 0, 2, "t", false, "$share/g/t\0");
         // it is not waited for: the sender may wait for the same of this node
-        sender.kept(ShardId(0), 2);
+        sender.await_durable(ShardId(0), 2);
         assert_eq!(sender.publish().2, "t");
         // not for ever to and fro
         member.publish_changed(1, 0, 3, "t", false, "$share/g/t\0", |publish| {
             publish.passed_on = PASSED_ON_MAX;
         });
-        sender.kept(ShardId(0), 3);
+        sender.await_durable(ShardId(0), 3);
         assert!(member.nodes.iter().all(End::is_quiet));
         let client = member.broker.client("c");
         member.broker.drain(client);
@@ -516,7 +516,7 @@ fn a_groups_message_does_not_go_to_a_node_that_is_not_there() {
         for node in 0..2 {
             member.wants(node, 1, "$share/g/t", ONE_MEMBER);
         }
-        member.copies.set_linked(member.nodes[1].lane, true);
+        member.replica.set_linked(member.nodes[1].stream, true);
         let mut client = member.broker.client("c");
         for _ in 0..4 {
             client.send(&publish_bytes(0x30, "t", 0, b"one"));
@@ -555,7 +555,7 @@ fn what_clean_sessions_of_a_node_that_is_gone_want_leaves_room_for_the_others() 
             }
             _ => None,
         });
-        member.mark(node, shard, number, number, &[]);
+        member.ack(node, shard, number, number, &[]);
         assert_eq!(client.packet(), (0x40, vec![0, 9]));
         member.broker.drain(client);
     });
@@ -617,7 +617,7 @@ fn what_was_allowed_late_is_matched_with_the_lease_of_that_moment() {
     lease.extend(u64::MAX);
     let node = &member.nodes[0];
     let (shard, number, ..) = node.publish();
-    member.mark(node, shard, number, number, &[]);
+    member.ack(node, shard, number, number, &[]);
     assert_eq!(client.packet(), (0x40, vec![0, 9]));
     member.broker.drain(client);
 }
@@ -685,7 +685,7 @@ fn what_is_retained_goes_to_every_node_that_is_there_and_puback_waits_for_them()
         let [first, second] = &member.nodes[..] else {
             panic!("two nodes");
         };
-        member.copies.set_linked(first.lane, true);
+        member.replica.set_linked(first.stream, true);
         let mut client = member.broker.client("c");
         client.send(&publish_bytes(0x33, "t", 9, b"one"));
         let (shard, number, copies) = first.copies();
@@ -696,20 +696,20 @@ fn what_is_retained_goes_to_every_node_that_is_there_and_puback_waits_for_them()
         // answers that do not wait overtake it
         client.send(&[0xC0, 0]);
         assert_eq!(client.packet().0, 0xD0);
-        member.mark(first, shard, number, number, &[]);
+        member.ack(first, shard, number, number, &[]);
         assert_eq!(client.packet(), (0x40, vec![0, 9]));
         // nobody waits for one that is gone meanwhile
-        member.copies.set_linked(second.lane, true);
+        member.replica.set_linked(second.stream, true);
         client.send(&publish_bytes(0x33, "t", 10, b""));
         let (shard, number, copies) = first.copies();
         assert!(copies[0].1.is_empty() && copies[0].2 > *stamp);
-        member.mark(first, shard, number, number, &[]);
+        member.ack(first, shard, number, number, &[]);
         assert_eq!(second.copies().2, copies);
         client.send(&[0xC0, 0]);
         assert_eq!(client.packet().0, 0xD0);
-        member.copies.set_linked(second.lane, false);
+        member.replica.set_linked(second.stream, false);
         for shard in 0..setup.shards {
-            let unlinked = ToShard::Unlinked(second.lane);
+            let unlinked = ToShard::Unlinked(second.stream);
             member.shard(ShardId(shard)).push(unlinked);
         }
         assert_eq!(client.packet(), (0x40, vec![0, 10]));
@@ -733,12 +733,12 @@ fn a_copy_is_retained_when_it_is_marked_unless_there_is_a_newer_one() {
             for (number, topic) in (1..).zip(["a", "b", "c", "d"]) {
                 let time = far + u64::from(shard) * 10 + number;
                 member.retain(0, shard, number, topic, time);
-                assert_eq!(member.nodes[0].kept(ShardId(shard), number), []);
+                assert_eq!(member.nodes[0].await_durable(ShardId(shard), number), []);
                 let mut client = member.subscriber(&format!("{shard}{topic}"), topic, 0);
                 assert_eq!(client.message(), (topic.into(), b"payload".to_vec()));
                 drop(client);
-                let (teller, item, _) = member.tables.interest();
-                member.mark(&member.tables, teller, item, item, &[]);
+                let (sender_shard, item, _) = member.tables.interest();
+                member.ack(&member.tables, sender_shard, item, item, &[]);
             }
         }
         // whatever this node's clock says, what comes after it is newer
@@ -746,7 +746,7 @@ fn a_copy_is_retained_when_it_is_marked_unless_there_is_a_newer_one() {
         client.send(&publish_bytes(0x33, "a", 9, b""));
         assert_eq!(client.packet().0, 0x40);
         member.retain(0, 0, 5, "a", far);
-        member.nodes[0].kept(ShardId(0), 5);
+        member.nodes[0].await_durable(ShardId(0), 5);
         let mut subscriber = member.subscriber("s", "a", 0);
         subscriber.send(&[0xC0, 0]);
         assert_eq!(subscriber.packet().0, 0xD0);
@@ -765,8 +765,8 @@ fn what_is_retained_behind_a_live_message_is_not_taken_for_that_one() {
         member.publish_changed(0, 0, 1, "t", true, "", retained(1));
         assert_eq!(client.packet().0, 0x30);
         member.retain(1, 0, 1, "t", 2);
-        member.nodes[1].kept(ShardId(0), 1);
-        member.mark(&member.tables, shard, number, number, &[]);
+        member.nodes[1].await_durable(ShardId(0), 1);
+        member.ack(&member.tables, shard, number, number, &[]);
         assert_eq!(client.packet(), (0x90, vec![0, 1, 0]));
         assert_eq!(client.packet().0, 0x31);
         member.broker.drain(client);
@@ -778,7 +778,7 @@ fn what_came_live_does_not_come_again_as_retained() {
     each(&SOME, |setup| {
         let member = Member::start(setup);
         member.retain(1, 0, 1, "u", 1);
-        member.nodes[1].kept(ShardId(0), 1);
+        member.nodes[1].await_durable(ShardId(0), 1);
         let mut client = member.broker.client("c");
         client.send(&subscribe_bytes(1, "t", 0));
         member.tables.interest();
@@ -787,8 +787,8 @@ fn what_came_live_does_not_come_again_as_retained() {
         let (shard, number, _) = member.tables.interest();
         member.publish_changed(0, 0, 1, "t", true, "", retained(2));
         assert_eq!(client.message().0, "t");
-        member.nodes[0].kept(ShardId(0), 1);
-        member.mark(&member.tables, shard, number, number, &[]);
+        member.nodes[0].await_durable(ShardId(0), 1);
+        member.ack(&member.tables, shard, number, number, &[]);
         assert_eq!(client.packet(), (0x90, vec![0, 1, 0]));
         assert_eq!(client.packet(), (0x90, vec![0, 2, 0]));
         assert_eq!(client.message().0, "u");
@@ -806,8 +806,8 @@ fn a_groups_message_does_not_stand_for_what_is_retained() {
         // from a node that knows of the group only
         member.publish_changed(0, 0, 1, "t", false, "$share/g/t\0", retained(1));
         assert_eq!(client.packet().0, 0x30);
-        member.nodes[0].kept(ShardId(0), 1);
-        member.mark(&member.tables, shard, number, number, &[]);
+        member.nodes[0].await_durable(ShardId(0), 1);
+        member.ack(&member.tables, shard, number, number, &[]);
         assert_eq!(client.packet(), (0x90, vec![0, 2, 0]));
         assert_eq!(client.packet().0, 0x31);
         member.broker.drain(client);
@@ -822,10 +822,10 @@ fn a_live_message_goes_to_another_shard_before_the_page_that_has_it_too() {
     let (own, inbox) = lane::polled().expect("an eventfd");
     // the test is the second shard, and whoever is behind it
     let (asker, node) = (ShardId(1), ShardId(3));
-    let (lane, end) = lane::blocking();
-    let mut ports = ports(0, setup, &[own.clone(), lane.clone()], inbox, &admission);
-    for lanes in [&mut ports.shards, &mut ports.marks] {
-        lanes.extend([lane.clone(), lane.clone()]);
+    let (stream, end) = lane::blocking();
+    let mut ports = ports(0, setup, &[own.clone(), stream.clone()], inbox, &admission);
+    for senders in [&mut ports.shards, &mut ports.marks] {
+        senders.extend([stream.clone(), stream.clone()]);
     }
     let mut shard = Shard::new(ShardId(0), config, ports).expect("a shard");
     let topic = on_shard(0, "t");
@@ -879,18 +879,18 @@ fn a_node_is_sent_what_it_lacks() {
         member.subscriber("s", "+", 1);
         let node = &member.nodes[0];
         assert!(node.is_quiet());
-        member.copies.set_linked(node.lane, true);
-        let digests = member.copies.digests().expect("it is in a cluster");
+        member.replica.set_linked(node.stream, true);
+        let digests = member.replica.digests().expect("it is in a cluster");
         let nothing = Digests::default().sums();
         let parts = Arc::new(digests.differing(&nothing).expect("as many"));
         for shard in 0..setup.shards {
             let difference = Difference {
-                lane: node.lane,
+                lane: node.stream,
                 parts: parts.clone(),
                 tells_removals: true,
             };
-            let told = ToShard::Difference(difference);
-            member.shard(ShardId(shard)).push(told);
+            let message = ToShard::Difference(difference);
+            member.shard(ShardId(shard)).push(message);
         }
         let mut found = Vec::new();
         while found.len() < 4 {
@@ -921,17 +921,17 @@ fn sessions_that_outlive_their_connections_stand_still_without_the_lease() {
     each(&SOME, |setup| {
         let lease = Arc::new(Lease::default());
         let member = Member::leased(setup, |_| {}, Some(lease.clone()));
-        let mut kept = Client::open(member.broker.address);
-        kept.send(&connect_bytes(4, "kept", 0, &[]));
+        let mut persistent = Client::open(member.broker.address);
+        persistent.send(&connect_bytes(4, "kept", 0, &[]));
         let mut watcher = member.subscriber("w", "t", 0);
         let mut other = member.broker.client("other");
         other.send(&publish_bytes(0x30, "t", 0, b"other"));
         assert_eq!(watcher.message().1, b"other");
-        kept.send(&publish_bytes(0x30, "t", 0, b"kept"));
+        persistent.send(&publish_bytes(0x30, "t", 0, b"kept"));
         lease.extend(u64::MAX);
-        assert_eq!(kept.packet(), (0x20, vec![0, 0]));
+        assert_eq!(persistent.packet(), (0x20, vec![0, 0]));
         assert_eq!(watcher.message().1, b"kept");
-        member.broker.drain((kept, watcher, other));
+        member.broker.drain((persistent, watcher, other));
     });
 }
 
@@ -942,13 +942,13 @@ fn after_fence_timeout_their_clients_are_sent_elsewhere() {
         let lease = Arc::new(Lease::default());
         lease.extend(boottime_ns() + 200_000_000);
         let member = Member::leased(setup, no_time, Some(lease));
-        let mut kept = Client::open(member.broker.address);
+        let mut persistent = Client::open(member.broker.address);
         let mut connect = text("MQTT");
         connect.extend([5, 0, 0, 0, 5, 0x11, 0, 0, 0, 60]);
         connect.extend(text("kept"));
-        kept.send(&packet(0x10, &connect));
-        assert_eq!(kept.packet().0, 0x20);
-        kept.expect_goodbye(0x9C);
+        persistent.send(&packet(0x10, &connect));
+        assert_eq!(persistent.packet().0, 0x20);
+        persistent.expect_goodbye(0x9C);
         member.broker.drain(());
     });
 }

@@ -157,7 +157,7 @@ fn a_packet_of_thousands_of_filters_gets_each_message_once() {
             publisher.send(&publish_bytes(0x31, topic, 0, b"x"));
         }
         // other shards may still have some in their inboxes
-        while broker.numbers().iter().map(|n| n.retained).sum::<u64>() < retained.len() as u64 {}
+        while broker.metrics().iter().map(|n| n.retained).sum::<u64>() < retained.len() as u64 {}
         let mut subscriber = broker.client("subscriber");
         subscriber.send(&subscribe_to(&[0, 1], (0..filters).map(topic), 0));
         assert_eq!(subscriber.packet().0, 0x90);

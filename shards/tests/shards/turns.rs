@@ -12,13 +12,13 @@ const READ: usize = 64 * 1024;
 const MANY: u64 = 20_000;
 
 /// One shard whose turns a test makes.
-struct Hand {
+struct ManualShard {
     shard: Shard,
     inbox: Sender<ToShard>,
     config: Arc<Config>,
 }
 
-impl Hand {
+impl ManualShard {
     fn new(change: impl FnOnce(&mut Config)) -> Self {
         let setup = setup(1, Runtime::Epoll, false);
         let config = config(setup, change);
@@ -45,7 +45,7 @@ impl Hand {
         let mut all = Vec::new();
         replies.wait(&mut all, Some(DEADLINE));
         match all.pop().expect("an answer within the turn").answer {
-            Answer::Numbers(numbers) => *numbers,
+            Answer::Numbers(metrics) => *metrics,
             other => panic!("numbers were asked for: {other:?}"),
         }
     }
@@ -118,15 +118,15 @@ fn many_groups(count: u64) -> Vec<u8> {
     packet(0x82, &body)
 }
 
-fn subscriptions(numbers: &Numbers) -> u64 {
-    numbers.subscriptions
+fn subscriptions(metrics: &Numbers) -> u64 {
+    metrics.subscriptions
 }
 
 /// A packet of somebody else is answered within a few turns.
-fn answers_at_once(hand: &mut Hand, other: &mut Client) {
+fn answers_at_once(manual: &mut ManualShard, other: &mut Client) {
     other.send(&[0xC0, 0]);
     for _ in 0..3 {
-        hand.turn();
+        manual.turn();
     }
     let timeout = Some(Duration::from_millis(200));
     other.stream().set_read_timeout(timeout).expect("an option");
@@ -135,9 +135,9 @@ fn answers_at_once(hand: &mut Hand, other: &mut Client) {
 
 #[test]
 fn a_long_subscribe_takes_many_turns_and_is_answered_once() {
-    let mut hand = Hand::new(|config| config.capabilities.packet_bytes_max = 4 << 20);
-    let mut other = hand.client(&connect_bytes(4, "other", 0x02, &[]), 1);
-    let mut client = hand.client(&connect_bytes(4, "eager", 0x02, &[]), 1);
+    let mut manual = ManualShard::new(|config| config.capabilities.packet_bytes_max = 4 << 20);
+    let mut other = manual.client(&connect_bytes(4, "other", 0x02, &[]), 1);
+    let mut client = manual.client(&connect_bytes(4, "eager", 0x02, &[]), 1);
     for (first, options, end, answer) in [(0x82, true, MANY, 0x90), (0xA2, false, 0, 0xB0)] {
         let mut writer = client.same();
         let mut bytes = many_filters(first, options);
@@ -145,101 +145,105 @@ fn a_long_subscribe_takes_many_turns_and_is_answered_once() {
         bytes.extend([0xC0, 0]);
         let sent = std::thread::spawn(move || writer.send(&bytes));
         let mut served = 0;
-        hand.steps(end, subscriptions, |hand| {
-            answers_at_once(hand, &mut other);
+        manual.steps(end, subscriptions, |manual| {
+            answers_at_once(manual, &mut other);
             served += 1;
         });
         assert!(served > 5, "{served}");
         sent.join().expect("it was sent");
-        let kinds = hand.exchange(&mut client, &[], 2);
+        let kinds = manual.exchange(&mut client, &[], 2);
         assert_eq!(kinds, [answer, 0xD0]);
     }
 }
 
 #[test]
 fn a_subscribe_that_its_connection_does_not_survive_leaves_nothing_behind() {
-    let mut hand = Hand::new(|config| config.capabilities.packet_bytes_max = 4 << 20);
-    let client = hand.client(&connect_bytes(4, "eager", 0x02, &[]), 1);
+    let mut manual = ManualShard::new(|config| config.capabilities.packet_bytes_max = 4 << 20);
+    let client = manual.client(&connect_bytes(4, "eager", 0x02, &[]), 1);
     let mut writer = client.same();
     let sent = std::thread::spawn(move || writer.send(&many_filters(0x82, true)));
-    while subscriptions(&hand.turn()) == 0 {}
+    while subscriptions(&manual.turn()) == 0 {}
     sent.join().expect("it was sent");
-    let address = address(&hand.config);
+    let address = address(&manual.config);
     // taken over by a clean session
     let mut second = Client::open(address);
-    hand.exchange(&mut second, &connect_bytes(4, "eager", 0x02, &[]), 1);
-    hand.steps(0, subscriptions, |_| {});
+    manual.exchange(&mut second, &connect_bytes(4, "eager", 0x02, &[]), 1);
+    manual.steps(0, subscriptions, |_| {});
     drop(client);
-    settle(&mut hand.shard);
+    settle(&mut manual.shard);
 }
 
 #[test]
 fn a_session_with_many_subscriptions_ends_in_steps_and_another_takes_its_name() {
-    let mut hand = Hand::new(|config| config.capabilities.packet_bytes_max = 4 << 20);
+    let mut manual = ManualShard::new(|config| config.capabilities.packet_bytes_max = 4 << 20);
     let mut bytes = connect_bytes(4, "owner", 0x00, &[]);
     bytes.extend(many_filters(0x82, true));
-    let client = hand.client(&bytes, 2);
+    let client = manual.client(&bytes, 2);
     drop(client);
     // [MQTT-3.1.2-6] its name is free at once, and the new session is a fresh one
-    let mut publisher = hand.client(&connect_bytes(4, "publisher", 0x02, &[]), 1);
-    let address = hand.config.listeners[0].bound.ip();
+    let mut publisher = manual.client(&connect_bytes(4, "publisher", 0x02, &[]), 1);
+    let address = manual.config.listeners[0].bound.ip();
     let mut second = Client::open(address.expect("a TCP listener"));
     second.send(&connect_bytes(4, "owner", 0x02, &[]));
     let begun = loop {
-        let numbers = hand.turn();
-        if numbers.subscriptions < MANY {
-            break numbers;
+        let metrics = manual.turn();
+        if metrics.subscriptions < MANY {
+            break metrics;
         }
     };
     assert!(begun.subscriptions > MANY - STEP_MAX, "{begun:?}");
     assert_eq!(begun.clients_total, 2);
     assert_eq!(second.packet(), (0x20, vec![0, 0]));
-    hand.exchange(
+    manual.exchange(
         &mut publisher,
         &publish_bytes(0x32, "f/1", 1, b"to nobody"),
         1,
     );
-    hand.steps(0, subscriptions, |hand| {
-        answers_at_once(hand, &mut publisher)
+    manual.steps(0, subscriptions, |manual| {
+        answers_at_once(manual, &mut publisher)
     });
-    assert_eq!(hand.exchange(&mut second, &[0xC0, 0], 1), [0xD0]);
-    settle(&mut hand.shard);
+    assert_eq!(manual.exchange(&mut second, &[0xC0, 0], 1), [0xD0]);
+    settle(&mut manual.shard);
 }
 
 #[test]
 fn a_long_queue_ends_or_goes_to_another_member_in_steps() {
-    let mut hand = Hand::new(|_| {});
-    let mut publisher = hand.client(&connect_bytes(4, "publisher", 0x02, &[]), 1);
+    let mut manual = ManualShard::new(|_| {});
+    let mut publisher = manual.client(&connect_bytes(4, "publisher", 0x02, &[]), 1);
     let mut bytes = connect_bytes(4, "sleeper", 0x00, &[]);
     bytes.extend(subscribe_bytes(1, "alone", 1));
     bytes.extend(subscribe_bytes(2, "$share/g/shared", 1));
     bytes.extend([0xE0, 0]);
-    drop(hand.client(&bytes, 3));
+    drop(manual.client(&bytes, 3));
     let mut bytes = Vec::new();
     for n in 0..MANY {
         let topic = if n % 2 == 0 { "alone" } else { "shared" };
         bytes.extend(publish_bytes(0x32, topic, n as u16 + 1, &n.to_be_bytes()));
     }
-    hand.exchange(&mut publisher, &bytes, MANY as usize);
-    let mut heir = hand.client(&connect_bytes(4, "heir", 0x00, &[]), 1);
-    hand.exchange(&mut heir, &subscribe_bytes(1, "$share/g/shared", 1), 1);
+    manual.exchange(&mut publisher, &bytes, MANY as usize);
+    let mut will_subscriber = manual.client(&connect_bytes(4, "heir", 0x00, &[]), 1);
+    manual.exchange(
+        &mut will_subscriber,
+        &subscribe_bytes(1, "$share/g/shared", 1),
+        1,
+    );
     // a clean session ends the sleeper's
-    let mut second = Client::open(address(&hand.config));
+    let mut second = Client::open(address(&manual.config));
     second.send(&connect_bytes(4, "sleeper", 0x02, &[]));
-    let ended = |numbers: &Numbers| {
-        let reason = numbers
+    let ended = |metrics: &Numbers| {
+        let reason = metrics
             .dropped
             .iter()
             .find(|(name, _)| *name == "session-ended");
         reason.expect("a reason").1
     };
     let mut served = 0;
-    hand.steps(MANY / 2, ended, |hand| {
-        answers_at_once(hand, &mut publisher);
+    manual.steps(MANY / 2, ended, |manual| {
+        answers_at_once(manual, &mut publisher);
         served += 1;
     });
     assert!(served > 5, "{served}");
-    let mut reader = heir.same();
+    let mut reader = will_subscriber.same();
     let messages = std::thread::spawn(move || {
         for n in (1..MANY).step_by(2) {
             let (kind, body) = reader.packet();
@@ -248,27 +252,27 @@ fn a_long_queue_ends_or_goes_to_another_member_in_steps() {
         }
     });
     while !messages.is_finished() {
-        hand.turn();
+        manual.turn();
     }
     messages.join().expect("all of them, in their order");
 }
 
 #[test]
 fn a_message_for_many_groups_takes_many_turns() {
-    let mut hand = Hand::new(|config| config.capabilities.packet_bytes_max = 4 << 20);
+    let mut manual = ManualShard::new(|config| config.capabilities.packet_bytes_max = 4 << 20);
     let mut bytes = connect_bytes(4, "member", 0x02, &[]);
     bytes.extend(many_groups(MANY));
-    let mut member = hand.client(&bytes, 2);
-    let mut publisher = hand.client(&connect_bytes(4, "publisher", 0x02, &[]), 1);
+    let mut member = manual.client(&bytes, 2);
+    let mut publisher = manual.client(&connect_bytes(4, "publisher", 0x02, &[]), 1);
     publisher.send(&publish_bytes(0x32, "t", 1, b""));
     let mut sent = 0;
     while sent < MANY {
-        let now = hand.turn().messages_sent;
+        let now = manual.turn().messages_sent;
         assert!(now - sent <= 2 * 4096, "{sent}, then {now}");
         sent = now;
     }
-    assert_eq!(hand.exchange(&mut publisher, &[], 1), [0x40]);
-    let messages = hand.exchange(&mut member, &[], MANY as usize);
+    assert_eq!(manual.exchange(&mut publisher, &[], 1), [0x40]);
+    let messages = manual.exchange(&mut member, &[], MANY as usize);
     assert!(messages.iter().all(|first| *first == 0x30));
 }
 
@@ -295,8 +299,8 @@ fn a_message_for_many_groups_of_another_shard_reaches_all() {
 fn messages_that_take_long_to_match_are_few_in_a_turn() {
     const LEVELS: usize = 12;
     const MESSAGES: u64 = 200;
-    let mut hand = Hand::new(|config| config.capabilities.packet_bytes_max = 4 << 20);
-    let mut publisher = hand.client(&connect_bytes(4, "publisher", 0x02, &[]), 1);
+    let mut manual = ManualShard::new(|config| config.capabilities.packet_bytes_max = 4 << 20);
+    let mut publisher = manual.client(&connect_bytes(4, "publisher", 0x02, &[]), 1);
     // `a` or `+` on each level: half of them match what comes
     let mut filters = vec![0, 1];
     for mixture in 0..1 << LEVELS {
@@ -306,7 +310,7 @@ fn messages_that_take_long_to_match_are_few_in_a_turn() {
     }
     let mut bytes = connect_bytes(4, "subscriber", 0x02, &[]);
     bytes.extend(packet(0x82, &filters));
-    let _subscriber = hand.client(&bytes, 2);
+    let _subscriber = manual.client(&bytes, 2);
     let mut bytes = Vec::new();
     for n in 0..MESSAGES {
         let topic = format!("{}{n}", "a/".repeat(LEVELS - 1));
@@ -315,7 +319,7 @@ fn messages_that_take_long_to_match_are_few_in_a_turn() {
     publisher.send(&bytes);
     let mut received = 0;
     while received < MESSAGES {
-        let now = hand.turn().messages_received;
+        let now = manual.turn().messages_received;
         assert!(now - received <= 10, "{received}, then {now}");
         received = now;
     }
@@ -337,12 +341,12 @@ fn large_connect(id: &str, bytes: usize) -> Vec<u8> {
 fn a_large_packet_uses_up_its_part_of_a_turn() {
     const SENDERS: usize = 8;
     const PACKET: usize = 1 << 20;
-    let mut hand = Hand::new(|config| config.capabilities.packet_bytes_max = 2 << 20);
+    let mut manual = ManualShard::new(|config| config.capabilities.packet_bytes_max = 2 << 20);
     let large = publish_bytes(0x32, "t", 1, &vec![b'x'; PACKET]);
     let senders =
-        (0..SENDERS).map(|at| hand.client(&connect_bytes(4, &format!("s{at}"), 2, &[]), 1));
+        (0..SENDERS).map(|at| manual.client(&connect_bytes(4, &format!("s{at}"), 2, &[]), 1));
     let senders: Vec<_> = senders.collect();
-    let before = hand.turn();
+    let before = manual.turn();
     std::thread::scope(|scope| {
         for sender in &senders {
             let mut writer = sender.same();
@@ -353,7 +357,7 @@ fn a_large_packet_uses_up_its_part_of_a_turn() {
         let mut last = before.clone();
         while last.messages_received < before.messages_received + SENDERS as u64 {
             assert!(Instant::now() < deadline, "all of them come");
-            let now = hand.turn();
+            let now = manual.turn();
             let read = now.bytes_received - last.bytes_received;
             // what a large packet may read, and the first read of each, which tells that it is one
             assert!(read <= ((SENDERS + 3) * READ) as u64, "{read}");
@@ -361,35 +365,35 @@ fn a_large_packet_uses_up_its_part_of_a_turn() {
         }
     });
     for mut sender in senders {
-        assert_eq!(hand.exchange(&mut sender, &[], 1), [0x40]);
+        assert_eq!(manual.exchange(&mut sender, &[], 1), [0x40]);
     }
 }
 
 #[test]
 fn a_large_connect_has_a_turn_of_its_own() {
     const CLIENTS: usize = 4;
-    let mut hand = Hand::new(|config| config.capabilities.packet_bytes_max = 2 << 20);
-    let mut other = hand.client(&connect_bytes(4, "other", 0x02, &[]), 1);
-    let address = address(&hand.config);
+    let mut manual = ManualShard::new(|config| config.capabilities.packet_bytes_max = 2 << 20);
+    let mut other = manual.client(&connect_bytes(4, "other", 0x02, &[]), 1);
+    let address = address(&manual.config);
     let mut clients: Vec<_> = (0..CLIENTS).map(|_| Client::open(address)).collect();
-    let begun = hand.turn().bytes_received;
+    let begun = manual.turn().bytes_received;
     let packets = (0..CLIENTS).map(|at| large_connect(&format!("c{at}"), 1 << 20));
     let packets: Vec<_> = packets.collect();
     for (client, packet) in clients.iter_mut().zip(&packets) {
         client.send(&packet[..READ]);
     }
     // their first bytes are read like anybody's, and tell that they are large
-    while hand.turn().bytes_received < begun + (CLIENTS * READ) as u64 {}
+    while manual.turn().bytes_received < begun + (CLIENTS * READ) as u64 {}
     std::thread::scope(|scope| {
         for (client, packet) in clients.iter().zip(&packets) {
             let mut writer = client.same();
             scope.spawn(move || writer.send(&packet[READ..]));
         }
         let deadline = Instant::now() + DEADLINE;
-        let mut last = hand.turn();
+        let mut last = manual.turn();
         while last.clients_connected <= CLIENTS as u64 {
             assert!(Instant::now() < deadline, "all of them connect");
-            let now = hand.turn();
+            let now = manual.turn();
             let connected = now.clients_connected - last.clients_connected;
             if connected > 0 {
                 assert_eq!(connected, 1);
@@ -397,15 +401,15 @@ fn a_large_connect_has_a_turn_of_its_own() {
                     now.bytes_received, last.bytes_received,
                     "nothing else was read"
                 );
-                answers_at_once(&mut hand, &mut other);
-                last = hand.turn();
+                answers_at_once(&mut manual, &mut other);
+                last = manual.turn();
             } else {
                 last = now;
             }
         }
     });
     for client in &mut clients {
-        assert_eq!(hand.exchange(client, &[], 1), [0x20]);
+        assert_eq!(manual.exchange(client, &[], 1), [0x20]);
     }
 }
 
@@ -414,23 +418,23 @@ fn large_packets_on_their_way_delay_nobody_else() {
     const SENDERS: usize = 64;
     // what the kernel buffers of each of them is a multiple of what a turn reads
     const PACKET: usize = 4 << 20;
-    let mut hand = Hand::new(|config| config.capabilities.packet_bytes_max = 8 << 20);
-    let mut other = hand.client(&connect_bytes(4, "other", 0x02, &[]), 1);
+    let mut manual = ManualShard::new(|config| config.capabilities.packet_bytes_max = 8 << 20);
+    let mut other = manual.client(&connect_bytes(4, "other", 0x02, &[]), 1);
     let large = publish_bytes(0x30, "t", 0, &vec![b'x'; PACKET]);
     let mut senders = Vec::new();
     for at in 0..SENDERS {
-        let sender = hand.client(&connect_bytes(4, &format!("s{at}"), 0x02, &[]), 1);
+        let sender = manual.client(&connect_bytes(4, &format!("s{at}"), 0x02, &[]), 1);
         sender.stream().set_nonblocking(true).expect("an option");
         let count = sender.stream().write(&large).expect("room for some");
         assert!(count < PACKET);
         senders.push(sender);
     }
     // all of them are in the middle of their packet
-    let begun = hand.turn().bytes_received;
-    while hand.turn().bytes_received < begun + (SENDERS * READ) as u64 {}
+    let begun = manual.turn().bytes_received;
+    while manual.turn().bytes_received < begun + (SENDERS * READ) as u64 {}
     for _ in 0..5 {
-        let before = hand.turn().bytes_received;
-        answers_at_once(&mut hand, &mut other);
-        assert!(hand.turn().bytes_received > before, "they go on too");
+        let before = manual.turn().bytes_received;
+        answers_at_once(&mut manual, &mut other);
+        assert!(manual.turn().bytes_received > before, "they go on too");
     }
 }

@@ -73,13 +73,13 @@ fn a_will_that_its_client_may_not_publish_any_more_is_not_sent() {
             watcher.subscribe(1, "#", 0);
             for (is_forbidden, text) in [(false, b"1"), (true, b"2"), (false, b"3")] {
                 forbids.store(is_forbidden, Ordering::Relaxed);
-                let mut testator = Client::open(address);
+                let mut with_will_client = Client::open(address);
                 let will = [b"\x00\x04will\x00\x01", &text[..]].concat();
-                testator.send(&connect_bytes(4, "testator", 0x06, &will));
-                assert_eq!(testator.packet(), (0x20, vec![0, 0]));
+                with_will_client.send(&connect_bytes(4, "testator", 0x06, &will));
+                assert_eq!(with_will_client.packet(), (0x20, vec![0, 0]));
                 // it breaks a rule: its connection ends, which it can see, and its will is due before that
-                testator.send(&[0xF0, 0]);
-                testator.expect_end();
+                with_will_client.send(&[0xF0, 0]);
+                with_will_client.expect_end();
                 if is_forbidden {
                     // by this turn it was asked about; had it been sent, it would come before the third
                     watcher.send(&[0xC0, 0]);
@@ -102,7 +102,7 @@ fn a_will_that_its_client_may_not_publish_any_more_is_not_sent() {
 /// [MQTT-3.1.2-8] [MQTT5-3.1.2-10]
 #[test]
 fn a_will_that_was_due_before_a_start_is_sent_though_its_client_is_back_at_once() {
-    let kept = |client_id: &str, more: Op| {
+    let stored_session = |client_id: &str, more: Op| {
         let terms = Terms {
             username: None,
             version: Version::V311,
@@ -140,7 +140,7 @@ fn a_will_that_was_due_before_a_start_is_sent_though_its_client_is_back_at_once(
             name: 0,
         }),
     };
-    let heirloom = Op::Subscribed {
+    let subscription = Op::Subscribed {
         client_id: "heir".into(),
         filter: "will".into(),
         options: SubscribeOptions {
@@ -149,7 +149,10 @@ fn a_will_that_was_due_before_a_start_is_sent_though_its_client_is_back_at_once(
         },
         subscription_id: 0,
     };
-    let restored = [kept("testator", will), kept("heir", heirloom)];
+    let restored = [
+        stored_session("testator", will),
+        stored_session("heir", subscription),
+    ];
     let broker = Broker::on(
         setup(1, Runtime::Epoll, false),
         |_| {},

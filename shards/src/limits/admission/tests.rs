@@ -3,19 +3,19 @@
 use super::*;
 
 fn admission(connections: usize, listeners: &[usize], per_ip: u32, rate: u64) -> Admission {
-    let places = |maximum: &usize| Arc::new(Places::new(*maximum));
+    let limit = |maximum: &usize| Arc::new(ConnectionLimit::new(*maximum));
     let addresses = (per_ip > 0).then(|| Addresses {
         stripes: std::array::from_fn(|_| Mutex::default()),
         hasher: foldhash::fast::RandomState::default(),
         maximum: per_ip,
     });
     Admission {
-        connections: Places::new(connections),
-        listeners: listeners.iter().map(places).collect(),
+        connections: ConnectionLimit::new(connections),
+        listeners: listeners.iter().map(limit).collect(),
         addresses,
         connects: Rate::per_second(rate),
         connect_due_ns: AtomicU64::new(0),
-        heard: AtomicU32::new(1),
+        connect_number: AtomicU32::new(1),
         packet_bytes_max_before_login: u32::MAX,
         reverse_proxies: Vec::new(),
         lines: Lines::default(),

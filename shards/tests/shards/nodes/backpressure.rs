@@ -28,8 +28,8 @@ impl Sending {
             change(config);
         };
         let member = Member::equipped(SOME[0], settings, equip);
-        member.copies.nodes().set_behind(member.nodes[0].lane, 7);
-        member.copies.set_linked(member.nodes[0].lane, true);
+        member.replica.nodes().set_behind(member.nodes[0].stream, 7);
+        member.replica.set_linked(member.nodes[0].stream, true);
         member.wants(0, 1, "t/#", want);
         let arrived = RefCell::default();
         Self { member, arrived }
@@ -79,23 +79,23 @@ impl Sending {
     }
 
     /// The peer keeps the next message; its number.
-    fn keep_next(&self) -> u8 {
+    fn ack_next(&self) -> u8 {
         let ((item, number), member) = (self.next(), &self.member);
-        member.mark(&member.nodes[0], SHARD, item, item, &[]);
+        member.ack(&member.nodes[0], SHARD, item, item, &[]);
         number
     }
 
     fn set_linked(&self, is_linked: bool) {
-        let lane = self.member.nodes[0].lane;
-        self.member.copies.set_linked(lane, is_linked);
+        let stream = self.member.nodes[0].stream;
+        self.member.replica.set_linked(stream, is_linked);
         if !is_linked {
-            self.member.shard(SHARD).push(ToShard::Unlinked(lane));
+            self.member.shard(SHARD).push(ToShard::Unlinked(stream));
         }
     }
 
     /// Messages that the shard has read, whether it holds them or not.
     fn received(&self) -> u64 {
-        self.member.broker.numbers()[0].messages_received
+        self.member.broker.metrics()[0].messages_received
     }
 }
 
@@ -126,7 +126,7 @@ fn messages_of_16_mib_wait_for_room_while_a_small_one_passes() {
     assert_eq!(sensor.packet().0, 0x40);
     // what is held is not acknowledged
     expect_silence(&mut senders[1]);
-    assert_eq!([(); 6].map(|()| node.keep_next()), [0, 8, 9, 1, 2, 3]);
+    assert_eq!([(); 6].map(|()| node.ack_next()), [0, 8, 9, 1, 2, 3]);
     for sender in &mut senders {
         assert_eq!(sender.packet().0, 0x40);
     }
@@ -155,7 +155,7 @@ fn acknowledgements_and_pings_overtake_a_held_message_and_nothing_else_does() {
     client.send(&[0xE0, 0]);
     let stream = client.stream();
     stream.shutdown(Shutdown::Write).expect("it is connected");
-    assert_eq!([(); 6].map(|()| node.keep_next()), [0, 1, 2, 3, 4, 5]);
+    assert_eq!([(); 6].map(|()| node.ack_next()), [0, 1, 2, 3, 4, 5]);
     node.member.broker.drain((client, other));
 }
 
@@ -165,7 +165,7 @@ fn a_node_whose_publishers_wait_takes_what_its_peer_sends() {
     let mut client = node.member.subscriber("both", "own", 1);
     node.hold(&mut client);
     node.member.publish(0, 0, 2, "own", true, "");
-    node.member.nodes[0].kept(SHARD, 2);
+    node.member.nodes[0].await_durable(SHARD, 2);
     assert_eq!(client.message().0, "own");
     node.member.broker.drain(client);
 }
@@ -188,7 +188,7 @@ fn a_held_message_is_not_matched_without_the_lease() {
     let mut client = node.member.broker.client("c");
     node.hold(&mut client);
     lease.revoke();
-    assert_eq!(node.keep_next(), 0);
+    assert_eq!(node.ack_next(), 0);
     expect_silence(&mut client);
     lease.extend(u64::MAX);
     assert_eq!(client.packet(), (0x40, vec![0, 2]));
@@ -202,9 +202,9 @@ fn a_held_message_ends_with_its_connection() {
     node.hold(&mut former);
     let mut client = node.member.broker.client("c");
     former.expect_end();
-    assert_eq!(node.keep_next(), 0);
+    assert_eq!(node.ack_next(), 0);
     client.send(&numbered(2, 1));
-    assert_eq!(node.keep_next(), 2);
+    assert_eq!(node.ack_next(), 2);
     node.member.broker.drain((former, client));
 }
 
@@ -220,7 +220,7 @@ fn the_outbox_for_a_live_peer_refuses_nothing() {
     let mut sensor = node.member.broker.client("sensor");
     sensor.send(&numbered(2, 1));
     wait_until(|| node.received() == 3);
-    assert_eq!([(); 3].map(|()| node.keep_next()), [0, 2, 1]);
+    assert_eq!([(); 3].map(|()| node.ack_next()), [0, 2, 1]);
     assert_eq!([(); 2].map(|()| client.packet().0), [0x40; 2]);
     assert_eq!(sensor.packet().0, 0x40);
     node.member.broker.drain((client, sensor));
@@ -249,13 +249,13 @@ fn an_outbox_drains_faster_than_it_fills_once_its_peer_is_back() {
         node.await_held(1);
         let mut next = 0..2 * BACKLOG;
         for number in next.by_ref().take(DRAINED.into()) {
-            assert_eq!(node.keep_next(), number);
+            assert_eq!(node.ack_next(), number);
         }
         // the publisher is slowed, not stopped
         node.await_held(2);
         let added = node.received() - u64::from(BACKLOG);
         for number in next {
-            assert_eq!(node.keep_next(), number);
+            assert_eq!(node.ack_next(), number);
         }
         assert!(added <= u64::from(DRAINED / 2), "{added}");
     });
@@ -282,7 +282,7 @@ fn a_peer_hears_that_its_broadcasts_are_kept_when_the_backlog_is_written() {
         client.send(&subscribe_bytes(1, "all", 1));
         if number == 0 {
             let (_, item, _) = member.tables.interest();
-            member.mark(&member.tables, SHARD, item, item, &[]);
+            member.ack(&member.tables, SHARD, item, item, &[]);
         }
         assert_eq!(client.packet().0, 0x90);
         client.send(&[0xE0, 0]);
@@ -292,22 +292,25 @@ fn a_peer_hears_that_its_broadcasts_are_kept_when_the_backlog_is_written() {
     for number in 1..=MESSAGES {
         member.publish(0, 0, number, "all", true, "");
     }
-    let mark_of = |message: &ToShard| match message {
-        ToShard::Mark(mark) => Some((mark.upto, mark.kept)),
+    let ack_of = |message: &ToShard| match message {
+        ToShard::Mark(ack) => Some((ack.upto, ack.kept)),
         _ => None,
     };
     let peer = &member.nodes[0];
-    peer.take(|message| mark_of(message).filter(|(upto, _)| *upto == MESSAGES));
+    peer.take(|message| ack_of(message).filter(|(upto, _)| *upto == MESSAGES));
     let written = || copies(&store.batches().concat());
     wait_until(|| written() > 0);
     while written() < SESSIONS * MESSAGES as usize {
         commit(&store, &member.broker);
     }
     assert!(peer.is_quiet());
-    let marks: Vec<_> = peer.came.borrow().iter().filter_map(mark_of).collect();
-    assert!(marks.iter().all(|(_, kept)| *kept < MESSAGES), "{marks:?}");
+    let acks: Vec<_> = peer.came.borrow().iter().filter_map(ack_of).collect();
+    assert!(
+        acks.iter().all(|(_, durable)| *durable < MESSAGES),
+        "{acks:?}"
+    );
     store.hold(false);
     store.answer(&member.broker);
-    peer.kept(SHARD, MESSAGES);
+    peer.await_durable(SHARD, MESSAGES);
     member.broker.drain(());
 }

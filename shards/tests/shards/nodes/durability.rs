@@ -24,14 +24,14 @@ const CAME: u64 = 10;
 const GOES: u64 = 20;
 
 /// One shard with a store. Its first peer is there, and wants `t/#` for a persistent session.
-struct Keeper {
+struct StoringNode {
     member: Member,
     store: Recording,
-    said: Receiver<Said>,
+    sent: Receiver<Said>,
     lease: Arc<Lease>,
 }
 
-impl Keeper {
+impl StoringNode {
     /// `claims`: it asks its cluster before it lets clients in, and answers that.
     fn start(claims: bool) -> Self {
         Self::with(claims, |_| {})
@@ -40,7 +40,7 @@ impl Keeper {
     fn with(claims: bool, change: impl FnOnce(&mut Config)) -> Self {
         let lease = Arc::new(Lease::default());
         lease.extend(u64::MAX);
-        let (store, (say, said)) = (Recording::default(), lane::blocking());
+        let (store, (to_cluster, sent)) = (Recording::default(), lane::blocking());
         let patient = |config: &mut Config| {
             config.limits.link_stall = 10 * DEADLINE;
             change(config);
@@ -48,58 +48,61 @@ impl Keeper {
         let member = Member::equipped(SOME[0], patient, |ports| {
             ports.store = Box::new(store.clone());
             ports.lease = Some(lease.clone());
-            ports.claims = claims.then(|| say.clone());
+            ports.claims = claims.then(|| to_cluster.clone());
         });
-        member.copies.nodes().set_behind(member.nodes[0].lane, PEER);
-        member.copies.set_linked(member.nodes[0].lane, true);
+        member
+            .replica
+            .nodes()
+            .set_behind(member.nodes[0].stream, PEER);
+        member.replica.set_linked(member.nodes[0].stream, true);
         member.wants(0, 1, "t/#", PLAIN);
         Self {
             member,
             store,
-            said,
+            sent,
             lease,
         }
     }
 
     /// With a shadow of the session of `c`, which wants `t/#`.
     fn shadowing() -> Self {
-        let keeper = Self::start(true);
+        let storing = Self::start(true);
         let subscription = Subscription {
             qos: QoS::ExactlyOnce,
             no_local: false,
             retain_as_published: false,
             id: None,
         };
-        keeper.ask(Step::Shadow(vec![Filter {
+        storing.ask(Step::Shadow(vec![Filter {
             filter: "t/#".into(),
             subscription,
             wants_retained: false,
         }]));
-        let (_, number, _) = keeper.member.tables.interest();
-        keeper.expect_no_reply();
-        keeper
+        let (_, number, _) = storing.member.tables.interest();
+        storing.expect_no_reply();
+        storing
             .member
-            .mark(&keeper.member.tables, SHARD, number, number, &[]);
-        assert_eq!(keeper.reply(), Reply::Done);
-        keeper
+            .ack(&storing.member.tables, SHARD, number, number, &[]);
+        assert_eq!(storing.reply(), Reply::Done);
+        storing
     }
 
     /// With that session, frozen.
     fn giving() -> Self {
-        let keeper = Self::shadowing();
+        let storing = Self::shadowing();
         for step in [adopt(), Step::Thaw, Step::Freeze] {
-            keeper.ask(step);
-            keeper.reply();
+            storing.ask(step);
+            storing.reply();
         }
-        keeper
+        storing
     }
 
-    fn tell(&self, told: Told) {
-        self.member.shard(SHARD).push(ToShard::Told(told));
+    fn send(&self, message: Told) {
+        self.member.shard(SHARD).push(ToShard::Told(message));
     }
 
     fn ask(&self, step: Step) {
-        self.tell(Told::Ask(
+        self.send(Told::Ask(
             0,
             Ask::Step {
                 client_id: "c".into(),
@@ -110,10 +113,10 @@ impl Keeper {
     }
 
     /// The first that is wanted of what it says.
-    fn hear<T>(&self, mut wanted: impl FnMut(Said) -> Option<T>) -> T {
+    fn receive<T>(&self, mut wanted: impl FnMut(Said) -> Option<T>) -> T {
         loop {
             let mut heard = Vec::new();
-            self.said.wait(&mut heard, Some(DEADLINE));
+            self.sent.wait(&mut heard, Some(DEADLINE));
             assert!(!heard.is_empty(), "it says so");
             if let Some(found) = heard.into_iter().find_map(&mut wanted) {
                 return found;
@@ -122,7 +125,7 @@ impl Keeper {
     }
 
     fn reply(&self) -> Reply {
-        self.hear(|said| match said {
+        self.receive(|sent| match sent {
             Said::Reply(_, reply) => Some(reply),
             _ => None,
         })
@@ -130,10 +133,10 @@ impl Keeper {
 
     /// No will's row is taken back before the answer.
     fn floor(&self, peer: Option<u64>) -> u64 {
-        self.tell(Told::Ask(1, Ask::Floor { peer }));
-        self.hear(|said| {
-            assert!(!takes_row_back(&said), "{said:?}");
-            match said {
+        self.send(Told::Ask(1, Ask::Floor { peer }));
+        self.receive(|sent| {
+            assert!(!takes_row_back(&sent), "{sent:?}");
+            match sent {
                 Said::Reply(_, Reply::Floor(floor)) => Some(floor),
                 _ => None,
             }
@@ -145,11 +148,11 @@ impl Keeper {
         let mut client = Client::open(self.member.broker.address);
         let will = (flags & WILL != 0).then(|| [text("t/will"), text("gone")].concat());
         client.send(&connect_bytes(4, "c", flags, &will.unwrap_or_default()));
-        let claim = self.hear(|said| match said {
+        let claim = self.receive(|sent| match sent {
             Said::Claim(claim) | Said::ClaimWithWill(claim) => Some(claim),
             _ => None,
         });
-        self.tell(Told::Verdict {
+        self.send(Told::Verdict {
             connection: claim.connection,
             client_id: claim.client_id,
             verdict: Verdict::Granted {
@@ -165,7 +168,7 @@ impl Keeper {
         let (mut client, tables) = (self.client(PERSISTENT), &self.member.tables);
         client.send(&subscribe_bytes(1, filter, 2));
         let (_, number, _) = tables.interest();
-        self.member.mark(tables, SHARD, number, number, &[]);
+        self.member.ack(tables, SHARD, number, number, &[]);
         assert_eq!(client.packet().0, 0x90);
         client
     }
@@ -179,13 +182,13 @@ impl Keeper {
         for (number, qos) in (1..).zip([QoS::AtMostOnce, QoS::ExactlyOnce, QoS::AtLeastOnce]) {
             member.publish_changed(1, 0, number, "t/1", true, "", |publish| publish.qos = qos);
         }
-        member.nodes[1].kept(SHARD, 3);
+        member.nodes[1].await_durable(SHARD, 3);
         self.expect_no_reply();
         client
     }
 
     fn end(&self, fate: Fate) {
-        self.tell(Told::Ended {
+        self.send(Told::Ended {
             client_id: "c".into(),
             epoch: GOES + 1,
             fate,
@@ -201,13 +204,13 @@ impl Keeper {
         self.lease.set_applied(GOES);
         assert_eq!(self.floor(None), CAME);
         self.let_commit();
-        self.hear(|said| takes_row_back(&said).then_some(()));
+        self.receive(|sent| takes_row_back(&sent).then_some(()));
         assert_eq!(self.floor(None), GOES);
     }
 
     /// A later question is answered first.
     fn expect_no_reply(&self) {
-        self.tell(Told::Ask(1, Ask::Floor { peer: None }));
+        self.send(Told::Ask(1, Ask::Floor { peer: None }));
         assert!(matches!(self.reply(), Reply::Floor(_)));
     }
 
@@ -261,11 +264,11 @@ const fn is_posted(op: &Op) -> bool {
 }
 
 fn is_relayed(op: &Op) -> bool {
-    matches!(op, Op::Posted(parcel) if parcel.only.as_deref() == Some("c"))
+    matches!(op, Op::Posted(entry) if entry.only.as_deref() == Some("c"))
 }
 
-const fn takes_row_back(said: &Said) -> bool {
-    matches!(said, Said::Will { will: None, .. } | Said::WillSent { .. })
+const fn takes_row_back(sent: &Said) -> bool {
+    matches!(sent, Said::Will { will: None, .. } | Said::WillSent { .. })
 }
 
 fn enqueued(ops: &[Op]) -> Vec<&str> {
@@ -281,41 +284,41 @@ fn enqueued(ops: &[Op]) -> Vec<&str> {
 
 #[test]
 fn what_a_peer_keeps_in_time_is_never_stored() {
-    let keeper = Keeper::start(false);
-    let (mut publisher, peer) = (keeper.member.broker.client("p"), &keeper.member.nodes[0]);
+    let storing = StoringNode::start(false);
+    let (mut publisher, peer) = (storing.member.broker.client("p"), &storing.member.nodes[0]);
     publisher.send(&publish_bytes(0x32, "t/1", 1, b"x"));
     let (_, item, ..) = peer.publish();
     expect_silence(&mut publisher);
-    keeper.member.mark(peer, SHARD, item, item, &[]);
+    storing.member.ack(peer, SHARD, item, item, &[]);
     assert_eq!(publisher.packet(), (0x40, vec![0, 1]));
-    assert!(keeper.store.batches().is_empty());
-    keeper.member.broker.drain(publisher);
+    assert!(storing.store.batches().is_empty());
+    storing.member.broker.drain(publisher);
 }
 
 #[test]
 fn puback_for_a_peer_that_is_down_waits_for_the_outbox() {
-    let keeper = Keeper::start(false);
-    keeper
+    let storing = StoringNode::start(false);
+    storing
         .member
-        .copies
-        .set_linked(keeper.member.nodes[0].lane, false);
-    keeper.store.hold(true);
-    let mut publisher = keeper.member.broker.client("p");
+        .replica
+        .set_linked(storing.member.nodes[0].stream, false);
+    storing.store.hold(true);
+    let mut publisher = storing.member.broker.client("p");
     publisher.send(&publish_bytes(0x32, "t/1", 1, b"x"));
-    keeper.batch_with(is_posted);
+    storing.batch_with(is_posted);
     expect_silence(&mut publisher);
-    keeper.let_commit();
+    storing.let_commit();
     assert_eq!(publisher.packet(), (0x40, vec![0, 1]));
-    keeper.member.broker.drain(publisher);
+    storing.member.broker.drain(publisher);
 }
 
 #[test]
 fn qos_2_is_committed_with_its_packet_id_before_a_peer_gets_it() {
-    let keeper = Keeper::start(false);
-    let mut publisher = Client::open(keeper.member.broker.address);
+    let storing = StoringNode::start(false);
+    let mut publisher = Client::open(storing.member.broker.address);
     publisher.send(&connect_bytes(4, "p", 0, &[]));
     assert_eq!(publisher.packet().0, 0x20);
-    keeper.store.hold(true);
+    storing.store.hold(true);
     publisher.send(&publish_bytes(0x34, "t/1", 1, b"x"));
     let is_received = |op: &Op| {
         matches!(
@@ -326,138 +329,142 @@ fn qos_2_is_committed_with_its_packet_id_before_a_peer_gets_it() {
             }
         )
     };
-    assert!(keeper.batch_with(is_posted).iter().any(is_received));
+    assert!(storing.batch_with(is_posted).iter().any(is_received));
     expect_silence(&mut publisher);
-    assert!(keeper.member.nodes[0].is_quiet());
-    keeper.let_commit();
-    assert_eq!(keeper.member.nodes[0].publish().2, "t/1");
-    keeper.member.broker.drain(publisher);
+    assert!(storing.member.nodes[0].is_quiet());
+    storing.let_commit();
+    assert_eq!(storing.member.nodes[0].publish().2, "t/1");
+    storing.member.broker.drain(publisher);
 }
 
 #[test]
 fn qos_1_of_a_peer_is_durable_with_its_subscribers_acknowledgement_or_its_commit() {
-    let keeper = Keeper::start(true);
-    let (mut client, member) = (keeper.subscriber("t/#"), &keeper.member);
+    let storing = StoringNode::start(true);
+    let (mut client, member) = (storing.subscriber("t/#"), &storing.member);
     let arrive = |number, topic| {
         member.publish_changed(1, 0, number, topic, true, "", |publish| {
             publish.qos = QoS::AtLeastOnce
         });
     };
-    keeper.store.hold(true);
+    storing.store.hold(true);
     arrive(1, "t/1");
-    member.nodes[1].kept(SHARD, 0);
+    member.nodes[1].await_durable(SHARD, 0);
     let (_, body) = client.packet();
     client.send(&[0x40, 2, body[5], body[6]]);
-    member.nodes[1].kept(SHARD, 1);
+    member.nodes[1].await_durable(SHARD, 1);
 
     // on a busy machine the first one was handed over
-    keeper.let_commit();
-    keeper
+    storing.let_commit();
+    storing
         .store
         .hold_from(|op| enqueued(std::slice::from_ref(op)) == ["t/2"]);
     arrive(2, "t/2");
-    keeper.batch_with(|op| enqueued(std::slice::from_ref(op)) == ["t/2"]);
+    storing.batch_with(|op| enqueued(std::slice::from_ref(op)) == ["t/2"]);
     // the next message's ack comes behind any that was sent for that commit
     member.publish_changed(1, 0, 3, "other", true, "", |_| {});
     let durable = member.nodes[1].take(|message| match message {
-        ToShard::Mark(mark) if mark.upto == 3 => Some(mark.kept),
+        ToShard::Mark(ack) if ack.upto == 3 => Some(ack.kept),
         _ => None,
     });
     assert_eq!(durable, 1);
-    keeper.let_commit();
-    member.nodes[1].kept(SHARD, 3);
-    keeper.member.broker.drain(client);
+    storing.let_commit();
+    member.nodes[1].await_durable(SHARD, 3);
+    storing.member.broker.drain(client);
 }
 
 #[test]
 fn a_mark_is_committed_with_its_effects_before_the_peer_hears_of_it() {
-    let keeper = Keeper::giving();
-    keeper.store.hold(true);
-    keeper.arrive(1, CAME);
-    let ops = keeper.batch_with(|op| matches!(op, Op::Marked { .. }));
+    let storing = StoringNode::giving();
+    storing.store.hold(true);
+    storing.arrive(1, CAME);
+    let ops = storing.batch_with(|op| matches!(op, Op::Marked { .. }));
     assert_eq!(enqueued(&ops), ["t/10"]);
-    keeper.member.nodes[1].kept(SHARD, 0);
-    keeper.let_commit();
-    keeper.member.nodes[1].kept(SHARD, 1);
-    keeper.member.broker.drain(());
+    storing.member.nodes[1].await_durable(SHARD, 0);
+    storing.let_commit();
+    storing.member.nodes[1].await_durable(SHARD, 1);
+    storing.member.broker.drain(());
 }
 
 #[test]
 fn the_new_holder_commits_what_was_matched_from_the_cut_on_before_it_answers() {
-    let keeper = Keeper::shadowing();
-    keeper.arrive(1, CAME - 1);
-    keeper.arrive(2, CAME);
-    keeper.member.nodes[1].kept(SHARD, 2);
-    keeper.store.hold(true);
-    keeper.ask(adopt());
-    keeper.batch_with(|op| matches!(op, Op::Session { .. }));
-    keeper.expect_no_reply();
-    keeper.let_commit();
-    assert_eq!(keeper.reply(), Reply::Done);
-    keeper.arrive(3, CAME - 1);
-    keeper.member.nodes[1].kept(SHARD, 3);
-    assert_eq!(enqueued(&keeper.store.batches().concat()), ["t/10"]);
-    keeper.member.broker.drain(());
+    let storing = StoringNode::shadowing();
+    storing.arrive(1, CAME - 1);
+    storing.arrive(2, CAME);
+    storing.member.nodes[1].await_durable(SHARD, 2);
+    storing.store.hold(true);
+    storing.ask(adopt());
+    storing.batch_with(|op| matches!(op, Op::Session { .. }));
+    storing.expect_no_reply();
+    storing.let_commit();
+    assert_eq!(storing.reply(), Reply::Done);
+    storing.arrive(3, CAME - 1);
+    storing.member.nodes[1].await_durable(SHARD, 3);
+    assert_eq!(enqueued(&storing.store.batches().concat()), ["t/10"]);
+    storing.member.broker.drain(());
 }
 
 #[test]
 fn the_old_holder_copies_what_was_matched_below_the_cut_and_keeps_all() {
-    let keeper = Keeper::giving();
-    keeper.arrive(1, GOES);
-    keeper.arrive(2, GOES - 1);
-    keeper.member.nodes[1].kept(SHARD, 2);
-    keeper.ask(Step::Copy {
+    let storing = StoringNode::giving();
+    storing.arrive(1, GOES);
+    storing.arrive(2, GOES - 1);
+    storing.member.nodes[1].await_durable(SHARD, 2);
+    storing.ask(Step::Copy {
         cut: GOES,
         is_whole: true,
     });
-    let Reply::Copy(copy) = keeper.reply() else {
+    let Reply::Copy(copy) = storing.reply() else {
         panic!("a copy")
     };
     let copied = copy.messages.iter().flat_map(|each| &each.message);
     assert!(copied.map(|message| message.topic.as_str()).eq(["t/19"]));
-    assert_eq!(enqueued(&keeper.store.batches().concat()), ["t/20", "t/19"]);
-    keeper.member.broker.drain(());
+    assert_eq!(
+        enqueued(&storing.store.batches().concat()),
+        ["t/20", "t/19"]
+    );
+    storing.member.broker.drain(());
 }
 
 #[test]
 fn what_comes_late_is_relayed_in_the_commit_that_marks_it() {
-    let keeper = Keeper::giving();
-    keeper.store.hold(true);
-    keeper.ask(Step::Copy {
+    let storing = StoringNode::giving();
+    storing.store.hold(true);
+    storing.ask(Step::Copy {
         cut: GOES,
         is_whole: false,
     });
-    keeper.batch_with(|op| matches!(op, Op::Tenure(tenure) if tenure.until == GOES));
-    keeper.expect_no_reply();
-    keeper.let_commit();
-    keeper.end(Fate::Copied { shared_upto: 0 });
+    storing.batch_with(|op| matches!(op, Op::Tenure(tenure) if tenure.until == GOES));
+    storing.expect_no_reply();
+    storing.let_commit();
+    storing.end(Fate::Copied { shared_upto: 0 });
     for (number, index) in (1..).zip([CAME - 1, GOES, GOES - 1]) {
-        keeper.arrive(number, index);
+        storing.arrive(number, index);
     }
-    let ops = keeper.batch_with(|op| matches!(op, Op::Marked { serial, .. } if serial.number == 3));
+    let ops =
+        storing.batch_with(|op| matches!(op, Op::Marked { serial, .. } if serial.number == 3));
     assert!(ops.iter().any(is_relayed));
-    let (_, item, topic, ..) = keeper.member.nodes[0].publish();
+    let (_, item, topic, ..) = storing.member.nodes[0].publish();
     assert_eq!((item, topic.as_str()), (1, "t/19"));
-    keeper.member.broker.drain(());
+    storing.member.broker.drain(());
 }
 
 #[test]
 fn what_a_linked_peer_does_not_keep_in_time_is_stored_and_acknowledged() {
     let hasty = |config: &mut Config| config.limits.link_stall = Duration::from_millis(50);
-    let keeper = Keeper::with(false, hasty);
-    let mut publisher = keeper.member.broker.client("p");
+    let storing = StoringNode::with(false, hasty);
+    let mut publisher = storing.member.broker.client("p");
     publisher.send(&publish_bytes(0x32, "t/1", 1, b"x"));
-    assert_eq!(keeper.member.nodes[0].publish().2, "t/1");
+    assert_eq!(storing.member.nodes[0].publish().2, "t/1");
     assert_eq!(publisher.packet(), (0x40, vec![0, 1]));
-    assert!(keeper.store.batches().iter().flatten().any(is_posted));
-    keeper.member.broker.drain(publisher);
+    assert!(storing.store.batches().iter().flatten().any(is_posted));
+    storing.member.broker.drain(publisher);
 }
 
 #[test]
 fn what_has_expired_leaves_the_outbox_for_a_peer_that_is_down() {
-    let keeper = Keeper::start(false);
-    let (member, peer) = (&keeper.member, &keeper.member.nodes[0]);
-    member.copies.set_linked(peer.lane, false);
+    let storing = StoringNode::start(false);
+    let (member, peer) = (&storing.member, &storing.member.nodes[0]);
+    member.replica.set_linked(peer.stream, false);
     let mut publisher = Client::open(member.broker.address);
     publisher.send(&connect_bytes(5, "p", CLEAN, &[]));
     assert_eq!(publisher.packet().0, 0x20);
@@ -466,63 +473,63 @@ fn what_has_expired_leaves_the_outbox_for_a_peer_that_is_down() {
         publisher.send(&publish_bytes(0x32, topic, 1, &properties));
         assert_eq!(publisher.packet().0, 0x40);
     }
-    keeper.batch_with(|op| matches!(op, Op::Unposted { .. }));
+    storing.batch_with(|op| matches!(op, Op::Unposted { .. }));
     assert_eq!(member.broker.dropped("expired"), 1);
-    member.copies.set_linked(peer.lane, true);
+    member.replica.set_linked(peer.stream, true);
     assert_eq!(peer.publish().2, "t/lasts");
-    keeper.member.broker.drain(publisher);
+    storing.member.broker.drain(publisher);
 }
 
 #[test]
 fn the_floor_for_a_peer_stays_at_what_it_has_not_kept() {
-    let keeper = Keeper::start(true);
-    let (mut publisher, peer) = (keeper.client(CLEAN), &keeper.member.nodes[0]);
-    keeper.lease.set_applied(CAME);
+    let storing = StoringNode::start(true);
+    let (mut publisher, peer) = (storing.client(CLEAN), &storing.member.nodes[0]);
+    storing.lease.set_applied(CAME);
     publisher.send(&publish_bytes(0x32, "t/1", 1, b"x"));
     let (_, item, ..) = peer.publish();
-    keeper.lease.set_applied(GOES);
-    assert_eq!(keeper.floor(Some(PEER)), CAME);
-    keeper.member.mark(peer, SHARD, item, item, &[]);
+    storing.lease.set_applied(GOES);
+    assert_eq!(storing.floor(Some(PEER)), CAME);
+    storing.member.ack(peer, SHARD, item, item, &[]);
     assert_eq!(publisher.packet().0, 0x40);
-    assert_eq!(keeper.floor(Some(PEER)), GOES);
-    keeper.member.broker.drain(publisher);
+    assert_eq!(storing.floor(Some(PEER)), GOES);
+    storing.member.broker.drain(publisher);
 }
 
 #[test]
 fn other_members_get_only_the_shared_messages_that_a_sessions_copy_lacks() {
-    let keeper = Keeper::with(true, |config| config.session.inflight_max = 1);
-    let (client, member) = (keeper.subscriber("$share/g/s/+"), &keeper.member);
+    let storing = StoringNode::with(true, |config| config.session.inflight_max = 1);
+    let (client, member) = (storing.subscriber("$share/g/s/+"), &storing.member);
     for (number, topic) in (1..).zip(["s/sent", "s/copied", "s/left"]) {
         member.publish(1, 0, number, topic, false, "$share/g/s/+\0");
     }
-    member.nodes[1].kept(SHARD, 3);
+    member.nodes[1].await_durable(SHARD, 3);
     member.wants(0, 2, "$share/g/s/+", ONE_MEMBER);
-    keeper.ask(Step::Freeze);
-    assert!(matches!(keeper.reply(), Reply::Filters(_)));
-    keeper.end(Fate::Copied { shared_upto: 2 });
+    storing.ask(Step::Freeze);
+    assert!(matches!(storing.reply(), Reply::Filters(_)));
+    storing.end(Fate::Copied { shared_upto: 2 });
     assert_eq!(member.nodes[0].publish().2, "s/left");
-    keeper.member.broker.drain(client);
+    storing.member.broker.drain(client);
 }
 
 #[test]
 fn a_will_stays_a_row_until_it_is_committed() {
     for session in [CLEAN, PERSISTENT] {
-        let keeper = Keeper::start(true);
-        let client = keeper.client(session | WILL);
-        keeper.expect_row_until_commit(|| drop(client));
-        keeper.member.broker.drain(());
+        let storing = StoringNode::start(true);
+        let client = storing.client(session | WILL);
+        storing.expect_row_until_commit(|| drop(client));
+        storing.member.broker.drain(());
     }
 }
 
 #[test]
 fn a_will_of_a_dead_node_stays_a_row_until_it_is_committed() {
-    let keeper = Keeper::start(true);
+    let storing = StoringNode::start(true);
     let message = Arc::new(Message {
         topic: "t/will".into(),
         qos: QoS::AtLeastOnce,
         ..Message::placeholder()
     });
-    let told = Told::Will {
+    let message = Told::Will {
         client_id: "c".into(),
         username: None,
         will: Will {
@@ -534,50 +541,54 @@ fn a_will_of_a_dead_node_stays_a_row_until_it_is_committed() {
         number: 1,
         is_known: false,
     };
-    keeper.expect_row_until_commit(|| keeper.tell(told));
-    keeper.member.broker.drain(());
+    storing.expect_row_until_commit(|| storing.send(message));
+    storing.member.broker.drain(());
 }
 
 #[test]
 fn a_will_above_will_row_max_is_no_row() {
-    let keeper = Keeper::with(true, |config| config.limits.will_row_bytes_max = 9);
-    drop(keeper.client(CLEAN | WILL));
-    keeper.hear(|said| {
-        assert!(!matches!(said, Said::Will { .. }));
-        matches!(said, Said::Ended { .. }).then_some(())
+    let storing = StoringNode::with(true, |config| config.limits.will_row_bytes_max = 9);
+    drop(storing.client(CLEAN | WILL));
+    storing.receive(|sent| {
+        assert!(!matches!(sent, Said::Will { .. }));
+        matches!(sent, Said::Ended { .. }).then_some(())
     });
-    assert_eq!(keeper.member.nodes[0].publish().2, "t/will");
-    keeper.member.broker.drain(());
+    assert_eq!(storing.member.nodes[0].publish().2, "t/will");
+    storing.member.broker.drain(());
 }
 
 #[test]
 fn a_fenced_connection_is_written_only_when_the_lease_is_back() {
-    let keeper = Keeper::start(true);
-    let mut client = keeper.fenced();
+    let storing = StoringNode::start(true);
+    let mut client = storing.fenced();
     let stream = client.stream();
     stream.set_nonblocking(true).expect("a socket option");
     assert!(stream.peek(&mut [0]).is_err(), "nothing has come");
     stream.set_nonblocking(false).expect("a socket option");
-    keeper.lease.extend(u64::MAX);
+    storing.lease.extend(u64::MAX);
     assert_eq!([(); 3].map(|()| client.packet().0), [0x30, 0x34, 0x32]);
-    keeper.member.broker.drain(client);
+    storing.member.broker.drain(client);
 }
 
 #[test]
 fn all_that_was_kept_for_a_fenced_connection_is_relayed_if_its_session_is_stranded() {
-    let keeper = Keeper::start(true);
-    let client = keeper.fenced();
-    keeper.end(Fate::Stranded);
-    let ops = keeper.batch_with(is_relayed);
+    let storing = StoringNode::start(true);
+    let client = storing.fenced();
+    storing.end(Fate::Stranded);
+    let ops = storing.batch_with(is_relayed);
     assert_eq!(ops.into_iter().filter(is_relayed).count(), 2);
-    keeper.member.broker.drain(client);
+    storing.member.broker.drain(client);
 }
 
 #[test]
 fn what_a_node_that_is_wound_up_had_matched_is_refused() {
-    let (keeper, woken) = (Keeper::giving(), PEER + 1);
-    let peer = &keeper.member.nodes[1];
-    keeper.member.copies.nodes().set_behind(peer.lane, woken);
+    let (storing, woken) = (StoringNode::giving(), PEER + 1);
+    let peer = &storing.member.nodes[1];
+    storing
+        .member
+        .replica
+        .nodes()
+        .set_behind(peer.stream, woken);
     let tidy = Ask::Tidy {
         members: vec![PEER, woken],
         full: Vec::new(),
@@ -585,11 +596,11 @@ fn what_a_node_that_is_wound_up_had_matched_is_refused() {
         arrived: 0..GOES,
         applied: GOES,
     };
-    keeper.tell(Told::Ask(0, tidy));
-    keeper.arrive(1, CAME - 1);
-    assert_eq!(peer.kept(SHARD, 1), [1]);
-    keeper.arrive(2, GOES);
-    assert!(peer.kept(SHARD, 2).is_empty());
-    assert_eq!(enqueued(&keeper.store.batches().concat()), ["t/20"]);
-    keeper.member.broker.drain(());
+    storing.send(Told::Ask(0, tidy));
+    storing.arrive(1, CAME - 1);
+    assert_eq!(peer.await_durable(SHARD, 1), [1]);
+    storing.arrive(2, GOES);
+    assert!(peer.await_durable(SHARD, 2).is_empty());
+    assert_eq!(enqueued(&storing.store.batches().concat()), ["t/20"]);
+    storing.member.broker.drain(());
 }
