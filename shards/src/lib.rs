@@ -39,6 +39,7 @@ pub use net::listener::{
 };
 
 pub use observe::metrics::Clients;
+pub use persist::commit_delay::COMMIT_HOLD_MAX;
 pub use persist::restore::Restored;
 pub use shard::driver::{
     Driven, StartError, Starting, glommio_available, locked_memory_kib, start,

@@ -840,6 +840,8 @@ mod commits;
 mod denied;
 #[path = "shards/events.rs"]
 mod events;
+#[path = "shards/frozen.rs"]
+mod frozen;
 #[path = "shards/limits.rs"]
 mod limits;
 #[path = "shards/nodes.rs"]

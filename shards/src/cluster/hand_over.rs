@@ -123,7 +123,7 @@ impl Shard {
             Some(peer) => self.outboxes.floor(peer),
             None => {
                 let fan_outs = self.fan_outs.indexes();
-                let all = fan_outs.chain(self.persistence.forward_indexes());
+                let all = fan_outs.chain(self.persistence.forwards().indexes());
                 all.filter(|index| *index > 0).min()
             }
         };
@@ -173,7 +173,7 @@ impl Shard {
     /// A node that is only drained does: it may be a dead one's heir.
     fn takes_sessions(&self) -> bool {
         let is_full = self.persistence.is_full()
-            || self.persistence.is_behind()
+            || self.persistence.batch().is_overfull()
             || self.limits.is_memory_full();
         !is_full && !self.lifecycle.is_draining()
     }
@@ -311,7 +311,7 @@ impl Shard {
 
     fn restore_transferred(&mut self, session: SessionSlot, message_copy: Carried) {
         self.budget.spend(1);
-        if let Some(id) = self.persistence.name(self.me) {
+        if let Some(id) = self.persistence.next_message_id(self.me) {
             let Carried {
                 seq,
                 message,

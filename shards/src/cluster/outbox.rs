@@ -323,6 +323,7 @@ impl Outboxes {
             .take_while(|entry| entry.record.index < below && fits(&entry.record));
         next.map(|entry| {
             persistence
+                .store()
                 .is_durable(entry.after)
                 .then(|| entry.record.clone())
         })
@@ -454,7 +455,8 @@ impl Outbox {
     fn send_next(&mut self, me: ShardId, stream: &mut Stream, persistence: &Persistence) -> bool {
         let has_room = self.sent < WINDOW_ENTRIES && self.sent_bytes < WINDOW_BYTES;
         let next = self.entries.get_mut(self.sent);
-        let Some(entry) = next.filter(|entry| has_room && persistence.is_durable(entry.after))
+        let Some(entry) =
+            next.filter(|entry| has_room && persistence.store().is_durable(entry.after))
         else {
             return false;
         };

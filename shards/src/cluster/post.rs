@@ -68,7 +68,7 @@ impl Shard {
             routed.refused |= needs_durable_ack || is_linked;
             return true;
         }
-        let Some(id) = self.persistence.name(self.me) else {
+        let Some(id) = self.persistence.next_message_id(self.me) else {
             return false;
         };
         let serial = is_exactly_once.then(|| self.outboxes.serial(id));
@@ -99,7 +99,7 @@ impl Shard {
             entry.store(&mut self.persistence);
             (routed.stored, routed.needs_commit) = (true, true);
             if is_exactly_once {
-                entry.after = self.persistence.last_token();
+                entry.after = self.persistence.batch().last_token();
             }
         }
         if outgoing.waits && !is_accepted {

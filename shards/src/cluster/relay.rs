@@ -117,7 +117,7 @@ impl Shard {
         let (mut frame, mut matches) = (Frame::default(), Matches::default());
         let mut outgoing = Outgoing::kept(message, &mut frame);
         outgoing.set_accepted(true);
-        outgoing.set_id(self.persistence.name(self.me));
+        outgoing.set_id(self.persistence.next_message_id(self.me));
         let (message, publisher) = (*outgoing.message(), Publisher::default());
         // on this node that client is this shard's
         let nodes = !self.config.local_shards();

@@ -184,7 +184,11 @@ impl Shard {
             }
         };
         // a batch leaves all at once, so it is never above its limit for longer than one commit
-        let batch = load(self.persistence.gathered(), STORE_OPERATIONS_MAX, 0);
+        let batch = load(
+            self.persistence.batch().operations(),
+            STORE_OPERATIONS_MAX,
+            0,
+        );
         self.limits.paths_mut().observe(Destination::Store, batch);
         let backlog = self.persistence.backlog();
         let broadcasts = load(backlog.copies(), BROADCAST_COPIES_MAX, backlog.written());

@@ -51,7 +51,8 @@ impl Shard {
         }
         if connection.paused {
             // who takes nothing is not read to the end either
-            let goes_on = connection.stage == Stage::Live && self.is_held_back(connection.session);
+            let goes_on =
+                connection.stage == Stage::Live && self.is_paused_by_long_batch(connection.session);
             let has_more = goes_on && self.connections.has_hung_up(old);
             return has_more.then_some(UnreadInput::BehindStore);
         }
@@ -129,7 +130,7 @@ impl Shard {
         if self.lifecycle.is_draining() {
             return refused(ReasonCode::SERVER_UNAVAILABLE, SHUTTING_DOWN);
         }
-        if self.persistence.is_behind() && self.expiry_secs(connect).0 > 0 {
+        if self.persistence.batch().is_overfull() && self.expiry_secs(connect).0 > 0 {
             let why = "the store is far behind, and would have to keep its session";
             return refused(ReasonCode::SERVER_UNAVAILABLE, why);
         }
@@ -182,7 +183,7 @@ impl Shard {
             self.violation(slot, ReasonCode::SESSION_TAKEN_OVER, why);
             return false;
         }
-        let forwards = self.persistence.forwards_len();
+        let forwards = self.persistence.forwards().len();
         if let Some(existing) = self.sessions.find(client_id) {
             let old = self.sessions[existing].connection;
             if old != ConnectionSlot::NONE {
@@ -203,7 +204,7 @@ impl Shard {
             }
         }
         // the will that this published goes on before what the client says next
-        let will_waits = self.persistence.forwards_len() > forwards;
+        let will_waits = self.persistence.forwards().len() > forwards;
         let existing = self.sessions.find(client_id);
         if let Some(existing) = existing
             && connect.clean_start

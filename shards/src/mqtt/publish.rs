@@ -13,7 +13,7 @@ use corqtt_topics::{Publisher, Stamp};
 use crate::access::table::Rules;
 use crate::limits::limited::Limited;
 use crate::mqtt::pending::Pending;
-use crate::persist::persistence::Forward;
+use crate::persist::forwards::Forward;
 use crate::route::completion::REFUSED;
 use crate::route::fan_outs::Next;
 use crate::route::routed::{Routed, Source};
@@ -297,7 +297,7 @@ impl Shard {
         if (is_closed || !routed.stored)
             && let Some(receipt) = routed.receipt.take()
         {
-            self.persistence.close_receipt(receipt);
+            self.persistence.receipts_mut().close(receipt);
         }
         if is_closed {
             // [MQTT-4.8.0-2] before 5.0 there is no way to refuse but to close without an acknowledgement

@@ -146,7 +146,7 @@ impl Shard {
             generation: slot.generation,
         };
         if is_stored {
-            self.persistence.end(slot.client_id(), slot.hash);
+            self.persistence.end_session(slot.client_id(), slot.hash);
         }
         // what it was giving away when it left is in the same commit as its end
         let ended = FormerOwner::Ended {
@@ -154,7 +154,7 @@ impl Shard {
         };
         let restarted = self.jobs.restart_redispatch(former, ended);
         if is_stored {
-            (0..restarted).for_each(|_| self.persistence.begin());
+            (0..restarted).for_each(|_| self.persistence.batch_mut().begin_atomic());
         }
         self.metrics.inflight_ended(slot.session.inflight_len());
         self.limits
@@ -163,7 +163,7 @@ impl Shard {
         let unsent = slot.session.into_unsent();
         let is_one_commit = is_stored && unsent.is_shared();
         if is_one_commit {
-            self.persistence.begin();
+            self.persistence.batch_mut().begin_atomic();
         }
         self.budget.spend(END_WORK);
         // no group chooses it any more

@@ -415,7 +415,7 @@ impl Shard {
         }
         let client = self.connections[slot].session.key();
         let state = &self.sessions[SessionSlot::of(client)].session;
-        if state.is_kept() && self.persistence.is_behind() {
+        if state.is_kept() && self.persistence.batch().is_overfull() {
             self.subscription_refused(
                 SessionSlot::of(client),
                 filter.full(),

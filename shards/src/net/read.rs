@@ -107,7 +107,7 @@ impl Shard {
     #[inline]
     pub(super) fn has_enough_waiting(&self, session: SessionSlot) -> bool {
         let slot = &self.sessions[session];
-        slot.session.acks_waiting() > ACKS_WAITING_MAX || self.is_held_back(session)
+        slot.session.acks_waiting() > ACKS_WAITING_MAX || self.is_paused_by_long_batch(session)
     }
 
     pub(crate) fn packet_bytes_max(&self) -> u32 {

@@ -103,7 +103,7 @@ impl Shard {
 
     /// Sends what a session has waiting, as far as its client can take it.
     pub(crate) fn pump(&mut self, session: SessionSlot) {
-        if !self.is_held_back(session) {
+        if !self.is_paused_by_long_batch(session) {
             self.send_queued(session);
         }
     }

@@ -73,10 +73,10 @@ impl StoreBacklog {
 
     /// A session got a copy of a broadcast, and the batch that gathers has so many operations. False: the copy goes into that
     /// batch, which is still small.
-    pub(crate) fn defer(&mut self, session: SessionSlot, gathered: usize) -> bool {
+    pub(crate) fn defer(&mut self, session: SessionSlot, operations: usize) -> bool {
         let at = session.index();
         if self.by_session.get(at).is_none_or(|copies| *copies == 0) {
-            if gathered.saturating_sub(self.slice) < self.slice_max {
+            if operations.saturating_sub(self.slice) < self.slice_max {
                 return false;
             }
             if self.by_session.len() <= at {

@@ -4,26 +4,31 @@
 use corqtt_port::store::Token;
 use corqtt_session::Receipt;
 
+use crate::persist::ack_wait::{ReceiptState, Writes};
+use crate::persist::receipts::Receipts;
 use crate::route::routed::Routed;
 
-/// What the store is to have of a batch of another shard or node, as far as that is done.
+/// The writes of the items so far in a batch from another shard or node. [`Writes`] explains the flags.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct BatchWrites {
-    /// Something.
-    pub(crate) stored: bool,
-    /// Not only messages of sessions that count for the receipt.
-    pub(crate) needs_commit: bool,
-    pub(crate) receipt: Option<Receipt>,
-    /// Some of it is in the backlog.
-    pub(crate) is_deferred: bool,
-    /// The store's batch that gathered when the first item was handled.
-    pub(crate) began_in: Token,
+    stored: bool,
+    needs_commit: bool,
+    is_deferred: bool,
+    /// One receipt serves all messages of the stream batch.
+    receipt: Option<Receipt>,
+    /// The token of the store's open batch when the first item was handled.
+    began_in: Token,
 }
 
 impl BatchWrites {
-    /// One more message of the batch went where it should.
+    /// Starts a stream batch. `open` is the token of the store's open batch.
+    pub(crate) const fn begin(&mut self, open: Token) {
+        self.began_in = open;
+    }
+
+    /// Adds a routed message. `has_intent`: this shard also takes itself off the message's intent record.
     pub(crate) fn add(&mut self, routed: &Routed, has_intent: bool) {
-        // of what goes on nobody tells it
+        // a fan-out that continues in later turns does not report its writes, so assume some
         let stored = routed.stored || has_intent || routed.continues;
         self.stored |= stored;
         self.needs_commit |= stored && routed.needs_commit || routed.continues;
@@ -31,10 +36,43 @@ impl BatchWrites {
         self.is_deferred |= routed.is_deferred;
     }
 
-    /// The batch is complete, and `next` is the token of the store's batch that gathers now.
-    pub(crate) fn finish(&mut self, next: Token) -> Self {
-        // a receipt waits for one commit, and a batch that took several turns may be in more
-        self.needs_commit |= self.stored && self.began_in != next;
+    /// Adds a retained message, which no receipt covers.
+    pub(crate) const fn add_retained(&mut self) {
+        (self.stored, self.needs_commit) = (true, true);
+    }
+
+    /// Adds what the later turns of a fan-out have put into the backlog.
+    pub(crate) const fn add_fan_out(&mut self, routed: &Routed) {
+        self.is_deferred |= routed.is_deferred;
+    }
+
+    #[inline]
+    pub(crate) const fn receipt(&self) -> Option<Receipt> {
+        self.receipt
+    }
+
+    pub(crate) const fn is_deferred(&self) -> bool {
+        self.is_deferred
+    }
+
+    /// Ends the stream batch and returns its sum. `open` is the token of the store's open batch now.
+    pub(crate) fn finish(&mut self, open: Token) -> Self {
+        // a receipt waits for one commit, but a stream batch that took several turns may be spread over more
+        self.needs_commit |= self.stored && self.began_in != open;
         std::mem::take(self)
+    }
+
+    /// The sum, with the current state of its receipt.
+    pub(super) fn writes(&self, receipts: &Receipts) -> Writes {
+        Writes {
+            stored: self.stored,
+            needs_commit: self.needs_commit,
+            is_deferred: self.is_deferred,
+            receipt: match self.receipt {
+                None => ReceiptState::None,
+                Some(receipt) if receipts.is_open(receipt) => ReceiptState::Open(receipt),
+                Some(_) => ReceiptState::Done,
+            },
+        }
     }
 }

@@ -7,7 +7,8 @@ use corqtt_session::{Effect, Receipt};
 use corqtt_topics::ShardId;
 
 use crate::persist::backlog::Entry;
-use crate::persist::persistence::Forward;
+use crate::persist::forwards::Forward;
+use crate::persist::persistence::NextBatch;
 use crate::route::routed::bits;
 use crate::shard::Shard;
 use crate::shard::budget::SMALL_STEPS_PER_LOOK;
@@ -34,7 +35,9 @@ impl Shard {
         let now_ms = self.now.mono_ms;
         for change in changes {
             let client_id = || slot.client_id();
-            self.persistence.note(session, client_id, change, now_ms);
+            self.persistence
+                .batch_mut()
+                .push_change(session, client_id, change, now_ms);
         }
         slot.effects += effects.len() as u32;
         self.persistence
@@ -49,45 +52,59 @@ impl Shard {
     pub(crate) fn continue_backlog(&mut self) {
         let mut done = 0;
         while done < BACKLOG_STEP
-            && let Some(entry) = self.persistence.poll_backlog()
+            && let Some(entry) = self.persistence.backlog_mut().poll()
         {
-            let before = self.persistence.batch_places();
+            let before = self.persistence.batch().positions();
             match entry {
                 Entry::Session(session) => self.record_changes(session),
                 Entry::Waiter(waiter) => self.persistence.wait_for_slice(waiter),
             }
-            done += self.persistence.add_to_slice(before).max(1);
+            let added = self.persistence.batch().positions() - before;
+            self.persistence.backlog_mut().add_to_slice(added);
+            done += added.max(1);
+        }
+    }
+
+    /// Removes a message from the group member that had it, now that another member has the message.
+    ///
+    /// The removal looks like an acknowledgement, which the commit delay may flush without the messages in flight. The new
+    /// member's copy can be among those, so the batch is committed whole.
+    pub(crate) fn commit_group_move(&mut self, session: SessionSlot, generation: u32, seq: u64) {
+        if let Some(slot) = self.sessions.find_mut(session, generation) {
+            slot.session.give_up(seq);
+            self.record_changes(session);
+            self.persistence.batch_mut().end_hold();
         }
     }
 
     /// A session has done with a message that it was sent.
     pub(crate) fn receipt_done(&mut self, receipt: Receipt) {
-        if let Some(waiter) = self.persistence.receipt_done(receipt) {
+        if let Some(waiter) = self.persistence.receipts_mut().done(receipt) {
             self.resolve_with(|_, resolved| resolved.push((waiter, false)));
         }
     }
 
     /// Hands what has gathered to the store, if that has answered the batch before. True: something went on at once.
     pub(crate) fn commit(&mut self) -> bool {
-        let kept = match self.persistence.next_batch(self.now.mono_ms) {
+        let durable = match self.persistence.poll_batch(self.now.mono_ms) {
             None => None,
-            Some(Err(token)) => Some(token),
-            Some(Ok(batch)) => self
+            Some(NextBatch::Cancelled(token)) => Some(token),
+            Some(NextBatch::Write(batch)) => self
                 .commit_behind_bridge(batch)
-                .and_then(|batch| self.persistence.put(batch)),
+                .and_then(|batch| self.persistence.store_mut().put(batch)),
         };
-        if self.persistence.is_long_over(self.now.mono_ms) {
-            self.end_long();
+        if self.persistence.long().is_over(self.now.mono_ms) {
+            self.end_long_batch_pause();
         }
-        if let Some(token) = kept {
+        if let Some(token) = durable {
             self.handle_durable(token);
         }
-        kept.is_some()
+        durable.is_some()
     }
 
     /// Hands the store a batch that had to wait for the bridge.
     pub(crate) fn put_commit(&mut self, batch: store::Batch) {
-        if let Some(token) = self.persistence.put(batch) {
+        if let Some(token) = self.persistence.store_mut().put(batch) {
             self.handle_durable(token);
         }
     }
@@ -97,18 +114,19 @@ impl Shard {
         match answer {
             Answer::Kept(token) => self.handle_durable(token),
             Answer::Full(is_full) => {
-                self.persistence.set_full(is_full);
+                self.persistence.store_mut().set_full(is_full);
                 if is_full {
-                    self.end_long();
+                    self.end_long_batch_pause();
                 }
             }
         }
     }
 
     fn handle_durable(&mut self, token: Token) {
-        let durable = self.persistence.handle_durable(token);
+        self.persistence.handle_durable(token);
         crate::crash_point("commit");
-        self.metrics.store_committed(durable);
+        self.metrics
+            .store_committed(self.persistence.store().durable());
         self.continue_durable();
     }
 
@@ -117,13 +135,13 @@ impl Shard {
         if !self.persistence.has_due() {
             return;
         }
-        let durable = self.persistence.durable();
+        let durable = self.persistence.store().durable();
         loop {
             let mut is_last = true;
             self.resolve_with(|shard, resolved| {
                 while !shard.budget.is_spent()
                     && resolved.len() < SMALL_STEPS_PER_LOOK
-                    && let Some(waiter) = shard.persistence.pop_waiter(durable)
+                    && let Some(waiter) = shard.persistence.waiting_mut().pop_waiter(durable)
                 {
                     shard.budget.spend(1);
                     resolved.push((waiter, false));
@@ -136,13 +154,14 @@ impl Shard {
             }
         }
         while !self.budget.is_spent()
-            && let Some(forward) = self.persistence.pop_forward(durable)
+            && let Some(forward) = self.persistence.forwards_mut().pop(durable)
         {
             self.budget.spend(1);
             self.send_forward(forward);
         }
         while !self.budget.is_spent()
-            && let Some((session, generation, effect)) = self.persistence.pop_effect(durable)
+            && let Some((session, generation, effect)) =
+                self.persistence.waiting_mut().pop_effect(durable)
         {
             self.budget.spend(1);
             self.apply_effect(session, generation, effect);
@@ -151,16 +170,16 @@ impl Shard {
 
     /// The session waits for a commit, and what gathers for the next one is long: it is not read, nor sent what is queued.
     #[inline]
-    pub(crate) fn is_held_back(&self, session: SessionSlot) -> bool {
-        self.persistence.is_long() && self.sessions[session].effects > 0
+    pub(crate) fn is_paused_by_long_batch(&self, session: SessionSlot) -> bool {
+        self.persistence.long().is_pausing() && self.sessions[session].effects > 0
     }
 
     /// Nobody is held back any more.
-    fn end_long(&mut self) {
-        if !self.persistence.end_long() {
+    fn end_long_batch_pause(&mut self) {
+        if !self.persistence.long_mut().end() {
             return;
         }
-        for session in self.persistence.sessions_with_effects() {
+        for session in self.persistence.waiting_mut().sessions_with_effects() {
             let slot = &mut self.sessions[session];
             let connection = slot.connection;
             if connection != ConnectionSlot::NONE {
@@ -195,7 +214,7 @@ impl Shard {
         self.metrics.inflight_changed(before, after);
         if connection != ConnectionSlot::NONE {
             self.pump(session);
-            if !self.is_held_back(session) {
+            if !self.is_paused_by_long_batch(session) {
                 self.connections.resume(connection);
             }
         }

@@ -5,22 +5,24 @@ use corqtt_session::Receipt;
 
 use crate::route::waiter::Waiter;
 
-/// Acknowledgements of publishers, each with the number of sessions that have not done with its message.
+/// The open receipts. A [`Receipt`] names a slot and its generation, so a closed receipt finds nothing.
 #[derive(Debug, Default)]
-pub(super) struct Receipts {
+pub(crate) struct Receipts {
     slots: Vec<Expected>,
     free: Vec<u32>,
 }
 
 #[derive(Debug)]
-pub(super) struct Expected {
+struct Expected {
     generation: u32,
-    pub(super) sessions: u32,
-    pub(super) waiter: Option<Waiter>,
+    /// Sessions that have yet to acknowledge.
+    sessions: u32,
+    waiter: Option<Waiter>,
 }
 
 impl Receipts {
-    pub(super) fn open(&mut self) -> Receipt {
+    /// A new receipt without sessions or a waiter.
+    pub(crate) fn open(&mut self) -> Receipt {
         let slot = self.free.pop().unwrap_or(self.slots.len() as u32);
         match self.slots.get_mut(slot as usize) {
             Some(old) => {
@@ -37,27 +39,43 @@ impl Receipts {
         Receipt(u64::from(generation) << 32 | u64::from(slot + 1))
     }
 
-    /// Its slot, as long as that is its own.
-    fn slot(&self, receipt: Receipt) -> Option<u32> {
-        let slot = (receipt.0 as u32).checked_sub(1)?;
-        let generation = (receipt.0 >> 32) as u32;
-        let expected = self.slots.get(slot as usize)?;
-        (expected.generation == generation).then_some(slot)
+    /// A new receipt for a message that moves to another group member. The caller counts as its first session, so
+    /// `waiter` is not released before the caller is done too. No commit releases this waiter.
+    pub(crate) fn open_for_move(&mut self, waiter: Waiter) -> Receipt {
+        let receipt = self.open();
+        self.set_waiter(receipt, waiter);
+        self.expect(receipt);
+        receipt
     }
 
-    pub(super) fn find(&mut self, receipt: Receipt) -> Option<(u32, &mut Expected)> {
-        let slot = self.slot(receipt)?;
-        Some((slot, &mut self.slots[slot as usize]))
+    /// Counts one more session that has to acknowledge.
+    pub(crate) fn expect(&mut self, receipt: Receipt) {
+        if let Some((_, expected)) = self.find(receipt) {
+            expected.sessions += 1;
+        }
     }
 
-    /// Some of its sessions have not done with their messages.
+    /// Sets the waiter that the last session releases. Returns false if the receipt is closed.
+    pub(super) fn set_waiter(&mut self, receipt: Receipt, waiter: Waiter) -> bool {
+        let Some((_, expected)) = self.find(receipt) else {
+            return false;
+        };
+        expected.waiter = Some(waiter);
+        true
+    }
+
+    /// Whether some session of the receipt has yet to acknowledge.
     pub(super) fn is_open(&self, receipt: Receipt) -> bool {
         let slot = self.slot(receipt);
         slot.is_some_and(|slot| self.slots[slot as usize].sessions > 0)
     }
 
-    /// Nobody waits for it any more; who did.
-    pub(super) fn close(&mut self, receipt: Receipt) -> Option<Waiter> {
+    pub(super) fn is_closed(&self, receipt: Receipt) -> bool {
+        self.slot(receipt).is_none()
+    }
+
+    /// Frees the receipt's slot and returns its waiter. Returns `None` for a receipt that is closed already.
+    pub(crate) fn close(&mut self, receipt: Receipt) -> Option<Waiter> {
         let (slot, expected) = self.find(receipt)?;
         expected.generation = expected.generation.wrapping_add(1);
         let waiter = expected.waiter.take();
@@ -65,7 +83,7 @@ impl Receipts {
         waiter
     }
 
-    /// A session has done with its message; who may go on, if it was the last one.
+    /// Counts one session's acknowledgement. After the last one, closes a receipt that has a waiter and returns the waiter.
     pub(super) fn done(&mut self, receipt: Receipt) -> Option<Waiter> {
         let (_, expected) = self.find(receipt)?;
         expected.sessions = expected.sessions.saturating_sub(1);
@@ -73,5 +91,18 @@ impl Receipts {
             return None;
         }
         self.close(receipt)
+    }
+
+    /// The receipt's slot, unless the receipt is closed.
+    fn slot(&self, receipt: Receipt) -> Option<u32> {
+        let slot = (receipt.0 as u32).checked_sub(1)?;
+        let generation = (receipt.0 >> 32) as u32;
+        let expected = self.slots.get(slot as usize)?;
+        (expected.generation == generation).then_some(slot)
+    }
+
+    fn find(&mut self, receipt: Receipt) -> Option<(u32, &mut Expected)> {
+        let slot = self.slot(receipt)?;
+        Some((slot, &mut self.slots[slot as usize]))
     }
 }

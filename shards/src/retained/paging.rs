@@ -539,7 +539,7 @@ impl Shard {
     ) {
         let session = self.connections[slot].session;
         let mut frame = self.router.take_frame();
-        let name = self.persistence.name(self.me);
+        let name = self.persistence.next_message_id(self.me);
         let mut outgoing = Outgoing::kept(message, &mut frame);
         outgoing.set_single(true);
         outgoing.set_id(name);

@@ -124,14 +124,14 @@ impl Shard {
         }
         // what the broker says of itself is said anew after a restart
         let is_stored = self.persistence.has_store() && !is_system;
-        if is_stored && !message.payload.is_empty() && !self.persistence.may_retain() {
+        if is_stored && !message.payload.is_empty() && !self.persistence.has_room_for_retained() {
             self.metrics.count_drop(DropReason::StoreFull);
             return false;
         }
         // a removal takes less than what it removes; of nothing there may be any number
         if is_stored
             && message.payload.is_empty()
-            && self.persistence.is_behind()
+            && self.persistence.batch().is_overfull()
             && self
                 .retained
                 .get(TopicName::trusted(&message.topic), self.now.wall_ms)
@@ -142,7 +142,7 @@ impl Shard {
         }
         // the store takes what it is told, and is told only of what is newer than what was here
         if self.retained.set(message.clone(), stamp) && is_stored {
-            self.persistence.retain(message, stamp);
+            self.persistence.push_retained(message, stamp);
         }
         self.share_retained();
         true
@@ -164,7 +164,7 @@ impl Shard {
     /// A retained message has expired: the store has it no longer than this shard.
     pub(crate) fn forget_stored(&mut self, message: Arc<Message>, stamp: Stamp) {
         if self.persistence.has_store() && !corqtt_topics::is_system(&message.topic) {
-            self.persistence.retain(cleared(message), stamp);
+            self.persistence.push_retained(cleared(message), stamp);
         }
     }
 

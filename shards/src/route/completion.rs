@@ -4,9 +4,10 @@
 use corqtt_codec::{MessageId, ReasonCode};
 use corqtt_port::routes::Mark;
 use corqtt_port::store::Op;
-use corqtt_session::Receipt;
+
 use corqtt_topics::ShardId;
 
+use crate::persist::ack_wait::{AckWait, Writes, ack_wait};
 use crate::route::fan_outs::Next;
 use crate::route::routed::Routed;
 use crate::route::waiter::Waiter;
@@ -32,21 +33,25 @@ impl Shard {
             self.metrics.waits_for_stream(shard, *item);
         }
         self.await_outboxes(routed.outboxes, waiter);
-        match routed.receipt {
-            Some(receipt) if !routed.needs_commit => {
-                if self.persistence.is_hurried() {
-                    self.metrics.waits_for_store(self.persistence.last_token());
-                }
-                self.persistence.wait_for_receipt(receipt, waiter);
+        // the caller has counted one answer for `routed.stored`, so the wait is registered even if the store has caught up
+        let wait = ack_wait(Writes::of(routed), true);
+        if let AckWait::Receipt(receipt) = wait {
+            if !self.persistence.batch().is_held() {
+                self.metrics
+                    .waits_for_store(self.persistence.batch().last_token());
             }
-            receipt => {
-                if let Some(receipt) = receipt {
-                    self.persistence.close_receipt(receipt);
-                }
-                if routed.stored {
-                    self.metrics.waits_for_store(self.persistence.last_token());
-                    self.persistence.wait_for(routed, waiter);
-                }
+            return self.persistence.wait_for_receipt(receipt, waiter);
+        }
+        if let Some(unused) = routed.receipt {
+            self.persistence.receipts_mut().close(unused);
+        }
+        if wait != AckWait::Nothing {
+            self.metrics
+                .waits_for_store(self.persistence.batch().last_token());
+            if wait == AckWait::Backlog {
+                self.persistence.backlog_mut().wait(waiter);
+            } else {
+                self.persistence.wait(waiter);
             }
         }
     }
@@ -118,7 +123,7 @@ impl Shard {
     pub(crate) fn resolve(&mut self, waiters: &mut Vec<(Waiter, bool)>) {
         for (waiter, refused) in waiters.drain(..) {
             let waiter = match waiter {
-                Waiter::Receipt(receipt) => match self.persistence.take_receipt(receipt) {
+                Waiter::Receipt(receipt) => match self.persistence.receipts_mut().close(receipt) {
                     Some(waiter) => waiter,
                     // all its sessions have done with the message
                     None => continue,
@@ -182,7 +187,7 @@ impl Shard {
                     seq,
                 } => {
                     if !refused {
-                        self.give_up(session, generation, seq);
+                        self.commit_group_move(session, generation, seq);
                     }
                 }
                 Waiter::IntentDone(id) => {
@@ -212,14 +217,5 @@ impl Shard {
     pub(super) fn complete_intent(&mut self, id: MessageId) {
         let shard = self.me;
         self.persistence.push(Op::Settled { id, shard });
-    }
-
-    /// What a session that is not kept says when it has done with a message that has another place until then.
-    /// The first to say so is who gives it away: [`Self::receipt_done`].
-    pub(super) fn open_move_receipt(&mut self, waiter: Waiter) -> Receipt {
-        let receipt = self.persistence.open_receipt();
-        self.persistence.set_waiter(receipt, waiter);
-        self.persistence.expect(receipt);
-        receipt
     }
 }

@@ -167,7 +167,7 @@ impl Shard {
                 routed.stored = true;
                 match routed.receipt {
                     Some(receipt) if outgoing.message().qos == QoS::AtLeastOnce => {
-                        self.persistence.expect(receipt);
+                        self.persistence.receipts_mut().expect(receipt);
                     }
                     _ => routed.needs_commit = true,
                 }
@@ -180,7 +180,7 @@ impl Shard {
                 return;
             }
         } else if reached && qos == QoS::AtLeastOnce && routed.move_receipt != Receipt::default() {
-            self.persistence.expect(routed.move_receipt);
+            self.persistence.receipts_mut().expect(routed.move_receipt);
             routed.awaits_client_ack = true;
         }
         self.record_changes(session);
@@ -198,8 +198,8 @@ impl Shard {
     /// Before a session is given a message that its store is to keep. False: there is no room in the store.
     fn may_store(&mut self, qos: QoS, outgoing: &mut Outgoing<'_>, routed: &mut Routed) -> bool {
         // what was accepted before only changes its place
-        let ignores_full_store =
-            routed.ignores_full_store || outgoing.is_accepted() && !self.persistence.is_behind();
+        let ignores_full_store = routed.ignores_full_store
+            || outgoing.is_accepted() && !self.persistence.batch().is_overfull();
         if self.persistence.is_full() && !ignores_full_store {
             self.metrics.count_drop(DropReason::StoreFull);
             routed.refused = true;
@@ -209,7 +209,7 @@ impl Shard {
         if qos == QoS::AtLeastOnce && outgoing.message().qos == qos && !routed.needs_commit {
             receipt = *routed
                 .receipt
-                .get_or_insert_with(|| self.persistence.open_receipt());
+                .get_or_insert_with(|| self.persistence.receipts_mut().open());
         }
         outgoing.set_receipt(receipt);
         true

@@ -5,6 +5,7 @@ use corqtt_codec::QoS;
 use corqtt_session::{Frame, Grant, Outgoing};
 use corqtt_topics::{GROUPS_AT_ONCE, Matches, Publisher};
 
+use crate::persist::ack_wait::{AckWait, Writes, ack_wait};
 use crate::route::fan_outs::{FanOut, Next};
 use crate::route::routed::{Routed, Source};
 use crate::shard::Shard;
@@ -53,7 +54,7 @@ impl Shard {
         let is_one_commit =
             self.persistence.has_store() && (routed.has_intent || has_record && is_exactly_once);
         if is_one_commit {
-            self.persistence.begin();
+            self.persistence.batch_mut().begin_atomic();
         }
         self.fan_outs.push(FanOut {
             message: outgoing.keep(),
@@ -91,7 +92,7 @@ impl Shard {
         if let Some(job) = self.fan_outs.pop() {
             self.continue_fan_out(job);
         }
-        if self.fan_outs.has_finished() && !self.persistence.is_held_up() {
+        if self.fan_outs.has_finished() && !self.persistence.awaits_atomic_change() {
             // before they begin the next
             self.commit();
             for job in self.fan_outs.take_finished() {
@@ -138,7 +139,7 @@ impl Shard {
         }
         self.router.offer_matches(std::mem::take(&mut job.matches));
         if job.is_one_commit {
-            self.persistence.complete();
+            self.persistence.batch_mut().end_atomic();
             self.fan_outs.await_commit(job);
         } else {
             self.end_fan_out(&job);
@@ -167,18 +168,20 @@ impl Shard {
         }
         match job.next {
             Next::Release(waiter) => {
-                let lags = job.routed.is_deferred || self.persistence.lags();
-                if job.routed.stored && !job.routed.refused && lags {
-                    self.persistence.wait_for(&job.routed, waiter);
-                } else {
-                    self.resolve_with(|_, resolved| resolved.push((waiter, job.routed.refused)));
+                let is_refused = job.routed.refused;
+                match ack_wait(Writes::of(&job.routed), self.persistence.lags()) {
+                    AckWait::Backlog if !is_refused => self.persistence.backlog_mut().wait(waiter),
+                    AckWait::Commit | AckWait::Receipt(_) if !is_refused => {
+                        self.persistence.wait(waiter)
+                    }
+                    _ => self.resolve_with(|_, resolved| resolved.push((waiter, is_refused))),
                 }
             }
             Next::Batches { from, item } => {
                 if job.routed.refused {
                     self.inbound.refuse(from, item);
                 }
-                self.inbound.writes(from).is_deferred |= job.routed.is_deferred;
+                self.inbound.writes(from).add_fan_out(&job.routed);
                 self.continue_batches(from);
             }
             Next::Nothing => {}

@@ -242,7 +242,7 @@ impl Shard {
                 client_id_hash: 0,
                 rng: self.router.random(),
             };
-            let id = self.persistence.name(self.me);
+            let id = self.persistence.next_message_id(self.me);
             let mut outgoing = Outgoing::held(&unsent.message, &mut frame);
             outgoing.set_accepted(true);
             outgoing.set_id(id);
@@ -250,11 +250,15 @@ impl Shard {
                 FormerOwner::Member {
                     session,
                     generation,
-                } if self.persistence.has_store() => self.open_move_receipt(Waiter::GroupMove {
-                    session,
-                    generation,
-                    seq: unsent.seq,
-                }),
+                } if self.persistence.has_store() => {
+                    self.persistence
+                        .receipts_mut()
+                        .open_for_move(Waiter::GroupMove {
+                            session,
+                            generation,
+                            seq: unsent.seq,
+                        })
+                }
                 _ => unsent.receipt,
             };
             let stays_with_member = matches!(from, FormerOwner::Member { .. });
@@ -282,7 +286,7 @@ impl Shard {
                 self.forward_with_intent(*intent, None, None);
             }
             if stays_with_member && (!is_taken || routed.refused) {
-                self.persistence.close_receipt(move_receipt);
+                self.persistence.receipts_mut().close(move_receipt);
                 left.put_back(unsent);
                 continue;
             }
@@ -290,7 +294,7 @@ impl Shard {
                 self.metrics.count_drop(DropReason::SessionEnded);
             } else if routed.refused {
                 // where it was lent from it still is, for the next start
-                self.persistence.close_receipt(move_receipt);
+                self.persistence.receipts_mut().close(move_receipt);
             }
             match routed.awaited.first() {
                 Some((shard, item))
@@ -309,7 +313,7 @@ impl Shard {
             } => self.take_back(session, generation, left),
             FormerOwner::Ended {
                 is_one_commit: true,
-            } => self.persistence.complete(),
+            } => self.persistence.batch_mut().end_atomic(),
             FormerOwner::Ended { .. } => {}
         }
     }
@@ -329,16 +333,6 @@ impl Shard {
             if slot.connection != ConnectionSlot::NONE {
                 self.pump(session);
             }
-        }
-    }
-
-    /// Another member has a message of that session.
-    pub(super) fn give_up(&mut self, session: SessionSlot, generation: u32, seq: u64) {
-        if let Some(slot) = self.sessions.find_mut(session, generation) {
-            slot.session.give_up(seq);
-            self.record_changes(session);
-            // an acknowledgement may be committed without the messages in flight, but the new member's copy is among them
-            self.persistence.hurry();
         }
     }
 }

@@ -8,7 +8,7 @@ use corqtt_session::{DropReason, Outgoing};
 use corqtt_topics::{Matches, Publisher, ShardId};
 
 use crate::persist::batch_writes::BatchWrites;
-use crate::persist::persistence::Forward;
+use crate::persist::forwards::Forward;
 use crate::route::fan_outs::Next;
 use crate::route::inbound_streams::Pause;
 use crate::route::matching::LOOKED_AT_PER_WORK;
@@ -54,7 +54,9 @@ impl Shard {
         // a part of it may have been done in an earlier turn
         let mut has_new_interest = position > 0;
         if position == 0 {
-            self.inbound.writes(from).began_in = self.persistence.next_token();
+            self.inbound
+                .writes(from)
+                .begin(self.persistence.batch().token());
         }
         for (index, item) in batch.items.iter().enumerate().skip(position) {
             let done = index - position;
@@ -73,8 +75,7 @@ impl Shard {
                     self.router.topics_mut().apply_interest(from, interest);
                 }
                 Item::Retain(message, stamp) => {
-                    let writes = self.inbound.writes(from);
-                    (writes.stored, writes.needs_commit) = (true, true);
+                    self.inbound.writes(from).add_retained();
                     if !self.retain_here(message.clone(), *stamp) {
                         let number = batch.first + index as u64;
                         self.inbound.refuse(from, number);
@@ -121,7 +122,7 @@ impl Shard {
         let writes = self
             .inbound
             .writes(from)
-            .finish(self.persistence.next_token());
+            .finish(self.persistence.batch().token());
         if is_node {
             if self.persistence.has_store() {
                 self.await_peer_writes(from, first, writes);
@@ -142,9 +143,9 @@ impl Shard {
         if self.persistence.wait_for_peer_batch(from, writes, waiter) {
             self.inbound.expect(from, first);
         }
-        if writes.is_deferred {
+        if writes.is_deferred() {
             self.inbound.expect(from, first);
-            self.persistence.wait_behind_backlog(waiter);
+            self.persistence.backlog_mut().wait(waiter);
         }
     }
 
@@ -216,13 +217,13 @@ impl Shard {
             .set_accepted(publish.publisher == 0 || label.is_some_and(|label| label.is_accepted));
         outgoing.set_id(match publish.id {
             // a name of another node means nothing here
-            None if is_node => self.persistence.name(self.me),
+            None if is_node => self.persistence.next_message_id(self.me),
             id => id,
         });
         // its mark waits for the store, or until the sessions of its batch have done with their messages
         let is_ordinary = label.is_none() && publish.retained.is_none() && groups.is_empty();
         let needs_commit = publish.is_owed || is_node && !is_ordinary;
-        let receipt = self.inbound.writes(from).receipt;
+        let receipt = self.inbound.writes(from).receipt();
         let mut routed = Routed {
             needs_commit,
             receipt: receipt.filter(|_| !needs_commit),
@@ -257,7 +258,10 @@ impl Shard {
             && publish.retained.is_none()
             && groups.split_terminator('\0').count() == 1;
         if let (Some(id), true) = (publish.id, publish.is_owed && is_left_over) {
-            routed.move_receipt = self.open_move_receipt(Waiter::IntentDone(id));
+            routed.move_receipt = self
+                .persistence
+                .receipts_mut()
+                .open_for_move(Waiter::IntentDone(id));
         }
         if !groups.is_empty() {
             for group in groups.split_terminator('\0') {
@@ -267,7 +271,7 @@ impl Shard {
         if routed.awaits_client_ack {
             self.receipt_done(routed.move_receipt);
         } else {
-            self.persistence.close_receipt(routed.move_receipt);
+            self.persistence.receipts_mut().close(routed.move_receipt);
         }
         if is_node {
             self.forward_here(&mut outgoing, &matches, publisher, &mut routed);

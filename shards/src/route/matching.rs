@@ -100,7 +100,7 @@ impl Shard {
             ..Routed::default()
         };
         let mut frame = self.router.take_frame();
-        let id = self.persistence.name(self.me);
+        let id = self.persistence.next_message_id(self.me);
         let mut outgoing = Outgoing::new(message, &mut frame);
         outgoing.set_single(copies <= 1);
         outgoing.set_accepted(source == Source::Broker);
@@ -368,7 +368,7 @@ impl Shard {
             }
         }
         if let Some(receipt) = routed.receipt {
-            self.persistence.close_receipt(receipt);
+            self.persistence.receipts_mut().close(receipt);
         }
         if let Some(intent) = routed.intent.take() {
             let label = routed.will_serial(true).map(|serial| Label {

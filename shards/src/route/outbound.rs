@@ -10,7 +10,7 @@ use corqtt_session::{Outgoing, QueueFull};
 use corqtt_topics::{Matches, Publisher, ShardId, Stamp};
 
 use crate::cluster::post::PeerMessage;
-use crate::persist::persistence::Forward;
+use crate::persist::forwards::Forward;
 use crate::route::routed::Routed;
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
@@ -76,7 +76,7 @@ impl Shard {
             && (waits && self.needs_intent(qos, publisher, routed)
                 || qos == QoS::ExactlyOnce
                     && (routed.passed_on > 0 || self.has_stored_session(publisher))
-                    && self.persistence.is_forwarding(shard))
+                    && self.persistence.forwards().has_any_for(shard))
     }
 
     /// Whether there is to be a record of what other shards are still to get.
@@ -198,7 +198,10 @@ impl Shard {
     /// from the broker, which nobody can refuse.
     pub(super) fn forward_with_own_intent(&mut self, routed: &mut Routed) {
         if let Some(mut intent) = routed.intent.take() {
-            intent.id = self.persistence.name(self.me).unwrap_or(intent.id);
+            intent.id = self
+                .persistence
+                .next_message_id(self.me)
+                .unwrap_or(intent.id);
             intent.publisher = 0;
             self.forward_with_intent(*intent, routed.retained, None);
             (routed.stored, routed.needs_commit) = (true, true);

@@ -34,7 +34,7 @@ impl Shard {
             || !self.jobs.is_empty()
             || !self.wills.is_empty()
             || self.inbox.has_messages()
-            || self.persistence.forwards()
+            || !self.persistence.forwards().is_empty() && !self.persistence.is_full()
             || self.outboxes.holds_back() && !self.persistence.is_full()
             || self.inbound.last_deferred().next().is_some()
     }
@@ -103,7 +103,7 @@ impl Shard {
                 }
                 self.connections.count() == 0
                     && self.lifecycle.has_closed_all()
-                    && self.persistence.is_settled()
+                    && self.persistence.is_idle()
             }
         };
         if is_done {

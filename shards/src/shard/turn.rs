@@ -44,7 +44,7 @@ impl Shard {
     /// Prepares for waiting. False: there is work already, take a turn at once.
     pub fn arm(&mut self) -> bool {
         let waits = !self.has_work() && {
-            let deadlines = [self.timers.next_ms(), self.persistence.looks_at_ms()];
+            let deadlines = [self.timers.next_ms(), self.persistence.deadline_ms()];
             if let Some(at_ms) = deadlines.into_iter().flatten().min()
                 && self.lifecycle.is_open()
             {

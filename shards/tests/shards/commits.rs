@@ -10,7 +10,12 @@ use corqtt_session::{Change, QueueFull};
 use corqtt_topics::{Interest, Stamp, Want};
 
 use super::client::{connect_bytes, packet, publish_bytes, subscribe_bytes};
+use super::frozen::Frozen;
 use super::*;
+
+/// The commit delay holds a few messages in flight for this long, and acknowledgements for `ACKS_HOLD`.
+const INTERVAL: Duration = Duration::from_millis(16);
+const ACKS_HOLD: Duration = Duration::from_millis(200);
 
 /// Remembers all batches; answers at once, or not before it is told to.
 #[derive(Clone, Default)]
@@ -106,7 +111,7 @@ impl Recording {
 }
 
 /// CONNECT of 5.0 with a session that outlives the connection; `expiry` in seconds, `maximum` unacknowledged.
-fn persistent_connect(id: &str, clean: bool, expiry: u32, maximum: u16) -> Vec<u8> {
+pub(super) fn persistent_connect(id: &str, clean: bool, expiry: u32, maximum: u16) -> Vec<u8> {
     let mut properties = vec![0x11];
     properties.extend(expiry.to_be_bytes());
     properties.push(0x21);
@@ -129,7 +134,7 @@ fn of(ops: &[Op], wanted: &str) -> Vec<Op> {
 }
 
 /// SUBSCRIBE of 5.0 with one filter, QoS 2.
-fn subscribe_v5(filter: &str) -> Vec<u8> {
+pub(super) fn subscribe_v5(filter: &str) -> Vec<u8> {
     let mut body = vec![0, 1, 0];
     body.extend(client::text(filter));
     body.push(2);
@@ -838,76 +843,108 @@ fn a_client_that_is_not_kept_does_not_stand_for_one_that_is() {
 #[test]
 fn a_message_whose_client_acknowledges_soon_never_reaches_the_store() {
     for publisher_on in [0, 1] {
-        let store = Recording::default();
-        let broker = store.broker(2, |_| {});
-        let mut here = subscriber(&broker, &on_shard(0, "here"), "t");
-        let mut publisher = broker.client(&on_shard(publisher_on, "p"));
-        let enqueued = || -> usize {
-            let batches = store.batches();
-            batches.iter().map(|ops| count(ops, is_enqueued)).sum()
-        };
-        // on a busy machine even this client may be late
-        let deadline = Instant::now() + DEADLINE;
-        loop {
-            let before = enqueued();
-            publisher.send(&publish_bytes(0x32, "t", 7, b"soon"));
-            let (kind, body) = here.packet();
-            assert_eq!(kind, 0x32);
-            here.send(&[0x40, 2, body[3], body[4]]);
+        Frozen::run(2, |broker| {
+            let mut here = broker.subscriber(&on_shard(0, "here"), "t", 9);
+            let mut publisher = broker.client(&on_shard(publisher_on, "p"));
+            let before = broker.store.batches().len();
+
+            broker.send(&mut publisher, &publish_bytes(0x32, "t", 7, b"soon"));
+            let puback = puback_for_next(&mut here);
+            broker.send(&mut here, &puback);
             assert_eq!(publisher.packet(), (0x40, vec![0, 7]));
-            if enqueued() == before {
-                break;
-            }
-            assert!(Instant::now() < deadline, "it is always handed over");
-        }
-        // this one is never acknowledged by its client, and all the same by the broker
-        let before = enqueued();
-        publisher.send(&publish_bytes(0x32, "t", 8, b"never"));
-        assert_eq!(publisher.packet(), (0x40, vec![0, 8]));
-        assert_eq!(enqueued(), before + 1);
+            assert_eq!(broker.store.batches().len(), before);
+
+            // the client never acknowledges this message, so the commit releases its PUBACK
+            broker.send(&mut publisher, &publish_bytes(0x32, "t", 8, b"never"));
+            broker.expect_silence(&mut publisher);
+            broker.advance(INTERVAL);
+            assert_eq!(publisher.packet(), (0x40, vec![0, 8]));
+            assert_eq!(
+                count(&broker.store.batches()[before..].concat(), is_enqueued),
+                1
+            );
+        });
     }
 }
 
 #[test]
 fn an_acknowledgement_is_written_without_the_messages_in_flight() {
-    // on a busy machine a message may be late, and is written with the acknowledgement
-    let deadline = Instant::now() + DEADLINE;
-    while count(&batch_behind_an_acknowledgement(), is_enqueued) > 0 {
-        assert!(Instant::now() < deadline, "messages always go with it");
-    }
+    Frozen::run(1, |broker| {
+        let mut here = broker.subscriber("here", "t", 9);
+        let mut publisher = broker.client("p");
+        let mut publish = |broker: &mut Frozen, id| {
+            broker.send(&mut publisher, &publish_bytes(0x32, "t", id, b"x"));
+        };
+        // the SUBSCRIBE's commit stores the first message
+        publish(broker, 1);
+        let stored = puback_for_next(&mut here);
+        broker.send(&mut here, &subscribe_v5("u"));
+        assert_eq!(here.packet().0, 0x90);
+        let before = broker.store.batches().len();
+
+        // the second message starts the delay and is acknowledged in time; the third is in flight, but not late
+        publish(broker, 2);
+        let cancelled = puback_for_next(&mut here);
+        publish(broker, 3);
+        broker.send(&mut here, &[stored, cancelled].concat());
+        assert_eq!(broker.store.batches().len(), before);
+        broker.advance(ACKS_HOLD);
+        let written = broker.store.batches()[before..].concat();
+        assert_eq!((written.len(), count(&written, is_dequeued)), (1, 1));
+
+        // the third PUBACK waits for the commit of its own message
+        assert_eq!(publisher.packet(), (0x40, vec![0, 1]));
+        assert_eq!(publisher.packet(), (0x40, vec![0, 2]));
+        broker.expect_silence(&mut publisher);
+        broker.advance(INTERVAL);
+        assert_eq!(publisher.packet(), (0x40, vec![0, 3]));
+        assert_eq!(
+            count(&broker.store.batches()[before..].concat(), is_enqueued),
+            1
+        );
+    });
 }
 
-/// The first batch after a stored message is acknowledged, while another message is in flight all the time.
-fn batch_behind_an_acknowledgement() -> Vec<Op> {
-    let store = Recording::default();
-    let broker = store.broker(1, |_| {});
-    let mut here = subscriber(&broker, "here", "t");
-    let mut publisher = broker.client("p");
-    let publish = |publisher: &mut Client, here: &mut Client, id: u8| {
-        publisher.send(&publish_bytes(0x32, "t", id.into(), b"x"));
-        let (_, body) = here.packet();
-        [0x40, 2, body[3], body[4]]
-    };
-    // the subscription takes the message along before it is late
-    let stored = publish(&mut publisher, &mut here, 1);
-    here.send(&subscribe_v5("u"));
-    assert_eq!(here.packet().0, 0x90);
-    assert_eq!(publisher.packet(), (0x40, vec![0, 1]));
-    let before = store.batches().len();
+/// The messages move over several turns, and only the first turn's batch has the member's departure, which is never held.
+#[test]
+fn a_group_message_does_not_leave_its_member_while_the_new_copy_is_held_back() {
+    const MOVED: usize = 700;
+    Frozen::run(1, |broker| {
+        let mut first = broker.subscriber("first", "$share/g/t", 1);
+        let mut publisher = broker.client("p");
+        // one more is in flight to `first`, and stays there
+        let payload = |id| if id == MOVED + 1 { &b"last"[..] } else { b"x" };
+        let publishes =
+            (1..=MOVED + 1).flat_map(|id| publish_bytes(0x32, "t", id as u16, payload(id)));
+        broker.send(&mut publisher, &publishes.collect::<Vec<_>>());
+        let mut second = broker.subscriber("second", "$share/g/t", 1000);
 
-    let (mut id, mut puback) = (2, publish(&mut publisher, &mut here, 2));
-    here.send(&stored);
-    while store.batches().len() == before {
-        let next = publish(&mut publisher, &mut here, id ^ 1);
-        here.send(&std::mem::replace(&mut puback, next));
-        assert_eq!(publisher.packet(), (0x40, vec![0, id]));
-        id ^= 1;
-    }
-    // its PUBACK waits for its own commit, not for that of the acknowledgement
-    assert_eq!(publisher.packet(), (0x40, vec![0, id]));
-    let mut batches = store.batches().split_off(before);
-    assert!(batches.iter().any(|ops| count(ops, is_enqueued) > 0));
-    batches.swap_remove(0)
+        broker.send(&mut first, &[0xE0, 0]);
+        let pubacks: Vec<_> = (1..MOVED).map(|_| puback_for_next(&mut second)).collect();
+        assert!(second.packet().1.ends_with(b"last"));
+        broker.send(&mut second, &pubacks.concat());
+        broker.advance(ACKS_HOLD);
+
+        // a crash after any commit must find the unacknowledged message in one of the two sessions
+        let is_last = |change: &Change| matches!(change, Change::Enqueued { message, .. } if message.payload == "last");
+        let (mut removed, mut is_stored) = (0, false);
+        for ops in broker.store.batches() {
+            removed += count(&of(&ops, "first"), is_dequeued);
+            is_stored |= count(&of(&ops, "second"), is_last) > 0;
+            assert!(
+                removed < MOVED || is_stored,
+                "the last message is in neither session"
+            );
+        }
+        assert_eq!(removed, MOVED);
+    });
+}
+
+/// Reads a QoS 1 PUBLISH to the topic `t`, and returns its PUBACK.
+fn puback_for_next(client: &mut Client) -> [u8; 4] {
+    let (kind, body) = client.packet();
+    assert_eq!(kind, 0x32);
+    [0x40, 2, body[3], body[4]]
 }
 
 #[test]

@@ -1,0 +1,85 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Messages for other shards that wait until their intent records are durable.
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use corqtt_port::routes::Label;
+use corqtt_port::store::{Owed, Token};
+use corqtt_topics::Stamp;
+
+use crate::persist::open_batch::Awaited;
+use crate::route::routed::bits;
+use crate::route::waiter::Waiter;
+
+#[derive(Debug)]
+pub(crate) struct Forward {
+    pub(crate) intent: Owed,
+    /// The PUBREC or peer's item that waits for each receiving shard's ack. The broker's own messages have none.
+    pub(crate) waiter: Option<Waiter>,
+    /// `intent` is written to the store, so each receiving shard has to take itself off the record.
+    pub(crate) recorded: bool,
+    /// The message's timestamp, if it is retained.
+    pub(crate) retained: Option<Stamp>,
+    /// The serial and relay target that travel with the message.
+    pub(crate) label: Option<Arc<Label>>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Forwards {
+    /// Each with the token of the commit that it waits for, ascending.
+    queue: VecDeque<(Token, Forward)>,
+    /// How many messages in `queue` each shard is to receive.
+    by_shard: Vec<u32>,
+}
+
+impl Forwards {
+    pub(super) fn new(streams: usize) -> Self {
+        Self {
+            queue: VecDeque::new(),
+            by_shard: vec![0; streams],
+        }
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.queue.len()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.queue.is_empty()
+    }
+
+    pub(crate) fn has_any_for(&self, shard: u8) -> bool {
+        self.by_shard[usize::from(shard)] > 0
+    }
+
+    /// The indexes of the Raft log at which the messages were matched.
+    pub(crate) fn indexes(&self) -> impl Iterator<Item = u64> {
+        self.queue.iter().map(|(_, forward)| forward.intent.index)
+    }
+
+    pub(super) fn push(&mut self, commit: Awaited, forward: Forward) {
+        for shard in bits(forward.intent.receivers()) {
+            self.by_shard[usize::from(shard)] += 1;
+        }
+        self.queue.push_back((commit.token(), forward));
+    }
+
+    pub(super) fn has_due(&self, durable: Token) -> bool {
+        self.queue
+            .front()
+            .is_some_and(|(token, _)| *token <= durable)
+    }
+
+    pub(super) fn pop(&mut self, durable: Token) -> Option<Forward> {
+        let (_, forward) = self.queue.pop_front_if(|(token, _)| *token <= durable)?;
+        for shard in bits(forward.intent.receivers()) {
+            self.by_shard[usize::from(shard)] -= 1;
+        }
+        Some(forward)
+    }
+
+    pub(super) fn assert_invariants(&self) {
+        assert!(!self.is_empty() || self.by_shard.iter().all(|count| *count == 0));
+    }
+}

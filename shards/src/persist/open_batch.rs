@@ -1,0 +1,243 @@
+// SPDX-License-Identifier: Apache-2.0
+//! The batch that collects operations for the next commit.
+//!
+//! A QoS 1 message that its subscriber acknowledges while the batch is open is taken out again, and never written.
+//! [`CommitDelay`] holds a batch for that purpose. Every other operation ends the hold, and so does every wait for the commit.
+
+use std::sync::Arc;
+
+use corqtt_codec::QoS;
+use corqtt_port::store::{Batch, Op, Ops, Token};
+use corqtt_session::Change;
+
+use crate::persist::commit_delay::{CommitDelay, Decision};
+use crate::persist::in_flight::InFlight;
+use crate::slot::SessionSlot;
+
+/// With this many operations in the batch, the store counts as far behind. A healthy store sees far fewer.
+const OPERATIONS_MAX: usize = 1 << 18;
+/// With this many bytes of retained messages and wills in the batch, the store counts as far behind.
+const MESSAGE_BYTES_MAX: usize = 256 << 20;
+/// Retained messages in one batch. No publisher waits for those of QoS 0, so nothing else bounds them.
+const RETAINED_MAX: usize = 100_000;
+
+/// The token of a commit that something waits for.
+///
+/// The queues of waiters take only this type, and only [`OpenBatch::awaited`] makes one. No wait can therefore leave the
+/// commit delay running.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Awaited(Token);
+
+impl Awaited {
+    pub(super) const fn token(self) -> Token {
+        self.0
+    }
+}
+
+pub(crate) struct OpenBatch {
+    token: Token,
+    ops: Ops,
+    /// The messages in `ops` that an acknowledgement can still take out.
+    in_flight: InFlight,
+    delay: CommitDelay,
+    /// Atomic changes that span several turns and are not complete. The batch cannot leave before they are.
+    incomplete: u32,
+    /// Retained messages in `ops`.
+    retained: usize,
+    /// Bytes of the retained messages and wills in `ops`.
+    message_bytes: usize,
+}
+
+impl OpenBatch {
+    pub(super) fn new() -> Self {
+        Self {
+            token: Token(1),
+            ops: Ops::default(),
+            in_flight: InFlight::default(),
+            delay: CommitDelay::default(),
+            incomplete: 0,
+            retained: 0,
+            message_bytes: 0,
+        }
+    }
+
+    pub(crate) const fn token(&self) -> Token {
+        self.token
+    }
+
+    /// The token that covers all operations so far: this batch's, or the previous one's while this batch is unused.
+    pub(crate) fn last_token(&self) -> Token {
+        Token(if self.is_unused() {
+            self.token.0 - 1
+        } else {
+            self.token.0
+        })
+    }
+
+    /// Returns [`Self::last_token`] for something that waits for that commit, and ends the hold of this batch.
+    pub(super) fn awaited(&mut self) -> Awaited {
+        self.end_hold();
+        Awaited(self.last_token())
+    }
+
+    /// Makes the batch leave whole and without a delay, unless it is unused.
+    pub(super) fn end_hold(&mut self) {
+        if !self.is_unused() {
+            self.delay.end();
+        }
+    }
+
+    /// Operations in the batch.
+    pub(crate) fn operations(&self) -> usize {
+        self.ops.len()
+    }
+
+    /// Operations that were added, including those that were taken out again.
+    pub(super) fn positions(&self) -> usize {
+        self.ops.places()
+    }
+
+    pub(super) fn is_unused(&self) -> bool {
+        self.positions() == 0
+    }
+
+    /// Whether the batch has grown so large that the shard refuses persistent clients, which would add more.
+    pub(crate) fn is_overfull(&self) -> bool {
+        self.ops.len() >= OPERATIONS_MAX || self.message_bytes >= MESSAGE_BYTES_MAX
+    }
+
+    pub(super) const fn has_room_for_retained(&self) -> bool {
+        self.retained < RETAINED_MAX && self.message_bytes < MESSAGE_BYTES_MAX
+    }
+
+    /// Whether the commit delay still holds the batch for subscribers' acknowledgements.
+    pub(crate) const fn is_held(&self) -> bool {
+        !self.delay.is_over()
+    }
+
+    /// Starts a change that takes several turns and must be in one commit. The batch stays until [`Self::end_atomic`].
+    pub(crate) const fn begin_atomic(&mut self) {
+        self.incomplete += 1;
+    }
+
+    pub(crate) const fn end_atomic(&mut self) {
+        self.incomplete = self.incomplete.saturating_sub(1);
+    }
+
+    /// Whether the batch is in use and has no incomplete atomic change.
+    pub(super) fn is_complete(&self) -> bool {
+        self.incomplete == 0 && !self.is_unused()
+    }
+
+    /// Whether the batch is in use and has an incomplete atomic change.
+    pub(super) fn is_incomplete(&self) -> bool {
+        self.incomplete > 0 && !self.is_unused()
+    }
+
+    /// Whether [`Self::poll`] would say [`Decision::Flush`] without any time passing.
+    pub(super) fn wants_flush(&self) -> bool {
+        self.delay.is_over() || self.ops.is_empty()
+    }
+
+    /// Adds an operation that no acknowledgement can cancel.
+    pub(super) fn push(&mut self, op: Op) {
+        self.ops.push(op);
+        self.delay.end();
+    }
+
+    /// Counts a retained message of that size against the batch's limits.
+    pub(super) const fn count_retained(&mut self, bytes: usize) {
+        self.retained += 1;
+        self.message_bytes += bytes;
+    }
+
+    /// Counts a will of that size against the batch's limits.
+    pub(super) const fn count_will(&mut self, bytes: usize) {
+        self.message_bytes += bytes;
+    }
+
+    /// Adds a change from a session's journal, or cancels the message that the change dequeues.
+    ///
+    /// `client_id` clones an `Arc`, so it is called only for a change that is added.
+    pub(super) fn push_change(
+        &mut self,
+        session: SessionSlot,
+        client_id: impl FnOnce() -> Arc<str>,
+        change: Change,
+        now_ms: u64,
+    ) {
+        let ends_hold = match &change {
+            Change::Enqueued {
+                seq,
+                delivery,
+                packet_id: Some(_),
+                ..
+            } if delivery.qos == QoS::AtLeastOnce => {
+                let position = self.positions() as u32;
+                self.in_flight.insert(session, *seq, position);
+                self.delay.is_slow(session, now_ms)
+            }
+            Change::Dequeued { seq } => {
+                if let Some(position) = self.in_flight.remove(session, *seq) {
+                    if let Some(Op::Changed {
+                        change: Change::Enqueued { message, .. },
+                        ..
+                    }) = self.ops.take(position as usize)
+                    {
+                        corqtt_session::recycle(message);
+                    }
+                    self.delay.handle_cancelled(session, position as usize);
+                    return;
+                }
+                false
+            }
+            _ => true,
+        };
+        self.ops.push(Op::Changed {
+            client_id: client_id(),
+            change,
+        });
+        if ends_hold {
+            self.delay.end();
+        }
+    }
+
+    /// What to do with the batch now. A batch whose operations were all cancelled is not held.
+    pub(super) fn poll(&mut self, now_ms: u64) -> Decision {
+        match self.delay.poll(now_ms, self.positions(), &self.in_flight) {
+            Decision::Hold if self.ops.is_empty() => Decision::Flush,
+            decision => decision,
+        }
+    }
+
+    /// When to [poll](Self::poll) next (monotonic ms).
+    pub(super) fn deadline_ms(&self) -> Option<u64> {
+        self.delay.deadline_ms(self.in_flight.is_empty())
+    }
+
+    /// Takes all operations, and opens the next batch.
+    pub(super) fn take_all(&mut self) -> Batch {
+        self.delay.begin();
+        self.in_flight.clear();
+        (self.retained, self.message_bytes) = (0, 0);
+        let ops = std::mem::take(&mut self.ops);
+        self.close(ops)
+    }
+
+    /// Takes the acknowledgements of stored messages, if there are any. The messages in flight move on to the next batch:
+    /// if they were written too, their acknowledgements would fill that batch, and so on for ever.
+    pub(super) fn take_acks(&mut self, now_ms: u64) -> Option<Batch> {
+        let staying = self.in_flight.take_from(&mut self.ops);
+        let acks = std::mem::replace(&mut self.ops, staying);
+        self.delay.begin();
+        // starts the clock for the messages that stay
+        self.delay.poll(now_ms, self.positions(), &self.in_flight);
+        (!acks.is_empty()).then(|| self.close(acks))
+    }
+
+    const fn close(&mut self, ops: Ops) -> Batch {
+        let token = self.token;
+        self.token.0 += 1;
+        Batch { token, ops }
+    }
+}

@@ -1,0 +1,128 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Shards whose turns and clock the test controls, so that what they commit does not depend on the machine's speed.
+
+use corqtt_port::kernel::simulated::{self, Clocks};
+use corqtt_port::kernel::{boottime_ns, wall_ns};
+
+use super::commits::{Recording, persistent_connect, subscribe_v5};
+use super::*;
+
+/// Turns of each shard after an input. More than any exchange between two shards and the store needs.
+const SETTLING_TURNS: usize = 16;
+
+pub(super) struct Frozen {
+    pub(super) store: Recording,
+    shards: Vec<Shard>,
+    inboxes: Vec<Sender<ToShard>>,
+    address: SocketAddr,
+    /// Bytes that all clients have sent.
+    sent: u64,
+}
+
+impl Frozen {
+    /// Runs `test` on a thread of its own, whose clock moves only with [`Self::advance`].
+    pub(super) fn run(shards: u8, test: impl FnOnce(&mut Self) + Send) {
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                simulated::set(Clocks {
+                    boottime_ns: boottime_ns(),
+                    wall_ns: wall_ns(),
+                });
+                test(&mut Self::new(shards));
+            });
+        });
+    }
+
+    fn new(shards: u8) -> Self {
+        let setup = setup(shards, Runtime::Epoll, false);
+        let (config, store) = (config(setup, |_| {}), Recording::default());
+        let mailboxes = (0..shards).map(|_| lane::polled().expect("an eventfd"));
+        let (inboxes, receivers): (Vec<_>, Vec<_>) = mailboxes.unzip();
+        let admission = Arc::new(Admission::new(&config));
+        let shards = (0..shards).zip(receivers).map(|(shard, inbox)| {
+            let mut ports = ports(shard, setup, &inboxes, inbox, &admission);
+            ports.store = Box::new(store.clone());
+            Shard::new(ShardId(shard), config.clone(), ports).expect("a shard")
+        });
+        Self {
+            shards: shards.collect(),
+            store,
+            inboxes,
+            address: address(&config),
+            sent: 0,
+        }
+    }
+
+    /// A connected client of 3.1.1 with a clean session.
+    pub(super) fn client(&mut self, id: &str) -> Client {
+        let mut client = Client::open(self.address);
+        self.send(&mut client, &connect_bytes(4, id, 0x02, &[]));
+        assert_eq!(client.packet().0, 0x20);
+        client
+    }
+
+    /// A connected client of 5.0 with a persistent session and one subscription.
+    pub(super) fn subscriber(&mut self, id: &str, filter: &str, receive_maximum: u16) -> Client {
+        let mut client = Client::open(self.address);
+        self.send(
+            &mut client,
+            &persistent_connect(id, true, 600, receive_maximum),
+        );
+        assert_eq!(client.packet().0, 0x20);
+        self.send(&mut client, &subscribe_v5(filter));
+        assert_eq!(client.packet().0, 0x90);
+        client
+    }
+
+    /// Sends `bytes`, and returns when the shards have read them and done all that follows without time passing.
+    pub(super) fn send(&mut self, client: &mut Client, bytes: &[u8]) {
+        client.send(bytes);
+        self.sent += bytes.len() as u64;
+        let deadline = Instant::now() + DEADLINE;
+        while self.turn() < self.sent {
+            assert!(Instant::now() < deadline, "the shards read what was sent");
+        }
+        self.settle();
+    }
+
+    /// Checks that the client has no packet to read: the answer to a ping comes first.
+    pub(super) fn expect_silence(&mut self, client: &mut Client) {
+        self.send(client, &[0xC0, 0]);
+        assert_eq!(client.packet(), (0xD0, vec![]));
+    }
+
+    pub(super) fn advance(&mut self, by: Duration) {
+        let by_ns = by.as_nanos() as u64;
+        simulated::set(Clocks {
+            boottime_ns: boottime_ns() + by_ns,
+            wall_ns: wall_ns() + by_ns,
+        });
+        self.settle();
+    }
+
+    fn settle(&mut self) {
+        for _ in 0..SETTLING_TURNS {
+            self.turn();
+        }
+    }
+
+    /// One turn of each shard. Returns the bytes that the shards had read before it.
+    fn turn(&mut self) -> u64 {
+        let (reply, replies) = lane::blocking();
+        for (shard, inbox) in self.shards.iter_mut().zip(&self.inboxes) {
+            let (ask, reply) = (Ask::Numbers, reply.clone());
+            inbox.push(ToShard::Admin(Query { id: 0, ask, reply }));
+            shard
+                .poll_kernel(Some(Duration::ZERO))
+                .expect("the epoll descriptor");
+            shard.turn();
+        }
+        let mut answers = Vec::new();
+        replies.drain(&mut answers);
+        let received = answers.into_iter().map(|reply| match reply.answer {
+            Answer::Numbers(metrics) => metrics.bytes_received,
+            other => panic!("metrics were asked for: {other:?}"),
+        });
+        received.sum()
+    }
+}
