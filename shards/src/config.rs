@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What a shard is told at start: plain values, already checked.
+//! A shard's configuration: plain values that are checked already.
 
 use std::net::IpAddr;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -30,11 +30,11 @@ pub struct Listener {
     pub id: String,
     /// What was bound.
     pub bound: Arc<Bound>,
-    /// Load balancers: what comes from there begins with a PROXY header.
+    /// The networks of load balancers. A connection from one of them begins with a PROXY header.
     pub proxies: Vec<Network>,
-    /// Where clients speak TLS.
+    /// The certificates of a TLS listener.
     pub certificates: Option<Arc<Certificates>>,
-    /// Where clients speak WebSocket: who may.
+    /// The allowed origins of a WebSocket listener.
     pub origins: Option<Arc<Origins>>,
     /// Connections at once over all shards and all listeners of this name; 0: no limit of its own.
     pub connections_max: usize,
@@ -54,7 +54,7 @@ impl Listener {
         }
     }
 
-    /// The layers of a connection that comes from there now; `None`: from a unix socket.
+    /// The layers for a new connection from this address; `None` stands for a Unix socket.
     #[must_use]
     pub fn layers(&self, from: Option<IpAddr>) -> Layers {
         Layers {
@@ -65,18 +65,18 @@ impl Listener {
     }
 }
 
-/// A listener's certificates: read by every new connection, exchanged when they are read again.
+/// A listener's TLS settings. Every new connection reads them, and a reload replaces them.
 #[derive(Debug)]
 pub struct Certificates(RwLock<Arc<Terms>>);
 
 impl Certificates {
-    /// Begins with these.
+    /// Starts with these settings.
     #[must_use]
     pub const fn new(terms: Arc<Terms>) -> Self {
         Self(RwLock::new(terms))
     }
 
-    /// What new connections are shown. Held only for a clone: this is not the message path.
+    /// The settings for a new connection.
     #[must_use]
     pub fn current(&self) -> Arc<Terms> {
         self.0
@@ -85,7 +85,7 @@ impl Certificates {
             .clone()
     }
 
-    /// New connections see these; those that are there keep theirs.
+    /// Replaces the settings for new connections. Open connections keep theirs.
     pub fn exchange(&self, terms: Arc<Terms>) {
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = terms;
     }
@@ -94,9 +94,9 @@ impl Certificates {
 /// Addresses with a common prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Network {
-    /// Any address of it.
+    /// Any address in the network.
     pub address: IpAddr,
-    /// Bits that count.
+    /// The prefix length.
     pub prefix_bits: u8,
 }
 
@@ -120,11 +120,11 @@ impl Network {
 /// What the broker offers; where 5.0 has a property for it, CONNACK says so.
 #[derive(Clone, Debug)]
 pub struct Capabilities {
-    /// Seconds; 0: no limit.
+    /// The longest Message Expiry Interval; 0: no limit.
     pub message_expiry_max_secs: u32,
-    /// Seconds; larger wishes are cut to this.
+    /// A longer Session Expiry Interval is cut to this.
     pub session_expiry_max_secs: u32,
-    /// Bytes; 0: the protocol's own limit.
+    /// The largest packet that is accepted; 0: the protocol's own limit.
     pub packet_bytes_max: u32,
     /// Highest QoS that is accepted and granted.
     pub maximum_qos: QoS,
@@ -138,12 +138,12 @@ pub struct Capabilities {
     pub shared: bool,
     /// Lowest version that may connect.
     pub minimum_version: Version,
-    /// Seconds; larger wishes are cut to this; 0: no limit.
+    /// A longer keep-alive of a 5.0 client is cut to this; 0: no limit.
     pub keep_alive_max_secs: u16,
 }
 
 impl Capabilities {
-    /// What a message may have of the expiry that its publisher asks for.
+    /// The expiry that a message gets if its publisher asks for `asked`.
     #[must_use]
     pub fn expiry_secs(&self, asked: Option<u32>) -> Option<u32> {
         match self.message_expiry_max_secs {
@@ -170,7 +170,7 @@ impl Default for Capabilities {
     }
 }
 
-/// Ways in which comqtt could be told to deviate.
+/// comqtt's options for deviating from the specification.
 #[derive(Clone, Debug, Default)]
 pub struct Compatibilities {
     /// Answer "not authorized" with an unspecific reason.
@@ -182,7 +182,7 @@ pub struct Compatibilities {
 pub struct Limits {
     /// Connections at once over all shards.
     pub connections_max: usize,
-    /// Of them from one address.
+    /// Connections at once from one address.
     pub connections_per_ip_max: u32,
     /// CONNECT packets per second over all shards, with a burst of one second's worth.
     pub connects_per_sec: u64,
@@ -194,21 +194,22 @@ pub struct Limits {
     pub subscriptions_max: usize,
     /// Retained messages over all shards.
     pub retained_messages_max: u64,
-    /// Bytes of their topics, properties and payloads.
+    /// Bytes of all retained messages' topics, properties and payloads.
     pub retained_bytes_max: u64,
     /// Bytes that clients may make the node hold, over all shards.
     pub memory_bytes_max: u64,
     /// Levels of a topic name or filter.
     pub topic_levels_max: usize,
-    /// Topic, properties and payload of a will that every node of a cluster keeps.
+    /// The largest will that a cluster replicates, in bytes of topic, properties and payload.
     pub will_row_bytes_max: usize,
     /// A node that has been cut off from its cluster for so long closes the connections of persistent sessions.
     pub fence_timeout: Duration,
-    /// A node that is cut off from its cluster matches QoS 1 and 2 by what it knows.
+    /// A node that is cut off from its cluster still matches QoS 1 and 2 messages, against its last known routes.
     pub publishes_without_lease: bool,
-    /// What another node has not kept after so long is stored for it, and acknowledged.
+    /// A message that a peer has not made durable after this time is stored in its outbox, and acknowledged. Should exceed
+    /// [`COMMIT_HOLD_MAX`](crate::COMMIT_HOLD_MAX).
     pub link_stall: Duration,
-    /// Bytes that are kept for each other node, over all shards.
+    /// The size of each peer's outbox, over all shards.
     pub outbox_bytes_max: u64,
     /// A full outbox drops its oldest message instead of refusing the new one.
     pub outbox_drops_oldest: bool,
@@ -238,7 +239,8 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// An outbox is in memory too, and a node that is down must not take that from everybody.
+    /// The effective outbox limit. An outbox is in memory too, so a peer that is down may take only a quarter of
+    /// `memory-max`.
     pub(crate) fn outbox_bytes(&self) -> u64 {
         match self.memory_bytes_max {
             0 => self.outbox_bytes_max,
@@ -254,41 +256,43 @@ impl Limits {
 /// Everything a shard needs to know.
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// 1 to 64.
+    /// The number of shards, 1 to 64.
     pub shards: u8,
-    /// Lanes to other nodes, 0: none, and no cluster. Lanes are numbered on behind the shards: first the one to the
-    /// cluster's tables, then one per node; all of them are at most 64.
+    /// The number of streams to peers; 0 without a cluster. Streams are numbered: first the shards, then the cluster state,
+    /// then the peers. There are at most 64 in all.
     pub nodes: u8,
     /// How shards wait.
     pub runtime: Runtime,
     /// A CPU per shard; empty: not pinned.
     pub cpus: Vec<usize>,
-    /// All shards listen on all of them.
+    /// Every shard listens on every listener.
     pub listeners: Vec<Listener>,
-    /// What is offered.
+    /// The MQTT features that clients may use.
     pub capabilities: Capabilities,
-    /// Deviations.
+    /// Deviations from the specification.
     pub compatibilities: Compatibilities,
     /// Bounds of each session.
     pub session: corqtt_session::Limits,
     /// Bounds of the node and of its connections.
     pub limits: Limits,
-    /// How shared groups choose.
+    /// How shared groups choose a member.
     pub strategy: Strategy,
-    /// Those that choose otherwise, by name.
+    /// The groups with another strategy, by name.
     pub group_strategies: Vec<(String, Strategy)>,
-    /// Same for all shards, drawn at start or kept by the store: client ids cannot be aimed at a shard.
+    /// The key of the hash that assigns client ids to shards, so that a client cannot aim at a shard. Drawn at start, or
+    /// kept by the store.
     pub hash_seed: u64,
-    /// Starts of the broker on its store before this one.
+    /// How often the broker has started on its store before.
     pub start: u32,
-    /// What expires does so by it.
+    /// The clock by which sessions and messages expire.
     pub calendar: Calendar,
-    /// Says what the process takes (bytes), where all of that counts against memory-max; `None`: only what clients hold.
+    /// Returns the process's memory in bytes, all of which counts against `memory-max`. With `None`, only what clients hold
+    /// counts.
     pub taken_bytes: Option<fn() -> u64>,
 }
 
 impl Config {
-    /// All lanes that a shard has, its own place among them.
+    /// The number of streams that a shard has, including the one to itself.
     #[must_use]
     pub const fn stream_count(&self) -> u8 {
         if self.nodes == 0 {
@@ -298,13 +302,13 @@ impl Config {
         }
     }
 
-    /// Lanes that are told this shard's interest: the shards, and the cluster's tables.
+    /// The number of streams that carry this shard's interest: those to the shards and to the cluster state.
     pub(crate) const fn interested(&self) -> usize {
         let tables = (self.nodes > 0) as u8;
         (self.shards + tables) as usize
     }
 
-    /// What is behind a lane is another node.
+    /// Whether a stream leads to a peer.
     pub(crate) const fn is_node(&self, stream: ShardId) -> bool {
         stream.0 > self.shards
     }

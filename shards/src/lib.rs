@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What one core does: it owns connections, sessions and subscriptions, and takes turns.
+//! One shard: a thread's connections, sessions and subscriptions, and the event loop that serves them in turns.
 //!
 //! ```text
 //!            ┌────────────────────────── one turn ──────────────────────────┐
-//!  sockets ─►│ read ─► decode ─► session ─► router ─► lanes ─► flush, once  │─► sockets
+//!  sockets ─►│ read ─► decode ─► session ─► router ─► streams ─► flush once │─► sockets
 //!  inbox  ──►│          (codec)             (topics)   per connection       │─► other shards
 //!  timer  ──►└──────────────────────────────────────────────────────────────┘
 //! ```
@@ -11,7 +11,7 @@
 //! * A connection is a slot in a table, not a task: no channel, timer or allocation of its own while it is idle.
 //! * [`Shard::turn`] is plain synchronous code; a driver only waits for the shard's one epoll descriptor.
 //! * Shards share nothing. What another shard must know travels as batches through its inbox.
-//! * Work is counted, so that a turn ends soon however much there is to do; what is left goes on in the next one.
+//! * Work is counted, so that a turn ends soon however much there is to do. The rest continues in the next turn.
 #![forbid(unsafe_code)]
 
 mod access;
@@ -47,25 +47,25 @@ pub use shard::driver::{
 pub use shard::message::{DrainStep, HandOff, Relayed, ToShard};
 pub use shard::{Ports, Shard};
 
-/// A step of the order in which things are kept and sent; `CORQTT_CRASH_AT=NAME:N` ends a process of the doubles' build
-/// when it comes to that step for the Nth time.
+/// A named step in the order of commits and packets. In a build with the doubles, `CORQTT_CRASH_AT=NAME:N` aborts the
+/// process when it reaches that step for the Nth time.
 ///
 /// | name | when |
 /// |---|---|
-/// | commit | the store has a batch, and nothing that waited for it has gone on |
+/// | commit | a batch is durable, and none of its waiters has continued |
 /// | puback | before a PUBACK that waited is written |
 /// | received | before a PUBREC that waited is written |
 /// | pubrec-sent | PUBREL came |
 /// | pubrel-kept | before a PUBCOMP that waited is written |
-/// | begun | a packet id is kept, before its PUBLISH |
+/// | begun | a packet id is durable, before its PUBLISH |
 /// | publish-sent | PUBACK or PUBREC came |
-/// | pubrec-kept | a PUBREC is kept, before its PUBREL |
+/// | pubrec-kept | a PUBREC is durable, before its PUBREL |
 /// | pubcomp | PUBCOMP came |
-/// | freed | a PUBCOMP is kept, before its packet id is free |
-/// | connack | a session is kept, before CONNACK |
-/// | suback | a subscription is kept, before SUBACK or UNSUBACK |
-/// | forward | the record of a message is kept, before other shards get it |
-/// | settled | what another shard sent is kept, before its mark |
+/// | freed | a PUBCOMP is durable, before its packet id is free |
+/// | connack | a session is durable, before CONNACK |
+/// | suback | a subscription is durable, before SUBACK or UNSUBACK |
+/// | forward | a message's intent record is durable, before other shards get the message |
+/// | settled | another shard's items are durable, before their cumulative ack |
 #[cfg(feature = "doubles")]
 pub(crate) fn crash_point(name: &str) {
     use std::sync::OnceLock;

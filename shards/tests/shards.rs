@@ -30,7 +30,7 @@ use client::{Client, DEADLINE, connect_bytes, publish_bytes, subscribe_bytes};
 struct Setup {
     shards: u8,
     runtime: Runtime,
-    /// Authority, store and marks answer late and out of order.
+    /// The auth provider, the store and the cumulative acks answer late and out of order.
     doubles: bool,
 }
 
@@ -43,13 +43,13 @@ const fn setup(shards: u8, runtime: Runtime, doubles: bool) -> Setup {
 }
 
 impl Setup {
-    /// Fewer where each of them is asked about and answered late.
+    /// Scales a count down with the doubles, where each packet waits for a late verdict.
     const fn count(self, count: u32) -> u32 {
         if self.doubles { count / 256 + 5 } else { count }
     }
 }
 
-/// A client id that belongs to that one of two shards.
+/// A client id that begins with `name` and belongs to `shard`, of two shards.
 fn on_shard(shard: u64, name: &str) -> String {
     let hasher = NameHasher::new(0x5EED);
     let mut ids = (0..).map(|number| format!("{name}{number}"));
@@ -156,7 +156,7 @@ impl Broker {
         Self::on(setup, change, |_| {})
     }
 
-    /// `equip` changes what each shard is given.
+    /// `equip` changes each shard's ports.
     fn on(setup: Setup, change: impl FnOnce(&mut Config), equip: impl Fn(&mut Ports)) -> Self {
         let config = config(setup, change);
         let mailboxes = (0..setup.shards).map(|_| lane::polled().expect("an eventfd"));
@@ -184,7 +184,7 @@ impl Broker {
         client
     }
 
-    /// A session that stays, with one subscription, whose client is gone.
+    /// Creates a persistent session with one subscription, and disconnects its client.
     fn sleeper(&self, id: &str, filter: &str, qos: u8) {
         let mut client = Client::open(self.address);
         client.send(&connect_bytes(4, id, 0, &[]));
@@ -272,7 +272,7 @@ impl Broker {
         }
     }
 
-    /// Takes the shards down; no connection is left behind. `clients` close first: who stays is waited for.
+    /// Drops `clients`, shuts the shards down, and checks that no connection is left.
     fn drain<T>(self, clients: T) {
         drop(clients);
         self.step(DrainStep::Wills);
@@ -318,7 +318,7 @@ fn what_was_sent_before_the_end_of_the_stream_is_handled() {
     each(&ALL, |setup| {
         let messages = setup.count(10_000);
         let broker = Broker::start(setup);
-        // so many that a turn ends long before what one read brought is handled
+        // so many subscribers that a turn ends long before one read's messages are delivered
         let mut subscribers: Vec<_> = (0..16)
             .map(|n| broker.subscriber(&format!("subscriber-{n}"), "#", 1))
             .collect();
@@ -328,7 +328,7 @@ fn what_was_sent_before_the_end_of_the_stream_is_handled() {
         for n in 0..messages {
             bytes.extend(publish_bytes(0x30, "t", 0, &n.to_be_bytes()));
         }
-        // with the will of a client that says goodbye [MQTT-3.14.4-3]
+        // DISCONNECT, which discards the will [MQTT-3.14.4-3]
         bytes.extend([0xE0, 0]);
         client.send(&bytes);
         client
@@ -364,7 +364,7 @@ fn a_large_fan_out_keeps_order_and_is_acknowledged() {
         for group in 0..SUBSCRIBERS / 500 {
             let open = |n| {
                 let mut client = Client::open(broker.address);
-                // persistent ones: publishers wait for them
+                // persistent sessions, so that publishers wait for them
                 let id = format!("s{}", group * 500 + n);
                 let mut bytes = connect_bytes(4, &id, 0x00, &[]);
                 bytes.extend(subscribe_bytes(1, "all", 1));
@@ -376,7 +376,7 @@ fn a_large_fan_out_keeps_order_and_is_acknowledged() {
                 assert_eq!(client.packet().0, 0x20);
                 assert_eq!(client.packet().0, 0x90);
             }
-            // a tenth stays; the others get theirs into their queues
+            // a tenth of the clients stay connected; the others' messages are queued
             subscribers.extend(clients.drain(..50));
         }
         let mut publisher = broker.client("publisher");
@@ -418,7 +418,7 @@ fn who_comes_back_during_its_large_fan_out_is_heard_out_and_does_not_overtake_it
                     .expect("it is connected");
                 expected.push(b"last".to_vec());
             }
-            // it is under way
+            // the fan-out has begun
             assert!(subscribers[0].message().1 == large, "{setup:?}");
             let mut new = broker.client("publisher");
             new.send(&publish_bytes(0x32, "all", 2, b"new"));
@@ -585,10 +585,10 @@ fn a_storm_of_take_overs_leaves_one_connection() {
                 let address = broker.address;
                 std::thread::spawn(move || {
                     let mut client = Client::open(address);
-                    // clean and persistent ones, mixed
+                    // clean and persistent sessions alternate
                     let flags = if n % 2 == 0 { 0x02 } else { 0x00 };
                     client.send(&connect_bytes(4, "wanted", flags, &[]));
-                    // one that was taken over before its CONNACK was due gets none
+                    // a connection that is taken over before its CONNACK gets none
                     client.try_packet().is_some().then_some(client)
                 })
             })
@@ -650,7 +650,7 @@ fn retained_pages_never_follow_newer_live_messages() {
                         assert!(before <= payload[0], "{setup:?}: an old value came late");
                         done += usize::from(payload[0] == 2 && before < 2);
                     }
-                    // and nothing old comes behind
+                    // no older message follows
                     subscriber.send(&[0xC0, 0]);
                     while let (kind, body) = subscriber.packet()
                         && kind != 0xD0
@@ -715,7 +715,7 @@ fn a_drain_publishes_wills_and_says_goodbye() {
     });
 }
 
-/// Turns of a shard by hand, until there is nothing to do.
+/// Runs turns until the shard has nothing to do.
 fn settle(shard: &mut Shard) {
     for _ in 0..1000 {
         if shard.arm() {
@@ -750,7 +750,7 @@ fn a_shard_waits_when_only_its_clients_can_act() {
     client.send(&bytes);
     let reader = std::thread::spawn(move || {
         let kinds: Vec<_> = (0..5).map(|_| client.packet().0).collect();
-        // and one that is answered last
+        // a ping, which is answered after everything before it
         client.send(&[0xC0, 0]);
         assert_eq!(client.packet().0, 0xD0);
         (kinds, client)
@@ -786,7 +786,7 @@ fn a_listener_pauses_without_descriptors_and_goes_on() {
             true
         }
         fn log(&self, record: &log::Record<'_>) {
-            // nobody reads them any more at the end
+            // the receiver is gone at the end of the test
             drop(self.0.try_send(record.args().to_string()));
         }
         fn flush(&self) {}
@@ -872,7 +872,7 @@ fn system_messages_go_on_over_turns_in_their_order() {
                 );
             }
         }
-        // [MQTT-4.7.2-1]
+        // `#` has not matched `$SYS`, so this is the first message [MQTT-4.7.2-1]
         all.send(&publish_bytes(0x30, "own", 0, b""));
         assert_eq!(all.message().0, "own");
         let metrics = broker.metrics();
@@ -890,7 +890,7 @@ fn what_is_in_flight_is_counted_once() {
         let broker = Broker::start(setup);
         let messages: u8 = 20;
         let mut subscriber = Client::open(broker.address);
-        // its session is kept where there is a store
+        // a persistent session, which is stored if there is a store
         subscriber.send(&connect_bytes(4, "subscriber", 0, &[]));
         assert_eq!(subscriber.packet().0, 0x20);
         subscriber.subscribe(1, "a", 2);
@@ -940,7 +940,7 @@ fn every_gauge_comes_back_to_nothing() {
         for _ in 0..messages {
             subscriber.message();
         }
-        // it acknowledges half of them
+        // the subscriber acknowledges half of the messages
         for id in 1..=messages / 2 {
             let [high, low] = id.to_be_bytes();
             subscriber.send(&[0x40, 2, high, low]);
@@ -953,7 +953,7 @@ fn every_gauge_comes_back_to_nothing() {
         assert_eq!(sum(|n| n.connections_opening), 0);
         // CONNACK, SUBACK, PUBLISH and PINGRESP; CONNACK and PUBACK
         assert_eq!(sum(|n| n.packets_sent), 4 + 2 * u64::from(messages));
-        // CONNECT, SUBSCRIBE, PUBACK and PINGREQ; CONNECT and PUBLISH. Once each, whichever shard accepted them
+        // CONNECT, SUBSCRIBE, PUBACK and PINGREQ; CONNECT and PUBLISH. Each counts once, whichever shard accepted it
         assert_eq!(
             sum(|n| n.packets_received),
             4 + u64::from(messages / 2) + u64::from(messages),
@@ -985,7 +985,7 @@ fn every_gauge_comes_back_to_nothing() {
     });
 }
 
-/// Asks again until it is so.
+/// Polls `fact` until it holds.
 fn wait_until(fact: impl Fn() -> bool) {
     let deadline = Instant::now() + DEADLINE;
     while !fact() {

@@ -14,7 +14,7 @@ use crate::slot::ConnectionSlot;
 const TOO_SMALL: &str = "its Maximum Packet Size is below that of the next AUTH";
 
 impl Shard {
-    /// The authority wants more: AUTH 0x18, and the client's AUTH is awaited `[MQTT5-4.12.0-2]`.
+    /// Sends the auth provider's challenge in AUTH 0x18, and waits for the client's AUTH `[MQTT5-4.12.0-2]`.
     pub(crate) fn challenge(
         &mut self,
         slot: ConnectionSlot,
@@ -43,7 +43,7 @@ impl Shard {
         }
     }
 
-    /// False: the client has no room for it.
+    /// Writes an AUTH. Returns false, and writes nothing, if it exceeds the client's Maximum Packet Size.
     fn write_auth(
         &mut self,
         slot: ConnectionSlot,
@@ -71,7 +71,7 @@ impl Shard {
         fits
     }
 
-    /// A packet between CONNECT and CONNACK: the client's next step, or its goodbye `[MQTT5-3.1.2-30]`.
+    /// Handles a packet between CONNECT and CONNACK, which may only be AUTH or DISCONNECT `[MQTT5-3.1.2-30]`.
     pub(crate) fn handle_exchange(&mut self, slot: ConnectionSlot, frame: Frame<'_>) {
         let auth = match decode(frame, Version::V5) {
             Ok(Packet::Auth(auth)) => auth,
@@ -164,7 +164,7 @@ impl Shard {
         }
     }
 
-    /// The authority's answer to AUTH on a live connection.
+    /// Handles the auth provider's verdict on an AUTH of a live connection.
     pub(crate) fn auth_verdict(&mut self, slot: ConnectionSlot, verdict: Verdict) {
         let Some(method) = self.access.method(slot) else {
             return;

@@ -15,14 +15,14 @@ use crate::shard::Shard;
 use crate::slot::ConnectionSlot;
 
 impl Shard {
-    /// As the store gives it back. In a cluster it may have been lifted meanwhile: the tables tell which there are.
+    /// Restores a stored ban. A cluster node ignores it, because the cluster state has the current bans.
     pub(crate) fn restore_ban(&mut self, client_id: Arc<str>) {
         if !self.cluster.is_on() {
             self.access.bans_mut().set(&client_id, true);
         }
     }
 
-    /// A client id is banned from now on, or no more. Answered when that is kept.
+    /// Bans or unbans a client id. The operator is answered when the change is durable.
     pub(crate) fn ban(&mut self, client_id: &str, banned: bool, id: u64, reply: Sender<Reply>) {
         let owner = self.sessions.hash(client_id) % u64::from(self.config.shards);
         let is_there = self.access.bans().contains(client_id);
@@ -61,7 +61,7 @@ impl Shard {
         }
     }
 
-    /// What the cluster has agreed on: its log keeps it.
+    /// Applies a ban or unban that the cluster has agreed on. The Raft log stores it.
     pub(crate) fn handle_agreed_ban(&mut self, client_id: &Arc<str>, banned: bool) {
         if banned != self.access.bans().contains(client_id) {
             self.change_ban(client_id, banned);
@@ -69,7 +69,7 @@ impl Shard {
         self.access.bans_mut().handle_agreed(client_id, banned);
     }
 
-    /// Closes a client's connection as an operator's act (0x98); false: there is no such client here.
+    /// Closes a client's connection with 0x98 Administrative action. Returns false if the client has no session here.
     pub(crate) fn disconnect(&mut self, client_id: &str, why: &'static str) -> bool {
         let Some(session) = self.sessions.find(client_id) else {
             return false;

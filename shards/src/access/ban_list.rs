@@ -11,19 +11,19 @@ use corqtt_port::admin::Reply;
 use corqtt_port::lane::Sender;
 use hashbrown::HashSet;
 
-/// Bans of one shard at most.
+/// The most bans that one shard holds.
 const BANS_MAX: usize = 100_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct Bans {
     client_ids: HashSet<Arc<str>, foldhash::fast::RandomState>,
-    /// Operators whose order waits for the store, in the order of their waiters there.
+    /// (request id, reply address) of the orders that wait for the store, oldest first.
     waiting: VecDeque<(u64, Sender<Reply>)>,
-    /// Those whose order waits for the cluster.
+    /// The orders that wait for the cluster.
     agreeing: Vec<Order>,
 }
 
-/// An operator's, as the cluster is to agree on it.
+/// An operator's order to ban or unban, which the cluster has yet to agree on.
 #[derive(Debug)]
 struct Order {
     client_id: Arc<str>,
@@ -45,12 +45,12 @@ impl Bans {
         }
     }
 
-    /// An operator's request is answered by [`Bans::handle_durable`].
+    /// Queues an operator's request until [`Bans::handle_durable`] answers it.
     pub(crate) fn await_store(&mut self, id: u64, reply: Sender<Reply>) {
         self.waiting.push_back((id, reply));
     }
 
-    /// The store has the oldest change that an operator waits for.
+    /// Answers the oldest request that waited for the store.
     pub(crate) fn handle_durable(&mut self) {
         if let Some((id, reply)) = self.waiting.pop_front() {
             let answer = Answer::Done;
@@ -58,7 +58,7 @@ impl Bans {
         }
     }
 
-    /// An operator's request is answered by [`Bans::handle_agreed`].
+    /// Queues an operator's request until [`Bans::handle_agreed`] answers it.
     pub(crate) fn await_cluster(
         &mut self,
         client_id: Arc<str>,
@@ -78,7 +78,7 @@ impl Bans {
     pub(crate) fn handle_agreed(&mut self, client_id: &Arc<str>, banned: bool) {
         let is_due = |order: &mut Order| order.client_id == *client_id;
         for order in self.agreeing.extract_if(.., is_due) {
-            // else the asker hears nothing
+            // an order that the cluster has decided against gets no answer
             if order.banned == banned {
                 let (id, answer) = (order.id, Answer::Done);
                 order.reply.push(Reply { id, answer });
@@ -90,7 +90,7 @@ impl Bans {
         !self.client_ids.is_empty() && self.client_ids.contains(client_id)
     }
 
-    /// All of them, in no order.
+    /// All banned client ids, in no order.
     pub(crate) fn list(&self) -> Vec<Box<str>> {
         self.client_ids.iter().map(|id| (&**id).into()).collect()
     }

@@ -11,9 +11,10 @@ use crate::access::table::{Judged, Reading, Rules};
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
 
-/// Rules that are looked at for what a packet or delivery costs.
+/// Rules that are checked for one unit of work.
 const RULES_PER_WORK: usize = 4;
-/// Subscriptions times rules that are compared when a session gets other rules; beyond that each delivery is judged.
+/// The most comparisons of subscriptions with rules when a session's rules change. Beyond that, each delivery is judged
+/// instead.
 const COMPARISONS_MAX: usize = 4096;
 
 /// What decided, for the log.
@@ -95,8 +96,9 @@ impl Shard {
         Reading::Denied
     }
 
-    /// A session has other rules: its subscriptions are judged anew. A plain one that is forbidden now stays and gets nothing, so
-    /// it works again if the rules change back. A shared one ends, or its share of the group's messages would be lost.
+    /// Judges a session's subscriptions again, after its rules have changed. A forbidden non-shared subscription stays and
+    /// gets nothing, so it works again if the rules change back. A forbidden shared one ends, or its share of the group's
+    /// messages would be lost.
     pub(super) fn judge_subscriptions_anew(&mut self, session: SessionSlot) {
         let Rules::Acl(acl) = self.access.rules(session) else {
             return;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Logins: what the authority is asked at CONNECT, what comes of its verdict, and who owns a session.
+//! Logins: the question to the auth provider at CONNECT, the handling of its verdict, and who owns a session.
 
 use corqtt_codec::{Connect, ReasonCode};
 use corqtt_port::auth::{Grant, Identity, Login, LoginKey, Owner, Proof, Question, Verdict, Wish};
@@ -14,7 +14,7 @@ use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
 impl Shard {
-    /// A client before its CONNACK.
+    /// The identity of a client that has not logged in yet.
     pub(crate) fn identity(
         &self,
         slot: ConnectionSlot,
@@ -32,7 +32,7 @@ impl Shard {
         }
     }
 
-    /// What to ask about a live connection.
+    /// A question to the auth provider about a live connection.
     pub(crate) fn question(&self, slot: ConnectionSlot, action: Wish) -> Question {
         let session = self.connections[slot].session;
         let state = &self.sessions[session].session;
@@ -46,7 +46,7 @@ impl Shard {
         }
     }
 
-    /// `None`: nobody has to be asked.
+    /// The question to the auth provider about a CONNECT; `None` if there is nothing to ask.
     pub(crate) fn connect_question(
         &self,
         slot: ConnectionSlot,
@@ -74,7 +74,7 @@ impl Shard {
         })
     }
 
-    /// The authority's answer to CONNECT, or to the last step of an exchange; `packet` holds the CONNECT.
+    /// Handles the auth provider's verdict on a CONNECT, or on a step of an AUTH exchange. `packet` holds the CONNECT.
     pub(crate) fn connect_verdict(
         &mut self,
         slot: ConnectionSlot,
@@ -127,7 +127,7 @@ impl Shard {
         }
     }
 
-    /// A grant by this shard's clock, and its Authentication Data.
+    /// Converts a grant's durations to this shard's clock. Also returns its Authentication Data.
     pub(crate) fn granted(&self, slot: ConnectionSlot, grant: Grant) -> (Granted, Box<[u8]>) {
         let granted = Granted {
             login: Login {
@@ -142,7 +142,7 @@ impl Shard {
         (granted, grant.data)
     }
 
-    /// The plain yes of an authority that gives no rules.
+    /// The grant for an auth provider that only says yes, and gives no rules.
     fn allowed(&self, slot: ConnectionSlot) -> Granted {
         Granted {
             login: Login {
@@ -189,7 +189,7 @@ impl Shard {
         self.refuse_why(slot, Some(connect), reason, why);
     }
 
-    /// Whose a session is.
+    /// The user name and login that a session belongs to.
     pub(crate) fn owner(&self, session: SessionSlot) -> Owner<'_> {
         Owner {
             username: self.sessions[session].session.username(),
@@ -203,7 +203,7 @@ impl Shard {
         self.owner(session).key(client_id)
     }
 
-    /// A session has a new connection, or its connection has authenticated again: login and rules are the new ones.
+    /// Gives a session the login and rules of its new connection, or of a re-authentication.
     pub(crate) fn log_in(&mut self, session: SessionSlot, granted: Granted) {
         self.access.set_login(session, Some(granted.login));
         let Some(terms) = granted.terms else {
@@ -211,7 +211,7 @@ impl Shard {
         };
         self.access.set_expiry(session, granted.expires_at_ms);
         self.apply_terms(session, terms);
-        // the verdict may be older than a reload whose pass has gone by
+        // the verdict may predate a reload whose renewal pass has missed this session, so renew now
         let connecting_ms = 2 * self.config.limits.connect_timeout.as_millis() as u64;
         let asked_ms = self.now.mono_ms.saturating_sub(connecting_ms);
         if self.access.has_renewed_all_since(asked_ms) {
@@ -219,7 +219,7 @@ impl Shard {
         }
     }
 
-    /// A live connection has authenticated again. False: as another user, which changes nothing.
+    /// Applies a re-authentication. Returns false, and changes nothing, if the client has authenticated as another user.
     pub(crate) fn log_in_again(&mut self, session: SessionSlot, granted: Granted) -> bool {
         let owner = self.owner(session);
         let username = granted.username.as_deref().or(owner.username);

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Who may do what on a shard: each session's login and rules, and the way to the authority.
+//! Access control on a shard: each session's login and rules, and the questions to the auth provider.
 //!
 //! * Rules are judged here, by the shard: a publish or a delivery costs no allocation, lock or message.
 //! * A session has rules only while it has a connection. What is queued meanwhile is judged when it is sent.

@@ -12,15 +12,15 @@ use crate::shard::Shard;
 use crate::shard::wheel::{Timer, Wheel};
 use crate::slot::SessionSlot;
 
-/// Sessions that a turn looks at for renewals.
+/// Sessions that a turn examines for renewals.
 const RENEWALS_PER_TURN: usize = 128;
-/// What a renewal costs, in packets or deliveries.
+/// Units of work for a renewal's question, and again for its answer.
 const RENEWAL_WORK: i64 = 8;
 /// A renewal that failed is repeated after one to two times this (ms), so that the clients of a shard spread out.
 const RETRY_MS: u64 = 1000;
 
 impl Shard {
-    /// A connected session has these terms from now on.
+    /// Gives a connected session new rules and their deadlines.
     pub(super) fn apply_terms(&mut self, session: SessionSlot, terms: Terms) {
         let had_lapsed = matches!(self.access.rules(session), Rules::Lapsed(_));
         if self.access.set_terms(session, terms) {
@@ -37,7 +37,7 @@ impl Shard {
         self.access_deadline(session);
     }
 
-    /// Makes sure that the wheel looks at a session when something of its access is due.
+    /// Makes sure that a timer fires when the session's rules or credentials are next due.
     fn access_deadline(&mut self, session: SessionSlot) {
         if let Some((at_ms, timer)) = self.access.deadline(session) {
             self.timers
@@ -45,7 +45,7 @@ impl Shard {
         }
     }
 
-    /// The wheel reached such an entry.
+    /// Handles a session's access timer: renewal, lapse or expiry.
     pub(crate) fn access_timer(&mut self, session: SessionSlot) {
         let now_ms = self.now.mono_ms;
         let tick = Wheel::tick_now(now_ms);
@@ -92,7 +92,7 @@ impl Shard {
             }
             Verdict::Refuse { reason, cause } => (reason, cause),
             Verdict::Deny(reason) => (reason, "not authorized".into()),
-            // an authority that does not renew
+            // an auth provider that does not support renewals
             _ => (ReasonCode::SERVER_UNAVAILABLE, Box::default()),
         };
         if matches!(
@@ -102,12 +102,12 @@ impl Shard {
             let pause_ms = RETRY_MS + self.router.random() % RETRY_MS;
             self.renew_by(session, self.now.mono_ms + pause_ms);
         } else {
-            // a client that may no longer publish has no will either
+            // the will is discarded, because its client may no longer publish
             self.end_access(session, ReasonCode::NOT_AUTHORIZED, cause, false);
         }
     }
 
-    /// Closes the connection of a session.
+    /// Closes a session's connection because its access has ended.
     pub(crate) fn end_access(
         &mut self,
         session: SessionSlot,

@@ -16,7 +16,7 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// Renewals that a shard has asked for and that are not answered yet.
 const RENEWALS_MAX: usize = 256;
-/// Stands for the slot in the question of a renewal; no connection and no will has it.
+/// The connection slot in the question of a renewal. No connection and no will has it.
 const RENEWAL_SLOT: u32 = u32::MAX - 1;
 /// A time that never comes (monotonic ms).
 const NEVER: u64 = u64::MAX;
@@ -34,14 +34,13 @@ pub(crate) enum Judged {
 /// The rules of a session now.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Rules {
-    /// It has no connection, or its authority is asked about each packet.
+    /// The session has no connection, or the auth provider is asked about each packet.
     #[default]
     Unknown,
-    /// It may do everything.
+    /// The session may do everything.
     Unrestricted,
-    /// These apply.
     Acl(Arc<Acl>),
-    /// These could not be renewed in time: nothing is allowed until they are.
+    /// These rules could not be renewed in time. Nothing is allowed until they are.
     Lapsed(Arc<Acl>),
 }
 
@@ -54,7 +53,7 @@ pub(crate) enum Reading {
     Postponed,
 }
 
-/// A [`Lease`] by the shard's clock (monotonic ms).
+/// A client's permissions, with their deadlines on the shard's clock (monotonic ms).
 #[derive(Clone, Debug)]
 pub(crate) struct Terms {
     pub(super) acl: Option<Arc<Acl>>,
@@ -81,15 +80,15 @@ pub(super) fn at_ms(span: Option<Duration>, now_ms: u64) -> u64 {
 struct Client {
     login: Option<Login>,
     rules: Rules,
-    /// Monotonic ms; they count while it has rules.
+    /// These three deadlines are in monotonic ms, and apply only while the session has rules.
     renew_at_ms: u64,
     lapses_at_ms: u64,
     expires_at_ms: u64,
     /// The number of the renewal whose answer counts; 0: none.
     renewal: u32,
-    /// It is in [`Renewals::due`].
+    /// The session is in [`Renewals::due`].
     is_due: bool,
-    /// Of this slot: outlives the session.
+    /// The slot's earliest entry in the timer wheel. It outlives the session.
     timer: Earliest,
 }
 
@@ -97,7 +96,7 @@ struct Client {
 #[derive(Debug, Default)]
 struct Renewals {
     due: VecDeque<SessionSlot>,
-    /// The next session of a pass over all.
+    /// The next slot of a running pass over all sessions.
     pass: Option<usize>,
     /// When the last pass began (monotonic ms).
     pass_at_ms: Option<u64>,
@@ -115,11 +114,11 @@ pub(crate) struct Access {
     /// Authentication methods of the connections that used one, by connection slot.
     methods: HashMap<ConnectionSlot, Method>,
     clients: Vec<Client>,
-    /// Beside `clients`, and small enough for a fan-out: some delivery to this session may be forbidden.
+    /// By session slot: some delivery may be forbidden. Kept apart from `clients`, so that a fan-out reads little memory.
     judges_deliveries: Vec<bool>,
     renewals: Renewals,
     bans: Bans,
-    /// The last publish that rules allowed, since a client mostly sends many in a row to one topic.
+    /// Caches the last allowed publish, because a client mostly sends many in a row to one topic.
     last_publisher: Option<SessionSlot>,
     last_topic: String,
     /// By [`Judged`]: denied, allowed.
@@ -150,13 +149,13 @@ impl Access {
         self.checks_connect
     }
 
-    /// The authority is asked about each PUBLISH.
+    /// Whether the auth provider is asked about each PUBLISH.
     #[inline]
     pub(crate) const fn asks_publish(&self) -> bool {
         self.checks_publish
     }
 
-    /// The authority is asked about each SUBSCRIBE.
+    /// Whether the auth provider is asked about each SUBSCRIBE.
     pub(crate) const fn asks_subscribe(&self) -> bool {
         self.checks_subscribe
     }
@@ -165,7 +164,7 @@ impl Access {
         self.auth.knows_method(method)
     }
 
-    /// The verdict at once, or `None` and later an answer in the inbox.
+    /// Returns the verdict, or `None` if it will arrive later in the shard's mailbox.
     pub(crate) fn ask(&mut self, question: Question) -> Option<Verdict> {
         self.auth.ask(question)
     }
@@ -197,7 +196,7 @@ impl Access {
         self.clients.get(session.index())?.login
     }
 
-    /// A session has this login from now on; `None` also when it has ended.
+    /// Sets a session's login. `None` also clears it when the session ends.
     pub(crate) fn set_login(&mut self, session: SessionSlot, login: Option<Login>) {
         if !self.checks_connect {
             return;
@@ -215,7 +214,7 @@ impl Access {
         client.map_or(&Rules::Unknown, |client| &client.rules)
     }
 
-    /// A session with a login gets rules. True: they are others than it had, and all its deliveries are judged until
+    /// Gives rules to a session with a login. Returns true if they have changed; every delivery is then judged until
     /// [`Access::set_judges_deliveries`].
     pub(super) fn set_terms(&mut self, session: SessionSlot, terms: Terms) -> bool {
         let client = &mut self.clients[session.index()];
@@ -245,7 +244,7 @@ impl Access {
                 matches!(rules, Rules::Acl(_) | Rules::Lapsed(_));
             self.last_publisher = None;
         }
-        // also when they are equal: the authority shares its latest value with others
+        // assigned even if equal, so that sessions share the auth provider's latest `Arc`
         client.rules = rules;
         has_changed
     }
@@ -297,7 +296,7 @@ impl Access {
         JUDGED_NAMES.into_iter().zip(counts).collect()
     }
 
-    /// When a session is to be looked at next (monotonic ms), and its entry in the timer wheel.
+    /// When a session's access is next due (monotonic ms), and its entry in the timer wheel.
     pub(super) fn deadline(&mut self, session: SessionSlot) -> Option<(u64, &mut Earliest)> {
         let client = self.clients.get_mut(session.index())?;
         let lapses_at_ms = match client.rules {
@@ -311,7 +310,7 @@ impl Access {
         (at_ms != NEVER).then_some((at_ms, &mut client.timer))
     }
 
-    /// The timer of a session has fired by the tick `tick`; true: its credentials have expired.
+    /// Handles a session's timer, which has fired by `tick`. Returns true if the session's credentials have expired.
     pub(super) fn handle_timeout(&mut self, session: SessionSlot, tick: u64, now_ms: u64) -> bool {
         let client = &mut self.clients[session.index()];
         if !client.timer.fires(tick) || client.rules == Rules::Unknown {
@@ -350,7 +349,7 @@ impl Access {
         self.renewals.pass_at_ms >= Some(since_ms)
     }
 
-    /// [`Access::poll_renewal`] has something.
+    /// Whether [`Access::poll_renewal`] has a session to look at.
     #[inline]
     pub(crate) fn has_renewals(&self) -> bool {
         let renewals = &self.renewals;
@@ -390,7 +389,7 @@ impl Access {
         key.slot == RENEWAL_SLOT
     }
 
-    /// A renewal is answered: its session, unless that has another connection or a later renewal by now.
+    /// The session of an answered renewal, unless it has another connection or a later renewal by now.
     pub(super) fn renewed(&mut self, key: ConnectionKey) -> Option<SessionSlot> {
         let session = self.renewals.asked.remove(&key.generation)?;
         (self.clients[session.index()].renewal == key.generation).then_some(session)
@@ -417,9 +416,9 @@ pub(crate) struct Granted {
     pub(crate) login: Login,
     /// Replaces the user name of CONNECT.
     pub(crate) username: Option<Arc<str>>,
-    /// `None`: the authority is asked about each packet.
+    /// `None`: the auth provider is asked about each packet.
     pub(crate) terms: Option<Terms>,
-    /// Monotonic ms.
+    /// When the credentials expire (monotonic ms).
     pub(crate) expires_at_ms: u64,
 }
 
@@ -427,7 +426,7 @@ pub(crate) struct Granted {
 #[derive(Debug)]
 pub(crate) struct Method {
     pub(super) name: Box<str>,
-    /// The authority has answered an AUTH by AUTH 0x18: the client's next step is awaited.
+    /// The broker has answered an AUTH with AUTH 0x18, and waits for the client's next step.
     pub(super) under_way: bool,
 }
 

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! In a cluster: a client id is agreed on before CONNACK, and connections and sessions end that are elsewhere now.
+//! Claims a client id in the cluster before CONNACK, and ends connections and sessions that have moved to another node.
 
 use std::sync::Arc;
 
@@ -57,7 +57,7 @@ impl Shard {
         connection.stage = Stage::Connecting;
     }
 
-    /// The store has given a session back: the cluster is to know who holds it.
+    /// Tells the cluster that this node holds a session, after a restore or a hand-over.
     pub(crate) fn declare_held(&mut self, session: SessionSlot) {
         if self.cluster.is_on() {
             let username = self.login_key(session).map(Into::into);
@@ -72,7 +72,7 @@ impl Shard {
         }
     }
 
-    /// What the cluster tells of a client.
+    /// Handles a message from the cluster thread.
     pub(crate) fn handle_cluster(&mut self, message: FromCluster) {
         match message {
             FromCluster::Verdict {
@@ -115,7 +115,7 @@ impl Shard {
                 if let Some(session) = self.sessions.find(&client_id) {
                     self.close_taken(session);
                 }
-                // with a connection that never lived it may be gone already
+                // closing a connection that never got its CONNACK may have ended the session already
                 if let Some(session) = self.sessions.find(&client_id) {
                     self.give_up_session(session, epoch, fate);
                 }
@@ -158,7 +158,8 @@ impl Shard {
         }
     }
 
-    /// `[MQTT-3.1.4-2] [MQTT5-3.1.4-3]` on another node.
+    /// Closes the session's connection, because its client id has connected to another node `[MQTT-3.1.4-2]
+    /// [MQTT5-3.1.4-3]`.
     pub(crate) fn close_taken(&mut self, session: SessionSlot) {
         let why = "its client id is connected to another node";
         self.close_lost(session, ReasonCode::SESSION_TAKEN_OVER, why);
@@ -242,7 +243,8 @@ impl Shard {
         }
     }
 
-    /// There is time for another claim, and somebody to answer: one of a client that has gone on would end its next connection.
+    /// Whether another claim fits before the CONNECT's deadline, and the client is still there. A claim for a client that
+    /// has given up would end that client's next connection.
     fn still_waits(&mut self, slot: ConnectionSlot) -> bool {
         let claim_ms = self.config.limits.connect_timeout.as_millis() as u64 / 5;
         let has_time = self.now.mono_ms + claim_ms < self.connections[slot].clock_ms;
@@ -259,14 +261,14 @@ impl Shard {
         let admitted = Admitted { number, ..admitted };
         let lives = self.admit_client(slot, &connect, admitted);
         if self.connections[slot].stage != Stage::Lingering {
-            // what came behind CONNECT
+            // for the packets that came after CONNECT
             self.connections.make_ready(slot);
         }
         lives
     }
 
-    /// A client id was granted to a connection that is not there any more: for the cluster it is the client's last one, and
-    /// those before it are over.
+    /// Releases a client id that was granted to a connection which has ended. The cluster counts that connection as the
+    /// client's latest, so any earlier one is closed too.
     fn give_back(&mut self, client_id: Arc<str>, number: u64, clean_start: bool) {
         let before = self.sessions.find(&client_id);
         let before = before.filter(|at| self.sessions[*at].number < number);
@@ -290,7 +292,7 @@ impl Shard {
             .send(ToCluster::Disconnected { client_id, number });
     }
 
-    /// The connection of a claim, if it still waits.
+    /// Takes the pending claim of a connection, unless the connection has ended or is closing.
     fn take_claim(&mut self, key: ConnectionKey) -> Option<(ConnectionSlot, Claiming)> {
         let slot = self.connections.find(key)?;
         let connection = &mut self.connections[slot];

@@ -12,16 +12,16 @@ use crate::slot::ConnectionSlot;
 #[derive(Debug, Default)]
 pub(crate) struct Redirects {
     directions: Directions,
-    /// References given so far: the other nodes take turns.
+    /// Server References given so far, for the round-robin over the other nodes.
     referred: usize,
-    /// Since when the node is drained (monotonic ms); the wheel has an entry as long as this is set.
+    /// Since when the node is drained (monotonic ms). A `Timer::SendAway` is pending while this is set.
     drained_since_ms: Option<u64>,
-    /// The connection slot that was looked at last.
+    /// The connection slot that was examined last.
     looked_at: usize,
 }
 
 impl Redirects {
-    /// Other nodes take the sessions.
+    /// Whether this node leaves the cluster, so that other nodes take its sessions.
     pub(crate) fn is_leaving(&self) -> bool {
         self.directions.departure == Some(Departure::Leaving)
     }
@@ -39,14 +39,14 @@ impl Redirects {
         self.drained_since_ms.is_some()
     }
 
-    /// Since when the node is drained, beginning now if it is newly so. `None`: it is not.
+    /// Since when the node is drained, starting at `now_ms` if the drain is new. `None` if the node is not drained.
     pub(super) fn drained_since_ms(&mut self, now_ms: u64) -> Option<u64> {
         let is_drained = self.departure() == Some(Departure::Drained);
         self.drained_since_ms = is_drained.then(|| self.drained_since_ms.unwrap_or(now_ms));
         self.drained_since_ms
     }
 
-    /// The connection slots in turn, round and round.
+    /// The next connection slot, round-robin.
     pub(super) const fn next_slot(&mut self, slot_count: usize) -> ConnectionSlot {
         self.looked_at = (self.looked_at + 1) % slot_count;
         ConnectionSlot::new(self.looked_at)
@@ -56,7 +56,8 @@ impl Redirects {
         !self.directions.references.is_empty()
     }
 
-    /// The other nodes in turn. Each shard begins with another one, so that shards with one client each name different nodes.
+    /// The next Server Reference, round-robin. Each shard starts at a different node, so that the shards' first clients
+    /// spread out.
     pub(super) fn next_reference(&mut self, me: ShardId) -> Option<Arc<str>> {
         let references = &self.directions.references;
         let turn = (self.referred + usize::from(me.0)).checked_rem(references.len())?;

@@ -11,9 +11,9 @@ use corqtt_port::ConnectionKey;
 use corqtt_port::auth::Answer;
 use corqtt_port::claims::Lease;
 
-/// So long after its lease is back a shard has heard which of its sessions are stranded (ms).
+/// Within this time after the lease returns, a shard has heard which of its sessions were replaced elsewhere (ms).
 const INFORMED_MS: u64 = 1000;
-/// Connection slots that one look after `fence-timeout` goes through.
+/// Connection slots that one lease check searches for persistent sessions, after `fence-timeout`.
 const SWEPT_MAX: usize = 4096;
 
 #[derive(Default)]
@@ -25,13 +25,13 @@ pub(crate) struct Fence {
     expires_from_ms: u64,
     /// Connections whose next PUBLISH waits for the lease.
     held: Vec<ConnectionKey>,
-    /// The authority's answers about such publishes.
+    /// The auth provider's answers for publishes that wait for the lease.
     held_answers: Vec<Answer>,
     /// Connections of persistent sessions that are neither read nor written.
     fenced: HashSet<ConnectionKey>,
     /// Connection slots that were searched for silent persistent sessions since the node was cut off.
     swept: usize,
-    /// A timer is set for the next look at the lease.
+    /// A `Timer::Lease` is pending.
     has_timer: bool,
 }
 

@@ -10,7 +10,7 @@ use corqtt_port::handover::Tenure;
 
 use crate::slot::SessionSlot;
 
-/// Records that end at a time.
+/// Finished records that one call removes at most.
 const ENDED_MAX: usize = 1024;
 
 /// Client id and [`Tenure::until`].
@@ -19,17 +19,17 @@ pub(super) type Key = (Arc<str>, u64);
 /// The forwarding records of a shard's clients.
 #[derive(Debug, Default)]
 pub(crate) struct ForwardingRecords {
-    /// Each with the slot that stands in for its session in the partition, if it has filters.
+    /// Each record with its stand-in: the session slot that holds the record's filters in the trie, if it has any.
     all: BTreeMap<Key, (Tenure, Option<SessionSlot>)>,
     stand_ins: BTreeMap<SessionSlot, Key>,
     /// The highest `until` among them; 0: there is none.
     until: u64,
-    /// Peers whose messages from below an index have outlived the tenures: (raft id, that index).
+    /// (Raft id, index) of peers whose messages from below that index may have lost their forwarding records.
     expired_peers: Vec<(u64, u64)>,
 }
 
 impl ForwardingRecords {
-    /// What was matched below this index is not for that client's session here.
+    /// The Raft index below which messages are not for this client's current session on this node.
     pub(super) fn since(&self, client_id: &Arc<str>) -> u64 {
         let mut own = self
             .all
@@ -65,7 +65,7 @@ impl ForwardingRecords {
         self.expired_peers = expired_peers;
     }
 
-    /// The peers whose messages of that index have outlived the records.
+    /// The peers whose messages of this Raft index are too old for the forwarding records.
     #[inline]
     pub(super) fn peers_expired_at(&self, index: u64) -> impl Iterator<Item = u64> {
         let later = self
@@ -75,7 +75,8 @@ impl ForwardingRecords {
         later.map(|(peer, _)| *peer)
     }
 
-    /// Takes the messages that a start found still to be relayed, each list with its record as it is afterwards.
+    /// Takes the messages that were still to be relayed when the store was restored. Each list comes with its emptied
+    /// record.
     pub(super) fn take_late(&mut self) -> Vec<(Tenure, Vec<Arc<Message>>)> {
         let records = self.all.values_mut().map(|(record, _)| record);
         let take = |record: &mut Tenure| {

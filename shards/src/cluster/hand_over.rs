@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! In a cluster: a shard's steps when a session changes its node ([`corqtt_port::handover`]).
 //!
-//! Until the entry that moves it the old holder has all of the session and takes every message. So there is nothing to undo when
-//! a hand-over is void, at whichever step: the new holder drops what it has.
+//! Until the Raft entry that moves the session, the old holder keeps all of it and takes every message. A hand-over that
+//! fails at any step therefore needs no undo: the new holder drops its *shadow*, the placeholder session that it subscribed
+//! with.
 
 use std::sync::Arc;
 
@@ -28,7 +29,7 @@ fn parsed(filters: &[Filter]) -> impl Iterator<Item = (TopicFilter<'_>, &Filter)
 }
 
 impl Shard {
-    /// What the cluster asks.
+    /// Handles a request of the cluster thread, which is answered under `ticket`.
     pub(crate) fn handle_ask(&mut self, ticket: u64, ask: Ask) {
         let reply = match ask {
             Ask::Floor { peer } => Reply::Floor(self.floor(peer)),
@@ -79,7 +80,7 @@ impl Shard {
             (Step::Freeze, _) => self.freeze(&client_id, began),
             (Step::Shadow(filters), _) => self.shadow(&client_id, began, filters),
             (Step::Copy { cut, is_whole }, Some(session)) => self.copy(session, cut, is_whole),
-            // other sessions may have come since its shadow began
+            // other sessions may have filled the store or memory since the shadow was made
             (Step::Adopt { .. }, Some(_)) if !self.takes_sessions() => Reply::Refused,
             (Step::Adopt { cut, copy }, Some(session)) => self.adopt_copy(session, cut, *copy),
             (Step::Thaw, Some(session)) => self.thaw(session),
@@ -107,7 +108,7 @@ impl Shard {
         self.reply_may_go(ticket);
     }
 
-    /// One of the answers is in that a reply waits for.
+    /// Counts one of the confirmations that a reply waits for, and sends the reply after the last.
     pub(crate) fn reply_may_go(&mut self, ticket: u64) {
         if let Some(reply) = self.hand_overs.confirm(ticket) {
             self.cluster.send(ToCluster::Reply(ticket, reply));
@@ -135,7 +136,7 @@ impl Shard {
     }
 
     fn freeze(&mut self, client_id: &str, began: u64) -> Reply {
-        // it may have said DISCONNECT before it went to the other node
+        // the client may have sent DISCONNECT before it went to the other node
         if self.unread_input(client_id).is_some() {
             return Reply::NotYet;
         }
@@ -145,7 +146,7 @@ impl Shard {
         if let Some(session) = self.sessions.find(client_id) {
             self.hand_overs.begin(session, began, Vec::new());
             match self.sessions[session].connection {
-                // this node stops, and has asked for it
+                // this node is shutting down, and has asked for the hand-over itself
                 slot if slot != ConnectionSlot::NONE && self.lifecycle.is_draining() => {
                     let close = self.departure_close(slot);
                     self.close_now(slot, close);
@@ -153,7 +154,7 @@ impl Shard {
                 _ => self.close_taken(session),
             }
         }
-        // it may have expired, or ended with its connection
+        // the session may have expired, or ended with its connection
         let Some(session) = self.sessions.find(client_id) else {
             return Reply::Missing;
         };
@@ -170,7 +171,7 @@ impl Shard {
         Reply::Filters(filters.collect())
     }
 
-    /// A node that is only drained does: it may be a dead one's heir.
+    /// Whether this shard accepts sessions from other nodes. A drained node does, because it may adopt a dead node's store.
     fn takes_sessions(&self) -> bool {
         let is_full = self.persistence.is_full()
             || self.persistence.batch().is_overfull()
@@ -184,7 +185,7 @@ impl Shard {
             return Reply::Refused;
         }
         let session = self.add_absent(Session::new(client_id, None));
-        // a shared group's message goes to one node only, and a shadow is in no store
+        // no shared subscriptions yet: a group's message goes to one node only, and a shadow is not stored
         for (filter, of) in parsed(&filters).filter(|(filter, _)| !filter.is_shared()) {
             self.router.subscribe(session, filter, of.subscription);
         }
@@ -201,7 +202,7 @@ impl Shard {
             generation,
         };
 
-        // a packet id that moves makes a repeat count as kept: its message has to be so
+        // once its packet id has moved, a repeated PUBLISH counts as delivered, so the original has to be durable first
         let publishes = self.persistence.has_store() && state.acks_waiting() > 0;
         let has_earlier_fan_out = self
             .fan_outs
@@ -236,7 +237,7 @@ impl Shard {
         Reply::Copy(Box::new(copy))
     }
 
-    /// The shadow becomes the session, in one commit.
+    /// Replaces the shadow by the copied session, in one commit.
     fn adopt_copy(&mut self, session: SessionSlot, cut: u64, copy: SessionCopy) -> Reply {
         let SessionCopy {
             terms,
@@ -245,7 +246,7 @@ impl Shard {
             messages,
             received,
         } = copy;
-        // one without a name is from a dead node's store; where it was a row it is due already
+        // a will without an id comes from an orphaned store; if it was replicated, the cluster publishes it
         let will = will.map(|will| Box::new(will_of(&will)));
         let will = will.filter(|will| will.name != 0 || !self.is_will_replicated(will));
         let slot = &mut self.sessions[session];
@@ -352,7 +353,7 @@ impl Shard {
         Reply::Done
     }
 
-    /// A session without a connection is over on this node, by the entry at `epoch`.
+    /// Removes a session without a connection from this node, as the Raft entry at `epoch` has decided.
     pub(crate) fn give_up_session(&mut self, session: SessionSlot, epoch: u64, fate: Fate) {
         let slot = &mut self.sessions[session];
         let (client_id, inflight) = (slot.client_id(), slot.session.inflight_len());

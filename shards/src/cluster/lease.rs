@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Holds back publishes and persistent sessions while the node has no lease.
 //!
-//! Nothing is matched that would be acknowledged, and no clean session waits for others to know its filters. Persistent
-//! sessions stand still, since their clients may have begun new ones elsewhere.
+//! No QoS 1 or 2 message is matched, and a clean session's SUBACK does not wait for the cluster. Persistent sessions are
+//! *fenced*, neither read nor written, because their clients may have begun new sessions elsewhere.
 
 use corqtt_codec::ReasonCode;
 use corqtt_session::Deadline;
@@ -17,11 +17,11 @@ use crate::shard::message::ToShard;
 use crate::shard::wheel::Timer;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// How often a shard looks whether the lease is there (ms).
+/// How often a shard checks the lease (ms).
 const LOOK_MS: u64 = 20;
 
 impl Shard {
-    /// Whether this turn leaves persistent sessions alone.
+    /// Decides at the start of a turn whether persistent sessions are fenced.
     pub(crate) fn update_fence(&mut self) {
         if !self.fence.is_on() {
             return;
@@ -30,7 +30,8 @@ impl Shard {
         self.fence.begin_turn(self.now.mono_ms);
     }
 
-    /// Whether a session outlasts its expiry for now: if its client came to another node in time, it has messages to hand on.
+    /// Postpones a session's expiry around a loss of the lease, and returns whether it did. If the client reached another
+    /// node in time, the session still has messages to hand on.
     pub(crate) fn puts_off_expiry(&mut self, session: SessionSlot) -> bool {
         let slot = &self.sessions[session];
         let is_put_off = self.now.mono_ms < self.fence.expires_from_ms()
@@ -59,8 +60,8 @@ impl Shard {
         is_fenced
     }
 
-    /// Whether the PUBLISH at hand, with a QoS above 0, may be matched. If not, its connection is not decoded before it may:
-    /// it is one that its client sends again, and nothing behind it overtakes it.
+    /// Whether the current QoS 1 or 2 PUBLISH may be matched. If not, the connection is not decoded until the lease returns,
+    /// so no later packet overtakes the PUBLISH.
     pub(crate) fn may_match(&mut self, slot: ConnectionSlot) -> bool {
         if self.fence.is_current() {
             return true;
@@ -80,7 +81,6 @@ impl Shard {
         false
     }
 
-    /// The next look is due soon.
     fn schedule_lease_check(&mut self) {
         if !self.fence.replace_timer(true) {
             self.timers
@@ -88,12 +88,12 @@ impl Shard {
         }
     }
 
-    /// The lane to the cluster's tables.
+    /// The stream that carries this shard's interest to the cluster state; `None` without a cluster.
     pub(crate) fn routes_stream(&self) -> Option<ShardId> {
         (self.config.nodes > 0).then_some(ShardId(self.config.shards))
     }
 
-    /// Time for a look.
+    /// The periodic check of the lease.
     pub(crate) fn lease_timer(&mut self) {
         self.fence.replace_timer(false);
         if self.fence.is_current() {
@@ -106,7 +106,7 @@ impl Shard {
         self.schedule_lease_check();
     }
 
-    /// SUBACKs of clean sessions leave: nobody knows when the cluster can answer again.
+    /// Sends the waiting SUBACKs of clean sessions, because the cluster may not answer for a long time.
     fn release_clean_subacks(&mut self) {
         let Some(stream) = self.routes_stream() else {
             return;
@@ -142,7 +142,7 @@ impl Shard {
     fn resume_fenced(&mut self) {
         for key in self.fence.take_fenced() {
             if let Some(slot) = self.connections.find(key) {
-                // what it said meanwhile was not read
+                // restarts the keep-alive, because the client's packets were not read
                 self.connections[slot].note_activity(self.now.mono_ms);
                 self.connections.make_dirty(slot);
                 self.connections.make_ready(slot);
@@ -150,7 +150,8 @@ impl Shard {
         }
     }
 
-    /// After `fence-timeout` the clients of persistent sessions are to try other nodes, also those that say nothing.
+    /// After `fence-timeout`, closes the connections of all persistent sessions, also idle ones, so that their clients try
+    /// other nodes.
     fn close_fenced(&mut self) {
         let timeout_ms = self.config.limits.fence_timeout.as_millis() as u64;
         if !self.fence.is_cut_off_for(timeout_ms, self.now.mono_ms) {
@@ -172,14 +173,14 @@ impl Shard {
         }
     }
 
-    /// Those that are held go on.
+    /// Resumes the publishes that waited for the lease.
     fn resume_held(&mut self) {
         let (held, answers) = self.fence.take_held();
         for key in held {
             if let Some(slot) = self.connections.find(key)
                 && std::mem::take(&mut self.connections[slot].throttled)
             {
-                // it was not silent: it was not read
+                // restarts the keep-alive, because the client's packets were not read
                 self.connections[slot].note_activity(self.now.mono_ms);
                 self.connections.make_ready(slot);
             }

@@ -12,22 +12,22 @@ use crate::slot::SessionSlot;
 pub(crate) struct HandOvers {
     /// By slot of the session.
     moving: BTreeMap<SessionSlot, Moving>,
-    /// By ticket: what is replied after so many answers of the store, other shards and the tables.
+    /// By ticket: a reply, and how many confirmations of the store, other shards and the cluster state it still waits for.
     replies: BTreeMap<u64, (usize, Reply)>,
 }
 
-/// A session that is frozen, or the shadow of one.
+/// A frozen session on the old holder, or its shadow on the new one.
 #[derive(Debug, Default)]
 struct Moving {
     began: u64,
-    /// (sequence number, index) of what its plain subscriptions have taken since, ascending.
+    /// (sequence number, Raft index) of each message that its non-shared subscriptions have queued since `began`, ascending.
     taken: Vec<(u64, u64)>,
-    /// Of a shadow: all subscriptions of the session.
+    /// For a shadow: all subscriptions of the session.
     filters: Vec<Filter>,
 }
 
 impl Moving {
-    /// Whether a message is the new holder's.
+    /// Whether a message was matched at or after the cut, and so belongs to the new holder.
     fn is_from(&self, cut: u64, message: &Carried) -> bool {
         let found = self
             .taken
@@ -37,19 +37,19 @@ impl Moving {
 }
 
 impl HandOvers {
-    /// Nothing of that session expires or goes to other members now.
+    /// Whether the session is in a hand-over. It then neither expires nor gives messages to other group members.
     pub(crate) fn is_moving(&self, session: SessionSlot) -> bool {
         self.moving.contains_key(&session)
     }
 
-    /// A plain subscription has queued a message that was matched at that index.
+    /// A non-shared subscription has queued a message that was matched at that Raft index.
     pub(crate) fn note_queued(&mut self, session: SessionSlot, seq: u64, index: u64) {
         if let Some(moving) = self.moving.get_mut(&session) {
             moving.taken.push((seq, index));
         }
     }
 
-    /// The session has a connection again, or is over.
+    /// Ends the session's part in a hand-over.
     pub(crate) fn forget(&mut self, session: SessionSlot) {
         self.moving.remove(&session);
     }
@@ -81,7 +81,7 @@ impl HandOvers {
         self.moving[&session].is_from(cut, message)
     }
 
-    /// A reply is sent after so many [`HandOvers::confirm`].
+    /// Holds a reply until [`HandOvers::confirm`] has been called `confirmations` times.
     pub(super) fn defer_reply(&mut self, ticket: u64, confirmations: usize, reply: Reply) {
         self.replies.insert(ticket, (confirmations, reply));
     }

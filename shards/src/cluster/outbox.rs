@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
-//! In a cluster with a store: what another node has to get stays with this shard until that node has kept it.
+//! In a cluster with a store, a message for a peer stays in this shard's outbox until the peer has made it durable.
 //!
 //! ```text
-//!  post ─► in memory ─► lane ─► the peer's mark ─────────────► gone; its publisher is acknowledged
+//!  post ─► in memory ─► stream ─► the peer's durable ack ────► removed; its publisher is acknowledged
 //!              └─ peer down, or `link-stall` ─► spilled to the store ─► its publisher is acknowledged
 //! ```
 //!
-//! * Parcels for a peer are sent in the order in which they were posted, so their serials ascend.
-//! * What nobody would send again after a crash is stored at once. With QoS 2 it is sent only after that commit, or the peer
-//!   could get it under two serials.
+//! * A peer's entries are sent in the order in which they were posted, so their serials ascend.
+//! * A message that nobody would send again after a crash is stored at once. With QoS 2 it is sent only after that commit,
+//!   or the peer could get it under two serials.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -27,24 +27,24 @@ use crate::route::routed::bits;
 use crate::route::stream::Stream;
 use crate::route::waiter::Waiter;
 
-/// Parcels on their way to a peer, and their bytes: a backlog leaves most of the lane to others.
+/// Entries, and bytes, that may be on their way to a peer. A backlog thus leaves most of the stream to other messages.
 const WINDOW_ENTRIES: usize = 16 * 1024;
 const WINDOW_BYTES: u64 = 8 << 20;
-/// Parcels of one outbox that a turn sends, spills or drops.
+/// Entries of one outbox that a turn sends, spills or drops.
 const STEP_ENTRIES: usize = 1024;
-/// What a parcel takes beside its topic, properties and payload (bytes).
+/// An entry's memory beside its topic, properties and payload (bytes).
 const ENTRY_BYTES: usize = 320;
-/// The log tells when an outbox is so full (per cent).
+/// The fill levels of an outbox at which a warning is logged (percent).
 const WARNED_AT: [u64; 2] = [50, 80];
 
 /// The outboxes of a shard.
 #[derive(Debug)]
 pub(crate) struct Outboxes {
-    /// Of the serials that this process gives.
+    /// The random stream id in the serials that this shard assigns until the process ends.
     stream: u64,
-    /// By raft id.
+    /// By the peer's Raft id.
     peers: BTreeMap<u64, Outbox>,
-    /// The last turn left something that the next one can do.
+    /// The last turn stopped at [`STEP_ENTRIES`] with work left.
     has_more: bool,
 }
 
@@ -60,24 +60,24 @@ pub(super) struct OutboxContext<'a> {
 #[derive(Debug, Default)]
 struct Outbox {
     entries: VecDeque<Entry>,
-    /// So many of the first are on the lane,
+    /// How many of the first entries are on the stream.
     sent: usize,
-    /// and so many are the store's to answer for.
+    /// How many of the first entries are spilled: written to the store, whose commit acknowledges their publishers.
     spilled: usize,
     bytes: u64,
     sent_bytes: u64,
-    /// The publishers of those that are not sent.
+    /// The publishers of the entries that are not sent.
     unsent: Tally,
-    /// The indexes at which they were matched.
+    /// The Raft indexes at which the entries were matched.
     indexes: Tally,
-    /// What the other shards were told last, and the bytes that they had then.
+    /// The backlog that was last reported to the other shards, and the bytes of their outboxes for this peer at that time.
     reported: Backlog,
     others_bytes: u64,
-    /// How many of [`WARNED_AT`] it has reached.
+    /// How many levels of [`WARNED_AT`] have been logged.
     warned: usize,
-    /// Its node is no member any more.
+    /// The peer is no longer a member of the cluster.
     is_removed: bool,
-    /// Its node's store has no room: it counts as down.
+    /// The peer's store is full, so the peer is treated as down.
     is_paused: bool,
 }
 
@@ -85,17 +85,17 @@ struct Outbox {
 pub(super) struct Entry {
     record: Parcel,
     _counted: Counted,
-    /// Its number on the lane, once it is sent.
+    /// The entry's item number on the stream, once it is sent.
     item: u64,
-    /// It is not sent before this batch is kept.
+    /// The entry is not sent before the batch with this token is durable.
     pub(super) after: Token,
     is_stored: bool,
-    /// Nobody can be told any more that it is refused.
+    /// The message can no longer be refused to its publisher.
     pub(super) is_accepted: bool,
     waiter: Option<Waiter>,
 }
 
-/// How often each number is there.
+/// A multiset of numbers.
 #[derive(Debug, Default)]
 struct Tally(BTreeMap<u64, usize>);
 
@@ -113,7 +113,7 @@ impl Tally {
 }
 
 impl Outboxes {
-    /// None; `stream` is drawn.
+    /// `stream` is a random id for the serials.
     pub(crate) const fn new(stream: u64) -> Self {
         Self {
             stream,
@@ -126,24 +126,24 @@ impl Outboxes {
         self.peers.values().all(|outbox| outbox.entries.is_empty())
     }
 
-    /// The lowest index at which a parcel for that peer was matched.
+    /// The lowest Raft index at which an entry for that peer was matched.
     pub(crate) fn floor(&self, peer: u64) -> Option<u64> {
         self.peers.get(&peer)?.indexes.0.keys().next().copied()
     }
 
-    /// Bytes that wait for room on that peer's lane. Nothing does while the peer's store is full.
+    /// Bytes that wait for room on that peer's stream. 0 while the peer's store is full.
     pub(crate) fn unsent_bytes(&self, peer: u64) -> u64 {
         let outbox = self.peers.get(&peer).filter(|outbox| !outbox.is_paused);
         outbox.map_or(0, |outbox| outbox.bytes - outbox.sent_bytes)
     }
 
-    /// Some parcel is neither on its lane nor spilled.
+    /// Whether some entry is neither sent nor spilled.
     pub(crate) fn holds_back(&self) -> bool {
         let mut all = self.peers.values();
         all.any(|outbox| outbox.sent.max(outbox.spilled) < outbox.entries.len())
     }
 
-    /// The store gives a parcel back.
+    /// Adds an entry that the store has restored.
     pub(crate) fn restore(&mut self, record: Parcel) {
         let outbox = self.peers.entry(record.peer).or_default();
         outbox.push(Entry {
@@ -154,7 +154,8 @@ impl Outboxes {
         outbox.spilled += 1;
     }
 
-    /// What is for others than these members is dropped, over the next turns; what is for those that are `full` waits.
+    /// Drops the outboxes of peers that are not `members`, over the next turns, and pauses those of peers whose stores are
+    /// `full`.
     pub(crate) fn set_members(&mut self, members: &[u64], full: &[u64]) {
         for peer in full {
             self.peers.entry(*peer).or_default();
@@ -173,7 +174,7 @@ impl Outboxes {
             .retain(|_, outbox| !outbox.is_removed || outbox.bytes + outbox.reported.bytes > 0);
     }
 
-    /// The last turn left something that the next one can do.
+    /// Whether the last turn left work for the next one.
     pub(crate) const fn has_more(&self) -> bool {
         self.has_more
     }
@@ -193,7 +194,8 @@ impl Outboxes {
             .is_some_and(|outbox| outbox.unsent.0.contains_key(&publisher))
     }
 
-    /// Before one more entry, which may take an outbox beyond its limit. What nobody can be refused has twice the room.
+    /// Makes room for one more entry, which may then exceed the limit. A message that can no longer be refused
+    /// (`is_accepted`) has twice the limit.
     pub(super) fn make_room(
         &mut self,
         peer: u64,
@@ -228,10 +230,10 @@ impl Outboxes {
                 return Err(DropReason::OutboxFull);
             }
             if outbox.spilled == 0 {
-                // the oldest ones are other shards'
+                // the oldest entries are in other shards' outboxes
                 break;
             }
-            // what is on the lane arrives all the same, unless this process ends
+            // prefers an unsent entry, because one on the stream arrives anyway
             let oldest = if outbox.sent < outbox.spilled {
                 outbox.sent
             } else {
@@ -258,7 +260,8 @@ impl Outboxes {
         }
     }
 
-    /// `waiter` is told when the peer or the store has the newest entry. False: there is none without a waiter.
+    /// Resolves `waiter` when the newest entry is durable at the peer or in the store. Returns false if there is no entry,
+    /// or it has a waiter already.
     pub(super) fn await_last(&mut self, peer: u64, waiter: Waiter) -> bool {
         let last = self
             .peers
@@ -269,7 +272,7 @@ impl Outboxes {
             .is_some()
     }
 
-    /// A peer has made entries durable, or refused them: who waited for them goes to `resolved`.
+    /// Removes the entries that a peer has made durable or refused. Their waiters go to `resolved`.
     pub(super) fn handle_ack(
         &mut self,
         peer: u64,
@@ -297,8 +300,8 @@ impl Outboxes {
         }
     }
 
-    /// For the adopter of a dead peer, which has the entries up to `kept`: the next ones that were matched below an index.
-    /// `None`: there may be some that cannot go yet.
+    /// Returns the next entries that were matched below the Raft index `below`, for the adopter of a dead peer. Entries up
+    /// to `adopted_upto` have reached the adopter and are removed. `None`: an entry still waits for its commit.
     pub(super) fn collect(
         &mut self,
         peer: u64,
@@ -330,7 +333,8 @@ impl Outboxes {
         .collect()
     }
 
-    /// Once a turn: sends what may go, and spills what has waited long enough.
+    /// Called once per turn. Sends the entries that may go, and spills those that have waited for `link-stall` or whose peer
+    /// is down.
     pub(super) fn advance(
         &mut self,
         me: ShardId,
@@ -451,7 +455,7 @@ impl Outbox {
         Some(entry)
     }
 
-    /// Sends the next parcel; false if none may go.
+    /// Sends the next entry. Returns false if none may go.
     fn send_next(&mut self, me: ShardId, stream: &mut Stream, persistence: &Persistence) -> bool {
         let has_room = self.sent < WINDOW_ENTRIES && self.sent_bytes < WINDOW_BYTES;
         let next = self.entries.get_mut(self.sent);
@@ -467,7 +471,8 @@ impl Outbox {
         true
     }
 
-    /// The publisher of the next parcel waits for the store instead of the peer; false if none was posted up to that time.
+    /// Stores the next entry, so that its publisher waits for the store instead of the peer. Returns false if no entry was
+    /// posted up to `upto_ms`, or the store is full.
     fn spill_next(&mut self, upto_ms: u64, persistence: &mut Persistence) -> bool {
         let next = self.entries.get_mut(self.spilled);
         let Some(entry) =
@@ -484,7 +489,7 @@ impl Outbox {
         true
     }
 
-    /// Drops the oldest parcel if it has expired and nobody waits for it `[MQTT5-3.3.2-5]`.
+    /// Drops the oldest entry if it is spilled and has expired `[MQTT5-3.3.2-5]`.
     fn expire_next(
         &mut self,
         now_ms: u64,
@@ -522,7 +527,7 @@ impl Outbox {
     }
 }
 
-/// Does a step as long as there is one, and the turn has room for it; whether there may be more.
+/// Repeats `step` until it returns false, at most [`STEP_ENTRIES`] times. Returns whether the limit ended it.
 fn steps(mut step: impl FnMut() -> bool) -> bool {
     (0..STEP_ENTRIES).all(|_| step())
 }

@@ -45,12 +45,12 @@ impl ClusterPort {
         &self.replica
     }
 
-    /// The cluster hears that a session is gone with the matching [`ClusterPort::handle_dropped`].
+    /// Queues the report that a session is gone. The matching [`ClusterPort::handle_dropped`] sends it.
     pub(crate) fn await_dropped(&mut self, client_id: Arc<str>, epoch: u64) {
         self.dropping.push_back((client_id, epoch));
     }
 
-    /// The store no longer has the oldest of those sessions.
+    /// Reports the oldest queued session to the cluster, now that the store no longer has it.
     pub(crate) fn handle_dropped(&mut self) {
         if let Some((client_id, epoch)) = self.dropping.pop_front() {
             self.send(ToCluster::Dropped { client_id, epoch });

@@ -13,7 +13,7 @@ use crate::route::routed::{Routed, bits};
 use crate::route::waiter::Waiter;
 use crate::shard::Shard;
 
-/// A message, and whom it is for on another shard or node.
+/// A message for a peer, and its receivers there.
 #[derive(Clone, Copy)]
 pub(crate) struct PeerMessage<'a> {
     pub(crate) stream: ShardId,
@@ -21,13 +21,14 @@ pub(crate) struct PeerMessage<'a> {
     pub(crate) publisher: Publisher,
     pub(crate) plain: bool,
     pub(crate) groups: &'a [&'a str],
-    /// Its publisher is to wait until it is kept there.
+    /// The publisher waits until the message is durable at the peer.
     pub(crate) waits: bool,
     pub(crate) retained: Option<Stamp>,
 }
 
 impl Shard {
-    /// A message with QoS above 0 for another node goes into its outbox, or is refused there. False: it needs none.
+    /// Puts a QoS 1 or 2 message into the peer's outbox, or drops it if there is no room. Returns false if the message needs
+    /// no outbox and goes straight onto the stream.
     pub(crate) fn post_to_outbox(
         &mut self,
         outgoing: &PeerMessage<'_>,
@@ -51,7 +52,7 @@ impl Shard {
         };
         let is_linked = self.cluster.replica().linked() & stream.bit() != 0;
         let is_exactly_once = message.qos == QoS::ExactlyOnce;
-        // it only changes its place: whoever had it before gives it up
+        // a moved or passed-on message has no publisher here that could be refused
         let is_accepted = routed.is_move || routed.passed_on > 0;
         let is_stored_at_once =
             is_accepted || is_exactly_once && self.has_stored_session(publisher);
@@ -61,7 +62,7 @@ impl Shard {
             return false;
         }
         routed.retained_copies &= !stream.bit();
-        // it takes the room that it had in a queue, or in the outbox of another node
+        // a relayed message needs no new room: it had room in a queue or in another node's outbox
         let is_relayed = routed.only().is_some();
         if !is_relayed && let Err(reason) = self.make_outbox_room(peer, is_linked, is_accepted) {
             self.metrics.count_drop(reason);
@@ -111,8 +112,8 @@ impl Shard {
         true
     }
 
-    /// Whether the outboxes of these lanes take a client's message. Asked before anybody gets it: before 5.0 a publisher that is
-    /// refused sends it again and again.
+    /// Whether the outboxes of these streams have room for a client's message. Asked before any subscriber gets the message,
+    /// because before 5.0 a refused publisher sends it again and again.
     pub(crate) fn outboxes_have_room(&mut self, streams: u64) -> bool {
         let room = bits(streams).map(ShardId).try_for_each(|stream| {
             let is_linked = self.cluster.replica().linked() & stream.bit() != 0;
@@ -123,12 +124,12 @@ impl Shard {
             .is_ok()
     }
 
-    /// `waiter` is told once for each of these lanes: when what was just posted for it is kept by its node or by the store.
+    /// Resolves `waiter` once for each of these streams, when the entry just posted is durable at the peer or in the store.
     pub(crate) fn await_outboxes(&mut self, streams: u64, waiter: Waiter) {
         for stream in bits(streams) {
             let peer = self.cluster.replica().nodes().behind(ShardId(stream));
             if !peer.is_some_and(|peer| self.outboxes.await_last(peer, waiter)) {
-                // its node was removed just now, and the lane is another one's
+                // the peer was just removed, and its stream belongs to another node now
                 self.persistence.wait(waiter);
             }
         }

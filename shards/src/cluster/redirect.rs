@@ -15,14 +15,14 @@ use crate::slot::ConnectionSlot;
 pub(crate) const SHUTTING_DOWN: &str = "the broker is shutting down";
 const LEAVING: &str = "this node leaves its cluster";
 const DRAINED: &str = "this node is drained";
-/// Clients that a drained node sends away in a second, all shards together: the others have to let them in.
+/// Clients per second that a drained node disconnects, over all shards. The other nodes have to admit them.
 const SENT_AWAY_PER_SEC: u64 = 1000;
-/// Connection slots that are looked at in a tick.
+/// Connection slots that one tick examines.
 const LOOKED_AT_MAX: usize = 4096;
-/// For so long after the order to drain, clients stay that still get messages which no store has (ms).
+/// For this long after the order to drain, a client stays if it still gets messages that no store has (ms).
 const GRACE_MS: u64 = 10_000;
 
-/// The connection ends because the server goes away, not for anything that its client did.
+/// Whether the reason code says that the server goes away, rather than that the client did something.
 pub(crate) fn is_going_away(reason: ReasonCode) -> bool {
     reason == ReasonCode::SERVER_SHUTTING_DOWN || points_elsewhere(reason)
 }
@@ -42,7 +42,8 @@ impl Shard {
         }
     }
 
-    /// One tick's share of a drained node's clients goes. It keeps going round, so a CONNECT that was under way is found too.
+    /// Disconnects one tick's share of a drained node's clients. It keeps cycling through the slots, so it also finds a
+    /// client whose CONNECT was under way.
     pub(crate) fn send_clients_away(&mut self) {
         let now_ms = self.now.mono_ms;
         let Some(since_ms) = self.redirects.drained_since_ms(now_ms) else {
@@ -72,7 +73,7 @@ impl Shard {
 
     /// How a connection ends because this node departs; [`Shard::close`] adds the Server Reference.
     ///
-    /// A will with a delay stays with a session that goes on; any other is deferred, if it is a row.
+    /// A delayed will stays with its persistent session. Any other replicated will is left to the cluster.
     pub(crate) fn departure_close(&mut self, slot: ConnectionSlot) -> Close {
         let connection = &self.connections[slot];
         let session = self.sessions.get(connection.session);
@@ -101,7 +102,7 @@ impl Shard {
         }
     }
 
-    /// What a CONNECT is refused with because this node departs; `None`: it does not.
+    /// The reason code and text with which a departing node refuses a CONNECT; `None` if the node is not departing.
     pub(crate) fn departure_refusal(&self) -> Option<(ReasonCode, &'static str)> {
         match self.redirects.departure() {
             Some(Departure::Drained) => Some((ReasonCode::USE_ANOTHER_SERVER, DRAINED)),

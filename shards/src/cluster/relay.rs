@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! In a cluster: messages that come late for a session that has moved.
 //!
-//! A node that was down during a hand-over may still have messages that it matched before. They come to the old holder, whose
-//! [`Tenure`] relays them: publishes them anew, for that client alone. Where they come to the new holder too, its tenure keeps
-//! them from the session. Both end when nothing so old can come any more.
+//! A node that was down during a hand-over may still have messages that it matched before. They come to the old holder,
+//! whose forwarding record *relays* them: it publishes them again, for that client alone. If they also come to the new
+//! holder, a record there keeps them from the session. Both records end when no such old message can arrive any more.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -20,8 +20,8 @@ use crate::shard::Shard;
 use crate::slot::SessionSlot;
 
 impl Shard {
-    /// From now on no session of a client here takes what was matched below `until`. What `session` would have taken of that is
-    /// relayed.
+    /// Adds a forwarding record. From now on, no session of this client here takes a message that was matched below the Raft
+    /// index `until`. Such messages are relayed if they match the subscriptions of `session`.
     pub(crate) fn begin_forwarding(
         &mut self,
         client_id: Arc<str>,
@@ -43,7 +43,7 @@ impl Shard {
         self.spread_interest();
     }
 
-    /// One that is new, or that the store gives back.
+    /// Adds a new or restored record, and subscribes its stand-in.
     pub(crate) fn add_forwarding_record(&mut self, record: Tenure) {
         let stand_in = (!record.filters.is_empty()).then(|| self.sessions.add_retired());
         if let Some(slot) = stand_in {
@@ -65,7 +65,7 @@ impl Shard {
         self.forwarding.insert(record, stand_in);
     }
 
-    /// Whether nobody can tell any more which sessions have had what came on a lane and was matched at that index.
+    /// Whether a peer's message of that Raft index is so old that the records of which sessions had it are gone.
     #[inline]
     pub(crate) fn is_stale(&self, stream: ShardId, index: u64) -> bool {
         self.forwarding
@@ -73,7 +73,8 @@ impl Shard {
             .any(|peer| self.cluster.replica().nodes().behind(stream) == Some(peer))
     }
 
-    /// Whether a plain subscription of that slot takes a message; a stand-in relays it instead.
+    /// Whether the session in `slot` takes a message through a non-shared subscription. A forwarding record's stand-in
+    /// relays the message instead.
     #[cold]
     pub(crate) fn takes(
         &mut self,
@@ -99,8 +100,8 @@ impl Shard {
         !is_old && is_for(slot.session.client_id())
     }
 
-    /// Publishes a message anew for one client, whose session has been elsewhere from the index `until` on. It goes by the routes
-    /// like any other, so it finds a session that is moving again.
+    /// Publishes a message again for one client, whose session has been elsewhere from the Raft index `until` on. The
+    /// message follows the routes like any other, so it also finds a session that is moving again.
     pub(crate) fn relay(&mut self, client_id: &Arc<str>, until: u64, message: &Arc<Message>) {
         let label = Label {
             serial: None,
@@ -119,7 +120,7 @@ impl Shard {
         outgoing.set_accepted(true);
         outgoing.set_id(self.persistence.next_message_id(self.me));
         let (message, publisher) = (*outgoing.message(), Publisher::default());
-        // on this node that client is this shard's
+        // only peers and this shard are matched, because on this node the client belongs to this shard
         let nodes = !self.config.local_shards();
         self.router
             .topics_mut()
@@ -160,8 +161,7 @@ impl Shard {
         }
     }
 
-    /// Relays what a start found owed, and ends the tenures for which nothing can come: those that have arrived, and those of
-    /// a former cluster, which lie beyond what this one has applied.
+    /// Relays the messages that were restored with the records, and removes the finished records.
     pub(crate) fn tidy_forwarding(&mut self, arrived: &Range<u64>, applied: u64) {
         let late = self.forwarding.take_late();
         for (record, _) in &late {

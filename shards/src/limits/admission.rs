@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What all shards share about limits of the whole node: who may come in, and what each shard holds.
+//! The node-wide limits that all shards share: connections, the rate of CONNECTs, and each shard's memory.
 //!
 //! A connection is admitted when it is accepted ([`Admission::admit`]), and leaves when its slot is freed
 //! ([`Admission::leave`]); on its way to another shard it stays counted. Where a PROXY header tells the client's address,
@@ -22,24 +22,24 @@ use crate::limits::log_rate::Lines;
 use crate::limits::rate::Rate;
 use crate::limits::shares::Shares;
 
-/// Locks of the table of addresses.
+/// The number of locks over the table of addresses.
 const STRIPES: usize = 16;
 
 /// Shared by all shards of a node.
 #[derive(Debug)]
 pub struct Admission {
     connections: ConnectionLimit,
-    /// By number of the listener. Listeners of one name, several addresses of one setting, share theirs.
+    /// By the listener's index. Listeners with the same name, the addresses of one setting, share one limit.
     listeners: Vec<Arc<ConnectionLimit>>,
     addresses: Option<Addresses>,
     connects: Option<Rate>,
-    /// Of `connects`.
+    /// The state of the rate `connects`; see [`Rate::take`].
     connect_due_ns: AtomicU64,
-    /// CONNECT packets up to now.
+    /// The sequence number for the next CONNECT.
     connect_number: AtomicU32,
     /// The largest packet of a connection that has not logged in, if `maximum-packet-size` is not lower.
     pub(crate) packet_bytes_max_before_login: u32,
-    /// By number of the listener, for those that have any.
+    /// The trusted reverse proxies, by the index of each listener that has any.
     reverse_proxies: Vec<(u16, Arc<dyn ReverseProxies>)>,
     pub(crate) lines: Lines,
     pub(crate) shares: Shares,
@@ -54,7 +54,7 @@ impl ReverseProxies for Networks {
     }
 }
 
-/// Places, some of them taken; `taken <= maximum`.
+/// A count of connections with a limit; `taken <= maximum`.
 #[derive(Debug)]
 struct ConnectionLimit {
     taken: AtomicUsize,
@@ -62,7 +62,7 @@ struct ConnectionLimit {
 }
 
 impl ConnectionLimit {
-    /// A maximum of 0 is none.
+    /// A `maximum` of 0 means no limit.
     const fn new(maximum: usize) -> Self {
         Self {
             taken: AtomicUsize::new(0),
@@ -133,8 +133,8 @@ impl Addresses {
     }
 }
 
-/// Who is counted for an address: IPv4 also where it is written as IPv6, and the whole /64 of an IPv6 address, which
-/// usually is one customer's.
+/// The address under which a connection is counted. An IPv4-mapped address counts as IPv4, and an IPv6 address as its /64,
+/// which usually is one customer's.
 fn counted_address(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => {
@@ -169,7 +169,7 @@ impl Admission {
         Some(proxies.clone())
     }
 
-    /// Nobody is there.
+    /// The limits of `config`, with no connection counted.
     #[must_use]
     pub fn new(config: &Config) -> Self {
         let limits = &config.limits;
@@ -209,10 +209,10 @@ impl Admission {
         self.connections.taken.load(Ordering::Relaxed)
     }
 
-    /// A connection was accepted. `address` is `None` where there is none, or where it is still to be told.
+    /// Counts an accepted connection. `address` is `None` if there is none, or a proxy has yet to give it.
     ///
     /// # Errors
-    /// The limit that it would exceed: nothing was counted.
+    /// The limit that the connection would exceed. Nothing is counted then.
     pub fn admit(&self, listener: u16, address: Option<IpAddr>) -> Result<(), Limited> {
         let listener = &self.listeners[usize::from(listener)];
         if !listener.take() {
@@ -230,7 +230,7 @@ impl Admission {
         admitted
     }
 
-    /// The address of a connection that was admitted without one.
+    /// Counts the address of a connection that was admitted without one.
     ///
     /// # Errors
     /// The limit that it would exceed: the address was not counted.
@@ -241,7 +241,7 @@ impl Admission {
         }
     }
 
-    /// A connection is over. `address`: if it was admitted.
+    /// Uncounts a connection that has ended. Pass `address` only if it was counted.
     pub fn leave(&self, listener: u16, address: Option<IpAddr>) {
         self.listeners[usize::from(listener)].give_back();
         self.connections.give_back();
@@ -250,15 +250,15 @@ impl Admission {
         }
     }
 
-    /// The place of a CONNECT packet that was read now among all of them, never 0; it wraps.
+    /// The sequence number of a CONNECT that was just read. It wraps, and is never 0.
     pub(crate) fn next_connect_number(&self) -> u32 {
         self.connect_number.fetch_add(1, Ordering::Relaxed).max(1)
     }
 
-    /// One more CONNECT.
+    /// Counts a CONNECT against `connect-rate`.
     ///
     /// # Errors
-    /// There are too many in this second.
+    /// When the rate is exceeded.
     pub(crate) fn connect(&self, now_ms: u64) -> Result<(), Limited> {
         let Some(rate) = self.connects else {
             return Ok(());

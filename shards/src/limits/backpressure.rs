@@ -28,14 +28,15 @@ use crate::route::stream::Volume;
 use crate::shard::Shard;
 use crate::slot::ConnectionSlot;
 
-/// What a shard queues for a peer before it holds publishers (bytes). It keeps the outbox's window full. With the reserve and a
-/// message of 16 MiB on top the lane is still not full, so QoS 0 is not shed.
+/// What a shard queues for a peer before it holds publishers (bytes). This keeps the outbox's window full. Even with the
+/// reserve and a 16 MiB message on top, the stream is not full, so QoS 0 is not dropped.
 const PEER_BYTES_MAX: u64 = 12 << 20;
-/// Operations that all shards together gather for a commit before they hold publishers: a few tenths of a second of writing.
+/// Operations that all shards together collect for a commit before they hold publishers: a few tenths of a second of
+/// writing.
 const STORE_OPERATIONS_MAX: u64 = 1 << 16;
 /// The same for copies of broadcasts that wait to be written. Several copies for one session are written at the cost of one.
 const BROADCAST_COPIES_MAX: u64 = 1 << 19;
-/// With more shards than this, each has as much of those two limits as with so many.
+/// The two limits above are divided among at most this many shards.
 const SHARING_SHARDS_MAX: u8 = 8;
 
 /// Whether that connection is still there, with a held PUBLISH.
@@ -47,8 +48,8 @@ fn is_held(connections: &Connections, key: ConnectionKey) -> bool {
 }
 
 impl Shard {
-    /// Holds a PUBLISH if a path that it takes has no room for it; true if so. `bytes` are the packet, `whole` is the buffer of a
-    /// large one.
+    /// Holds a PUBLISH if a path that it takes has no room, and returns whether it did. `bytes` is the packet, and `whole`
+    /// the buffer of a large one.
     #[inline]
     pub(crate) fn holds_publish(
         &mut self,
@@ -76,7 +77,7 @@ impl Shard {
             return false;
         }
         if bytes.len() >= LARGE_PACKET_BYTES_MIN {
-            // a few of them fill a path within one turn
+            // a few large packets can fill a path within one turn
             self.observe_paths();
         }
         if !self.limits.paths().is_active() {
@@ -99,7 +100,7 @@ impl Shard {
             topic: topic.as_str().into(),
             searched: 0,
         })));
-        // for what has come behind it
+        // so that acknowledgements and pings behind the PUBLISH are read
         self.connections.make_ready(slot);
         true
     }
@@ -111,11 +112,11 @@ impl Shard {
             self.cluster.replica().linked(),
             bytes as u64 + MESSAGE_BYTES,
         );
-        // every peer gets a copy of what is retained
+        // every linked peer gets a copy of a retained message
         let peers = linked & if is_retained { u64::MAX } else { reach.lanes };
         let peers = bits(peers).map(|stream| (Destination::Peer(ShardId(stream)), weight));
         let mut needs: Needs = peers.collect();
-        // for a session on this node, or in the outbox for a peer that is down
+        // the store gets what is retained, for a persistent session here, or for the outbox of a peer that is down
         if is_retained || reach.persistent & !linked != 0 {
             let weight = weight + reach.subscriptions.saturating_sub(1) as u64 * MESSAGE_BYTES;
             needs.push((Destination::Store, weight));
@@ -126,7 +127,7 @@ impl Shard {
         needs
     }
 
-    /// Looks at how much is queued for each peer and for the store.
+    /// Updates the load of the path to each peer and to the store.
     #[inline]
     pub(crate) fn observe_paths(&mut self) {
         if self.config.nodes > 0 {
@@ -139,7 +140,7 @@ impl Shard {
 
     fn observe_peers(&mut self) {
         let linked = self.cluster.replica().linked();
-        // a lane whose peer has gone may still have connections that wait
+        // a stream whose peer has gone may still have waiting connections
         let streams = if self.limits.paths().is_active() {
             (self.config.shards + 1..self.config.stream_count())
                 .fold(0, |all, stream| all | 1 << stream)
@@ -202,12 +203,12 @@ impl Shard {
         self.limits.paths().is_active() && self.limits.paths().has_due() && self.may_release()
     }
 
-    /// Without a lease nothing is matched that would be acknowledged.
+    /// Without a lease, no QoS 1 or 2 message is matched unless `minority-publish` allows it.
     fn may_release(&self) -> bool {
         self.fence.is_current() || self.config.limits.publishes_without_lease
     }
 
-    /// Held messages go on as far as their paths have room. Each connection then gets one read's worth of messages in.
+    /// Releases held messages as far as their paths have room. Each released connection then gets one read.
     pub(crate) fn release_publishers(&mut self) {
         let connections = &self.connections;
         self.limits
@@ -234,7 +235,7 @@ impl Shard {
             return;
         };
         connection.asking = false;
-        // it was not silent: it was not read
+        // restarts the keep-alive, because the client's packets were not read
         connection.note_activity(self.now.mono_ms);
         if self.takes_publishes() {
             self.continue_publish(slot, &held.packet, &held.topic, &Verdict::Allow, false);

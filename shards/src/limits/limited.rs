@@ -17,27 +17,27 @@ pub enum Limited {
     ConnectTimeout,
     /// A listener paused: the process has no file descriptors left, or the kernel no memory.
     Descriptors,
-    /// The node held as much as it may.
+    /// The node has reached `memory-max`.
     MemoryMax,
-    /// A connection was refused because of that.
+    /// A connection was refused because of `memory-max`.
     MemoryConnections,
-    /// A connection was closed because of that: it had half sent something large.
+    /// A connection was closed because of `memory-max`: it had sent only a part of a large packet.
     MemoryReads,
-    /// A connection was closed because of that: its client had long taken nothing of much that waited for it.
+    /// A connection was closed because of `memory-max`: its client had long read none of its output.
     MemoryWrites,
-    /// A message was not retained because of that, or because such messages have their part of it.
+    /// A message was not retained: `memory-max` is reached, or retained messages have used their share of it.
     MemoryRetained,
-    /// A SUBSCRIBE got 0x97 for a filter because of that: it was long, or the client had many.
+    /// A SUBSCRIBE got 0x97 for a filter because of `memory-max`: the filter was long, or the client had many.
     MemorySubscriptions,
     /// A connection is not read for a moment: its client published too much in this second.
     PublishRate,
     /// A connection is not read: this node is cut off from its cluster, and its client published with QoS 1 or 2.
     Lease,
-    /// A PUBLISH with QoS 1 or 2 was matched all the same, as `minority-publish` says.
+    /// A PUBLISH with QoS 1 or 2 was matched without a lease, as `minority-publish` allows.
     LeasePublish,
-    /// A SUBACK of a clean session left: this node is cut off from its cluster, so others may not know its filters.
+    /// A clean session got its SUBACK while this node is cut off from its cluster, so other nodes may not know its filters.
     LeaseSubscribe,
-    /// A CONNECT was refused: too much waits to be said to the cluster.
+    /// A CONNECT was refused: too many of this node's changes wait to be proposed to the cluster.
     ClusterBehind,
     /// A SUBSCRIBE got 0x97 for a filter: the client has too many.
     Subscriptions,
@@ -62,7 +62,7 @@ pub enum Limited {
 }
 
 impl Limited {
-    /// All reasons with their names in metrics and in the log; where it is a setting's, that of its key.
+    /// All reasons with their names in metrics and in the log. A limit with a setting has the setting's name.
     pub const REASONS: [(Self, &'static str); 27] = [
         (Self::Connections, "connections"),
         (Self::ListenerConnections, "max-connections"),

@@ -5,16 +5,17 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::limits::limited::Limited;
 
-/// A line about a limit is followed by the next one not sooner than this (ms).
+/// The shortest time between two log lines about the same limit (ms).
 const LINE_MS: u64 = 1000;
 /// So many refused connections, and as many disconnected clients, have a line of their own within `LINE_MS`.
 const REFUSED_LINES_MAX: u64 = 10;
 
-/// Lines about limits and refusals, over all shards: refusals come by the thousand, and an operator needs one line and a number.
+/// The state of the rate-limited log lines, shared by all shards. Refusals come by the thousand, and get one line with a
+/// count.
 #[derive(Debug, Default)]
 pub(crate) struct Lines {
     limits: [Line; Limited::REASONS.len()],
-    /// About PUBLISH packets that were refused, and filters.
+    /// The line about refused PUBLISH packets. Those about refused filters and wills follow.
     pub(super) publishes: Line,
     pub(super) subscriptions: Line,
     pub(super) wills: Line,
@@ -24,7 +25,7 @@ pub(crate) struct Lines {
 
 #[derive(Debug, Default)]
 pub(super) struct Line {
-    /// Not in any line yet.
+    /// Events that no line has reported yet.
     unlogged: AtomicU64,
     /// Monotonic ms of the last line.
     logged_at_ms: AtomicU64,
@@ -45,7 +46,7 @@ impl Line {
         self.unlogged.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// How many the next line is about, if one is due and there is something to tell.
+    /// If a line is due and there are unreported events, returns their number. The caller then logs the line.
     pub(super) fn due(&self, now_ms: u64) -> Option<u64> {
         let logged_at_ms = self.logged_at_ms.load(Ordering::Relaxed);
         if self.unlogged.load(Ordering::Relaxed) == 0
@@ -53,7 +54,7 @@ impl Line {
         {
             return None;
         }
-        // one shard tells it
+        // only the shard that wins this exchange logs the line
         let mine = self.logged_at_ms.compare_exchange(
             logged_at_ms,
             now_ms,
@@ -65,21 +66,21 @@ impl Line {
     }
 }
 
-/// Lines that each tell their own case, as long as there are few of them.
+/// Events that each get their own line, up to [`REFUSED_LINES_MAX`] in a period.
 #[derive(Debug, Default)]
 pub(super) struct FewLines {
-    /// Monotonic ms of the first of them.
+    /// When the current period began (monotonic ms).
     since_ms: AtomicU64,
     logged: AtomicU64,
     pub(super) left_out: Line,
 }
 
 impl FewLines {
-    /// Whether the case at hand has a line of its own; else it is counted.
+    /// Whether this event gets its own line. If not, it is counted in `left_out`.
     pub(super) fn may_log(&self, now_ms: u64) -> bool {
         let since_ms = self.since_ms.load(Ordering::Relaxed);
         if now_ms >= since_ms + LINE_MS {
-            // one shard begins anew
+            // only the shard that wins this exchange starts the new period
             let begun = self.since_ms.compare_exchange(
                 since_ms,
                 now_ms,

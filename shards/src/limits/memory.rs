@@ -8,15 +8,15 @@ use bytes::Bytes;
 use corqtt_session::SHARED_PAYLOAD_BYTES_MIN;
 use corqtt_topics::LARGE_PAYLOAD_BYTES_MIN;
 
-/// A change of a shard's share that is not worth telling (bytes), and the part of memory-max that it is at most.
+/// A shard reports its memory to the others when it has changed by this many bytes, or by 1/`GRAIN_PART` of a small limit.
 const GRAIN_BYTES: usize = 64 * 1024;
 const GRAIN_PART: usize = 256;
-/// How often the kernel is asked what the process takes (milliseconds); and where it seems to be too much.
+/// How often the kernel is asked for the process's memory (ms): normally, and while memory is full.
 const LOOK_MS: u64 = 100;
 const LOOK_FULL_MS: u64 = 10;
-/// The part of memory-max that is left free.
+/// 1/`MARGIN_PART` of `memory-max` is left free.
 const MARGIN_PART: u64 = 16;
-/// What the process takes without clients (bytes), and the part of memory-max that is kept for it at most.
+/// The memory of the process without clients (bytes). At most 1/`PROCESS_PART` of `memory-max` is set aside for it.
 pub(super) const PROCESS_BYTES: u64 = 16 << 20;
 const PROCESS_PART: u64 = 6;
 /// The program's own pages are resident too (bytes). They get a sixth of what memory-max has above `SMALL_BYTES`: a smaller
@@ -26,21 +26,21 @@ const SMALL_BYTES: u64 = 32 << 20;
 const CODE_PART: u64 = 6;
 const _: () = assert!(LARGE_PAYLOAD_BYTES_MIN == SHARED_PAYLOAD_BYTES_MIN);
 
-/// A shard's memory. `large` is also changed by other threads, which drop what this shard sent them.
+/// A shard's memory account. Other threads change `large_bytes` too, when they drop a buffer that this shard has made.
 #[derive(Debug)]
 pub(crate) struct Memory {
-    /// `u64::MAX`: no limit.
+    /// The usable part of `memory-max`; `u64::MAX`: no limit.
     maximum: u64,
     grain_bytes: usize,
     large_bytes: Arc<AtomicUsize>,
-    /// What the other shards know of this one.
+    /// The total that this shard last reported to the others.
     reported_bytes: usize,
 
-    /// When the kernel was asked what the process takes.
+    /// When the kernel was last asked for the process's memory (monotonic ms).
     looked_ms: u64,
 }
 
-/// The buffer of a large payload.
+/// The buffer of a large payload, which uncounts itself when it is dropped.
 struct Large<T> {
     bytes: T,
     counted: usize,
@@ -63,7 +63,8 @@ impl Memory {
     pub(crate) fn new(bytes_max: u64) -> Self {
         let maximum = match bytes_max {
             0 => u64::MAX,
-            // what a turn takes in before it is judged, what the allocator needs, and the process itself have room below it
+            // leaves room for what a turn reads before the next check, for the allocator's overhead, and for the process
+            // itself
             bytes_max => {
                 let process = PROCESS_BYTES.min(bytes_max / PROCESS_PART);
                 let code = CODE_BYTES.min(bytes_max.saturating_sub(SMALL_BYTES) / CODE_PART);
@@ -85,19 +86,19 @@ impl Memory {
         self.maximum != u64::MAX
     }
 
-    /// A buffer that can be shared, and is counted until nobody has it any more.
+    /// Wraps `bytes` in a shared buffer that is counted until its last reference is dropped.
     pub(crate) fn large(&self, bytes: Vec<u8>) -> Bytes {
         let counted = bytes.capacity();
         self.count(bytes, counted)
     }
 
-    /// The same for a payload that is shared already, and that nobody has counted: of a store, a will, another node.
+    /// As [`Self::large`], for a shared payload that is not counted yet: from the store, a will, or a peer.
     pub(crate) fn uncounted(&self, bytes: Bytes) -> Bytes {
         let counted = bytes.len();
         self.count(bytes, counted)
     }
 
-    /// Bytes of a packet that has to wait: a part of the buffer that it came in, if it has one of its own.
+    /// Keeps the bytes of a packet that has to wait: as a slice of `whole`, the buffer of a large packet, or else as a copy.
     pub(crate) fn keep(&self, bytes: &[u8], whole: Option<&Bytes>) -> Bytes {
         whole.map_or_else(
             || self.large(bytes.to_vec()),
@@ -119,17 +120,17 @@ impl Memory {
         self.maximum
     }
 
-    /// Bytes in the large buffers that this shard has made and that anybody still has.
+    /// Bytes in the large buffers that this shard has made and that are still referenced.
     pub(super) fn large_bytes(&self) -> usize {
         self.large_bytes.load(Ordering::Relaxed)
     }
 
-    /// What the other shards know that this one holds.
+    /// The total that this shard last reported to the others.
     pub(super) const fn reported_bytes(&self) -> usize {
         self.reported_bytes
     }
 
-    /// Whether `held_bytes` differs enough to tell the other shards. If so, it counts as told.
+    /// Whether `held_bytes` has changed enough to be reported to the other shards. If so, it counts as reported.
     pub(super) const fn should_report(&mut self, held_bytes: usize) -> bool {
         let differs = held_bytes.abs_diff(self.reported_bytes) >= self.grain_bytes;
         if differs {
@@ -138,7 +139,8 @@ impl Memory {
         differs
     }
 
-    /// Whether it is time to ask the kernel what the process takes, with the node at `total` bytes. If so, that counts as done.
+    /// Whether it is time to ask the kernel for the process's memory, with the node at `total` bytes. If so, restarts the
+    /// interval.
     pub(super) const fn should_look(&mut self, total: u64, now_ms: u64) -> bool {
         let pause_ms = if total >= self.maximum {
             LOOK_FULL_MS

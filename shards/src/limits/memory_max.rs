@@ -1,13 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! memory-max: what clients make this shard hold, and what happens when that is too much.
+//! Enforces `memory-max`: counts what clients make this shard hold, and acts when the node holds too much.
 //!
-//! Counted are read buffers, queues, messages in flight, out-buffers, topic aliases, sessions, subscriptions, what is
-//! retained, and payloads of 2 KiB and more for as long as anybody has them. Each part keeps its own sum as it changes; a
-//! turn adds the few sums, and tells the other shards when the result has changed by more than a grain. Nothing is looked
-//! through, and there is nothing per message.
+//! The count covers read and output buffers, queues, messages in flight, topic aliases, sessions, subscriptions, retained
+//! messages, and payloads from 2 KiB on. Each part keeps its own sum. A turn adds those few sums, and reports a noticeable
+//! change to the other shards, so nothing is scanned.
 //!
-//! An allocator keeps some of what it gets back: one small block in use holds 64 MiB of its neighbours. So the kernel is
-//! asked now and then what the process takes, and what is more than was counted counts too.
+//! The allocator keeps some freed memory: one small live block can pin 64 MiB. The shards therefore ask the kernel for the
+//! process's memory now and then, and count the excess too.
 
 use corqtt_codec::{Message, ReasonCode, TopicFilter};
 use corqtt_topics::{ClientKey, LARGE_PAYLOAD_BYTES_MIN};
@@ -22,26 +21,25 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 /// not fill memory for all others.
 const LARGE_CONNECT_BYTES: usize = 128 * 1024;
 const LARGE_CONNECT_PERCENT: u64 = 75;
-/// What was not counted is this part of memory-max at most, and three quarters of what retained messages leave: neither goes by
-/// itself, and clients need the rest.
+/// The process's excess over the counted memory counts as at most 1/`UNCOUNTED_PART` of `memory-max`, and three quarters of
+/// what retained messages leave. Neither shrinks by itself, and clients need the rest.
 const UNCOUNTED_PART: u64 = 2;
-/// Where what is on its way from and to clients is a smaller part of what a shard holds, what is half sent is let be: others
-/// fill memory.
+/// Connections count as the cause of full memory only if their buffers take at least 1/`BUFFERED_PART` of it.
 const BUFFERED_PART: usize = 16;
-/// Connections closed in a turn because of what they have half sent, or do not take.
+/// Connections that a turn closes at most, for partial packets or unread output.
 const CLOSED_MAX: usize = 64;
-/// Who takes nothing for so long does not read, and is not only slow.
+/// A client that reads nothing for this long counts as stalled rather than slow (ms).
 const STALLED_MS: u64 = 10_000;
-/// Above this part of memory-max connections are not even accepted.
+/// Above this percentage of `memory-max`, new connections are closed before their CONNECT is read.
 const ACCEPT_PERCENT: u64 = 110;
-/// The parts of memory-max, in per cent, up to which large messages are retained, and others: they stay until somebody clears
-/// them, and clients need the rest.
+/// The percentages of `memory-max` up to which large and small messages are retained. They stay until somebody clears them,
+/// and clients need the rest.
 const LARGE_RETAINED_PERCENT: u64 = 50;
 const RETAINED_PERCENT: u64 = 75;
-/// While memory is full a client may have so many subscriptions all the same, of filters that are no longer (bytes).
+/// While memory is full, a client may still have this many subscriptions, with filters of up to `SHORT_FILTER_BYTES`.
 const FEW_SUBSCRIPTIONS: usize = 100;
 const SHORT_FILTER_BYTES: usize = 256;
-/// What a session takes beside what waits in it (bytes).
+/// A session's memory beside its messages (bytes).
 const SESSION_BYTES: usize = 640;
 
 impl Shard {
@@ -56,7 +54,7 @@ impl Shard {
             + self.limits.memory().large_bytes()
     }
 
-    /// Once per turn: tells the other shards what is held here, and acts where the node holds too much.
+    /// Called once per turn. Reports this shard's memory to the others, and acts if the node holds too much.
     pub(crate) fn watch_memory(&mut self) {
         if !self.limits.memory().is_limited() {
             return;
@@ -74,7 +72,7 @@ impl Shard {
         }
     }
 
-    /// Looks at what all shards hold.
+    /// Compares the total of all shards with `memory-max`, and frees memory if it is reached.
     pub(crate) fn check_memory(&mut self) {
         let maximum = self.limits.memory().maximum();
         if maximum == u64::MAX {
@@ -93,7 +91,7 @@ impl Shard {
         }
     }
 
-    /// Counts what the process takes beside what its shards know of.
+    /// Measures the process, and counts its excess over what the shards have counted.
     fn measure_process(&mut self) {
         let Some(taken_bytes) = self.config.taken_bytes else {
             return;
@@ -107,7 +105,7 @@ impl Shard {
             return;
         }
         let shares = self.limits.shares();
-        // the process itself is as large where memory-max is small
+        // the full allowance for the process, even if a small `memory-max` sets less aside
         let known = shares.counted() + PROCESS_BYTES;
         let uncounted = taken_bytes().saturating_sub(known);
         let retained = shares.retained().memory_bytes;
@@ -116,10 +114,10 @@ impl Shard {
         shares.set_uncounted(uncounted.min(most).min(left - left / 4));
     }
 
-    /// Closes what is half sent, the largest first, then clients that do not read, until this shard's part of what is too
-    /// much is gone. What is in queues and other out-buffers goes by their own rules.
+    /// Frees this shard's share of the excess. Closes connections with partial packets, largest first, and then stalled
+    /// clients. Queues and other output buffers shrink by their own rules.
     fn make_room(&mut self, total: u64) {
-        // those that end already have not given back theirs
+        // connections that are closing already have not freed their memory yet
         if self.connections.has_closing() {
             return;
         }
@@ -139,7 +137,7 @@ impl Shard {
                 (Limited::MemoryReads, found)
             } else if let Some(found) = self.connections.longest_stalled(stalled) {
                 if self.is_fenced(found.1) || self.accepts_output(found.1) {
-                    // it was written to, which takes its time
+                    // the client is spared, but the trial write has taken time, so check the clock
                     if self.budget.is_late() {
                         return;
                     }
@@ -163,13 +161,14 @@ impl Shard {
         }
     }
 
-    /// What is half sent, and what clients do not take, with large payloads wherever they wait.
+    /// Bytes in connections' buffers, and in large payloads that are not retained.
     fn buffered_bytes(&self) -> usize {
         let large = self.limits.memory().large_bytes();
         self.connections.held_bytes() + large.saturating_sub(self.retained.large_bytes())
     }
 
-    /// The kernel says that a socket can be written to when a third of its buffer is free, which takes a slow client long.
+    /// Tries a write, and returns whether the socket took anything. Epoll reports a socket as writable only when a third of
+    /// its buffer is free, which takes a slow client long.
     fn accepts_output(&mut self, slot: ConnectionSlot) -> bool {
         let before = self.connections.bytes_sent();
         self.connections[slot].write_blocked = false;
@@ -177,7 +176,8 @@ impl Shard {
         self.connections.bytes_sent() > before
     }
 
-    /// A new client: is there memory for it? One that comes for what waits in its session makes room.
+    /// Whether there is memory for a new client. A client whose session has messages is always admitted, since it frees
+    /// memory.
     pub(crate) fn memory_for_client(&self, client_id: &str) -> Result<(), Limited> {
         let waits = |session: SessionSlot| {
             let session = &self.sessions[session].session;
@@ -189,8 +189,8 @@ impl Shard {
         }
     }
 
-    /// A new connection: is there memory to hear it out, and tell it that there is none? Where it is not connections that fill
-    /// it there is: who comes for what waits makes room.
+    /// Whether there is memory to accept a connection and read its CONNECT. There always is if connections' buffers are not
+    /// what fills memory, so that clients can come and empty their queues.
     pub(crate) fn memory_for_connection(&self) -> Result<(), Limited> {
         let connections = self.connections.held_bytes() as u64 * u64::from(self.config.shards);
         if connections < self.limits.memory().maximum() / BUFFERED_PART as u64 {
@@ -199,7 +199,7 @@ impl Shard {
         self.memory_below(ACCEPT_PERCENT)
     }
 
-    /// A connection is in the middle of a CONNECT of so many bytes: is there memory to read on?
+    /// Whether there is memory to go on reading a CONNECT of `packet_bytes`.
     pub(crate) fn memory_for_connect(&self, packet_bytes: usize) -> Result<(), Limited> {
         if packet_bytes < LARGE_CONNECT_BYTES {
             return Ok(());
@@ -208,7 +208,7 @@ impl Shard {
         verdict.map_err(|_| Limited::MemoryReads)
     }
 
-    /// What is retained takes `held` bytes, and is to have a message with `more` of them: is there memory for that?
+    /// Whether there is memory to retain `message`, which adds `more` bytes to the `held` bytes of retained messages.
     pub(crate) fn memory_for_retained(
         &self,
         held: u64,
@@ -226,7 +226,7 @@ impl Shard {
         is_there.then_some(()).ok_or(Limited::MemoryRetained)
     }
 
-    /// A client subscribes to a new filter: is there memory for it, or does it ask for little?
+    /// Whether there is memory for a subscription. A client's first few short filters and its existing ones always pass.
     pub(crate) fn memory_for_subscription(
         &self,
         client: ClientKey,

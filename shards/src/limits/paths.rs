@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Decides which publishers wait for a congested path, and when each of them goes on.
+//! Decides which publishers wait for a congested path, the way to a peer or to the store, and when each of them continues.
 //!
 //! * Below its limit a path takes everything.
 //! * Above its limit it takes at most half of what it has drained, so it empties faster than it fills. One quarter goes to the
@@ -17,17 +17,17 @@ use smallvec::SmallVec;
 pub(crate) const MESSAGE_BYTES: u64 = 320;
 /// A publisher whose recent usage of congested paths is no larger may use their reserves (bytes).
 const LIGHT_BYTES_MAX: u64 = 128 << 10;
-/// Usage is halved so often (ms).
+/// A publisher's usage is halved after each such period (ms).
 const HALF_LIFE_MS: u64 = 1000;
-/// Of what a congested path drains, the waiting publishers get this part, and so does the reserve.
+/// The waiting publishers get 1/`SHARE_DIVISOR` of what a congested path drains, and so does the reserve.
 const SHARE_DIVISOR: u64 = 4;
-/// The reserve holds this part of the path's limit.
+/// The reserve holds at most 1/`RESERVE_DIVISOR` of the path's limit.
 const RESERVE_DIVISOR: u64 = 4;
 
 /// Something that messages queue for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Destination {
-    /// The node behind a lane.
+    /// The peer behind this stream.
     Peer(ShardId),
     /// The store's next commit.
     Store,
@@ -61,7 +61,7 @@ impl Load {
 pub(crate) struct Paths {
     /// A path is here from when it reaches its limit until it is below it and nobody waits.
     congested: BTreeMap<Destination, Path>,
-    /// What publishers have offered to these lately (bytes), by the hash of their client id.
+    /// The bytes that each publisher has recently offered to congested paths, by the hash of its client id.
     usage: HashMap<u64, u64, foldhash::fast::RandomState>,
     /// When `usage` is halved next (monotonic ms).
     halves_at_ms: u64,
@@ -69,7 +69,7 @@ pub(crate) struct Paths {
     released: HashSet<ConnectionKey, foldhash::fast::RandomState>,
     /// The connection that was released last: its further messages may use credit too.
     has_turn: Option<ConnectionKey>,
-    /// The path that released it. Paths take turns.
+    /// The path that was served last, for the round-robin over paths.
     last_served: Option<Destination>,
 }
 
@@ -129,7 +129,7 @@ impl Paths {
         path.drained = path.drained.max(load.drained);
         path.room = room;
         path.reserve = (path.reserve + share).min(reserve_max);
-        // credit that was saved up would come as a burst
+        // credit is not saved up while unused, because it would come back as a burst
         path.credit = if room > 0 || is_idle(path) {
             0
         } else {
@@ -219,7 +219,7 @@ impl Paths {
         }
     }
 
-    /// Lets usage fade, and forgets connections for which `is_waiting` is false.
+    /// Halves the publishers' usage when that is due, and forgets connections for which `is_waiting` is false.
     pub(crate) fn age(&mut self, now_ms: u64, is_waiting: impl Fn(ConnectionKey) -> bool) {
         if now_ms < self.halves_at_ms {
             return;
@@ -244,7 +244,7 @@ impl Path {
         first.is_some_and(|first| self.room > 0 || self.credit >= first.bytes)
     }
 
-    /// False: there is no room. A message of any size fits below the limit.
+    /// Takes room for `bytes`, or returns false. A message of any size fits while the path is below its limit.
     fn take(&mut self, bytes: u64, has_turn: bool, is_light: bool) -> bool {
         if self.room > 0 {
             self.room = self.room.saturating_sub(bytes);
@@ -355,7 +355,7 @@ mod tests {
                 turns[slot as usize] += 1;
                 assert!(!offer(&mut paths, slot, HEAVY));
             }
-            // light publishers without number: the one that finds the reserve empty leaves again
+            // any number of light publishers; the first that finds the reserve empty is removed again
             let light = strangers.by_ref();
             let passed = light.take_while(|slot| offer(&mut paths, *slot, 1000));
             queued += 1000 * passed.count() as u64;

@@ -8,7 +8,7 @@ use corqtt_port::ConnectionKey;
 use crate::limits::rate::Rate;
 use crate::slot::SessionSlot;
 
-/// Clients without a session whose rate is known before those are looked through for which it makes no difference any more.
+/// The least growth of `left` between two sweeps of its expired entries.
 const LEFT_MIN: usize = 1024;
 
 /// What clients may publish per second, and who waits for the next token.
@@ -17,11 +17,11 @@ pub(crate) struct PublishRates {
     rate: Option<Rate>,
     /// By session slot; see [`Rate::take`]. Empty without a limit.
     due_ns: Vec<u64>,
-    /// The same of sessions that are over, by hash of the client id: a new one has no new burst.
+    /// `due_ns` of ended sessions, by the hash of the client id, so that reconnecting gives no new burst.
     left: HashMap<u64, u64>,
-    /// So many of those, and the ones without effect are thrown away.
+    /// The size of `left` at which its expired entries are swept out.
     left_max: usize,
-    /// Connections that are not decoded, by the tick at which they go on.
+    /// Throttled connections, by the tick at which they continue.
     waiting: BTreeMap<u64, Vec<ConnectionKey>>,
 }
 
@@ -33,13 +33,12 @@ impl PublishRates {
         }
     }
 
-    /// There is a limit.
     #[inline]
     pub(crate) const fn are_limited(&self) -> bool {
         self.rate.is_some()
     }
 
-    /// A slot holds a new session of that client (hash of its id) from now on.
+    /// A new session begins in the slot. It inherits the allowance of `client`, the hash of its client id.
     pub(crate) fn begin(&mut self, session: SessionSlot, client: u64) {
         if let Some(due_ns) = self.due_ns.get_mut(session.index()) {
             *due_ns = 0;
@@ -49,7 +48,7 @@ impl PublishRates {
         }
     }
 
-    /// The session of a client (hash of its id) is over.
+    /// A session ends. Its used allowance is remembered for `client`, the hash of its client id.
     pub(crate) fn end(&mut self, session: SessionSlot, client: u64, now_ms: u64) {
         let now_ns = now_ms * 1_000_000;
         if let Some(due_ns) = self.due_ns.get(session.index())
@@ -71,7 +70,7 @@ impl PublishRates {
         &mut self.due_ns[at]
     }
 
-    /// One more publish of a session, or how many nanoseconds it must wait.
+    /// Counts one publish of a session. `Err` is how long the publish has to wait (ns).
     pub(super) fn take(&mut self, session: SessionSlot, now_ms: u64) -> Result<(), u64> {
         let Some(rate) = self.rate else {
             return Ok(());
@@ -81,7 +80,7 @@ impl PublishRates {
         Ok(())
     }
 
-    /// A connection is not decoded before `tick`. True: it is the first that waits for that tick.
+    /// Throttles a connection until `tick`. Returns true if it is the first that waits for that tick.
     pub(super) fn pause(&mut self, connection: ConnectionKey, tick: u64) -> bool {
         let waiting = self.waiting.entry(tick).or_default();
         waiting.push(connection);

@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A rate per second with a burst of one second's worth, kept in one number (generic cell rate algorithm).
 //!
-//! The number is when the next event would be due if they all came evenly spaced. An event may come as long as that is
-//! less than a second ahead; so nothing has to run while nothing happens, and a new number 0 is a full second's worth.
+//! The number is the time at which the next event would be due if all were evenly spaced. An event is allowed while that
+//! time is less than a second ahead. No timer is needed, and the number 0 allows a full burst.
 
 /// Nanoseconds of the burst.
 const BURST_NS: u64 = 1_000_000_000;
 
-/// So many per second.
+/// A number of events per second.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Rate {
     interval_ns: u64,
@@ -21,7 +21,7 @@ impl Rate {
         })
     }
 
-    /// One more event now: the number to keep, or how many nanoseconds it must wait.
+    /// Counts an event at `now_ns`. Returns the new `due_ns`, or as `Err` how long the event has to wait (ns).
     #[inline]
     pub(crate) fn take(self, due_ns: u64, now_ns: u64) -> Result<u64, u64> {
         let due_ns = due_ns.max(now_ns);
@@ -38,7 +38,7 @@ impl Rate {
 mod tests {
     use super::*;
 
-    /// How many of `events` at once go through at `now_ns`.
+    /// How many of `events` simultaneous events pass at `now_ns`.
     fn burst(rate: Rate, due_ns: &mut u64, now_ns: u64, events: usize) -> usize {
         let mut through = 0;
         for _ in 0..events {

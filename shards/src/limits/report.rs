@@ -15,7 +15,7 @@ use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
 impl Shard {
-    /// A limit was reached. `whom` goes to the log with the first of several.
+    /// Counts a limit that was reached, and logs it at a bounded rate. `whom` names the client or topic in the log.
     #[cold]
     pub(crate) fn limited(&mut self, reason: Limited, whom: impl Display) {
         self.metrics.count_limited(reason);
@@ -32,7 +32,7 @@ impl Shard {
         self.limited(reason, peer);
     }
 
-    /// A PUBLISH was refused. The log names the first of several.
+    /// Counts a refused PUBLISH, and logs it at a bounded rate.
     #[cold]
     pub(crate) fn publish_refused(
         &mut self,
@@ -57,7 +57,7 @@ impl Shard {
         }
     }
 
-    /// The same for a filter of a SUBSCRIBE.
+    /// Counts a refused filter of a SUBSCRIBE, and logs it at a bounded rate.
     #[cold]
     pub(crate) fn subscription_refused(
         &mut self,
@@ -105,7 +105,7 @@ impl Shard {
             close.why,
             Why::Disconnected(_) | Why::Client(_) | Why::Transport(_)
         );
-        // a drain has a line of its own
+        // a drain is logged once, not for each client
         let is_news = by_broker && !self.lifecycle.is_draining();
         let level = match is_news
             && self
@@ -125,16 +125,16 @@ impl Shard {
         log::log!(level, client = client, user = user, remote:% = peer, reason:% = close.why; "client disconnected");
     }
 
-    /// A connection ended before its client was accepted. `client`: who it is, if its CONNECT could be read.
+    /// Logs a connection that ended before its client was accepted. `client` is its client id, if its CONNECT could be read.
     #[cold]
     pub(crate) fn connection_refused(&self, client: Option<&str>, peer: Peer, why: &Why) {
-        // who went by itself, or never spoke MQTT, is no news: health probes do that
+        // health probes close by themselves or never speak MQTT, so those cases are logged at debug level only
         let level = match why {
             Why::Transport(_) => log::Level::Debug,
             Why::Client(what) if !MISDIRECTED.contains(what) => log::Level::Debug,
             _ => log::Level::Info,
         };
-        // anybody who reaches the port can be refused as often as they like
+        // bounded, because anybody who reaches the port can cause any number of refusals
         if level == log::Level::Info
             && !self
                 .limits
@@ -153,7 +153,7 @@ impl Shard {
         log::log!(level, client = client, user = user, remote:% = peer, reason:% = why; "connection refused");
     }
 
-    /// Tells what came since the last line, where a second has passed.
+    /// Logs the counts of events that the rate limit has left out since the last line.
     pub(crate) fn log_limits(&self) {
         let left_out = &self.limits.admission().lines.connections.left_out;
         if let Some(times) = left_out.due(self.now.mono_ms) {

@@ -1,10 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What each shard holds, for limits that are the whole node's.
 //!
-//! Each shard writes its own share and reads all of them only when it is about to hold more. So a limit costs nothing
-//! while nothing grows, and may be exceeded by what other shards take in at the same moment. Who subscribes reads whether
-//! another shard retains anything: before a publisher is answered its message is on its way there, so that no look is left
-//! out that would find it.
+//! Each shard writes its own share, and reads all shares only when it is about to hold more. A limit thus costs nothing
+//! while nothing grows, and may be exceeded by what other shards take in at the same moment.
+//!
+//! A share also says whether its shard has ever retained anything, so that subscribers skip the shards that have not. The
+//! flag is set before the message's publisher is acknowledged.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -12,11 +13,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 #[derive(Debug)]
 pub(crate) struct Shares {
     shares: Box<[Share]>,
-    /// What the process takes beside that. Written by whichever shard has looked last.
+    /// The process's excess over the shards' counts. Written by whichever shard has measured last.
     uncounted_bytes: AtomicU64,
 }
 
-/// Written by one shard, but for the last; in cache lines of its own.
+/// One shard's share, in cache lines of its own. Only that shard writes it, except for `retains`.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 struct Share {
@@ -24,7 +25,7 @@ struct Share {
     retained_bytes: AtomicU64,
     retained_memory_bytes: AtomicU64,
     memory_bytes: AtomicU64,
-    /// Written by whoever is the first.
+    /// Set by the first shard that gives this one a message to retain.
     retains: AtomicBool,
 }
 
@@ -33,7 +34,7 @@ struct Share {
 pub(crate) struct RetainedTotals {
     pub(crate) messages: u64,
     pub(crate) bytes: u64,
-    /// What they take, about.
+    /// An estimate of their memory, including overhead.
     pub(crate) memory_bytes: u64,
 }
 
@@ -56,7 +57,7 @@ impl Shares {
             .store(holds.memory_bytes, Ordering::Relaxed);
     }
 
-    /// A message is on its way to the shard that retains it.
+    /// Notes that a message to retain is on its way to `shard`.
     pub(crate) fn will_retain(&self, shard: usize) {
         if !self.retains(shard) {
             self.shares[shard].retains.store(true, Ordering::Relaxed);
@@ -79,7 +80,7 @@ impl Shares {
         self.counted() + self.uncounted_bytes.load(Ordering::Relaxed)
     }
 
-    /// What the shards know of.
+    /// The sum of the shards' own counts.
     pub(crate) fn counted(&self) -> u64 {
         self.sum(|share| &share.memory_bytes)
     }

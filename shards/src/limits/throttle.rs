@@ -8,8 +8,8 @@ use crate::shard::wheel::{Timer, Wheel};
 use crate::slot::ConnectionSlot;
 
 impl Shard {
-    /// Takes a token for the PUBLISH at hand. Without one the connection is not decoded until there is one again: what
-    /// the client sends waits in its socket, acks and pings behind the PUBLISH too.
+    /// Counts the current PUBLISH against `publish-rate`. If the rate is exceeded, returns false and stops decoding the
+    /// connection for a while. Acknowledgements and pings behind the PUBLISH wait too.
     pub(crate) fn may_publish(&mut self, slot: ConnectionSlot) -> bool {
         let connection = &self.connections[slot];
         if connection.stage != Stage::Live {
@@ -32,7 +32,7 @@ impl Shard {
         false
     }
 
-    /// Those whose tokens are back are decoded again.
+    /// Resumes the throttled connections whose wait is over.
     pub(crate) fn resume_publishers(&mut self) {
         let now = self.now.mono_ms;
         while let Some(due) = self.limits.rates_mut().pop_due(Wheel::tick_now(now)) {
@@ -40,7 +40,7 @@ impl Shard {
                 if let Some(slot) = self.connections.find(key)
                     && std::mem::take(&mut self.connections[slot].throttled)
                 {
-                    // it was not silent: it was not read
+                    // restarts the keep-alive, because the client's packets were not read
                     self.connections[slot].note_activity(now);
                     self.connections.make_ready(slot);
                 }

@@ -21,17 +21,19 @@ use crate::shard::Shard;
 use crate::shard::job::Job;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// A CONNECT is late if so many others, or fewer, were read after it. Numbers wrap, and connections live for years.
+/// A CONNECT counts as older than another if it was read at most this many CONNECTs earlier. The numbers wrap, and
+/// connections live for years.
 const LATE_MAX: u32 = 1 << 20;
-/// So long after it came a new connection of a client waits for what its old one has sent (ms), unless its CONNECT is large.
+/// How long a new connection waits until the rest of its client's old connection is read (ms). A large CONNECT does not
+/// wait.
 const UNREAD_INPUT_WAIT_MS: u64 = 1000;
 pub(crate) const OTHER_USER: &str = "its client id belongs to another user";
 
-/// What a client has sent on its old connection is still to be read.
+/// When the unread input of a client's old connection will be read.
 pub(crate) enum UnreadInput {
     /// In the next turns.
     Soon,
-    /// Once the store has what its CONNACK waits for.
+    /// After the store's next commit.
     BehindStore,
 }
 
@@ -42,7 +44,8 @@ impl Shard {
         session.map_or(ConnectionSlot::NONE, |at| self.sessions[at].connection)
     }
 
-    /// A client has closed its old connection, and what it sent there is not read yet: it may end with DISCONNECT.
+    /// Whether the client has closed its old connection with input still unread. That input may end with DISCONNECT, which
+    /// discards the will.
     pub(crate) fn unread_input(&mut self, client_id: &str) -> Option<UnreadInput> {
         let old = self.connection_of(client_id);
         let connection = self.connections.get(old)?;
@@ -50,7 +53,7 @@ impl Shard {
             return None;
         }
         if connection.paused {
-            // who takes nothing is not read to the end either
+            // a connection that is paused because its client reads nothing will never be read to its end
             let goes_on =
                 connection.stage == Stage::Live && self.is_paused_by_long_batch(connection.session);
             let has_more = goes_on && self.connections.has_hung_up(old);
@@ -72,7 +75,7 @@ impl Shard {
         has_more.then_some(UnreadInput::Soon)
     }
 
-    /// The client may connect, as soon as its client id is its own.
+    /// Continues with a CONNECT that has passed its login. Waits first for the unread input of the client's old connection.
     pub(crate) fn open_session(
         &mut self,
         slot: ConnectionSlot,
@@ -80,7 +83,7 @@ impl Shard {
         packet: &[u8],
         admitted: Admitted,
     ) {
-        // its own deadline is that much later than its beginning
+        // the connection's start is not stored, but its deadline is `connect-timeout` later
         let timeout = self.config.limits.connect_timeout;
         let deadline_ms = self.connections[slot].clock_ms;
         let begun_ms = deadline_ms.saturating_sub(timeout.as_millis() as u64);
@@ -123,10 +126,10 @@ impl Shard {
         }
     }
 
-    /// Why a client may not connect now.
+    /// Why the client may not connect now, if there is a reason.
     fn refusal(&self, connect: &Connect<'_>, admitted: &Admitted) -> Option<Refused> {
         let refused = |reason, why| Some(Refused { reason, why });
-        // wills are published already: its own would never be
+        // the wills have been published already, so this client's will never would be
         if self.lifecycle.is_draining() {
             return refused(ReasonCode::SERVER_UNAVAILABLE, SHUTTING_DOWN);
         }
@@ -148,8 +151,8 @@ impl Shard {
         None
     }
 
-    /// The client has another connection that must not end for this one: its CONNECT came later and was faster, as this one was
-    /// read by another shard or had to wait; or this one is closed already, with nothing behind CONNECT.
+    /// Whether this CONNECT must not take over the client's other, open connection. That holds if nothing follows the
+    /// CONNECT, and either the other connection's CONNECT was read later, or this connection is closed already.
     fn is_outdated(&mut self, slot: ConnectionSlot, client_id: &str) -> bool {
         let other = self.connection_of(client_id);
         let ends = |other: &Connection| other.closing || other.stage == Stage::Lingering;
@@ -164,7 +167,8 @@ impl Shard {
             && (is_late || self.connections.has_hung_up(slot))
     }
 
-    /// An older connection of a client's id ends, its session is found, ended or made. False: it is refused.
+    /// Closes the client's older connection, and resumes, replaces or creates its session. Returns false if the client is
+    /// refused.
     pub(crate) fn admit_client(
         &mut self,
         slot: ConnectionSlot,
@@ -203,16 +207,18 @@ impl Shard {
                 self.catch_up(existing);
             }
         }
-        // the will that this published goes on before what the client says next
+        // if the take-over's will waits for its intent record, CONNACK waits too, so the client's next messages follow the
+        // will
         let will_waits = self.persistence.forwards().len() > forwards;
         let existing = self.sessions.find(client_id);
         if let Some(existing) = existing
             && connect.clean_start
         {
-            // [MQTT-3.1.2-6] [MQTT-3.1.4-3] [MQTT5-3.1.2-4] [MQTT5-3.1.4-4] for the cluster its claim has ended it
+            // [MQTT-3.1.2-6] [MQTT-3.1.4-3] [MQTT5-3.1.2-4] [MQTT5-3.1.4-4] the cluster needs no report: the claim has ended
+            // it
             self.drop_session(existing);
         }
-        // by this CONNECT, an earlier one, DISCONNECT, or its expiry
+        // whether a former session's end is not durable yet, whatever has ended it
         let mut ended = self.persistence.is_ending(self.sessions.hash(client_id));
         let existing = if connect.clean_start { None } else { existing };
         // [MQTT-3.2.2-1] [MQTT-3.2.2-2] [MQTT-3.2.2-3] [MQTT5-3.2.2-2] [MQTT5-3.2.2-3]
@@ -249,9 +255,9 @@ impl Shard {
         terms.earlier_wills = admitted.earlier_wills;
         let persistent = terms.opening.session_expiry_secs > 0;
         let of_session = &mut self.sessions[session];
-        // one that goes on was held before, if only for as long as this connection
+        // a resumed session stays held, even if it now ends with this connection
         of_session.is_held = claimed && (persistent || of_session.is_held);
-        // a claim may have ended a session before this was told of it
+        // the claim may have ended a stored session before this shard got the verdict
         ended |= claimed && connect.clean_start && self.persistence.lags();
         let state = &mut self.sessions[session].session;
         let is_stored = self.persistence.has_store() && (persistent || ended || state.is_kept());
@@ -275,9 +281,10 @@ impl Shard {
         true
     }
 
-    /// The store is to have a session with these terms, and the will that came with them.
+    /// Stores the session's settings and will from its CONNECT. `fresh`: the session is new.
     fn store_session(&mut self, session: SessionSlot, opening: &Opening, fresh: bool) {
-        // a client that never gets its CONNACK finds the session as it was: until that leaves it lasts as long as before
+        // a client that never gets its CONNACK must find the session unchanged, so the longer expiry stays until CONNACK is
+        // sent
         let state = &self.sessions[session].session;
         let expiry_secs = opening.session_expiry_secs.max(state.session_expiry_secs());
         if !self.store_terms(session, opening.version, expiry_secs, fresh) {
@@ -290,7 +297,7 @@ impl Shard {
         }
     }
 
-    /// The store is to have a session with these terms. False: none keeps it.
+    /// Stores the session's settings. Returns false, and does nothing, if the session is not a stored one.
     pub(crate) fn store_terms(
         &mut self,
         session: SessionSlot,
@@ -315,7 +322,7 @@ impl Shard {
         true
     }
 
-    /// A CONNECT that got no CONNACK changes nothing: the store is to have the session as it was.
+    /// Stores the session's former settings and will again, after a CONNECT that got no CONNACK.
     pub(crate) fn store_as_before(&mut self, session: SessionSlot) {
         let state = &self.sessions[session].session;
         let (version, expiry_secs) = (state.version(), state.session_expiry_secs());
@@ -328,7 +335,7 @@ impl Shard {
         }
     }
 
-    /// How long a session stays, and how long its client wants it to (s).
+    /// The Session Expiry Interval that is granted, and the one that the client asks for (s).
     pub(crate) fn expiry_secs(&self, connect: &Connect<'_>) -> (u32, u32) {
         let wanted = match connect.version {
             Version::V5 => connect.session_expiry_secs.unwrap_or(0),
@@ -352,7 +359,7 @@ impl Shard {
         let keep_alive_max = capabilities.keep_alive_max_secs;
         let too_long = keep_alive_max > 0
             && (connect.keep_alive_secs == 0 || connect.keep_alive_secs > keep_alive_max);
-        // a client before 5.0 cannot be told another one
+        // a client before 5.0 cannot be told a different keep-alive
         let sends_keep_alive = too_long && connect.version.is_v5();
         let keep_alive_secs = if sends_keep_alive {
             // [MQTT5-3.1.2-21] [MQTT5-3.2.2-21]
@@ -387,7 +394,7 @@ impl Shard {
         }
     }
 
-    /// The store has the session: CONNACK may leave.
+    /// Continues a CONNECT whose wait for a commit or for an earlier will is over.
     pub(crate) fn connect_is_durable(&mut self, key: ConnectionKey) {
         let Some(slot) = self.connections.find(key) else {
             return;
@@ -473,12 +480,12 @@ impl Shard {
         log::debug!(client = state.client_id(), remote:% = peer, protocol = version as u8, clean = terms.clean_start; "client connected");
         self.record_connect(slot, terms.clean_start);
         self.report_connected(slot, terms.clean_start);
-        // [MQTT-4.6.0-4] [MQTT5-4.6.0-4] what was begun is sent again at once, before an answer of the store adds to it
+        // [MQTT-4.6.0-4] [MQTT5-4.6.0-4] retransmissions go out at once, before a commit can release newer packets
         self.send_queued(session);
         self.take_up_pages(slot, session);
     }
 
-    /// Bytes of the CONNACK; it is written if the client takes as many.
+    /// Writes CONNACK, unless it exceeds the client's Maximum Packet Size. Returns its size in either case.
     fn write_connack(&mut self, slot: ConnectionSlot, version: Version, terms: &Terms) -> usize {
         let capabilities = &self.config.capabilities;
         let limits = &self.config.session;

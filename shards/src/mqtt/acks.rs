@@ -10,12 +10,12 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// The first byte of a PUBACK.
 pub(crate) const PUBACK_FIRST: u8 = PUBACK << 4;
-/// So many of them are handled before anything else is looked at.
+/// PUBACKs in one run, before the budget is checked again.
 const PUBACKS_MAX: usize = 64;
 
 impl Shard {
-    /// PUBACK packets without a reason, which clients write many of in a row: they are handled like others, and what they
-    /// make room for is sent once for all. Returns their bytes; what is left is for [`Self::handle_packet`].
+    /// The fast path for a run of 4-byte PUBACKs, which refills the in-flight window once for all of them. Returns the bytes
+    /// that it has used. The rest is for [`Self::handle_packet`].
     pub(crate) fn handle_pubacks(&mut self, slot: ConnectionSlot, bytes: &[u8]) -> usize {
         let session = self.connections[slot].session;
         let before = self.sessions[session].session.inflight_len();
@@ -48,7 +48,7 @@ impl Shard {
         4 * count
     }
 
-    /// The client has a message of QoS 1, or refuses it; who waits for that hears of it.
+    /// Handles one PUBACK, and counts it for the message's receipt.
     #[inline]
     fn handle_puback(
         &mut self,
@@ -66,7 +66,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Packet ids may be free again: what waits for them is sent.
+    /// After acknowledgements, sends the queued messages and retained pages that the in-flight window has room for now.
     #[inline]
     fn acks_handled(
         &mut self,
@@ -128,7 +128,7 @@ impl Shard {
             }
         }
         self.record_changes(session);
-        // behind what it waits for
+        // PUBCOMP waits for the commit that frees the packet id, which was recorded just above
         if let Some(key) = waits {
             self.persistence.wait(self.sessions.waiter(session, key));
         }

@@ -20,9 +20,9 @@ use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
 use crate::slot::ConnectionSlot;
 
-/// What a CONNECT costs, in packets or deliveries.
+/// Units of work for a CONNECT.
 const CONNECT_WORK: i64 = 32;
-/// Bytes of a CONNECT that count as much again: each property is looked at.
+/// Bytes of a CONNECT per further unit of work, because each property is parsed.
 const CONNECT_BYTES_PER_WORK: usize = 64;
 
 /// A CONNECT that is refused.
@@ -31,7 +31,7 @@ pub(super) struct Refused {
     pub(super) why: &'static str,
 }
 
-/// What a CONNECT of so many bytes costs.
+/// Units of work for a CONNECT of this size.
 pub(crate) const fn connect_work(bytes: usize) -> i64 {
     CONNECT_WORK + (bytes / CONNECT_BYTES_PER_WORK) as i64
 }
@@ -45,8 +45,8 @@ pub(crate) fn stored_will(will: &Will) -> store::Will {
     }
 }
 
-/// The will of a client. A bridge of mosquitto has one that says below `$SYS` that it is gone: nobody here hears that, but the
-/// bridge is welcome.
+/// The client's will. The `$SYS/broker/connection/ID/state` will of a mosquitto bridge is ignored, so that the bridge is not
+/// refused for it.
 pub(crate) fn will_of<'a, 'b>(connect: &'a Connect<'b>) -> Option<&'a corqtt_codec::Will<'b>> {
     let is_notice = |topic: &str| {
         let id = topic.strip_prefix("$SYS/broker/connection/");
@@ -58,7 +58,7 @@ pub(crate) fn will_of<'a, 'b>(connect: &'a Connect<'b>) -> Option<&'a corqtt_cod
 }
 
 impl Shard {
-    /// The first packet of a connection. `rest` begins with it.
+    /// Handles a connection's first packet. `rest` is all unhandled input, beginning with that packet of `size` bytes.
     pub(crate) fn handle_connect(
         &mut self,
         slot: ConnectionSlot,
@@ -66,7 +66,7 @@ impl Shard {
         size: usize,
         rest: &[u8],
     ) {
-        // what is no CONNECT was closed before it came whole
+        // a first packet of another type has closed the connection already, at its first byte
         let connect = match decode(frame, Version::V5) {
             Ok(Packet::Connect(connect)) => connect,
             Ok(_) => {
@@ -96,7 +96,7 @@ impl Shard {
         if connection.connect_number == 0 {
             connection.connect_number = self.limits.admission().next_connect_number();
             connection.clock_ms = connection.clock_ms.max(self.now.mono_ms + ANSWER_MS);
-            // once, and before anything that could refuse it for less
+            // counted once, on the accepting shard, and before any other check can refuse the CONNECT
             if let Err(limit) = self.limits.admission().connect(self.now.mono_ms) {
                 let reason = ReasonCode::CONNECTION_RATE_EXCEEDED;
                 return self.refuse_limited(slot, &connect, limit, reason);
@@ -159,8 +159,8 @@ impl Shard {
                 Err(unknown) => {
                     let level = frame.body.strip_prefix(b"\0\x04MQTT");
                     connection.version = Version::V311;
-                    // [MQTT-3.1.2-1] [MQTT5-3.1.2-1] another protocol is not answered, [MQTT-3.1.2-2] [MQTT5-3.1.2-2]
-                    // another level is
+                    // [MQTT-3.1.2-1] [MQTT5-3.1.2-1] an unknown protocol name gets no CONNACK; [MQTT-3.1.2-2]
+                    // [MQTT5-3.1.2-2] an unknown protocol level does
                     let is_ours = level.is_some() || frame.body.starts_with(b"\0\x06MQIsdp");
                     is_ours && unknown.reason() == ReasonCode::UNSUPPORTED_PROTOCOL_VERSION
                 }
@@ -182,7 +182,7 @@ impl Shard {
         self.malformed(slot, error);
     }
 
-    /// Whether a CONNECT that is well-formed may go on; a client id that was assigned `[MQTT5-3.1.4-2]`.
+    /// Checks a well-formed CONNECT `[MQTT5-3.1.4-2]`. Returns the assigned client id, if the client has sent none.
     fn check_connect(&mut self, connect: &Connect<'_>) -> Result<Option<Box<str>>, Refused> {
         let capabilities = &self.config.capabilities;
         let refused = |reason, why| Err(Refused { reason, why });
@@ -263,7 +263,7 @@ impl Shard {
 
     /// A client id that nobody has and that belongs to this shard.
     fn assign_client_id(&mut self) -> Box<str> {
-        // an id is as good as a password to who knows it: one must not tell what the next will be
+        // whoever knows an assigned id can take over its session, so the next id must not be predictable
         let secret = kernel::random().unwrap_or_else(|_| self.router.random());
         loop {
             // [MQTT5-3.2.2-16]
@@ -275,7 +275,7 @@ impl Shard {
         }
     }
 
-    /// Auth answered a CONNECT late.
+    /// Continues a CONNECT with the auth provider's asynchronous verdict.
     pub(crate) fn connect_answered(
         &mut self,
         slot: ConnectionSlot,
@@ -301,7 +301,7 @@ impl Shard {
         self.refuse_why(slot, Some(connect), reason, Why::Broker(why));
     }
 
-    /// As [`Shard::refuse`], by a limit.
+    /// As [`Shard::refuse`], because a limit is reached.
     fn refuse_limited(
         &mut self,
         slot: ConnectionSlot,
@@ -313,7 +313,7 @@ impl Shard {
         self.refuse_why(slot, Some(connect), reason, Why::Limit(limit));
     }
 
-    /// The reason that a client is told: who is not authorized need not know (`obscure-not-authorized`).
+    /// The reason code to send. With `obscure-not-authorized`, Not authorized becomes Unspecified error.
     pub(crate) fn obscured(&self, reason: ReasonCode) -> ReasonCode {
         let is_obscure = self.config.compatibilities.obscure_not_authorized;
         if is_obscure && reason == ReasonCode::NOT_AUTHORIZED {
@@ -323,7 +323,7 @@ impl Shard {
         }
     }
 
-    /// As [`Shard::refuse`]; `connect` says whether the client is told why in words.
+    /// As [`Shard::refuse`]. Without `connect`, the CONNACK has no Reason String.
     pub(crate) fn refuse_why(
         &mut self,
         slot: ConnectionSlot,
@@ -334,14 +334,14 @@ impl Shard {
         let version = self.connections[slot].version;
         let is_bad_login =
             reason == ReasonCode::BAD_USER_NAME_OR_PASSWORD && matches!(why, Why::Denied(_));
-        // comqtt's clients before 5.0 know a refused login by code 5
+        // as in comqtt, a client before 5.0 gets return code 5 for a wrong password
         let hides_login = !version.is_v5() || self.config.compatibilities.obscure_not_authorized;
         let sent_reason = self.obscured(if is_bad_login && hides_login {
             ReasonCode::NOT_AUTHORIZED
         } else {
             reason
         });
-        // [MQTT-3.2.2-6] no return code says what is wrong with a will
+        // [MQTT-3.2.2-6] before 5.0 no return code fits a refused will, so there is no CONNACK
         let has_no_return_code = !version.is_v5()
             && matches!(
                 reason,
@@ -350,10 +350,10 @@ impl Shard {
                     | ReasonCode::TOPIC_NAME_INVALID
             );
         if !has_no_return_code {
-            // who may not know that it is not authorized is not told in words either
+            // a Reason String would reveal what `obscure-not-authorized` hides
             let is_obscure =
                 self.config.compatibilities.obscure_not_authorized && matches!(why, Why::Broker(_));
-            // [MQTT5-3.1.2-29] it could be told all the same
+            // [MQTT5-3.1.2-29] CONNACK may always have a Reason String, but only a client that asks gets one
             let asking =
                 connect.filter(|connect| connect.request_problem_information && !is_obscure);
             let text = asking.and_then(|_| why.reason_string());
@@ -375,7 +375,7 @@ impl Shard {
             let out = self.connections.output(slot).bytes_mut();
             let before = out.len();
             encode(&ack(text.as_deref(), reference), version, out);
-            // [MQTT5-3.2.2-19] the words go first, then the reference
+            // [MQTT5-3.2.2-19] if the packet is too large, drop the Reason String first, then the Server Reference
             for reference in [reference, None] {
                 if bytes_max.is_some_and(|bytes_max| out.len() - before > bytes_max as usize) {
                     out.truncate(before);
@@ -386,7 +386,7 @@ impl Shard {
         self.connections.close_soon(
             slot,
             Close {
-                // told in CONNACK; no DISCONNECT follows
+                // sent in CONNACK; no DISCONNECT follows
                 reason: Some(reason),
                 why,
                 keep_will: true,

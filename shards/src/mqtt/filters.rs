@@ -10,13 +10,13 @@ use smallvec::SmallVec;
 
 use crate::limits::memory::Memory;
 
-/// Filters of one part, which is what one turn handles of a packet and what auth is asked at once.
+/// Filters in one part. A turn handles one part of a packet, and the auth provider is asked about one part at a time.
 const PART_FILTERS: usize = 256;
 /// A part ends with the filter that brings it to so many bytes.
 const PART_BYTES: usize = 16 << 10;
-/// What a filter costs, in packets or deliveries.
+/// Units of work for a filter.
 const FILTER_WORK: i64 = 16;
-/// Long ones cost more.
+/// Bytes of a filter per further unit of work.
 const FILTER_BYTES_PER_WORK: usize = 16;
 
 type Codes = SmallVec<[u8; 16]>;
@@ -27,28 +27,28 @@ pub(crate) struct Subscribing {
     pub(super) packet_id: PacketId,
     pub(super) unsubscribe: bool,
     pub(super) subscription_id: Option<u32>,
-    /// As on the wire, all of them; empty until it has to wait.
+    /// All filters of the packet in wire format. Empty until the packet has to wait for a later turn.
     pub(super) filters: Bytes,
-    /// How far they are known to be well formed; none is looked at before all of them are.
+    /// How much of `filters` is known to be well formed. No filter is applied before all are checked.
     pub(super) checked: Checked,
-    /// Bytes of them that are done.
+    /// Bytes of `filters` that have been applied.
     pub(super) done: usize,
     /// [MQTT-3.8.4-5] [MQTT5-3.8.4-6] [MQTT5-3.11.3-2] a code per filter, in order.
     pub(super) codes: Codes,
-    /// Where the filters are that want retained messages.
+    /// The filters that are to get retained messages.
     pub(super) retained: Wanting,
 }
 
-/// Filters of a SUBSCRIBE that want what is retained.
+/// The filters of a SUBSCRIBE that are to get retained messages.
 pub(crate) type Wanting = SmallVec<[Wanted; 4]>;
 
-/// One of them.
+/// A filter that is to get retained messages.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Wanted {
-    /// Its place, in bytes of the filters as on the wire: no packet has more.
+    /// The filter's byte offset among the packet's filters.
     pub(super) at: u32,
     pub(crate) sub: Subscription,
-    /// The store is to hear when the client has all of it.
+    /// The store has noted that retained messages are due, and has to be told when the client has them all.
     pub(crate) is_noted: bool,
 }
 
@@ -70,7 +70,7 @@ impl Subscribing {
         }
     }
 
-    /// Checks some of the filters; how many.
+    /// Checks the next part of the filters. Returns their number.
     pub(super) fn check(&mut self, filters: &[u8], version: Version) -> Result<usize, DecodeError> {
         let rest = &filters[self.checked.bytes..];
         let now = if self.unsubscribe {
@@ -84,11 +84,11 @@ impl Subscribing {
     }
 }
 
-/// Filters as on the wire.
+/// A packet's filters in wire format.
 pub(crate) enum Filters<'a> {
-    /// Of a packet that is being decoded; a large one is in a buffer of its own.
+    /// In the packet that is being decoded. The second field is the buffer of a large packet.
     Borrowed(&'a [u8], Option<&'a Bytes>),
-    /// Of one that had to wait.
+    /// Kept from an earlier turn.
     Owned(Bytes),
 }
 
@@ -112,7 +112,7 @@ impl Filters<'_> {
     }
 }
 
-/// The items at the start of `rest` that one part has; `filter_of` names the filter of each.
+/// The items at the start of `rest` that make up one part. `filter_of` gives each item's filter.
 pub(crate) fn part<'a, T>(
     rest: impl Iterator<Item = T>,
     filter_of: impl Fn(&T) -> &'a str,
@@ -125,7 +125,7 @@ pub(crate) fn part<'a, T>(
     })
 }
 
-/// The filters of a SUBSCRIBE that want what is retained, where `places` says that they stand.
+/// Decodes the filter at each offset in `wanted_filters`.
 pub(crate) fn wanting<'a>(
     wanted_filters: &'a [Wanted],
     filters: &'a [u8],

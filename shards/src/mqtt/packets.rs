@@ -29,7 +29,8 @@ const UNSUBACK: u8 = 11;
 const PINGRESP: u8 = 13;
 
 impl Shard {
-    /// A whole packet. `rest` are the bytes that begin with it, `size` its own; `whole` is the buffer of a large one.
+    /// Handles a complete packet of `size` bytes. `rest` is all unhandled input, beginning with the packet. `whole` is the
+    /// buffer of a large packet.
     #[inline]
     pub(crate) fn handle_packet(
         &mut self,
@@ -65,7 +66,7 @@ impl Shard {
             },
             // [MQTT-3.1.0-2] [MQTT5-3.1.0-2] [MQTT5-3.2.0-2] a second CONNECT, whatever is in it
             CONNECT => self.violation(slot, ReasonCode::PROTOCOL_ERROR, "a second CONNECT"),
-            // whatever is in it
+            // refused by its type alone, without decoding it
             CONNACK | SUBACK | UNSUBACK | PINGRESP if frame.flags() == 0 => self.violation(
                 slot,
                 ReasonCode::PROTOCOL_ERROR,
@@ -149,7 +150,7 @@ impl Shard {
         );
     }
 
-    /// Auth answered late: the connection goes on where it stopped.
+    /// Continues what waited for an asynchronous verdict of the auth provider.
     pub(crate) fn handle_verdict(&mut self, answer: Answer) {
         if Wills::is_key(answer.connection) {
             return self.will_answered(&answer);
@@ -193,7 +194,7 @@ impl Shard {
             | Pending::LookUp { .. }
             | Pending::Held(_)
             | Pending::Refused(_)) => {
-                // that one waits for somebody else
+                // the connection waits for something other than a verdict
                 connection.pending = Some(Box::new(other));
                 connection.asking = true;
             }

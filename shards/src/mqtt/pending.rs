@@ -11,7 +11,7 @@ use corqtt_session::Opening;
 use crate::access::table::Granted;
 use crate::mqtt::filters::Subscribing;
 
-/// What a connection does once an answer is in.
+/// The packet that a connection is stopped at, and what that packet waits for.
 #[derive(Debug)]
 pub(crate) enum Pending {
     /// CONNECT waits for auth.
@@ -19,7 +19,7 @@ pub(crate) enum Pending {
         packet: Box<[u8]>,
         assigned: Option<Box<str>>,
     },
-    /// CONNECT waits until what its client sent before it closed its old connection is read.
+    /// CONNECT waits until the rest of its client's old connection is read.
     Behind {
         packet: Box<[u8]>,
         admitted: Admitted,
@@ -28,7 +28,7 @@ pub(crate) enum Pending {
     Owner(Claiming),
     /// CONNECT waits for the cluster.
     Claim(Claiming),
-    /// CONNACK waits for the store.
+    /// CONNACK waits for the store, or for an earlier will of its client to arrive.
     Open(Box<Terms>),
     /// AUTH of a live connection waits for auth.
     Auth,
@@ -40,7 +40,7 @@ pub(crate) enum Pending {
     LookUp { packet: Bytes, topic: Box<str> },
     /// PUBLISH waits for room on its way to a peer or to the store.
     Held(Held),
-    /// CONNECT is refused, and the connection is about to close: whose it was, for the log.
+    /// CONNECT is refused, and the connection is about to close. The client id is for the log.
     Refused(Box<str>),
 }
 
@@ -62,7 +62,7 @@ impl Pending {
     }
 }
 
-/// What CONNECT and the broker agreed on.
+/// The settings of a connection, as negotiated by its CONNECT.
 #[derive(Debug)]
 pub(crate) struct Terms {
     pub(super) opening: Opening,
@@ -70,7 +70,7 @@ pub(crate) struct Terms {
     pub(super) clean_start: bool,
     pub(super) assigned: Option<Box<str>>,
     pub(super) keep_alive_secs: u16,
-    /// The client asked for more or less than it gets.
+    /// CONNACK names the keep-alive or the session expiry, because it differs from what the client asked for.
     pub(super) sends_keep_alive: bool,
     pub(super) sends_expiry: bool,
     /// See [`Admitted::earlier_wills`].
@@ -78,14 +78,14 @@ pub(crate) struct Terms {
     pub(super) authentication: Option<(Box<str>, Box<[u8]>)>,
 }
 
-/// A client that may connect.
+/// A client that has passed its login.
 #[derive(Debug, Default)]
 pub(crate) struct Admitted {
     pub(crate) assigned: Option<Box<str>>,
     pub(crate) authentication: Option<(Box<str>, Box<[u8]>)>,
-    /// `None`: nobody is authenticated.
+    /// `None` if authentication is off.
     pub(crate) granted: Option<Box<Granted>>,
-    /// Of its connection, among all of this node; 0: there is no cluster.
+    /// The connection's number on this node, which the claim assigns; 0 without a cluster.
     pub(crate) number: u64,
     /// Ids of the client's earlier wills, which must not follow its CONNACK.
     pub(crate) earlier_wills: Vec<u64>,
@@ -117,7 +117,7 @@ impl Admitted {
         }
     }
 
-    /// As whom the client of `connect` comes.
+    /// The user name and login of the client of `connect`.
     pub(crate) fn owner<'a>(&'a self, connect: &Connect<'a>) -> Owner<'a> {
         let granted = self.granted.as_deref();
         let username = granted.and_then(|granted| granted.username.as_deref());
@@ -136,7 +136,6 @@ pub(crate) struct Claiming {
 }
 
 impl Claiming {
-    /// The CONNECT.
     pub(crate) const fn packet(&self) -> &[u8] {
         &self.packet
     }
@@ -147,11 +146,11 @@ impl Claiming {
 pub(crate) struct Held {
     pub(crate) packet: Bytes,
     pub(crate) topic: Box<str>,
-    /// So many bytes behind it were searched for acknowledgements and pings.
+    /// Bytes behind the PUBLISH that have been searched for acknowledgements and pings.
     pub(crate) searched: usize,
 }
 
-/// A CONNECT that was decoded before.
+/// Decodes a CONNECT again, after it had to wait.
 pub(crate) fn connect_of(packet: &[u8]) -> Option<Connect<'_>> {
     let (frame, _) = corqtt_codec::frame_of(packet, u32::MAX, Version::V311).ok()??;
     match decode(frame, Version::V5) {

@@ -20,23 +20,23 @@ use crate::slot::ConnectionSlot;
 /// A shard's wills between their sessions and their subscribers.
 #[derive(Debug, Default)]
 pub(crate) struct Wills {
-    /// For auth, with their clients; at most one per session.
+    /// The wills that wait for the auth provider's verdict, by the number in their question.
     waiting: HashMap<u32, (Identity, Will)>,
     next: u32,
-    /// Whose wait for a commit, in its order, and the index at which each was matched.
+    /// (client id, Raft index of the match) of the published wills that wait for a commit, oldest first.
     undurable: VecDeque<(Arc<str>, u64)>,
-    /// By client, for those of both that are rows.
+    /// By client id, for each client with a pending will that has a row.
     withheld: BTreeMap<Arc<str>, Withheld>,
-    /// By client: the index of one that is committed, and whose row waits for a later one.
+    /// By client id: the Raft index of a durable will whose row still waits for a later will of that client.
     durable: BTreeMap<Arc<str>, u64>,
     in_transit: WillsInTransit,
 }
 
-/// What the cluster hears of a client's wills when none of them is on its way any more.
+/// The messages for the cluster that are withheld until the client has no pending will.
 #[derive(Debug, Default)]
 struct Withheld {
     pending: usize,
-    /// A [`ToCluster::WillPublished`] for each will that is out. These go first.
+    /// A [`ToCluster::WillPublished`] for each will that has been published. These go first.
     published: Vec<ToCluster>,
     messages: Vec<ToCluster>,
 }
@@ -46,7 +46,7 @@ impl Wills {
         self.waiting.is_empty()
     }
 
-    /// A will that is a row is about to be matched at `index`.
+    /// A will with a row is about to be matched at the Raft index `index`.
     pub(super) fn note_published(&mut self, client_id: &Arc<str>, will: &Will, index: u64) {
         if let Some(withheld) = self.withheld.get_mut(client_id) {
             withheld.published.push(ToCluster::WillPublished {
@@ -61,7 +61,7 @@ impl Wills {
         }
     }
 
-    /// The lowest index at which one was matched whose row this shard has not given up.
+    /// The lowest Raft index at which a will was matched whose row this shard has not given up.
     pub(crate) fn floor(&self) -> Option<u64> {
         let undurable = self.undurable.front().map(|(_, index)| index);
         self.durable.values().chain(undurable).min().copied()
@@ -80,7 +80,7 @@ impl Wills {
         self.withheld.contains_key(client_id)
     }
 
-    /// Stands for a will in a question to the authority. No connection has this slot.
+    /// A key that stands for a will in a question to the auth provider. No connection has its slot.
     pub(super) const fn next_key(&mut self) -> ConnectionKey {
         let number = self.next;
         self.next = number.wrapping_add(1);
@@ -107,7 +107,7 @@ impl Wills {
         Some(client_id)
     }
 
-    /// A will needs its row no longer. Returns what the cluster is to hear now.
+    /// Ends a pending will. Returns the withheld messages for the cluster, if it was the client's last one.
     pub(super) fn finish(&mut self, client_id: &str, now_ms: u64) -> Vec<ToCluster> {
         self.in_transit.push(client_id.into(), now_ms);
         if let Some(withheld) = self.withheld.get_mut(client_id)
@@ -139,7 +139,7 @@ impl Wills {
         None
     }
 
-    /// Whether a will of that client has yet to reach a shard or peer. If so, `waiter` is told when it has.
+    /// Whether a will of that client has yet to reach a shard or peer. If so, `waiter` is resolved when it has.
     pub(crate) fn await_arrival(&mut self, client_id: &str, waiter: Waiter) -> bool {
         let waits = self.is_pending(client_id) || self.in_transit.has(client_id);
         if waits {

@@ -23,13 +23,13 @@ use crate::shard::budget::NAME_BYTES_PER_WORK;
 use crate::shard::job::Job;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// A PUBLISH as it came.
+/// The raw bytes of a PUBLISH, for the case that it has to wait.
 #[derive(Clone, Copy)]
 pub(super) struct Received<'a> {
     pub(super) bytes: &'a [u8],
-    /// The buffer of a large one.
+    /// The buffer of a large packet.
     pub(super) whole: Option<&'a Bytes>,
-    /// Some of the filters that match were looked up in an earlier turn.
+    /// The look-up of its matching filters began in an earlier turn.
     pub(super) goes_on: bool,
 }
 
@@ -65,7 +65,7 @@ impl Shard {
         }
         let session = self.connections[slot].session;
         if self.limits.session().store_lags && self.sessions[session].session.free_again(publish) {
-            // before the record of the new one
+            // the packet id's release must be stored before its new use
             self.record_changes(session);
         }
         let inbound = self.sessions[session]
@@ -142,7 +142,7 @@ impl Shard {
         }
     }
 
-    /// The client's rules forbid it, or have lapsed.
+    /// Refuses a PUBLISH that the client's rules forbid, or whose client's rules have lapsed.
     #[cold]
     fn deny_publish(&mut self, slot: ConnectionSlot, publish: &Publish<'_>, topic: TopicName<'_>) {
         let connection = &self.connections[slot];
@@ -155,8 +155,8 @@ impl Shard {
         self.refuse_publish(slot, publish, topic, ReasonCode::NOT_AUTHORIZED);
     }
 
-    /// The message is dropped. Before 5.0 the client cannot be told, and is acknowledged as if it were not
-    /// `[MQTT-3.3.5-2]`; in 5.0 the reason is one of PUBACK and PUBREC `[MQTT5-3.4.2-1] [MQTT5-3.5.2-1]`.
+    /// Drops the message. Before 5.0 the client cannot be told, and gets a normal acknowledgement `[MQTT-3.3.5-2]`. In 5.0,
+    /// PUBACK or PUBREC has the reason `[MQTT5-3.4.2-1] [MQTT5-3.5.2-1]`.
     fn refuse_publish(
         &mut self,
         slot: ConnectionSlot,
@@ -185,7 +185,7 @@ impl Shard {
         received: Received<'_>,
     ) {
         let name = topic.as_str();
-        // an alias stands for many bytes
+        // with a topic alias, a short packet can have a long topic
         self.budget.spend((name.len() / NAME_BYTES_PER_WORK) as i64);
         if corqtt_topics::is_system(name) {
             return self.refuse_publish(slot, publish, topic, ReasonCode::NOT_AUTHORIZED);
@@ -243,7 +243,7 @@ impl Shard {
         let (qos, id) = (publish.qos, publish.packet_id);
         let is_stored_session = self.sessions[session].session.is_kept();
         if qos == QoS::ExactlyOnce && is_stored_session && self.persistence.is_full() {
-            // there is no room for its packet id, which PUBREC would wait for
+            // the full store cannot take the packet id, which PUBREC would wait for
             self.metrics.count_drop(DropReason::StoreFull);
             let refused = Routed {
                 refused: true,
@@ -258,7 +258,7 @@ impl Shard {
         self.acknowledge(slot, qos, id, routed);
     }
 
-    /// The message of a PUBLISH went where it should: acknowledge it, now or when the answers are in.
+    /// Acknowledges a routed PUBLISH, at once or when everything that it waits for has answered.
     #[inline]
     pub(crate) fn acknowledge(
         &mut self,
@@ -280,7 +280,7 @@ impl Shard {
         self.acknowledge_later(slot, qos, id, routed, 0);
     }
 
-    /// Acknowledges QoS 1 or 2 once the answers that `routed` names are in, and `more` that the caller owes to the
+    /// Acknowledges QoS 1 or 2 once everything in `routed` has answered. The caller gives `more` further answers to the
     /// returned waiter.
     pub(crate) fn acknowledge_later(
         &mut self,
@@ -293,7 +293,7 @@ impl Shard {
         let connection = &self.connections[slot];
         let session = connection.session;
         let is_closed = routed.refused && !connection.version.is_v5();
-        // it was opened for sessions that then did not take the message
+        // the receipt is unused if no stored session has taken the message
         if (is_closed || !routed.stored)
             && let Some(receipt) = routed.receipt.take()
         {
@@ -304,9 +304,9 @@ impl Shard {
             self.violation(slot, ReasonCode::QUOTA_EXCEEDED, REFUSED);
             return None;
         }
-        // a QoS 2 publisher that is kept: PUBREC waits until the store has the packet id
+        // for QoS 2 from a stored session, PUBREC waits until the packet id is durable
         let is_stored_session = self.sessions[session].session.is_kept();
-        // [MQTT5-4.3.3-9] one that is refused is over, and its packet id stands for the next message
+        // [MQTT5-4.3.3-9] a refusal ends the flow, so the packet id is not stored and may name the next message
         let recorded = is_stored_session && qos == QoS::ExactlyOnce && !routed.refused;
         routed.stored |= recorded;
         routed.needs_commit |= recorded;
@@ -345,7 +345,7 @@ impl Shard {
         key.map(|key| self.sessions.waiter(session, key))
     }
 
-    /// The record of a QoS 2 message says which shards are still to get it, and they do once that is kept.
+    /// Stores the intent record of a QoS 2 message if it is `recorded`, and forwards the message after the next commit.
     fn commit_intent(
         &mut self,
         session: SessionSlot,
@@ -372,7 +372,7 @@ impl Shard {
         });
     }
 
-    /// A PUBLISH that had to wait; `goes_on`: for the filters that match it.
+    /// Continues a PUBLISH that had to wait. `goes_on`: it waited for the look-up of its matching filters.
     pub(crate) fn continue_publish(
         &mut self,
         slot: ConnectionSlot,

@@ -9,14 +9,13 @@ use crate::shard::Shard;
 use crate::shard::job::{FormerOwner, Job};
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// Bytes of ended filters that cost one unit of work: they are found, told to other shards and freed.
+/// Bytes of removed filters per unit of work, for finding, announcing and freeing them.
 const FILTER_BYTES_PER_WORK: usize = 256;
-/// Memberships in shared groups that end with their session at once; of a client with more of them a group may choose
-/// one that is about to go, and the message is lost, counted.
+/// Shared groups that an ending session leaves at once. It leaves any further groups in later turns.
 const MEMBERSHIPS_MAX: usize = 512;
-/// Subscriptions that end in one turn.
+/// Subscriptions of an ended session that one step removes.
 const SUBSCRIPTIONS_ENDED_MAX: usize = 512;
-/// What the end of a session, and of each of its subscriptions, costs in packets or deliveries.
+/// Units of work for ending a session, and for each of its subscriptions.
 const END_WORK: i64 = 16;
 const SUBSCRIPTION_WORK: i64 = 4;
 
@@ -44,7 +43,7 @@ impl Shard {
         let slot = &mut self.sessions[session];
         if !was_live {
             self.access.disconnect(session);
-            // its CONNACK never left: as if it had not come, but for what that CONNECT ended
+            // no CONNACK was sent, so the session returns to its former state; what the CONNECT has ended stays ended
             if slot.session.poll_deadline().is_none() && !slot.session.is_persistent() {
                 self.end_session(session);
             } else {
@@ -69,7 +68,7 @@ impl Shard {
         let will = closed.will.map(|will| (will, self.will_owner(session)));
         self.access.disconnect(session);
         let slot = &mut self.sessions[session];
-        // its row goes behind the will, not with the session
+        // the will's row is withdrawn after the will is published, not with the session
         let announced = (will.is_some() && std::mem::take(&mut slot.will_is_announced))
             .then(|| slot.client_id());
         if closed.ended {
@@ -106,7 +105,7 @@ impl Shard {
         }
     }
 
-    /// The will of a session is published or dropped: the store forgets it.
+    /// Removes a session's will from the store, after the will was published or dropped.
     pub(crate) fn remove_stored_will(&mut self, session: SessionSlot) {
         let slot = &mut self.sessions[session];
         if slot.session.is_kept() {
@@ -116,8 +115,7 @@ impl Shard {
         }
     }
 
-    /// A session is over: its subscriptions, queue and will with it; retained messages are no part of it
-    /// `[MQTT-3.1.2-7]`.
+    /// Ends a session with its subscriptions, queue and will. Retained messages are no part of it `[MQTT-3.1.2-7]`.
     pub(crate) fn end_session(&mut self, session: SessionSlot) {
         let slot = &mut self.sessions[session];
         if slot.is_held || slot.number > 0 {
@@ -127,7 +125,7 @@ impl Shard {
         self.drop_session(session);
     }
 
-    /// As [`Shard::end_session`], without a word to the cluster.
+    /// As [`Shard::end_session`], without telling the cluster.
     pub(crate) fn drop_session(&mut self, session: SessionSlot) {
         self.report_session_ended(session);
         self.remove_session(session);
@@ -148,7 +146,7 @@ impl Shard {
         if is_stored {
             self.persistence.end_session(slot.client_id(), slot.hash);
         }
-        // what it was giving away when it left is in the same commit as its end
+        // a redistribution that is still running has to be in one commit with the session's end
         let ended = FormerOwner::Ended {
             is_one_commit: is_stored,
         };
@@ -166,7 +164,7 @@ impl Shard {
             self.persistence.batch_mut().begin_atomic();
         }
         self.budget.spend(END_WORK);
-        // no group chooses it any more
+        // at once, so that no shared group chooses the session any more
         self.router.leave_groups(session, MEMBERSHIPS_MAX);
         self.pages.remove_parked(session);
         self.hand_overs.forget(session);
@@ -182,7 +180,7 @@ impl Shard {
         }
     }
 
-    /// Ends subscriptions of a session that is over, some in each turn.
+    /// Removes the next subscriptions of an ended session. A job continues with the rest.
     pub(crate) fn end_subscriptions(&mut self, session: SessionSlot) {
         let client = session.key();
         let ended = self
@@ -205,7 +203,7 @@ impl Shard {
         }
     }
 
-    /// The wheel reached an entry of a session slot.
+    /// Handles a session's timer: its will delay or its expiry.
     pub(crate) fn session_timer(&mut self, session: SessionSlot) {
         let now = self.now.mono_ms;
         let Some(slot) = self.sessions.get_mut(session) else {
@@ -239,8 +237,8 @@ impl Shard {
         }
     }
 
-    /// What is due of a session happens before its client is back: its will, then its end. The wheel may be behind, after a
-    /// start above all.
+    /// Applies a session's overdue will delay and expiry before its client resumes it. The timers may be behind, especially
+    /// after a start.
     pub(crate) fn catch_up(&mut self, session: SessionSlot) {
         for _ in 0..2 {
             let slot = &self.sessions[session];

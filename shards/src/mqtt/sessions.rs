@@ -17,34 +17,34 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 #[derive(Debug)]
 pub(crate) struct SessionEntry {
     pub(crate) session: Session,
-    /// Uses of the slot before this one.
+    /// Counts the reuses of the slot.
     pub(crate) generation: u32,
-    /// Sessions that had begun on this shard by then, with this one.
+    /// The session's position among all that have begun on this shard, from 1.
     begun: u64,
     /// Slot of its connection, or `NONE`.
     pub(crate) connection: ConnectionSlot,
-    /// Of its last connection, among all of this node in a cluster; 0: there was none.
+    /// The number of its last connection on this cluster node; 0 if it had none, or without a cluster.
     pub(crate) number: u64,
-    /// The cluster knows it as one that stays without its connection.
+    /// The cluster knows this node as the session's holder.
     pub(crate) is_held: bool,
-    /// The cluster knows its will.
+    /// The cluster has a row for its will.
     pub(crate) will_is_announced: bool,
-    /// Of this slot: outlives the session.
+    /// The slot's earliest entry in the timer wheel. It outlives the session.
     pub(crate) timer: Earliest,
     /// Keyed hash of its client id.
     pub(crate) hash: u64,
     /// [`Publisher::hash`] of its client id.
     pub(crate) publisher: u64,
-    /// Effects of it that wait for the store.
+    /// How many of its effects wait for a commit.
     pub(crate) effects: u32,
-    /// Its client id for the store, once there was something to tell it.
+    /// A shared copy of the client id, made on first use.
     name: Option<Arc<str>>,
     pub(crate) used: bool,
     pub(crate) activity: Activity,
 }
 
 impl SessionEntry {
-    /// The client id, as it is told to others.
+    /// The client id as an `Arc`, for operations of the store and messages to the cluster.
     pub(crate) fn client_id(&mut self) -> Arc<str> {
         self.name
             .get_or_insert_with(|| self.session.client_id().into())
@@ -52,13 +52,13 @@ impl SessionEntry {
     }
 }
 
-/// Keyed hash of client ids and topics, the same on every shard and, with the seed of a store, in every start: decides
-/// which shard owns what.
+/// The keyed hash of client ids and topics, which decides what shard owns them. It is the same on every shard, and with a
+/// store's seed also across restarts.
 #[derive(Clone, Debug)]
 pub struct NameHasher(foldhash::fast::FixedState);
 
 impl NameHasher {
-    /// With the seed of this start or of its store.
+    /// `seed` is drawn at start, or comes from the store.
     #[must_use]
     pub const fn new(seed: u64) -> Self {
         Self(foldhash::fast::FixedState::with_seed(seed))
@@ -108,14 +108,14 @@ impl Sessions {
 
     /// The session of a client.
     pub(crate) fn find(&self, client_id: &str) -> Option<SessionSlot> {
-        // [MQTT-3.1.3-2] [MQTT5-3.1.3-2] its id alone says which
+        // [MQTT-3.1.3-2] [MQTT5-3.1.3-2] the client id alone identifies the session
         let hash = self.hash(client_id);
         let is_match = |index| self.slots[index as usize].session.client_id() == client_id;
         let index = self.by_client.find(hash, is_match)?;
         Some(SessionSlot::new(index as usize))
     }
 
-    /// Adds a session; its client id must not be there.
+    /// Adds a session. No other session may have its client id.
     pub(crate) fn add(&mut self, session: Session) -> SessionSlot {
         let hash = self.hash(session.client_id());
         let publisher = Publisher::hash(session.client_id());
@@ -173,7 +173,7 @@ impl Sessions {
         slot
     }
 
-    /// A session has ended and is found no more; its slot is not used again before [`Sessions::release`].
+    /// Ends a session, so that its client id is free. Its slot is not reused before [`Sessions::release`].
     pub(crate) fn retire(&mut self, slot: SessionSlot) {
         let slots = &self.slots;
         self.by_client
@@ -187,14 +187,14 @@ impl Sessions {
         self.retired += 1;
     }
 
-    /// Nothing refers to a retired session's slot any more.
+    /// Frees a retired slot that nothing refers to any more.
     pub(crate) fn release(&mut self, slot: SessionSlot) {
         debug_assert!(!self.slots[slot.index()].used);
         self.retired -= 1;
         self.free.push(slot);
     }
 
-    /// Stands for an acknowledgement of a session that waits.
+    /// The waiter for the session's acknowledgement `key`.
     pub(crate) fn waiter(&self, session: SessionSlot, key: AckKey) -> Waiter {
         Waiter::Ack {
             session,
@@ -215,7 +215,7 @@ impl Sessions {
             .filter(|slot| slot.used && slot.generation == generation)
     }
 
-    /// Whether the slot still holds the session that it held when so many had [begun](Self::begun).
+    /// Whether the slot still holds the session that it held when [`Self::begun`] returned `begun`.
     #[inline]
     pub(crate) fn is_same_session(&self, slot: SessionSlot, begun: u64) -> bool {
         let slot = &self.slots[slot.index()];
@@ -256,7 +256,7 @@ impl Sessions {
         self.begun
     }
 
-    /// The slots in turn, round and round. There must be one.
+    /// The next slot, round-robin. The table must not be empty.
     pub(crate) const fn next_to_sweep(&mut self) -> SessionSlot {
         self.swept = (self.swept + 1) % self.slots.len();
         SessionSlot::new(self.swept)

@@ -24,11 +24,11 @@ use crate::shard::Shard;
 use crate::shard::job::Job;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// Filters that are checked, as far as their bytes go, for what a packet or delivery costs.
+/// Filters whose syntax is checked for one unit of work.
 const CHECKED_PER_WORK: usize = 4;
-/// A SUBACK of more filters that want what is retained does not wait for the first look at it.
+/// With more filters than this that get retained messages, SUBACK does not wait for their first pages.
 const LOOK_FIRST_MAX: usize = 16;
-/// On the wire, before a filter and behind it.
+/// The bytes before and after each filter on the wire.
 const FILTER_LENGTH_BYTES: usize = 2;
 const OPTIONS_BYTES: usize = 1;
 /// The granted QoS is also the reason code `[MQTT-3.9.3-2]`.
@@ -36,16 +36,17 @@ const _: () = assert!(QoS::ExactlyOnce.bits() == ReasonCode::GRANTED_QOS_2.0);
 
 /// How far a SUBSCRIBE or UNSUBSCRIBE has come.
 enum Progress {
-    /// Its connection is over.
+    /// The connection is closing.
     Ended,
-    /// It is acknowledged: the key, unless that left at once. `looks_first`: not before the other shards were looked at.
+    /// The acknowledgement is sent, or queued under `key`. `awaits_first_pages`: it waits for other shards' first retained
+    /// pages.
     Acknowledged {
         key: Option<AckKey>,
         awaits_first_pages: bool,
     },
     /// The next part waits for auth.
     Asked,
-    /// It goes on in the next turn.
+    /// The next part is handled in the next turn.
     NextTurn,
 }
 
@@ -90,7 +91,7 @@ impl Shard {
         self.after_subscribing(slot, under_way, filters, &progress);
     }
 
-    /// Goes on with a SUBSCRIBE or UNSUBSCRIBE that had to wait; `verdict`: what auth says of its next part.
+    /// Continues a SUBSCRIBE or UNSUBSCRIBE that had to wait. `verdict` is the auth provider's answer for its next part.
     pub(crate) fn continue_subscribing(
         &mut self,
         slot: ConnectionSlot,
@@ -102,7 +103,8 @@ impl Shard {
         self.after_subscribing(slot, under_way, Filters::Owned(filters), &progress);
     }
 
-    /// What is retained follows the acknowledgement. Until then nothing more of the connection is decoded.
+    /// Starts the retained messages of an acknowledged packet. Otherwise stops decoding the connection until the packet is
+    /// complete.
     fn after_subscribing(
         &mut self,
         slot: ConnectionSlot,
@@ -134,7 +136,7 @@ impl Shard {
         }
     }
 
-    /// One part of the filters, and behind the last one the acknowledgement; what is retained for them follows.
+    /// Handles one part of the filters, and after the last part the acknowledgement.
     fn subscribe_step(
         &mut self,
         slot: ConnectionSlot,
@@ -191,7 +193,7 @@ impl Shard {
         }
     }
 
-    /// Whether SUBACK waits until the other shards were looked at.
+    /// Whether SUBACK waits for the first retained pages of other shards.
     fn awaits_first_pages(
         &self,
         slot: ConnectionSlot,
@@ -205,7 +207,7 @@ impl Shard {
                 .any(|(filter, _)| self.is_retained_elsewhere(TopicFilter::trusted(filter)))
     }
 
-    /// Asks about the next part.
+    /// Asks the auth provider about the next part.
     fn ask_subscribe(&mut self, slot: ConnectionSlot, rest: &[u8]) -> Option<Verdict> {
         let version = self.connections[slot].version;
         let rest = SubscribeFilters::trusted(rest, version);
@@ -217,7 +219,7 @@ impl Shard {
         self.access.ask(question)
     }
 
-    /// Subscribes to a part of the filters, which are checked.
+    /// Subscribes to the next part of the filters, whose syntax is checked already.
     fn subscribe_part(
         &mut self,
         slot: ConnectionSlot,
@@ -259,12 +261,12 @@ impl Shard {
             let filter = match checked {
                 Ok(filter) => filter,
                 Err(reason) => {
-                    // limits have lines of their own
+                    // a limit has been logged already
                     if reason != ReasonCode::QUOTA_EXCEEDED {
                         self.subscription_refused(session, filter, reason);
                     }
-                    // [MQTT5-3.8.4-7] [MQTT5-3.9.3-2] [MQTT-3.8.4-5]; the encoder makes 0x80 of it before 5.0. 3.1 has no code for
-                    // a failure: its client is answered as if there were none (section 3.8 of 3.1)
+                    // [MQTT5-3.8.4-7] [MQTT5-3.9.3-2] [MQTT-3.8.4-5]; for 3.1.1 the encoder turns the reason into 0x80. 3.1
+                    // has no failure code, so its client is answered as if the filter were granted (section 3.8 of 3.1)
                     under_way.codes.push(if version == Version::V31 {
                         options.qos.bits()
                     } else {
@@ -277,7 +279,7 @@ impl Shard {
                 // [MQTT5-3.2.2-10]
                 qos: options.qos.min(self.config.capabilities.maximum_qos),
                 no_local: options.no_local || (bridge && !filter.is_shared()),
-                // a bridge retains what others have retained
+                // a bridge needs the RETAIN flag in order to retain the message at its other end
                 retain_as_published: options.retain_as_published || bridge,
                 ..options
             };
@@ -315,7 +317,7 @@ impl Shard {
         self.report_subscribed(session, under_way.packet_id, granted);
     }
 
-    /// Unsubscribes from a part of the filters, which are checked.
+    /// Unsubscribes from the next part of the filters, whose syntax is checked already.
     fn unsubscribe_part(
         &mut self,
         slot: ConnectionSlot,
@@ -350,7 +352,7 @@ impl Shard {
         self.report_unsubscribed(session, under_way.packet_id, named);
     }
 
-    /// Ends a subscription, in the store too; whether there was one.
+    /// Ends a subscription, in the store too. Returns whether it existed.
     pub(crate) fn end_subscription(
         &mut self,
         session: SessionSlot,
@@ -367,8 +369,7 @@ impl Shard {
         existed
     }
 
-    /// Whether the client has room for the answer to so many filters; if not, the connection ends, since there is no
-    /// shorter answer.
+    /// Whether an acknowledgement with so many codes fits the client's Maximum Packet Size. If not, closes the connection.
     fn codes_fit(&mut self, slot: ConnectionSlot, codes: usize) -> bool {
         let session = self.connections[slot].session;
         let bytes_max = self.sessions[session].session.packet_bytes_max();
@@ -423,7 +424,7 @@ impl Shard {
             );
             return Err(ReasonCode::QUOTA_EXCEEDED);
         }
-        // nobody takes what would be told to the cluster: it gathers here
+        // without a lease, changes of interest pile up in the stream to the cluster state
         if let Some(tables) = self.routes_stream()
             && self.outbound[tables].is_full()
             && !self.fence.is_current()
@@ -435,7 +436,7 @@ impl Shard {
             );
             return Err(ReasonCode::QUOTA_EXCEEDED);
         }
-        // no store could keep it
+        // client id and filter together would exceed the store's key length
         if state.is_kept() && state.client_id().len() + filter.full().len() > NAMES_BYTES_MAX {
             return Err(ReasonCode::TOPIC_FILTER_INVALID);
         }
@@ -454,8 +455,7 @@ impl Shard {
         Ok(filter)
     }
 
-    /// For the store; `wants_retained`: it gets what is retained, if there is any. True: the store takes down that it has not
-    /// got that yet.
+    /// Stores a subscription of a stored session. Returns true if the row notes that retained messages are still due.
     pub(crate) fn record_subscription(
         &mut self,
         session: SessionSlot,
@@ -486,8 +486,8 @@ impl Shard {
         is_due
     }
 
-    /// SUBACK or UNSUBACK leaves when every shard knows, and when it is kept for a persistent session; `looks_first`: and
-    /// when the other shards were looked at for what is retained.
+    /// Sends SUBACK or UNSUBACK once every shard knows the change, and a stored session's change is durable. With
+    /// `awaits_first_pages`, it also waits for the first retained pages.
     fn acknowledge_subscription(
         &mut self,
         slot: ConnectionSlot,
@@ -496,7 +496,7 @@ impl Shard {
     ) -> Option<AckKey> {
         let session = self.connections[slot].session;
         let state = &self.sessions[session];
-        // this turn's batch, or that of an earlier part
+        // the change is in the open batch, or in an earlier one that is not durable yet
         let stored = state.session.is_kept() && self.persistence.lags();
         let is_persistent = state.session.is_persistent();
         let mut interest = self.outbound.unconfirmed_interest();

@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Wills on their way out.
+//! Publishes wills.
 //!
 //! ```text
 //!  auth: may its client still publish it? ─► published ─► committed ─► the cluster takes its row away
 //! ```
 //!
-//! The connection is gone by then, so an answer that comes late finds the will by a number in its place. Until the commit the row
-//! is all that a crash would leave of the will.
+//! A will's *row* is its replicated copy in the cluster state. Until the commit, the row is all that a crash would leave of
+//! the will. The connection is gone by then, so an asynchronous verdict finds the will by a number.
 
 use std::fmt::Display;
 use std::sync::Arc;
@@ -27,11 +27,11 @@ use crate::route::waiter::Waiter;
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
 
-/// As whom a will is sent.
+/// The identity under which a will is authorized.
 #[derive(Debug)]
 pub(crate) struct WillOwner {
     identity: Identity,
-    /// Those of its connection, if that has only just ended.
+    /// The rules of the will's connection, if that has only just ended.
     rules: Rules,
 }
 
@@ -53,14 +53,13 @@ impl WillOwner {
     }
 }
 
-/// Whether every node keeps it.
+/// Whether the will is small enough for a row in the cluster state.
 fn is_replicated(will: &Will, bytes_max: usize) -> bool {
     let message = &will.message;
     message.topic.len() + message.properties.len() + message.payload.len() <= bytes_max
 }
 
 impl Shard {
-    /// As whom a session's will is sent.
     pub(crate) fn will_owner(&self, session: SessionSlot) -> WillOwner {
         let client_id = self.sessions[session].session.client_id();
         WillOwner {
@@ -69,7 +68,8 @@ impl Shard {
         }
     }
 
-    /// Sends a will, if its client may still publish to that topic: by the rules of its connection, or else the authority is asked.
+    /// Publishes a will if its client may still publish to the topic. The connection's rules decide that, or else the auth
+    /// provider.
     pub(crate) fn send_will(&mut self, will: Will, owner: WillOwner) {
         let WillOwner { identity, rules } = owner;
         if will.name != 0 {
@@ -100,7 +100,7 @@ impl Shard {
         }
     }
 
-    /// Auth answered late.
+    /// Continues a will with the auth provider's asynchronous verdict.
     pub(crate) fn will_answered(&mut self, answer: &Answer) {
         if let Some((owner, will)) = self.wills.take_answered(answer.connection) {
             self.will_verdict(owner, will, &answer.verdict);
@@ -143,7 +143,7 @@ impl Shard {
         }
     }
 
-    /// The store has the first of those that wait for it.
+    /// The oldest will that waited for a commit is durable.
     pub(crate) fn will_is_durable(&mut self) {
         if let Some(client_id) = self.wills.handle_durable() {
             self.finish_will(&client_id);
@@ -156,7 +156,8 @@ impl Shard {
         }
     }
 
-    /// Once a turn, when what waited for a commit is on its lanes.
+    /// Releases the waiters of wills that have arrived everywhere. Called once per turn, after durable forwards have been
+    /// sent.
     pub(crate) fn poll_wills_in_transit(&mut self) {
         if !self.wills.are_in_transit() {
             return;
@@ -173,8 +174,8 @@ impl Shard {
         self.resolve(&mut resolved);
     }
 
-    /// A client gets its CONNACK: no shard or peer delivers these wills any more. The notice to a peer travels ahead of the
-    /// client's messages, on the same stream.
+    /// Makes every shard and peer drop these earlier wills of a client that is getting its CONNACK. The notice to a peer
+    /// travels ahead of the client's messages, on the same stream.
     pub(crate) fn supersede_wills(&mut self, session: SessionSlot, names: Vec<u64>) {
         let replica = self.cluster.replica();
         replica.superseded_wills().extend(names.iter().copied());
@@ -190,7 +191,7 @@ impl Shard {
             .send(ToCluster::WillsSuperseded { client_id, names });
     }
 
-    /// Whether a will comes too late, which is counted.
+    /// Whether the will with this id is superseded by a later connection. If so, counts it as dropped.
     pub(crate) fn is_superseded(&mut self, name: u64) -> bool {
         let is_superseded = self.cluster.replica().superseded_wills().contains(name);
         if is_superseded {
@@ -230,14 +231,14 @@ impl Shard {
         )
     }
 
-    /// Says something that would take the place of a row of that client, once no will needs the row.
+    /// Sends the cluster a message that would replace the client's will row, once no pending will needs that row.
     pub(crate) fn announce_behind_wills(&mut self, client_id: &str, message: ToCluster) {
         if let Some(message) = self.wills.withhold(client_id, message) {
             self.cluster.send(message);
         }
     }
 
-    /// Its will, or that there is none any more, is said if the cluster is to know.
+    /// Tells the cluster the session's current will, or that its announced will is gone.
     pub(crate) fn announce_will(&mut self, session: SessionSlot) {
         if !self.cluster.is_on() {
             return;
@@ -273,7 +274,7 @@ impl Shard {
         }
     }
 
-    /// The row of a client's will is to go; its session may be gone.
+    /// Removes the row of a client's will. The session may have ended already.
     pub(crate) fn withdraw_will(&mut self, client_id: Arc<str>) {
         let (username, will) = (None, None);
         self.announce_behind_wills(
@@ -286,12 +287,12 @@ impl Shard {
         );
     }
 
-    /// Whether a restored will is the cluster's: another node has sent it, or will.
+    /// Whether this node is in a cluster and the will gets a row, so that another node can publish it.
     pub(crate) fn is_will_replicated(&self, will: &Will) -> bool {
         self.cluster.is_on() && is_replicated(will, self.config.limits.will_row_bytes_max)
     }
 
-    /// Its client is sent away: a will that is a row is the cluster's from now on.
+    /// Leaves a replicated will to the cluster, because this node sends the will's client away.
     pub(crate) fn defer_will(&mut self, session: SessionSlot) {
         let slot = &mut self.sessions[session];
         if std::mem::take(&mut slot.will_is_announced) {
@@ -305,7 +306,7 @@ impl Shard {
         }
     }
 
-    /// Another node sends it, unless the row is that of an earlier one.
+    /// Drops a session's will because another node publishes it, unless the row belongs to an earlier, pending will.
     pub(crate) fn forget_will(&mut self, client_id: &str) {
         if let Some(session) = self.sessions.find(client_id)
             && self.sessions[session].will_is_announced

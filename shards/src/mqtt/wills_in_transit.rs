@@ -11,7 +11,7 @@ use crate::route::waiter::Waiter;
 /// How long a will is waited for (ms). A copy that takes longer is dropped where it arrives, if its client is back.
 const TRANSIT_MAX_MS: u64 = 1000;
 
-/// (lane, item): the last will on each lane that has not confirmed it.
+/// (stream, item) of the last will on each stream that has not confirmed it.
 pub(crate) type Unconfirmed = SmallVec<[(u8, u64); 4]>;
 
 /// One shard's wills in transit; each stays for [`TRANSIT_MAX_MS`] at most.
@@ -19,7 +19,7 @@ pub(crate) type Unconfirmed = SmallVec<[(u8, u64); 4]>;
 pub(crate) struct WillsInTransit {
     /// In the order of publication.
     wills: VecDeque<InTransit>,
-    /// How many of them each client has.
+    /// How many of `wills` each client has.
     counts: BTreeMap<Arc<str>, usize>,
     waiters: BTreeMap<Arc<str>, Vec<Waiter>>,
 }
@@ -28,7 +28,7 @@ pub(crate) struct WillsInTransit {
 struct InTransit {
     client_id: Arc<str>,
     until_ms: u64,
-    /// `None`: the will may not be on its lanes yet.
+    /// `None`: the will may not be on its streams yet.
     items: Option<Unconfirmed>,
 }
 
@@ -57,7 +57,7 @@ impl WillsInTransit {
             .push(waiter);
     }
 
-    /// All wills so far are on their lanes, up to these items.
+    /// All wills so far are on their streams, at or before these items.
     pub(crate) fn handle_sent(&mut self, items: &Unconfirmed) {
         for will in self
             .wills

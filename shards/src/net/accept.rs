@@ -29,7 +29,7 @@ impl Shard {
         Ok(())
     }
 
-    /// Accepts what waits at a listener. What a turn has no time for stays in the kernel, whose event comes again.
+    /// Accepts pending connections. What the turn has no time for stays in the kernel, which reports the listener again.
     pub(crate) fn accept(&mut self, index: usize) {
         if self.lifecycle.is_draining() {
             return;
@@ -59,13 +59,13 @@ impl Shard {
         let is_from_proxy = proxies
             .as_ref()
             .is_some_and(|(proxies, from)| proxies.contains(from.ip().to_canonical()));
-        // whom a load balancer or a reverse proxy speaks for is counted once it says so
+        // behind a load balancer or reverse proxy, the client's address is counted when its header arrives
         let address = peer.ip().filter(|_| !layers.proxy && !is_from_proxy);
         if !self.admit(listener, address, peer) {
             return;
         }
         let timeout = self.config.limits.connect_timeout;
-        // the turn may have begun before the client came, and nobody is closed too early
+        // reads the clock, because the turn may have begun before the client came, which would shorten its timeout
         let now_ms = boottime_ns().div_ceil(1_000_000);
         let deadline_ms = now_ms + timeout.as_millis() as u64;
         match Transport::new(&layers) {
@@ -92,7 +92,8 @@ impl Shard {
         }
     }
 
-    /// A connection was accepted: is there room for it? If not it is counted, and closed by dropping it.
+    /// Whether the limits allow an accepted connection. A refusal is counted, and the caller closes the socket by dropping
+    /// it.
     pub(crate) fn admit(
         &mut self,
         listener: u16,

@@ -13,12 +13,11 @@ use crate::shard::Shard;
 use crate::shard::budget::CLOSE_WORK;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// Connections closed in each half of a turn even if it has lasted long enough.
+/// Connections that each half of a turn closes even if its time is used up.
 const CLOSES_MIN: usize = 2;
-/// What all of them take of each half (ns): while thousands end at once, the kernel does more for the others in each close(2) than for
-/// the one that it is about.
+/// The time for closing connections in each half of a turn (ns). While thousands end at once, each close(2) is slow.
 const CLOSES_NS: u64 = 200_000;
-/// After our goodbye, how long a client may take to close before we do (ms).
+/// How long a connection lingers after its last packet, so that the client can close first (ms).
 const LINGER_MS: u64 = 2000;
 /// Freed bytes that cost one unit of work: 4 KiB take the kernel some 200 ns.
 const FREED_BYTES_PER_WORK: usize = 1024;
@@ -66,7 +65,7 @@ impl Shard {
         slot.is_some_and(|slot| slot.session.has_will())
     }
 
-    /// Ends a connection now; the reason of an end that is due already counts.
+    /// Closes a connection now. If it is queued for closing already, the earlier reason counts.
     pub(crate) fn close_now(&mut self, slot: ConnectionSlot, close: Close) {
         let close = self.connections.take_closing(slot).unwrap_or(close);
         self.close(slot, &close);
@@ -93,11 +92,11 @@ impl Shard {
         if was_live {
             self.log_disconnect(self.client_of(slot), peer, close);
         } else if !matches!(close.why, Why::Limit(_)) {
-            // limits have lines of their own
+            // a limit has been logged already
             self.connection_refused(self.client_of(slot), peer, &close.why);
         }
-        // a client that did not end it itself may be writing: closing at once would answer that with a reset, which
-        // takes back what it has not read yet
+        // linger unless the client has ended the connection: it may still be writing, and closing now would cause a reset
+        // that discards what it has not read yet
         let mut goodbye = was_live
             && !matches!(
                 close.why,
@@ -110,7 +109,7 @@ impl Shard {
         {
             let state = &self.sessions[session].session;
             let bytes_max = state.packet_bytes_max() as usize;
-            // [MQTT5-3.1.2-29] it could have one all the same
+            // [MQTT5-3.1.2-29] DISCONNECT may always have a Reason String, but only a client that asks gets one
             let asked = state.problem_information();
             let text = close.why.reason_string().filter(|_| asked);
             let reference = self.next_reference(reason);
@@ -128,7 +127,7 @@ impl Shard {
             encode(&disconnect(text.as_deref(), reference), version, out);
             for reference in [reference, None] {
                 if out.len() - before > bytes_max {
-                    // [MQTT5-3.14.2-3]; [MQTT5-3.1.2-24] the last one is shorter than the CONNACK that had room
+                    // [MQTT5-3.14.2-3]; [MQTT5-3.1.2-24] without properties it fits, being shorter than the CONNACK
                     out.truncate(before);
                     encode(&disconnect(None, reference), version, out);
                 }
@@ -143,18 +142,18 @@ impl Shard {
             layers.end(close.reason.is_some_and(is_going_away));
             goodbye = true;
         }
-        // who takes nothing gets no goodbye either, and what waits for it is to be free at once
+        // a client that was closed for not reading does not linger, so that its output is freed at once
         goodbye &= !matches!(close.why, Why::Limit(Limited::MemoryWrites));
         self.linger_or_forget(slot, goodbye);
         if session != SessionSlot::NONE {
             self.leave_session(session, slot, was_live, close.keep_will);
         }
-        // a large packet that had half come, a large will
+        // freeing a partly read large packet or a large will takes time
         let freed = held_bytes.saturating_sub(self.held_bytes());
         self.budget.spend((freed / FREED_BYTES_PER_WORK) as i64);
     }
 
-    /// Whose connection it is, as soon as CONNECT was read.
+    /// The connection's client id, once its CONNECT has been read.
     pub(crate) fn client_of(&self, slot: ConnectionSlot) -> Option<&str> {
         let connection = &self.connections[slot];
         match self.sessions.get(connection.session) {
@@ -163,7 +162,7 @@ impl Shard {
         }
     }
 
-    /// After a goodbye nothing is written and the connection ends
+    /// Closes the socket, or with `goodbye` flushes the last output and lingers. Nothing more is written after that
     /// `[MQTT-3.2.2-5] [MQTT5-3.2.2-7] [MQTT5-3.14.4-1] [MQTT5-3.14.4-2] [MQTT5-4.13.2-1]`.
     fn linger_or_forget(&mut self, slot: ConnectionSlot, goodbye: bool) {
         if !goodbye {
@@ -188,7 +187,7 @@ impl Shard {
         self.connections.make_ready(slot);
     }
 
-    /// One that still takes what was written for it before its goodbye.
+    /// Extends the linger time of a connection whose client is still reading its last output.
     pub(crate) fn lingers_on(&mut self, slot: ConnectionSlot) {
         let connection = &mut self.connections[slot];
         if connection.stage == Stage::Lingering {

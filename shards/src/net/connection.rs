@@ -22,11 +22,11 @@ pub(crate) enum Stage {
     Free,
     /// CONNECT has not come.
     Opening,
-    /// CONNECT came; auth or store have not answered.
+    /// CONNECT has come; CONNACK waits for the auth provider, the cluster or the store.
     Connecting,
     /// CONNACK was sent.
     Live,
-    /// We said goodbye; what still comes is thrown away until the client closes or a moment has passed.
+    /// The broker has closed its side. Further input is discarded until the client closes or the linger time ends.
     Lingering,
 }
 
@@ -38,50 +38,50 @@ pub(crate) struct Connection {
     pub(crate) session: SessionSlot,
     pub(crate) stage: Stage,
     pub(crate) version: Version,
-    /// Level bit 0x80 in CONNECT.
+    /// The client is a bridge: its protocol level has the bit 0x80.
     pub(crate) bridge: bool,
-    /// In `dirty`.
+    /// On the list of connections with output to flush.
     pub(crate) dirty: bool,
-    /// In the ready list.
+    /// On a list of connections to read.
     pub(crate) ready: bool,
     /// The socket may have bytes (edge-triggered: true until a read came back short).
     pub(crate) readable: bool,
-    /// The peer closed or reset: read until the end says so.
+    /// The peer has closed or reset. The socket is read until it reports the end.
     pub(crate) hangup: bool,
     /// The last write found no room; EPOLLOUT will come.
     pub(crate) write_blocked: bool,
-    /// Decoding waits for an answer (auth).
+    /// Decoding waits until the packet in `pending` can continue.
     pub(crate) asking: bool,
     /// Decoding waits for a large fan-out of its last message.
     pub(crate) fanning_out: bool,
-    /// Decoding waits for a token of publish-rate.
+    /// Decoding waits for `publish-rate`, or for the node's lease.
     pub(crate) throttled: bool,
-    /// Decoding waits until acknowledgements leave the session, or output the socket.
+    /// Reading waits until fewer acknowledgements are pending or less output is buffered.
     pub(crate) paused: bool,
-    /// In the list of those that are to be closed.
+    /// On the list of connections to close.
     pub(crate) closing: bool,
     /// PUBACK and PUBCOMP packets in this read.
     pub(crate) acked: u8,
-    /// Subscriptions of it still get retained messages.
+    /// Some of its subscriptions still get retained messages.
     pub(crate) paging: bool,
-    /// The address of `peer` was admitted, and leaves with the connection. False where a PROXY header or a reverse
-    /// proxy is still to tell the client's, and where there is none.
+    /// The address of `peer` counts against `connections-per-ip` until the connection ends. False without an IP address, and
+    /// until a PROXY header or a reverse proxy has given the client's.
     pub(crate) address_counted: bool,
     pub(crate) listener: u16,
-    /// Its place among the CONNECT packets of this node, by the shard that read it first; 0: it has not come.
+    /// The sequence number of its CONNECT on this node; 0 before CONNECT.
     pub(crate) connect_number: u32,
-    /// More came with CONNECT.
+    /// The read that brought CONNECT brought further bytes.
     pub(crate) has_bytes_after_connect: bool,
-    /// Seconds; 0: none.
+    /// 0: no keep-alive.
     pub(crate) keep_alive_secs: u16,
-    /// Monotonic ms: when the last sign of life came; for `Opening` and `Lingering` when that ends.
+    /// Monotonic ms. For `Live`, the time of the last input; for the other stages, their deadline.
     pub(crate) clock_ms: u64,
-    /// Of this slot: outlives the connection.
+    /// The slot's earliest entry in the timer wheel. It outlives the connection.
     pub(crate) timer: Earliest,
     pub(crate) carry: Carry,
     pub(crate) out: Option<Box<Output>>,
     pub(crate) pending: Option<Box<Pending>>,
-    /// What lies between the socket and MQTT; `None`: nothing.
+    /// The PROXY, TLS and WebSocket layers; `None` for plain TCP.
     pub(crate) layers: Option<Box<Layered>>,
     pub(crate) peer: Peer,
 }
@@ -95,7 +95,7 @@ impl Connection {
             .is_some_and(|layers| layers.transport.is_handshaking())
     }
 
-    /// A TLS handshake is under way, and this is the first that comes behind our answer.
+    /// Returns true once after each flight that the broker has sent in a TLS handshake that is still under way.
     #[inline]
     pub(crate) fn take_answered(&mut self) -> bool {
         let is_handshaking = self.is_handshaking();
@@ -103,7 +103,7 @@ impl Connection {
         layers.is_some_and(|layers| std::mem::take(&mut layers.is_answered))
     }
 
-    /// A sign of life: keep-alive begins again.
+    /// Restarts the keep-alive timeout.
     #[inline]
     pub(crate) fn note_activity(&mut self, now_ms: u64) {
         if self.stage == Stage::Live {
@@ -111,18 +111,18 @@ impl Connection {
         }
     }
 
-    /// Nothing of it is decoded until something else has happened.
+    /// Whether decoding is stopped until an answer, the end of a fan-out, or the end of throttling.
     #[inline]
     pub(crate) const fn decoding_waits(&self) -> bool {
         self.asking || self.fanning_out || self.throttled
     }
 
-    /// Its PUBLISH waits for room on the way to a peer or to the store.
+    /// Whether backpressure holds its PUBLISH.
     pub(crate) fn is_held(&self) -> bool {
         matches!(self.pending.as_deref(), Some(Pending::Held(_)))
     }
 
-    /// The client has sent more than CONNECT, or may have below its layers.
+    /// Whether the client has sent more than CONNECT. Assumed for a connection with layers, which may hold bytes.
     pub(crate) fn has_more_than_connect(&self) -> bool {
         let unread = |fd| rustix::io::ioctl_fionread(fd).is_ok_and(|bytes| bytes > 0);
         self.has_bytes_after_connect

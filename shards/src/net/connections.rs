@@ -32,16 +32,16 @@ pub(crate) const READ_BYTES: usize = 64 * 1024;
 pub(crate) const CARRY_BYTES: usize = 16 * 1024;
 /// Output buffers kept for the next busy connections.
 const POOLED_MAX: usize = 1024;
-/// Memory that a pooled buffer keeps, bytes.
+/// The capacity that a pooled buffer keeps (bytes).
 const POOLED_BYTES_MAX: usize = 16 * 1024;
-/// Output from this on is offered to the kernel at once instead of at the end of the turn (bytes).
+/// Output of this size is offered to the kernel at once, not at the end of the turn (bytes).
 const EARLY_FLUSH_BYTES: usize = 128 * 1024;
-/// Less than this, half sent, is not worth taking away (bytes).
+/// A connection with a smaller partial packet is not closed to free memory (bytes).
 const PARTIAL_BYTES_MIN: usize = 1024;
-/// Less than this, unread by its client, is not worth closing it for (bytes).
+/// A connection with less unread output is not closed to free memory (bytes).
 const STALLED_BYTES_MIN: usize = 64 * 1024;
 
-/// What a flush came to.
+/// The result of a flush.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Flushed {
     /// Everything is with the kernel.
@@ -75,16 +75,16 @@ pub(crate) struct Connections {
     dirty: Vec<ConnectionSlot>,
     bytes_received: u64,
     bytes_sent: u64,
-    /// Encoded, and offered to the kernel at least once.
+    /// Packets that were encoded and offered to the kernel at least once.
     packets_sent: u64,
     workspace: Workspace,
-    /// Lent to a layered connection while it is flushed.
+    /// A send buffer that is lent to a layered connection while it is flushed.
     spare: Vec<u8>,
     /// Bytes of memory in read buffers, and in out-buffers that the kernel did not take at once.
     held_bytes: usize,
-    /// Connections whose half-sent packet or record is worth taking away: (bytes, slot).
+    /// (bytes, slot) of the connections with a partial packet or record of at least [`PARTIAL_BYTES_MIN`].
     partial_reads: BTreeSet<(usize, ConnectionSlot)>,
-    /// Connections whose client takes nothing of much that waits for it: (since when, monotonic ms, slot).
+    /// (since when in monotonic ms, slot) of the connections whose client reads none of at least [`STALLED_BYTES_MIN`].
     stalled: BTreeSet<(u64, ConnectionSlot)>,
     /// Slots with something to read or decode, by [`Queue`].
     ready: [VecDeque<ConnectionSlot>; 3],
@@ -164,7 +164,7 @@ impl Connections {
         slot
     }
 
-    /// Frees a slot; the socket closes. Entries of it in `dirty` and the ready list find a free slot.
+    /// Frees a slot and closes its socket. The slot may stay on the dirty and ready lists, where it is skipped.
     pub(crate) fn remove(&mut self, slot: ConnectionSlot) {
         drop(self.take_carry(slot));
         let connection = &mut self.slots[slot.index()];
@@ -203,7 +203,7 @@ impl Connections {
             .get_or_insert_with(|| self.pool.pop().unwrap_or_default())
     }
 
-    /// A connection is flushed at the end of the turn.
+    /// Has the connection flushed at the end of the turn.
     #[inline]
     pub(crate) fn make_dirty(&mut self, slot: ConnectionSlot) {
         let connection = &mut self.slots[slot.index()];
@@ -224,7 +224,8 @@ impl Connections {
                 .map_or(0, |layers| layers.unsent().len())
     }
 
-    /// So much waits that it is offered to the kernel at once: what is shed must be what the socket would not take.
+    /// Whether so much output waits that it should be flushed now. Messages are then dropped only if the socket really is
+    /// full.
     #[inline]
     pub(crate) fn is_early(&self, slot: ConnectionSlot, messages_max: usize) -> bool {
         self.slots[slot.index()]
@@ -246,7 +247,7 @@ impl Connections {
         carry
     }
 
-    /// Keeps what a read left over, in place of nothing.
+    /// Keeps what a read left over. The connection's carry must be empty.
     #[inline]
     pub(crate) fn put_carry(&mut self, slot: ConnectionSlot, carry: Carry) {
         let bytes = carry.memory_bytes();
@@ -260,13 +261,13 @@ impl Connections {
         connection.carry = carry;
     }
 
-    /// What a connection has half sent below MQTT.
+    /// Bytes of a partial TLS record or header in the connection's layers.
     fn partial_below(&self, slot: ConnectionSlot) -> usize {
         let layers = &self.slots[slot.index()].layers;
         layers.as_ref().map_or(0, |each| each.counted().partial)
     }
 
-    /// What a connection has half sent, in its carry and below, takes `now` bytes instead of `before`.
+    /// Updates `partial_reads`: the connection's partial input takes `now` bytes instead of `before`.
     fn partial_changed(&mut self, slot: ConnectionSlot, before: usize, now: usize) {
         if before == now {
             return;
@@ -279,12 +280,12 @@ impl Connections {
         }
     }
 
-    /// The largest that was not taken by this before, and its slot.
+    /// Removes and returns (bytes, slot) of the largest partial read.
     pub(crate) fn largest_partial_read(&mut self) -> Option<(usize, ConnectionSlot)> {
         self.partial_reads.pop_last()
     }
 
-    /// The kernel did not take a connection's output, or only a part of it (`is_moving`): its memory counts.
+    /// Counts the output that the kernel did not take against `memory-max`, and tracks stalls. `is_moving`: it took a part.
     pub(crate) fn count_output(&mut self, slot: ConnectionSlot, is_moving: bool, mono_ms: u64) {
         let Some(out) = &mut self.slots[slot.index()].out else {
             return;
@@ -300,8 +301,8 @@ impl Connections {
         }
     }
 
-    /// Whose client has taken nothing for longest, since `mono_ms` at least, and was not taken by this before: how much
-    /// waits for it (bytes), and its slot.
+    /// Removes and returns (output bytes, slot) of the connection that has been stalled longest, if since `mono_ms` or
+    /// earlier.
     pub(crate) fn longest_stalled(&mut self, mono_ms: u64) -> Option<(usize, ConnectionSlot)> {
         self.stalled
             .first()
@@ -310,7 +311,7 @@ impl Connections {
         Some((self.output_len(slot), slot))
     }
 
-    /// What a connection's layers hold has changed.
+    /// Updates the memory count of a connection's layers.
     pub(crate) fn count_layers(&mut self, slot: ConnectionSlot) {
         let connection = &mut self.slots[slot.index()];
         if let Some(layers) = &mut connection.layers {
@@ -343,7 +344,8 @@ impl Connections {
         }
     }
 
-    /// The other end has closed: what it sent before is still to be read, and then its end. The event may still be on its way.
+    /// Whether the peer has closed, even if its earlier input is unread. Asks the kernel, because the event may not have
+    /// been fetched yet.
     pub(crate) fn has_hung_up(&mut self, slot: ConnectionSlot) -> bool {
         let connection = &mut self.slots[slot.index()];
         if let Some(fd) = connection.fd.as_ref().filter(|_| !connection.hangup) {
@@ -355,7 +357,7 @@ impl Connections {
         connection.hangup
     }
 
-    /// Nobody takes it any more.
+    /// Discards the output of a connection whose peer has gone.
     pub(crate) fn drop_output(&mut self, slot: ConnectionSlot) {
         let connection = &mut self.slots[slot.index()];
         if let Some(layers) = &mut connection.layers {
@@ -464,7 +466,7 @@ impl Connections {
                 _ => break,
             }
         }
-        // what a busy moment left over is not kept for a quiet one
+        // the buffer goes back to the shard, so that an idle connection holds none
         self.spare = std::mem::take(&mut layers.sending);
         if let Some(out) = connection.out.take() {
             self.give_back(slot, out);
@@ -472,8 +474,8 @@ impl Connections {
         Flushed::All
     }
 
-    /// Nothing more will be written. Bytes that still come are read and thrown away, below the layers: closing now could
-    /// take the goodbye back (RST).
+    /// Shuts down the sending side. Further input is discarded unparsed, because closing now could cause a reset that loses
+    /// the last packets.
     pub(crate) fn end_output(&mut self, slot: ConnectionSlot) {
         self.take_layers(slot);
         if let Some(fd) = &self.slots[slot.index()].fd {
@@ -568,7 +570,7 @@ impl Connections {
         if !connection.ready {
             connection.ready = true;
             let [ordinary, handshakes, bulk] = &mut self.ready;
-            // the costly half of its handshake is done, and is not to be for nothing
+            // a handshake whose costly half is done goes first, so that it does not time out
             let is_answered = connection.take_answered();
             match connection.carry {
                 Carry::Large { .. } => bulk.push_back(slot),
@@ -579,7 +581,7 @@ impl Connections {
         }
     }
 
-    /// A large packet is there as a whole: it is the first of its kind in the next turn.
+    /// Makes a connection whose large packet is complete the first in the bulk queue.
     pub(crate) fn make_next(&mut self, slot: ConnectionSlot) {
         if !std::mem::replace(&mut self[slot].ready, true) {
             self.ready[Queue::Bulk as usize].push_front(slot);
@@ -674,7 +676,7 @@ impl Connections {
         self.flushing = list;
     }
 
-    /// Ends a connection soon; until then nothing of it is handled any more. The first reason counts.
+    /// Queues a connection for closing; none of its input is handled from now on. The first reason counts.
     pub(crate) fn close_soon(&mut self, slot: ConnectionSlot, close: Close) {
         let connection = &mut self[slot];
         if connection.stage != Stage::Free && !connection.closing {
@@ -706,7 +708,7 @@ impl Connections {
         self.closing.remove(at).map(|(_, close)| close)
     }
 
-    /// What a paused connection waited for may be there.
+    /// Makes a paused connection ready, so that it checks again whether it may be read.
     #[inline]
     pub(crate) fn resume(&mut self, slot: ConnectionSlot) {
         if std::mem::take(&mut self[slot].paused) {

@@ -14,31 +14,31 @@ use crate::shard::Shard;
 use crate::shard::budget::WORK_PER_LOOK;
 use crate::slot::ConnectionSlot;
 
-/// How TLS begins. As a CONNECT it would be too short.
+/// The first bytes of a TLS handshake. As a CONNECT, the packet would be too short.
 const TLS_HANDSHAKE: &[u8] = &[0x16, 0x03];
 const SPEAKS_TLS: &str = "it speaks TLS, and this listener does not: is this the right port?";
 const SPEAKS_PROXY: &str =
     "it speaks the PROXY protocol, and its address is not in proxy-protocol-from";
 pub(crate) const NOT_CONNECT: &str = "the first packet was not CONNECT";
-/// Mistakes of operators.
+/// Reasons that point to a mistake in the setup, and so are logged at info level.
 pub(crate) const MISDIRECTED: [&str; 2] = [SPEAKS_TLS, SPEAKS_PROXY];
-/// Of a PUBLISH: it has a QoS above 0.
+/// The QoS bits in the first byte of a PUBLISH.
 pub(crate) const QOS_BITS: u8 = 0x06;
 pub(crate) const CONNECT: u8 = 1;
 pub(super) const PUBLISH: u8 = 3;
 
-/// What decoding came to.
+/// The result of decoding. The numbers are the bytes that were used.
 enum Decoded {
-    /// Everything was handled; so many bytes were whole packets.
+    /// All complete packets were handled.
     All(usize),
-    /// It stopped in between, with something left: an answer must come first, or the turn is over.
+    /// Decoding stopped early, because the connection has to wait or the turn's budget is spent.
     Stopped(usize),
     /// The connection is closing or has moved.
     Gone,
 }
 
 impl Shard {
-    /// Handles what is whole and keeps the rest; true if there may be whole packets in that.
+    /// Handles the complete packets and keeps the rest as the carry. Returns true if the rest may have complete packets.
     pub(super) fn decode_and_carry(
         &mut self,
         slot: ConnectionSlot,
@@ -52,7 +52,7 @@ impl Shard {
         };
         let rest = &bytes[used..];
         let known = any_frame_len(rest);
-        // the beginning of a large packet is as good as what follows
+        // the start of a large packet counts for the keep-alive, as its later parts do
         let begins = rest.len() >= PROGRESS_BYTES && known.is_some_and(|whole| whole > rest.len());
         if used > 0 || begins {
             self.connections[slot].note_activity(self.now.mono_ms);
@@ -83,7 +83,7 @@ impl Shard {
                 look_at = self.budget.left() - WORK_PER_LOOK;
             }
             let connection = &self.connections[slot];
-            // what its layers, or the socket, ended is not handed to another shard
+            // a connection that a layer or the socket has ended is not handed to another shard
             if connection.closing && connection.stage == Stage::Opening {
                 return Decoded::Gone;
             }
@@ -101,7 +101,7 @@ impl Shard {
                 }
             }
             let connection = &self.connections[slot];
-            // [MQTT-3.1.0-1] [MQTT5-3.1.0-1] what is not CONNECT need not come whole
+            // [MQTT-3.1.0-1] [MQTT5-3.1.0-1] the first byte is enough to refuse what is not CONNECT
             if connection.stage == Stage::Opening
                 && let Some(&first) = bytes.get(used)
                 && (first >> 4 != CONNECT || bytes[used..].starts_with(TLS_HANDSHAKE))
@@ -131,7 +131,7 @@ impl Shard {
             let (packet, size) = match frame_of(&bytes[used..], limit, version) {
                 Ok(Some(next)) => next,
                 Ok(None) => {
-                    // what can be no packet need not come whole
+                    // an invalid first byte is refused without waiting for the rest of the packet
                     let first = bytes.get(used).filter(|_| connection.stage == Stage::Live);
                     let begins =
                         first.map_or(Ok(()), |&first| check_first(first, connection.version));
@@ -147,7 +147,7 @@ impl Shard {
                 }
             };
             if packet.packet_type() == PUBLISH && !self.takes_publishes() {
-                // what is behind it may be acknowledgements
+                // skipped, not closed: acknowledgements may follow
                 let reason = ReasonCode::SERVER_SHUTTING_DOWN.name();
                 self.metrics.publish_refused(reason);
                 self.budget.spend(1);
@@ -171,7 +171,7 @@ impl Shard {
         }
     }
 
-    /// What the last packet came to may end decoding behind it.
+    /// Whether the last packet has stopped the decoding of its connection, and how.
     #[inline]
     fn ends_decoding(&mut self, slot: ConnectionSlot, used: usize) -> Option<Decoded> {
         let connection = &mut self.connections[slot];
@@ -179,7 +179,7 @@ impl Shard {
             Stage::Free | Stage::Lingering => return Some(Decoded::Gone),
             Stage::Opening | Stage::Connecting | Stage::Live => {}
         }
-        // [MQTT-3.1.4-5] [MQTT-3.14.4-2] [MQTT5-3.1.4-6] what is behind the last packet counts for nothing
+        // [MQTT-3.1.4-5] [MQTT-3.14.4-2] [MQTT5-3.1.4-6] input after the packet that ends the connection is ignored
         if connection.closing {
             connection.readable = false;
             return Some(Decoded::Gone);
@@ -189,7 +189,7 @@ impl Shard {
             .then_some(Decoded::Stopped(used))
     }
 
-    /// Bytes that are no packet: the connection ends, with the reason where the version has one.
+    /// Closes a connection that has sent a malformed packet, with a reason code in 5.0.
     pub(crate) fn malformed(&mut self, slot: ConnectionSlot, error: DecodeError) {
         if error.reason() == ReasonCode::PACKET_TOO_LARGE {
             self.limited_client(Limited::PacketSize, slot);

@@ -31,7 +31,7 @@ impl Shard {
         self.outbound[ShardId(owner as u8)].send(ToShard::Connection(Box::new(hand_off)));
     }
 
-    /// A connection whose client id belongs here: carried bytes first, then the socket.
+    /// Takes a connection from the shard that accepted it. The bytes which that shard has read are decoded first.
     pub(crate) fn take_over_socket(&mut self, hand_off: HandOff) {
         let Some(slot) = self.adopt(
             hand_off.fd,

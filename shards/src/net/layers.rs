@@ -1,28 +1,28 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The layers of a connection that is not plain TCP: what moves between its socket and its MQTT bytes.
 //!
-//! Bounds: `ready` holds no more than one read gave, `sending` no more than one wrapped part of a flush and what layers
-//! answered meanwhile; an idle connection holds neither.
+//! The buffers are bounded. `ready` holds at most the result of one read, and `sending` one wrapped part of a flush plus the
+//! layers' own replies. An idle connection has neither.
 
 use std::io::IoSlice;
 use std::time::Duration;
 
 use corqtt_transport::{Transport, TransportError, Workspace};
 
-/// Bytes of one read below the layers. What TLS held back of an earlier read (a record) has room besides in a read above
-/// them.
+/// Bytes of one read from the socket. Together with a partial TLS record from an earlier read, the result fits one MQTT
+/// read.
 pub(crate) const RAW_BYTES: usize = 46 * 1024;
-/// The same after one that gave little: records without data may cost more than a hundred times what others do, so that a
+/// The size of a read after one that gave few MQTT bytes. Empty records cost over a hundred times as much as others, so a
 /// full read of them would take milliseconds.
 const THIN_RAW_BYTES: usize = 4 * 1024;
-/// What may wait for the socket below MQTT: a wrapped part, and answers to pings of a client that reads slowly.
+/// The limit on wrapped output: one wrapped part, and the pongs for a WebSocket client that reads slowly.
 pub(crate) const ANSWERS_BYTES_MAX: usize = 4 * WRAP_BYTES_MAX;
 /// MQTT bytes wrapped at once: four full TLS records.
 const WRAP_BYTES_MAX: usize = 64 * 1024;
-/// How long handshakes may take of a turn that has no time left; the step that passes it is the last.
+/// The time that handshakes get even in a turn that has none left. The step that exceeds it is the last.
 pub(crate) const HANDSHAKES_PART: Duration = Duration::from_micros(200);
 
-/// Whether the layers were told that the connection ends.
+/// The state of the layers' closing messages: TLS close_notify and the WebSocket Close frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Goodbye {
     No,
@@ -30,42 +30,42 @@ enum Goodbye {
     Sent,
 }
 
-/// Bytes of memory that layers hold beside themselves.
+/// Bytes in the layers' buffers.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LayerBytes {
     pub(crate) all: usize,
-    /// Those of them that wait for their rest: a record, a head.
+    /// The part of `all` that is an incomplete record or header.
     pub(crate) partial: usize,
 }
 
-/// Layers and what is on its way through them.
+/// A connection's transport layers and their buffers.
 #[derive(Debug)]
 pub(crate) struct Layered {
     pub(crate) transport: Transport,
-    /// MQTT bytes that a read had no room for; those before `taken` are gone.
+    /// MQTT bytes that a read had no room for. Those before `taken` have been read since.
     ready: Vec<u8>,
     taken: usize,
-    /// The peer has our part of a handshake, and has not been put first for that.
+    /// The broker has sent its flight of the TLS handshake, so the client's reply is served first.
     pub(crate) is_answered: bool,
     /// Nothing more comes from the socket.
     pub(crate) is_ended: bool,
-    /// What ended it, until somebody is told.
+    /// The error that ended the stream, until [`Layered::poll_error`] takes it.
     error: Option<Box<TransportError>>,
     /// Bytes for the socket; those before `sent` are with the kernel.
     pub(crate) sending: Vec<u8>,
     sent: usize,
     goodbye: Goodbye,
-    /// Bytes of the next read.
+    /// The size of the next read from the socket.
     pub(crate) read_max: usize,
-    /// As the shard has counted it.
+    /// The memory as the shard last counted it.
     counted: LayerBytes,
 }
 
 impl Layered {
-    /// A read gave so many bytes of MQTT: the next one is as large as it is worth, and grows with each that was full.
+    /// Adapts the size of the next read. It shrinks after a read that gave few MQTT bytes, and doubles after a full one.
     pub(crate) fn note_read(&mut self, raw_bytes: usize, mqtt_bytes: usize) {
         if mqtt_bytes == 0 && self.transport.memory_bytes() >= raw_bytes / 2 {
-            // a part of a record, whose rest may be worth it
+            // a partial record says nothing about the yield yet
         } else if mqtt_bytes <= raw_bytes / 4 {
             self.read_max = THIN_RAW_BYTES;
         } else if raw_bytes == self.read_max {
@@ -73,7 +73,7 @@ impl Layered {
         }
     }
 
-    /// A layer cannot go on; what it gave before is still to be read.
+    /// Ends the stream with a layer's error. The bytes decoded before it can still be read.
     pub(crate) fn end_with(&mut self, error: TransportError) {
         self.is_ended = true;
         self.error = Some(Box::new(error));
@@ -100,7 +100,7 @@ impl Layered {
         }
     }
 
-    /// Moves MQTT bytes that are there already; 0: none.
+    /// Moves buffered MQTT bytes to `into`, and returns their number.
     pub(crate) fn take_ready(&mut self, into: &mut [u8]) -> usize {
         let rest = &self.ready[self.taken..];
         let count = rest.len().min(into.len());
@@ -113,7 +113,7 @@ impl Layered {
         count
     }
 
-    /// Gives `mqtt` to a read, keeping what `into` has no room for. Only while nothing is kept.
+    /// Copies `mqtt` to `into`, and buffers what does not fit. Nothing may be buffered already.
     pub(crate) fn give(&mut self, mqtt: &[u8], into: &mut [u8]) -> usize {
         debug_assert!(self.ready.is_empty());
         let count = mqtt.len().min(into.len());
@@ -124,17 +124,17 @@ impl Layered {
         count
     }
 
-    /// MQTT bytes wait for a read.
+    /// Whether MQTT bytes are buffered.
     pub(crate) const fn has_ready(&self) -> bool {
         !self.ready.is_empty()
     }
 
-    /// The peer may still listen to a goodbye: of a layer, or in what is wrapped already.
+    /// Whether there is something to send before closing: wrapped output, or a layer's closing message.
     pub(crate) fn has_goodbye(&self) -> bool {
         !self.unsent().is_empty() || self.transport.is_open()
     }
 
-    /// Another read would give something, or say that the stream has ended, whatever the socket has.
+    /// Whether another read would return bytes or the end of the stream, even with an empty socket.
     pub(crate) const fn wants_read(&self) -> bool {
         self.is_ended || self.has_ready()
     }
@@ -144,7 +144,7 @@ impl Layered {
         &self.sending[self.sent..]
     }
 
-    /// Nobody takes them any more.
+    /// Discards the wrapped output.
     pub(crate) fn drop_unsent(&mut self) {
         self.sending = Vec::new();
         self.sent = 0;
@@ -157,13 +157,13 @@ impl Layered {
             self.sending.clear();
             self.sent = 0;
         } else if self.sent >= self.sending.len() - self.sent {
-            // a reader that is never done shall not gather what it has read
+            // compacts the buffer, or it would grow for a client that never quite catches up
             self.sending.drain(..self.sent);
             self.sent = 0;
         }
     }
 
-    /// Wraps the beginning of what waits in `slices`; returns how many bytes of it.
+    /// Wraps the first bytes of `slices`, and returns their number.
     pub(crate) fn wrap(
         &mut self,
         slices: &[IoSlice<'_>],
@@ -180,14 +180,14 @@ impl Layered {
         Ok(count)
     }
 
-    /// Once everything is wrapped, every layer is to say goodbye. `going_away`: since the broker stops.
+    /// Asks for the layers' closing messages, which follow all other output. `going_away`: the broker stops or redirects.
     pub(crate) fn end(&mut self, going_away: bool) {
         if self.goodbye == Goodbye::No {
             self.goodbye = Goodbye::Due { going_away };
         }
     }
 
-    /// Everything is wrapped: the goodbye, if it is due. True if there is something to send now.
+    /// Writes the layers' closing messages if they are due. Returns true if there is something to send now.
     pub(crate) fn write_goodbye(&mut self) -> bool {
         let Goodbye::Due { going_away } = self.goodbye else {
             return false;
@@ -199,7 +199,7 @@ impl Layered {
 }
 
 impl Layered {
-    /// What it holds now, and when this was asked last.
+    /// Counts the buffers anew. Returns the new and the previous count.
     pub(crate) fn count_memory(&mut self) -> (LayerBytes, LayerBytes) {
         let partial = self.transport.memory_bytes();
         let all = self.ready.capacity() + self.sending.capacity() + partial;
@@ -207,23 +207,23 @@ impl Layered {
         (now, std::mem::replace(&mut self.counted, now))
     }
 
-    /// What was counted.
+    /// The result of the last count.
     pub(crate) const fn counted(&self) -> LayerBytes {
         self.counted
     }
 
-    /// What was counted and is not to be any more.
+    /// Resets the count, and returns what it was.
     pub(crate) fn uncount_memory(&mut self) -> LayerBytes {
         std::mem::take(&mut self.counted)
     }
 }
 
-/// Buffers of a shard for layers; lent to one connection at a time, which leaves an empty one.
+/// A shard's buffers for reading through layers, lent to one connection at a time.
 #[derive(Debug, Default)]
 pub(crate) struct LayerScratch {
-    /// Bytes of the socket.
+    /// Bytes as read from the socket.
     pub(crate) raw: Vec<u8>,
-    /// MQTT bytes that came of them.
+    /// The MQTT bytes that the layers have decoded from `raw`.
     pub(crate) mqtt: Vec<u8>,
     pub(crate) workspace: Workspace,
     /// Time that handshakes took in this turn.

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Listening sockets: bound once by main so that an address in use is noticed, then by every shard. A unix socket has
-//! one queue only: the first shard accepts for all.
+//! Listening sockets. Main binds each address once, to notice one that is in use; then every shard binds it again. A Unix
+//! socket has only one queue, so the first shard accepts for all.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -23,15 +23,14 @@ use rustix::net::{
 const BACKLOG: i32 = 4096;
 /// All clients of a UDP listener share one receive buffer. The kernel cuts this to `net.core.rmem_max`.
 const UDP_BUFFER_BYTES: usize = 4 << 20;
-/// A client with a keep-alive of 0 may say nothing for ever; its machine is asked whether it is still there when nothing
-/// came for this long,
+/// A client without an MQTT keep-alive may stay silent for ever. TCP keep-alive probes its host after this idle time.
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
-/// then once in this time,
+/// The time between two TCP keep-alive probes.
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(15);
-/// and the connection ends after so many questions without an answer.
+/// Unanswered TCP keep-alive probes that end a connection.
 const KEEPALIVE_PROBES: u32 = 5;
 
-/// Where a listener listens.
+/// A listener's address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
     /// With the port that the kernel chose where it was 0.
@@ -56,7 +55,7 @@ impl fmt::Display for Place {
 /// Where a connection comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Peer {
-    /// The client's own address, where a load balancer told it.
+    /// The socket's peer, or the client's address that a proxy has given.
     Ip(SocketAddr),
     /// A process of this machine.
     Unix,
@@ -133,7 +132,8 @@ const fn family_of(address: SocketAddr) -> AddressFamily {
     }
 }
 
-/// `reuses`: what is left of former connections does not hinder it, nor does a socket that does not listen yet.
+/// `reuses` sets SO_REUSEADDR, so old connections and sockets that do not listen yet are no obstacle. `share` sets
+/// SO_REUSEPORT.
 fn socket(address: SocketAddr, reuses: bool, share: bool) -> rustix::io::Result<OwnedFd> {
     let flags = SocketFlags::NONBLOCK | SocketFlags::CLOEXEC;
     let fd = socket_with(
@@ -160,16 +160,17 @@ fn socket(address: SocketAddr, reuses: bool, share: bool) -> rustix::io::Result<
     Ok(fd)
 }
 
-/// An address that is this process's: nobody else can bind it as long as this lives.
+/// An address reserved for this process. No other process can bind it while this value lives.
 #[derive(Debug)]
 pub struct Bound {
-    /// Where.
+    /// The bound address.
     pub place: Place,
     /// TCP: bound but not listening, so it gets no connections. Unix: the listening socket.
     holder: OwnedFd,
-    /// Until the shards listen others could bind it beside the holder, not beside this.
+    /// A second socket, without SO_REUSEADDR. Until the shards listen, another process could otherwise bind the address
+    /// beside `holder`.
     _guard: Option<OwnedFd>,
-    /// The file of a unix socket: another broker may have put its own there since.
+    /// The file of a Unix socket. It is removed at the end only if no other broker has replaced it.
     file: Option<FileId>,
     /// A thread of its own reads `holder`, and no shard listens.
     is_udp: bool,
@@ -245,7 +246,7 @@ pub fn bind(id: &str, address: SocketAddr) -> Result<Bound, BindError> {
         place: Place::Ip(address),
         errno,
     };
-    // a port that the kernel chooses must be nobody else's either
+    // no SO_REUSEADDR for port 0, or the kernel might choose a port that another socket has bound
     let holder = socket(address, address.port() != 0, false).map_err(error)?;
     set_socket_reuseport(&holder, true).map_err(error)?;
     let bound = getsockname(&holder).map_err(error)?;
@@ -253,7 +254,7 @@ pub fn bind(id: &str, address: SocketAddr) -> Result<Bound, BindError> {
     Ok(Bound {
         place: Place::Ip(address),
         holder,
-        // connections that another user's process left hinder it
+        // optional, because the leftover connections of another user's process make this bind fail
         _guard: socket(address, false, true).ok(),
         file: None,
         is_udp: false,
@@ -306,14 +307,14 @@ pub fn bind_unix(id: &str, path: &Path) -> Result<Bound, BindError> {
         let probe = unix_socket().map_err(error)?;
         match connect(&probe, &address) {
             Err(Errno::CONNREFUSED) => drop(std::fs::remove_file(path)),
-            // its queue may be full: somebody listens all the same
+            // AGAIN means that the listener's queue is full
             Ok(()) | Err(Errno::AGAIN) => return Err(error(Errno::ADDRINUSE)),
             Err(errno) => return Err(error(errno)),
         }
     }
     let holder = unix_socket().map_err(error)?;
     bind_socket(&holder, &address).map_err(error)?;
-    // who may reach it is for the folder to say
+    // the folder's permissions decide who may connect
     let everybody = std::fs::Permissions::from_mode(0o666);
     if let Err(cause) = std::fs::set_permissions(path, everybody) {
         return Err(error(Errno::from_io_error(&cause).unwrap_or(Errno::IO)));
@@ -333,11 +334,11 @@ fn unix_socket() -> rustix::io::Result<OwnedFd> {
     socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)
 }
 
-/// Opens all addresses of a name. Without those that the machine cannot have, such as `::1` where IPv6 is off, as long as there
-/// is another. What a network is still to give is an error.
+/// Opens all addresses of a name. An address that this machine can never have, such as `::1` with IPv6 off, is skipped if
+/// another one opens. An address that an interface may get later is an error.
 ///
 /// # Errors
-/// When one of them cannot be had for another reason, or none.
+/// When an address fails for another reason, or none opens.
 pub fn open_each<T>(
     addresses: Vec<SocketAddr>,
     open: impl Fn(SocketAddr) -> Result<T, BindError>,
@@ -368,7 +369,7 @@ pub fn open_each<T>(
 /// Listens on an address for a thread that is no shard; with the port that the kernel chose where it was 0.
 ///
 /// # Errors
-/// When the address cannot be had.
+/// When the address cannot be bound.
 pub fn listen_alone(id: &str, address: SocketAddr) -> Result<(OwnedFd, SocketAddr), BindError> {
     let error = |errno| BindError {
         id: id.to_owned(),
@@ -401,7 +402,7 @@ mod tests {
     #[test]
     fn shards_listen_beside_the_holder_and_nobody_else_does() {
         let bound = bind("tcp", any()).expect("a free port");
-        // it would reuse the address of somebody who does not listen
+        // std sets SO_REUSEADDR, which would allow binding beside a socket that does not listen
         let other = std::net::TcpListener::bind(address_of(&bound));
         assert_eq!(
             other.expect_err("it is taken").kind(),
@@ -440,7 +441,7 @@ mod tests {
             open_each(both[..1].to_vec(), open(errno)).expect_err("there is no other");
         }
         open_each(both, open(Errno::ADDRINUSE)).expect_err("it is taken");
-        // RFC 3849; a network may still give it
+        // a documentation address (RFC 3849), which an interface might get later
         let late = addresses(&["[2001:db8::1]:1883", "127.0.0.1:1883"]);
         open_each(late, open(Errno::ADDRNOTAVAIL)).expect_err("it is not there yet");
     }

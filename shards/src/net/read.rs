@@ -21,22 +21,21 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 /// Acknowledgements that may wait in a session before its connection is no longer read; clients of 5.0 are held to
 /// Receive Maximum anyway.
 const ACKS_WAITING_MAX: usize = 16 * 1024;
-/// Bytes of a large packet that count as much as a small packet does. They are copied twice, mostly to memory that the
-/// kernel has to find first.
+/// Bytes of a large packet per unit of work. They are copied twice, mostly into pages that the kernel has to map first.
 pub(super) const BYTES_PER_WORK: usize = 64;
-/// The same for bytes of small packets, beside what the packets cost.
+/// Bytes of small packets per unit of work, in addition to the work per packet.
 const SMALL_BYTES_PER_WORK: usize = 256;
-/// The same for bytes that pass through layers: the smallest frames have six.
+/// Bytes through the layers per unit of work. The smallest WebSocket frame has six.
 const LAYERED_BYTES_PER_WORK: usize = 64;
-/// Reads in a turn whose bytes are thrown away.
+/// Reads per turn of a lingering connection, whose bytes are discarded.
 const DISCARD_READS_MAX: usize = 4;
-/// What each of them costs beside its bytes, in packets.
+/// Units of work for each such read, beside its bytes.
 const DISCARD_WORK: i64 = 8;
-/// So many more bytes of a packet that is on its way are a sign of life, or a large message over a slow line would end
-/// its own connection: to its client, keep-alive is the time between two packets `[MQTT-3.1.2-23]` `[MQTT5-3.1.2-20]`.
+/// This many further bytes of an incomplete packet restart the keep-alive. A large message on a slow line would otherwise
+/// end its own connection, since its client measures the time between packets `[MQTT-3.1.2-23]` `[MQTT5-3.1.2-20]`.
 pub(super) const PROGRESS_BYTES: usize = CARRY_BYTES;
-/// Acknowledgements in one read up to which a client is taken to send one message at a time; TCP acknowledges its
-/// segment at once then.
+/// With up to this many acknowledgements in one read, the client seems to exchange one message at a time, and gets a TCP
+/// quick ACK.
 const ACKED_MAX: u8 = 4;
 
 impl Shard {
@@ -70,8 +69,8 @@ impl Shard {
         self.acknowledge_segment(slot);
     }
 
-    /// Acknowledgements that have no answer leave TCP nothing to carry its own on, and it would wait 40 ms for
-    /// something. A client that does not set TCP_NODELAY holds its next message back as long.
+    /// Sends a TCP ACK at once for PUBACKs and PUBCOMPs. They have no reply to carry it, so the kernel would delay it by 40
+    /// ms, and a client without TCP_NODELAY would hold its next message as long.
     fn acknowledge_segment(&mut self, slot: ConnectionSlot) {
         let connection = &mut self.connections[slot];
         if (1..=ACKED_MAX).contains(&std::mem::take(&mut connection.acked))
@@ -83,11 +82,11 @@ impl Shard {
         }
     }
 
-    /// So many answers wait for this client that it is not to cause more of them.
+    /// Whether so many replies wait for this client that its connection should not be read.
     fn has_too_many_replies(&self, slot: ConnectionSlot) -> bool {
         let connection = &self.connections[slot];
         let limits = &self.config.session;
-        // messages stop at the limit for them, the last one above it; what is beyond are answers
+        // messages stop at `out_buffer_bytes_max` plus one packet, so any further output consists of replies
         let answers_max = if self.limits.is_memory_full() {
             0
         } else {
@@ -103,7 +102,7 @@ impl Shard {
         connection.stage == Stage::Live && self.has_enough_waiting(connection.session)
     }
 
-    /// More acknowledgements wait for somebody else than a session is to have, or some wait for a long commit already.
+    /// Whether the session has too many pending acknowledgements, or a long batch has paused it.
     #[inline]
     pub(super) fn has_enough_waiting(&self, session: SessionSlot) -> bool {
         let slot = &self.sessions[session];
@@ -128,7 +127,7 @@ impl Shard {
         scratch[..filled].copy_from_slice(leftover);
         let mut alive = true;
         let connection = &self.connections[slot];
-        // an error ends a connection at once, and is read when nothing is left of what came before
+        // a read error closes the connection at once, so the complete packets in the carry are handled first
         let ends_later = (connection.hangup || connection.layers.is_some())
             && any_frame_len(leftover).is_some_and(|size| size <= leftover.len());
         if filled <= CARRY_BYTES && connection.readable && !ends_later {
@@ -141,7 +140,7 @@ impl Shard {
                 }
                 None => alive = false,
             }
-            // layers may have taken all of it for themselves
+            // the layers may have consumed the whole read, while the socket has more
             if filled == 0 && alive && self.connections[slot].readable {
                 self.connections.make_ready(slot);
             }
@@ -182,16 +181,16 @@ impl Shard {
             reserve_for_read(&mut bytes, packet_bytes);
             let room = bytes.capacity().min(packet_bytes) - bytes.len();
             let room = room.min(scratch.len()).min(budget);
-            // through the scratch, so that what a read costs is what came, not the room there was
+            // reads into the scratch buffer, so that the cost depends on the bytes that came and not on the room
             match self.read(slot, &mut scratch[..room]) {
-                // layers may have taken all of it for themselves
+                // the layers may have consumed the whole read
                 Some(0) => break,
                 Some(count) => {
                     bytes.extend_from_slice(&scratch[..count]);
                     budget = budget.saturating_sub(count);
-                    // copying is work too, and what a turn reads is how far memory-max can be passed
+                    // copying is work too, and the bytes that a turn reads bound how far `memory-max` is exceeded
                     self.budget.spend((count / BYTES_PER_WORK) as i64);
-                    // records without data take a hundred times as long
+                    // checks the clock, because empty TLS records take a hundred times as long
                     if boottime_ns() >= ends_ns {
                         break;
                     }
@@ -209,7 +208,8 @@ impl Shard {
         let opening = self.connections[slot].stage == Stage::Opening;
         let work_min = if opening { BULK_WORK } else { 1 };
         if bytes.len() == packet_bytes && self.budget.left() < work_min {
-            // it waits as it is: what decoding leaves over is copied. A CONNECT of so many bytes takes a turn of its own
+            // the complete packet waits undecoded, because a leftover of decoding would be copied; a large CONNECT gets a
+            // turn of its own
             let carry = Carry::Large {
                 bytes,
                 packet_bytes,
@@ -219,7 +219,7 @@ impl Shard {
         } else if bytes.len() == packet_bytes {
             let whole = self.limits.memory().large(bytes);
             self.decode_and_carry(slot, &whole, Some(&whole));
-            // unless it moved to another shard
+            // the slot is free if the connection has moved to another shard
             if self.connections[slot].stage != Stage::Free && self.connections[slot].readable {
                 self.connections.make_ready(slot);
             }
@@ -239,7 +239,7 @@ impl Shard {
         }
     }
 
-    /// One read. `None`: the stream has ended (or broke: then it is closing already).
+    /// One read of MQTT bytes. Returns `None` at the end of the stream. An error closes the connection and returns 0.
     pub(crate) fn read(&mut self, slot: ConnectionSlot, into: &mut [u8]) -> Option<usize> {
         let connection = &self.connections[slot];
         if connection.layers.is_some() && connection.stage != Stage::Lingering {
@@ -248,7 +248,7 @@ impl Shard {
         self.connections.read_socket(slot, into)
     }
 
-    /// One read through the connection's layers, which may leave nothing of it.
+    /// One read through the connection's layers, which may yield no MQTT bytes.
     fn read_layered(&mut self, slot: ConnectionSlot, into: &mut [u8]) -> Option<usize> {
         let layers = self.connections[slot].layers.as_mut()?;
         let mut count = layers.take_ready(into);
@@ -284,7 +284,7 @@ impl Shard {
         Some(count)
     }
 
-    /// The socket has ended below the layers, whatever they said.
+    /// Notes that the socket has ended, whether or not the layers have closed properly.
     fn end_of_socket(&mut self, slot: ConnectionSlot) -> Option<usize> {
         if let Some(layers) = &mut self.connections[slot].layers {
             layers.is_ended = true;
@@ -292,7 +292,7 @@ impl Shard {
         None
     }
 
-    /// Lets the layers have the first `taken` bytes of the scratch; returns how many MQTT bytes went to `into`.
+    /// Passes the first `taken` bytes of `scratch.raw` through the layers. Returns how many MQTT bytes went to `into`.
     fn handle_layers(
         &mut self,
         slot: ConnectionSlot,
@@ -300,7 +300,7 @@ impl Shard {
         scratch: &mut LayerScratch,
         into: &mut [u8],
     ) -> usize {
-        // frames and records may hold nothing, and take their time all the same
+        // empty frames and records take time too
         self.budget.spend((taken / LAYERED_BYTES_PER_WORK) as i64);
         let connection = &mut self.connections[slot];
         let Some(layers) = &mut connection.layers else {
@@ -314,7 +314,7 @@ impl Shard {
             &mut scratch.mqtt,
             &mut layers.sending,
             &mut scratch.workspace,
-            // a certificate is valid by the clock that people set
+            // certificates are checked against the system clock, not the broker's calendar
             wall_ms(),
         );
         if let Some(begun) = begun {
@@ -324,7 +324,7 @@ impl Shard {
                 connection.clock_ms = connection.clock_ms.max(self.now.mono_ms + ANSWER_MS);
             }
         }
-        // what came before an error counts: it may be a PUBLISH, or DISCONNECT
+        // the bytes before an error still count: they may be a PUBLISH or DISCONNECT
         let count = layers.give(&scratch.mqtt, into);
         layers.note_read(taken, scratch.mqtt.len());
         layers.is_ended |= layers.transport.is_ended();
@@ -363,7 +363,7 @@ impl Shard {
         count
     }
 
-    /// A load balancer or a reverse proxy said for whom it speaks.
+    /// A load balancer or reverse proxy has given the client's address, which now counts against `connections-per-ip`.
     fn handle_proxied_address(&mut self, slot: ConnectionSlot, source: SocketAddr) {
         let connection = &mut self.connections[slot];
         let source = SocketAddr::new(source.ip().to_canonical(), source.port());
@@ -382,7 +382,7 @@ impl Shard {
         }
     }
 
-    /// The client has closed. `stopped`: something that it sent before is still to be handled.
+    /// The client has closed. `stopped`: some of its earlier input is still to be handled.
     pub(crate) fn end_of_stream(&mut self, slot: ConnectionSlot, stopped: bool) {
         let connection = &mut self.connections[slot];
         connection.readable = false;
@@ -392,7 +392,7 @@ impl Shard {
             _ => "closed without DISCONNECT",
         };
         if stopped || connection.decoding_waits() {
-            // the end is read again once that is done
+            // the end of the stream is read again after that input
             connection.hangup = true;
             connection.readable = true;
             return;
@@ -418,7 +418,7 @@ impl Shard {
             }
             let read = self.read(slot, &mut scratch);
             ended = read.is_none();
-            // it acknowledges what it still reads, and closing now would take that back
+            // the client is still acknowledging messages, and closing now would discard those that it has not read
             let has_time = !self.lifecycle.has_stalled(self.now.mono_ms);
             if self.lifecycle.is_draining() && has_time && read.is_some_and(|count| count > 0) {
                 self.lingers_on(slot);

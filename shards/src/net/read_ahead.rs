@@ -12,9 +12,9 @@ use crate::net::connections::{CARRY_BYTES, READ_BYTES};
 use crate::shard::Shard;
 use crate::slot::ConnectionSlot;
 
-/// What is read behind a held PUBLISH and has to wait (bytes). The rest stays in the socket, where TCP slows the client down.
+/// Bytes that are buffered behind a held PUBLISH. The rest stays in the socket, where TCP slows the client down.
 const READ_AHEAD_BYTES_MAX: usize = CARRY_BYTES + READ_BYTES;
-/// Packets that are passed over for the cost of handling one.
+/// Skipped packets per unit of work.
 const SKIPPED_PER_WORK: i64 = 8;
 const PUBACK: u8 = 4;
 const PUBREC: u8 = 5;
@@ -51,7 +51,7 @@ impl Shard {
         connection.readable && !connection.hangup && bytes.len() < READ_AHEAD_BYTES_MAX
     }
 
-    /// One read; false at the end of the stream.
+    /// One read. Returns false at the end of the stream.
     fn read_more(&mut self, slot: ConnectionSlot, bytes: &mut Vec<u8>) -> bool {
         let mut scratch = self.connections.take_scratch();
         let count = self.read(slot, &mut scratch[..READ_AHEAD_BYTES_MAX - bytes.len()]);
@@ -65,7 +65,8 @@ impl Shard {
         count.is_some()
     }
 
-    /// Handles the packets that may overtake the held one, and takes them out of `bytes`. False: the turn ended before.
+    /// Handles the packets that may overtake the held PUBLISH, and removes them from `bytes`. Returns false if the budget
+    /// ran out.
     fn handle_overtaking(&mut self, slot: ConnectionSlot, bytes: &mut Vec<u8>) -> bool {
         let Some(searched) = self.searched(slot).copied() else {
             return true;

@@ -23,15 +23,15 @@ pub(crate) struct Close {
 /// Who ended a connection, and the cause for the log and for the client.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Why {
-    /// The client said goodbye.
+    /// The client sent DISCONNECT.
     Disconnected(ReasonCode),
-    /// The client broke off.
+    /// The client closed without DISCONNECT, or did not speak MQTT.
     Client(&'static str),
     /// The broker ended it.
     Broker(&'static str),
-    /// The authority or a rule ended it; the client is not told the cause.
+    /// The auth provider or a rule ended it. The client is not told the cause.
     Denied(Box<Denial>),
-    /// The broker ended it because of a limit, which told the log itself.
+    /// The broker ended it because of a limit, which has been logged already.
     Limit(Limited),
     /// Malformed or forbidden bytes.
     Malformed(corqtt_codec::DecodeError),
@@ -42,7 +42,7 @@ pub(crate) enum Why {
 }
 
 impl Why {
-    /// What a Reason String says of it: what is wrong, or which limit was reached.
+    /// The Reason String for the client, if it may know the cause.
     pub(crate) fn reason_string(&self) -> Option<Cow<'static, str>> {
         match self {
             Self::Broker(text) => Some((*text).into()),
@@ -75,7 +75,7 @@ impl std::fmt::Display for Why {
     }
 }
 
-/// Why the authority or a rule refuses a client, for the log alone.
+/// Why the auth provider or a rule refuses a client. For the log only.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Denial {
     pub(crate) username: Option<Box<str>>,

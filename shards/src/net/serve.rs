@@ -10,7 +10,7 @@ use crate::shard::budget::{BULK_NS, BULK_WORK};
 
 impl Shard {
     pub(crate) fn serve_ready(&mut self) {
-        // those that are put back while this runs are served in the next turn
+        // a connection that becomes ready again during this loop waits for the next turn
         for _ in 0..self.connections.ready_count(Queue::Ordinary) {
             if self.stops_serving() {
                 break;
@@ -25,7 +25,7 @@ impl Shard {
         }
     }
 
-    /// Who is not connected yet does not keep those waiting who are, but gets a small part of every turn.
+    /// Serves TLS handshakes. They do not delay connected clients, but get a small share of every turn.
     pub(crate) fn serve_handshakes(&mut self) {
         for _ in 0..self.connections.ready_count(Queue::Handshakes) {
             let had_part = self.connections.handshake_time() >= HANDSHAKES_PART;
@@ -39,11 +39,11 @@ impl Shard {
         }
     }
 
-    /// Large packets on their way: with a small part of a turn, which they get in every turn.
+    /// Serves connections in the middle of a large packet, which get a small share of every turn.
     pub(crate) fn serve_bulk(&mut self) {
         let before = self.budget.left();
         if self.connections.ready_count(Queue::Bulk) == 0 || before < -BULK_WORK {
-            // the last of the others was a large one itself
+            // the last ordinary packet has overdrawn the budget by more than that share
             return;
         }
         self.budget.lend(BULK_WORK - before);
@@ -56,7 +56,7 @@ impl Shard {
                 break;
             };
             self.serve(slot);
-            // one packet may have two hundred thousand properties
+            // checks the clock, because one packet may have 200,000 properties
             if boottime_ns() >= ends_ns {
                 break;
             }

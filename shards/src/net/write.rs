@@ -14,7 +14,7 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// Sockets written to in a turn; at one to two microseconds each this is well below a millisecond.
 const FLUSHES_MAX: usize = 512;
-/// The kernel takes so long for so many bytes that the clock is looked at.
+/// A write of this size takes so long that the clock is read after it.
 const LARGE_FLUSH_BYTES: u64 = 256 * 1024;
 /// Messages sent from a session's queue at once.
 const PUMP_MAX: usize = 256;
@@ -40,7 +40,7 @@ impl Shard {
     /// Offers a connection's output to the kernel, and refills it from the session's queue.
     pub(crate) fn flush(&mut self, slot: ConnectionSlot) {
         let connection = &self.connections[slot];
-        // who is refused gets its CONNACK with the goodbye
+        // a refused client's CONNACK is flushed when its connection closes
         let is_refused = connection.closing && connection.stage != Stage::Live;
         if is_refused || self.is_fenced(slot) {
             return;
@@ -86,7 +86,7 @@ impl Shard {
                     && matches!(why, Why::Transport(_))
                     && self.connections.has_hung_up(slot)
                 {
-                    // what it sent before may end with DISCONNECT
+                    // the unread input may end with DISCONNECT, so read on
                     self.connections.drop_output(slot);
                     self.connections.make_ready(slot);
                 } else {
@@ -101,14 +101,14 @@ impl Shard {
         }
     }
 
-    /// Sends what a session has waiting, as far as its client can take it.
+    /// Sends a session's queued messages as far as its client can take them, unless a long batch pauses the session.
     pub(crate) fn pump(&mut self, session: SessionSlot) {
         if !self.is_paused_by_long_batch(session) {
             self.send_queued(session);
         }
     }
 
-    /// The same for a session that may have to wait: who comes back gets what was begun before anything that follows from it.
+    /// As [`Self::pump`], even during a long batch. A returning client must get its retransmissions before any newer packet.
     pub(crate) fn send_queued(&mut self, session: SessionSlot) {
         let slot = &mut self.sessions[session];
         if slot.connection == ConnectionSlot::NONE || !slot.session.wants_pump(&self.config.session)

@@ -27,14 +27,14 @@ pub(crate) struct Activity {
     pub(crate) connected_at_ms: u64,
     pub(crate) keep_alive_secs: u16,
     pub(crate) is_clean: bool,
-    /// `None` as long as all of it is empty, as it is for an idle client's first connection.
+    /// `None` while all its fields are empty, as for an idle client's first connection.
     pub(crate) past: Option<Box<Past>>,
 }
 
 /// What a session remembers beyond its current connection.
 #[derive(Debug, Default)]
 pub(crate) struct Past {
-    /// Of the last connection that has ended.
+    /// The peer of the last connection that has ended. `traffic` is that connection's too.
     pub(crate) peer: Option<Peer>,
     pub(crate) traffic: Traffic,
     /// Messages dropped on delivery to the session, over all its connections.
@@ -107,7 +107,7 @@ impl Disconnects {
     }
 }
 
-/// A name as [`Disconnects`] keeps it.
+/// A client id or user name, cut to the length that [`Disconnects`] keeps.
 pub(crate) fn shortened(name: &str) -> Box<str> {
     name[..name.floor_char_boundary(NAME_BYTES_MAX)].into()
 }

@@ -9,7 +9,7 @@ use crate::shard::message::ToShard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
 impl Shard {
-    /// An operator asks or orders something.
+    /// Answers an operator's query or carries out an order.
     pub(crate) fn handle_admin(&mut self, query: Query) {
         let answer = match query.ask {
             Ask::Numbers => Answer::Numbers(Box::new(self.snapshot_metrics())),

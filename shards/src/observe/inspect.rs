@@ -18,12 +18,12 @@ use crate::route::waiter::Waiter;
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// Subscriptions, and bytes of their filters, that the description of one client has.
+/// The most subscriptions, and bytes of their filters, in the description of one client.
 const SUBSCRIPTIONS_MAX: usize = 1000;
 const FILTER_BYTES_MAX: usize = 256 << 10;
 /// Disconnects in one response.
 const DISCONNECTS_MAX: usize = 200;
-/// Describing a client without subscriptions, in the unit of [`Cost`].
+/// The cost of describing a client without its subscriptions, in the unit of [`Cost`].
 const CLIENT_COST: usize = 64;
 
 impl Shard {
@@ -293,7 +293,7 @@ impl Shard {
         self.await_order(ticket, &routed);
     }
 
-    /// Whether the Kafka bridge takes the message.
+    /// Checks an operator's message. Returns whether the Kafka bridge takes it.
     fn admit_order(&mut self, message: &Message, source: Source) -> Result<bool, Refusal> {
         if let Some(refusal) = self.refusal_to_wait() {
             return Err(refusal);

@@ -8,7 +8,7 @@ use corqtt_topics::{Partition, Retained, is_system};
 
 /// What one step may cost. Looking at a short row costs 1, which is some 20 to 100 nanoseconds.
 const STEP_COST_MAX: usize = 4096;
-/// Copying a short row, or counting its subscribers.
+/// The cost of copying a short row, or of counting its subscribers.
 pub(crate) const COPY_COST: usize = 4;
 const BYTES_PER_COST: usize = 64;
 
@@ -25,7 +25,7 @@ impl Cost {
         self.0 >= STEP_COST_MAX
     }
 
-    /// In the unit of a turn's budget.
+    /// The cost in a turn's units of work.
     pub(crate) const fn work(&self) -> i64 {
         self.0 as i64 / 2
     }
@@ -37,7 +37,7 @@ pub(crate) const fn is_wanted<T>(scanned: &mut Scanned<T>, scan: &Scan) -> bool 
     scanned.matched > scan.skip && (scanned.rows.len() as u64) < scan.take
 }
 
-/// `here` has a bit for each shard of this node.
+/// Lists the filters that have subscribers on this node. `local_shards` has a bit for each of its shards.
 pub(crate) fn filters(
     topics: &Partition,
     local_shards: u64,

@@ -1,10 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
 //! What a shard counts about itself. Single writer: the shard; operators get copies when they ask.
 //!
-//! * Every gauge is kept as it changes. Nothing is counted by looking through sessions or connections, so an answer
-//!   costs the same with a million of them.
-//! * A turn is timed with one more look at a clock that needs no system call. The CPU clock of the thread needs one, and
-//!   is read only around turns that were long on the wall clock; see [`Turns`].
+//! * Every gauge is updated as it changes. Nothing scans sessions or connections, so a query costs the same with a million
+//!   of them.
+//! * A turn is timed with a clock that needs no system call. The thread's CPU clock needs one, and is read only around turns
+//!   that were long on the wall clock; see [`Turns`].
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -21,16 +21,16 @@ use rustix::time::{ClockId, clock_gettime};
 use crate::limits::limited::{LimitCounts, Limited};
 use crate::net::reason::{Close, Why};
 
-/// How old the last look at the thread's CPU clock may be when a turn begins. What it is older counts as this turn's
-/// (nanoseconds).
+/// How old the last reading of the thread's CPU clock may be when a turn begins (ns). CPU time since then counts for the
+/// turn.
 const CPU_SLACK_NS: u64 = 250_000;
-/// The broker ended it for a reason that MQTT has no name for.
+/// The broker ended the connection, for a reason that has no MQTT reason code.
 const BY_BROKER: &str = "broker";
-/// The client ended it.
+/// The client ended the connection.
 const BY_CLIENT: &str = "client";
-/// The network ended it.
+/// A network error ended the connection.
 const BY_TRANSPORT: &str = "transport";
-/// Why connections are refused mostly.
+/// The common reasons for refusing a connection, which are reported even while their counts are 0.
 const REFUSALS: [&str; 10] = [
     BY_BROKER,
     BY_CLIENT,
@@ -68,12 +68,12 @@ impl Clients {
     }
 }
 
-/// Counts by reason, for what is rare: each count looks its reason up.
+/// Counts by reason, for rare events: each count searches the list for its reason.
 #[derive(Debug)]
 struct Tally(ByReason);
 
 impl Tally {
-    /// These reasons are told from the start, with 0; others join when they first occur.
+    /// These reasons are reported from the start, with 0. Others join when they first occur.
     fn of(reasons: &[&'static str]) -> Self {
         Self(reasons.iter().map(|reason| (*reason, 0)).collect())
     }
@@ -101,7 +101,7 @@ pub(crate) struct Metrics {
     clients: Arc<Clients>,
     connected: u64,
     lingering: u64,
-    /// QoS 1 and 2 messages of all sessions that are begun and not acknowledged to the end.
+    /// QoS 1 and 2 messages of all sessions that have a packet id and are not completely acknowledged.
     inflight: u64,
     inflight_dropped: u64,
     messages_received_by_qos: [u64; 3],
@@ -187,12 +187,12 @@ impl Metrics {
         self.lingering -= 1;
     }
 
-    /// What a session has in flight changed.
+    /// A session's number of messages in flight has changed.
     pub(crate) fn inflight_changed(&mut self, before: usize, after: usize) {
         self.inflight = self.inflight + after as u64 - before as u64;
     }
 
-    /// A session ended with so much in flight.
+    /// A session has ended with this many messages in flight.
     pub(crate) fn inflight_ended(&mut self, messages: usize) {
         self.inflight -= messages as u64;
         self.inflight_dropped += messages as u64;
@@ -330,23 +330,22 @@ impl Metrics {
 
 /// How long turns take.
 ///
-/// The CPU time of a turn is not measured but bounded: a turn that was short on the wall clock took no more CPU than
-/// that, and is counted so. Only a longer one is measured, since the last look at the CPU clock, which was at most
-/// 250 µs before it began. So a bucket never holds a turn that belongs into a higher one, and holds one that belongs
-/// lower only by that much.
+/// A turn that was short on the wall clock is counted with that time as its CPU time. Only a longer turn is measured, from
+/// the last reading of the CPU clock, which was at most 250 µs before it began. The histogram thus never understates a turn,
+/// and overstates one by at most 250 µs.
 #[derive(Debug, Default)]
 struct Turns {
     cpu: Histogram,
     wall: Histogram,
     /// When the turn under way began.
     began_ns: u64,
-    /// The last look at the CPU clock: when it was, and what it said.
+    /// When the CPU clock was last read. `cpu_ns` is what it said.
     looked_ns: u64,
     cpu_ns: u64,
 }
 
 impl Turns {
-    /// A turn begins. `cpu_clock` is read if need be.
+    /// A turn begins. `cpu_clock` is read only if its last reading is too old.
     #[inline]
     fn begin(&mut self, now_ns: u64, cpu_clock: impl FnOnce() -> u64) {
         self.began_ns = now_ns;
@@ -356,7 +355,7 @@ impl Turns {
         }
     }
 
-    /// It ends; `busy`: it had something to do.
+    /// The turn ends. `busy`: it had something to do.
     #[inline]
     fn end(&mut self, now_ns: u64, busy: bool, cpu_clock: impl FnOnce() -> u64) {
         let wall_ns = now_ns.saturating_sub(self.began_ns);
@@ -380,31 +379,31 @@ impl Turns {
     }
 }
 
-/// How long acknowledgements wait for others: of each lane, and of the store, one at a time is followed.
+/// Samples how long acknowledgements wait. One wait at a time is timed for each stream, and one for the store.
 #[derive(Debug)]
 struct Waits {
-    /// By shard: the item that is followed, and since when.
+    /// By stream: the item that is being timed, and since when (ns).
     streams: Vec<Option<(u64, u64)>>,
-    /// The token that is followed, and since when.
+    /// The token that is being timed, and since when (ns).
     store: Option<(Token, u64)>,
     for_shards: Histogram,
     for_store: Histogram,
 }
 
 impl Waits {
-    /// Something waits for an item of a lane.
+    /// Starts timing the wait for a stream's item, unless another is being timed.
     #[inline]
     fn stream(&mut self, shard: usize, item: u64, now_ns: u64) {
         self.streams[shard].get_or_insert((item, now_ns));
     }
 
-    /// Something waits for the store.
+    /// Starts timing the wait for a commit, unless another is being timed.
     #[inline]
     fn store(&mut self, token: Token, now_ns: u64) {
         self.store.get_or_insert((token, now_ns));
     }
 
-    /// A shard has marked its items up to `upto`.
+    /// A stream's items up to `upto` are acknowledged.
     #[inline]
     fn acked(&mut self, shard: usize, upto: u64, now_ns: u64) {
         if let Some((_, since)) = self.streams[shard].take_if(|(item, _)| *item <= upto) {
@@ -412,7 +411,7 @@ impl Waits {
         }
     }
 
-    /// The store has kept batches up to `upto`.
+    /// The batches up to `upto` are durable.
     #[inline]
     fn committed(&mut self, upto: Token, now_ns: u64) {
         if let Some((_, since)) = self.store.take_if(|(token, _)| *token <= upto) {
@@ -431,7 +430,7 @@ fn thread_cpu_ns() -> u64 {
 mod tests {
     use super::*;
 
-    /// A CPU clock that must not be looked at.
+    /// A CPU clock that must not be read.
     fn unread() -> u64 {
         panic!("the CPU clock is a system call, and was not needed")
     }
@@ -477,7 +476,7 @@ mod tests {
         turns.begin(10 * MS + 240 * US, unread);
         turns.end(11 * MS, true, || 500 * US);
         assert_eq!(turns.cpu.max_ns(), 500 * US);
-        // the next one begins with a look of its own
+        // the next turn begins with a reading of its own
         turns.begin(12 * MS, || 900 * US);
         turns.end(13 * MS, true, || 1200 * US);
         assert_eq!(turns.cpu.sum_ns(), 200 * US + 500 * US + 300 * US);

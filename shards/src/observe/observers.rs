@@ -12,7 +12,7 @@ pub(crate) struct Observers(Option<Box<Attached>>);
 
 #[derive(Debug, Default)]
 struct Attached {
-    /// Of a program that embeds the shards.
+    /// The event mailbox of a program that embeds the shards.
     mailbox: Option<Sender<Event>>,
     bridge: Option<Feed>,
 }

@@ -35,7 +35,7 @@ impl Caller {
     }
 }
 
-/// A request that is carried out, and not yet confirmed by everybody whom it concerns.
+/// A request that has been carried out, and waits for confirmations of the store, other shards or peers.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     pub(crate) caller: Caller,
@@ -88,14 +88,15 @@ impl Operators {
         self.waiting.len() >= WAITING_MAX
     }
 
-    /// Starts with one confirmation due: the caller's own, when it has registered all others.
+    /// Registers a request and returns its ticket. One confirmation is due at first: the caller's own, after it has
+    /// registered the others.
     pub(crate) fn wait(&mut self, waiting: Waiting) -> u64 {
         self.tickets += 1;
         self.waiting.insert(self.tickets, (waiting, 1));
         self.tickets
     }
 
-    /// The waiter, which is to be resolved `count` more times.
+    /// Makes the request wait for `count` more confirmations, and returns the waiter for them.
     pub(crate) fn expect(&mut self, ticket: u64, count: usize) -> Waiter {
         if let Some((_, due)) = self.waiting.get_mut(&ticket) {
             *due += count;

@@ -13,19 +13,19 @@ use std::collections::VecDeque;
 use crate::route::waiter::Waiter;
 use crate::slot::SessionSlot;
 
-/// A message for so many subscribers of one shard is a broadcast.
+/// A message for at least this many subscribers of one shard is a broadcast.
 pub(crate) const BROADCAST_SUBSCRIBERS_MIN: usize = 64;
-/// Operations that all shards together take from their backlogs for one commit. Each may be on a page of its own.
+/// Operations that all shards together take from their backlogs for one commit. Each may touch a different page of the
+/// store.
 const SLICE_OPERATIONS: usize = 8192;
-/// The least of that for one shard.
+/// The smallest slice of one shard, in operations.
 const SLICE_OPERATIONS_MIN: usize = 1024;
 
-/// What is next in a backlog.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Entry {
     /// The slot of a session whose journal is to be written.
     Session(SessionSlot),
-    /// Waits for the commit that holds everything before it.
+    /// A waiter for the commit that holds all earlier entries.
     Waiter(Waiter),
 }
 
@@ -35,17 +35,17 @@ pub(crate) struct StoreBacklog {
     queue: VecDeque<Entry>,
     /// Copies per session slot; a slot is in `queue` once if it has any.
     by_session: Vec<u32>,
-    /// The sum of these.
+    /// The sum of `by_session`.
     copies: usize,
-    /// Copies that have left since the start.
+    /// Copies that have left the backlog since the start.
     written: u64,
-    /// Operations that the backlog has added to the batch that gathers.
+    /// Operations that the backlog has added to the open batch.
     slice: usize,
     slice_max: usize,
 }
 
 impl StoreBacklog {
-    /// For one of so many shards.
+    /// The backlog of one shard, on a node with `shards` shards.
     pub(crate) fn new(shards: u8) -> Self {
         Self {
             queue: VecDeque::new(),
@@ -61,18 +61,18 @@ impl StoreBacklog {
         self.queue.is_empty()
     }
 
-    /// Copies that wait.
+    /// Copies that wait in the backlog.
     pub(crate) const fn copies(&self) -> usize {
         self.copies
     }
 
-    /// Copies that have left since the start.
+    /// Copies that have left the backlog since the start.
     pub(crate) const fn written(&self) -> u64 {
         self.written
     }
 
-    /// A session got a copy of a broadcast, and the batch that gathers has so many operations. False: the copy goes into that
-    /// batch, which is still small.
+    /// A session got a copy of a broadcast, and the open batch has `operations`. Returns false if the batch is still small,
+    /// so that the copy goes straight into it.
     pub(crate) fn defer(&mut self, session: SessionSlot, operations: usize) -> bool {
         let at = session.index();
         if self.by_session.get(at).is_none_or(|copies| *copies == 0) {
@@ -89,19 +89,19 @@ impl StoreBacklog {
         true
     }
 
-    /// `waiter` comes behind all copies so far.
+    /// Queues `waiter` behind all copies so far.
     pub(crate) fn wait(&mut self, waiter: Waiter) {
         self.queue.push_back(Entry::Waiter(waiter));
     }
 
-    /// Whether [`Self::poll`] gives something.
+    /// Whether [`Self::poll`] would return an entry.
     #[inline]
     pub(crate) fn has_due(&self) -> bool {
         let fits = |first: &Entry| self.slice < self.slice_max || matches!(first, Entry::Waiter(_));
         self.queue.front().is_some_and(fits)
     }
 
-    /// The next entry, unless the batch that gathers has its slice.
+    /// The next entry. Returns no more sessions once the open batch has its slice.
     pub(crate) fn poll(&mut self) -> Option<Entry> {
         if !self.has_due() {
             return None;
@@ -118,12 +118,12 @@ impl StoreBacklog {
         Some(entry)
     }
 
-    /// The journal of the session that was polled last added so many operations to the batch that gathers.
+    /// Counts the operations that the last polled session's journal added to the open batch.
     pub(crate) const fn add_to_slice(&mut self, operations: usize) {
         self.slice += operations;
     }
 
-    /// Another batch gathers.
+    /// Starts the slice of a new open batch.
     pub(crate) const fn begin_slice(&mut self) {
         self.slice = 0;
     }
@@ -155,7 +155,7 @@ mod tests {
         assert_eq!(backlog.copies(), 2);
         assert_eq!(sessions_of_slice(&mut backlog), [Some(7)]);
         assert_eq!((backlog.copies(), backlog.written()), (0, 2));
-        // what the backlog itself has added does not count
+        // operations that came from the backlog do not make the batch large
         assert!(!backlog.defer(SessionSlot::new(7), SLICE_OPERATIONS));
     }
 

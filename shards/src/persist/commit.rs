@@ -18,7 +18,7 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 const BACKLOG_STEP: usize = 1024;
 
 impl Shard {
-    /// Takes what a session has for the store.
+    /// Moves a session's journal into the open batch.
     #[inline]
     pub(crate) fn record_changes(&mut self, session: SessionSlot) {
         if self.persistence.has_store() && self.sessions[session].session.has_news() {
@@ -26,7 +26,7 @@ impl Shard {
         }
     }
 
-    // apart, so that the check before it costs nothing where nothing is kept
+    // not inlined, so that `record_changes` stays cheap for sessions that are not stored
     #[inline(never)]
     fn take_changes(&mut self, session: SessionSlot) {
         let slot = &mut self.sessions[session];
@@ -47,7 +47,7 @@ impl Shard {
         }
     }
 
-    /// Moves a part of the backlog into the batch that gathers.
+    /// Moves a part of the backlog into the open batch.
     #[inline]
     pub(crate) fn continue_backlog(&mut self) {
         let mut done = 0;
@@ -77,14 +77,14 @@ impl Shard {
         }
     }
 
-    /// A session has done with a message that it was sent.
+    /// A session no longer needs a message of this receipt, usually because its client has acknowledged the message.
     pub(crate) fn receipt_done(&mut self, receipt: Receipt) {
         if let Some(waiter) = self.persistence.receipts_mut().done(receipt) {
             self.resolve_with(|_, resolved| resolved.push((waiter, false)));
         }
     }
 
-    /// Hands what has gathered to the store, if that has answered the batch before. True: something went on at once.
+    /// Hands the open batch to the store, if it is due. Returns true if the batch became durable at once.
     pub(crate) fn commit(&mut self) -> bool {
         let durable = match self.persistence.poll_batch(self.now.mono_ms) {
             None => None,
@@ -109,7 +109,6 @@ impl Shard {
         }
     }
 
-    /// The store says something.
     pub(crate) fn handle_store(&mut self, answer: Answer) {
         match answer {
             Answer::Kept(token) => self.handle_durable(token),
@@ -130,7 +129,7 @@ impl Shard {
         self.continue_durable();
     }
 
-    /// What waited for the store goes on, as far as the turn has work for it.
+    /// Continues the waiters, forwards and effects whose commit is durable, as far as the turn's budget allows.
     pub(crate) fn continue_durable(&mut self) {
         if !self.persistence.has_due() {
             return;
@@ -148,7 +147,7 @@ impl Shard {
                 }
                 is_last = resolved.len() < SMALL_STEPS_PER_LOOK;
             });
-            // a client that connects gets its whole queue, which takes time
+            // a resolved CONNECT sends the client its whole queue, which takes time
             if is_last || self.budget.is_late() {
                 break;
             }
@@ -168,13 +167,14 @@ impl Shard {
         }
     }
 
-    /// The session waits for a commit, and what gathers for the next one is long: it is not read, nor sent what is queued.
+    /// Whether the session waits for a commit while the open batch is long. Its connection is then not read, and its queue
+    /// is not sent.
     #[inline]
     pub(crate) fn is_paused_by_long_batch(&self, session: SessionSlot) -> bool {
         self.persistence.long().is_pausing() && self.sessions[session].effects > 0
     }
 
-    /// Nobody is held back any more.
+    /// Resumes the sessions that a long batch has paused.
     fn end_long_batch_pause(&mut self) {
         if !self.persistence.long_mut().end() {
             return;
@@ -184,7 +184,7 @@ impl Shard {
             let connection = slot.connection;
             if connection != ConnectionSlot::NONE {
                 if slot.session.wants_pump(&self.config.session) {
-                    // whose next flush sends it
+                    // marks the connection dirty, so that its next flush sends the queue
                     self.connections.output(connection);
                 }
                 self.connections.resume(connection);
@@ -220,7 +220,7 @@ impl Shard {
         }
     }
 
-    /// The record of a message is kept: the shards that are owed it get it.
+    /// Sends a message to the shards in its intent record, now that the record is durable.
     fn send_forward(&mut self, forward: Forward) {
         let Forward {
             intent,
@@ -233,7 +233,8 @@ impl Shard {
         crate::crash_point("forward");
         let receivers = intent.receivers();
         for shard in bits(intent.shards) {
-            // another one hears of the record behind what it retains, and nobody waits for that
+            // a shard that only retains the message gets the item too, to clear its part of the record, but nobody waits for
+            // that
             let is_receiver = receivers & ShardId(shard).bit() != 0;
 
             let groups: smallvec::SmallVec<[&str; 4]> = intent

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Where the next batch has the QoS 1 messages that are sent and not acknowledged, so that an acknowledgement can take one out.
+//! Finds the unacknowledged QoS 1 messages in the open batch, so that an acknowledgement can take its message out.
 //!
 //! A session's consecutive messages share an entry of the table. They come and go together, and one cache line serves them all.
 
@@ -14,7 +14,7 @@ const BLOCK: usize = u8::BITS as usize;
 
 #[derive(Debug, Default)]
 struct Block {
-    /// A bit for each of the places that has a message.
+    /// A bit for each element of `positions` that is in use.
     used: u8,
     positions: [u32; BLOCK],
 }
@@ -54,7 +54,7 @@ impl InFlight {
         block.positions[at] = position;
     }
 
-    /// Returns the message's place.
+    /// Returns the message's position in the batch.
     #[inline]
     pub(super) fn remove(&mut self, session: SessionSlot, seq: u64) -> Option<u32> {
         let Entry::Occupied(mut block) = self.blocks.entry((session, seq / BLOCK as u64)) else {
@@ -70,7 +70,7 @@ impl InFlight {
         Some(position)
     }
 
-    /// The session of each message whose place is below `end`.
+    /// The session of each message whose position is below `end`.
     pub(super) fn sessions_below(&self, end: usize) -> impl Iterator<Item = SessionSlot> {
         self.blocks.iter().flat_map(move |((session, _), block)| {
             let below = (0..BLOCK)
@@ -79,7 +79,7 @@ impl InFlight {
         })
     }
 
-    /// Moves the messages out of `ops`, in their order. Their places are those in the result from now on.
+    /// Moves the messages out of `ops` into a new list, in order. From then on their positions refer to the new list.
     pub(super) fn take_from(&mut self, ops: &mut Ops) -> Ops {
         let mut positions: Vec<&mut u32> = Vec::with_capacity(self.len);
         for Block {

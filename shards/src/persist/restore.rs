@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A start on a store: the sessions, messages and retained messages that it kept come back before anybody connects.
+//! Restores the stored sessions, messages and retained messages at start, before any client connects.
 
 use std::collections::HashMap;
 use std::num::NonZeroU32;
@@ -15,22 +15,23 @@ use corqtt_topics::Subscription;
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
 
-/// Spreads starts a moment apart over all packet ids (Fibonacci hashing: 2^16 divided by the golden ratio).
+/// Multiplies the clock into a first packet id, so that two starts a moment apart get distant ids (Fibonacci hashing: 2^16
+/// divided by the golden ratio).
 const PACKET_ID_STRIDE: u16 = 40_503;
 
-/// What a shard is given at a start: operations of its sessions and topics, in batches.
+/// The stored state of a shard's sessions and topics, which the store sends at start as batches of operations.
 pub type Restored = mpsc::Receiver<Vec<Op>>;
 
-/// Messages that came back already, and that others have too.
+/// Messages that are restored already and that further sessions may share.
 type Bodies = HashMap<MessageId, Held, foldhash::fast::RandomState>;
 
-/// The session that is coming back.
+/// The session that is being restored.
 #[derive(Default)]
 struct Restoring {
     session: Option<SessionSlot>,
     will: Option<Box<Will>>,
     left_at_ms: Option<u64>,
-    /// Of its last message in flight.
+    /// The packet id of the message that was restored last, if that message is in flight.
     packet_id: Option<PacketId>,
 }
 
@@ -41,7 +42,7 @@ pub(crate) fn will_of(will: &store::Will) -> Will {
 }
 
 impl Shard {
-    /// Takes everything back that the store has for this shard; waits for it.
+    /// Restores all that the store has for this shard. Blocks until the store has sent it.
     pub(crate) fn restore(&mut self, restored: &Restored) {
         let mut restoring = Restoring::default();
         let mut bodies = Bodies::default();
@@ -49,7 +50,7 @@ impl Shard {
         while let Ok(ops) = restored.recv() {
             for op in ops {
                 match op {
-                    // in between, whatever session is coming back
+                    // retained messages arrive between the operations of any session
                     Op::Retained { message, stamp } => {
                         retained.push((self.restored_message(message), stamp));
                     }
@@ -110,7 +111,7 @@ impl Shard {
             }
             Op::Changed { change, .. } => self.restore_change(change, restoring, bodies),
             Op::Ban { client_id, .. } => self.restore_ban(client_id),
-            // they stay in the store until this node is in a cluster again
+            // outbox entries and forwarding records stay in the store until this node is in a cluster again
             Op::Posted(_) | Op::Tenure(_) if !self.cluster.is_on() => {}
             Op::Posted(mut entry) => {
                 entry.message = self.restored_message(entry.message);
@@ -121,7 +122,7 @@ impl Shard {
                 self.persistence.note_watermark(serial, at_ms);
                 self.cluster.send(ToCluster::Marked(serial));
             }
-            // a store gives none of these back
+            // a store never sends these at start
             Op::Retained { .. }
             | Op::SessionEnded { .. }
             | Op::Unsubscribed { .. }
@@ -142,7 +143,7 @@ impl Shard {
         session
     }
 
-    /// Its payload counts from now on, if it is a large one.
+    /// Counts a large payload of a restored message against `memory-max`.
     pub(crate) fn restored_message(&self, mut message: Arc<Message>) -> Arc<Message> {
         if message.payload.len() >= SHARED_PAYLOAD_BYTES_MIN {
             let payload = self.limits.memory().uncounted(message.payload.clone());
@@ -163,7 +164,7 @@ impl Shard {
                 packet_id,
             } => {
                 restoring.packet_id = packet_id;
-                // the store, or the next operation with it, has it too as long as another session is to get it
+                // the message has another reference as long as a further session is still to be restored with it
                 let is_small = message.payload.len() < SHARED_PAYLOAD_BYTES_MIN;
                 let held = if is_small && Arc::strong_count(&message) == 1 {
                     Held::shared(self.restored_message(message))
@@ -174,7 +175,7 @@ impl Shard {
                 let session = &mut self.sessions[at].session;
                 session.restore_message(seq, held, delivery, packet_id);
             }
-            // it follows its message
+            // `Released` directly follows the `Enqueued` of its message
             Change::Released { .. } => {
                 if let Some(id) = restoring.packet_id {
                     session.restore_released(id);
@@ -187,7 +188,7 @@ impl Shard {
         }
     }
 
-    /// All of a session is there: it expires, and its will is due, as if it had been there all the time.
+    /// Completes the current session. Its expiry and will delay count from when its client left, including the downtime.
     fn finish_restoring(&mut self, restoring: &mut Restoring) {
         let Restoring {
             session: Some(session),
@@ -203,7 +204,8 @@ impl Shard {
         let slot = &mut self.sessions[session];
         slot.session.restore_left(will, ago_ms, now);
         if self.limits.session().store_lags {
-            // the client may have others half done of which the store knows nothing: it would take new ones for them
+            // the store may have lost QoS 2 flows that the client still has open, and the client would take new messages
+            // with those packet ids for repeats
             let elsewhere = (now.wall_ms as u16).wrapping_mul(PACKET_ID_STRIDE);
             slot.session.go_on_with_packet_id(elsewhere);
         }

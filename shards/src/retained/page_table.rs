@@ -26,7 +26,7 @@ impl PageTable {
         !self.ready.is_empty() || !self.late.is_empty()
     }
 
-    /// Numbers for `count` subscriptions; returns the first.
+    /// Allocates consecutive numbers for `count` subscriptions, and returns the first.
     pub(super) const fn allocate_numbers(&mut self, count: usize) -> u64 {
         let first = self.last_number + 1;
         self.last_number += count as u64;

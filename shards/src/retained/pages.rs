@@ -14,7 +14,7 @@ use crate::mqtt::filters::Wanting;
 use crate::route::waiter::Waiter;
 use crate::slot::SessionSlot;
 
-/// Bytes of SUBSCRIBE packets that may wait for each subscription that may, beside the last packet.
+/// Bytes of waiting SUBSCRIBE packets that are allowed for each subscription that may wait. The last packet does not count.
 const WAITING_BYTES: usize = 64;
 
 /// The subscriptions of one connection that still get retained messages.
@@ -22,15 +22,17 @@ const WAITING_BYTES: usize = 64;
 pub(crate) struct Pages {
     /// Only the first one is being served.
     pub(super) queue: VecDeque<Paging>,
-    /// Behind it. What a hundred thousand filters would take in the queue is built and thrown away in no single turn.
+    /// The SUBSCRIBE packets that wait behind `queue`. Entries for 100,000 filters could not be built or dropped in one
+    /// turn.
     pub(super) rest: VecDeque<Rest>,
-    /// Subscriptions in it,
+    /// Subscriptions that wait in `rest`.
     pub(super) waiting: usize,
-    /// and bytes of all their SUBSCRIBEs.
+    /// Bytes of the filters in `rest`.
     pub(super) waiting_bytes: usize,
-    /// Those that count, by filter: a subscription made again gets everything again, one that has ended nothing more.
+    /// The pagings that are still valid, by filter. A repeated subscription gets everything again, and an ended one nothing
+    /// more.
     pub(super) counting: HashMap<Arc<str>, Counting>,
-    /// By hashes of topics, which can have 64 KiB each.
+    /// Retained messages that came live meanwhile, by the hash of the topic, since a topic can have 64 KiB.
     pub(super) seen: HashMap<u64, Seen>,
     pub(super) seen_bytes: Counted,
     /// A SUBACK that waits for the first pages.
@@ -39,12 +41,12 @@ pub(crate) struct Pages {
     pub(super) listed: bool,
 }
 
-/// The newest retained message of a topic that came live. Pagings of that time skip what is not newer. Something may be: its
-/// publisher did not know of the subscription yet.
+/// The newest retained message of a topic that was delivered live. The pagings of that time skip the topic unless they find
+/// a newer message, whose publisher did not know of the subscription yet.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Seen {
     pub(super) stamp: Stamp,
-    /// Number of the last paging then.
+    /// The number of the last paging that had begun by then.
     pub(super) upto: u64,
 }
 
@@ -55,44 +57,44 @@ pub(super) struct Counting {
     last: u64,
 }
 
-/// A SUBACK waits until each shard was asked for the first page of its filters: who has seen it and then publishes comes
-/// behind what was retained before `[MQTT-4.6.0-6] [MQTT5-4.6.0-6]`.
+/// A SUBACK that waits until each shard has been asked for the first page of its filters. A message published after the
+/// SUBACK then follows what was retained before `[MQTT-4.6.0-6] [MQTT5-4.6.0-6]`.
 #[derive(Debug)]
 pub(super) struct First {
-    /// Owed one answer by this.
+    /// The SUBACK, which waits for one answer from the paging.
     pub(super) ack: AckKey,
     pub(super) session: SessionSlot,
     pub(super) generation: u32,
-    /// Number of its last paging.
+    /// The number of the SUBSCRIBE's last paging.
     pub(super) upto: u64,
 }
 
-/// A subscription that gets retained messages.
+/// A subscription that is getting its retained messages, page by page.
 #[derive(Debug)]
 pub(super) struct Paging {
     pub(super) number: u64,
     /// Without `$share/GROUP/`.
     pub(super) filter: Arc<str>,
     pub(super) sub: Subscription,
-    /// The store is to hear of its end.
+    /// The store has to be told when the client has all of them.
     pub(super) is_noted: bool,
-    /// Its SUBACK, which leaves first; `None`: it left at once.
+    /// The SUBACK that has to be sent first; `None` if it was sent at once.
     pub(super) after: Option<AckKey>,
-    /// Still to be asked; the last one is being asked now.
+    /// The shards that are still to be asked. The last one is being asked now.
     pub(super) shards: Vec<usize>,
-    /// A page was not the shard's last.
+    /// Some shard has had more than one page.
     pub(super) goes_on: bool,
     /// Where the next page begins.
     pub(super) cursor: Cursor,
-    /// It was asked for.
+    /// The next page has been requested.
     pub(super) is_asked: bool,
-    /// Of the last page, not sent yet.
+    /// The messages of fetched pages that are not sent yet.
     pub(super) messages: VecDeque<Stamped>,
-    /// What it takes beside them.
+    /// Counts this entry's own memory against `memory-max`.
     pub(super) bytes: Counted,
 }
 
-/// It waits for items of other shards: for each, the last one.
+/// A request or page that waits for deferred stream items. `behind` has the last such item of each stream.
 #[derive(Debug)]
 pub(crate) struct Late {
     pub(super) what: AskOrPage,
@@ -108,12 +110,12 @@ pub(super) enum AskOrPage {
 /// Filters of a SUBSCRIBE that are not in the queue yet.
 #[derive(Debug)]
 pub(super) struct Rest {
-    /// As on the wire, all of the packet; it counts against `memory-max`.
+    /// All filters of the packet in wire format. They count against `memory-max`.
     pub(super) filters: Bytes,
     pub(super) version: Version,
-    /// Those that get retained messages.
+    /// The filters that get retained messages.
     pub(super) wanted_filters: Wanting,
-    /// How many of them are done.
+    /// How many of `wanted_filters` have left for the queue.
     pub(super) done: usize,
     /// Number of the first paging.
     pub(super) number: u64,
@@ -131,12 +133,12 @@ impl First {
 }
 
 impl Pages {
-    /// Whether a filter may be among them; those of a long SUBSCRIBE that wait behind the queue are not looked through.
+    /// Whether the filter may still be getting retained messages. The packets in `rest` are not searched, and count as yes.
     pub(crate) fn may_have(&self, filter: &str) -> bool {
         self.counting.contains_key(filter) || !self.rest.is_empty()
     }
 
-    /// The subscription that asked for a page, if it still does.
+    /// The paging with this number, if it is still in the queue.
     pub(super) fn expecting(&mut self, number: u64) -> Option<&mut Paging> {
         // numbers ascend
         let at = self
@@ -148,7 +150,7 @@ impl Pages {
     pub(super) fn push(&mut self, mut paging: Paging) {
         let number = paging.number;
         if let Some((filter, _)) = self.counting.get_key_value(&paging.filter) {
-            // once, however often it comes
+            // pagings of the same filter share its text, and are counted once
             paging.filter = filter.clone();
         } else {
             paging.bytes = Counted::new(size_of::<Paging>() + paging.filter.len());
@@ -159,7 +161,7 @@ impl Pages {
         self.queue.push_back(paging);
     }
 
-    /// Whether more waits than `max` subscriptions are.
+    /// Whether more than `max` subscriptions, or their allowance of bytes, wait in `rest`.
     pub(super) fn is_beyond(&self, max: usize) -> bool {
         let last = self.rest.back().map_or(0, |rest| rest.filters.len());
         self.waiting > max || self.waiting_bytes - last > max * WAITING_BYTES
@@ -171,7 +173,7 @@ impl Pages {
         counting.is_some_and(|counting| counting.first <= paging.number)
     }
 
-    /// The first paging is over. Its filter, if it was the last one of that and the store is to hear of it.
+    /// Removes the first paging. Returns its filter if it was the filter's last paging and the store has to be told.
     pub(super) fn finish(&mut self) -> Option<Arc<str>> {
         let paging = self.queue.pop_front()?;
         if self.counting.get(&paging.filter)?.last != paging.number {
@@ -181,8 +183,8 @@ impl Pages {
         paging.is_noted.then_some(paging.filter)
     }
 
-    /// The connection is over. What the client had no room for is looked up again for the next one, since newer messages may
-    /// come live until then.
+    /// Discards the unsent messages when the connection ends. The next connection looks them up again, since newer ones may
+    /// come.
     pub(super) fn rewind(&mut self, shard_of: impl Fn(&str) -> usize) {
         self.listed = false;
         self.seen = HashMap::new();
@@ -211,7 +213,7 @@ impl Paging {
         if let Some((first, _)) = self.messages.front() {
             self.cursor = Cursor::before(&first.topic);
         }
-        // those of a shard lie together, and those of the last one may not be all
+        // each shard's messages are adjacent, and the last shard may still be in `shards`
         for (message, _) in std::mem::take(&mut self.messages).iter().rev() {
             let shard = shard_of(&message.topic);
             if self.shards.last() != Some(&shard) {

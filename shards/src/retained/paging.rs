@@ -23,25 +23,25 @@ use crate::shard::budget::SMALL_STEPS_PER_LOOK;
 use crate::shard::message::ToShard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// Topics looked at for one page.
+/// Topics that one page examines.
 pub(super) const PAGE_ENTRIES: usize = 256;
-/// What a page for a filter with wildcards costs, in packets or deliveries.
+/// Units of work for a page of a filter with wildcards.
 const PAGE_WORK: i64 = PAGE_ENTRIES as i64 * 4;
-/// What a message out of it costs beside its delivery: nobody has looked at it for long.
+/// Further units of work for delivering a retained message, which is not in the CPU's cache.
 const RETAINED_WORK: i64 = 6;
-/// Topics that are remembered because they came live; of more than these a copy may come twice.
+/// Topics whose live retained messages a connection remembers. Beyond that, the client may get a message twice.
 const SEEN_MAX: usize = 65_536;
-/// What each of them takes (bytes), with what a hash table leaves free.
+/// The memory of each remembered topic, including the hash table's free room (bytes).
 const SEEN_BYTES: usize = 2 * size_of::<(u64, Seen)>();
-/// While memory is full a client with more of them is closed.
+/// While memory is full, a client with more remembered topics than this is closed.
 const SEEN_FEW: usize = 1024;
-/// Subscriptions in a queue at most, and as many more as one part of a SUBSCRIBE has: others join it when it is empty.
+/// Subscriptions in a connection's queue, beside one more part of a SUBSCRIBE. Others join the queue when it is empty.
 const QUEUE_MAX: usize = 256;
-/// Subscriptions that wait behind the queue, beyond four times those that the client has: it makes the same ones again and
-/// again without taking what is retained.
+/// Subscriptions that may wait behind the queue, beyond four times the client's count. More mean that the client keeps
+/// subscribing again without reading its retained messages.
 const WAITING_MAX: usize = 65_536;
 
-/// What it costs to look for a page: topics that a wildcard may match, or the one that a filter names.
+/// Units of work for one page: a scan for a filter with wildcards, or else a look-up of one topic.
 pub(super) fn page_work(filter: TopicFilter<'_>) -> i64 {
     if filter.has_wildcard() {
         PAGE_WORK
@@ -51,8 +51,8 @@ pub(super) fn page_work(filter: TopicFilter<'_>) -> i64 {
 }
 
 impl Shard {
-    /// Begins to send what is retained for filters of a SUBSCRIBE, behind what the connection still gets for others.
-    /// `filters`: as on the wire; `places`: those that want it; `after`: its SUBACK, unless that has left.
+    /// Starts the retained messages of a SUBSCRIBE, behind those that the connection still gets for earlier ones. `filters`
+    /// is in wire format, and `after` is the SUBACK, unless it has been sent.
     pub(crate) fn send_retained(
         &mut self,
         slot: ConnectionSlot,
@@ -73,7 +73,8 @@ impl Shard {
                 let Ok(filter) = TopicFilter::parse(filter) else {
                     continue;
                 };
-                // until its SUBACK leaves something may still be retained that does not come live
+                // until SUBACK is sent, a message can be retained elsewhere that does not come live, so an empty result is
+                // not final
                 let may_come = self.config.nodes > 0 || after.is_some() && self.config.shards > 1;
                 if may_come || !self.has_none(filter) {
                     self.queue_paging(slot, filter, wanted, number, after);
@@ -112,7 +113,7 @@ impl Shard {
         4 * self.router.topics().subscription_count(client) + WAITING_MAX
     }
 
-    /// One more subscription of a connection gets what is retained.
+    /// Queues a subscription for its retained messages.
     fn queue_paging(
         &mut self,
         slot: ConnectionSlot,
@@ -154,8 +155,7 @@ impl Shard {
         }
     }
 
-    /// A session comes back from the store before its client had all that was retained for a subscription: it gets that from
-    /// the beginning.
+    /// Restarts the retained messages of a restored or handed-over subscription whose client had not got them all.
     pub(crate) fn restore_paging(
         &mut self,
         session: SessionSlot,
@@ -167,7 +167,7 @@ impl Shard {
         self.pages.parked_entry(session).push(paging);
     }
 
-    /// The next part of what waits behind an empty queue joins it. False: it waits for its SUBACK, or for room.
+    /// Moves the next part of `rest` into the empty queue. Returns false if it has to wait for its SUBACK or for room.
     fn queue_rest(&mut self, slot: ConnectionSlot, mut rest: Rest) -> bool {
         let goes_on = self.has_room(slot, rest.after) && !self.budget.is_spent();
         let before = rest.done;
@@ -203,7 +203,7 @@ impl Shard {
         goes_on
     }
 
-    /// Pages for a filter that is no longer subscribed to end `[MQTT-3.10.4-2] [MQTT5-3.10.4-2]`.
+    /// Stops the retained messages of a filter that is no longer subscribed to `[MQTT-3.10.4-2] [MQTT5-3.10.4-2]`.
     pub(crate) fn stop_retained(&mut self, slot: ConnectionSlot, filter: &str) {
         if self.connections[slot].paging
             && let Some(pages) = self.pages.get_mut(slot)
@@ -212,8 +212,8 @@ impl Shard {
         }
     }
 
-    /// The connection is over: its session keeps what is left, as long as there is one (sections 4.1 of both
-    /// specifications). What this returns is to be resolved: a SUBACK waited for pages.
+    /// Parks a closed connection's remaining pages with its session (section 4.1 of both specifications). Returns the waiter
+    /// of a SUBACK that waited for pages, which the caller has to resolve.
     #[must_use]
     pub(crate) fn leave_pages(
         &mut self,
@@ -225,7 +225,7 @@ impl Shard {
         }
         let mut pages = self.pages.remove(slot)?;
         let first = pages.first.take();
-        // who subscribes again and again is closed for it
+        // a client that was closed for subscribing again and again loses its pages
         if !pages.is_beyond(self.waiting_max(session.key())) {
             pages.rewind(|topic| self.retained_shard(topic));
             *self.pages.parked_entry(session) = pages;
@@ -233,7 +233,7 @@ impl Shard {
         first.map(First::waiter)
     }
 
-    /// A session's next connection gets what the last one had no room for.
+    /// Gives a session's new connection the pages that the last one left.
     pub(crate) fn take_up_pages(&mut self, slot: ConnectionSlot, session: SessionSlot) {
         if let Some(pages) = self.pages.remove_parked(session) {
             *self.pages.entry(slot) = pages;
@@ -242,7 +242,8 @@ impl Shard {
         }
     }
 
-    /// Whether it is seen at once that nothing is retained for a filter, as for most of many.
+    /// Whether this shard can tell at once that nothing is retained for a filter. That holds for most filters of a long
+    /// SUBSCRIBE.
     fn has_none(&self, filter: TopicFilter<'_>) -> bool {
         let is_here_alone = if filter.has_wildcard() {
             self.config.shards == 1
@@ -259,7 +260,7 @@ impl Shard {
         self.retained.get(topic, self.now.wall_ms).is_none()
     }
 
-    /// Whether any shard may have something for a filter that clients published.
+    /// Whether any shard may have a client's retained message for a filter.
     pub(crate) fn may_be_retained(&self, filter: TopicFilter<'_>) -> bool {
         let is_here = if filter.has_wildcard() {
             self.retained.of_clients() > 0
@@ -270,7 +271,7 @@ impl Shard {
         is_here || self.is_behind() || self.is_retained_elsewhere(filter)
     }
 
-    /// Whether other shards may have something for a filter.
+    /// Whether another shard may have a retained message for a filter.
     pub(crate) fn is_retained_elsewhere(&self, filter: TopicFilter<'_>) -> bool {
         let me = usize::from(self.me.0);
         let retains = |shard: usize| shard != me && self.limits.shares().retains(shard);
@@ -281,7 +282,7 @@ impl Shard {
         }
     }
 
-    /// A SUBACK waits for the first pages of the subscriptions that are in the queue.
+    /// Makes a SUBACK wait for the first pages of the subscriptions in the queue.
     pub(crate) fn delay_suback(&mut self, slot: ConnectionSlot, ack: AckKey) {
         let session = self.connections[slot].session;
         let generation = self.sessions[session].generation;
@@ -297,7 +298,7 @@ impl Shard {
         }
     }
 
-    /// A live retained message went to a connection that still gets pages.
+    /// Notes that a retained message was delivered live to a connection that still gets pages.
     pub(crate) fn remember_live(
         &mut self,
         slot: ConnectionSlot,
@@ -325,7 +326,7 @@ impl Shard {
         }
     }
 
-    /// Something that a connection's pages may have waited for has happened.
+    /// Makes a connection that gets retained messages check again whether it can continue.
     #[inline]
     pub(crate) fn wake_pages(&mut self, slot: ConnectionSlot) {
         if self.connections[slot].paging {
@@ -333,12 +334,12 @@ impl Shard {
         }
     }
 
-    /// Sends pages to those connections that may have room. What this turn has no work or time left for is not even looked
-    /// at: ten thousand clients may have come back at once.
+    /// Sends pages to the connections that may have room. Stops when the turn's budget is spent, because 10,000 clients may
+    /// have reconnected at once.
     pub(crate) fn continue_paging(&mut self) {
         let mut steps = 0;
         let mut late = false;
-        // who is listed meanwhile waits for the next turn
+        // a connection that becomes ready again during this loop waits for the next turn
         for _ in 0..self.pages.ready_count() {
             if late || self.budget.is_spent() {
                 return;
@@ -347,11 +348,11 @@ impl Shard {
                 continue;
             };
             let mut before = self.budget.left();
-            // messages that are at hand leave with their SUBACK: who has seen that may publish, and comes behind them
+            // fetched messages follow their SUBACK even in a late turn, so that they precede what the client publishes next
             while !self.budget.is_spent() && (!late || self.has_page(slot)) && self.page_step(slot)
             {
                 steps += 1;
-                // a page is long, and longer where topics are
+                // a page takes long, especially with long topics, so read the clock after each
                 let is_page = before - self.budget.left() >= PAGE_WORK;
                 let looks = is_page || steps % SMALL_STEPS_PER_LOOK == 0;
                 late = late || looks && self.budget.is_late();
@@ -363,14 +364,14 @@ impl Shard {
         }
     }
 
-    /// Messages of a page are at hand for a connection, and may be sent.
+    /// Whether the connection has fetched messages that may be sent now.
     fn has_page(&self, slot: ConnectionSlot) -> bool {
         let pages = self.pages.get(slot).filter(|pages| pages.first.is_none());
         let first = pages.and_then(|pages| pages.queue.front());
         first.is_some_and(|paging| !paging.messages.is_empty())
     }
 
-    /// The client has room: neither its socket nor its session holds much.
+    /// Whether the client's output and queue have room for retained messages, and the SUBACK `after` has been sent.
     fn has_room(&self, slot: ConnectionSlot, after: Option<AckKey>) -> bool {
         let connection = &self.connections[slot];
         let out = connection.out.as_ref();
@@ -384,7 +385,7 @@ impl Shard {
         session.queue_len() < PAGE_ENTRIES && after.is_none_or(|ack| session.has_left(ack))
     }
 
-    /// One step for the first subscription of a connection: a message, a page, or its end. False: it waits.
+    /// Does one step for a connection's first subscription: a message, a page, or its end. Returns false if it has to wait.
     fn page_step(&mut self, slot: ConnectionSlot) -> bool {
         let Some(pages) = self.pages.get_mut(slot) else {
             return false;
@@ -421,7 +422,7 @@ impl Shard {
         };
         if let Some((message, stamp)) = paging.messages.pop_front() {
             let (number, sub) = (paging.number, paging.sub);
-            // skipped where a live copy came that is as new
+            // skipped if a live copy came that is at least as new
             let is_seen = !pages.seen.is_empty() && {
                 let seen = pages.seen.get(&self.sessions.hash(&message.topic));
                 seen.is_some_and(|seen| seen.upto >= number && seen.stamp >= stamp)
@@ -441,8 +442,7 @@ impl Shard {
         self.ask_page(slot, 0)
     }
 
-    /// A client has all that was retained for one of its subscriptions, of which the store has taken down that it had not. Also
-    /// if nothing is retained any more: what is from now on comes live, and not once more after a start.
+    /// Tells the store that a subscription has got all its retained messages, so that a restart does not send them again.
     fn retained_is_sent(&mut self, slot: ConnectionSlot, filter: TopicFilter<'_>) {
         let session = self.connections[slot].session;
         if let Some(sub) = self.router.topics().subscription(session.key(), filter) {
@@ -450,9 +450,9 @@ impl Shard {
         }
     }
 
-    /// A step towards a SUBACK that waits for first pages. False: it waits.
+    /// Does one step for a SUBACK that waits for first pages. Returns false if it has to wait.
     fn first_page_step(&mut self, slot: ConnectionSlot, session: SessionSlot, ack: AckKey) -> bool {
-        // the shards' interest first: what is retained behind a page comes live
+        // waits until the shards know the subscription, so that whatever is retained after a page comes live
         if self.sessions[session].session.answers_owed(ack) > 1 {
             return false;
         }
@@ -469,7 +469,7 @@ impl Shard {
         let mut found = 0;
         for (at, paging) in pages.queue.iter().enumerate() {
             found += paging.messages.len();
-            // enough: the client is not kept waiting for what fills its buffer
+            // one page of messages is enough: SUBACK does not wait for more than the client can take at once
             if paging.number > first.upto || found >= PAGE_ENTRIES {
                 break;
             }
@@ -483,7 +483,7 @@ impl Shard {
         true
     }
 
-    /// Asks the next shard of a subscription for a page. False: that is under way.
+    /// Fetches the next page of the subscription at position `at`. Returns false if the page will arrive later.
     fn ask_page(&mut self, slot: ConnectionSlot, at: usize) -> bool {
         let is_behind = self.is_behind();
         let Some(pages) = self.pages.get_mut(slot) else {
@@ -524,8 +524,8 @@ impl Shard {
             self.ask_retained(ask);
             return false;
         }
-        // [MQTT-3.3.1-5] [MQTT5-3.3.1-5] behind what this client, or another, has retained before; the page comes behind what
-        // went live to others then
+        // [MQTT-3.3.1-5] [MQTT5-3.3.1-5] the flush puts the request behind the messages that this shard has sent there to
+        // retain
         self.outbound.flush();
         self.outbound[ShardId(shard as u8)].send(ToShard::RetainedAsk(ask));
         false
@@ -551,7 +551,7 @@ impl Shard {
             ids: id.as_slice(),
             group: None,
         };
-        // nobody waits for it, and it is not remembered as a live copy
+        // no publisher waits for it, and it is not remembered as a live copy
         let mut routed = Routed {
             needs_commit: true,
             ..Routed::default()

@@ -11,15 +11,15 @@ use crate::shard::Shard;
 use crate::shard::message::ToShard;
 
 impl Shard {
-    /// What other shards sent waits for a large fan-out, and with it what they retain here.
+    /// Whether batches of other shards or peers are deferred, and with them any messages that they retain here.
     pub(super) fn is_behind(&self) -> bool {
-        // nothing of its own lane is to be retained
+        // the shard's stream to itself carries nothing to retain
         self.inbound
             .last_deferred()
             .any(|(from, _)| from != self.me)
     }
 
-    /// Somebody asks for a page: it has what came here before.
+    /// Answers a request for a page, after the stream items that arrived before it.
     pub(crate) fn ask_retained(&mut self, ask: RetainedAsk) {
         if self.is_behind() {
             self.set_aside(AskOrPage::Ask(ask));
@@ -33,7 +33,7 @@ impl Shard {
         self.pages.push_late(Late { what, behind });
     }
 
-    /// Those whose turn has come.
+    /// Handles the requests and pages whose earlier stream items have been handled.
     pub(crate) fn handle_late(&mut self) {
         let mut all = self.pages.take_late().into_iter();
         let mut left = Vec::new();
@@ -82,13 +82,14 @@ impl Shard {
         if reply_to == self.me {
             self.take_page(page);
         } else {
-            // what is on its way there comes live before the page that has it too, which skips it then
+            // the flush makes live messages arrive before the page that has them too, so that they are skipped there
             self.outbound.flush();
             self.outbound[reply_to].send(ToShard::RetainedPage(page));
         }
     }
 
-    /// A page of another shard came. What it sent before goes first: the page has that too, and something newer perhaps.
+    /// Takes another shard's page, after the stream items that arrived before it. The page may have those messages, or newer
+    /// ones.
     pub(crate) fn handle_retained_page(&mut self, page: RetainedPage) {
         if self.is_behind() {
             self.set_aside(AskOrPage::Page(page));

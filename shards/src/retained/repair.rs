@@ -11,14 +11,14 @@ use corqtt_topics::{ShardId, Stamped, Survey};
 use crate::shard::Shard;
 use crate::shard::job::{Job, Repair};
 
-/// Topics looked at in one step.
+/// Topics that one step examines.
 const LOOKED_AT_MAX: usize = 1024;
-/// What that costs, and each message that is sent, in packets or deliveries.
+/// Units of work for one step, and for each message that it sends.
 const LOOK_WORK: i64 = 512;
 const COPY_WORK: i64 = 4;
 
 impl Shard {
-    /// Another node has others than this one in some parts of all topics: it is sent what is here.
+    /// Starts sending a peer this shard's retained messages in the parts whose digests differ.
     pub(crate) fn begin_repair(&mut self, difference: Difference) {
         self.jobs.push(Job::Repair(Repair {
             survey: Survey::new(difference.tells_removals),
@@ -53,7 +53,8 @@ impl Shard {
         }
     }
 
-    /// Nobody there is to be delivered it: who wants it had it live, or asks for what is retained.
+    /// Sends a peer a message only to retain. Its subscribers have had the message live, or get it with their retained
+    /// pages.
     fn send_copy(&mut self, to: ShardId, (message, stamp): &Stamped) {
         let stream = &mut self.outbound[to];
         stream.push_publish(
@@ -68,7 +69,8 @@ impl Shard {
         stream.retain_last(*stamp);
     }
 
-    /// A node is not there: what it misses it gets when it is back.
+    /// A peer's link is down or stalled. Stops its repairs and the waits for its copies; a new repair follows when it
+    /// returns.
     pub(crate) fn handle_unlinked(&mut self, stream: ShardId) {
         self.jobs.cancel_repairs(stream);
         self.resolve_with(|shard, resolved| shard.outbound[stream].give_up_copies(resolved));

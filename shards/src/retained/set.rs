@@ -14,10 +14,10 @@ use crate::route::routed::Routed;
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
 
-/// What keeping a retained message costs, in packets or deliveries.
+/// Units of work for setting a retained message.
 const RETAIN_WORK: i64 = 16;
 
-/// The removal of a retained message.
+/// The same message without a payload, which clears its topic.
 fn cleared(message: Arc<Message>) -> Arc<Message> {
     Arc::new(Message {
         payload: bytes::Bytes::new(),
@@ -32,8 +32,8 @@ impl Shard {
         (self.sessions.hash(topic) % u64::from(self.config.shards)) as usize
     }
 
-    /// On this node; others get copies with that stamp. `None`: a limit refused it here, and they get none. Where another shard
-    /// has the topic, that is not known yet.
+    /// Retains a message on this node, and returns the timestamp for the peers' copies. Returns `None` if a limit of this
+    /// shard refuses it. Another shard's refusal comes later, with its ack.
     pub(crate) fn retain(
         &mut self,
         outgoing: &mut Outgoing<'_>,
@@ -50,7 +50,7 @@ impl Shard {
         }
         let shard = self.retained_shard(&message.topic);
         let is_system = corqtt_topics::is_system(&message.topic);
-        // who subscribes to what the broker says of itself does not wait for it
+        // subscribers do not wait for `$SYS` messages
         if !is_system {
             self.limits.shares().will_retain(shard);
         }
@@ -65,13 +65,13 @@ impl Shard {
         } else {
             let qos = message.qos;
             let item = self.outbound[ShardId(shard as u8)].push_retain(self.me, message, stamp);
-            // kept, or refused by a limit: that shard knows, and behind its mark whoever subscribes gets it
+            // the publisher waits for that shard's ack, which says that the message is retained or refused
             if qos > QoS::AtMostOnce {
                 routed.awaited.push((shard as u8, item));
             }
-            // it goes at once, so that who subscribes now gets it. But a repeat after a crash is not retained again, so the
-            // record says that it is to be, until that shard has heard of the record: behind what it retains. A will is no more
-            // in the store from now on, whatever its QoS
+            // The copy has gone at once, so that new subscribers get it. After a crash, nobody retains a repeated QoS 2
+            // message or a will again, so the intent record lists the retained copy too, until that shard confirms the
+            // record.
             let is_moved = routed.is_move && !is_system && !self.persistence.is_full();
             if self.persistence.has_store()
                 && (is_moved || self.needs_intent(qos, publisher, routed))
@@ -86,8 +86,8 @@ impl Shard {
         Some(stamp)
     }
 
-    /// Another node retains a message, and so does this one, unless a limit here refuses it: that is not its publisher's matter.
-    /// Its mark says that whoever subscribes here from then on gets it.
+    /// Retains a peer's message on this node. A limit here does not refuse the publisher. The peer's durable ack means that
+    /// every later subscriber here gets the message.
     pub(crate) fn retain_copy(
         &mut self,
         outgoing: &mut Outgoing<'_>,
@@ -98,7 +98,7 @@ impl Shard {
         let mut message = outgoing.keep();
         let has_expired = |at_ms| at_ms <= self.now.wall_ms;
         if message.expires_at_ms.is_some_and(has_expired) {
-            // what it replaced is over too
+            // an expired message still removes the one that it replaced
             message = cleared(message);
         }
         let shard = self.retained_shard(&message.topic);
@@ -113,7 +113,7 @@ impl Shard {
         }
     }
 
-    /// False: a limit leaves no room for it.
+    /// Retains a message on this shard. Returns false if a limit or the store has no room for it.
     pub(crate) fn retain_here(&mut self, message: Arc<Message>, stamp: Stamp) -> bool {
         self.budget.spend(RETAIN_WORK);
         let is_system = corqtt_topics::is_system(&message.topic);
@@ -122,13 +122,13 @@ impl Shard {
             self.limited(limit, &message.topic);
             return false;
         }
-        // what the broker says of itself is said anew after a restart
+        // `$SYS` messages are not stored, because they are published again after a restart
         let is_stored = self.persistence.has_store() && !is_system;
         if is_stored && !message.payload.is_empty() && !self.persistence.has_room_for_retained() {
             self.metrics.count_drop(DropReason::StoreFull);
             return false;
         }
-        // a removal takes less than what it removes; of nothing there may be any number
+        // removing an existing message frees room, but removals of absent ones are unbounded
         if is_stored
             && message.payload.is_empty()
             && self.persistence.batch().is_overfull()
@@ -140,7 +140,7 @@ impl Shard {
             self.metrics.count_drop(DropReason::StoreFull);
             return false;
         }
-        // the store takes what it is told, and is told only of what is newer than what was here
+        // the store does not compare timestamps, so it gets only a message that is newer than the one here
         if self.retained.set(message.clone(), stamp) && is_stored {
             self.persistence.push_retained(message, stamp);
         }
@@ -148,7 +148,7 @@ impl Shard {
         true
     }
 
-    /// There are limits that a message may reach when it is retained.
+    /// Whether a limit on retained messages or on memory has to be checked for this message.
     fn is_retaining_limited(&self, message: &Message) -> bool {
         let held = || self.limits.shares().retained().memory_bytes;
         let has_memory = || {
@@ -161,7 +161,7 @@ impl Shard {
             && (self.config.limits.retained() || !has_memory())
     }
 
-    /// A retained message has expired: the store has it no longer than this shard.
+    /// Removes an expired retained message from the store.
     pub(crate) fn forget_stored(&mut self, message: Arc<Message>, stamp: Stamp) {
         if self.persistence.has_store() && !corqtt_topics::is_system(&message.topic) {
             self.persistence.push_retained(cleared(message), stamp);

@@ -14,10 +14,10 @@ use crate::route::waiter::Waiter;
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// Why a client before 5.0 is closed instead of acknowledged.
+/// Why a client before 5.0 is disconnected instead of getting an acknowledgement.
 pub(crate) const REFUSED: &str =
     "a message that a full queue (queue-full: reject) or a limit on retained messages refused";
-/// Waits that end count as one packet.
+/// Resolved waiters per unit of work.
 const RESOLVED_PER_WORK: usize = 4;
 
 impl Shard {
@@ -56,7 +56,7 @@ impl Shard {
         }
     }
 
-    /// The acknowledgement of a message that goes on waits for what its last step sent to other shards, too.
+    /// Makes the acknowledgement of a fan-out also wait for what the fan-out's last step sent to other shards and outboxes.
     pub(crate) fn await_more(&mut self, next: Next, routed: &mut Routed) {
         let awaited = std::mem::take(&mut routed.awaited);
         let outboxes = std::mem::take(&mut routed.outboxes);
@@ -97,7 +97,7 @@ impl Shard {
         self.resolve_with(|shard, resolved| {
             shard.outbound[ack.from].handle_ack(ack, resolved);
             shard.handle_outbox_ack(ack, resolved);
-            // after a slow commit there may be hundreds of thousands
+            // after a slow commit, one ack may resolve hundreds of thousands of waiters
             shard
                 .budget
                 .spend((resolved.len() / RESOLVED_PER_WORK) as i64);
@@ -119,13 +119,13 @@ impl Shard {
         self.router.put_resolved(resolved);
     }
 
-    /// Somebody's wait is over, or part of it.
+    /// Gives each waiter one of the answers that it waits for. The flag says that the answer is a refusal.
     pub(crate) fn resolve(&mut self, waiters: &mut Vec<(Waiter, bool)>) {
         for (waiter, refused) in waiters.drain(..) {
             let waiter = match waiter {
                 Waiter::Receipt(receipt) => match self.persistence.receipts_mut().close(receipt) {
                     Some(waiter) => waiter,
-                    // all its sessions have done with the message
+                    // the receipt is closed: all its sessions acknowledged before the commit
                     None => continue,
                 },
                 waiter => waiter,
@@ -140,8 +140,8 @@ impl Shard {
                         continue;
                     };
                     let mut connection = slot.connection;
-                    // before 5.0 there is no way to refuse but to close without an acknowledgement; an earlier connection
-                    // is closed already, and what waits behind its message is told
+                    // before 5.0, the only way to refuse is to close without an acknowledgement; a muted acknowledgement
+                    // belongs to an earlier connection, which is closed already
                     if refused
                         && !slot.session.version().is_v5()
                         && connection != ConnectionSlot::NONE
@@ -205,7 +205,7 @@ impl Shard {
         }
     }
 
-    /// Notes what became of a session's acknowledgement; one that frees a packet id waits until that is kept.
+    /// Records the session's changes after an answer. A refusal that `frees` a packet id is sent only after that is durable.
     fn freed_by_refusal(&mut self, session: SessionSlot, frees: bool, waiter: Waiter) {
         self.record_changes(session);
         if frees {
@@ -213,7 +213,7 @@ impl Shard {
         }
     }
 
-    /// This shard has all that it was owed of a message.
+    /// Takes this shard off the message's intent record, in the batch that has this shard's copies.
     pub(super) fn complete_intent(&mut self, id: MessageId) {
         let shard = self.me;
         self.persistence.push(Op::Settled { id, shard });

@@ -15,12 +15,12 @@ use crate::route::routed::{Routed, Source};
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// So many bytes to one client are as much work as another delivery: the kernel copies them.
+/// Bytes of a delivery that cost one more unit of work, because the kernel copies them.
 const BYTES_PER_WORK: usize = 1024;
 
 impl Shard {
-    /// The plain local subscribers. Where there are many of them, or groups are left, the message goes on in later turns, and
-    /// `matches` with it.
+    /// Delivers to the local subscribers outside shared groups. If there are too many, or groups are left to choose a
+    /// member, a fan-out takes `matches` and continues in later turns.
     pub(super) fn deliver_all(
         &mut self,
         outgoing: &mut Outgoing<'_>,
@@ -34,7 +34,7 @@ impl Shard {
         let step = fan_out_step(outgoing.message().size());
         let now = matches.hits.len().min(step);
         if matches.hits.len() >= BROADCAST_SUBSCRIBERS_MIN {
-            // QoS 2, and what leaves another place in the store, need all their copies in one commit
+            // QoS 2 messages, moves, and messages with an intent record or a watermark need all their copies in one commit
             routed.is_broadcast = outgoing.message().qos == QoS::AtLeastOnce
                 && !(routed.is_move || routed.has_intent || routed.has_watermark);
         }
@@ -53,7 +53,7 @@ impl Shard {
         }
     }
 
-    /// One client gets the message.
+    /// Gives the message to one session.
     #[inline]
     pub(crate) fn deliver(
         &mut self,
@@ -91,14 +91,14 @@ impl Shard {
             && qos > QoS::AtMostOnce
             && self.sessions[session].session.is_kept();
         if !is_stored {
-            // its acknowledgement is not that of a session before it, which the store does not have yet
+            // replaces the receipt of an earlier, stored session: this session's acknowledgement must not count for that one
             let move_receipt = Some(routed.move_receipt).filter(|_| qos == QoS::AtLeastOnce);
             outgoing.set_receipt(move_receipt.unwrap_or_default());
         } else if !self.may_store(qos, outgoing, routed) {
             return;
         }
         let connection = self.sessions[session].connection;
-        // what counts as sent with QoS 2 is lost if the session turns out to be stranded
+        // a fenced session only queues: a QoS 2 message that counts as sent is lost if the session turns out to be stranded
         let out = if connection == ConnectionSlot::NONE
             || qos > QoS::AtMostOnce && (is_postponed || self.is_fenced(connection))
         {
@@ -120,7 +120,7 @@ impl Shard {
         if delivered != Delivered::Sent && self.metrics.dropped() > dropped {
             slot.activity.past.get_or_insert_default().dropped += self.metrics.dropped() - dropped;
         }
-        // what is queued may have its packet id already, and wait for the store
+        // a queued message counts as in flight if it has its packet id and waits for the store
         self.metrics
             .inflight_changed(before, slot.session.inflight_len());
         let reached = matches!(delivered, Delivered::Sent | Delivered::Queued);
@@ -154,7 +154,7 @@ impl Shard {
                     why,
                     keep_will: true,
                 };
-                // who is still connecting comes to take what waits
+                // a client that is still connecting is about to empty the queue, so it is not closed
                 if connection != ConnectionSlot::NONE
                     && self.connections[connection].stage == Stage::Live
                 {
@@ -184,7 +184,7 @@ impl Shard {
             routed.awaits_client_ack = true;
         }
         self.record_changes(session);
-        // [MQTT5-3.3.4-5] a group's copy is one beside those of other filters, and does not stand for them
+        // [MQTT5-3.3.4-5] a shared group's copy comes in addition to those of other filters, and does not replace them
         if let Some(stamp) = routed.retained
             && connection != ConnectionSlot::NONE
             && self.connections[connection].paging
@@ -195,9 +195,10 @@ impl Shard {
         }
     }
 
-    /// Before a session is given a message that its store is to keep. False: there is no room in the store.
+    /// Prepares a delivery to a stored session by setting its receipt. Returns false, and refuses the message, if the store
+    /// is full.
     fn may_store(&mut self, qos: QoS, outgoing: &mut Outgoing<'_>, routed: &mut Routed) -> bool {
-        // what was accepted before only changes its place
+        // a message that was accepted earlier only moves within the store
         let ignores_full_store = routed.ignores_full_store
             || outgoing.is_accepted() && !self.persistence.batch().is_overfull();
         if self.persistence.is_full() && !ignores_full_store {

@@ -11,14 +11,14 @@ use crate::route::routed::{Routed, Source};
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// Deliveries made at once; more go on in later turns.
+/// Deliveries of one message in one step. The rest follow in later turns.
 const FAN_OUT_INLINE: usize = 4096;
-/// Bytes that go out with them, at least two each time: the kernel copies them, and TLS encrypts them.
+/// Bytes that one step delivers, because the kernel copies them and TLS encrypts them. A step makes at least two deliveries.
 const FAN_OUT_BYTES: usize = 2 << 20;
-// another shard does an item at once, with all groups in it
+// the receiving shard handles all groups of a stream item in one step
 const _: () = assert!(GROUPS_AT_ONCE <= FAN_OUT_INLINE);
 
-/// So many clients get a message of this size in one step.
+/// How many clients get a message of this size in one step.
 #[inline]
 pub(crate) fn fan_out_step(message_bytes: usize) -> usize {
     if message_bytes <= FAN_OUT_BYTES / FAN_OUT_INLINE {
@@ -48,7 +48,7 @@ impl Shard {
             let session = &self.sessions[connection.session].session;
             is_stored_session = session.is_kept();
         }
-        // what tells a repeat is kept with all that it stands for, and a record lasts until all have the message
+        // a stored QoS 2 packet id, and this shard's removal from an intent record, must be in one commit with all copies
         let is_exactly_once = outgoing.message().qos == QoS::ExactlyOnce;
         let has_record = is_stored_session || matches!(source, Source::Shard(_));
         let is_one_commit =
@@ -63,7 +63,7 @@ impl Shard {
                 .hits
                 .len()
                 .min(fan_out_step(outgoing.message().size())),
-            // as they are: hundreds of thousands take long to copy, and longer to look at
+            // moved, not copied: there may be hundreds of thousands of hits
             matches: std::mem::take(matches),
             begun: self.sessions.begun(),
             publisher,
@@ -71,7 +71,7 @@ impl Shard {
             next,
             is_accepted: outgoing.is_accepted(),
             is_one_commit,
-            // what it began with has a receipt, the rest waits for the store
+            // only the first step's copies have a receipt; the later ones wait for the commit
             routed: Routed {
                 needs_commit: true,
                 is_move: source == Source::Broker,
@@ -86,14 +86,14 @@ impl Shard {
         });
     }
 
-    /// Goes on with the oldest large fan-out, and with the sources of those that are over. Where a commit waits for others
-    /// they wait for it too: a source has at most one in each, and the commit comes whatever they send.
+    /// Does one step of the oldest fan-out, and resumes the sources of finished ones. A source stays paused while another
+    /// atomic fan-out holds the batch. Each source thus has at most one per commit, and commits happen under any load.
     pub(crate) fn continue_fan_outs(&mut self) {
         if let Some(job) = self.fan_outs.pop() {
             self.continue_fan_out(job);
         }
         if self.fan_outs.has_finished() && !self.persistence.awaits_atomic_change() {
-            // before they begin the next
+            // commit before the sources start their next fan-outs
             self.commit();
             for job in self.fan_outs.take_finished() {
                 self.end_fan_out(&job);
@@ -146,8 +146,8 @@ impl Shard {
         }
     }
 
-    /// A client comes back while a message of its old connection still goes to others: what it says next waits for that, too
-    /// `[MQTT-4.6.0-6] [MQTT5-4.6.0-5]`.
+    /// A client reconnects during a fan-out from its old connection. The new connection waits for that fan-out too, which
+    /// keeps the client's messages in order `[MQTT-4.6.0-6] [MQTT5-4.6.0-5]`.
     pub(crate) fn follow_fan_out(&mut self, old: ConnectionSlot, new: ConnectionSlot) {
         if !self.connections[old].fanning_out {
             return;
@@ -158,7 +158,7 @@ impl Shard {
         }
     }
 
-    /// The message went to everybody: its source goes on.
+    /// Resumes the source of a finished fan-out.
     fn end_fan_out(&mut self, job: &FanOut) {
         if let Source::Client(key) = job.source
             && let Some(slot) = self.connections.find(key)

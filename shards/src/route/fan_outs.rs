@@ -13,13 +13,13 @@ use corqtt_topics::{Matches, Publisher, ShardId};
 use crate::route::routed::{Routed, Source};
 use crate::route::waiter::Waiter;
 
-/// Large fan-outs under way; above this no more publishes are decoded.
+/// Fan-outs that may run at once. At this limit no more connections are read.
 const FAN_OUTS_MAX: usize = 16;
 
 #[derive(Debug, Default)]
 pub(crate) struct FanOuts {
     running: VecDeque<FanOut>,
-    /// Those that are over and whose sources wait for the commit.
+    /// Finished atomic fan-outs, whose sources stay paused until the batch can be committed.
     finished: Vec<FanOut>,
 }
 
@@ -56,7 +56,7 @@ impl FanOuts {
         std::mem::take(&mut self.finished)
     }
 
-    /// None is running.
+    /// Whether no fan-out is running. Finished ones do not count.
     pub(crate) fn is_empty(&self) -> bool {
         self.running.is_empty()
     }
@@ -76,12 +76,12 @@ impl FanOuts {
         self.running.iter().filter(is_own).count() >= FAN_OUTS_MAX / 2
     }
 
-    /// The indexes of the Raft log at which the running ones were matched.
+    /// The indexes of the Raft log at which the running fan-outs' messages were matched.
     pub(crate) fn indexes(&self) -> impl Iterator<Item = u64> {
         self.running.iter().map(|fan_out| fan_out.routed.index)
     }
 
-    /// The fan-outs of one connection become those of another. False: there were none.
+    /// Moves the fan-outs of the connection `old` to `new`. Returns false if there were none.
     pub(crate) fn reassign(&mut self, old: ConnectionKey, new: ConnectionKey) -> bool {
         let mut has_any = false;
         for fan_out in self.running.iter_mut().chain(&mut self.finished) {
@@ -103,34 +103,37 @@ impl FanOuts {
     }
 }
 
-/// A message that still goes to many local subscribers, or to many groups. Its source waits, so nothing overtakes it.
+/// A message that is still being delivered to many local subscribers or groups. Its source is paused, so nothing overtakes
+/// it.
 #[derive(Debug)]
 pub(crate) struct FanOut {
     pub(crate) message: Arc<Message>,
     pub(crate) id: Option<MessageId>,
     /// Subscribers, as they were when the message was matched.
     pub(crate) matches: Matches,
-    /// So many of them have had it.
+    /// How many of the subscribers have got the message.
     pub(crate) position: usize,
-    /// Sessions that had begun by then; later ones may have taken the places of those that were meant.
+    /// How many sessions had begun when the message was matched. A later session in a subscriber's slot does not get it.
     pub(crate) begun: u64,
     pub(crate) publisher: Publisher,
     pub(crate) source: Source,
     pub(crate) next: Next,
-    /// Nobody can be told any more that it is refused.
+    /// The message can no longer be refused to its publisher.
     pub(crate) is_accepted: bool,
-    /// The batch that gathers waits for its end.
+    /// The open batch cannot leave before this fan-out ends.
     pub(crate) is_one_commit: bool,
     pub(crate) routed: Routed,
 }
 
-/// What follows when a message went to everybody.
+/// What happens when a fan-out ends.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Next {
-    /// The acknowledgement of its publisher, which waits for this among others.
+    /// Gives the publisher's acknowledgement one of the answers that it waits for.
     Release(Waiter),
-    /// The batches of that shard go on.
-    Batches { from: ShardId, item: u64 },
-    /// Nothing.
+    /// Resumes the stream `from`, which is paused behind `item`.
+    Batches {
+        from: ShardId,
+        item: u64,
+    },
     Nothing,
 }

@@ -15,13 +15,14 @@ use crate::shard::Shard;
 use crate::shard::job::{FormerOwner, Job};
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// So many members of a group are passed over for one message, because they have just ended or have no room.
+/// Members of a group that are skipped for one message at most, because their sessions have ended or their queues are full.
 const PASSED_OVER_MAX: usize = 64;
-/// Messages of a queue that are redispatched, or ended, at once.
+/// Leftover messages that one step redistributes or drops.
 const REDISPATCHED_MAX: usize = 256;
 
 impl Shard {
-    /// A shared group's message for which another shard or node chose this one; a node's stays on this node if it can.
+    /// Delivers a shared group's message for which the shard or peer `from` has chosen this shard. A peer's message stays on
+    /// this node if a member here can take it.
     pub(super) fn deliver_from(
         &mut self,
         from: ShardId,
@@ -31,7 +32,7 @@ impl Shard {
         routed: &mut Routed,
     ) {
         let (local_shards, reachable) = (self.config.local_shards(), self.reachable());
-        // another node chose this one, and none of its shards
+        // a peer chooses only the node, so the shard is still to be chosen
         let is_open = self.config.is_node(from);
         if is_open && self.leave_to_shard(group, outgoing, publisher, local_shards, routed) {
             return;
@@ -41,11 +42,11 @@ impl Shard {
         } else {
             u64::MAX
         };
-        // its members here may have gone meanwhile
+        // the group's members on this shard may have left since the sender chose
         let is_taken = if self.config.is_node(from) {
             let online = self.router.topics().online_lanes(group);
             let others = reachable & all & !local_shards;
-            // who sent it may have some, and chose this node among others
+            // prefer this node, then other peers, and last the sender, which chose this node although it may have members
             let mut ways = [local_shards, others & !from.bit(), others & from.bit()].into_iter();
             let online = ways.find(|among| among & online != 0);
             let mut among = [
@@ -57,7 +58,7 @@ impl Shard {
             .into_iter();
             among.any(|among| self.deliver_to_group(group, outgoing, publisher, &[], among, routed))
         } else {
-            // then this shard owes it to another one, since who sent it hears that it is kept
+            // passing it on needs an intent record, because the sender is told that the message is durable
             routed.is_move = true;
             let is_taken = self.deliver_to_group(group, outgoing, publisher, &[], all, routed);
             routed.is_move = false;
@@ -68,7 +69,7 @@ impl Shard {
         }
     }
 
-    /// The session is over, and its subscriptions go one after the other.
+    /// Whether the session has ended. Its subscriptions can still match, because they are removed over several turns.
     pub(super) fn has_ended(&self, client: ClientKey) -> bool {
         !self.sessions[SessionSlot::of(client)].used
     }
@@ -78,8 +79,8 @@ impl Shard {
         session.has_room(outgoing.message(), self.limits.session())
     }
 
-    /// One member of a shared group gets the message; prefers members here, then those on the lanes of `among`, and of these
-    /// nodes that are there. False: there is none.
+    /// Gives the message to one member of a shared group. Prefers members on this shard, then the streams in `among`, and of
+    /// those the reachable ones. Returns false if there is no member.
     pub(crate) fn deliver_to_group(
         &mut self,
         full_filter: &str,
@@ -156,7 +157,7 @@ impl Shard {
         }
     }
 
-    /// Another shard of `among` gets a shared group's message if it is its turn.
+    /// Sends a shared group's message to another shard in `among`, if it is that shard's turn. Returns whether it was sent.
     pub(super) fn leave_to_shard(
         &mut self,
         full_filter: &str,
@@ -180,7 +181,7 @@ impl Shard {
         true
     }
 
-    /// Another shard or node chooses the member.
+    /// Sends a shared group's message to another shard or node, which chooses the member.
     fn send_to_group(
         &mut self,
         shard: ShardId,
@@ -192,7 +193,7 @@ impl Shard {
     ) {
         let message = *outgoing.message();
         let groups = [full_filter];
-        // what is lent is recorded for those too who are not kept
+        // a moved message needs an intent record even if the members there have clean sessions
         let awaits_client_ack = routed.move_receipt != Receipt::default();
         let waits = persistent || awaits_client_ack || self.hears_refusals(shard);
         if self.waits_for_intent(&message, publisher, shard.0, waits, routed) {
@@ -212,13 +213,15 @@ impl Shard {
         );
     }
 
-    /// Messages that a member of a shared group leaves over go to another member (section 4.8.2 of 5.0); others end.
-    /// A long queue takes several turns. The store has each of them all the time: it leaves a member that is still there in
-    /// the commit that brings it to another one, or says which shard is still to get it, and a session that is over in the
-    /// commit of all. Whoever is not kept gets it on loan: it leaves the store when that one's client has it. Not so one of
-    /// QoS 2, which must not go to two clients, nor one that another node gets.
+    /// Gives the shared-group messages that a session leaves behind to other members (section 4.8.2 of 5.0), and drops its
+    /// other messages. A long queue takes several turns.
+    ///
+    /// The store has each message at all times:
+    /// * A session that still exists loses a message in the commit that adds the new member's copy or an intent record.
+    /// * An ended session is removed in one commit with all its moves.
+    /// * A QoS 1 message for a clean member on this node stays stored until that member's client acknowledges it.
     pub(crate) fn redispatch(&mut self, mut left: Leftover, from: FormerOwner) {
-        // since its last step the store may be full, say
+        // the store or memory may have filled up since the last step
         if let FormerOwner::Member {
             session,
             generation,
@@ -262,7 +265,8 @@ impl Shard {
                 _ => unsent.receipt,
             };
             let stays_with_member = matches!(from, FormerOwner::Member { .. });
-            // it stays in the batch where its former member gives it up
+            // `needs_commit`: the new copy has no receipt of its own, because it is committed with the former member's
+            // removal
             let mut routed = Routed {
                 needs_commit: true,
                 is_move: true,
@@ -293,7 +297,7 @@ impl Shard {
             if !is_taken {
                 self.metrics.count_drop(DropReason::SessionEnded);
             } else if routed.refused {
-                // where it was lent from it still is, for the next start
+                // without its receipt the message stays stored where it came from, and returns at the next start
                 self.persistence.receipts_mut().close(move_receipt);
             }
             match routed.awaited.first() {
@@ -318,15 +322,15 @@ impl Shard {
         }
     }
 
-    /// Whoever leaves keeps what it has: nobody can be given anything where the store or the memory has no room, and while the
-    /// broker ends the others go too.
+    /// Whether a departing member has to keep its messages: memory or the store is full, or the broker is shutting down with
+    /// a store and the other members are leaving too.
     pub(crate) fn cannot_redispatch(&self) -> bool {
         self.limits.is_memory_full()
             || self.persistence.has_store()
                 && (self.persistence.is_full() || self.lifecycle.is_draining())
     }
 
-    /// What nobody has taken of a session's messages for shared groups is its own again.
+    /// Returns to a session the shared-group messages that no other member has taken.
     fn take_back(&mut self, session: SessionSlot, generation: u32, left: Leftover) {
         if let Some(slot) = self.sessions.find_mut(session, generation) {
             slot.session.take_back(left);

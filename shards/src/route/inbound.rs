@@ -19,39 +19,38 @@ use crate::shard::Shard;
 use crate::shard::budget::{NAME_BYTES_PER_WORK, SMALL_STEPS_PER_LOOK};
 
 impl Shard {
-    /// A batch of another shard.
+    /// Handles a batch from another shard or a peer, unless earlier batches of its stream still wait.
     pub(crate) fn handle_batch(&mut self, batch: Batch) {
         if let Some(batch) = self.inbound.admit(batch) {
             self.handle_items(batch, 0);
         }
     }
 
-    /// Goes on with batches that waited for a fan-out.
+    /// Continues with the deferred batches of the stream `from`.
     pub(crate) fn continue_batches(&mut self, from: ShardId) {
         while let Some((batch, position)) = self.inbound.pop_deferred(from) {
             if !self.handle_items(batch, position) {
                 break;
             }
-            // while they waited there may have come many
+            // many batches may have piled up, so check the budget after each
             if self.budget.is_half_spent() || self.budget.is_late_for_shards() {
                 return self.inbound.interrupt(from);
             }
         }
     }
 
-    /// Goes on with batches that a turn without work left stopped, and with one that waits for a look-up, of each shard in
-    /// turn.
+    /// Continues the streams that the budget interrupted, and one of those that wait for a look-up.
     pub(crate) fn continue_runnable_batches(&mut self) {
         for from in bits(self.inbound.take_runnable()) {
             self.continue_batches(ShardId(from));
         }
     }
 
-    /// Handles items from `position` on; false if a large fan-out or the end of the turn's work stopped it.
+    /// Handles the items from `position` on. Returns false if a fan-out, a look-up or the budget has paused the stream.
     fn handle_items(&mut self, batch: Batch, position: usize) -> bool {
         let from = batch.from;
         let is_node = self.config.is_node(from);
-        // a part of it may have been done in an earlier turn
+        // the part that an earlier turn handled may have had a change of interest
         let mut has_new_interest = position > 0;
         if position == 0 {
             self.inbound
@@ -61,7 +60,7 @@ impl Shard {
         for (index, item) in batch.items.iter().enumerate().skip(position) {
             let done = index - position;
             let looks = done.is_multiple_of(SMALL_STEPS_PER_LOOK);
-            // this shard's own clients have their part of each turn
+            // leaves a part of each turn to this shard's own clients
             if done > 0
                 && (self.budget.is_half_spent() || looks && self.budget.is_late_for_shards())
             {
@@ -110,10 +109,10 @@ impl Shard {
         }
         let first = batch.first;
         let upto = first + batch.items.len() as u64 - 1;
-        // a node's lane has no turns in which it would come upon the mark
+        // the cluster thread sees an ack only if it is woken, unlike a shard, which looks in every turn
         let is_awaited = batch.is_awaited || is_node || self.lifecycle.is_draining();
         if has_new_interest {
-            // what was matched without it, or is retained, is sent before they hear that it counts
+            // messages that were matched without the new interest must leave before the ack that confirms the interest
             self.outbound.flush();
         }
         if !is_node {
@@ -137,7 +136,8 @@ impl Shard {
         true
     }
 
-    /// A peer's batch, from its `first` item on, is durable with its writes, or once all their sessions have acknowledged.
+    /// Holds back the durable ack of a peer's batch, from its `first` item on, until the batch's writes are committed or all
+    /// their sessions have acknowledged.
     fn await_peer_writes(&mut self, from: ShardId, first: u64, writes: BatchWrites) {
         let waiter = Waiter::Item { from, item: first };
         if self.persistence.wait_for_peer_batch(from, writes, waiter) {
@@ -149,7 +149,7 @@ impl Shard {
         }
     }
 
-    /// An item of another node went on to other shards: it is kept when they have it.
+    /// Holds back the durable ack of a peer's item until the shards that it was forwarded to have confirmed it.
     fn await_forwarded_item(&mut self, from: ShardId, item: u64, routed: &Routed) {
         let mut copies = routed.retained_copies;
         for (shard, sent) in &routed.awaited {
@@ -161,7 +161,7 @@ impl Shard {
         }
     }
 
-    /// A message that another shard matched against this one's interest.
+    /// Routes a message that another shard or a peer has matched against this shard's interest.
     fn handle_forwarded(
         &mut self,
         message: MessageRef<'_>,
@@ -188,7 +188,7 @@ impl Shard {
             .will()
             .is_some_and(|name| (publish.plain || !groups.is_empty()) && self.is_superseded(name))
         {
-            // its timestamp decides whether it is retained
+            // a superseded will is not delivered; its timestamp decides whether it is still retained
             groups = "";
         } else if publish.plain {
             let among = if is_node {
@@ -216,11 +216,11 @@ impl Shard {
         outgoing
             .set_accepted(publish.publisher == 0 || label.is_some_and(|label| label.is_accepted));
         outgoing.set_id(match publish.id {
-            // a name of another node means nothing here
+            // ids are local to a node's store, so a peer's message gets a new one
             None if is_node => self.persistence.next_message_id(self.me),
             id => id,
         });
-        // its mark waits for the store, or until the sessions of its batch have done with their messages
+        // an ordinary message may be acknowledged through its batch's receipt; any other waits for the commit
         let is_ordinary = label.is_none() && publish.retained.is_none() && groups.is_empty();
         let needs_commit = publish.is_owed || is_node && !is_ordinary;
         let receipt = self.inbound.writes(from).receipt();
@@ -228,7 +228,8 @@ impl Shard {
             needs_commit,
             receipt: receipt.filter(|_| !needs_commit),
             has_intent: publish.is_owed,
-            // another node may have acknowledged it from its outbox; it soon hears that there is no room, and keeps the rest
+            // a peer may have acknowledged the message to its publisher already; it soon learns that this store is full, and
+            // keeps further messages in its outbox
             ignores_full_store: publish.is_owed && publish.publisher != 0
                 || is_node
                 || publish.passed_on > 0
@@ -252,7 +253,7 @@ impl Shard {
         }
         self.budget
             .spend((groups.len() / NAME_BYTES_PER_WORK) as i64);
-        // what a session left over is for one group, and nobody else
+        // a message that an ended or departed session left behind is for exactly one group
         let is_left_over = publish.publisher == 0
             && !publish.plain
             && publish.retained.is_none()
@@ -278,7 +279,7 @@ impl Shard {
             self.record_item(from, item, &mut routed);
         } else {
             self.forward_with_own_intent(&mut routed);
-            // without room there is no such record
+            // a full store has written no intent record for the shards that it went on to
             routed.refused |= self.persistence.is_full() && !routed.awaited.is_empty();
         }
         self.deliver_all(
@@ -289,8 +290,8 @@ impl Shard {
             || Next::Batches { from, item },
             &mut routed,
         );
-        // what is refused is owed until its publisher knows: after a crash its repeat would count as kept. The broker itself
-        // has heard already, and another node frees no packet id here
+        // a refused message stays in the intent record until its publisher knows, or a repeat after a crash would count as
+        // delivered; that does not concern the broker's own messages, nor a peer's, whose packet id is not stored here
         let is_over = !routed.refused
             || label.is_some()
             || publish.publisher == 0 && !self.persistence.is_full();
@@ -306,7 +307,8 @@ impl Shard {
         routed
     }
 
-    /// An item of another node goes on to other shards behind the commit that holds its serial, and is kept when they have it.
+    /// Forwards a peer's item to other shards after the commit that holds its watermark. The item is durable once they
+    /// confirm it.
     fn record_item(&mut self, from: ShardId, item: u64, routed: &mut Routed) {
         let Some(intent) = routed.intent.take() else {
             return;
@@ -330,7 +332,7 @@ impl Shard {
         });
     }
 
-    /// A message of another node goes on to the other shards of this one.
+    /// Forwards a peer's message to the other shards of this node that want it.
     fn forward_here(
         &mut self,
         outgoing: &mut Outgoing<'_>,

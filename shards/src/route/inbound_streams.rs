@@ -16,7 +16,7 @@ use crate::shard::message::ToShard;
 /// Why a stream stops in the middle of a batch.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Pause {
-    /// The turn has no work left. It goes on in the next one.
+    /// The turn's budget is spent. The stream continues in the next turn.
     Budget,
     /// The next message's subscribers are looked up in steps, which the waiting streams take in turn.
     LookUp,
@@ -32,7 +32,7 @@ pub(crate) struct InboundStreams {
     interrupted: u64,
     /// A bit for each stream in [`Pause::LookUp`].
     looking_up: u64,
-    /// The first of these whose turn it may be.
+    /// The stream at which the round-robin over `looking_up` continues.
     next_look_up: u32,
 }
 
@@ -40,12 +40,12 @@ pub(crate) struct InboundStreams {
 struct Stream {
     acks: Sender<ToShard>,
     is_from_peer: bool,
-    /// What the last ack said; `durable <= handled`.
+    /// The items up to which the last ack said that the stream is handled and durable; `durable <= handled`.
     handled: u64,
     durable: u64,
     /// Items that a full queue or a limit refused and that no ack has reported yet, ascending.
     refused: Vec<u64>,
-    /// Of the batch that is being handled.
+    /// The writes of the batch that is being handled.
     writes: BatchWrites,
     /// A peer's items that are not durable yet, ascending.
     pending: VecDeque<PendingItem>,
@@ -102,7 +102,7 @@ impl InboundStreams {
         None
     }
 
-    /// The batch goes on later at `position`, before all others of its stream.
+    /// Defers the batch, ahead of all others of its stream. It continues at `position`.
     pub(crate) fn pause(&mut self, batch: Batch, position: usize, why: Pause) {
         let from = batch.from;
         match why {
@@ -117,7 +117,7 @@ impl InboundStreams {
         self.stream(from).deferred.pop_front()
     }
 
-    /// The stream's deferred batches, if there are any, go on in the next turn.
+    /// Lets the stream's deferred batches, if there are any, continue in the next turn.
     pub(crate) fn interrupt(&mut self, from: ShardId) {
         if !self.stream(from).deferred.is_empty() {
             self.interrupted |= from.bit();
@@ -132,7 +132,7 @@ impl InboundStreams {
         self.interrupted | self.looking_up != 0
     }
 
-    /// The streams that go on in this turn, a bit each: the interrupted ones, and one that waits for a look-up.
+    /// The streams that continue in this turn, a bit each: the interrupted ones, and one that waits for a look-up.
     #[inline]
     pub(crate) fn take_runnable(&mut self) -> u64 {
         let mut runnable = std::mem::take(&mut self.interrupted);
@@ -162,18 +162,18 @@ impl InboundStreams {
         self.streams[usize::from(from.0)].handled >= item
     }
 
-    /// What the store is to have of the batch that is being handled.
+    /// The writes of the stream's batch that is being handled.
     #[inline]
     pub(crate) fn writes(&mut self, from: ShardId) -> &mut BatchWrites {
         &mut self.stream(from).writes
     }
 
-    /// The item that is being handled is refused.
+    /// Notes that the item being handled is refused, for the next ack.
     pub(crate) fn refuse(&mut self, from: ShardId, item: u64) {
         self.stream(from).refused.push(item);
     }
 
-    /// A peer's item is not durable before one more [`InboundStreams::confirm`].
+    /// Makes a peer's item wait for one more [`InboundStreams::confirm`] before it is durable.
     pub(crate) fn expect(&mut self, from: ShardId, item: u64) {
         let pending = &mut self.stream(from).pending;
         let at = pending.partition_point(|pending| pending.item < item);
@@ -225,7 +225,8 @@ impl InboundStreams {
         let stream = self.stream(from);
         stream.handled = stream.handled.max(handled);
         stream.durable = stream.durable.max(durable);
-        // a shard's publishers need not wait for a store that has no room; a peer hears of a refusal with what is durable
+        // a shard hears of refusals at once, so that its publishers do not wait for a full store; a peer hears of a refusal
+        // only when the item counts as durable
         let reported = if stream.is_from_peer {
             stream
                 .refused

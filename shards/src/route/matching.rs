@@ -16,14 +16,14 @@ use crate::route::outbound::add_to_intent;
 use crate::route::routed::{NamedWill, Routed, Source, bits};
 use crate::shard::Shard;
 
-/// Filters, groups and nodes of the trie that are looked at for what one delivery costs.
+/// Filters, groups and trie nodes that can be examined for one unit of work.
 pub(super) const LOOKED_AT_PER_WORK: usize = 4;
-/// What it costs to put a message aside until it is known who wants it, in packets or deliveries.
+/// Units of work for setting a message aside until its look-up is complete.
 const LOOK_UP_WORK: i64 = 8;
 
 impl Shard {
-    /// Looks for the filters that match a message; false if that goes on in a later turn. `goes_on`: it has begun in an
-    /// earlier one.
+    /// Does one step of finding the filters that match `topic`. Returns false if the look-up needs a later turn. `goes_on`:
+    /// the look-up began in an earlier turn.
     #[inline]
     pub(crate) fn look_up(&mut self, topic: TopicName<'_>, source: Source, goes_on: bool) -> bool {
         match self
@@ -89,7 +89,7 @@ impl Shard {
         }
         let mut routed = Routed {
             matched: !matches.is_empty(),
-            // nobody waits for what the broker says itself
+            // the broker's own messages have no publisher that a receipt could release
             needs_commit: source == Source::Broker,
             is_move: source == Source::Broker,
             will: will.map_or(0, |will| will.name),
@@ -129,7 +129,7 @@ impl Shard {
         if self.needs_intent_for_self(&outgoing, &matches, publisher, &routed) {
             let (me, of) = (self.me.0, self.config.shards);
             add_to_intent(&mut outgoing, publisher, me, true, &[], &mut routed, of);
-            // they get it from there; groups that are left go on from here
+            // the local subscribers get it through this shard's stream to itself; the remaining groups continue below
             matches.hits.clear();
         }
         self.deliver_all(
@@ -145,9 +145,9 @@ impl Shard {
         routed
     }
 
-    /// What the broker moves goes to so many here that it takes several turns. Until all of them have it this shard owes it to
-    /// them, as to another shard: it comes back on the shard's own lane, and one after the other in a commit of its own. Whether
-    /// their sessions are kept is not looked at: there may be hundreds of thousands.
+    /// Whether a message without a publisher, such as a will, has too many local subscribers for one turn. It then gets an
+    /// intent record, and returns through the shard's stream to itself. The sessions are not checked for being stored,
+    /// because there may be hundreds of thousands.
     fn needs_intent_for_self(
         &self,
         outgoing: &Outgoing<'_>,
@@ -162,8 +162,9 @@ impl Shard {
             && matches.hits.iter().any(|hit| hit.qos > QoS::AtMostOnce)
     }
 
-    /// A large payload that somebody gets is put into a buffer that can be shared, and whose memory is counted for as
-    /// long as anybody has it. `is_counted`: one that can be shared already is counted.
+    /// Puts a large payload that is `wanted` into a shared buffer, which counts against `memory-max` while any reference
+    /// lives. Returns `None` if the payload stays as it is. `is_counted`: a payload that is shared already is also counted
+    /// already.
     #[inline]
     pub(super) fn share_payload(
         &self,
@@ -181,7 +182,7 @@ impl Shard {
         }
     }
 
-    /// Groups, other shards, and nodes; all of these have what is retained.
+    /// Routes a message to shared groups, other shards and peers. Every linked peer gets a retained message.
     fn route_to_groups_and_streams(
         &mut self,
         outgoing: &mut Outgoing<'_>,
@@ -195,10 +196,10 @@ impl Shard {
         if shards & !self.config.local_shards() != 0
             && corqtt_topics::is_system(outgoing.message().topic.as_str())
         {
-            // each node says its own to its own clients
+            // each node publishes its `$SYS` topics to its own clients only
             shards &= self.config.local_shards();
         }
-        // a node that is not there keeps a message from nobody who is
+        // a group prefers a reachable member to one on a peer that is down
         let reachable = self.reachable();
         let mut elsewhere = SmallVec::<[&str; 2]>::new();
         for group in &matches.groups {
@@ -260,7 +261,7 @@ impl Shard {
             let plain = matches.shards & bit != 0;
             let is_copy = copies & bit != 0;
             if is_copy && !waits {
-                // not where a group's message is the first that goes there
+                // the flag describes the stream's first awaited item, which may be a group's message instead
                 if routed.awaited.iter().all(|(stream, _)| *stream != shard) {
                     routed.retained_copies |= bit;
                 }
@@ -278,7 +279,7 @@ impl Shard {
                 );
                 continue;
             }
-            // a shard compares it with pages that its subscribers still get
+            // a shard needs the timestamp to skip older copies in the retained pages that its subscribers still get
             let stamp = retained.filter(|_| plain || self.config.is_node(ShardId(shard)));
             self.send_to_stream(
                 shard,
@@ -292,7 +293,7 @@ impl Shard {
                 routed,
             );
         }
-        // it takes a while until one with many subscriptions is out of all groups
+        // an ended session with many subscriptions stays in its groups for a while, so choose again without it
         for group in &matches.groups {
             if let Choice::Local { client, .. } = group.choice
                 && self.has_ended(client)
@@ -310,7 +311,7 @@ impl Shard {
         }
     }
 
-    /// The next of thousands of groups get a message; those that are left then.
+    /// Routes a message to the next part of its thousands of groups. Returns the groups that are left after that.
     pub(crate) fn route_to_more(
         &mut self,
         left: GroupsLeft,
@@ -330,14 +331,14 @@ impl Shard {
         let left = matches.groups_left;
         self.router.put_matches(matches);
         if self.persistence.is_full() && routed.intent.take().is_some() {
-            // without room there is no such record, and it does not go
+            // a full store cannot write the intent record, so the message is not forwarded
             routed.refused = true;
         }
         self.forward_with_own_intent(routed);
         left
     }
 
-    /// Publishes a will; whether the store is to have something of it.
+    /// Publishes a will. Returns whether that has added anything to the store.
     pub(crate) fn publish_will(&mut self, will: Will) -> bool {
         let (name, is_known, stamp) = (will.name, will.is_known, self.will_stamp(&will));
         let message = will.into_message(self.now);
@@ -351,7 +352,7 @@ impl Shard {
         )
     }
 
-    /// Publishes a message as the broker; whether the store is to have something of it.
+    /// Publishes a message as the broker. Returns whether that has added anything to the store.
     pub(crate) fn publish_own(&mut self, message: &Message, will: Option<NamedWill>) -> bool {
         let mut routed = self.route(
             message.as_ref(),

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The way of a message: match, deliver, and the streams between shards and nodes.
+//! The path of a message: matching, delivery, and the streams between shards and nodes.
 
 pub(crate) mod completion;
 pub(crate) mod deliver;

@@ -15,7 +15,8 @@ use crate::route::routed::Routed;
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
 
-/// The message goes to that shard when its record is kept.
+/// Adds `shard` to the message's intent record, so that the message goes there once the record is durable. `of` is the
+/// number of shards.
 pub(crate) fn add_to_intent(
     outgoing: &mut Outgoing<'_>,
     publisher: Publisher,
@@ -58,9 +59,9 @@ impl Shard {
         }
     }
 
-    /// What is to be kept by another shard is recorded before it goes there, where nobody would send it again after a crash:
-    /// what the broker moves, and a QoS 2 message of a publisher that is kept, whose repeat counts for nothing. Others of
-    /// such publishers do not overtake it.
+    /// Whether the message goes to `shard` only after a commit. That holds if the message [needs an intent
+    /// record](Self::needs_intent). It also holds for a QoS 2 message that would otherwise overtake earlier ones that wait
+    /// for their records.
     #[inline]
     pub(super) fn waits_for_intent(
         &self,
@@ -79,11 +80,12 @@ impl Shard {
                     && self.persistence.forwards().has_any_for(shard))
     }
 
-    /// Whether there is to be a record of what other shards are still to get.
+    /// Whether other shards' copies need an intent record, because nobody would deliver them after a crash. That holds for
+    /// QoS 2 from a stored session, for a message with a dedup watermark, and for a move.
     pub(crate) fn needs_intent(&self, qos: QoS, publisher: Publisher, routed: &Routed) -> bool {
         qos == QoS::ExactlyOnce && self.has_stored_session(publisher)
             || routed.has_watermark
-            // without room it would be held up for as long
+            // with a full store, the message would wait for its record indefinitely
             || qos > QoS::AtMostOnce && routed.is_move && !self.persistence.is_full()
     }
 
@@ -111,7 +113,7 @@ impl Shard {
     ) {
         let is_node = self.config.is_node(ShardId(shard));
         if self.outbound[ShardId(shard)].is_due() {
-            // all of them: what this shard's messages are to be retained as must not stay behind
+            // flush all streams, so that a retained copy for another shard is not overtaken
             self.outbound.flush();
         }
         let waits = waits && message.qos > QoS::AtMostOnce;
@@ -136,7 +138,8 @@ impl Shard {
             // backpressure bounds what clients add for a live peer
             (routed.is_move || routed.passed_on > 0) && stream.is_overfull()
         } else {
-            // what only clean sessions of a node that is gone want leaves room for what is kept for the others
+            // messages for the clean sessions of a peer that is down use half of the stream at most, which leaves room for
+            // those of persistent sessions
             stream.is_full() || !is_linked && !waits && stream.is_half_full()
         };
         if is_full && (is_node || message.qos == QoS::AtMostOnce) && routed.only().is_none() {
@@ -144,19 +147,19 @@ impl Shard {
             if is_node && retained.is_some() {
                 self.cluster.replica().missed(ShardId(shard));
             }
-            // a copy comes with the next comparison
+            // losing a mere retained copy refuses nothing: the next comparison of digests repairs it
             let is_wanted = plain || !groups.is_empty();
             let is_reported = waits || is_linked && message.qos > QoS::AtMostOnce;
             routed.refused |= is_wanted && is_reported;
             return;
         }
-        // nodes that pass messages on to each other could wait for each other for ever
+        // no wait for a message that is passed on, or two nodes that pass messages to each other could deadlock
         let is_passed_on = is_node && routed.passed_on > 0;
         let waits = waits && !is_passed_on;
         let name = id.map(|id| (id, false));
         let item = stream.push_publish(self.me, message, publisher, plain, groups, waits, name);
         let label = match routed.will_serial(true) {
-            // a serial is between its sender and this node
+            // a serial is valid only between its sender and this node, so it is not passed to another peer
             None => routed
                 .label
                 .clone()
@@ -178,8 +181,8 @@ impl Shard {
         }
     }
 
-    /// Whether a publisher waits for that shard or node: for its persistent sessions, and for all of a shard of this node
-    /// where a full queue is to be told to the publisher.
+    /// Whether a publisher waits for the ack of that shard or peer. It waits if persistent sessions there want the message,
+    /// and with `queue-full: reject` for any shard of this node.
     pub(super) fn is_awaited(&self, matches: &Matches, shard: ShardId) -> bool {
         matches.shards_persistent & shard.bit() != 0 || self.hears_refusals(shard)
     }
@@ -189,13 +192,13 @@ impl Shard {
         rejects && self.config.local_shards() & shard.bit() != 0
     }
 
-    /// This node's shards, and the nodes whose links are up.
+    /// This node's shards and the peers whose links are up, a bit each.
     pub(super) fn reachable(&self) -> u64 {
         self.config.local_shards() | self.cluster.replica().linked()
     }
 
-    /// What other shards are still to get of a message goes there behind a record of its own. To whoever gets it, it comes
-    /// from the broker, which nobody can refuse.
+    /// Forwards `routed.intent` under a new message id, with an intent record of its own. The receiving shards treat it as
+    /// the broker's own message, which cannot be refused.
     pub(super) fn forward_with_own_intent(&mut self, routed: &mut Routed) {
         if let Some(mut intent) = routed.intent.take() {
             intent.id = self
@@ -208,7 +211,8 @@ impl Shard {
         }
     }
 
-    /// Something of the broker's own goes to other shards behind its record, and behind those of clients.
+    /// Writes an intent record without a publisher, unless the store is full, and forwards its message after the next
+    /// commit.
     pub(super) fn forward_with_intent(
         &mut self,
         intent: Owed,

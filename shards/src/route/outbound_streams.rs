@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The shard's streams to every shard, to the cluster's routes and to every peer.
 //!
-//! They are numbered in that order. A shard sends itself what takes several turns.
+//! They are numbered in that order. A shard's stream to itself carries the wills whose delivery takes several turns.
 
 use std::ops::{Index, IndexMut};
 
@@ -17,9 +17,9 @@ use crate::shard::message::ToShard;
 pub(crate) struct OutboundStreams {
     me: ShardId,
     streams: Vec<Stream>,
-    /// The first so many lead to shards of this node.
+    /// How many of the first streams lead to shards of this node.
     local: usize,
-    /// The first so many are told this shard's interest.
+    /// How many of the first streams carry this shard's interest.
     interested: usize,
 }
 
@@ -52,7 +52,8 @@ impl OutboundStreams {
         (0..).map(ShardId).zip(&mut self.streams)
     }
 
-    /// Nothing more is decoded until that shard has caught up. A full stream to the cluster holds up only those who need it.
+    /// Whether a stream to a local shard is full, which stops all reading. A full stream to a peer holds only the publishers
+    /// that use it.
     #[inline]
     pub(crate) fn is_local_stream_full(&self) -> bool {
         self.streams.iter().take(self.local).any(Stream::is_full)

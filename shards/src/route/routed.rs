@@ -11,7 +11,7 @@ use corqtt_session::Receipt;
 use corqtt_topics::{Asker, ShardId, Stamp};
 use smallvec::SmallVec;
 
-/// Where a message comes from, for going on with its source after a large fan-out.
+/// Where a message comes from. The source is paused during a large fan-out, and resumed after it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
     /// A client's PUBLISH.
@@ -27,7 +27,7 @@ pub(crate) enum Source {
 }
 
 impl Source {
-    /// Who it is where filters are looked up in several steps.
+    /// Identifies the source in a look-up that takes several turns.
     pub(crate) fn asker(self) -> Asker {
         let (slot, generation) = match self {
             Self::Client(key) => (key.slot, key.generation),
@@ -46,81 +46,81 @@ impl Source {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NamedWill {
     pub(super) name: u64,
-    /// The plain subscribers of this node have had it.
+    /// This node's subscribers outside shared groups have had the will already.
     pub(super) is_known: bool,
-    /// What it is retained as, if not as of now.
+    /// The will's timestamp as a retained message; `None`: the current time.
     pub(super) stamp: Option<Stamp>,
 }
 
-/// What became of a message so far.
+/// The options with which a message is routed, and what its routing has caused so far.
 #[derive(Debug, Default)]
 pub(crate) struct Routed {
-    /// (lane, item) whose mark the publisher waits for.
+    /// (stream, item) of each stream item whose cumulative ack the publisher waits for.
     pub(crate) awaited: SmallVec<[(u8, u64); 2]>,
-    /// Those of the lanes, a bit each, whose first item of these is only a copy of what is retained.
+    /// The streams, a bit each, whose first item in `awaited` is only a copy of a retained message.
     pub(crate) retained_copies: u64,
-    /// Persistent sessions of this shard have it: the publisher waits for the store's next batch.
+    /// The message has added operations to the store, which the publisher waits for.
     pub(crate) stored: bool,
-    /// Only for these sessions, and not longer than until they have done with it.
+    /// Counts the stored sessions that got the message. If all of them acknowledge it, the publisher needs no commit.
     pub(crate) receipt: Option<Receipt>,
-    /// Something else is in that batch too: it is waited for in any case.
+    /// The receipt does not cover every operation, so the publisher waits for the commit in any case.
     pub(crate) needs_commit: bool,
-    /// Who gets it without being kept says by this that its client has it: until then its former place lasts.
+    /// For a message that moves between group members: the receipt whose end removes the message from its former place.
     pub(crate) move_receipt: Receipt,
-    /// Somebody will.
+    /// A clean session holds `move_receipt` open until its client acknowledges the message.
     pub(crate) awaits_client_ack: bool,
-    /// It has a place in the queue of a session that is away, and stays there if no member who is connected has room for it.
+    /// The message is in a disconnected member's queue, and stays there unless a connected member has room.
     pub(crate) stays_with_member: bool,
-    /// Members whose queue is full are passed over.
+    /// Group members whose queues are full are skipped.
     pub(crate) skips_full_queues: bool,
-    /// Shards that get it when its record is kept.
+    /// The intent record: the shards that get the message only after a commit.
     pub(crate) intent: Option<Box<Owed>>,
-    /// It is the broker's own, and the batch that gathers ends what the store had of it until now: a will, or a message that
-    /// a session leaves over.
+    /// The message has no publisher to repeat it, and the open batch removes its former place in the store. Examples are a
+    /// will and a message that a group member leaves behind.
     pub(crate) is_move: bool,
-    /// This shard is owed it by a record, and says in one commit with all that comes of it that it has it.
+    /// Another shard's intent record lists this shard. The removal from that record must be in one commit with all copies.
     pub(crate) has_intent: bool,
-    /// It is QoS 2 of a publisher that is kept, and others have it: it gets past a store without room. Were it refused now, its
-    /// publisher would repeat it (before 5.0), and that would be a new message to them.
+    /// A full store takes the message anyway, because others have it already. Before 5.0 a refused publisher would send it
+    /// again, and those others would get it twice.
     pub(crate) ignores_full_store: bool,
-    /// Somebody wants it.
+    /// Some subscription matched.
     pub(crate) matched: bool,
-    /// A full queue refused it, or it could not be retained, and its publisher is to be told.
+    /// A full queue, the store or a limit refused the message, and its publisher is to be told.
     pub(crate) refused: bool,
-    /// It goes on in later turns; the source waits.
+    /// A fan-out delivers the rest in later turns, while the source is paused.
     pub(crate) continues: bool,
-    /// It came from another node, where so many had passed it on, this one among them.
+    /// How many nodes have received the message from a peer, including this one. 0 for a message published here.
     pub(crate) passed_on: u8,
-    /// What it is retained as, on whichever shard.
+    /// The message's timestamp, if it is retained.
     pub(crate) retained: Option<Stamp>,
-    /// Lanes, a bit each, in whose outbox the publisher waits for it.
+    /// The peers' streams, a bit each, whose outbox entries the publisher waits for.
     pub(crate) outboxes: u64,
-    /// See [`Publish::index`].
+    /// The index of the Raft log at which the message was matched; 0 for QoS 0 and without a cluster.
     pub(crate) index: u64,
     pub(crate) label: Option<Arc<Label>>,
-    /// It came from another node, and this shard commits its serial: all that comes of it is in that commit, or recorded there.
+    /// The open batch has this message's dedup watermark, so it must also have all copies or an intent record.
     pub(crate) has_watermark: bool,
-    /// Its name, if it is a will that is published here and has one; else 0.
+    /// The will's cluster-wide id, if the message is a will that this shard publishes; otherwise 0.
     pub(crate) will: u64,
     /// Its copies for offline sessions may wait in the store's backlog.
     pub(crate) is_broadcast: bool,
-    /// Some of them do: its publisher waits behind the backlog.
+    /// Some copies are in that backlog, so the publisher waits behind it.
     pub(crate) is_deferred: bool,
 }
 
 impl Routed {
-    /// The serial of a will, for an entry that is to carry it.
+    /// The will's serial, if the message is a will with an id and `is_included` is set.
     pub(crate) fn will_serial(&self, is_included: bool) -> Option<Serial> {
         (is_included && self.will != 0).then(|| Serial::of_will(self.will))
     }
 
-    /// The one client that it is for, if it is relayed.
+    /// The only client that may get the message, if it is relayed for a session that has moved.
     #[inline]
     pub(crate) fn only(&self) -> Option<&Arc<str>> {
         self.label.as_ref()?.only.as_ref()
     }
 
-    /// Its publisher may hear of it at once.
+    /// Whether the publisher can be acknowledged at once.
     #[inline]
     pub(crate) fn is_done(&self) -> bool {
         let waits = self.stored | self.continues | self.refused | (self.outboxes != 0);
@@ -139,7 +139,7 @@ impl Routed {
     }
 }
 
-/// The shards of a set, from the lowest.
+/// The numbers of the set bits, ascending.
 pub(crate) fn bits(mut set: u64) -> impl Iterator<Item = u8> {
     std::iter::from_fn(move || {
         let shard = (set != 0).then(|| set.trailing_zeros() as u8);

@@ -62,7 +62,8 @@ impl Router {
             .unsubscribe(session.key(), filter, &mut self.changes)
     }
 
-    /// Publishers on other shards and nodes wait for persistent sessions, and shared groups prefer members that are online.
+    /// Records whether a session is persistent and online. Publishers elsewhere wait for persistent sessions, and shared
+    /// groups prefer members that are online.
     pub(crate) fn declare(&mut self, session: SessionSlot, is_persistent: bool, is_online: bool) {
         self.topics
             .client_changed(session.key(), is_persistent, is_online, &mut self.changes);
@@ -130,7 +131,7 @@ impl Router {
         self.resolved = resolved;
     }
 
-    /// Not for secrets.
+    /// A pseudo-random number that is not fit for secrets.
     #[inline]
     pub(crate) const fn random(&mut self) -> u64 {
         self.rng ^= self.rng >> 12;

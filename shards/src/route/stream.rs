@@ -13,33 +13,34 @@ use corqtt_topics::{Interest, ShardId, Stamp};
 use crate::route::waiter::Waiter;
 use crate::shard::message::ToShard;
 
-/// Items to one shard that it has not marked yet, or to a node that has not kept them; above this QoS 0 is shed and connections
-/// wait for the next turn.
+/// Items that a shard has not handled, or a peer has not made durable. Above this limit the stream is full: QoS 0 messages
+/// are dropped, and a stream to a shard also stops the reading of connections.
 const OUTSTANDING_ITEMS_MAX: u64 = 64 * 1024;
-/// Bytes of those, as above.
+/// The same limit in bytes.
 const OUTSTANDING_BYTES_MAX: usize = 32 << 20;
-/// The lane to a live peer takes so many times as much of QoS 1 and 2 whose source cannot be slowed, such as wills.
+/// The stream to a live peer takes this multiple of its limits for QoS 1 and 2 messages whose source cannot be slowed, such
+/// as wills.
 const OVERFULL_TIMES: u64 = 4;
-/// A batch that holds so much is sent before the turn ends: its buffers stay small enough to be used again, where larger
-/// ones are the kernel's again each time.
+/// A batch of this size is sent before the turn ends. Its buffers then stay small enough to be reused, whereas the allocator
+/// would return larger ones to the kernel each time.
 const BATCH_ITEMS_MAX: usize = 512;
 const BATCH_TEXT_BYTES_MAX: usize = 64 * 1024;
-/// Items that nobody waits for any more, among which they are not looked for.
+/// Entries of `awaiting` without a waiter are swept out only when there are more than this many.
 const AWAITED_SWEPT_MIN: usize = 1024;
-/// Emptied batches that a shard keeps for all lanes together, or one per lane where there are more lanes.
+/// Emptied batches that a shard keeps for all its streams together, but at least one per stream.
 const EMPTIED_MAX: usize = 8;
 
-/// An item that somebody waits for until it is kept.
+/// An item whose durability somebody waits for.
 #[derive(Debug)]
 struct Awaited {
     item: u64,
-    /// Nobody any more once it was refused.
+    /// `None` once the wait has ended early, for example by a refusal.
     waiter: Option<Waiter>,
-    /// Only because the receiver gets a copy of all that is retained.
+    /// The item is only a copy of a retained message, so its refusal does not count.
     is_copy: bool,
 }
 
-/// An amount of items.
+/// An amount of stream items.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Volume {
     pub(crate) items: u64,
@@ -52,33 +53,34 @@ pub(crate) struct Stream {
     to: Sender<ToShard>,
     /// Number of the next item.
     next: u64,
-    /// The receiver is done with all items up to this one; `marked < next`.
+    /// The receiver has handled all items up to this one; `handled < next`.
     handled: u64,
-    /// The receiver has kept what there was to keep of all items up to this one; at most `marked`.
+    /// The receiver has made all items up to this one durable; `durable <= handled`.
     durable: u64,
-    /// The last item that told an interest.
+    /// The last item that is a change of interest.
     last_interest: u64,
     /// The last item that is a will.
     last_will: u64,
-    /// Something in the batch is to be retained.
+    /// The unsent batch has a retained message.
     retains: bool,
     batch: Option<Batch>,
-    /// Came back without their items. What one shard frees and another allocates costs both of them a lock, and page faults.
+    /// Batches that the receiver has returned for reuse. Freeing on one thread and allocating on another costs locks and
+    /// page faults.
     emptied: Vec<Batch>,
     emptied_max: usize,
-    /// Items and text bytes of the last batch. A node gives none back, and the next one mostly has as many.
+    /// Items and text bytes of the last batch, as the capacity for the next. A peer returns no batches for reuse.
     last_size: (usize, usize),
-    /// The receiver is another node: what it has not kept is held here.
+    /// The receiver is a peer, so items take memory here until they are durable there.
     is_to_node: bool,
-    /// (item, who waits until it is done), ascending.
+    /// (item, waiter) of those who wait until an item is handled, ascending.
     awaiting_done: VecDeque<(u64, Waiter)>,
-    /// Who waits until items are kept, ascending.
+    /// Those who wait until an item is durable, ascending.
     awaiting: VecDeque<Awaited>,
-    /// Items among them that nobody waits for any more.
+    /// Entries of `awaiting` that have no waiter any more.
     given_up: usize,
-    /// (last item, bytes, lowest index) of batches that are not [released](Self::released), ascending.
+    /// (last item, bytes, lowest Raft index) of each batch that is not [released](Self::released), ascending.
     held: VecDeque<(u64, usize, u64)>,
-    /// The lowest index at which a message of the batch was matched.
+    /// The lowest Raft index at which a message of the unsent batch was matched.
     batch_floor: u64,
     held_bytes: usize,
     /// Bytes of all batches that are released.
@@ -86,7 +88,7 @@ pub(crate) struct Stream {
 }
 
 impl Stream {
-    /// One of `lanes` that a shard has.
+    /// `streams` is the number of streams that the shard has.
     pub(crate) fn new(to: Sender<ToShard>, streams: usize, is_to_node: bool) -> Self {
         Self {
             to,
@@ -111,7 +113,7 @@ impl Stream {
         }
     }
 
-    /// Items up to this one take no memory any more: they are done, or kept by another node.
+    /// Items up to this one take no more memory: a shard has handled them, or a peer has made them durable.
     const fn released(&self) -> u64 {
         if self.is_to_node {
             self.durable
@@ -120,7 +122,7 @@ impl Stream {
         }
     }
 
-    /// The receiver is done with that item; a node has also passed it on to its other shards.
+    /// Whether a shard has handled the item, or a peer has made it durable on all its shards.
     pub(crate) const fn has_released(&self, item: u64) -> bool {
         item <= self.released()
     }
@@ -130,7 +132,7 @@ impl Stream {
         (self.last_interest > self.handled).then_some(self.last_interest)
     }
 
-    /// Something in the unsent batch is to be retained.
+    /// Whether the unsent batch has a retained message.
     pub(crate) const fn has_retained(&self) -> bool {
         self.retains
     }
@@ -139,20 +141,20 @@ impl Stream {
         self.last_will
     }
 
-    /// So much is held that what can wait does not add to it.
+    /// Whether half of a limit is used. Traffic that can wait, such as repairs, stops there.
     pub(crate) fn is_half_full(&self) -> bool {
         self.next - self.released() > OUTSTANDING_ITEMS_MAX / 2
             || self.held_bytes > OUTSTANDING_BYTES_MAX / 2
     }
 
-    /// Too much is held.
+    /// Whether the unreleased items exceed a limit.
     #[inline]
     pub(crate) fn is_full(&self) -> bool {
         self.next - self.released() > OUTSTANDING_ITEMS_MAX
             || self.held_bytes > OUTSTANDING_BYTES_MAX
     }
 
-    /// Far too much is held.
+    /// Whether the unreleased items exceed a limit [`OVERFULL_TIMES`] times.
     pub(crate) fn is_overfull(&self) -> bool {
         self.next - self.released() > OVERFULL_TIMES * OUTSTANDING_ITEMS_MAX
             || self.held_bytes as u64 > OVERFULL_TIMES * OUTSTANDING_BYTES_MAX as u64
@@ -187,14 +189,14 @@ impl Stream {
         })
     }
 
-    /// The receiver is done with a batch.
+    /// Keeps a batch that the receiver has returned, for reuse.
     pub(crate) fn handle_emptied(&mut self, batch: Batch) {
         if self.emptied.len() < self.emptied_max {
             self.emptied.push(batch);
         }
     }
 
-    /// Gives the receiver a batch of its own back.
+    /// Returns a handled batch to the shard at the other end, which sent it, for reuse.
     pub(crate) fn give_back(&self, me: ShardId, mut batch: Batch) {
         batch.clear();
         self.to.push_quietly(ToShard::Emptied(me, batch));
@@ -217,7 +219,7 @@ impl Stream {
         self.push(me, Item::Retain(message, stamp))
     }
 
-    /// The batch is so large that it is sent before more is put into it.
+    /// Whether the unsent batch is large enough to be sent before the turn ends.
     #[inline]
     pub(crate) fn is_due(&self) -> bool {
         self.batch.as_ref().is_some_and(|batch| {
@@ -225,7 +227,8 @@ impl Stream {
         })
     }
 
-    /// Appends a message, with its name where stores are to keep it and whether its record owes it; returns its number.
+    /// Appends a message, and returns its item number. `name` is its id in the store, and whether an intent record lists the
+    /// receiver.
     #[allow(
         clippy::too_many_arguments,
         reason = "the parts of one entry of a batch"
@@ -264,7 +267,8 @@ impl Stream {
             self.flush();
         }
         if entry.publisher == 0 {
-            // for a shared group alone, a will of QoS 2 has an ordinary serial
+            // a message without a publisher counts as a will: a QoS 2 will that is only for a shared group has an ordinary
+            // serial
             self.last_will = self.next;
         }
         self.retains |= entry.retained.is_some();
@@ -279,7 +283,7 @@ impl Stream {
         }
     }
 
-    /// The message that was pushed last is retained with that stamp; another node is to do so too.
+    /// Sets the retained timestamp of the last message. A peer then retains the message too.
     pub(crate) fn retain_last(&mut self, stamp: Stamp) {
         if let Some(publish) = self.last() {
             publish.retained = Some(Box::new(stamp));
@@ -287,7 +291,7 @@ impl Stream {
         }
     }
 
-    /// The message that was pushed last was matched at that index of the cluster's log, unless that is 0.
+    /// Sets the label of the last message, and the Raft index at which it was matched (0: none).
     #[inline]
     pub(crate) fn label_last(&mut self, index: u64, label: Option<Arc<Label>>) {
         if index > 0 {
@@ -305,25 +309,26 @@ impl Stream {
         }
     }
 
-    /// The lowest index among what is not [released](Self::released).
+    /// The lowest Raft index at which a message that is not [released](Self::released) was matched.
     pub(crate) fn floor(&self) -> u64 {
         let held = self.held.iter().map(|(.., floor)| *floor);
         held.fold(self.batch_floor, u64::min)
     }
 
-    /// So many nodes have passed on the message that was pushed last.
+    /// Sets how many nodes have passed on the last message.
     pub(crate) fn pass_on_last(&mut self, passed_on: u8) {
         if let Some(publish) = self.last() {
             publish.passed_on = passed_on;
         }
     }
 
-    /// `waiter` is told when `item` is kept.
+    /// Resolves `waiter` when `item` is durable.
     pub(crate) fn wait(&mut self, item: u64, waiter: Waiter) {
         self.wait_for(item, waiter, false);
     }
 
-    /// As above. If the item `is_copy`, only as long as the receiver's node is there, and whether it was refused does not matter.
+    /// As [`Self::wait`]. For a retained copy (`is_copy`), the wait also ends when the link goes down, and a refusal does
+    /// not count.
     pub(crate) fn wait_for(&mut self, item: u64, waiter: Waiter, is_copy: bool) {
         debug_assert!(self.awaiting.back().is_none_or(|last| last.item < item));
         self.awaiting.push_back(Awaited {
@@ -333,7 +338,7 @@ impl Stream {
         });
     }
 
-    /// The receiver's node is not there: nobody waits for its copies, which it gets when it is back.
+    /// Ends all waits for retained copies, because the link is down. The repair sends the peer its copies when it returns.
     pub(crate) fn give_up_copies(&mut self, resolved: &mut Vec<(Waiter, bool)>) {
         let before = resolved.len();
         let copies = self.awaiting.iter_mut().filter(|awaited| awaited.is_copy);
@@ -342,7 +347,8 @@ impl Stream {
         self.sweep();
     }
 
-    /// While a store is away any number of items may be refused behind one that waits for it.
+    /// Removes entries without a waiter. While the receiver's store is down, any number of refused items can pile up behind
+    /// one that waits.
     fn sweep(&mut self) {
         if self.given_up > AWAITED_SWEPT_MIN && self.given_up > self.awaiting.len() / 2 {
             self.awaiting.retain(|awaited| awaited.waiter.is_some());
@@ -350,7 +356,7 @@ impl Stream {
         }
     }
 
-    /// Those for which `is` holds do not wait for items to be done any longer.
+    /// Removes and returns the waiters of [`Self::wait_done`] for which `is` holds.
     pub(crate) fn give_up_done(&mut self, mut is: impl FnMut(Waiter) -> bool) -> Vec<Waiter> {
         let mut given_up = Vec::new();
         self.awaiting_done.retain(|(_, waiter)| {
@@ -361,12 +367,12 @@ impl Stream {
         given_up
     }
 
-    /// `waiter` is told when `item` is done.
+    /// Resolves `waiter` when `item` is handled.
     pub(crate) fn wait_done(&mut self, item: u64, waiter: Waiter) {
         self.awaiting_done.push_back((item, waiter));
     }
 
-    /// Sends what was gathered.
+    /// Sends the current batch.
     pub(crate) fn flush(&mut self) {
         let Some(mut batch) = self.batch.take() else {
             return;
@@ -377,7 +383,7 @@ impl Stream {
         let floor = std::mem::replace(&mut self.batch_floor, u64::MAX);
         self.held.push_back((self.next - 1, bytes, floor));
         self.held_bytes += bytes;
-        // before the lane is full, and connections wait for it
+        // asks for a prompt ack before the stream fills up and stops the connections
         batch.is_awaited |= self.is_half_full();
         self.to.push(ToShard::Batch(batch));
     }
@@ -386,8 +392,7 @@ impl Stream {
         self.to.push(message);
     }
 
-    /// The receiver marked items up to `upto`; who waited for them goes to `resolved`, with whether the
-    /// item was refused.
+    /// Applies a cumulative ack. The waiters whose wait is over go to `resolved`, each with whether its item was refused.
     pub(crate) fn handle_ack(&mut self, ack: &Mark, resolved: &mut Vec<(Waiter, bool)>) {
         let upto = ack.upto;
         debug_assert!(upto < self.next);
@@ -399,7 +404,7 @@ impl Stream {
             resolved.push((*waiter, false));
             self.awaiting_done.pop_front();
         }
-        // they may be far above what is kept
+        // a refused item may lie far beyond the durable ones
         for refused in &ack.refused {
             if let Ok(at) = self
                 .awaiting
@@ -442,7 +447,7 @@ impl Stream {
     }
 }
 
-/// Bytes of a batch, with the payloads that lie apart from it.
+/// Bytes of a batch, including the payloads that have buffers of their own.
 fn bytes_of(batch: &Batch) -> usize {
     let apart = batch.items.iter().map(|item| match item {
         Item::Publish(publish) => publish.large.as_ref().map_or(0, bytes::Bytes::len),

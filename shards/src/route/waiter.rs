@@ -8,39 +8,38 @@ use corqtt_topics::ShardId;
 
 use crate::slot::SessionSlot;
 
-/// Something of this shard that waits for another one, or for the store.
+/// Something on this shard that waits for another shard, a peer or the store.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Waiter {
-    /// An acknowledgement of a session.
+    /// An acknowledgement that a session is to send to its client.
     Ack {
         session: SessionSlot,
         generation: u32,
         key: AckKey,
     },
-    /// CONNACK.
+    /// A connection's CONNACK.
     Connect(ConnectionKey),
-    /// A mark that is due to another shard.
+    /// The cumulative ack for the stream from the shard with this number.
     StreamAck(ShardId),
-    /// An item of another node's stream that went on to another shard, or into the store.
+    /// An item of a peer's stream, which waits for the store or for the shards that it was forwarded to.
     Item { from: ShardId, item: u64 },
-    /// Whoever waits for that receipt.
+    /// Stands for the receipt's own waiter, unless the receipt has closed by then.
     Receipt(Receipt),
-    /// A message of a shared group goes to another member; when that one is kept too, or its client has it, the store has it no
-    /// longer in this session.
+    /// A shared group's message moves to another member. When the wait ends, the message `seq` is removed from this session.
     GroupMove {
         session: SessionSlot,
         generation: u32,
         seq: u64,
     },
-    /// The same with one that another shard owed to this one: then there is no record of it any more.
+    /// A shared group's message came with an intent record. When the wait ends, this shard is taken off that record.
     IntentDone(MessageId),
-    /// The next operator who waits for a ban.
+    /// The oldest operator's request that waits until a ban is durable.
     Ban,
-    /// The cluster, of the next session that was ended elsewhere.
+    /// The report to the cluster that the store no longer has a session which was ended elsewhere.
     Dropped,
-    /// The cluster, of the next will that was published.
+    /// The oldest published will that waits for its commit, before the cluster may remove its row.
     Will,
-    /// The cluster, for the reply with this ticket.
+    /// The reply to the cluster's request with this ticket.
     Reply(u64),
     /// The operator's request with this ticket.
     Operator(u64),

@@ -12,12 +12,12 @@ use crate::route::routed::Source;
 use crate::shard::Shard;
 use crate::shard::job::Job;
 
-/// Work that a turn spends on jobs, and the time that it should take.
+/// Units of work, and time, that a turn spends on jobs.
 const JOBS_WORK: i64 = 2_000;
 const JOBS_NS: u64 = 200_000;
 
 impl Shard {
-    /// Goes on with jobs, a step each, as long as the turn has work and time for them; with one in any case.
+    /// Does one step of each job while the turn's share lasts, and at least one step.
     pub(crate) fn continue_jobs(&mut self) {
         if self.jobs.is_empty() {
             return;
@@ -66,7 +66,7 @@ impl Shard {
             }
             Some(Pending::Behind { packet, admitted }) => {
                 connection.asking = false;
-                // it is looked at in each turn until the old connection is read
+                // the CONNECT is decoded again in each turn until the client's old connection has been read
                 self.budget.spend(connect_work(packet.len()));
                 if let Some(connect) = connect_of(&packet) {
                     self.open_session(slot, &connect, &packet, admitted);

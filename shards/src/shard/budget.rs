@@ -5,24 +5,24 @@
 
 use corqtt_port::kernel::boottime_ns;
 
-/// Packets and deliveries of a turn; at some 50 to 100 ns each this is well below a millisecond.
+/// Units of work in a turn. At 50 to 100 ns each, a turn stays below a millisecond.
 pub(crate) const WORK_MAX: i64 = 8_000;
-/// The part of a turn that goes to connections in the middle of a large packet: some 512 KiB, and what comes of them.
+/// Units of work in a turn for connections in the middle of a large packet.
 pub(crate) const BULK_WORK: i64 = 2_000;
-/// The same in time, but for the last packet.
+/// The time in a turn for those connections. The packet that exceeds it is still finished.
 pub(crate) const BULK_NS: u64 = 100_000;
-/// What is counted in work or sockets costs several times as much when the kernel has to wake whoever waits at the other
-/// end, or on a slow machine: each half of a turn, taking in and giving out, also ends when it has lasted this long.
+/// The longest time for each half of a turn, reading and writing. A unit of work takes several times as long on a slow
+/// machine, or when the kernel has to wake the receiver.
 const HALF_TURN_NS: u64 = 500_000;
-/// Sockets written to, or timers, between two looks at the clock.
+/// Socket calls or timers between two reads of the clock.
 pub(crate) const STEPS_PER_LOOK: usize = 8;
-/// Small steps between two looks at the clock: items of another shard, retained messages.
+/// Small steps, such as stream items or retained messages, between two reads of the clock.
 pub(crate) const SMALL_STEPS_PER_LOOK: usize = 32;
-/// What one connection is worth between two looks at the clock.
+/// Units of work that one connection's packets may take between two reads of the clock.
 pub(crate) const WORK_PER_LOOK: i64 = 256;
-/// What closing a connection costs, in packets or deliveries: mostly the kernel's part.
+/// Units of work for closing a connection, mostly the kernel's.
 pub(crate) const CLOSE_WORK: i64 = 128;
-/// Bytes of a topic or filter that cost one unit: it is compared, hashed or copied.
+/// Bytes of a topic or filter that cost one unit of work to compare, hash or copy.
 pub(crate) const NAME_BYTES_PER_WORK: usize = 256;
 
 /// What is left of the current turn.
@@ -40,7 +40,7 @@ impl Budget {
         self.half_ends_ns = now_ns + HALF_TURN_NS;
     }
 
-    /// Begins the half that writes. It has work of its own, or a busy shard would never refill its output from the queues.
+    /// Begins the half that writes. It has its own budget, or a busy shard would never refill its output from the queues.
     #[inline]
     pub(crate) fn begin_output(&mut self, has_output: bool) {
         self.work = WORK_MAX / 2;
@@ -70,7 +70,7 @@ impl Budget {
         self.work <= 0
     }
 
-    /// The mailbox has had its share of the work; the rest is for the shard's own clients.
+    /// Whether the mailbox has used its half of the work. The rest is for the shard's own clients.
     #[inline]
     pub(crate) const fn is_half_spent(&self) -> bool {
         self.work <= WORK_MAX / 2
@@ -80,13 +80,13 @@ impl Budget {
         self.half_ends_ns
     }
 
-    /// This half of the turn has lasted long enough.
+    /// Whether this half of the turn has used its time.
     #[inline]
     pub(crate) fn is_late(&self) -> bool {
         boottime_ns() >= self.half_ends_ns
     }
 
-    /// The mailbox has had its share of the time.
+    /// Whether the mailbox has used its share of the time.
     #[inline]
     pub(crate) fn is_late_for_shards(&self) -> bool {
         boottime_ns() + HALF_TURN_NS / 4 >= self.half_ends_ns

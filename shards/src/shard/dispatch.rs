@@ -8,7 +8,7 @@ impl Shard {
     pub(super) fn take_messages(&mut self) {
         self.inbox.fetch();
         self.continue_runnable_batches();
-        // what other shards send leaves room for what clients send
+        // other threads get half of the budget, which leaves room for this shard's clients
         while !self.budget.is_half_spent() && !self.inbound.has_interrupted() {
             let Some(message) = self.inbox.pop() else {
                 break;
@@ -22,7 +22,7 @@ impl Shard {
                 ToShard::Connection(hand_off) => self.take_over_socket(*hand_off),
                 ToShard::RetainedAsk(ask) => {
                     self.ask_retained(ask);
-                    // topics can be long
+                    // a page of long topics takes longer than its work suggests
                     if self.budget.is_late() {
                         break;
                     }
@@ -36,7 +36,8 @@ impl Shard {
                 ToShard::Difference(difference) => self.begin_repair(difference),
                 ToShard::Unlinked(stream) => self.handle_unlinked(stream),
                 ToShard::Restored(reply) => self.lifecycle.await_restored(reply),
-                // its addresses were bound before: only descriptors can be missing, or a port that somebody took to listen meanwhile
+                // main has bound the addresses already, so this fails only without descriptors, or if another process has
+                // begun to listen there since
                 ToShard::Listen(reply) => {
                     if !self.lifecycle.is_draining() {
                         self.listen().unwrap_or_else(|errno| panic!("cannot listen any more on the addresses that were free at the start: {errno}"));

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What waits for a shard's work: a glommio executor, or a plain thread. The only place that knows glommio.
+//! The drivers that wait for a shard's work: a glommio executor, or a plain thread. No other file uses glommio.
 
 use std::fmt;
 use std::os::fd::{AsRawFd, BorrowedFd, RawFd};
@@ -19,11 +19,11 @@ use crate::shard::{Ports, Shard};
 /// Registered buffers of an executor (bytes): the shard does its own I/O, and the default is 10 MiB.
 const EXECUTOR_MEMORY_BYTES: usize = 64 * 1024;
 const RING_DEPTH: usize = 128;
-/// Measured: eight start with 2,048 KiB and not with 1,536.
+/// Measured: eight executors start with 2,048 KiB of locked memory, and not with 1,536.
 const LOCKED_KIB_PER_SHARD: u64 = 256;
 const NO_WAIT: Duration = Duration::ZERO;
-/// The first part of a wait is in `epoll_wait`, and only what is longer is the executor's: its park and wake cost the CPU
-/// of ten such waits, and under load something comes sooner.
+/// A wait begins in `epoll_wait`, and only after this time in the executor. Parking and waking the executor costs as much
+/// CPU as ten such waits, and under load an event comes sooner.
 const FIRST_WAIT: Duration = Duration::from_millis(1);
 /// An executor looks at its timers at least this often while it has nothing else to do.
 const TICK: Duration = Duration::from_millis(250);
@@ -31,9 +31,9 @@ const TICK: Duration = Duration::from_millis(250);
 /// A shard could not be started.
 #[derive(Debug)]
 pub struct StartError {
-    /// Which one.
+    /// The shard's number.
     pub shard: u8,
-    /// Why.
+    /// The error, as text for the log.
     pub cause: String,
 }
 
@@ -54,10 +54,10 @@ pub struct Starting {
 }
 
 impl Starting {
-    /// Waits until the shard listens, or has taken back what its store kept.
+    /// Waits until the shard listens, or has restored its state from the store.
     ///
     /// # Errors
-    /// When its executor or its descriptors cannot be had.
+    /// When its executor or its file descriptors cannot be created.
     pub fn wait(self) -> Result<Driven, StartError> {
         let cause = match self.started.recv() {
             Ok(Ok(())) => {
@@ -103,7 +103,7 @@ pub fn glommio_available(shards: u8) -> Result<(), String> {
     let limit_kib = getrlimit(Resource::Memlock)
         .current
         .map(|bytes| bytes / 1024);
-    // nobody counts the memory of a process that may lock as much as it likes
+    // the limit does not apply to a process with CAP_IPC_LOCK
     let is_counted = || {
         let own = rustix::thread::capabilities(None);
         !own.is_ok_and(|own| own.effective.contains(CapabilitySet::IPC_LOCK))
@@ -129,10 +129,10 @@ pub fn glommio_available(shards: u8) -> Result<(), String> {
         .unwrap_or_else(|_| Err("the executor cannot be built".to_owned()))
 }
 
-/// Starts a shard on its thread. All of them are started before one is waited for: a store gives to all at once.
+/// Starts a shard on its thread. Start all shards before waiting for one, because the store restores all of them at once.
 ///
 /// # Errors
-/// When the thread cannot be had.
+/// When the thread cannot be started.
 pub fn start(me: ShardId, config: &Arc<Config>, ports: Ports) -> Result<Starting, StartError> {
     let error = |cause: String| StartError { shard: me.0, cause };
     let cpu = config.cpus.get(usize::from(me.0)).copied();
@@ -161,7 +161,7 @@ fn build(me: ShardId, config: Arc<Config>, ports: Ports, ready: &Ready) -> Optio
         Ok(shard) => (Some(shard), Ok(())),
         Err(errno) => (None, Err(errno.to_string())),
     };
-    // main waits for it
+    // main waits for this result
     drop(ready.send(result));
     shard
 }
@@ -210,7 +210,7 @@ fn run_glommio(me: ShardId, config: Arc<Config>, ports: Ports, cpu: Option<usize
     let executor = match executor {
         Ok(executor) => executor,
         Err(cause) => {
-            // other processes of this user may have taken what there was
+            // the memlock limit is per user, so other processes may have used it up
             let text = format!(
                 "{cause}; raise the memlock limit (ulimit -l, LimitMEMLOCK), or use --runtime=epoll"
             );
@@ -223,7 +223,7 @@ fn run_glommio(me: ShardId, config: Arc<Config>, ports: Ports, cpu: Option<usize
         };
         let epoll =
             PollableFd::new(EpollFd::from(shard.epoll_fd())).expect("this runs in an executor");
-        // an executor that parks with something runnable looks again within a tick
+        // if the executor parks although the shard's task is runnable, this timer wakes it within a tick
         let ticker = glommio::spawn_local(async {
             loop {
                 glommio::timer::sleep(TICK).await;

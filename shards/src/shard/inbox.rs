@@ -25,7 +25,7 @@ impl Inbox {
         }
     }
 
-    /// Asks senders to wake the shard. False: a message is there already.
+    /// Asks senders to wake the shard. Returns false if a message has arrived already.
     pub(crate) fn arm(&self) -> bool {
         self.receiver.arm()
     }
@@ -50,12 +50,12 @@ impl Inbox {
         self.messages.pop_front()
     }
 
-    /// The rest of a message that is handled in steps comes next.
+    /// Puts the rest of a message that is handled in steps at the front.
     pub(crate) fn put_back(&mut self, rest: ToShard) {
         self.messages.push_front(rest);
     }
 
-    /// Messages that had to wait are handled again, after those that are here.
+    /// Queues messages that had to wait behind those that are here.
     pub(crate) fn requeue(&mut self, messages: impl Iterator<Item = ToShard>) {
         self.messages.extend(messages);
     }

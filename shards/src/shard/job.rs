@@ -12,15 +12,15 @@ use corqtt_topics::{ClientKey, ShardId, Survey};
 
 use crate::slot::SessionSlot;
 
-/// Whose messages go to others.
+/// The session whose shared-group messages are redistributed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum FormerOwner {
-    /// A session that its client has left.
+    /// A session that still exists, whose client has disconnected.
     Member {
         session: SessionSlot,
         generation: u32,
     },
-    /// One that is over; `is_one_commit`: the batch that tells the store so waits for the last of them.
+    /// A session that has ended. `is_one_commit`: the batch with its removal waits until all its messages have moved.
     Ended { is_one_commit: bool },
 }
 
@@ -33,23 +33,23 @@ impl FormerOwner {
     }
 }
 
-/// Something that takes several turns. Each of its steps is some 100 to 200 microseconds at most.
+/// Work that takes several turns. Each step takes 100 to 200 microseconds at most.
 #[derive(Debug)]
 pub(crate) enum Job {
-    /// A long SUBSCRIBE or UNSUBSCRIBE, a PUBLISH that thousands of filters match, or a CONNECT whose client is still heard
-    /// out; its connection is not decoded meanwhile.
+    /// A long SUBSCRIBE or UNSUBSCRIBE, a PUBLISH that thousands of filters match, or a CONNECT that waits until its
+    /// client's old connection is read. The connection is not decoded meanwhile.
     Packet(ConnectionKey),
-    /// Subscriptions of a session that is over; its slot is not used again before.
+    /// Removes the subscriptions of an ended session. Its slot is not reused before that.
     End(SessionSlot),
-    /// Messages that a session left over.
+    /// Redistributes the messages that a session has left behind.
     Redispatch { left: Leftover, from: FormerOwner },
-    /// Wills of the sessions from this slot on, while the broker goes down.
+    /// Publishes the wills of the sessions from this slot on, during shutdown.
     Wills(usize),
-    /// What another node may lack of the retained messages.
+    /// Sends a peer the retained messages that it may lack.
     Repair(Repair),
 }
 
-/// What a node may lack, as far as it was sent.
+/// The parts of the retained messages that a peer may lack, and how far sending them has come.
 #[derive(Debug)]
 pub(crate) struct Repair {
     pub(crate) difference: Difference,
@@ -87,7 +87,8 @@ impl Jobs {
         self.queue.iter().any(is_its)
     }
 
-    /// A session has ended while it was giving messages away. Returns how many of its jobs begin again, as those of `ended`.
+    /// The session `member` has ended during its redistribution. Restarts its jobs as those of `ended`, and returns their
+    /// number.
     pub(crate) fn restart_redispatch(&mut self, member: FormerOwner, ended: FormerOwner) -> usize {
         let mut count = 0;
         for job in &mut self.queue {

@@ -13,14 +13,14 @@ use corqtt_topics::ShardId;
 
 use crate::shard::message::DrainStep;
 
-/// Publishes are taken for so long after a drain has begun. Later ones are not acknowledged (ms).
+/// Publishes are accepted for this long after a drain has begun (ms). Later ones are not acknowledged.
 const LAST_PUBLISHES_MS: u64 = 1000;
-/// When no client has taken a byte for so long, a drain stops waiting for those that have more to get (ms).
+/// When no client has read a byte for this long, a drain stops waiting for clients with queued messages (ms).
 const STALL_MS: u64 = 10_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct Lifecycle {
-    /// Waits until the other shards know this one's interest.
+    /// Main's reply address. It is answered once the other shards know this shard's interest.
     restored_reply: Option<Sender<ShardId>>,
     /// The shards know each other's interest: clients may connect, and timers fire.
     is_open: bool,
@@ -119,7 +119,7 @@ impl Lifecycle {
         self.flushing = Some(connections);
     }
 
-    /// The drain has told every connection to close.
+    /// Whether the drain has ordered every connection to close.
     pub(crate) fn has_closed_all(&self) -> bool {
         self.flushing.as_ref().is_some_and(Vec::is_empty)
     }

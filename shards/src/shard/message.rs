@@ -25,10 +25,10 @@ use crate::net::listener::Peer;
 pub enum ToShard {
     /// From a shard; see [`Batch`].
     Batch(Batch),
-    /// From a shard; see [`Mark`].
+    /// From a shard or the cluster: a cumulative ack; see [`Mark`].
     Mark(Mark),
-    /// From the shard that was sent it: a batch without its items, whose buffers serve the next one. Nothing would be lost
-    /// if it were dropped.
+    /// From the receiver of a batch: the batch without its items, so that its buffers are reused. Nothing is lost if this is
+    /// dropped.
     Emptied(ShardId, Batch),
     /// From the shard that accepted it: a connection whose client id belongs here. If it were dropped the client
     /// would see its connection closed, and retry. Bounded by the limit on connections.
@@ -49,12 +49,11 @@ pub enum ToShard {
     Told(FromCluster),
     /// From the cluster; see [`Difference`].
     Difference(Difference),
-    /// From the cluster: the node of a lane is not there, or keeps nothing, and gets no copies of what is retained. Nobody waits for it any
-    /// more.
+    /// From the cluster: the link of this stream is down or stalled, so no publisher waits for its retained copies any more.
     Unlinked(ShardId),
-    /// From main, once at a start: answer as soon as the other shards know what this one's subscribers want.
+    /// From main, once at start. The shard answers when the other shards know its interest.
     Restored(Sender<ShardId>),
-    /// From main, when all shards have answered that: clients may come. Answered when they can.
+    /// From main, after all shards have answered `Restored`. The shard opens its listeners, and then answers.
     Listen(Sender<ShardId>),
     /// From an operator; see [`Query`].
     Admin(Query),
@@ -66,12 +65,12 @@ pub enum ToShard {
     Relayed(Box<(SocketAddr, Relayed)>),
 }
 
-/// The two steps of going down; every shard has finished one before any begins the next.
+/// The two steps of a shutdown. Every shard finishes one step before any shard begins the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DrainStep {
-    /// Stop listening; publish the wills of all clients, to those that are still there.
+    /// Stop listening, and publish all clients' wills to the subscribers that are still connected.
     Wills,
-    /// Deliver what is on its way, say goodbye, close.
+    /// Deliver the messages on their way, send DISCONNECT, and close.
     Close,
 }
 
@@ -80,13 +79,13 @@ pub enum DrainStep {
 pub struct HandOff {
     pub(crate) fd: OwnedFd,
     pub(crate) layers: Option<Box<Layered>>,
-    /// Its peer counts for the limit of its address.
+    /// The peer's address counts against `connections-per-ip`.
     pub(crate) address_counted: bool,
     pub(crate) peer: Peer,
     pub(crate) listener: u16,
-    /// CONNECT and whatever came behind it; counts against memory-max while it waits in a mailbox.
+    /// The CONNECT and the bytes read after it. They count against `memory-max` while they wait in a mailbox.
     pub(crate) bytes: bytes::Bytes,
-    /// The place of that CONNECT among all.
+    /// The CONNECT's sequence number on this node.
     pub(crate) connect_number: u32,
     /// Monotonic ms by which CONNECT is to be answered.
     pub(crate) deadline_ms: u64,
@@ -97,7 +96,7 @@ pub struct HandOff {
 pub enum Relayed {
     /// It opened a stream, which is an MQTT connection of its own.
     Stream {
-        /// The listener's place in the configuration.
+        /// The listener's index in the configuration.
         listener: u16,
         /// Non-blocking; carries the plain bytes of the stream.
         socket: OwnedFd,

@@ -64,32 +64,31 @@ use crate::shard::timers::Timers;
 use crate::shard::turn::clocks;
 use crate::shard::wheel::Timer;
 
-/// A shard's edges.
+/// A shard's connections to the other threads.
 pub struct Ports {
-    /// Who may do what.
+    /// The auth provider, which decides about logins and access.
     pub auth: Box<dyn Auth>,
-    /// What is kept.
+    /// The store for sessions and retained messages.
     pub store: Box<dyn Store>,
-    /// Who knows whose a client id is; `None`: there is no cluster.
+    /// The cluster thread's mailbox, for claims of client ids, wills and bans; `None` without a cluster.
     pub claims: Option<Sender<ToCluster>>,
-    /// How long the tables may be trusted; `None`: there is no cluster.
+    /// How long this node may trust its copy of the cluster state; `None` without a cluster.
     pub lease: Option<Arc<Lease>>,
-    /// What all shards know of retained messages; the same for each.
+    /// The replica state: the state of links and retained messages, shared by all shards.
     pub copies: Arc<Copies>,
-    /// Who wants to know what happens.
+    /// Receives an event for each connect, publish and subscription, in a program that embeds the shards.
     pub events: Option<Sender<Event>>,
-    /// Everything that arrives.
+    /// This shard's mailbox.
     pub inbox: Receiver<ToShard>,
-    /// The inboxes of all shards, by number; by its own a shard sends itself what takes several turns.
+    /// The receivers of this shard's streams, by stream number. The list includes this shard's own mailbox.
     pub shards: Vec<Sender<ToShard>>,
-    /// As `shards`, for marks.
+    /// As `shards`, for cumulative acks.
     pub marks: Vec<Sender<ToShard>>,
-    /// Who may come in; the same for all shards.
+    /// The node-wide limits on connections, shared by all shards.
     pub admission: Arc<Admission>,
     /// Connected clients of the whole process.
     pub clients: Arc<Clients>,
-    /// What its store kept, up to the end of the channel; the shard does not listen before it is told to. `None`: there
-    /// is nothing to wait for.
+    /// The stored state to restore. With `Some`, the shard listens only after [`ToShard::Listen`]; with `None`, at once.
     pub restored: Option<Restored>,
 }
 

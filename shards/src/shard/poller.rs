@@ -24,14 +24,14 @@ use crate::shard::wheel::TICK_MS;
 const EVENTS_MAX: usize = 512;
 /// Sockets accepted in a turn; at some ten microseconds each this is below a millisecond.
 const ACCEPTS_MAX: usize = 64;
-/// How long a listener rests when the process has no file descriptor left (ms).
+/// How long a listener pauses when the process has no file descriptor left (ms).
 const ACCEPT_PAUSE_MS: u64 = 100;
 const _: () = assert!(TICK_MS <= ACCEPT_PAUSE_MS);
 const KEY_INBOX: u64 = u64::MAX;
 const KEY_TIMER: u64 = u64::MAX - 1;
 const KEY_LISTENER: u64 = u64::MAX - 1024;
 
-/// What an event is about.
+/// The source of an epoll event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Ready {
     /// The mailbox or the timer. Every turn looks at both anyway.
@@ -44,7 +44,7 @@ pub(crate) enum Ready {
 /// The result of one accept(2).
 #[derive(Debug)]
 pub(crate) enum Accepted {
-    /// `listener` is the listener's place in the configuration.
+    /// `listener` is the listener's index in the configuration.
     Socket {
         fd: OwnedFd,
         listener: u16,
@@ -52,7 +52,7 @@ pub(crate) enum Accepted {
     },
     /// The connection failed before it was accepted; others may be waiting.
     Aborted,
-    /// Nobody waits, or this turn has accepted enough.
+    /// No connection is pending, or this turn has accepted enough.
     Nothing,
     /// Descriptors or memory have run out. [`Poller::resume_listeners`] is due at that time (monotonic ms).
     Paused { until_ms: u64 },
@@ -61,10 +61,10 @@ pub(crate) enum Accepted {
 #[derive(Debug)]
 struct Listening {
     id: Arc<str>,
-    /// Its place in the configuration.
+    /// The listener's index in the configuration.
     number: u16,
     fd: OwnedFd,
-    /// Monotonic ms until which it rests, 0: it listens.
+    /// When its pause ends (monotonic ms); 0 if it is not paused.
     paused_until_ms: u64,
     /// The last accept failed.
     is_failing: bool,
@@ -112,7 +112,7 @@ impl Poller {
 
     /// Makes the kernel's timer fire by `at_ms`.
     pub(crate) fn wake_by(&mut self, at_ms: u64, now_ms: u64) {
-        // an earlier one may stay: it wakes the shard once for nothing, which is cheaper than setting it each time
+        // an earlier setting stays: one needless wake-up is cheaper than setting the timer each time
         if at_ms < self.timer_ms || self.timer_ms <= now_ms {
             let spec = Itimerspec {
                 it_interval: Timespec::default(),
@@ -135,7 +135,7 @@ impl Poller {
     /// Fetches events, and waits for one at most `wait` (`None`: as long as it takes).
     pub(crate) fn poll(&mut self, wait: Option<Duration>) -> rustix::io::Result<()> {
         self.events.clear();
-        // one that does not fit is as long as any
+        // a timeout too large for `Timespec` becomes no timeout
         let timeout = wait.and_then(|wait| Timespec::try_from(wait).ok());
         let room = rustix::buffer::spare_capacity(&mut self.events);
         match epoll::wait(&self.epoll, room, timeout.as_ref()) {
@@ -188,7 +188,7 @@ impl Poller {
         let _ = epoll::delete(&self.epoll, socket);
     }
 
-    /// `number` is the listener's place in the configuration.
+    /// `number` is the listener's index in the configuration.
     pub(crate) fn add_listener(
         &mut self,
         id: &str,
@@ -220,7 +220,7 @@ impl Poller {
                 if std::mem::take(&mut listener.is_failing) {
                     log::info!(listener:% = listener.id; "listener goes on");
                 }
-                // a client of a unix socket has no name of its own
+                // a client of a Unix socket has no address
                 let peer = peer
                     .and_then(|peer| SocketAddr::try_from(peer).ok())
                     // 192.0.2.7 and not ::ffff:192.0.2.7, whatever the listener's address is
@@ -233,7 +233,7 @@ impl Poller {
                 }
             }
             Err(Errno::AGAIN | Errno::INTR) => Accepted::Nothing,
-            // accept(2): what became of the connection before it was accepted
+            // accept(2) passes on errors of the new connection; the listener itself is fine
             Err(
                 Errno::CONNABORTED
                 | Errno::NETDOWN
@@ -247,7 +247,7 @@ impl Poller {
                 | Errno::PERM,
             ) => Accepted::Aborted,
             Err(errno) => {
-                // out of descriptors or memory: rest, or the level-triggered event would come at once again
+                // out of descriptors or memory: pause, or the level-triggered event would fire again at once
                 if !std::mem::replace(&mut listener.is_failing, true) {
                     log::warn!(listener:% = listener.id, error:% = errno; "listener pauses: accept failed");
                 }
@@ -259,7 +259,7 @@ impl Poller {
         }
     }
 
-    /// Listeners whose pause is over listen again. Returns when to try again, if one of them cannot.
+    /// Resumes the listeners whose pause is over. Returns when to try again, if one of them fails.
     pub(crate) fn resume_listeners(&mut self, now_ms: u64) -> Option<u64> {
         let mut retry_ms = None;
         for (index, listener) in self.listeners.iter_mut().enumerate() {
@@ -277,7 +277,8 @@ impl Poller {
 
     pub(crate) fn close_listeners(&mut self) {
         for listener in self.listeners.drain(..) {
-            // main holds a unix socket open: it would stay in the set, and nobody shall wait in its queue
+            // main holds a Unix socket open too, so closing this descriptor would neither leave the epoll set nor stop new
+            // connections
             let _ = epoll::delete(&self.epoll, &listener.fd);
             let _ = rustix::net::shutdown(&listener.fd, rustix::net::Shutdown::Both);
         }
@@ -305,7 +306,7 @@ mod tests {
     #[test]
     fn the_timer_wakes_a_poller_that_waits() {
         let mut poller = Poller::new(None).expect("descriptors");
-        // long past
+        // a deadline in the past
         poller.wake_by(1, 0);
         poller.poll(None).expect("an event");
         assert_eq!(poller.event_count(), 1);

@@ -10,7 +10,7 @@ use crate::shard::job::Job;
 use crate::shard::message::DrainStep;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// Sessions looked at for wills in one step.
+/// Session slots that one step searches for wills.
 const WILLS_LOOKED_AT: usize = 1024;
 
 impl Shard {
@@ -28,7 +28,7 @@ impl Shard {
         self.lifecycle.takes_publishes(self.now.mono_ms)
     }
 
-    /// Work that was begun, and that clients are to get before they are told goodbye.
+    /// Whether messages are still on their way that clients should get before their DISCONNECT.
     fn delivers(&self) -> bool {
         self.fan_outs.has_work()
             || !self.jobs.is_empty()
@@ -39,7 +39,8 @@ impl Shard {
             || self.inbound.last_deferred().next().is_some()
     }
 
-    /// Whether a client still gets what ends with this process: what a store has comes after the next start.
+    /// Whether a client still has messages to get that would be lost with this process. A stored session gets its messages
+    /// after the next start.
     pub(crate) fn awaits_more(&self, slot: ConnectionSlot) -> bool {
         let connection = &self.connections[slot];
         if connection.stage != Stage::Live || connection.closing {
@@ -49,7 +50,7 @@ impl Shard {
         !session.is_kept() && (session.queue_len() > 0 || self.connections.output_len(slot) > 0)
     }
 
-    /// Goodbye to all who have what waited for them; to the others later, or when nobody takes anything any more.
+    /// Closes each connection that has got its queued messages. The others follow later, or when no client reads any more.
     fn close_drained_connections(&mut self) {
         let now_ms = self.now.mono_ms;
         let connections = &self.connections;
@@ -111,8 +112,8 @@ impl Shard {
         }
     }
 
-    /// Publishes wills of all sessions. A will that waits for its delay cannot outlive the process either, unless a store or a
-    /// cluster has it.
+    /// Publishes the wills of the sessions from the slot `from` on. A delayed will is published now too, unless the store or
+    /// the cluster keeps it beyond this process.
     pub(crate) fn publish_wills(&mut self, from: usize) {
         let (has_cluster, leaves) = (
             self.fence.is_current() && self.cluster.replica().linked() != 0,

@@ -4,11 +4,11 @@
 use crate::shard::Shard;
 use crate::shard::wheel::{TICK_MS, Timer};
 
-/// How often retained messages are looked through for expired ones (ms).
+/// How often the sweep runs (ms).
 pub(super) const SWEEP_MS: u64 = 1000;
-/// Expired messages that go out of queues each time.
+/// Expired messages that one sweep removes from queues at most.
 const EXPIRED_MAX: usize = 1000;
-/// How many are looked at each time, and bytes of those that are removed.
+/// Retained messages or sessions that one sweep examines, and bytes of retained messages that it removes.
 const SWEEP_ENTRIES: usize = 2000;
 const SWEEP_BYTES: usize = 4 << 20;
 
@@ -19,7 +19,7 @@ impl Shard {
         let expired = self
             .retained
             .expire_step(SWEEP_ENTRIES, SWEEP_BYTES, now_ms);
-        // a step is short, so the next one comes soon where there was something to do
+        // a sweep is short, so the next one follows soon if this one found anything
         let pause_ms = if expired.is_empty() {
             SWEEP_MS
         } else {
@@ -38,7 +38,7 @@ impl Shard {
             .schedule(self.now.mono_ms + pause_ms, Timer::Sweep);
     }
 
-    /// Messages that have expired do not fill queues of clients that are away. Some sessions each time.
+    /// Drops expired messages from the queues of the next sessions, so that they do not fill the queues of offline clients.
     fn drop_expired(&mut self) {
         let mut left = EXPIRED_MAX;
         for _ in 0..self.sessions.slot_count().min(SWEEP_ENTRIES) {

@@ -8,13 +8,13 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// Timers that fire in a turn even if it has no work or time left.
 const TIMERS_MIN: usize = 64;
-/// After so long a session whose timer had to wait is looked at again (milliseconds).
+/// A session's timer that a busy turn postpones fires again after this long (ms).
 const SESSION_PAUSE_MS: u64 = 50;
 
 impl Shard {
-    /// Whether any fired.
+    /// Fires the due timers. Returns whether any fired.
     pub(super) fn fire_timers(&mut self) -> bool {
-        // what is due after a start waits until the shards know whom the others have for it
+        // after a start, a due will has to wait until the shards know each other's subscribers
         if !self.lifecycle.is_open() {
             return false;
         }
@@ -38,7 +38,8 @@ impl Shard {
                 Timer::Session(slot) => {
                     let session = self.sessions.get_mut(slot);
                     if session.is_some_and(|session| session.timer.fires(now)) {
-                        // it may have a will, or end with hundreds of subscriptions
+                        // postponed if the turn is busy: the session may publish a will, or end with hundreds of
+                        // subscriptions
                         if self.fan_outs.is_full_for_broker()
                             || sessions > 0 && self.budget.is_late()
                         {
@@ -63,14 +64,14 @@ impl Shard {
         fired > 0
     }
 
-    /// Makes sure that the wheel looks at a connection not later than `at_ms`.
+    /// Makes sure that the connection's timer fires by `at_ms`.
     pub(crate) fn connection_deadline(&mut self, slot: ConnectionSlot, at_ms: u64) {
         let owner = &mut self.connections[slot].timer;
         self.timers
             .schedule_by(owner, at_ms, self.now.mono_ms, Timer::Connection(slot));
     }
 
-    /// Makes sure that the wheel looks at a session not later than `at_ms`.
+    /// Makes sure that the session's timer fires by `at_ms`.
     pub(crate) fn session_deadline(&mut self, session: SessionSlot, at_ms: u64) {
         let owner = &mut self.sessions[session].timer;
         self.timers

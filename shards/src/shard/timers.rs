@@ -7,8 +7,8 @@ use crate::shard::wheel::{Earliest, Timer, Wheel};
 
 /// A turn that begins this late was not delayed by work: the process or the machine was stopped (ms).
 const STOPPED_MS: u64 = 1000;
-/// An owner's entry is no further away than this (ms). An earlier entry does not remove a later one, so a slot that is
-/// used again and again gathers entries until then.
+/// A connection's or session's entry lies at most this far ahead (ms). A new entry does not remove a later one, so this
+/// bounds the entries that a reused slot collects.
 const LOOK_AGAIN_MS: u64 = 10 * 60 * 1000;
 
 #[derive(Debug)]

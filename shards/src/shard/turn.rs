@@ -12,12 +12,13 @@ use crate::shard::Shard;
 use crate::shard::budget::WORK_MAX;
 use crate::shard::poller::Ready;
 
-/// What clients that are connected get of a turn in any case, and what is retained for them.
+/// Units of work that connected clients get in every turn, however busy. Held publishers and retained pages each get as
+/// many.
 const SERVED_WORK: i64 = 500;
-/// What a TLS handshake may lead to at once: CONNECT and what is behind it in the same record.
+/// Units of work for what TLS handshakes yield at once: a CONNECT and the packets in the same record.
 const HANDSHAKES_WORK: i64 = 500;
 
-/// Both clocks, once per turn; the first also in nanoseconds.
+/// Reads the clocks, once per turn. Also returns the monotonic time in nanoseconds.
 pub(super) fn clocks(calendar: Calendar) -> (Now, u64) {
     let mono_ns = boottime_ns();
     let mono_ms = mono_ns / 1_000_000;
@@ -41,7 +42,7 @@ impl Shard {
         self.lifecycle.is_finished()
     }
 
-    /// Prepares for waiting. False: there is work already, take a turn at once.
+    /// Prepares for waiting. Returns false if there is work already, so that the driver takes a turn at once.
     pub fn arm(&mut self) -> bool {
         let waits = !self.has_work() && {
             let deadlines = [self.timers.next_ms(), self.persistence.deadline_ms()];
@@ -73,8 +74,8 @@ impl Shard {
             || self.lifecycle.is_finished()
     }
 
-    /// Asks the kernel what is ready, and waits for it at most `wait` (whole milliseconds; `None`: as long as it takes).
-    /// [`Shard::arm`] came before a wait.
+    /// Fetches epoll events, and waits for one at most `wait` (whole milliseconds; `None`: without limit). Call
+    /// [`Shard::arm`] before a wait.
     ///
     /// # Errors
     /// If the epoll descriptor is broken, which ends the process.
@@ -82,7 +83,7 @@ impl Shard {
         self.poller.poll(wait)
     }
 
-    /// The last [`Shard::poll_kernel`] found something.
+    /// Whether the last [`Shard::poll_kernel`] found events.
     #[must_use]
     pub const fn has_events(&self) -> bool {
         self.poller.event_count() > 0
@@ -132,7 +133,7 @@ impl Shard {
         self.flush_dirty();
         self.close_connections();
         self.commit();
-        // what came of connections that ended only now
+        // for the wills and changes of interest of the connections that were just closed
         self.outbound.flush();
         self.flush_events();
         if self.limits.paths().is_active() {
@@ -148,7 +149,7 @@ impl Shard {
         }
     }
 
-    /// Does a part of the turn with so much work at least, whatever the parts before it took.
+    /// Runs `part` with at least `least` units of work, whatever the earlier parts of the turn have spent.
     fn with_work(&mut self, least: i64, part: impl FnOnce(&mut Self)) {
         let given = (least - self.budget.left()).max(0);
         self.budget.lend(given);

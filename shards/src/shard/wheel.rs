@@ -1,10 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The timer wheel of a shard: keep-alive, expiry and will delay of all its clients behind one timer of the kernel.
+//! A shard's timer wheel, which puts keep-alive, expiry and will delay of all its clients behind one kernel timer.
 //!
-//! Four levels of 64 slots; a tick is 100 ms, so the levels span 6.4 s, 7 min, 7 h and 19 days; what is later waits
-//! in the last level and is put in again. An entry is not taken out when its reason goes: its owner looks at its own
-//! deadline when the entry fires, and puts a new one in if it is not due yet. An owner remembers the earliest entry it
-//! has ([`Earliest`]), and is not asked when a later one fires: so entries of former owners of a slot come to an end.
+//! There are four levels of 64 slots. A tick is 100 ms, so the levels span 6.4 s, 7 min, 7 h and 19 days. A later entry
+//! waits in the last level and is inserted again.
+//!
+//! Entries are never cancelled. When one fires, its owner, a connection or session, checks its own deadline and adds a new
+//! entry if that is still ahead. The owner remembers its earliest entry ([`Earliest`]) and ignores the others, so the
+//! entries of a slot's former owners die out.
 
 use crate::slot::{ConnectionSlot, SessionSlot};
 
@@ -13,7 +15,7 @@ pub(crate) const TICK_MS: u64 = 100;
 const SLOTS: u64 = 64;
 const LEVELS: usize = 4;
 
-/// What an entry is about: an index in the shard's tables.
+/// What an entry is for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Timer {
     /// Connection slot: CONNECT deadline, keep-alive, lingering close.
@@ -22,15 +24,15 @@ pub(crate) enum Timer {
     Session(SessionSlot),
     /// Session slot: renewal of its rules, expiry of its credentials.
     Access(SessionSlot),
-    /// Listeners that rest.
+    /// Resumes paused listeners.
     Accept,
-    /// The next clients of a drained node.
+    /// Disconnects the next clients of a drained node.
     SendAway,
-    /// Connections that wait for publish-rate.
+    /// Resumes connections that wait for `publish-rate`.
     Publish,
-    /// Who waits for the cluster: its lease is looked at.
+    /// Checks the lease, for the connections that wait for it.
     Lease,
-    /// Expiry of retained messages.
+    /// Removes expired retained and queued messages.
     Sweep,
 }
 
@@ -39,7 +41,7 @@ pub(crate) enum Timer {
 pub(crate) struct Earliest(u64);
 
 impl Earliest {
-    /// The owner is to be looked at by `tick`: whether that needs another entry.
+    /// Whether the owner needs another entry in order to be woken by `tick`. If so, notes that entry.
     pub(crate) fn needs(&mut self, tick: u64) -> bool {
         let needs = self.0 == 0 || tick < self.0;
         if needs {
@@ -48,7 +50,7 @@ impl Earliest {
         needs
     }
 
-    /// An entry of the owner fired by the tick `now`. False: an earlier one came before it, and another one is due later.
+    /// An entry of the owner has fired by the tick `now`. Returns false for a stale entry: the owner's own is still ahead.
     pub(crate) fn fires(&mut self, now: u64) -> bool {
         let counts = self.0 <= now;
         if counts {
@@ -60,7 +62,7 @@ impl Earliest {
 
 #[derive(Debug)]
 pub(crate) struct Wheel {
-    /// Ticks since the clock's zero that have fired.
+    /// The last tick that has fired, counted from the clock's zero.
     now: u64,
     levels: [[Vec<(u64, Timer)>; SLOTS as usize]; LEVELS],
     /// A bit per slot that holds something.
@@ -98,7 +100,7 @@ impl Wheel {
         for level in 0..LEVELS {
             let shift = 6 * level as u32;
             let here = self.now >> shift;
-            // the current slot of a level is already emptied into the one below: an entry for it belongs there
+            // the current slot of a level has been emptied into the level below, so an entry for it belongs there
             let ahead = (tick >> shift) - here;
             if ahead < SLOTS || level == LEVELS - 1 {
                 let at = here + ahead.min(SLOTS - 1);
@@ -112,7 +114,7 @@ impl Wheel {
     pub(crate) fn advance(&mut self, now_ms: u64, due: &mut Vec<Timer>) {
         let target = now_ms / TICK_MS;
         while self.now < target {
-            // no slot is due before it: a pause of hours costs no more than what was missed in it
+            // skips empty slots, so that a pause of hours costs no more than the entries that were missed
             let next = self.next_tick().unwrap_or(u64::MAX);
             if next > target {
                 self.now = target;
@@ -160,7 +162,7 @@ impl Wheel {
         }
     }
 
-    /// When to look again, milliseconds: not later than the first entry is due.
+    /// When to advance next (monotonic ms): not later than the first entry is due.
     pub(crate) fn next_ms(&self) -> Option<u64> {
         self.next_tick().map(|tick| tick * TICK_MS)
     }
@@ -236,7 +238,7 @@ mod tests {
         assert_eq!(fired, expected);
     }
 
-    /// Each owner is looked at soon, and then late: as connections that are to say CONNECT, and then something.
+    /// Each owner has an early deadline and then a late one, like a connection's CONNECT timeout and keep-alive.
     #[test]
     fn entries_for_former_owners_of_a_slot_come_to_an_end() {
         let (mut wheel, mut earliest) = (Wheel::new(0), Earliest::default());

@@ -5,7 +5,7 @@ use std::io::{BufReader, ErrorKind, Read, Write};
 use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
-/// How long a fact may take.
+/// How long a test waits for anything that it expects.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(15);
 
 pub(crate) fn packet(first: u8, body: &[u8]) -> Vec<u8> {
@@ -87,7 +87,7 @@ impl Client {
         }
     }
 
-    /// The same connection for another thread; only one of them may read.
+    /// A second handle on the connection, for another thread. Only one of the two may read.
     pub(crate) fn same(&self) -> Self {
         assert_eq!(self.reader.buffer(), b"");
         Self::on(self.stream().try_clone().expect("a descriptor"))
@@ -104,7 +104,7 @@ impl Client {
             .expect("the broker reads");
     }
 
-    /// For a connection that may be gone.
+    /// Sends, and ignores the error of a connection that the broker has closed.
     pub(crate) fn try_send(&mut self, bytes: &[u8]) {
         drop(self.reader.get_mut().write_all(bytes));
     }
@@ -142,7 +142,7 @@ impl Client {
         self.try_packet().expect("the connection is there")
     }
 
-    /// DISCONNECT of 5.0 with this reason, whatever it says of it in words.
+    /// Expects a DISCONNECT of 5.0 with this reason code, and any Reason String.
     pub(crate) fn expect_goodbye(&mut self, reason: u8) {
         let (kind, body) = self.packet();
         assert_eq!((kind, body.first()), (0xE0, Some(&reason)));
@@ -159,7 +159,7 @@ impl Client {
         parse(kind, &body)
     }
 
-    /// A clean session of 3.1.1.
+    /// Connects with a clean session of 3.1.1.
     pub(crate) fn connect(&mut self, id: &str) {
         self.send(&connect_bytes(4, id, 0x02, &[]));
         assert_eq!(self.packet(), (0x20, vec![0, 0]));

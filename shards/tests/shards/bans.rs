@@ -21,7 +21,7 @@ pub(super) fn ask(broker: &Broker, ask: impl Fn() -> Ask) -> Vec<Answer> {
     all.into_iter().map(|reply| reply.answer).collect()
 }
 
-/// How many shards have done it; the others have nothing to do with it.
+/// How many shards answered `Done`. The others do not own the client id.
 pub(super) fn done(answers: &[Answer]) -> usize {
     let done = |answer: &&Answer| matches!(answer, Answer::Done);
     let not_here = |answer: &&Answer| matches!(answer, Answer::NotHere);
@@ -45,7 +45,7 @@ fn banned(broker: &Broker) -> Vec<Box<str>> {
     all
 }
 
-/// The body of the CONNACK, or nothing, of a client with that protocol level.
+/// Connects with that protocol level, and returns the CONNACK's body, if there is one.
 fn knock(broker: &Broker, level: u8, id: &str) -> Option<Vec<u8>> {
     let mut client = Client::open(broker.address);
     client.send(&connect_bytes(level, id, 0x02, &[]));
@@ -65,13 +65,13 @@ fn a_banned_client_id_is_closed_and_refused_until_it_is_let_in_again() {
         assert_eq!(there.packet().0, 0x20);
         let mut other = broker.client("good");
         assert_eq!(done(&ask(&broker, || Ask::Ban("bad".into()))), 1);
-        // [MQTT5-3.14.1-1] with the reason, then closed
+        // [MQTT5-3.14.1-1] DISCONNECT with the reason, then the connection closes
         there.expect_goodbye(0x98);
         there.expect_end();
         let refused = knock(&broker, 5, "bad").expect("CONNACK");
         assert_eq!(refused[..2], [0, 0x8A]);
         assert_eq!(knock(&broker, 4, "bad"), Some(vec![0, 5]));
-        // once more is as good as once
+        // a repeated ban succeeds too
         assert_eq!(done(&ask(&broker, || Ask::Ban("bad".into()))), 1);
         assert_eq!(done(&ask(&broker, || Ask::Ban("worse".into()))), 1);
         assert_eq!(
@@ -121,7 +121,7 @@ fn in_a_cluster_a_ban_counts_once_it_is_agreed_on() {
     while answers.len() < 2 {
         replies.wait(&mut answers, Some(DEADLINE));
     }
-    // who was not agreed with hears nothing
+    // the order that the cluster decided against gets no answer
     assert_eq!(answers.len(), 2);
     broker.drain(());
 }

@@ -9,10 +9,10 @@ use super::*;
 
 const SESSIONS: usize = 100;
 const MESSAGES: usize = 600;
-/// What a commit holds of broadcasts at most: what went in directly, a slice, and the rest of that slice's last session.
+/// The most broadcast copies in one commit: those that went in directly, a slice, and the rest of the slice's last session.
 const COMMIT_COPIES_MAX: usize = 2 * 8192 + MESSAGES;
 
-/// Offline subscribers of `all` on the first shard. From then on the store answers only when it is told to.
+/// A broker with offline subscribers of `all` on the first shard. Its store then answers only when the test tells it to.
 fn fleet(shards: u8) -> (Recording, Broker) {
     let store = Recording::default();
     let broker = store.broker(shards, |_| {});
@@ -37,7 +37,7 @@ pub(super) fn copies(ops: &[Op]) -> usize {
     ops.iter().filter(|op| is_enqueued(op)).count()
 }
 
-/// Messages that every session has in these batches, with no gap and in order.
+/// How many messages every session has in these batches, in order and without a gap.
 fn complete(batches: &[Vec<Op>]) -> usize {
     let mut last = HashMap::new();
     for op in batches.iter().flatten() {
@@ -73,7 +73,7 @@ pub(super) fn commit(store: &Recording, broker: &Broker) {
     store.await_that(|batches| batches.len() > before);
 }
 
-/// PUBACK packets that come before the answer to a ping.
+/// How many PUBACKs come before the answer to a ping.
 fn pubacks(client: &mut Client) -> usize {
     client.send(&[0xC0, 0]);
     let kinds = std::iter::repeat_with(|| client.packet().0);

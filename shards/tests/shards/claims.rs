@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What a shard does with what its cluster says of its clients; the tests are the cluster.
+//! How a shard handles the cluster's verdicts on its clients. The tests play the cluster.
 
 use corqtt_port::claims::{Said, Told, Verdict};
 
 use super::client::text;
 use super::*;
 
-/// A client with a will on the topic of its name, whose claim was answered.
+/// Connects a client whose will has its client id as the topic, and answers its claim with `verdict`.
 fn claimed(broker: &Broker, sent: &Receiver<Said>, id: &str, verdict: Verdict) -> Client {
     let mut client = Client::open(broker.address);
     let will = [text(id), text("gone")].concat();

@@ -17,7 +17,7 @@ use super::*;
 const INTERVAL: Duration = Duration::from_millis(16);
 const ACKS_HOLD: Duration = Duration::from_millis(200);
 
-/// Remembers all batches; answers at once, or not before it is told to.
+/// A store that records all batches. It answers at once, or while it is held, only when the test tells it to.
 #[derive(Clone, Default)]
 pub(super) struct Recording(Arc<Mutex<Recorded>>);
 
@@ -44,7 +44,7 @@ impl Store for Recording {
 }
 
 impl Recording {
-    /// All its shards have this store.
+    /// A broker whose shards all use this store.
     pub(super) fn broker(&self, shards: u8, change: impl FnOnce(&mut Config)) -> Broker {
         let store = self.clone();
         Broker::on(setup(shards, Runtime::Epoll, false), change, move |ports| {
@@ -52,7 +52,7 @@ impl Recording {
         })
     }
 
-    /// With lanes to the cluster's tables and to another node (2), whose end is given too.
+    /// A broker of one shard with streams to the cluster state and to a peer (stream 2), and the receiver of both.
     fn member(&self) -> (Broker, Receiver<ToShard>) {
         let (mailbox, end) = lane::blocking();
         let broker = Broker::on(
@@ -72,7 +72,7 @@ impl Recording {
         self.0.lock().expect("no panic").is_held = is_held;
     }
 
-    /// Holds from the first batch with such an operation on.
+    /// Holds the store's answers from the first batch with an operation for which `is` holds.
     pub(super) fn hold_from(&self, is: fn(&Op) -> bool) {
         self.0.lock().expect("no panic").held_from = Some(is);
     }
@@ -100,7 +100,7 @@ impl Recording {
             .collect()
     }
 
-    /// Waits until what was handed over is as wanted.
+    /// Waits until `wanted` holds for the batches so far.
     pub(super) fn await_that(&self, wanted: impl Fn(&[Vec<Op>]) -> bool) {
         let deadline = Instant::now() + DEADLINE;
         while !wanted(&self.batches()) {
@@ -110,7 +110,7 @@ impl Recording {
     }
 }
 
-/// CONNECT of 5.0 with a session that outlives the connection; `expiry` in seconds, `maximum` unacknowledged.
+/// CONNECT of 5.0 with a Session Expiry Interval of `expiry` seconds and a Receive Maximum of `maximum`.
 pub(super) fn persistent_connect(id: &str, clean: bool, expiry: u32, maximum: u16) -> Vec<u8> {
     let mut properties = vec![0x11];
     properties.extend(expiry.to_be_bytes());
@@ -151,7 +151,7 @@ fn subscriber(broker: &Broker, id: &str, filter: &str) -> Client {
     client
 }
 
-/// Whatever a client is sent after what it did last comes before the second answer.
+/// Checks that nothing else is sent to the client before the answers to two pings.
 pub(super) fn expect_silence(client: &mut Client) {
     for _ in 0..2 {
         client.send(&[0xC0, 0]);
@@ -167,10 +167,10 @@ const fn is_dequeued(change: &Change) -> bool {
     matches!(change, Change::Dequeued { .. })
 }
 
-/// More than get a message at once.
+/// More subscribers than one step of a fan-out serves.
 const SUBSCRIBERS: usize = 4_500;
 
-/// They are away, and want `t`.
+/// Creates [`SUBSCRIBERS`] offline sessions that subscribe to `t`.
 fn subscribe_many(broker: &Broker) {
     for number in 0..SUBSCRIBERS {
         let mut client = Client::open(broker.address);
@@ -203,10 +203,10 @@ fn what_tells_a_repeat_is_kept_with_all_copies_of_a_large_fan_out() {
     assert_eq!(count(with[0], is_enqueued), SUBSCRIBERS);
 }
 
-/// More than choose a member at once.
+/// More groups than one step of a fan-out serves.
 const GROUPS: usize = 5_000;
 
-/// Somebody on that shard is away, and alone in so many groups for `t`.
+/// Creates an offline session on that shard that is the only member of [`GROUPS`] groups for `t`.
 fn subscribe_groups(broker: &Broker, shard: u64) {
     let mut member = Client::open(broker.address);
     member.send(&connect_bytes(4, &on_shard(shard, "member"), 0, &[]));
@@ -309,7 +309,7 @@ fn a_message_of_a_group_leaves_its_member_in_the_commit_that_gives_it_to_another
         publisher.send(&publish_bytes(0x32, "t", id, b"x"));
         assert_eq!(publisher.packet().0, 0x40);
     }
-    // one is under way, and stays
+    // one message is in flight, and stays with this member
     assert_eq!(first.packet().0 & 0xF0, 0x30);
     let _second = subscribe("second");
     let before = store.batches().len();
@@ -335,12 +335,12 @@ const fn is_settled(op: &Op) -> bool {
     matches!(op, Op::Settled { .. })
 }
 
-/// What the broker sends on itself.
+/// Whether the operation is an intent record without a publisher.
 const fn is_moved(op: &Op) -> bool {
     matches!(op, Op::Owed { publisher, .. } if publisher.is_none())
 }
 
-/// In the shared group `g` of `t`; takes one message at a time.
+/// A persistent member of the shared group `g` of `t`, with Receive Maximum 1.
 fn member(broker: &Broker, id: &str) -> Client {
     let mut client = Client::open(broker.address);
     client.send(&persistent_connect(id, true, 600, 1));
@@ -386,7 +386,7 @@ fn a_message_of_a_group_is_never_without_a_member_or_a_record() {
         publisher.send(&publish_bytes(0x32, "t", id, b"x"));
         assert_eq!(publisher.packet().0, 0x40);
     }
-    // one is under way, and stays
+    // one message is in flight, and stays with this member
     assert_eq!(leaving.packet().0 & 0xF0, 0x30);
     let _other = member(&broker, &second);
     let before = store.batches().len();
@@ -405,7 +405,7 @@ fn a_message_of_a_group_is_never_without_a_member_or_a_record() {
     }
 }
 
-/// In the same group, with a session that ends with its connection.
+/// A member of the same group whose session ends with its connection.
 fn guest(broker: &Broker, id: &str) -> Client {
     let mut client = Client::open(broker.address);
     client.send(&persistent_connect(id, true, 0, 9));
@@ -415,7 +415,8 @@ fn guest(broker: &Broker, id: &str) -> Client {
     client
 }
 
-/// `first` has three messages, of which one is under way, and `guest` is there when it leaves.
+/// The member `first` has three messages, one of them in flight, and disconnects. Returns the clean member that gets the
+/// other two.
 fn two_on_loan(broker: &Broker, guest_on: u64) -> Client {
     let mut leaving = member(broker, &on_shard(0, "first"));
     let mut publisher = broker.client("p");
@@ -430,7 +431,7 @@ fn two_on_loan(broker: &Broker, guest_on: u64) -> Client {
     guest
 }
 
-/// The client gets both messages, and the store gives them up when it has acknowledged them, not before.
+/// Checks that the client gets both messages, and that the store removes them only after its acknowledgements.
 fn expect_on_loan(store: &Recording, client: &mut Client, given_up: impl Fn(&[Vec<Op>]) -> usize) {
     let ids = [0; 2].map(|_| {
         let (kind, body) = client.packet();
@@ -452,7 +453,7 @@ fn a_message_that_a_clean_session_is_given_stays_in_the_store_until_its_client_h
         let broker = store.broker(2, |_| {});
         let mut guest = two_on_loan(&broker, guest_on);
         let first = on_shard(0, "first");
-        // beside it, or in a record
+        // the messages stay with `first` if the guest is on its shard, and otherwise in an intent record
         let given_up = |batches: &[Vec<Op>]| -> usize {
             let of_one = |ops: &Vec<Op>| match guest_on {
                 0 => count(&of(ops, &first), is_dequeued),
@@ -577,7 +578,7 @@ fn no_message_goes_to_a_member_that_has_just_ended() {
     }
 }
 
-/// Its client comes back with Clean Start while it is still giving its messages away.
+/// The member's client returns with Clean Start while its messages are still being redistributed.
 #[test]
 fn a_session_that_ends_is_in_the_store_until_others_have_its_shared_messages() {
     const MESSAGES: u16 = 2000;
@@ -614,7 +615,7 @@ fn with_will(id: &str, flags: u8, topic: &str) -> Vec<u8> {
     with_will_for(id, 600, flags, topic)
 }
 
-/// The same with a session of `expiry` seconds.
+/// As [`with_will`], with a session of `expiry` seconds.
 fn with_will_for(id: &str, expiry: u32, flags: u8, topic: &str) -> Vec<u8> {
     let mut body = client::text("MQTT");
     body.extend([5, 0x06 | flags, 0, 0, 5, 0x11]);
@@ -629,7 +630,7 @@ fn with_will_for(id: &str, expiry: u32, flags: u8, topic: &str) -> Vec<u8> {
 const WILL_QOS_1: u8 = 0x08;
 const WILL_RETAIN: u8 = 0x20;
 
-/// The batch with the end of a will, as its client has gone.
+/// The batch that removes a will from the store.
 fn without_will(batches: &[Vec<Op>]) -> &[Op] {
     let is_gone = |op: &Op| matches!(op, Op::Will { will: None, .. });
     let with = batches.iter().find(|ops| ops.iter().any(is_gone));
@@ -654,7 +655,7 @@ fn a_will_leaves_the_store_with_a_record_of_who_is_still_to_get_it() {
     assert_eq!(count(settled.expect("somebody has it"), is_enqueued), 1);
 }
 
-/// Or its subscribers would end with `dead` for a client that lives.
+/// Otherwise the will `dead` could be the last message that subscribers get from a connected client.
 #[test]
 fn who_takes_its_own_connection_over_goes_on_behind_its_will() {
     let store = Recording::default();
@@ -753,10 +754,10 @@ fn a_connect_without_its_connack_changes_nothing() {
         Op::Session { terms, .. } => Some(terms.expiry_secs),
         _ => None,
     };
-    // a crash now would leave it as it was
+    // a crash now would leave the session with its former expiry
     assert_eq!(store.batches()[before].iter().find_map(expiry), Some(600));
     drop(again);
-    // the shard hands over what follows when it hears of the batch before
+    // the shard hands over its next batch only after it has heard that the previous one is durable
     let mut other = broker.client("other");
     other.send(&[0xC0, 0]);
     assert_eq!(other.packet(), (0xD0, vec![]));
@@ -826,7 +827,7 @@ fn a_client_whose_session_is_not_kept_in_time_is_told_so() {
 fn a_client_that_is_not_kept_does_not_stand_for_one_that_is() {
     let store = Recording::default();
     let broker = store.broker(1, |_| {});
-    // the first of the subscribers
+    // the stored session subscribes first, so it is delivered to first
     broker.sleeper("away", "t", 1);
     let mut here = broker.subscriber("here", "t", 1);
     let mut publisher = broker.client("p");
@@ -1052,7 +1053,7 @@ fn a_refused_message_leaves_no_record_of_its_packet_id() {
 
 #[test]
 fn a_packet_id_is_free_in_the_store_before_its_message_is_refused() {
-    // [MQTT5-4.3.3-9] the client's next message may have it: after a crash that one would count as a repeat
+    // [MQTT5-4.3.3-9] the client may reuse the packet id, and after a crash that next message would count as a repeat
     let store = Recording::default();
     let broker = store.broker(2, |config| {
         config.session.queue_full = QueueFull::Reject;
@@ -1104,7 +1105,7 @@ fn a_shared_message_that_is_passed_on_has_a_record_before_its_publisher_hears() 
     publisher.send(&persistent_connect(&on_shard(0, "p"), true, 600, 9));
     assert_eq!(publisher.packet().0, 0x20);
     store.hold(true);
-    // one for each member
+    // one message for each member
     for id in [1, 2] {
         publisher.send(&packet(0x34, &[0, 1, b't', 0, id, 0, b'x']));
     }
@@ -1137,7 +1138,7 @@ fn a_shared_message_that_is_passed_on_has_a_record_before_its_publisher_hears() 
 fn a_shard_whose_members_have_gone_passes_a_message_on_before_it_marks_it_kept() {
     let store = Recording::default();
     store.hold(true);
-    // the test is the second shard, which takes the last member for one of the first
+    // the test plays the second shard, which believes that the first shard still has a member
     let (mailbox, end) = lane::blocking();
     let broker = Broker::on(
         setup(2, Runtime::Epoll, false),
@@ -1229,11 +1230,11 @@ fn the_record_of_a_packet_id_says_what_another_shard_is_still_to_retain() {
     assert!(find(|op| matches!(op, Op::Retained { .. })) <= settled);
 }
 
-/// Whoever gets pages there has to know which message it had.
+/// The receiving shard needs the timestamp to skip the same message in its subscribers' retained pages.
 #[test]
 fn a_message_that_waited_for_its_record_says_what_it_is_retained_as() {
     let store = Recording::default();
-    // the test is the second shard
+    // the test plays the second shard
     let (mailbox, end) = lane::blocking();
     let broker = Broker::on(
         setup(2, Runtime::Epoll, false),
@@ -1336,7 +1337,7 @@ fn what_others_have_is_not_refused_by_a_shard_whose_store_has_no_room() {
     let mut publisher = Client::open(broker.address);
     publisher.send(&connect_bytes(4, &on_shard(0, "p"), 0, &[]));
     assert_eq!(publisher.packet().0, 0x20);
-    // the first shard has room, or has not heard yet that there is none
+    // only the second shard has heard that the store is full
     broker.inboxes[1].push(ToShard::Store(StoreAnswer::Full(true)));
     publisher.send(&publish_bytes(0x34, "t", 1, b"x"));
     assert_eq!(publisher.packet(), (0x50, vec![0, 1]));
@@ -1347,16 +1348,16 @@ fn what_others_have_is_not_refused_by_a_shard_whose_store_has_no_room() {
     }
 }
 
-/// CONNECT of 3.1.1 with a will for `gone`.
+/// CONNECT of 3.1.1 with a will for the topic `gone`.
 fn persistent_with_will(id: &str) -> Vec<u8> {
     let will = [client::text("gone"), client::text("dead")].concat();
     connect_bytes(4, id, 0x04, &will)
 }
 
-/// Messages of QoS 2 that each client of [`flights`] has got.
+/// QoS 2 messages in flight to each client of [`flights`].
 const FLIGHT: u16 = 1 << 12;
 
-/// So many clients, and what acknowledges all that one of them has got.
+/// Connects so many clients and fills their flights. Also returns the packets that acknowledge one client's whole flight.
 fn flights(broker: &Broker, clients: usize) -> (Vec<Client>, Vec<u8>) {
     let mut clients: Vec<Client> = (0..clients)
         .map(|number| {
@@ -1383,7 +1384,7 @@ fn flights(broker: &Broker, clients: usize) -> (Vec<Client>, Vec<u8>) {
     (clients, acks)
 }
 
-/// The store answers nothing from now on, and has something to answer.
+/// Makes the store stop answering, with one batch unanswered.
 fn hang(store: &Recording, broker: &Broker) {
     store.hold(true);
     let before = store.batches().len();
@@ -1391,7 +1392,7 @@ fn hang(store: &Recording, broker: &Broker) {
     store.await_that(|batches| batches.len() > before);
 }
 
-/// So many clients, which acknowledge all they have got and say something more while the store answers nothing.
+/// Connects so many clients, which acknowledge their whole flights and then send `last`, while the store does not answer.
 fn long_flights(store: &Recording, broker: &Broker, clients: usize, last: &[u8]) -> Vec<Client> {
     let (mut clients, acks) = flights(broker, clients);
     hang(store, broker);
@@ -1402,7 +1403,7 @@ fn long_flights(store: &Recording, broker: &Broker, clients: usize, last: &[u8])
     clients
 }
 
-/// Answers each batch as it comes until that is done.
+/// Answers each batch as it comes, until `is_done` holds.
 fn answer_until(store: &Recording, broker: &Broker, is_done: impl Fn() -> bool) {
     let mut answered = 0;
     while !is_done() {
@@ -1492,7 +1493,7 @@ fn who_comes_back_during_a_long_commit_gets_its_pubrels_in_order() {
     let mut again = Client::open(broker.address);
     again.send(&persistent_connect("c", false, 600, 9));
     assert_eq!(client.packet().0, 0xE0);
-    // while both are kept a long batch gathers
+    // a long batch collects while the store commits the previous one
     let before = store.batches().len();
     store.answer(&broker);
     store.await_that(|batches| batches.len() > before);
@@ -1566,7 +1567,7 @@ fn nobody_is_told_of_a_fresh_session_before_the_end_of_the_former_one_is_kept() 
     store.await_that(|batches| batches.len() > before);
     let mut second = Client::open(broker.address);
     second.send(&connect_bytes(4, "c", 2, &[]));
-    // the second one has taken its place
+    // the second connection has taken over
     first.expect_end();
     assert_eq!(broker.metrics()[0].clients_connected, 0);
     store.hold(false);
@@ -1586,7 +1587,7 @@ fn the_store_hears_that_a_subscription_has_all_though_nothing_is_retained_any_mo
     expect_silence(&mut publisher);
     store.hold(true);
     let before = store.batches().len();
-    // what is retained follows its SUBACK, which waits for the store
+    // retained messages follow the SUBACK, which waits for the store
     client.send(&subscribe_v5("t"));
     store.await_that(|batches| batches.len() > before);
     publisher.send(&publish_bytes(0x31, "t", 0, b""));
@@ -1601,7 +1602,7 @@ fn the_store_hears_that_a_subscription_has_all_though_nothing_is_retained_any_mo
         let told: Vec<_> = batches.iter().flatten().filter_map(handling).collect();
         told == [RetainHandling::Send, RetainHandling::DontSend]
     });
-    // one that never waited for anything costs one operation
+    // a subscription without retained messages costs only one operation
     client.send(&subscribe_v5("nothing"));
     store.await_that(|batches| batches.iter().flatten().filter_map(handling).count() == 3);
     expect_silence(&mut publisher);
@@ -1624,7 +1625,7 @@ fn what_is_too_long_for_the_keys_of_a_store_is_refused() {
         client.send(&subscribe_v5(&"t".repeat(bytes)));
         assert_eq!(client.packet(), (0x90, vec![0, 1, 0, code]));
     }
-    // [MQTT5-3.1.3-8] a session that ends with its connection has none
+    // [MQTT5-3.1.3-8] a session that ends with its connection has no limit on its client id
     for (id_bytes, expiry, reason) in [(65_526, 600, 0), (65_527, 600, 0x85), (65_527, 0, 0)] {
         assert_eq!(connect(id_bytes, expiry).1, reason, "{id_bytes}, {expiry}");
     }
@@ -1695,7 +1696,7 @@ fn the_store_hears_of_a_retained_message_that_has_expired() {
     let mut publisher = Client::open(broker.address);
     publisher.send(&connect_bytes(5, "p", 0x02, &[]));
     assert_eq!(publisher.packet().0, 0x20);
-    // Message Expiry Interval 0: it goes with the next sweep
+    // Message Expiry Interval 0, so the next sweep removes the message
     let mut body = client::text("t");
     body.extend([5, 2, 0, 0, 0, 0, b'x']);
     publisher.send(&packet(0x31, &body));

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! An authority that says no, at once and late.
+//! An auth provider that denies access, at once and late.
 
 use std::cell::Cell;
 
@@ -17,7 +17,7 @@ const NO: &str = "no";
 
 #[derive(Debug)]
 struct Strict {
-    /// Whom to answer late.
+    /// The shard's mailbox, if answers are to come late.
     late: Option<Sender<ToShard>>,
 }
 
@@ -44,7 +44,7 @@ impl Auth for Strict {
             )),
             Wish::Publish(topic) => deny(denied(topic, ReasonCode::NOT_AUTHORIZED)),
             Wish::Subscribe(filters) => match &filters[..] {
-                // all of them by one word
+                // a single filter is denied by one verdict for the whole packet
                 [(only, _)] => deny(denied(only, ReasonCode::NOT_AUTHORIZED)),
                 filters => {
                     let each = filters.iter();
@@ -112,7 +112,7 @@ fn connect_is_refused_with_the_code_of_the_version() {
             for n in 0..setup.count(16) {
                 let mut client = Client::open(broker.address);
                 let mut bytes = connect_bytes(level, &format!("{NO}-{n}"), 0x02, &[]);
-                // what comes behind it is not looked at [MQTT-3.1.4-5] [MQTT5-3.1.4-6]
+                // a packet behind the refused CONNECT is ignored [MQTT-3.1.4-5] [MQTT5-3.1.4-6]
                 bytes.extend(publish_bytes(0x31, "kept", 0, b"x"));
                 client.send(&bytes);
                 let (kind, body) = client.packet();
@@ -128,8 +128,8 @@ fn connect_is_refused_with_the_code_of_the_version() {
     });
 }
 
-/// [MQTT-3.3.5-2]: 3.1.1 has no code for it, so it is acknowledged. Allowed ones before and behind it are not held back,
-/// and all acknowledgements keep their order.
+/// [MQTT-3.3.5-2]: 3.1.1 has no code for a denied PUBLISH, so it is acknowledged. Allowed messages before and after it are
+/// delivered, and all acknowledgements keep their order.
 #[test]
 fn a_publish_that_is_denied_reaches_nobody_and_is_not_retained() {
     each(&ALL, |setup| {
@@ -161,7 +161,7 @@ fn a_publish_that_is_denied_reaches_nobody_and_is_not_retained() {
                     assert_eq!((got, body[1], reason), (kind, id, denied), "{setup:?}");
                 }
                 if kind == 0x50 {
-                    // of a denied one of 5.0 the exchange is over; that of 3.1.1 goes on
+                    // in 5.0 the refusal has ended the QoS 2 flow; in 3.1.1 the flow continues
                     for id in [1, 2, 3] {
                         publisher.send(&[0x62, 2, 0, id]);
                         let (got, body) = publisher.packet();
@@ -203,7 +203,7 @@ fn a_publish_that_is_denied_reaches_nobody_and_is_not_retained() {
     });
 }
 
-/// [MQTT-3.8.4-5] [MQTT5-3.8.4-7]: a code for each, in order; 3.1 has none for a failure, so its connection ends.
+/// [MQTT-3.8.4-5] [MQTT5-3.8.4-7]: a code for each filter, in order. 3.1 has no code for a failure.
 #[test]
 fn filters_are_denied_one_by_one() {
     each(&ALL, |setup| {
@@ -222,7 +222,7 @@ fn filters_are_denied_one_by_one() {
                 let body = [&expected[..2], properties, &expected[2..]].concat();
                 let mut got = client.packet();
                 if got.0 & 0xF0 == 0x30 {
-                    // what is retained follows its SUBACK
+                    // the retained message follows the SUBACK
                     assert_eq!(got.1[2..7], *b"yes/a");
                     got = client.packet();
                 }
@@ -235,14 +235,14 @@ fn filters_are_denied_one_by_one() {
         connect.extend(text("old"));
         old.send(&packet(0x10, &connect));
         assert_eq!(old.packet().0, 0x20);
-        // no code says that the second is refused (section 3.8 of 3.1)
+        // 3.1 has no code to say that the second filter is refused (section 3.8 of 3.1)
         old.send(&subscribe(3, 7, &["yes/b", "no/a"]));
         assert_eq!(old.packet(), (0x90, vec![0, 7, 1, 1]), "{setup:?}");
         broker.drain((publisher, old));
     });
 }
 
-/// A will is asked about when it is due.
+/// A will is authorized when it is due.
 #[test]
 fn a_will_that_is_denied_is_not_sent() {
     each(&ALL, |setup| {
@@ -261,7 +261,7 @@ fn a_will_that_is_denied_is_not_sent() {
             assert_eq!(client.packet(), (0x20, vec![0, 0]));
         }
         assert_eq!(will_subscriber.message().0, "yes/will", "{setup:?}");
-        // the other was asked about before this one is
+        // the denied will was judged before this message, so it would have come first
         will_subscriber.send(&publish_bytes(0x30, "end/will", 0, b""));
         assert_eq!(will_subscriber.message().0, "end/will", "{setup:?}");
         broker.drain(will_subscriber);

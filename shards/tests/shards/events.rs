@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What shards tell of what happens, and what an operator asks of a client; both late where there are doubles.
+//! The shards' events, and an operator's queries about a client. With the doubles, answers come late.
 
 use corqtt_port::admin::Client as Known;
 use corqtt_port::events::Event;
@@ -7,7 +7,7 @@ use corqtt_port::events::Event;
 use super::bans::{ask, done};
 use super::*;
 
-/// What happened, without what differs from run to run.
+/// Describes an event, without the parts that differ from run to run.
 fn describe(event: Event) -> String {
     match event {
         Event::Connected {
@@ -83,7 +83,7 @@ fn what_happens_to_a_client_is_told_in_its_order() {
     });
 }
 
-/// What the shard that has it knows of a client.
+/// What the client's shard knows about it.
 fn client(broker: &Broker, id: &str) -> Option<Known> {
     let mut found = ask(broker, || Ask::Client(id.into()))
         .into_iter()

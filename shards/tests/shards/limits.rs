@@ -18,7 +18,7 @@ impl Broker {
         found.iter().map(|(_, n)| n).sum()
     }
 
-    /// Waits until a limit was reached so often.
+    /// Waits until a limit has been reached so many times.
     fn until_limited(&self, reason: &str, times: u64) {
         let deadline = Instant::now() + DEADLINE;
         while self.limited(reason) < times {
@@ -26,7 +26,7 @@ impl Broker {
         }
     }
 
-    /// Connects until there is a place again.
+    /// Connects again and again until the client is admitted.
     fn client_once_there_is_room(&self, id: &str) -> Client {
         let deadline = Instant::now() + DEADLINE;
         loop {
@@ -40,7 +40,7 @@ impl Broker {
     }
 }
 
-/// CONNECT of 5.0; its answer.
+/// Sends a CONNECT of 5.0, and returns the client and its answer.
 fn connect_v5(broker: &Broker, id: &str) -> (Client, Option<(u8, Vec<u8>)>) {
     let mut client = Client::open(broker.address);
     client.try_send(&connect_bytes(5, id, 0x02, &[]));
@@ -173,7 +173,7 @@ fn who_publishes_too_fast_is_read_no_faster_than_that() {
         for id in 1..=RATE as u16 {
             assert_eq!(client.packet(), (0x40, id.to_be_bytes().to_vec()));
         }
-        // a whole second's worth of somebody else goes through meanwhile
+        // meanwhile another client publishes a whole second's allowance
         for id in 1..=RATE as u16 {
             other.send(&publish_bytes(0x32, "elsewhere", id, b""));
             assert_eq!(other.packet().0, 0x40);
@@ -242,10 +242,10 @@ fn what_cannot_be_retained_is_delivered_and_its_publisher_told() {
         assert_eq!(retain(&mut client, "r/3", b"live"), TOO_MUCH);
         assert_eq!(live.message().1, b"live");
         assert_eq!(broker.limited("retained-messages"), 2);
-        // QoS 0 is not retained either, and nobody can be told
+        // QoS 0 is not retained either, and its publisher cannot be told
         client.send(&publish_v5(0x31, "r/4", 0, b"4"));
         broker.until_limited("retained-messages", 3);
-        // before 5.0 there is no code for it
+        // before 5.0 there is no reason code for the refusal
         let mut older = broker.client("older");
         older.send(&publish_bytes(0x33, "r/5", 1, b"5"));
         older.expect_end();
@@ -294,7 +294,7 @@ fn large_retained_messages_leave_half_of_the_memory_to_clients() {
         assert!(retained * PAYLOAD > 3 << 20, "{setup:?}: {retained}");
         assert_eq!(broker.limited("memory-max-retained"), 1);
         assert_eq!(broker.limited("memory-max"), 0);
-        // what is small, what is no larger than what was there, and what comes in the place of another
+        // a small message, one no larger than the topic's last, and one that takes a removed message's room all pass
         assert_eq!(retain(&mut publisher, "small", &payload[..1000]), NOBODY);
         assert_eq!(retain(&mut publisher, "t/0", &payload), NOBODY);
         assert_eq!(retain(&mut publisher, "t/0", b""), NOBODY);
@@ -319,7 +319,7 @@ fn what_the_process_takes_beside_is_memory_that_clients_do_not_have() {
     let mut waiting = 0;
     while broker.limited("memory-max") == 0 {
         publisher.send(&publish_bytes(0x32, "t", 1, &payload));
-        // what is half read when it is too much is closed
+        // a connection with a partial packet is closed when memory is full
         let Some((first, _)) = publisher.try_packet() else {
             break;
         };
@@ -327,7 +327,7 @@ fn what_the_process_takes_beside_is_memory_that_clients_do_not_have() {
         waiting += 1;
         assert!(waiting * PAYLOAD <= 4 << 20);
     }
-    // at least half of it is theirs, but for the process and a margin
+    // the waiting messages fill at least half of the limit, less the room for the process and the margin
     assert!(waiting * PAYLOAD > 2 << 20, "{waiting}");
     broker.drain(publisher);
 }
@@ -390,7 +390,7 @@ fn messages_beyond_writes_pending_are_shed_and_counted() {
                 flooder.send(&publish_bytes(0x30, "flood", 0, &payload));
             }
         }
-        // who reads gets all of what one turn brings, however much more than twenty it is
+        // a client that reads gets all messages of a turn, even far more than the limit of twenty
         let mut bytes = Vec::new();
         for n in 0..200 {
             bytes.extend(publish_bytes(0x30, "burst", 0, &[n]));
@@ -417,7 +417,7 @@ fn what_is_half_sent_is_closed_where_it_takes_too_much_memory() {
         let attackers: Vec<_> = (0..16)
             .map(|n| {
                 let mut client = client_v5_when_let_in(&broker, n);
-                // it may be closed at any time
+                // the broker may close the connection at any time
                 client.try_send(&half);
                 client
             })
@@ -426,7 +426,7 @@ fn what_is_half_sent_is_closed_where_it_takes_too_much_memory() {
         assert!(broker.limited("memory-max") > 0);
         other.send(&[0xC0, 0]);
         assert_eq!(other.packet().0, 0xD0, "everybody else goes on");
-        // those that fit into the limit may stay, the others were told why
+        // the connections that fit into the limit may stay; the others have got a reason code
         broker.until_limited("memory-max-read", 16 - 4 * 4 / 3);
         let refused = attackers
             .into_iter()
@@ -452,7 +452,7 @@ fn who_does_not_read_is_closed_where_memory_is_full() {
     let broker = Broker::with(setup(1, Runtime::Epoll, false), |config| {
         config.limits.memory_bytes_max = 8 << 20;
     });
-    // a mebibyte waits for each of them
+    // a mebibyte of output waits for each of these clients
     let deaf: Vec<_> = (0..16)
         .map(|n| broker.subscriber(&format!("deaf-{n}"), "flood", 0))
         .collect();
@@ -461,7 +461,7 @@ fn who_does_not_read_is_closed_where_memory_is_full() {
     let deadline = Instant::now() + 3 * DEADLINE;
     while broker.limited("memory-max-write") == 0 {
         assert!(Instant::now() < deadline, "they are closed after 10 s");
-        // one at a time: who has much half sent is closed first
+        // one message at a time, or the flooder would be closed first for its partial packet
         flooder.send(&publish_bytes(0x30, "flood", 0, &payload));
         flooder.send(&[0xC0, 0]);
         assert_eq!(flooder.packet().0, 0xD0, "everybody else goes on");
@@ -470,7 +470,7 @@ fn who_does_not_read_is_closed_where_memory_is_full() {
     broker.drain((deaf, flooder, late));
 }
 
-/// Their shard counts next to nothing: large payloads are their publisher's.
+/// The subscribers' shard counts almost nothing, because large payloads count on their publisher's shard.
 #[test]
 fn who_does_not_read_is_closed_where_another_shard_counts_the_messages() {
     const DEAF: usize = 16;
@@ -559,7 +559,7 @@ fn full_memory_is_a_full_queue_and_refuses_new_clients() {
                 break;
             }
         }
-        // in a mebibyte, less what is kept free: a message of 1,000 bytes takes at least that, and less than half as much again
+        // 1 MiB less the reserves, for messages that take 1,000 to 1,500 bytes each
         assert!((540..=810).contains(&sent), "{setup:?}: {sent}");
         assert!(broker.dropped("memory-max") > 0);
         assert_eq!(retain(&mut publisher, "r", &[b'x'; 4096]), TOO_MUCH);
@@ -570,7 +570,7 @@ fn full_memory_is_a_full_queue_and_refuses_new_clients() {
         older.send(&connect_bytes(4, "older", 0x02, &[]));
         assert_eq!(older.packet(), (0x20, vec![0, 3]));
         assert_eq!(broker.limited("memory-max-connection"), 2);
-        // whose messages take the room may come for them
+        // the client whose messages fill memory is admitted, to take them
         let mut awake = Client::open(broker.address);
         awake.send(&connect_bytes(4, "sleeper", 0x00, &[]));
         assert_eq!(awake.packet(), (0x20, vec![1, 0]));
@@ -586,7 +586,7 @@ fn full_memory_is_a_full_queue_and_refuses_new_clients() {
     });
 }
 
-/// SUBSCRIBE of 3.1.1; whether the filter was granted.
+/// Subscribes with 3.1.1, and returns whether the filter was granted.
 fn is_granted(client: &mut Client, filter: &str) -> bool {
     client.send(&subscribe_bytes(1, filter, 0));
     client.packet().1[2] == 0
@@ -596,7 +596,7 @@ fn long_filter(number: usize) -> String {
     format!("{number}/{}", "l".repeat(10_000))
 }
 
-/// Subscribes to long filters until memory is full; how many were granted.
+/// Subscribes to long filters until memory is full, and returns how many were granted.
 fn subscribe_until_full(client: &mut Client) -> usize {
     let granted = (0..1000).take_while(|number| is_granted(client, &long_filter(*number)));
     granted.count()
@@ -635,7 +635,7 @@ fn full_memory_leaves_each_client_a_few_short_filters() {
     let mut eager = broker.client("eager");
     let mut modest = broker.client("modest");
     let granted = subscribe_until_full(&mut eager);
-    // in a mebibyte, less what is kept free
+    // what fits into 1 MiB less the reserves
     assert!((75..=90).contains(&granted), "{granted}");
     assert!(broker.limited("memory-max") > 0);
     assert_eq!(broker.limited("memory-max-subscription"), 1);
@@ -646,7 +646,7 @@ fn full_memory_leaves_each_client_a_few_short_filters() {
     assert!(!is_granted(&mut modest, "short/100"));
     assert!(is_granted(&mut modest, "short/0"));
     assert_eq!(broker.limited("memory-max-subscription"), 2);
-    // with who has them go the filters
+    // the filters are freed with their client's session
     drop(eager);
     let deadline = Instant::now() + DEADLINE;
     while !is_granted(&mut modest, "short/100") {
@@ -670,14 +670,14 @@ fn small_messages_are_retained_up_to_their_part_of_memory() {
     let retained_count = (0..1000)
         .take_while(|number| retains(*number, 1000))
         .count();
-    // 1,200 bytes each, in three quarters of a mebibyte less what is kept free
+    // 1,200 bytes each, in three quarters of 1 MiB less the reserves
     assert!((480..=560).contains(&retained_count), "{retained_count}");
     assert!(retains(0, 1000), "in the place of the last one");
     assert!(!retains(0, 2020));
     assert_eq!(broker.limited("memory-max-retained"), 2);
     assert!(retains(1, 0), "it is cleared");
     assert!(retains(1, 1000));
-    // the rest is for everybody else
+    // the last quarter is left for clients
     assert_eq!(broker.limited("memory-max"), 0);
     let late = broker.client("late");
     broker.drain((client, late));
@@ -711,7 +711,7 @@ fn a_large_message_for_many_slow_readers_counts_once() {
     broker.drain(publisher);
 }
 
-/// What a store gives back of a session, and of what its queue holds.
+/// The operations with which a store restores a session and its queue.
 fn stored_session(client_id: &str, queue: &[(MessageId, Arc<Message>)]) -> Vec<Op> {
     let client_id: Arc<str> = client_id.into();
     let terms = Terms {
@@ -777,7 +777,7 @@ fn what_a_store_gives_back_counts_once() {
         },
     );
     let held = broker.metrics()[0].held_bytes as usize;
-    // beside the payloads: what each message takes, each session, and each for the other
+    // the overhead beside the payloads, for the messages, the sessions and their queue entries
     let beside = held - 2 * LARGE - 1000;
     assert!(beside < 3500, "{beside}");
     broker.drain(());
@@ -897,7 +897,7 @@ fn a_broker_that_goes_down_soon_takes_no_more_messages() {
             client.send(&bytes);
             match client.packet().0 {
                 0x40 => assert_eq!(client.packet().0, 0xD0),
-                // only what is behind it was answered
+                // PINGRESP: the PUBLISH before the ping got no answer
                 0xD0 => break,
                 kind => panic!("{kind:#x} after {acknowledged} messages"),
             }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What a shard does with the lanes to the cluster's tables and to other nodes, whose ends the tests hold.
+//! How a shard uses its streams to the cluster state and to peers. The tests hold the other ends.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -22,20 +22,20 @@ mod backpressure;
 #[path = "nodes/durability.rs"]
 mod durability;
 
-/// The lanes of two nodes behind that to the tables.
+/// The number of peers. Their streams follow the one to the cluster state.
 const NODES: u8 = 2;
 
-/// Of a shared group.
+/// Interest in a shared group with one member online.
 const ONE_MEMBER: Want = Want::Group {
     online: 1,
     offline: 0,
     persistent: false,
 };
 
-/// Topic, payload and stamp of what is only to be retained.
+/// Topic, payload and timestamp of a message that a peer is only to retain.
 type Copied = (String, Vec<u8>, Stamp);
 
-/// What came out of a lane and was not looked at yet.
+/// The receiving end of a stream, with the messages that the test has not taken yet.
 struct End {
     stream: ShardId,
     from: Receiver<ToShard>,
@@ -71,7 +71,7 @@ impl End {
         }
     }
 
-    /// The next interest: who told it, its number, what.
+    /// The next change of interest, with its shard and item number.
     fn interest(&self) -> (ShardId, u64, Interest) {
         self.take(|message| match message {
             ToShard::Batch(batch) => match &batch.items[..] {
@@ -82,7 +82,7 @@ impl End {
         })
     }
 
-    /// The next message: who sent it, its number, its topic and payload, the groups.
+    /// The next message: its shard, item number, topic, payload and groups.
     fn publish(&self) -> (ShardId, u64, String, Vec<u8>, String) {
         self.take(|message| match message {
             ToShard::Batch(batch) => match &batch.items[..] {
@@ -102,8 +102,7 @@ impl End {
         })
     }
 
-    /// The next messages that are only to be retained: who sent them, the number of the first, and each topic, payload and
-    /// stamp.
+    /// The next batch of messages that are only to be retained: its shard, its first item number, and the messages.
     fn copies(&self) -> (ShardId, u64, Vec<Copied>) {
         self.take(|message| {
             let ToShard::Batch(batch) = message else {
@@ -123,7 +122,7 @@ impl End {
         })
     }
 
-    /// Waits until a shard says that the items up to `upto` are kept; what it refused.
+    /// Waits until a shard acknowledges the items up to `upto` as durable. Returns the refused ones.
     fn await_durable(&self, shard: ShardId, upto: u64) -> Vec<u64> {
         self.take(|message| match message {
             ToShard::Mark(ack) if ack.from == shard => {
@@ -134,7 +133,7 @@ impl End {
         })
     }
 
-    /// Nothing was sent there.
+    /// Whether nothing has been sent on the stream.
     fn is_quiet(&self) -> bool {
         let mut more = Vec::new();
         self.from.drain(&mut more);
@@ -145,7 +144,7 @@ impl End {
     }
 }
 
-/// A node of a cluster, without the cluster.
+/// The shards of a cluster node, with the test in place of the cluster thread.
 struct Member {
     broker: Broker,
     tables: End,
@@ -166,7 +165,7 @@ impl Member {
         Self::equipped(setup, change, |ports| ports.lease.clone_from(&lease))
     }
 
-    /// `equip` changes what each shard is given.
+    /// `equip` changes each shard's ports.
     fn equipped(
         setup: Setup,
         change: impl FnOnce(&mut Config),
@@ -212,7 +211,7 @@ impl Member {
         }));
     }
 
-    /// Subscribes, with the tables' word for it.
+    /// Subscribes a new client, and confirms its interest as the cluster state.
     fn subscriber(&self, id: &str, filter: &str, qos: u8) -> Client {
         let mut client = self.broker.client(id);
         client.send(&subscribe_bytes(1, filter, qos));
@@ -223,7 +222,7 @@ impl Member {
         client
     }
 
-    /// All shards hear what a node wants.
+    /// Tells all shards a peer's interest.
     fn wants(&self, node: usize, first: u64, filter: &str, want: Want) {
         for shard in 0..self.broker.inboxes.len() {
             let interest = Interest {
@@ -239,12 +238,12 @@ impl Member {
         }
     }
 
-    /// A message of a node for a shard.
+    /// Sends a shard a peer's message.
     fn publish(&self, node: usize, shard: u8, number: u64, topic: &str, plain: bool, groups: &str) {
         self.publish_changed(node, shard, number, topic, plain, groups, |_| ());
     }
 
-    /// A message that a node retains, for a shard.
+    /// Sends a shard a peer's message that is only to be retained.
     fn retain(&self, node: usize, shard: u8, number: u64, topic: &str, time: u64) {
         self.publish_changed(node, shard, number, topic, false, "", retained(time));
     }
@@ -266,7 +265,7 @@ impl Member {
     }
 }
 
-/// One message.
+/// A batch of one message.
 fn batch_of(
     from: ShardId,
     number: u64,
@@ -293,7 +292,7 @@ fn batch_of(
     batch
 }
 
-/// Makes it one that is retained.
+/// A change that marks a message as retained at `time`.
 fn retained(time: u64) -> impl FnOnce(&mut Publish) {
     move |publish| {
         publish.retain = true;
@@ -314,7 +313,7 @@ fn suback_waits_for_the_tables_and_nodes_are_not_told() {
         client.send(&subscribe_bytes(1, "a/+", 1));
         let (shard, number, interest) = member.tables.interest();
         assert_eq!(interest.filter, "a/+");
-        // answers that do not wait overtake it
+        // PINGRESP overtakes the SUBACK, which still waits
         client.send(&[0xC0, 0]);
         assert_eq!(client.packet().0, 0xD0);
         member.ack(&member.tables, shard, number, number, &[]);
@@ -345,7 +344,7 @@ fn a_message_goes_to_each_node_that_wants_it_and_its_puback_waits_for_them() {
         client.send(&[0xC0, 0]);
         assert_eq!(client.packet().0, 0xD0);
         let (node, shard, number) = waits[0];
-        // done is not kept
+        // an item that is handled but not durable releases no PUBACK
         member.ack(node, shard, number, number - 1, &[]);
         let (other, shard, number_there) = waits[1];
         member.ack(other, shard, number_there, number_there, &[]);
@@ -353,7 +352,7 @@ fn a_message_goes_to_each_node_that_wants_it_and_its_puback_waits_for_them() {
         assert_eq!(client.packet().0, 0xD0);
         member.ack(node, shard, number, number, &[]);
         assert_eq!(client.packet(), (0x40, vec![0, 9]));
-        // nobody waits for QoS 0, and nobody else is asked
+        // QoS 0 waits for no ack, and goes only to the peers that want it
         client.send(&publish_bytes(0x30, "u", 0, b"two"));
         client.send(&publish_bytes(0x30, "t/b", 0, b"three"));
         assert_eq!(member.nodes[0].publish().2, "t/b");
@@ -371,7 +370,7 @@ fn what_a_node_refuses_is_refused() {
         client.send(&publish_bytes(0x32, "t", 9, b"one"));
         let (shard, number, ..) = member.nodes[0].publish();
         member.ack(&member.nodes[0], shard, number, number, &[number]);
-        // before 5.0 there is no other way to say so
+        // before 5.0, the only way to refuse is to close
         client.expect_end();
     });
 }
@@ -398,7 +397,7 @@ fn who_took_over_is_not_closed_for_what_the_former_connection_sent() {
             assert_eq!(client.packet().0, 0xD0);
         }
         member.ack(&member.nodes[0], shard, number, number, &[number]);
-        // [MQTT-4.6.0-2] [MQTT5-4.6.0-2] it waited for its turn
+        // [MQTT-4.6.0-2] [MQTT5-4.6.0-2] this PUBACK has waited for the one before it
         assert_eq!(client.packet(), (0x40, vec![0, 10]));
         member.broker.drain(client);
     });
@@ -408,7 +407,7 @@ fn who_took_over_is_not_closed_for_what_the_former_connection_sent() {
 fn a_message_of_a_node_reaches_every_shard_once_and_is_kept_when_they_have_it() {
     each(&SOME, |setup| {
         let member = Member::start(setup);
-        // another node that wants it is not told by this one
+        // a peer's message is not passed to another peer, even one that wants it
         member.wants(1, 1, "t/#", PLAIN);
         let filters = [
             "+/a/b", "t/+/b", "t/a/+", "t/a/#", "t/#", "+/+/b", "+/a/+", "#",
@@ -443,14 +442,14 @@ fn a_groups_message_goes_to_the_node_that_was_chosen_and_stays_there() {
         client.send(&publish_bytes(0x30, "t", 0, b"one"));
         let (_, _, topic, _, groups) = member.nodes[0].publish();
         assert_eq!((topic.as_str(), groups.as_str()), ("t", "$share/g/t\0"));
-        // a member here: of what another node sends it gets all, whatever the others have
+        // a local member gets all that a peer sends for the group, even if other nodes have members
         let mut here = member.subscriber("here", "$share/g/t", 0);
         for (shard, number) in (0..setup.shards).flat_map(|shard| [(shard, 1), (shard, 2)]) {
             member.publish(1, shard, number, "t", false, "$share/g/t\0");
             assert_eq!(here.message().0, "t");
             member.nodes[1].await_durable(ShardId(shard), number);
         }
-        // nobody here any more: to a node that has one and is there, not back
+        // without a local member, the message goes to a linked peer that has one, and not back to its sender
         member.replica.set_linked(member.nodes[0].stream, true);
         drop(here);
         let (shard, number, _) = member.tables.interest();
@@ -475,7 +474,7 @@ fn a_nodes_messages_for_a_group_are_spread_over_the_members_of_all_shards() {
                 member.publish(0, shard, number, "t", false, "$share/g/t\0");
             }
             member.nodes[0].await_durable(ShardId(shard), 2);
-            // one for each, whichever shard they came to
+            // one message for each member, whichever shard it arrived at
             for client in &mut members {
                 assert_eq!(client.message().0, "t");
                 client.send(&[0xC0, 0]);
@@ -495,10 +494,10 @@ fn a_groups_message_goes_back_where_only_its_sender_has_members() {
         member.replica.set_linked(sender.stream, true);
         member.wants(1, 1, "$share/g/t", ONE_MEMBER);
         member.publish(1, 0, 2, "t", false, "$share/g/t\0");
-        // it is not waited for: the sender may wait for the same of this node
+        // the ack does not wait for the passed-on message, because the sender may be waiting for this node too
         sender.await_durable(ShardId(0), 2);
         assert_eq!(sender.publish().2, "t");
-        // not for ever to and fro
+        // a message is passed on only a limited number of times
         member.publish_changed(1, 0, 3, "t", false, "$share/g/t\0", |publish| {
             publish.passed_on = PASSED_ON_MAX;
         });
@@ -529,7 +528,7 @@ fn a_groups_message_does_not_go_to_a_node_that_is_not_there() {
 
 #[test]
 fn what_clean_sessions_of_a_node_that_is_gone_want_leaves_room_for_the_others() {
-    // each publish would be asked about, and answered late
+    // with the doubles, each publish would wait for a late verdict
     let prompt = SOME.into_iter().filter(|setup| !setup.doubles);
     each(&prompt.collect::<Vec<_>>(), |setup| {
         let member = Member::start(setup);
@@ -542,7 +541,7 @@ fn what_clean_sessions_of_a_node_that_is_gone_want_leaves_room_for_the_others() 
         let mut client = member.broker.client("c");
         let many = publish_bytes(0x30, "clean", 0, b"").repeat(33_000);
         client.send(&many);
-        // it is not told, and not closed
+        // the publisher gets a normal PUBACK and stays connected
         client.send(&publish_bytes(0x32, "clean", 8, b"one"));
         assert_eq!(client.packet(), (0x40, vec![0, 8]));
         client.send(&publish_bytes(0x32, "kept", 9, b"one"));
@@ -561,7 +560,7 @@ fn what_clean_sessions_of_a_node_that_is_gone_want_leaves_room_for_the_others() 
     });
 }
 
-/// Answers to publishes wait until the test passes them on.
+/// An auth provider whose verdicts on publishes wait until the test passes them on.
 struct Slow(Sender<Answer>);
 
 impl Auth for Slow {
@@ -611,7 +610,7 @@ fn what_was_allowed_late_is_matched_with_the_lease_of_that_moment() {
     for answer in asked {
         member.shard(ShardId(0)).push(ToShard::Auth(answer));
     }
-    // whoever subscribed elsewhere meanwhile is known before it is matched
+    // a subscription made elsewhere meanwhile is known before the message is matched
     member.wants(0, 1, "t", PLAIN);
     assert!(member.nodes[0].is_quiet());
     lease.extend(u64::MAX);
@@ -637,7 +636,7 @@ fn what_a_group_has_for_a_node_that_is_not_there_is_spread_over_all_others() {
             member.subscriber(&id, "$share/g/t", 0)
         });
         let mut client = member.broker.client(&on_shard(0, "publisher"));
-        // the first two would come here in any case
+        // the first two messages would go here in any case
         for _ in 0..6 {
             client.send(&publish_bytes(0x30, "t", 0, b"one"));
         }
@@ -662,7 +661,7 @@ fn what_would_be_acknowledged_waits_for_the_lease() {
         assert_eq!(watcher.packet().1, b"\0\x01tzero");
         client.send(&publish_bytes(0x32, "t", 9, b"one"));
         client.send(&publish_bytes(0x30, "t", 0, b"behind it"));
-        // others go on, and behind this answer nothing has come of it
+        // other clients continue, and their answer shows that the held publish has had no effect
         let mut other = member.broker.client("o");
         other.send(&publish_bytes(0x30, "t", 0, b"another"));
         assert_eq!(watcher.packet().1, b"\0\x01tanother");
@@ -693,12 +692,12 @@ fn what_is_retained_goes_to_every_node_that_is_there_and_puback_waits_for_them()
             panic!("one: {copies:?}");
         };
         assert_eq!((topic.as_str(), &payload[..]), ("t", &b"one"[..]));
-        // answers that do not wait overtake it
+        // PINGRESP overtakes the PUBACK, which still waits
         client.send(&[0xC0, 0]);
         assert_eq!(client.packet().0, 0xD0);
         member.ack(first, shard, number, number, &[]);
         assert_eq!(client.packet(), (0x40, vec![0, 9]));
-        // nobody waits for one that is gone meanwhile
+        // the publisher does not wait for a peer whose link goes down meanwhile
         member.replica.set_linked(second.stream, true);
         client.send(&publish_bytes(0x33, "t", 10, b""));
         let (shard, number, copies) = first.copies();
@@ -713,7 +712,7 @@ fn what_is_retained_goes_to_every_node_that_is_there_and_puback_waits_for_them()
             member.shard(ShardId(shard)).push(unlinked);
         }
         assert_eq!(client.packet(), (0x40, vec![0, 10]));
-        // each node says its own
+        // `$SYS` messages are not sent to peers
         let system = ("$SYS/broker/uptime".to_owned(), b"1".to_vec());
         member.broker.system([system].into_iter());
         client.send(&publish_bytes(0x32, "t", 11, b"not retained"));
@@ -728,7 +727,7 @@ fn a_copy_is_retained_when_it_is_marked_unless_there_is_a_newer_one() {
     each(&SOME, |setup| {
         let member = Member::start(setup);
         let far = 1 << 62;
-        // whichever shard keeps the topic
+        // several topics, so that each shard retains some
         for shard in 0..setup.shards {
             for (number, topic) in (1..).zip(["a", "b", "c", "d"]) {
                 let time = far + u64::from(shard) * 10 + number;
@@ -741,7 +740,7 @@ fn a_copy_is_retained_when_it_is_marked_unless_there_is_a_newer_one() {
                 member.ack(&member.tables, sender_shard, item, item, &[]);
             }
         }
-        // whatever this node's clock says, what comes after it is newer
+        // a later local message is newer than the peer's, whatever this node's clock says
         let mut client = member.broker.client("c");
         client.send(&publish_bytes(0x33, "a", 9, b""));
         assert_eq!(client.packet().0, 0x40);
@@ -782,7 +781,7 @@ fn what_came_live_does_not_come_again_as_retained() {
         let mut client = member.broker.client("c");
         client.send(&subscribe_bytes(1, "t", 0));
         member.tables.interest();
-        // what is retained for this one comes behind that
+        // this subscription's retained messages follow those of the first
         client.send(&subscribe_bytes(2, "u", 0));
         let (shard, number, _) = member.tables.interest();
         member.publish_changed(0, 0, 1, "t", true, "", retained(2));
@@ -803,7 +802,7 @@ fn a_groups_message_does_not_stand_for_what_is_retained() {
         let mut client = member.subscriber("c", "$share/g/t", 0);
         client.send(&subscribe_bytes(2, "t", 0));
         let (shard, number, _) = member.tables.interest();
-        // from a node that knows of the group only
+        // from a peer that knows only of the shared subscription
         member.publish_changed(0, 0, 1, "t", false, "$share/g/t\0", retained(1));
         assert_eq!(client.packet().0, 0x30);
         member.nodes[0].await_durable(ShardId(0), 1);
@@ -820,7 +819,7 @@ fn a_live_message_goes_to_another_shard_before_the_page_that_has_it_too() {
     let config = config(setup, |config| config.nodes = 1);
     let admission = Arc::new(Admission::new(&config));
     let (own, inbox) = lane::polled().expect("an eventfd");
-    // the test is the second shard, and whoever is behind it
+    // the test plays the second shard and the peer
     let (asker, node) = (ShardId(1), ShardId(3));
     let (stream, end) = lane::blocking();
     let mut ports = ports(0, setup, &[own.clone(), stream.clone()], inbox, &admission);
@@ -851,7 +850,7 @@ fn a_live_message_goes_to_another_shard_before_the_page_that_has_it_too() {
         filter: topic.as_str().into(),
         cursor: Cursor::new(),
     }));
-    // all of it in one
+    // one turn handles all these messages
     shard.turn();
     let mut came = Vec::new();
     end.drain(&mut came);
@@ -875,7 +874,7 @@ fn a_node_is_sent_what_it_lacks() {
             client.send(&publish_bytes(0x33, topic, id, payload.as_bytes()));
             assert_eq!(client.packet().0, 0x40);
         }
-        // its SUBACK waits until every shard has looked, behind all that
+        // this SUBACK waits for a page of every shard, so all earlier messages are retained by then
         member.subscriber("s", "+", 1);
         let node = &member.nodes[0];
         assert!(node.is_quiet());

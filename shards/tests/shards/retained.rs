@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use crate::client::{Client, connect_bytes, packet, publish_bytes, subscribe_bytes, text};
 use crate::{ALL, Broker, Runtime, each, on_shard, setup};
 
-/// The topics are on all shards, the clients wherever their names put them.
+/// The topics are spread over all shards, and so are the clients.
 #[test]
 fn what_is_published_after_suback_comes_behind_what_was_retained() {
     each(&ALL, |setup| {
@@ -32,7 +32,7 @@ fn what_is_published_after_suback_comes_behind_what_was_retained() {
     });
 }
 
-/// Neither too late for what comes live nor too early for what is looked up.
+/// Each message has to come either live or in a retained page.
 #[test]
 fn what_is_retained_while_somebody_subscribes_comes() {
     let broker = Broker::start(setup(2, Runtime::Epoll, false));
@@ -40,7 +40,7 @@ fn what_is_retained_while_somebody_subscribes_comes() {
     let mut subscriber = broker.client(&on_shard(1, "subscriber"));
     let noise = publish_bytes(0x30, "noise", 0, b"x");
     for round in 1..=4000_u16 {
-        // some of them hold the publisher's shard up
+        // in some rounds, enough noise to keep the publisher's shard busy
         let mut messages = noise.repeat(usize::from(round % 8) * 100);
         let topic = on_shard(1, &format!("{round}/"));
         messages.extend(publish_bytes(0x33, &topic, round, b"x"));
@@ -76,7 +76,7 @@ fn who_reads_slowly_gets_all_that_is_retained() {
     assert_eq!(publisher.packet().0, 0xD0);
     let mut subscriber = broker.client("subscriber");
     subscriber.subscribe(1, "t/#", 0);
-    // until its socket is full
+    // pings, until the subscriber's socket is full
     for _ in 0..500 {
         publisher.send(&[0xC0, 0]);
         assert_eq!(publisher.packet().0, 0xD0);
@@ -87,7 +87,7 @@ fn who_reads_slowly_gets_all_that_is_retained() {
     broker.drain((publisher, subscriber));
 }
 
-/// More than one page of each filter, filters that are there twice, and some with nothing retained.
+/// The packet has filters with several pages, repeated filters, and filters with nothing retained.
 #[test]
 fn a_packet_of_several_filters_gets_what_each_retains() {
     each(&ALL, |setup| {
@@ -116,7 +116,7 @@ fn a_packet_of_several_filters_gets_what_each_retains() {
                 subscriber.packet(),
                 (0x90, [vec![0, 1], vec![0; filters.len()]].concat())
             );
-            // [MQTT-3.8.4-3] [MQTT5-3.8.4-4] each of them gets them, also the same one again
+            // [MQTT-3.8.4-3] [MQTT5-3.8.4-4] each filter gets its retained messages, a repeated one too
             let many = (0..topics).map(|n| format!("many/{n}"));
             let mut expected: Vec<String> = match client {
                 "few" => ["many/1", "many/2", "one", "one"].map(Into::into).into(),
@@ -134,7 +134,7 @@ fn a_packet_of_several_filters_gets_what_each_retains() {
     });
 }
 
-/// `before`: packet id, and the properties of 5.0.
+/// A SUBSCRIBE of `topics`. `before` is its packet id and, in 5.0, its properties.
 fn subscribe_to(before: &[u8], topics: impl Iterator<Item = String>, qos: u8) -> Vec<u8> {
     let mut body = before.to_vec();
     for topic in topics {
@@ -144,7 +144,7 @@ fn subscribe_to(before: &[u8], topics: impl Iterator<Item = String>, qos: u8) ->
     packet(0x82, &body)
 }
 
-/// Most of them have nothing.
+/// Most of the filters have no retained message.
 #[test]
 fn a_packet_of_thousands_of_filters_gets_each_message_once() {
     each(&ALL, |setup| {
@@ -156,14 +156,14 @@ fn a_packet_of_thousands_of_filters_gets_each_message_once() {
         for topic in &retained {
             publisher.send(&publish_bytes(0x31, topic, 0, b"x"));
         }
-        // other shards may still have some in their inboxes
+        // some messages may still be in other shards' mailboxes
         while broker.metrics().iter().map(|n| n.retained).sum::<u64>() < retained.len() as u64 {}
         let mut subscriber = broker.client("subscriber");
         subscriber.send(&subscribe_to(&[0, 1], (0..filters).map(topic), 0));
         assert_eq!(subscriber.packet().0, 0x90);
         let got: HashSet<_> = retained.iter().map(|_| subscriber.message().0).collect();
         assert_eq!(got, retained.iter().cloned().collect(), "{setup:?}");
-        // behind all of them
+        // this subscription's message comes after all the others, so none of those came twice
         subscriber.subscribe(2, "many/0", 0);
         assert_eq!(subscriber.message().0, "many/0");
         broker.drain(publisher);
@@ -216,7 +216,7 @@ fn subscribes_again_and_again(first: &[u8], again: &[u8], times: usize) {
     });
 }
 
-/// It goes while SUBACK waits for pages of other shards: its session can subscribe again.
+/// The client leaves while its SUBACK waits for other shards' pages. Its session can subscribe again.
 #[test]
 fn a_connection_that_ends_during_the_first_look_leaves_nothing_behind() {
     each(&ALL, |setup| {
@@ -255,7 +255,7 @@ fn a_connection_that_ends_during_the_first_look_leaves_nothing_behind() {
     });
 }
 
-/// Receive Maximum 10, and it leaves in the middle: by itself, or because its next connection is there.
+/// The client has Receive Maximum 10, and leaves in the middle: it disconnects, or is taken over.
 #[test]
 fn a_session_gets_what_its_last_connection_had_no_room_for() {
     each(&ALL, |setup| {
@@ -282,7 +282,7 @@ fn a_session_gets_what_its_last_connection_had_no_room_for() {
         client.send(&subscribe_to(&[0, 1, 0], filters.into_iter(), 1));
         assert_eq!(client.packet(), (0x90, vec![0, 1, 0, 1, 1]));
         let mut got = HashSet::new();
-        // some come again
+        // some messages come twice
         while got.len() < topics as usize {
             let (_, body) = client.packet();
             let end = 2 + usize::from(body[1]);

@@ -1,17 +1,17 @@
 // SPDX-License-Identifier: Apache-2.0
-//! How much one turn does: turns made by hand, with the shard's numbers after each.
+//! How much one turn does. The tests run the turns by hand, and read the shard's metrics in each.
 
 use super::client::{packet, text};
 use super::*;
 
-/// What a turn may do of something long; the shard's own numbers are some hundreds.
+/// The most steps of a long job that one turn may do. The shard's own limits are a few hundred.
 const STEP_MAX: u64 = 1100;
-/// What a shard reads at once.
+/// Bytes of one read.
 const READ: usize = 64 * 1024;
-/// Something long.
+/// The length of a long job.
 const MANY: u64 = 20_000;
 
-/// One shard whose turns a test makes.
+/// One shard whose turns the test runs.
 struct ManualShard {
     shard: Shard,
     inbox: Sender<ToShard>,
@@ -33,7 +33,7 @@ impl ManualShard {
         }
     }
 
-    /// One turn; what the shard says of itself in it.
+    /// Runs one turn, and returns the metrics from its start.
     fn turn(&mut self) -> Numbers {
         let (reply, replies) = lane::blocking();
         let (id, ask) = (0, Ask::Numbers);
@@ -50,14 +50,14 @@ impl ManualShard {
         }
     }
 
-    /// A client whose bytes are sent, and answered by so many packets.
+    /// Opens a client, sends `bytes`, and runs turns until so many packets have come.
     fn client(&mut self, bytes: &[u8], answers: usize) -> Client {
         let mut client = Client::open(address(&self.config));
         self.exchange(&mut client, bytes, answers);
         client
     }
 
-    /// Turns while `bytes` are sent and answered; the answers' first bytes.
+    /// Runs turns while `bytes` are sent and answered. Returns the first byte of each answer.
     fn exchange(&mut self, client: &mut Client, bytes: &[u8], answers: usize) -> Vec<u8> {
         let mut same = client.same();
         std::thread::scope(|scope| {
@@ -75,7 +75,7 @@ impl ManualShard {
         })
     }
 
-    /// Turns until `amount` of the numbers is `end`, none of which changes it by more than a step.
+    /// Runs turns until `amount` of the metrics is `end`, and checks that no turn changes it by more than [`STEP_MAX`].
     fn steps(
         &mut self,
         end: u64,
@@ -122,7 +122,7 @@ fn subscriptions(metrics: &Numbers) -> u64 {
     metrics.subscriptions
 }
 
-/// A packet of somebody else is answered within a few turns.
+/// Checks that another client's ping is answered within three turns.
 fn answers_at_once(manual: &mut ManualShard, other: &mut Client) {
     other.send(&[0xC0, 0]);
     for _ in 0..3 {
@@ -141,7 +141,7 @@ fn a_long_subscribe_takes_many_turns_and_is_answered_once() {
     for (first, options, end, answer) in [(0x82, true, MANY, 0x90), (0xA2, false, 0, 0xB0)] {
         let mut writer = client.same();
         let mut bytes = many_filters(first, options);
-        // and something behind it, to be handled after it
+        // a ping behind the SUBSCRIBE, which has to be handled after it
         bytes.extend([0xC0, 0]);
         let sent = std::thread::spawn(move || writer.send(&bytes));
         let mut served = 0;
@@ -165,7 +165,7 @@ fn a_subscribe_that_its_connection_does_not_survive_leaves_nothing_behind() {
     while subscriptions(&manual.turn()) == 0 {}
     sent.join().expect("it was sent");
     let address = address(&manual.config);
-    // taken over by a clean session
+    // a clean session takes the client id over
     let mut second = Client::open(address);
     manual.exchange(&mut second, &connect_bytes(4, "eager", 0x02, &[]), 1);
     manual.steps(0, subscriptions, |_| {});
@@ -180,7 +180,7 @@ fn a_session_with_many_subscriptions_ends_in_steps_and_another_takes_its_name() 
     bytes.extend(many_filters(0x82, true));
     let client = manual.client(&bytes, 2);
     drop(client);
-    // [MQTT-3.1.2-6] its name is free at once, and the new session is a fresh one
+    // [MQTT-3.1.2-6] the client id is free at once, and the new session is a fresh one
     let mut publisher = manual.client(&connect_bytes(4, "publisher", 0x02, &[]), 1);
     let address = manual.config.listeners[0].bound.ip();
     let mut second = Client::open(address.expect("a TCP listener"));
@@ -227,7 +227,7 @@ fn a_long_queue_ends_or_goes_to_another_member_in_steps() {
         &subscribe_bytes(1, "$share/g/shared", 1),
         1,
     );
-    // a clean session ends the sleeper's
+    // a clean session ends the offline one
     let mut second = Client::open(address(&manual.config));
     second.send(&connect_bytes(4, "sleeper", 0x02, &[]));
     let ended = |metrics: &Numbers| {
@@ -283,7 +283,7 @@ fn a_message_for_many_groups_of_another_shard_reaches_all() {
     let mut member = broker.client("member");
     member.send(&many_groups(GROUPS));
     assert_eq!(member.packet().0, 0x90);
-    // on either shard
+    // several publishers, so that each shard has some
     for n in 0..8 {
         let mut publisher = broker.client(&format!("p{n}"));
         publisher.send(&publish_bytes(0x32, "t", 1, b""));
@@ -301,7 +301,7 @@ fn messages_that_take_long_to_match_are_few_in_a_turn() {
     const MESSAGES: u64 = 200;
     let mut manual = ManualShard::new(|config| config.capabilities.packet_bytes_max = 4 << 20);
     let mut publisher = manual.client(&connect_bytes(4, "publisher", 0x02, &[]), 1);
-    // `a` or `+` on each level: half of them match what comes
+    // `a` or `+` on each level, so half of the filters match the published topic
     let mut filters = vec![0, 1];
     for mixture in 0..1 << LEVELS {
         let levels = (0..LEVELS).map(|level| if mixture >> level & 1 == 0 { "a" } else { "+" });
@@ -331,7 +331,7 @@ fn large_connect(id: &str, bytes: usize) -> Vec<u8> {
     let pairs = pair.repeat(bytes / pair.len());
     let mut body = text("MQTT");
     body.extend([5, 2, 0, 0]);
-    // a length as that of a packet
+    // the property length is encoded like a packet's Remaining Length
     body.extend(&packet(0, &pairs)[1..]);
     body.extend(text(id));
     packet(0x10, &body)
@@ -359,7 +359,7 @@ fn a_large_packet_uses_up_its_part_of_a_turn() {
             assert!(Instant::now() < deadline, "all of them come");
             let now = manual.turn();
             let read = now.bytes_received - last.bytes_received;
-            // what a large packet may read, and the first read of each, which tells that it is one
+            // the budget for large packets, plus each sender's first read, which shows that its packet is large
             assert!(read <= ((SENDERS + 3) * READ) as u64, "{read}");
             last = now;
         }
@@ -382,7 +382,7 @@ fn a_large_connect_has_a_turn_of_its_own() {
     for (client, packet) in clients.iter_mut().zip(&packets) {
         client.send(&packet[..READ]);
     }
-    // their first bytes are read like anybody's, and tell that they are large
+    // each client's first read is an ordinary one, and shows that its packet is large
     while manual.turn().bytes_received < begun + (CLIENTS * READ) as u64 {}
     std::thread::scope(|scope| {
         for (client, packet) in clients.iter().zip(&packets) {
@@ -416,7 +416,7 @@ fn a_large_connect_has_a_turn_of_its_own() {
 #[test]
 fn large_packets_on_their_way_delay_nobody_else() {
     const SENDERS: usize = 64;
-    // what the kernel buffers of each of them is a multiple of what a turn reads
+    // the kernel buffers several turns' worth of each such packet
     const PACKET: usize = 4 << 20;
     let mut manual = ManualShard::new(|config| config.capabilities.packet_bytes_max = 8 << 20);
     let mut other = manual.client(&connect_bytes(4, "other", 0x02, &[]), 1);
@@ -429,7 +429,7 @@ fn large_packets_on_their_way_delay_nobody_else() {
         assert!(count < PACKET);
         senders.push(sender);
     }
-    // all of them are in the middle of their packet
+    // waits until every sender is in the middle of its packet
     let begun = manual.turn().bytes_received;
     while manual.turn().bytes_received < begun + (SENDERS * READ) as u64 {}
     for _ in 0..5 {

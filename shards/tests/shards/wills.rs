@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! When a will is sent, and that it is asked about again then.
+//! When a will is published, and that it is authorized again at that time.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -12,7 +12,7 @@ use super::*;
 /// Lets everybody do everything, until publishing is forbidden.
 struct Fickle {
     forbids: Arc<AtomicBool>,
-    /// Where answers go that come late.
+    /// The shard's mailbox, if answers are to come late.
     late: Option<Sender<ToShard>>,
 }
 
@@ -77,11 +77,11 @@ fn a_will_that_its_client_may_not_publish_any_more_is_not_sent() {
                 let will = [b"\x00\x04will\x00\x01", &text[..]].concat();
                 with_will_client.send(&connect_bytes(4, "testator", 0x06, &will));
                 assert_eq!(with_will_client.packet(), (0x20, vec![0, 0]));
-                // it breaks a rule: its connection ends, which it can see, and its will is due before that
+                // a protocol error ends the connection, and the will is due before the client sees that end
                 with_will_client.send(&[0xF0, 0]);
                 with_will_client.expect_end();
                 if is_forbidden {
-                    // by this turn it was asked about; had it been sent, it would come before the third
+                    // the will has been judged by now; had it been published, it would arrive before the last answer
                     watcher.send(&[0xC0, 0]);
                     assert_eq!(watcher.packet().0, 0xD0);
                 } else {

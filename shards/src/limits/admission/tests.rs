@@ -38,7 +38,7 @@ fn the_last_place_is_given_and_not_one_more() {
     assert_eq!(node.connections(), 3);
     node.leave(0, None);
     assert_eq!(node.admit(1, None), Ok(()));
-    // the place of the whole node that it could not have was not kept from its listener either
+    // the connection that the node's limit refused has not used up its listener's limit
     node.leave(1, None);
     assert_eq!(node.admit(0, None), Ok(()));
 }

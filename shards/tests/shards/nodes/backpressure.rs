@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Publishers that fill the path to a live peer wait; others go on. The tests are the peer.
+//! Publishers that fill the path to a live peer wait, while others continue. The tests play the peer.
 
 use super::*;
 use crate::broadcasts::{commit, copies, is_enqueued};
@@ -13,10 +13,10 @@ const CLEAN: Want = Want::Plain {
 /// A message of this size fills the path of a [`Sending::narrow`] node, and is too large for its reserve.
 const FILLING_BYTES: usize = 1 << 20;
 
-/// One shard whose first peer is there and wants `t/#`.
+/// One shard whose first peer is linked and wants `t/#`.
 struct Sending {
     member: Member,
-    /// Items and first payload bytes of messages that have reached the peer and were not looked at yet.
+    /// (item, first payload byte) of the messages that have reached the peer and that the test has not taken yet.
     arrived: RefCell<VecDeque<(u64, u8)>>,
 }
 
@@ -78,7 +78,7 @@ impl Sending {
         arrived.pop_front().expect("a batch has items")
     }
 
-    /// The peer keeps the next message; its number.
+    /// Acknowledges the next message as durable at the peer, and returns its number.
     fn ack_next(&self) -> u8 {
         let ((item, number), member) = (self.next(), &self.member);
         member.ack(&member.nodes[0], SHARD, item, item, &[]);
@@ -124,7 +124,7 @@ fn messages_of_16_mib_wait_for_room_while_a_small_one_passes() {
     sensor.send(&publish_bytes(0x30, "t/2", 0, &[8]));
     sensor.send(&numbered(9, 1));
     assert_eq!(sensor.packet().0, 0x40);
-    // what is held is not acknowledged
+    // a held message is not acknowledged
     expect_silence(&mut senders[1]);
     assert_eq!([(); 6].map(|()| node.ack_next()), [0, 8, 9, 1, 2, 3]);
     for sender in &mut senders {
@@ -147,7 +147,7 @@ fn acknowledgements_and_pings_overtake_a_held_message_and_nothing_else_does() {
     for number in 0..3 {
         let (kind, body) = client.packet();
         assert_eq!(parse(kind, &body).1, [number]);
-        // the next one comes only behind this
+        // the next message comes only after this PUBACK
         client.send(&[0x40, 2, body[5], body[6]]);
         client.send(&publish_bytes(0x30, "t/1", 0, &[3 + number]));
     }

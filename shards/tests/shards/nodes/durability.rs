@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What is committed before what is sent, between nodes: outboxes, marks and hand-overs. The tests are store and cluster.
+//! The order of commits and messages between nodes: outboxes, watermarks and hand-overs. The tests play store and cluster.
 
 use corqtt_codec::Version;
 use corqtt_port::claims::{Said, Told, Verdict};
@@ -19,11 +19,11 @@ const WILL: u8 = 0x0C;
 /// The raft id of the first peer.
 const PEER: u64 = 7;
 const SHARD: ShardId = ShardId(0);
-/// The cut at which the session of `c` comes, and the one at which it goes.
+/// The cuts at which the session of `c` comes to this node, and leaves it.
 const CAME: u64 = 10;
 const GOES: u64 = 20;
 
-/// One shard with a store. Its first peer is there, and wants `t/#` for a persistent session.
+/// One shard with a store. Its first peer is linked, and wants `t/#` for a persistent session.
 struct StoringNode {
     member: Member,
     store: Recording,
@@ -32,7 +32,7 @@ struct StoringNode {
 }
 
 impl StoringNode {
-    /// `claims`: it asks its cluster before it lets clients in, and answers that.
+    /// With `claims`, the shard has a mailbox to the cluster, which the test reads and answers.
     fn start(claims: bool) -> Self {
         Self::with(claims, |_| {})
     }
@@ -64,7 +64,7 @@ impl StoringNode {
         }
     }
 
-    /// With a shadow of the session of `c`, which wants `t/#`.
+    /// A node with a shadow of the session of `c`, which subscribes to `t/#`.
     fn shadowing() -> Self {
         let storing = Self::start(true);
         let subscription = Subscription {
@@ -87,7 +87,7 @@ impl StoringNode {
         storing
     }
 
-    /// With that session, frozen.
+    /// A node that holds the session of `c`, frozen for a hand-over.
     fn giving() -> Self {
         let storing = Self::shadowing();
         for step in [adopt(), Step::Thaw, Step::Freeze] {
@@ -112,7 +112,7 @@ impl StoringNode {
         ));
     }
 
-    /// The first that is wanted of what it says.
+    /// The first message to the cluster for which `wanted` returns something.
     fn receive<T>(&self, mut wanted: impl FnMut(Said) -> Option<T>) -> T {
         loop {
             let mut heard = Vec::new();
@@ -131,7 +131,7 @@ impl StoringNode {
         })
     }
 
-    /// No will's row is taken back before the answer.
+    /// Asks for the shard's floor, and checks that no will's row is withdrawn before the reply.
     fn floor(&self, peer: Option<u64>) -> u64 {
         self.send(Told::Ask(1, Ask::Floor { peer }));
         self.receive(|sent| {
@@ -173,11 +173,11 @@ impl StoringNode {
         client
     }
 
-    /// A subscriber for whom messages of QoS 0, 2 and 1 have come since the lease is over.
+    /// A fenced subscriber, for which messages of QoS 0, 2 and 1 have come since the lease ended.
     fn fenced(&self) -> Client {
         let (client, member) = (self.subscriber("t/#"), &self.member);
         self.lease.revoke();
-        // the turn that answers may have begun with the lease
+        // the first turn may have begun while the lease was still valid
         self.expect_no_reply();
         for (number, qos) in (1..).zip([QoS::AtMostOnce, QoS::ExactlyOnce, QoS::AtLeastOnce]) {
             member.publish_changed(1, 0, number, "t/1", true, "", |publish| publish.qos = qos);
@@ -195,7 +195,7 @@ impl StoringNode {
         });
     }
 
-    /// The will that `publish` brings about is a row, and holds the floor, exactly until it is committed.
+    /// Checks that the will which `publish` causes keeps its row, and holds the floor, exactly until it is committed.
     fn expect_row_until_commit(&self, publish: impl FnOnce()) {
         self.lease.set_applied(CAME);
         self.store.hold_from(is_posted);
@@ -208,13 +208,13 @@ impl StoringNode {
         assert_eq!(self.floor(None), GOES);
     }
 
-    /// A later question is answered first.
+    /// Checks that no reply is pending: a later request is answered first.
     fn expect_no_reply(&self) {
         self.send(Told::Ask(1, Ask::Floor { peer: None }));
         assert!(matches!(self.reply(), Reply::Floor(_)));
     }
 
-    /// The second peer sends QoS 2 that it matched at that index, to a topic of that name.
+    /// The second peer sends a QoS 2 message that it has matched at `index`.
     fn arrive(&self, number: u64, index: u64) {
         let serial = Some(Serial { stream: 5, number });
         self.member
@@ -227,7 +227,7 @@ impl StoringNode {
             });
     }
 
-    /// The first batch with such an operation, once there is one.
+    /// Waits for the first batch with an operation for which `is` holds, and returns it.
     fn batch_with(&self, is: impl Fn(&Op) -> bool) -> Vec<Op> {
         self.store
             .await_that(|batches| batches.iter().flatten().any(&is));
@@ -353,7 +353,7 @@ fn qos_1_of_a_peer_is_durable_with_its_subscribers_acknowledgement_or_its_commit
     client.send(&[0x40, 2, body[5], body[6]]);
     member.nodes[1].await_durable(SHARD, 1);
 
-    // on a busy machine the first one was handed over
+    // on a busy machine, the first message may have been late and handed to the store
     storing.let_commit();
     storing
         .store
