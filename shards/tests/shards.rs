@@ -10,12 +10,12 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use corqtt_codec::{Message, QoS};
-use corqtt_port::admin::{Answer, Ask, Numbers, Query, Reply};
+use corqtt_port::admin::{Answer, Ask, Query, Reply, ShardMetrics};
 use corqtt_port::auth::{Anonymous, Auth};
 use corqtt_port::calendar::Calendar;
-use corqtt_port::copies::Copies;
 use corqtt_port::doubles::{LateAuth, LateStore, delaying};
-use corqtt_port::lane::{self, Receiver, Sender};
+use corqtt_port::mailbox::{self, Receiver, Sender};
+use corqtt_port::replica::ReplicaState;
 use corqtt_port::store::{Memory, Store};
 use corqtt_shards::{
     Admission, Capabilities, Compatibilities, Config, DrainStep, Driven, Limits, Listener,
@@ -159,10 +159,10 @@ impl Broker {
     /// `equip` changes each shard's ports.
     fn on(setup: Setup, change: impl FnOnce(&mut Config), equip: impl Fn(&mut Ports)) -> Self {
         let config = config(setup, change);
-        let mailboxes = (0..setup.shards).map(|_| lane::polled().expect("an eventfd"));
+        let mailboxes = (0..setup.shards).map(|_| mailbox::polled().expect("an eventfd"));
         let (inboxes, receivers): (Vec<_>, Vec<_>) = mailboxes.unzip();
         let admission = Arc::new(Admission::new(&config));
-        let copies = Arc::new(Copies::default());
+        let copies = Arc::new(ReplicaState::default());
         let shards = (0..setup.shards).zip(receivers).map(|(shard, inbox)| {
             let mut ports = ports(shard, setup, &inboxes, inbox, &admission);
             ports.copies = copies.clone();
@@ -200,8 +200,8 @@ impl Broker {
         client
     }
 
-    fn metrics(&self) -> Vec<Numbers> {
-        let (reply, replies) = lane::blocking();
+    fn metrics(&self) -> Vec<ShardMetrics> {
+        let (reply, replies) = mailbox::blocking();
         for (id, inbox) in (0..).zip(&self.inboxes) {
             let (ask, reply) = (Ask::Numbers, reply.clone());
             inbox.push(ToShard::Admin(Query { id, ask, reply }));
@@ -235,7 +235,7 @@ impl Broker {
 
     /// Orders the first shard to do something, and waits until it has.
     fn order(&self, ask: Ask) {
-        let (reply, replies) = lane::blocking();
+        let (reply, replies) = mailbox::blocking();
         let id = 0;
         self.inboxes[0].push(ToShard::Admin(Query { id, ask, reply }));
         let mut answers = Vec::new();
@@ -259,7 +259,7 @@ impl Broker {
     }
 
     fn step(&self, step: DrainStep) {
-        let (reply, replies) = lane::blocking();
+        let (reply, replies) = mailbox::blocking();
         for inbox in &self.inboxes {
             inbox.push(ToShard::Drain(step, reply.clone()));
         }
@@ -733,7 +733,7 @@ fn settle(shard: &mut Shard) {
 fn a_shard_waits_when_only_its_clients_can_act() {
     let setup = setup(1, Runtime::Epoll, false);
     let config = config(setup, |_| {});
-    let (sender, inbox) = lane::polled().expect("an eventfd");
+    let (sender, inbox) = mailbox::polled().expect("an eventfd");
     let admission = Arc::new(Admission::new(&config));
     let ports = ports(0, setup, &[sender], inbox, &admission);
     let mut shard = Shard::new(ShardId(0), config.clone(), ports).expect("a shard");
@@ -876,7 +876,7 @@ fn system_messages_go_on_over_turns_in_their_order() {
         all.send(&publish_bytes(0x30, "own", 0, b""));
         assert_eq!(all.message().0, "own");
         let metrics = broker.metrics();
-        let sum = |of: fn(&Numbers) -> u64| metrics.iter().map(of).sum::<u64>();
+        let sum = |of: fn(&ShardMetrics) -> u64| metrics.iter().map(of).sum::<u64>();
         assert_eq!(sum(|n| n.retained), 0, "{setup:?}");
         assert_eq!(sum(|n| n.messages_received), 1);
         assert_eq!(sum(|n| n.messages_sent), u64::from(MESSAGES) * 20 + 1);
@@ -920,7 +920,7 @@ fn what_is_in_flight_is_counted_once() {
             subscriber.send(&[0x70, 2, *high, *low]);
         }
         wait_until(|| inflight() == 0);
-        let dropped = |n: &Numbers| n.inflight_dropped;
+        let dropped = |n: &ShardMetrics| n.inflight_dropped;
         assert_eq!(broker.metrics().iter().map(dropped).sum::<u64>(), 0);
         broker.drain((publisher, subscriber));
     });
@@ -947,7 +947,7 @@ fn every_gauge_comes_back_to_nothing() {
         }
         subscriber.send(&[0xC0, 0]);
         assert_eq!(subscriber.packet().0, 0xD0);
-        let sum = |of: fn(&Numbers) -> u64| broker.metrics().iter().map(of).sum::<u64>();
+        let sum = |of: fn(&ShardMetrics) -> u64| broker.metrics().iter().map(of).sum::<u64>();
         assert_eq!(sum(|n| n.inflight), u64::from(messages / 2), "{setup:?}");
         assert_eq!(sum(|n| n.clients_connected), 2);
         assert_eq!(sum(|n| n.connections_opening), 0);
@@ -971,7 +971,7 @@ fn every_gauge_comes_back_to_nothing() {
         });
         assert_eq!(sum(|n| n.inflight), 0);
         assert_eq!(sum(|n| n.inflight_dropped), u64::from(messages / 2));
-        let ended = |of: fn(&Numbers) -> &[(&'static str, u64)]| {
+        let ended = |of: fn(&ShardMetrics) -> &[(&'static str, u64)]| {
             let all = broker.metrics();
             let counts = all.iter().flat_map(of);
             counts.map(|(_, count)| count).sum::<u64>()

@@ -4,7 +4,7 @@
 use corqtt_codec::{
     Auth, Connect, Frame, Packet, ReasonCode, UserProperties, Version, decode, encode,
 };
-use corqtt_port::auth::{Question, Verdict, Wish};
+use corqtt_port::auth::{Action, Question, Verdict};
 
 use crate::mqtt::pending::{Pending, connect_of};
 use crate::net::reason::{Close, Why};
@@ -112,7 +112,7 @@ impl Shard {
         let question = Question {
             connection: self.connections.key(slot),
             identity: self.identity(slot, client_id, connect.username),
-            wish: Wish::Continue {
+            wish: Action::Continue {
                 data: auth.data.map(Into::into),
             },
         };
@@ -150,7 +150,7 @@ impl Shard {
         }
         let question = self.question(
             slot,
-            Wish::Continue {
+            Action::Continue {
                 data: auth.data.map(Into::into),
             },
         );

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use corqtt_codec::ReasonCode;
 use corqtt_port::admin::{Answer, Reply};
 use corqtt_port::claims::ToCluster;
-use corqtt_port::lane::Sender;
+use corqtt_port::mailbox::Sender;
 use corqtt_port::store::Op;
 
 use crate::net::reason::{Close, Why};

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use corqtt_port::admin::Reply;
-use corqtt_port::lane::Sender;
+use corqtt_port::mailbox::Sender;
 use hashbrown::HashSet;
 
 /// The most bans that one shard holds.

@@ -2,7 +2,7 @@
 //! Logins: the question to the auth provider at CONNECT, the handling of its verdict, and who owns a session.
 
 use corqtt_codec::{Connect, ReasonCode};
-use corqtt_port::auth::{Grant, Identity, Login, LoginKey, Owner, Proof, Question, Verdict, Wish};
+use corqtt_port::auth::{self, Grant, Identity, Login, LoginKey, Owner, Proof, Question, Verdict};
 use corqtt_topics::acl::{Action, Matching, Names};
 
 use crate::access::judge::Ruling;
@@ -33,7 +33,7 @@ impl Shard {
     }
 
     /// A question to the auth provider about a live connection.
-    pub(crate) fn question(&self, slot: ConnectionSlot, action: Wish) -> Question {
+    pub(crate) fn question(&self, slot: ConnectionSlot, action: auth::Action) -> Question {
         let session = self.connections[slot].session;
         let state = &self.sessions[session].session;
         Question {
@@ -64,7 +64,7 @@ impl Shard {
                 certificate: certificate.map(Into::into),
                 ..self.identity(slot, client_id, connect.username)
             },
-            wish: Wish::Connect {
+            wish: auth::Action::Connect {
                 version: connect.version,
                 password: connect.password.map(Into::into),
                 method: connect.authentication_method.map(Into::into),

@@ -3,7 +3,7 @@
 
 use corqtt_codec::ReasonCode;
 use corqtt_port::ConnectionKey;
-use corqtt_port::auth::{Question, Verdict, Wish};
+use corqtt_port::auth::{Action, Question, Verdict};
 
 use crate::access::table::{Rules, Terms};
 use crate::net::connection::Stage;
@@ -73,7 +73,7 @@ impl Shard {
             let slot = self.sessions[session].connection;
             let question = Question {
                 connection: key,
-                ..self.question(slot, Wish::Renew { acl })
+                ..self.question(slot, Action::Renew { acl })
             };
             if let Some(verdict) = self.access.ask(question) {
                 self.renewal_answered(key, verdict);

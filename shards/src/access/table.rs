@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use corqtt_port::ConnectionKey;
 use corqtt_port::admin::ByReason;
-use corqtt_port::auth::{Auth, Identity, Lease, Login, Question, Verdict};
+use corqtt_port::auth::{Auth, Identity, Login, Permissions, Question, Verdict};
 use corqtt_topics::acl::{Acl, Action, Names};
 
 use crate::access::ban_list::Bans;
@@ -62,7 +62,7 @@ pub(crate) struct Terms {
 }
 
 impl Terms {
-    pub(super) fn new(permissions: Lease, now_ms: u64) -> Self {
+    pub(super) fn new(permissions: Permissions, now_ms: u64) -> Self {
         Self {
             acl: permissions.acl,
             renew_at_ms: at_ms(permissions.renew_in, now_ms),
@@ -481,7 +481,7 @@ mod tests {
     /// Renewed after a second, lapsed after two.
     fn terms(filter: &str) -> Terms {
         let rules = acl::Rules::new([Rule::new(filter, Permission::Write)], Matching::Longest);
-        let permissions = Lease {
+        let permissions = Permissions {
             acl: Some(Arc::new(Acl::new(Vec::new(), Arc::new(rules)))),
             renew_in: Some(Duration::from_secs(1)),
             lapses_in: Some(Duration::from_secs(2)),

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use corqtt_port::ConnectionKey;
 use corqtt_port::auth::Answer;
-use corqtt_port::claims::Lease;
+use corqtt_port::claims::LeaseGrant;
 
 /// Within this time after the lease returns, a shard has heard which of its sessions were replaced elsewhere (ms).
 const INFORMED_MS: u64 = 1000;
@@ -18,7 +18,7 @@ const SWEPT_MAX: usize = 4096;
 
 #[derive(Default)]
 pub(crate) struct Fence {
-    lease: Option<Arc<Lease>>,
+    lease: Option<Arc<LeaseGrant>>,
     /// Since when the node has had no lease, as of this turn (monotonic ms).
     cut_off_since_ms: Option<u64>,
     /// No session expires before this (monotonic ms).
@@ -36,7 +36,7 @@ pub(crate) struct Fence {
 }
 
 impl Fence {
-    pub(crate) fn new(lease: Option<Arc<Lease>>) -> Self {
+    pub(crate) fn new(lease: Option<Arc<LeaseGrant>>) -> Self {
         Self {
             lease,
             ..Self::default()
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn a_node_is_cut_off_from_its_first_turn_without_a_lease() {
-        let lease = Arc::<Lease>::default();
+        let lease = Arc::<LeaseGrant>::default();
         let mut fence = Fence::new(Some(lease.clone()));
         fence.begin_turn(100);
         fence.begin_turn(200);

@@ -6,21 +6,21 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use corqtt_codec::Message;
-use corqtt_port::handover::Tenure;
+use corqtt_port::handover::ForwardingRecord;
 
 use crate::slot::SessionSlot;
 
 /// Finished records that one call removes at most.
 const ENDED_MAX: usize = 1024;
 
-/// Client id and [`Tenure::until`].
+/// Client id and [`ForwardingRecord::until`].
 pub(super) type Key = (Arc<str>, u64);
 
 /// The forwarding records of a shard's clients.
 #[derive(Debug, Default)]
 pub(crate) struct ForwardingRecords {
     /// Each record with its stand-in: the session slot that holds the record's filters in the trie, if it has any.
-    all: BTreeMap<Key, (Tenure, Option<SessionSlot>)>,
+    all: BTreeMap<Key, (ForwardingRecord, Option<SessionSlot>)>,
     stand_ins: BTreeMap<SessionSlot, Key>,
     /// The highest `until` among them; 0: there is none.
     until: u64,
@@ -47,7 +47,7 @@ impl ForwardingRecords {
         self.until
     }
 
-    pub(super) fn insert(&mut self, record: Tenure, stand_in: Option<SessionSlot>) {
+    pub(super) fn insert(&mut self, record: ForwardingRecord, stand_in: Option<SessionSlot>) {
         let key = (record.client_id.clone(), record.until);
         if let Some(slot) = stand_in {
             self.stand_ins.insert(slot, key.clone());
@@ -57,7 +57,7 @@ impl ForwardingRecords {
     }
 
     /// The record that a session slot stands in for.
-    pub(super) fn of_stand_in(&self, slot: SessionSlot) -> Option<&Tenure> {
+    pub(super) fn of_stand_in(&self, slot: SessionSlot) -> Option<&ForwardingRecord> {
         self.stand_ins.get(&slot).map(|key| &self.all[key].0)
     }
 
@@ -77,9 +77,9 @@ impl ForwardingRecords {
 
     /// Takes the messages that were still to be relayed when the store was restored. Each list comes with its emptied
     /// record.
-    pub(super) fn take_late(&mut self) -> Vec<(Tenure, Vec<Arc<Message>>)> {
+    pub(super) fn take_late(&mut self) -> Vec<(ForwardingRecord, Vec<Arc<Message>>)> {
         let records = self.all.values_mut().map(|(record, _)| record);
-        let take = |record: &mut Tenure| {
+        let take = |record: &mut ForwardingRecord| {
             let late = std::mem::take(&mut record.late);
             (record.clone(), late)
         };

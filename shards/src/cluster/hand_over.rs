@@ -10,7 +10,9 @@ use std::sync::Arc;
 use corqtt_codec::{Message, TopicFilter};
 use corqtt_port::auth::Owner;
 use corqtt_port::claims::ToCluster;
-use corqtt_port::handover::{Ask, Carried, Fate, Filter, Left, Reply, SessionCopy, Step};
+use corqtt_port::handover::{
+    Ask, Fate, Filter, Left, Reply, SessionCopy, Step, TransferredMessage,
+};
 use corqtt_port::store::{CLIENT_ID_BYTES_MAX, Op, Terms};
 use corqtt_session::{Change, DropReason, Session};
 use corqtt_topics::ShardId;
@@ -225,7 +227,7 @@ impl Shard {
             left_ago_ms: state.left_ago_ms(self.now),
             will: state.will().map(stored_will),
             messages: state
-                .carried()
+                .transferred_messages()
                 .filter(|message_copy| !self.hand_overs.is_from(session, cut, message_copy))
                 .collect(),
             received: state.received().collect(),
@@ -257,15 +259,15 @@ impl Shard {
             Session::restored(&client_id, owner.username, terms.version, terms.expiry_secs);
         state.restore_left(will, left_ago_ms, self.now);
         if self.persistence.has_store() {
-            state.keep();
+            state.set_durable();
         }
         let shadow = std::mem::replace(&mut slot.session, state);
         if self.store_terms(session, terms.version, terms.expiry_secs, true) {
             self.store_as_before(session);
         }
         let filters = self.hand_overs.take_filters(session);
-        let own: Vec<Carried> = shadow
-            .carried()
+        let own: Vec<TransferredMessage> = shadow
+            .transferred_messages()
             .filter(|message_copy| self.hand_overs.is_from(session, cut, message_copy))
             .collect();
         for mut message_copy in messages {
@@ -278,7 +280,7 @@ impl Shard {
             let seq = self.sessions[session].session.last_seq() + 1;
             self.restore_transferred(
                 session,
-                Carried {
+                TransferredMessage {
                     seq,
                     ..message_copy
                 },
@@ -310,10 +312,10 @@ impl Shard {
         Reply::Done
     }
 
-    fn restore_transferred(&mut self, session: SessionSlot, message_copy: Carried) {
+    fn restore_transferred(&mut self, session: SessionSlot, message_copy: TransferredMessage) {
         self.budget.spend(1);
         if let Some(id) = self.persistence.next_message_id(self.me) {
-            let Carried {
+            let TransferredMessage {
                 seq,
                 message,
                 delivery,
@@ -334,7 +336,9 @@ impl Shard {
                 self.store_change(session, Change::Released { seq });
             }
         }
-        self.sessions[session].session.take_carried(message_copy);
+        self.sessions[session]
+            .session
+            .restore_transferred(message_copy);
     }
 
     fn store_change(&mut self, session: SessionSlot, change: Change) {
@@ -365,8 +369,9 @@ impl Shard {
                 slot.session.keep_shared_above(shared_upto);
             }
             Fate::Stranded => {
-                let is_plain = |message_copy: &Carried| message_copy.delivery.group.is_none();
-                stranded.extend(slot.session.carried().filter(is_plain));
+                let is_plain =
+                    |message_copy: &TransferredMessage| message_copy.delivery.group.is_none();
+                stranded.extend(slot.session.transferred_messages().filter(is_plain));
                 slot.session.keep_shared_above(0);
                 self.begin_forwarding(client_id.clone(), epoch, Some(session));
             }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use corqtt_port::handover::{Carried, Filter, Reply};
+use corqtt_port::handover::{Filter, Reply, TransferredMessage};
 
 use crate::slot::SessionSlot;
 
@@ -28,7 +28,7 @@ struct Moving {
 
 impl Moving {
     /// Whether a message was matched at or after the cut, and so belongs to the new holder.
-    fn is_from(&self, cut: u64, message: &Carried) -> bool {
+    fn is_from(&self, cut: u64, message: &TransferredMessage) -> bool {
         let found = self
             .taken
             .binary_search_by_key(&message.seq, |(seq, _)| *seq);
@@ -77,7 +77,12 @@ impl HandOvers {
     }
 
     /// Whether a queued message was matched at or after the cut, and so belongs to the new holder.
-    pub(super) fn is_from(&self, session: SessionSlot, cut: u64, message: &Carried) -> bool {
+    pub(super) fn is_from(
+        &self,
+        session: SessionSlot,
+        cut: u64,
+        message: &TransferredMessage,
+    ) -> bool {
         self.moving[&session].is_from(cut, message)
     }
 

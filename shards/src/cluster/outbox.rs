@@ -13,9 +13,9 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use corqtt_codec::MessageId;
-use corqtt_port::copies::Copies;
-use corqtt_port::outbox::{Backlog, Parcel, page};
-use corqtt_port::routes::{Mark, Serial};
+use corqtt_port::outbox::{Backlog, OutboxEntry, page};
+use corqtt_port::replica::ReplicaState;
+use corqtt_port::routes::{CumulativeAck, Serial};
 use corqtt_port::store::{Op, Token};
 use corqtt_session::{Counted, DropReason, Drops, SHARED_PAYLOAD_BYTES_MIN};
 use corqtt_topics::ShardId;
@@ -51,7 +51,7 @@ pub(crate) struct Outboxes {
 /// The other parts of the shard that the outboxes work with.
 pub(super) struct OutboxContext<'a> {
     pub(super) limits: &'a Limits,
-    pub(super) replica: &'a Copies,
+    pub(super) replica: &'a ReplicaState,
     pub(super) persistence: &'a mut Persistence,
     pub(super) drops: &'a mut Drops,
 }
@@ -83,7 +83,7 @@ struct Outbox {
 
 #[derive(Debug)]
 pub(super) struct Entry {
-    record: Parcel,
+    record: OutboxEntry,
     _counted: Counted,
     /// The entry's item number on the stream, once it is sent.
     item: u64,
@@ -144,7 +144,7 @@ impl Outboxes {
     }
 
     /// Adds an entry that the store has restored.
-    pub(crate) fn restore(&mut self, record: Parcel) {
+    pub(crate) fn restore(&mut self, record: OutboxEntry) {
         let outbox = self.peers.entry(record.peer).or_default();
         outbox.push(Entry {
             is_stored: true,
@@ -276,7 +276,7 @@ impl Outboxes {
     pub(super) fn handle_ack(
         &mut self,
         peer: u64,
-        ack: &Mark,
+        ack: &CumulativeAck,
         resolved: &mut Vec<(Waiter, bool)>,
         context: OutboxContext<'_>,
     ) {
@@ -308,7 +308,7 @@ impl Outboxes {
         adopted_upto: Option<MessageId>,
         below: u64,
         persistence: &mut Persistence,
-    ) -> Option<Vec<Parcel>> {
+    ) -> Option<Vec<OutboxEntry>> {
         let outbox = self.peers.entry(peer).or_default();
         while outbox
             .entries
@@ -400,7 +400,7 @@ impl Outboxes {
 }
 
 impl Entry {
-    pub(super) fn new(record: Parcel) -> Self {
+    pub(super) fn new(record: OutboxEntry) -> Self {
         let payload = record.message.payload.len();
         let counted_apart = if payload >= SHARED_PAYLOAD_BYTES_MIN {
             payload

@@ -7,19 +7,22 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use corqtt_port::claims::ToCluster;
-use corqtt_port::copies::Copies;
-use corqtt_port::lane::Sender;
+use corqtt_port::mailbox::Sender;
+use corqtt_port::replica::ReplicaState;
 
 pub(crate) struct ClusterPort {
     /// `None`: there is no cluster.
     mailbox: Option<Sender<ToCluster>>,
-    replica: Arc<Copies>,
+    replica: Arc<ReplicaState>,
     /// Sessions that were ended elsewhere and that the store may still have, each with the epoch of the claim that ended it.
     dropping: VecDeque<(Arc<str>, u64)>,
 }
 
 impl ClusterPort {
-    pub(crate) const fn new(mailbox: Option<Sender<ToCluster>>, replica: Arc<Copies>) -> Self {
+    pub(crate) const fn new(
+        mailbox: Option<Sender<ToCluster>>,
+        replica: Arc<ReplicaState>,
+    ) -> Self {
         Self {
             mailbox,
             replica,
@@ -41,7 +44,7 @@ impl ClusterPort {
 
     /// The state of links and retained messages that all shards share with the cluster thread.
     #[inline]
-    pub(crate) fn replica(&self) -> &Copies {
+    pub(crate) fn replica(&self) -> &ReplicaState {
         &self.replica
     }
 

@@ -2,8 +2,8 @@
 //! Puts messages for other nodes into their outboxes, and sends them from there.
 
 use corqtt_codec::{MessageId, MessageRef, QoS};
-use corqtt_port::outbox::Parcel;
-use corqtt_port::routes::Mark;
+use corqtt_port::outbox::OutboxEntry;
+use corqtt_port::routes::CumulativeAck;
 use corqtt_session::DropReason;
 use corqtt_topics::{Publisher, ShardId, Stamp};
 
@@ -73,7 +73,7 @@ impl Shard {
             return false;
         };
         let serial = is_exactly_once.then(|| self.outboxes.serial(id));
-        let mut entry = Entry::new(Parcel {
+        let mut entry = Entry::new(OutboxEntry {
             peer,
             id,
             serial: routed
@@ -146,7 +146,11 @@ impl Shard {
     }
 
     /// See [`Outboxes::handle_ack`].
-    pub(crate) fn handle_outbox_ack(&mut self, ack: &Mark, resolved: &mut Vec<(Waiter, bool)>) {
+    pub(crate) fn handle_outbox_ack(
+        &mut self,
+        ack: &CumulativeAck,
+        resolved: &mut Vec<(Waiter, bool)>,
+    ) {
         if let Some(peer) = self.cluster.replica().nodes().behind(ack.from) {
             let (outboxes, _, context) = self.outbox_parts();
             outboxes.handle_ack(peer, ack, resolved, context);
@@ -159,7 +163,7 @@ impl Shard {
         peer: u64,
         adopted_upto: Option<MessageId>,
         below: u64,
-    ) -> Option<Vec<Parcel>> {
+    ) -> Option<Vec<OutboxEntry>> {
         if self.fence.applied() < below {
             return None;
         }

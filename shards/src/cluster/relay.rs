@@ -9,7 +9,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use corqtt_codec::{Message, QoS, TopicFilter};
-use corqtt_port::handover::Tenure;
+use corqtt_port::handover::ForwardingRecord;
 use corqtt_port::routes::Label;
 use corqtt_port::store::Op;
 use corqtt_session::{DropReason, Frame, Grant, Outgoing};
@@ -35,7 +35,7 @@ impl Shard {
         let subscriptions = session
             .into_iter()
             .flat_map(|session| self.router.topics().subscriptions(session.key()));
-        let record = Tenure::new(client_id, since..until, subscriptions);
+        let record = ForwardingRecord::new(client_id, since..until, subscriptions);
         if self.persistence.has_store() {
             self.persistence.push(Op::Tenure(Box::new(record.clone())));
         }
@@ -44,7 +44,7 @@ impl Shard {
     }
 
     /// Adds a new or restored record, and subscribes its stand-in.
-    pub(crate) fn add_forwarding_record(&mut self, record: Tenure) {
+    pub(crate) fn add_forwarding_record(&mut self, record: ForwardingRecord) {
         let stand_in = (!record.filters.is_empty()).then(|| self.sessions.add_retired());
         if let Some(slot) = stand_in {
             self.router.declare(slot, true, false);
@@ -88,7 +88,7 @@ impl Shard {
                 && is_for(&record.client_id)
             {
                 let (client_id, until) = (record.client_id.clone(), record.until);
-                self.relay(&client_id, until, &outgoing.keep());
+                self.relay(&client_id, until, &outgoing.share());
                 routed.stored |= self.persistence.has_store();
                 routed.needs_commit = true;
             }
@@ -116,7 +116,7 @@ impl Shard {
             ..Routed::default()
         };
         let (mut frame, mut matches) = (Frame::default(), Matches::default());
-        let mut outgoing = Outgoing::kept(message, &mut frame);
+        let mut outgoing = Outgoing::shared(message, &mut frame);
         outgoing.set_accepted(true);
         outgoing.set_id(self.persistence.next_message_id(self.me));
         let (message, publisher) = (*outgoing.message(), Publisher::default());

@@ -260,10 +260,10 @@ impl Shard {
         // the claim may have ended a stored session before this shard got the verdict
         ended |= claimed && connect.clean_start && self.persistence.lags();
         let state = &mut self.sessions[session].session;
-        let is_stored = self.persistence.has_store() && (persistent || ended || state.is_kept());
+        let is_stored = self.persistence.has_store() && (persistent || ended || state.is_durable());
         if is_stored {
             if persistent {
-                state.keep();
+                state.set_durable();
             }
             self.store_session(session, &terms.opening, !session_present);
         }
@@ -305,7 +305,7 @@ impl Shard {
         expiry_secs: u32,
         fresh: bool,
     ) -> bool {
-        if !self.sessions[session].session.is_kept() {
+        if !self.sessions[session].session.is_durable() {
             return false;
         }
         let terms = store::Terms {
@@ -459,7 +459,7 @@ impl Shard {
             && self.is_will_replicated(will)
         {
             let number = self.sessions[session].number;
-            will.name = self.cluster.replica().will_name(number);
+            will.name = self.cluster.replica().will_id(number);
             will.retained_after_ns = self.cluster.replica().stamp().time;
         }
         if !terms.earlier_wills.is_empty() {

@@ -5,8 +5,8 @@ use bytes::Bytes;
 use corqtt_codec::{
     MessageRef, PacketId, Payload, Publish, QoS, ReasonCode, TopicName, decode_publish,
 };
-use corqtt_port::auth::{Verdict, Wish};
-use corqtt_port::store::{Op, Owed};
+use corqtt_port::auth::{Action, Verdict};
+use corqtt_port::store::{IntentRecord, Op};
 use corqtt_session::{DropReason, FEWER_RECEIVED, Inbound, PublishTopic, SHARED_PAYLOAD_BYTES_MIN};
 use corqtt_topics::{Publisher, Stamp};
 
@@ -112,7 +112,7 @@ impl Shard {
         topic: &PublishTopic<'_>,
         received: Received<'_>,
     ) {
-        let question = self.question(slot, Wish::Publish(topic.name().as_str().into()));
+        let question = self.question(slot, Action::Publish(topic.name().as_str().into()));
         match self.access.ask(question) {
             Some(verdict) => self.publish_verdict(slot, publish, topic.name(), received, &verdict),
             None => {
@@ -241,7 +241,7 @@ impl Shard {
             rng: 0,
         };
         let (qos, id) = (publish.qos, publish.packet_id);
-        let is_stored_session = self.sessions[session].session.is_kept();
+        let is_stored_session = self.sessions[session].session.is_durable();
         if qos == QoS::ExactlyOnce && is_stored_session && self.persistence.is_full() {
             // the full store cannot take the packet id, which PUBREC would wait for
             self.metrics.count_drop(DropReason::StoreFull);
@@ -305,7 +305,7 @@ impl Shard {
             return None;
         }
         // for QoS 2 from a stored session, PUBREC waits until the packet id is durable
-        let is_stored_session = self.sessions[session].session.is_kept();
+        let is_stored_session = self.sessions[session].session.is_durable();
         // [MQTT5-4.3.3-9] a refusal ends the flow, so the packet id is not stored and may name the next message
         let recorded = is_stored_session && qos == QoS::ExactlyOnce && !routed.refused;
         routed.stored |= recorded;
@@ -350,7 +350,7 @@ impl Shard {
         &mut self,
         session: SessionSlot,
         packet_id: PacketId,
-        intent: Owed,
+        intent: IntentRecord,
         waiter: Waiter,
         recorded: bool,
         retained: Option<Stamp>,

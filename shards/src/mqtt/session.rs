@@ -57,7 +57,7 @@ impl Shard {
         }
         let had_will = slot.session.has_will();
         let closed = slot.session.close(keep_will, self.now);
-        if slot.session.is_kept() && !closed.ended {
+        if slot.session.is_durable() && !closed.ended {
             let client_id = slot.client_id();
             if had_will && !slot.session.has_will() {
                 self.remove_stored_will(session);
@@ -108,7 +108,7 @@ impl Shard {
     /// Removes a session's will from the store, after the will was published or dropped.
     pub(crate) fn remove_stored_will(&mut self, session: SessionSlot) {
         let slot = &mut self.sessions[session];
-        if slot.session.is_kept() {
+        if slot.session.is_durable() {
             let client_id = slot.client_id();
             let will = None;
             self.persistence.push(Op::Will { client_id, will });
@@ -138,7 +138,7 @@ impl Shard {
         let announced = slot.will_is_announced.then(|| slot.client_id());
         let will = will.map(|will| (will, self.will_owner(session)));
         let slot = &mut self.sessions[session];
-        let is_stored = slot.session.is_kept();
+        let is_stored = slot.session.is_durable();
         let former = FormerOwner::Member {
             session,
             generation: slot.generation,

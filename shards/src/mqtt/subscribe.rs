@@ -12,7 +12,7 @@ use corqtt_codec::{
     QoS, ReasonCode, RetainHandling, Subscribe, SubscribeFilters, SubscribeOptions, TopicFilter,
     Unsubscribe, UnsubscribeFilters, Version,
 };
-use corqtt_port::auth::{Verdict, Wish};
+use corqtt_port::auth::{Action, Verdict};
 use corqtt_port::store::{NAMES_BYTES_MAX, Op};
 use corqtt_session::AckKey;
 use corqtt_topics::{ShardId, Subscription};
@@ -215,7 +215,7 @@ impl Shard {
             let filter = TopicFilter::trusted(filter);
             (filter.filter().into(), options.qos)
         });
-        let question = self.question(slot, Wish::Subscribe(wanted.collect()));
+        let question = self.question(slot, Action::Subscribe(wanted.collect()));
         self.access.ask(question)
     }
 
@@ -360,7 +360,7 @@ impl Shard {
     ) -> bool {
         let existed = self.router.unsubscribe(session, filter);
         let state = &self.sessions[session].session;
-        if existed && state.is_kept() {
+        if existed && state.is_durable() {
             self.persistence.push(Op::Unsubscribed {
                 client_id: state.client_id().into(),
                 filter: filter.full().into(),
@@ -416,7 +416,7 @@ impl Shard {
         }
         let client = self.connections[slot].session.key();
         let state = &self.sessions[SessionSlot::of(client)].session;
-        if state.is_kept() && self.persistence.batch().is_overfull() {
+        if state.is_durable() && self.persistence.batch().is_overfull() {
             self.subscription_refused(
                 SessionSlot::of(client),
                 filter.full(),
@@ -437,7 +437,7 @@ impl Shard {
             return Err(ReasonCode::QUOTA_EXCEEDED);
         }
         // client id and filter together would exceed the store's key length
-        if state.is_kept() && state.client_id().len() + filter.full().len() > NAMES_BYTES_MAX {
+        if state.is_durable() && state.client_id().len() + filter.full().len() > NAMES_BYTES_MAX {
             return Err(ReasonCode::TOPIC_FILTER_INVALID);
         }
         let subscriptions_max = self.config.limits.subscriptions_max;
@@ -464,7 +464,7 @@ impl Shard {
         wants_retained: bool,
     ) -> bool {
         let state = &self.sessions[session].session;
-        if !state.is_kept() {
+        if !state.is_durable() {
             return false;
         }
         let is_due = wants_retained && self.may_be_retained(filter);
@@ -497,7 +497,7 @@ impl Shard {
         let session = self.connections[slot].session;
         let state = &self.sessions[session];
         // the change is in the open batch, or in an earlier one that is not durable yet
-        let stored = state.session.is_kept() && self.persistence.lags();
+        let stored = state.session.is_durable() && self.persistence.lags();
         let is_persistent = state.session.is_persistent();
         let mut interest = self.outbound.unconfirmed_interest();
         if let Some(tables) = self.routes_stream()

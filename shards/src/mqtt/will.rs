@@ -11,7 +11,7 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
-use corqtt_port::auth::{Answer, Identity, Owner, Question, Verdict, Wish};
+use corqtt_port::auth::{self, Answer, Identity, Owner, Question, Verdict};
 use corqtt_port::claims::ToCluster;
 use corqtt_port::kernel::{boottime_ns, wall_ns};
 use corqtt_port::{store, superseded};
@@ -92,7 +92,7 @@ impl Shard {
         let question = Question {
             connection: key,
             identity: identity.clone(),
-            wish: Wish::Publish(topic.into()),
+            wish: auth::Action::Publish(topic.into()),
         };
         match self.access.ask(question) {
             Some(verdict) => self.will_verdict(identity, will, &verdict),

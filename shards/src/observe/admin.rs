@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Answers an operator's queries.
 
-use corqtt_port::admin::{Answer, Ask, Client, Numbers, Query, Reply};
+use corqtt_port::admin::{Answer, Ask, Client, Query, Reply, ShardMetrics};
 
 use crate::observe::operators::Caller;
 use crate::shard::Shard;
@@ -83,8 +83,8 @@ impl Shard {
     }
 
     /// A copy of all counters.
-    pub(crate) fn snapshot_metrics(&self) -> Numbers {
-        Numbers {
+    pub(crate) fn snapshot_metrics(&self) -> ShardMetrics {
+        ShardMetrics {
             bytes_received: self.connections.bytes_received(),
             bytes_sent: self.connections.bytes_sent(),
             packets_sent: self.connections.packets_sent(),

@@ -120,7 +120,7 @@ impl Shard {
             return;
         };
         let state = &self.sessions[session].session;
-        if acks_wait && qos == QoS::ExactlyOnce && state.is_kept() {
+        if acks_wait && qos == QoS::ExactlyOnce && state.is_durable() {
             // Once the store has the packet id, a repeat after a crash is acknowledged without being routed, so the
             // entry must be durable first. It cannot also wait for answers that follow that commit.
             feed.decide(session, state, true);

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use corqtt_codec::{QoS, ReasonCode};
-use corqtt_port::admin::{ByReason, Numbers};
+use corqtt_port::admin::{ByReason, ShardMetrics};
 use corqtt_port::histogram::Histogram;
 use corqtt_port::kernel::boottime_ns;
 use corqtt_port::store::Token;
@@ -293,11 +293,11 @@ impl Metrics {
     }
 
     /// A copy of what is counted here, for a shard with so many connections. The other fields are 0.
-    pub(crate) fn snapshot(&self, connections: usize) -> Numbers {
+    pub(crate) fn snapshot(&self, connections: usize) -> ShardMetrics {
         let dropped = Drops::REASONS
             .iter()
             .map(|(reason, name)| (*name, self.drops.of(*reason)));
-        Numbers {
+        ShardMetrics {
             packets_received: self.packets_received,
             messages_received: self.messages_received_by_qos.iter().sum(),
             messages_received_by_qos: self.messages_received_by_qos,
@@ -319,7 +319,7 @@ impl Metrics {
             turn_wall: self.turns.wall.clone(),
             waited_for_shards: self.waits.for_shards.clone(),
             waited_for_store: self.waits.for_store.clone(),
-            ..Numbers::default()
+            ..ShardMetrics::default()
         }
     }
 

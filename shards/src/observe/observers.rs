@@ -2,7 +2,7 @@
 //! Who listens to a shard's events.
 
 use corqtt_port::events::Event;
-use corqtt_port::lane::Sender;
+use corqtt_port::mailbox::Sender;
 
 use crate::observe::feed::Feed;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use corqtt_codec::Message;
 use corqtt_port::admin::{Answer, Reply};
 use corqtt_port::inspect::Response;
-use corqtt_port::lane::Sender;
+use corqtt_port::mailbox::Sender;
 use foldhash::HashMap;
 
 use crate::observe::activity::Disconnects;

@@ -21,7 +21,7 @@ impl Shard {
     /// Moves a session's journal into the open batch.
     #[inline]
     pub(crate) fn record_changes(&mut self, session: SessionSlot) {
-        if self.persistence.has_store() && self.sessions[session].session.has_news() {
+        if self.persistence.has_store() && self.sessions[session].session.has_changes() {
             self.take_changes(session);
         }
     }
@@ -30,7 +30,7 @@ impl Shard {
     #[inline(never)]
     fn take_changes(&mut self, session: SessionSlot) {
         let slot = &mut self.sessions[session];
-        let (changes, effects, unreceived) = slot.session.take_news();
+        let (changes, effects, unreceived) = slot.session.take_changes();
         let generation = slot.generation;
         let now_ms = self.now.mono_ms;
         for change in changes {

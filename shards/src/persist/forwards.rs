@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use corqtt_port::routes::Label;
-use corqtt_port::store::{Owed, Token};
+use corqtt_port::store::{IntentRecord, Token};
 use corqtt_topics::Stamp;
 
 use crate::persist::open_batch::Awaited;
@@ -14,7 +14,7 @@ use crate::route::waiter::Waiter;
 
 #[derive(Debug)]
 pub(crate) struct Forward {
-    pub(crate) intent: Owed,
+    pub(crate) intent: IntentRecord,
     /// The PUBREC or peer's item that waits for each receiving shard's ack. The broker's own messages have none.
     pub(crate) waiter: Option<Waiter>,
     /// `intent` is written to the store, so each receiving shard has to take itself off the record.

@@ -94,7 +94,7 @@ impl OpenBatch {
 
     /// Operations that were added, including those that were taken out again.
     pub(super) fn positions(&self) -> usize {
-        self.ops.places()
+        self.ops.slots()
     }
 
     pub(super) fn is_unused(&self) -> bool {

@@ -76,7 +76,7 @@ impl Shard {
                 let owner = Owner::decode(terms.username.as_deref());
                 let mut session =
                     Session::restored(&client_id, owner.username, terms.version, terms.expiry_secs);
-                session.keep();
+                session.set_durable();
                 let session = self.add_absent(session);
                 self.access.set_login(session, owner.login);
                 self.declare_held(session);

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use corqtt_port::routes::{Serial, WILLS_MARKED_MAX};
+use corqtt_port::routes::{Serial, WILL_WATERMARKS_MAX};
 
 /// (calendar time in ms, will id) of each will whose watermark is in the store.
 #[derive(Debug, Default)]
@@ -14,7 +14,7 @@ impl WillWatermarks {
     pub(super) fn insert(&mut self, serial: Serial, at_ms: u64) -> Option<Serial> {
         if serial.is_of_will()
             && self.0.insert((at_ms, serial.stream))
-            && self.0.len() > WILLS_MARKED_MAX
+            && self.0.len() > WILL_WATERMARKS_MAX
         {
             return self
                 .0

@@ -453,7 +453,7 @@ impl Shard {
     /// Does one step for a SUBACK that waits for first pages. Returns false if it has to wait.
     fn first_page_step(&mut self, slot: ConnectionSlot, session: SessionSlot, ack: AckKey) -> bool {
         // waits until the shards know the subscription, so that whatever is retained after a page comes live
-        if self.sessions[session].session.answers_owed(ack) > 1 {
+        if self.sessions[session].session.answers_pending(ack) > 1 {
             return false;
         }
         if self.budget.is_spent() {
@@ -540,7 +540,7 @@ impl Shard {
         let session = self.connections[slot].session;
         let mut frame = self.router.take_frame();
         let name = self.persistence.next_message_id(self.me);
-        let mut outgoing = Outgoing::kept(message, &mut frame);
+        let mut outgoing = Outgoing::shared(message, &mut frame);
         outgoing.set_single(true);
         outgoing.set_id(name);
         let id = sub.id.map(std::num::NonZeroU32::get);

@@ -5,7 +5,7 @@
 //! thread finds what a peer missed by comparing digests.
 
 use corqtt_codec::Message;
-use corqtt_port::copies::Difference;
+use corqtt_port::replica::Difference;
 use corqtt_topics::{ShardId, Stamped, Survey};
 
 use crate::shard::Shard;

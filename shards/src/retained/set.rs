@@ -42,7 +42,7 @@ impl Shard {
         routed: &mut Routed,
     ) -> Option<Stamp> {
         let stamp = stamp.unwrap_or_else(|| self.cluster.replica().stamp());
-        let message = outgoing.keep();
+        let message = outgoing.share();
         if let Some(client) = publisher.client {
             self.sessions[SessionSlot::of(client)]
                 .session
@@ -95,7 +95,7 @@ impl Shard {
         routed: &mut Routed,
     ) {
         self.cluster.replica().saw(stamp);
-        let mut message = outgoing.keep();
+        let mut message = outgoing.share();
         let has_expired = |at_ms| at_ms <= self.now.wall_ms;
         if message.expires_at_ms.is_some_and(has_expired) {
             // an expired message still removes the one that it replaced

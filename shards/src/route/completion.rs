@@ -2,7 +2,7 @@
 //! Registers what an acknowledgement waits for, and completes it. No other file resolves a [`Waiter`].
 
 use corqtt_codec::{MessageId, ReasonCode};
-use corqtt_port::routes::Mark;
+use corqtt_port::routes::CumulativeAck;
 use corqtt_port::store::Op;
 
 use corqtt_topics::ShardId;
@@ -80,7 +80,7 @@ impl Shard {
             && let Some(slot) = self.sessions.find_mut(session, generation)
             && slot
                 .session
-                .owe_more(key, awaited.len() as u16 + outboxes.count_ones() as u16)
+                .await_more(key, awaited.len() as u16 + outboxes.count_ones() as u16)
         {
             self.await_outboxes(outboxes, waiter);
             for (shard, item) in awaited {
@@ -92,7 +92,7 @@ impl Shard {
     }
 
     /// Another shard or node has acknowledged a part of this shard's stream.
-    pub(crate) fn handle_stream_ack(&mut self, ack: &Mark) {
+    pub(crate) fn handle_stream_ack(&mut self, ack: &CumulativeAck) {
         self.metrics.stream_acked(ack.from, ack.upto);
         self.resolve_with(|shard, resolved| {
             shard.outbound[ack.from].handle_ack(ack, resolved);

@@ -68,7 +68,7 @@ impl Shard {
         if let Some(tap) = self.operators.tap(session) {
             // A relayed message is a second copy for one client.
             if routed.only().is_none() {
-                tap.push(|| outgoing.keep(), self.now.wall_ms);
+                tap.push(|| outgoing.share(), self.now.wall_ms);
             }
             return;
         }
@@ -89,7 +89,7 @@ impl Shard {
         }
         let is_stored = self.persistence.has_store()
             && qos > QoS::AtMostOnce
-            && self.sessions[session].session.is_kept();
+            && self.sessions[session].session.is_durable();
         if !is_stored {
             // replaces the receipt of an earlier, stored session: this session's acknowledgement must not count for that one
             let move_receipt = Some(routed.move_receipt).filter(|_| qos == QoS::AtLeastOnce);

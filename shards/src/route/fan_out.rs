@@ -46,7 +46,7 @@ impl Shard {
             let connection = &mut self.connections[slot];
             connection.fanning_out = true;
             let session = &self.sessions[connection.session].session;
-            is_stored_session = session.is_kept();
+            is_stored_session = session.is_durable();
         }
         // a stored QoS 2 packet id, and this shard's removal from an intent record, must be in one commit with all copies
         let is_exactly_once = outgoing.message().qos == QoS::ExactlyOnce;
@@ -57,7 +57,7 @@ impl Shard {
             self.persistence.batch_mut().begin_atomic();
         }
         self.fan_outs.push(FanOut {
-            message: outgoing.keep(),
+            message: outgoing.share(),
             id: outgoing.id(),
             position: matches
                 .hits
@@ -103,7 +103,7 @@ impl Shard {
 
     fn continue_fan_out(&mut self, mut job: FanOut) {
         let mut frame = Frame::default();
-        let mut outgoing = Outgoing::kept(&job.message, &mut frame);
+        let mut outgoing = Outgoing::shared(&job.message, &mut frame);
         outgoing.set_accepted(job.is_accepted);
         outgoing.set_id(job.id);
         let hits = &job.matches.hits;

@@ -44,7 +44,7 @@ impl Shard {
         };
         // the group's members on this shard may have left since the sender chose
         let is_taken = if self.config.is_node(from) {
-            let online = self.router.topics().online_lanes(group);
+            let online = self.router.topics().online_streams(group);
             let others = reachable & all & !local_shards;
             // prefer this node, then other peers, and last the sender, which chose this node although it may have members
             let mut ways = [local_shards, others & !from.bit(), others & from.bit()].into_iter();

@@ -6,8 +6,8 @@
 
 use std::collections::VecDeque;
 
-use corqtt_port::lane::Sender;
-use corqtt_port::routes::{Batch, Mark};
+use corqtt_port::mailbox::Sender;
+use corqtt_port::routes::{Batch, CumulativeAck};
 use corqtt_topics::ShardId;
 
 use crate::persist::batch_writes::BatchWrites;
@@ -234,7 +234,7 @@ impl InboundStreams {
         } else {
             stream.refused.len()
         };
-        let ack = ToShard::Mark(Mark {
+        let ack = ToShard::Mark(CumulativeAck {
             from: me,
             upto: stream.handled,
             kept: stream.durable,
@@ -272,7 +272,7 @@ impl Stream {
 
 #[cfg(test)]
 mod tests {
-    use corqtt_port::lane;
+    use corqtt_port::mailbox;
 
     use super::*;
 
@@ -280,7 +280,7 @@ mod tests {
 
     #[test]
     fn a_peer_hears_of_durability_and_refusals_in_the_order_of_its_items() {
-        let (sender, acks) = lane::blocking();
+        let (sender, acks) = mailbox::blocking();
         let mut inbound = InboundStreams::new(ShardId(1), vec![sender], |_| true);
         let sent = || {
             let mut messages = Vec::new();
@@ -304,7 +304,7 @@ mod tests {
 
     #[test]
     fn streams_that_wait_for_a_look_up_take_turns() {
-        let (sender, _acks) = lane::blocking();
+        let (sender, _acks) = mailbox::blocking();
         let mut inbound = InboundStreams::new(ShardId(0), vec![sender; 3], |_| false);
         for from in [1, 2] {
             inbound.pause(Batch::new(ShardId(from), 1), 0, Pause::LookUp);

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use corqtt_codec::{MessageId, MessageRef, QoS};
 use corqtt_port::routes::Label;
-use corqtt_port::store::{Op, Owed};
+use corqtt_port::store::{IntentRecord, Op};
 use corqtt_session::{Outgoing, QueueFull};
 use corqtt_topics::{Matches, Publisher, ShardId, Stamp};
 
@@ -30,9 +30,9 @@ pub(crate) fn add_to_intent(
     let bit = ShardId(shard).bit();
     let (index, only) = (routed.index, routed.only().cloned());
     let intent = routed.intent.get_or_insert_with(|| {
-        Box::new(Owed {
+        Box::new(IntentRecord {
             id,
-            message: outgoing.keep(),
+            message: outgoing.share(),
             publisher: publisher.client_id_hash,
             shards: 0,
             plain: 0,
@@ -92,7 +92,7 @@ impl Shard {
     pub(crate) fn has_stored_session(&self, publisher: Publisher) -> bool {
         publisher
             .client
-            .is_some_and(|client| self.sessions[SessionSlot::of(client)].session.is_kept())
+            .is_some_and(|client| self.sessions[SessionSlot::of(client)].session.is_durable())
     }
 
     #[allow(
@@ -215,7 +215,7 @@ impl Shard {
     /// commit.
     pub(super) fn forward_with_intent(
         &mut self,
-        intent: Owed,
+        intent: IntentRecord,
         retained: Option<Stamp>,
         label: Option<Arc<Label>>,
     ) {

@@ -5,7 +5,7 @@
 
 use std::ops::{Index, IndexMut};
 
-use corqtt_port::lane::Sender;
+use corqtt_port::mailbox::Sender;
 use corqtt_topics::{Interest, ShardId};
 use smallvec::SmallVec;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use corqtt_codec::ReasonCode;
 use corqtt_port::ConnectionKey;
 use corqtt_port::routes::{Label, Serial};
-use corqtt_port::store::Owed;
+use corqtt_port::store::IntentRecord;
 use corqtt_session::Receipt;
 use corqtt_topics::{Asker, ShardId, Stamp};
 use smallvec::SmallVec;
@@ -74,7 +74,7 @@ pub(crate) struct Routed {
     /// Group members whose queues are full are skipped.
     pub(crate) skips_full_queues: bool,
     /// The intent record: the shards that get the message only after a commit.
-    pub(crate) intent: Option<Box<Owed>>,
+    pub(crate) intent: Option<Box<IntentRecord>>,
     /// The message has no publisher to repeat it, and the open batch removes its former place in the store. Examples are a
     /// will and a message that a group member leaves behind.
     pub(crate) is_move: bool,

@@ -5,9 +5,9 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 
 use corqtt_codec::{Message, MessageId, MessageRef};
-use corqtt_port::lane::Sender;
-use corqtt_port::outbox::Parcel;
-use corqtt_port::routes::{Batch, Item, Label, Mark, Publish};
+use corqtt_port::mailbox::Sender;
+use corqtt_port::outbox::OutboxEntry;
+use corqtt_port::routes::{Batch, CumulativeAck, Item, Label, Publish};
 use corqtt_topics::{Interest, ShardId, Stamp};
 
 use crate::route::waiter::Waiter;
@@ -260,7 +260,7 @@ impl Stream {
     pub(crate) fn push_outbox_entry(
         &mut self,
         me: ShardId,
-        entry: &Parcel,
+        entry: &OutboxEntry,
         is_accepted: bool,
     ) -> u64 {
         if self.is_due() {
@@ -393,7 +393,7 @@ impl Stream {
     }
 
     /// Applies a cumulative ack. The waiters whose wait is over go to `resolved`, each with whether its item was refused.
-    pub(crate) fn handle_ack(&mut self, ack: &Mark, resolved: &mut Vec<(Waiter, bool)>) {
+    pub(crate) fn handle_ack(&mut self, ack: &CumulativeAck, resolved: &mut Vec<(Waiter, bool)>) {
         let upto = ack.upto;
         debug_assert!(upto < self.next);
         self.handled = self.handled.max(upto);
@@ -461,7 +461,7 @@ fn bytes_of(batch: &Batch) -> usize {
 mod tests {
     use super::*;
     use corqtt_codec::{Payload, QoS, TopicName};
-    use corqtt_port::lane;
+    use corqtt_port::mailbox;
     use corqtt_port::routes::SHARED_PAYLOAD_BYTES_MIN;
 
     fn message(payload: &[u8]) -> MessageRef<'_> {
@@ -477,7 +477,7 @@ mod tests {
 
     #[test]
     fn a_batch_is_sent_before_it_is_large() {
-        let (to, inbox) = lane::blocking();
+        let (to, inbox) = mailbox::blocking();
         let mut stream = Stream::new(to, 1, false);
         let many = BATCH_ITEMS_MAX as u64 * 2 + 1;
         for payload in [vec![b'x'; 2], vec![b'x'; SHARED_PAYLOAD_BYTES_MIN - 1]] {
@@ -506,10 +506,10 @@ mod tests {
 
     #[test]
     fn what_is_refused_takes_no_room_behind_what_waits() {
-        let (to, _inbox) = lane::blocking();
+        let (to, _inbox) = mailbox::blocking();
         let mut stream = Stream::new(to, 1, false);
         let waiter = Waiter::StreamAck(ShardId(0));
-        let mut ack = Mark {
+        let mut ack = CumulativeAck {
             from: ShardId(1),
             upto: 0,
             kept: 0,
@@ -538,7 +538,7 @@ mod tests {
     #[test]
     fn a_lane_to_a_node_is_full_of_what_that_has_not_kept() {
         for is_to_node in [false, true] {
-            let (to, _inbox) = lane::blocking();
+            let (to, _inbox) = mailbox::blocking();
             let mut stream = Stream::new(to, 1, is_to_node);
             let payload = vec![0; OUTSTANDING_BYTES_MAX + 1];
             let message = message(&payload);
@@ -546,7 +546,7 @@ mod tests {
             stream.flush();
             assert!(stream.is_full());
             for (durable, is_full) in [(0, is_to_node), (upto, false)] {
-                let ack = Mark {
+                let ack = CumulativeAck {
                     from: ShardId(1),
                     upto,
                     kept: durable,

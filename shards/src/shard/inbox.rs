@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 
-use corqtt_port::lane::Receiver;
+use corqtt_port::mailbox::Receiver;
 
 use crate::shard::message::ToShard;
 

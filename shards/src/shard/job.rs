@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use corqtt_port::ConnectionKey;
-use corqtt_port::copies::Difference;
+use corqtt_port::replica::Difference;
 use corqtt_session::Leftover;
 use corqtt_topics::{ClientKey, ShardId, Survey};
 

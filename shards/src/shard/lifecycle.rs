@@ -8,7 +8,7 @@
 //! Main waits for an answer to each step. A drain may begin before the shard is open.
 
 use corqtt_port::ConnectionKey;
-use corqtt_port::lane::Sender;
+use corqtt_port::mailbox::Sender;
 use corqtt_topics::ShardId;
 
 use crate::shard::message::DrainStep;
@@ -138,13 +138,13 @@ impl Lifecycle {
 
 #[cfg(test)]
 mod tests {
-    use corqtt_port::lane;
+    use corqtt_port::mailbox;
 
     use super::*;
 
     #[test]
     fn each_step_of_a_drain_is_answered_once_and_the_last_ends_the_shard() {
-        let (reply, replies) = lane::blocking();
+        let (reply, replies) = mailbox::blocking();
         let (mut lifecycle, mut answers) = (Lifecycle::default(), Vec::new());
         for (step, now_ms) in [(DrainStep::Wills, 100), (DrainStep::Close, 900)] {
             assert!(!lifecycle.is_finished());

@@ -8,10 +8,10 @@ use corqtt_port::admin::Query;
 use corqtt_port::auth::Answer;
 use corqtt_port::bridge::FromBridge;
 use corqtt_port::claims::FromCluster;
-use corqtt_port::copies::Difference;
 use corqtt_port::departure::Directions;
-use corqtt_port::lane::Sender;
-use corqtt_port::routes::{Batch, Mark, RetainedAsk, RetainedPage};
+use corqtt_port::mailbox::Sender;
+use corqtt_port::replica::Difference;
+use corqtt_port::routes::{Batch, CumulativeAck, RetainedAsk, RetainedPage};
 use corqtt_port::store::Answer as Stored;
 use corqtt_topics::ShardId;
 use corqtt_transport::TransportError;
@@ -25,8 +25,8 @@ use crate::net::listener::Peer;
 pub enum ToShard {
     /// From a shard; see [`Batch`].
     Batch(Batch),
-    /// From a shard or the cluster: a cumulative ack; see [`Mark`].
-    Mark(Mark),
+    /// From a shard or the cluster: a cumulative ack; see [`CumulativeAck`].
+    Mark(CumulativeAck),
     /// From the receiver of a batch: the batch without its items, so that its buffers are reused. Nothing is lost if this is
     /// dropped.
     Emptied(ShardId, Batch),
@@ -45,7 +45,7 @@ pub enum ToShard {
     Store(Stored),
     /// From the Kafka bridge; see [`FromBridge`].
     Bridge(FromBridge),
-    /// From the cluster; see [`FromCluster`].
+    /// From the cluster thread; see [`FromCluster`].
     Told(FromCluster),
     /// From the cluster; see [`Difference`].
     Difference(Difference),

@@ -21,11 +21,11 @@ pub(crate) mod wheel;
 use std::sync::Arc;
 
 use corqtt_port::auth::Auth;
-use corqtt_port::claims::{Lease, ToCluster};
-use corqtt_port::copies::Copies;
+use corqtt_port::claims::{LeaseGrant, ToCluster};
 use corqtt_port::events::Event;
 use corqtt_port::kernel;
-use corqtt_port::lane::{Receiver, Sender};
+use corqtt_port::mailbox::{Receiver, Sender};
+use corqtt_port::replica::ReplicaState;
 use corqtt_port::store::Store;
 use corqtt_session::Now;
 use corqtt_topics::{Partition, Retained, ShardId};
@@ -73,9 +73,9 @@ pub struct Ports {
     /// The cluster thread's mailbox, for claims of client ids, wills and bans; `None` without a cluster.
     pub claims: Option<Sender<ToCluster>>,
     /// How long this node may trust its copy of the cluster state; `None` without a cluster.
-    pub lease: Option<Arc<Lease>>,
+    pub lease: Option<Arc<LeaseGrant>>,
     /// The replica state: the state of links and retained messages, shared by all shards.
-    pub copies: Arc<Copies>,
+    pub copies: Arc<ReplicaState>,
     /// Receives an event for each connect, publish and subscription, in a program that embeds the shards.
     pub events: Option<Sender<Event>>,
     /// This shard's mailbox.

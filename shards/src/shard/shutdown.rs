@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Draining at shutdown: publish the wills, deliver what is on its way, disconnect.
 
-use corqtt_port::lane::Sender;
+use corqtt_port::mailbox::Sender;
 use corqtt_topics::ShardId;
 
 use crate::net::connection::Stage;
@@ -47,7 +47,7 @@ impl Shard {
             return false;
         }
         let session = &self.sessions[connection.session].session;
-        !session.is_kept() && (session.queue_len() > 0 || self.connections.output_len(slot) > 0)
+        !session.is_durable() && (session.queue_len() > 0 || self.connections.output_len(slot) > 0)
     }
 
     /// Closes each connection that has got its queued messages. The others follow later, or when no client reads any more.
@@ -128,7 +128,7 @@ impl Shard {
             let slot = &mut self.sessions[session];
             let stays = if slot.session.is_persistent() && slot.session.will_waits() {
                 let follows = slot.connection != ConnectionSlot::NONE && slot.will_is_announced;
-                slot.session.is_kept() || has_cluster && (leaves || follows)
+                slot.session.is_durable() || has_cluster && (leaves || follows)
             } else {
                 has_cluster && slot.will_is_announced
             };

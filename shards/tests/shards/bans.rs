@@ -1,14 +1,14 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Client ids that an operator bans.
 
-use corqtt_port::claims::{Said, Told};
+use corqtt_port::claims::{FromCluster, ToCluster};
 
 use super::client::connect_bytes;
 use super::*;
 
 /// Asks all shards; their answers come late and in any order.
 pub(super) fn ask(broker: &Broker, ask: impl Fn() -> Ask) -> Vec<Answer> {
-    let (reply, replies) = lane::blocking();
+    let (reply, replies) = mailbox::blocking();
     let reply = delaying(reply, 11, false);
     for (id, inbox) in (0..).zip(&broker.inboxes) {
         let (ask, reply) = (ask(), reply.clone());
@@ -89,15 +89,15 @@ fn a_banned_client_id_is_closed_and_refused_until_it_is_let_in_again() {
 
 #[test]
 fn in_a_cluster_a_ban_counts_once_it_is_agreed_on() {
-    let (claims, sent) = lane::blocking();
+    let (claims, sent) = mailbox::blocking();
     let broker = Broker::on(SOME[0], |_| {}, |ports| ports.claims = Some(claims.clone()));
-    let (reply, replies) = lane::blocking();
+    let (reply, replies) = mailbox::blocking();
     let order = |ask, agreed| {
         let (reply, mut received) = (reply.clone(), Vec::new());
         broker.inboxes[0].push(ToShard::Admin(Query { id: 7, ask, reply }));
         sent.wait(&mut received, Some(DEADLINE));
         let [
-            Said::Ban {
+            ToCluster::Ban {
                 client_id,
                 banned: wanted,
             },
@@ -106,7 +106,7 @@ fn in_a_cluster_a_ban_counts_once_it_is_agreed_on() {
             panic!("an order for all nodes: {received:?}");
         };
         let before = banned(&broker);
-        let message = Told::Ban {
+        let message = FromCluster::Ban {
             client_id: client_id.clone(),
             banned: if agreed { *wanted } else { !wanted },
         };

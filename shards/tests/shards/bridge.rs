@@ -23,7 +23,7 @@ struct Bridged {
 
 impl Bridged {
     fn start(store: &Recording) -> Self {
-        let (sink, batches) = lane::blocking();
+        let (sink, batches) = mailbox::blocking();
         let equip = |ports: &mut Ports| {
             ports.store = Box::new(store.clone());
             ports.shards[0].push(ToShard::Bridge(FromBridge::Attach(Box::new(Port {

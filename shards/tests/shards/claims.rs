@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
 //! How a shard handles the cluster's verdicts on its clients. The tests play the cluster.
 
-use corqtt_port::claims::{Said, Told, Verdict};
+use corqtt_port::claims::{FromCluster, ToCluster, Verdict};
 
 use super::client::text;
 use super::*;
 
 /// Connects a client whose will has its client id as the topic, and answers its claim with `verdict`.
-fn claimed(broker: &Broker, sent: &Receiver<Said>, id: &str, verdict: Verdict) -> Client {
+fn claimed(broker: &Broker, sent: &Receiver<ToCluster>, id: &str, verdict: Verdict) -> Client {
     let mut client = Client::open(broker.address);
     let will = [text(id), text("gone")].concat();
     client.send(&connect_bytes(4, id, 0x06, &will));
@@ -16,12 +16,12 @@ fn claimed(broker: &Broker, sent: &Receiver<Said>, id: &str, verdict: Verdict) -
         sent.wait(&mut received, Some(DEADLINE));
         assert!(!received.is_empty(), "it asks");
         asked = received.drain(..).find_map(|sent| match sent {
-            Said::Claim(claim) | Said::ClaimWithWill(claim) => Some(claim),
+            ToCluster::Claim(claim) | ToCluster::ClaimWithWill(claim) => Some(claim),
             _ => None,
         });
     }
     let claim = asked.expect("it was waited for");
-    broker.inboxes[0].push(ToShard::Told(Told::Verdict {
+    broker.inboxes[0].push(ToShard::Told(FromCluster::Verdict {
         connection: claim.connection,
         client_id: claim.client_id,
         verdict,
@@ -31,7 +31,7 @@ fn claimed(broker: &Broker, sent: &Receiver<Said>, id: &str, verdict: Verdict) -
 
 #[test]
 fn a_node_that_was_taken_for_dead_sends_the_wills_that_no_other_one_has() {
-    let (claims, sent) = lane::blocking();
+    let (claims, sent) = mailbox::blocking();
     let broker = Broker::on(SOME[0], |_| {}, |ports| ports.claims = Some(claims.clone()));
     let come = |id: &str, number| {
         let clean_start = true;
@@ -46,7 +46,7 @@ fn a_node_that_was_taken_for_dead_sends_the_wills_that_no_other_one_has() {
     let there = [come("known", 1), come("new", 2)];
     let mut watcher = come("watcher", 3);
     watcher.subscribe(1, "#", 0);
-    broker.inboxes[0].push(ToShard::Told(Told::Over {
+    broker.inboxes[0].push(ToShard::Told(FromCluster::Over {
         number: 2,
         wills: vec!["known".into()],
     }));
@@ -61,7 +61,7 @@ fn a_node_that_was_taken_for_dead_sends_the_wills_that_no_other_one_has() {
 
 #[test]
 fn who_comes_while_too_much_waits_for_the_cluster_is_sent_away() {
-    let (claims, sent) = lane::blocking();
+    let (claims, sent) = mailbox::blocking();
     let broker = Broker::on(SOME[0], |_| {}, |ports| ports.claims = Some(claims.clone()));
     let mut client = claimed(&broker, &sent, "c", Verdict::Behind);
     // [MQTT-3.2.2-5] server unavailable

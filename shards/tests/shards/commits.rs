@@ -54,7 +54,7 @@ impl Recording {
 
     /// A broker of one shard with streams to the cluster state and to a peer (stream 2), and the receiver of both.
     fn member(&self) -> (Broker, Receiver<ToShard>) {
-        let (mailbox, end) = lane::blocking();
+        let (mailbox, end) = mailbox::blocking();
         let broker = Broker::on(
             setup(1, Runtime::Epoll, false),
             |config| config.nodes = 1,
@@ -1139,7 +1139,7 @@ fn a_shard_whose_members_have_gone_passes_a_message_on_before_it_marks_it_kept()
     let store = Recording::default();
     store.hold(true);
     // the test plays the second shard, which believes that the first shard still has a member
-    let (mailbox, end) = lane::blocking();
+    let (mailbox, end) = mailbox::blocking();
     let broker = Broker::on(
         setup(2, Runtime::Epoll, false),
         |_| {},
@@ -1235,7 +1235,7 @@ fn the_record_of_a_packet_id_says_what_another_shard_is_still_to_retain() {
 fn a_message_that_waited_for_its_record_says_what_it_is_retained_as() {
     let store = Recording::default();
     // the test plays the second shard
-    let (mailbox, end) = lane::blocking();
+    let (mailbox, end) = mailbox::blocking();
     let broker = Broker::on(
         setup(2, Runtime::Epoll, false),
         |_| {},

@@ -4,9 +4,9 @@
 use std::cell::Cell;
 
 use corqtt_codec::ReasonCode;
-use corqtt_port::auth::{Answer, Auth, Question, Verdict, Wish};
+use corqtt_port::auth::{Action, Answer, Auth, Question, Verdict};
 use corqtt_port::doubles::delaying;
-use corqtt_port::lane::Sender;
+use corqtt_port::mailbox::Sender;
 use corqtt_shards::ToShard;
 
 use crate::client::{Client, connect_bytes, packet, publish_bytes, text};
@@ -38,12 +38,12 @@ impl Auth for Strict {
         let denied = |what: &str, reason| what.starts_with(NO).then_some(reason);
         let deny = |reason: Option<_>| reason.map_or(Verdict::Allow, Verdict::Deny);
         let verdict = match &question.wish {
-            Wish::Connect { .. } => deny(denied(
+            Action::Connect { .. } => deny(denied(
                 &question.identity.client_id,
                 ReasonCode::BAD_USER_NAME_OR_PASSWORD,
             )),
-            Wish::Publish(topic) => deny(denied(topic, ReasonCode::NOT_AUTHORIZED)),
-            Wish::Subscribe(filters) => match &filters[..] {
+            Action::Publish(topic) => deny(denied(topic, ReasonCode::NOT_AUTHORIZED)),
+            Action::Subscribe(filters) => match &filters[..] {
                 // a single filter is denied by one verdict for the whole packet
                 [(only, _)] => deny(denied(only, ReasonCode::NOT_AUTHORIZED)),
                 filters => {
@@ -52,8 +52,8 @@ impl Auth for Strict {
                     Verdict::Filters(each.collect())
                 }
             },
-            Wish::Continue { .. } => unreachable!("no method is known"),
-            Wish::Renew { .. } => unreachable!("no rules were granted"),
+            Action::Continue { .. } => unreachable!("no method is known"),
+            Action::Renew { .. } => unreachable!("no rules were granted"),
         };
         let Some(to) = &self.late else {
             return Some(verdict);

@@ -38,7 +38,7 @@ fn describe(event: Event) -> String {
 #[test]
 fn what_happens_to_a_client_is_told_in_its_order() {
     each(&ALL, |setup| {
-        let (events, heard) = lane::blocking();
+        let (events, heard) = mailbox::blocking();
         let to_bridge = if setup.doubles {
             delaying(events, 7, true)
         } else {

@@ -36,7 +36,7 @@ impl Frozen {
     fn new(shards: u8) -> Self {
         let setup = setup(shards, Runtime::Epoll, false);
         let (config, store) = (config(setup, |_| {}), Recording::default());
-        let mailboxes = (0..shards).map(|_| lane::polled().expect("an eventfd"));
+        let mailboxes = (0..shards).map(|_| mailbox::polled().expect("an eventfd"));
         let (inboxes, receivers): (Vec<_>, Vec<_>) = mailboxes.unzip();
         let admission = Arc::new(Admission::new(&config));
         let shards = (0..shards).zip(receivers).map(|(shard, inbox)| {
@@ -108,7 +108,7 @@ impl Frozen {
 
     /// One turn of each shard. Returns the bytes that the shards had read before it.
     fn turn(&mut self) -> u64 {
-        let (reply, replies) = lane::blocking();
+        let (reply, replies) = mailbox::blocking();
         for (shard, inbox) in self.shards.iter_mut().zip(&self.inboxes) {
             let (ask, reply) = (Ask::Numbers, reply.clone());
             inbox.push(ToShard::Admin(Query { id: 0, ask, reply }));

@@ -6,11 +6,13 @@ use std::collections::VecDeque;
 
 use corqtt_codec::{MessageRef, Payload, TopicName};
 use corqtt_port::ConnectionKey;
-use corqtt_port::auth::{Answer, Question, Verdict, Wish};
-use corqtt_port::claims::Lease;
-use corqtt_port::copies::Difference;
+use corqtt_port::auth::{Action, Answer, Question, Verdict};
+use corqtt_port::claims::LeaseGrant;
 use corqtt_port::kernel::boottime_ns;
-use corqtt_port::routes::{Batch, Item, Mark, PASSED_ON_MAX, Publish, RetainedAsk, RetainedKey};
+use corqtt_port::replica::Difference;
+use corqtt_port::routes::{
+    Batch, CumulativeAck, Item, PASSED_ON_MAX, Publish, RetainedAsk, RetainedKey,
+};
 use corqtt_topics::{Cursor, Digests, Interest, Stamp, Want};
 
 use crate::client::{packet, parse, text};
@@ -44,7 +46,7 @@ struct End {
 
 impl End {
     fn new(stream: u8) -> (Sender<ToShard>, Self) {
-        let (sender, from) = lane::blocking();
+        let (sender, from) = mailbox::blocking();
         let end = Self {
             stream: ShardId(stream),
             from,
@@ -149,7 +151,7 @@ struct Member {
     broker: Broker,
     tables: End,
     nodes: Vec<End>,
-    replica: Arc<Copies>,
+    replica: Arc<ReplicaState>,
 }
 
 impl Member {
@@ -161,7 +163,11 @@ impl Member {
         Self::leased(setup, change, None)
     }
 
-    fn leased(setup: Setup, change: impl FnOnce(&mut Config), lease: Option<Arc<Lease>>) -> Self {
+    fn leased(
+        setup: Setup,
+        change: impl FnOnce(&mut Config),
+        lease: Option<Arc<LeaseGrant>>,
+    ) -> Self {
         Self::equipped(setup, change, |ports| ports.lease.clone_from(&lease))
     }
 
@@ -174,7 +180,7 @@ impl Member {
         let (to_tables, tables) = End::new(setup.shards);
         let ends = (0..NODES).map(|node| End::new(setup.shards + 1 + node));
         let (to_nodes, nodes): (Vec<_>, Vec<_>) = ends.unzip();
-        let replica = Arc::new(Copies::shared(0, 7));
+        let replica = Arc::new(ReplicaState::shared(0, 7));
         let broker = Broker::on(
             setup,
             |config| {
@@ -203,7 +209,7 @@ impl Member {
     }
 
     fn ack(&self, end: &End, shard: ShardId, upto: u64, durable: u64, refused: &[u64]) {
-        self.shard(shard).push(ToShard::Mark(Mark {
+        self.shard(shard).push(ToShard::Mark(CumulativeAck {
             from: end.stream,
             upto,
             kept: durable,
@@ -578,7 +584,7 @@ impl Auth for Slow {
 
     fn ask(&mut self, question: Question) -> Option<Verdict> {
         let (connection, verdict) = (question.connection, Verdict::Allow);
-        if !matches!(question.wish, Wish::Publish(_)) {
+        if !matches!(question.wish, Action::Publish(_)) {
             return Some(verdict);
         }
         self.0.push(Answer {
@@ -591,8 +597,8 @@ impl Auth for Slow {
 
 #[test]
 fn what_was_allowed_late_is_matched_with_the_lease_of_that_moment() {
-    let lease = Arc::new(Lease::default());
-    let (answers, from) = lane::blocking();
+    let lease = Arc::new(LeaseGrant::default());
+    let (answers, from) = mailbox::blocking();
     let member = Member::equipped(
         setup(1, Runtime::Epoll, false),
         |_| {},
@@ -653,7 +659,7 @@ fn what_a_group_has_for_a_node_that_is_not_there_is_spread_over_all_others() {
 #[test]
 fn what_would_be_acknowledged_waits_for_the_lease() {
     each(&SOME, |setup| {
-        let lease = Arc::new(Lease::default());
+        let lease = Arc::new(LeaseGrant::default());
         let member = Member::leased(setup, |_| {}, Some(lease.clone()));
         let mut watcher = member.subscriber("w", "t", 1);
         let mut client = member.broker.client("c");
@@ -818,10 +824,10 @@ fn a_live_message_goes_to_another_shard_before_the_page_that_has_it_too() {
     let setup = setup(2, Runtime::Epoll, false);
     let config = config(setup, |config| config.nodes = 1);
     let admission = Arc::new(Admission::new(&config));
-    let (own, inbox) = lane::polled().expect("an eventfd");
+    let (own, inbox) = mailbox::polled().expect("an eventfd");
     // the test plays the second shard and the peer
     let (asker, node) = (ShardId(1), ShardId(3));
-    let (stream, end) = lane::blocking();
+    let (stream, end) = mailbox::blocking();
     let mut ports = ports(0, setup, &[own.clone(), stream.clone()], inbox, &admission);
     for senders in [&mut ports.shards, &mut ports.marks] {
         senders.extend([stream.clone(), stream.clone()]);
@@ -918,7 +924,7 @@ fn a_node_is_sent_what_it_lacks() {
 #[test]
 fn sessions_that_outlive_their_connections_stand_still_without_the_lease() {
     each(&SOME, |setup| {
-        let lease = Arc::new(Lease::default());
+        let lease = Arc::new(LeaseGrant::default());
         let member = Member::leased(setup, |_| {}, Some(lease.clone()));
         let mut persistent = Client::open(member.broker.address);
         persistent.send(&connect_bytes(4, "kept", 0, &[]));
@@ -938,7 +944,7 @@ fn sessions_that_outlive_their_connections_stand_still_without_the_lease() {
 fn after_fence_timeout_their_clients_are_sent_elsewhere() {
     each(&SOME, |setup| {
         let no_time = |config: &mut Config| config.limits.fence_timeout = Duration::ZERO;
-        let lease = Arc::new(Lease::default());
+        let lease = Arc::new(LeaseGrant::default());
         lease.extend(boottime_ns() + 200_000_000);
         let member = Member::leased(setup, no_time, Some(lease));
         let mut persistent = Client::open(member.broker.address);

@@ -22,7 +22,7 @@ impl ManualShard {
     fn new(change: impl FnOnce(&mut Config)) -> Self {
         let setup = setup(1, Runtime::Epoll, false);
         let config = config(setup, change);
-        let (sender, inbox) = lane::polled().expect("an eventfd");
+        let (sender, inbox) = mailbox::polled().expect("an eventfd");
         let admission = Arc::new(Admission::new(&config));
         let ports = ports(0, setup, std::slice::from_ref(&sender), inbox, &admission);
         let shard = Shard::new(ShardId(0), config.clone(), ports).expect("a shard");
@@ -34,8 +34,8 @@ impl ManualShard {
     }
 
     /// Runs one turn, and returns the metrics from its start.
-    fn turn(&mut self) -> Numbers {
-        let (reply, replies) = lane::blocking();
+    fn turn(&mut self) -> ShardMetrics {
+        let (reply, replies) = mailbox::blocking();
         let (id, ask) = (0, Ask::Numbers);
         self.inbox.push(ToShard::Admin(Query { id, ask, reply }));
         self.shard
@@ -79,7 +79,7 @@ impl ManualShard {
     fn steps(
         &mut self,
         end: u64,
-        amount: impl Fn(&Numbers) -> u64,
+        amount: impl Fn(&ShardMetrics) -> u64,
         mut between: impl FnMut(&mut Self),
     ) {
         let deadline = Instant::now() + DEADLINE;
@@ -118,7 +118,7 @@ fn many_groups(count: u64) -> Vec<u8> {
     packet(0x82, &body)
 }
 
-fn subscriptions(metrics: &Numbers) -> u64 {
+fn subscriptions(metrics: &ShardMetrics) -> u64 {
     metrics.subscriptions
 }
 
@@ -230,7 +230,7 @@ fn a_long_queue_ends_or_goes_to_another_member_in_steps() {
     // a clean session ends the offline one
     let mut second = Client::open(address(&manual.config));
     second.send(&connect_bytes(4, "sleeper", 0x02, &[]));
-    let ended = |metrics: &Numbers| {
+    let ended = |metrics: &ShardMetrics| {
         let reason = metrics
             .dropped
             .iter()

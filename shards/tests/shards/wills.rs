@@ -4,7 +4,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use corqtt_codec::{ReasonCode, SubscribeOptions, Version};
-use corqtt_port::auth::{Question, Verdict, Wish};
+use corqtt_port::auth::{Action, Question, Verdict};
 use corqtt_port::store::{Op, Terms, Will};
 
 use super::*;
@@ -31,7 +31,7 @@ impl Auth for Fickle {
 
     fn ask(&mut self, question: Question) -> Option<Verdict> {
         let verdict = match question.wish {
-            Wish::Publish(topic) if &*topic == "will" && self.forbids.load(Ordering::Relaxed) => {
+            Action::Publish(topic) if &*topic == "will" && self.forbids.load(Ordering::Relaxed) => {
                 assert_eq!(&*question.identity.client_id, "testator");
                 Verdict::Deny(ReasonCode::NOT_AUTHORIZED)
             }
@@ -54,7 +54,7 @@ fn a_will_that_its_client_may_not_publish_any_more_is_not_sent() {
     for is_late in [false, true] {
         let setup = setup(1, Runtime::Epoll, false);
         let config = config(setup, |_| {});
-        let (sender, inbox) = lane::polled().expect("an eventfd");
+        let (sender, inbox) = mailbox::polled().expect("an eventfd");
         let admission = Arc::new(Admission::new(&config));
         let forbids = Arc::new(AtomicBool::new(false));
         let auth = Fickle {
@@ -164,7 +164,7 @@ fn a_will_that_was_due_before_a_start_is_sent_though_its_client_is_back_at_once(
             ports.restored = Some(receiver);
         },
     );
-    let (sender, listening) = lane::blocking();
+    let (sender, listening) = mailbox::blocking();
     broker.inboxes[0].push(ToShard::Listen(sender));
     listening.wait(&mut Vec::new(), None);
     for id in ["testator", "heir"] {

@@ -182,7 +182,7 @@ fn a_peer_that_goes_down_holds_nobody() {
 
 #[test]
 fn a_held_message_is_not_matched_without_the_lease() {
-    let lease = Arc::new(Lease::default());
+    let lease = Arc::new(LeaseGrant::default());
     lease.extend(u64::MAX);
     let node = Sending::narrow(|_| {}, |ports| ports.lease = Some(lease.clone()));
     let mut client = node.member.broker.client("c");

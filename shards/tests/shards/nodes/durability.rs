@@ -2,7 +2,7 @@
 //! The order of commits and messages between nodes: outboxes, watermarks and hand-overs. The tests play store and cluster.
 
 use corqtt_codec::Version;
-use corqtt_port::claims::{Said, Told, Verdict};
+use corqtt_port::claims::{FromCluster, ToCluster, Verdict};
 use corqtt_port::handover::{Ask, Fate, Filter, Reply, SessionCopy, Step};
 use corqtt_port::routes::{Label, Serial};
 use corqtt_port::store::{Op, Terms, Will};
@@ -27,8 +27,8 @@ const GOES: u64 = 20;
 struct StoringNode {
     member: Member,
     store: Recording,
-    sent: Receiver<Said>,
-    lease: Arc<Lease>,
+    sent: Receiver<ToCluster>,
+    lease: Arc<LeaseGrant>,
 }
 
 impl StoringNode {
@@ -38,9 +38,9 @@ impl StoringNode {
     }
 
     fn with(claims: bool, change: impl FnOnce(&mut Config)) -> Self {
-        let lease = Arc::new(Lease::default());
+        let lease = Arc::new(LeaseGrant::default());
         lease.extend(u64::MAX);
-        let (store, (to_cluster, sent)) = (Recording::default(), lane::blocking());
+        let (store, (to_cluster, sent)) = (Recording::default(), mailbox::blocking());
         let patient = |config: &mut Config| {
             config.limits.link_stall = 10 * DEADLINE;
             change(config);
@@ -97,12 +97,12 @@ impl StoringNode {
         storing
     }
 
-    fn send(&self, message: Told) {
+    fn send(&self, message: FromCluster) {
         self.member.shard(SHARD).push(ToShard::Told(message));
     }
 
     fn ask(&self, step: Step) {
-        self.send(Told::Ask(
+        self.send(FromCluster::Ask(
             0,
             Ask::Step {
                 client_id: "c".into(),
@@ -113,7 +113,7 @@ impl StoringNode {
     }
 
     /// The first message to the cluster for which `wanted` returns something.
-    fn receive<T>(&self, mut wanted: impl FnMut(Said) -> Option<T>) -> T {
+    fn receive<T>(&self, mut wanted: impl FnMut(ToCluster) -> Option<T>) -> T {
         loop {
             let mut heard = Vec::new();
             self.sent.wait(&mut heard, Some(DEADLINE));
@@ -126,18 +126,18 @@ impl StoringNode {
 
     fn reply(&self) -> Reply {
         self.receive(|sent| match sent {
-            Said::Reply(_, reply) => Some(reply),
+            ToCluster::Reply(_, reply) => Some(reply),
             _ => None,
         })
     }
 
     /// Asks for the shard's floor, and checks that no will's row is withdrawn before the reply.
     fn floor(&self, peer: Option<u64>) -> u64 {
-        self.send(Told::Ask(1, Ask::Floor { peer }));
+        self.send(FromCluster::Ask(1, Ask::Floor { peer }));
         self.receive(|sent| {
             assert!(!takes_row_back(&sent), "{sent:?}");
             match sent {
-                Said::Reply(_, Reply::Floor(floor)) => Some(floor),
+                ToCluster::Reply(_, Reply::Floor(floor)) => Some(floor),
                 _ => None,
             }
         })
@@ -149,10 +149,10 @@ impl StoringNode {
         let will = (flags & WILL != 0).then(|| [text("t/will"), text("gone")].concat());
         client.send(&connect_bytes(4, "c", flags, &will.unwrap_or_default()));
         let claim = self.receive(|sent| match sent {
-            Said::Claim(claim) | Said::ClaimWithWill(claim) => Some(claim),
+            ToCluster::Claim(claim) | ToCluster::ClaimWithWill(claim) => Some(claim),
             _ => None,
         });
-        self.send(Told::Verdict {
+        self.send(FromCluster::Verdict {
             connection: claim.connection,
             client_id: claim.client_id,
             verdict: Verdict::Granted {
@@ -188,7 +188,7 @@ impl StoringNode {
     }
 
     fn end(&self, fate: Fate) {
-        self.send(Told::Ended {
+        self.send(FromCluster::Ended {
             client_id: "c".into(),
             epoch: GOES + 1,
             fate,
@@ -210,7 +210,7 @@ impl StoringNode {
 
     /// Checks that no reply is pending: a later request is answered first.
     fn expect_no_reply(&self) {
-        self.send(Told::Ask(1, Ask::Floor { peer: None }));
+        self.send(FromCluster::Ask(1, Ask::Floor { peer: None }));
         assert!(matches!(self.reply(), Reply::Floor(_)));
     }
 
@@ -267,8 +267,11 @@ fn is_relayed(op: &Op) -> bool {
     matches!(op, Op::Posted(entry) if entry.only.as_deref() == Some("c"))
 }
 
-const fn takes_row_back(sent: &Said) -> bool {
-    matches!(sent, Said::Will { will: None, .. } | Said::WillSent { .. })
+const fn takes_row_back(sent: &ToCluster) -> bool {
+    matches!(
+        sent,
+        ToCluster::Will { will: None, .. } | ToCluster::WillSent { .. }
+    )
 }
 
 fn enqueued(ops: &[Op]) -> Vec<&str> {
@@ -529,7 +532,7 @@ fn a_will_of_a_dead_node_stays_a_row_until_it_is_committed() {
         qos: QoS::AtLeastOnce,
         ..Message::placeholder()
     });
-    let message = Told::Will {
+    let message = FromCluster::Will {
         client_id: "c".into(),
         username: None,
         will: Will {
@@ -550,8 +553,8 @@ fn a_will_above_will_row_max_is_no_row() {
     let storing = StoringNode::with(true, |config| config.limits.will_row_bytes_max = 9);
     drop(storing.client(CLEAN | WILL));
     storing.receive(|sent| {
-        assert!(!matches!(sent, Said::Will { .. }));
-        matches!(sent, Said::Ended { .. }).then_some(())
+        assert!(!matches!(sent, ToCluster::Will { .. }));
+        matches!(sent, ToCluster::Ended { .. }).then_some(())
     });
     assert_eq!(storing.member.nodes[0].publish().2, "t/will");
     storing.member.broker.drain(());
@@ -596,7 +599,7 @@ fn what_a_node_that_is_wound_up_had_matched_is_refused() {
         arrived: 0..GOES,
         applied: GOES,
     };
-    storing.send(Told::Ask(0, tidy));
+    storing.send(FromCluster::Ask(0, tidy));
     storing.arrive(1, CAME - 1);
     assert_eq!(peer.await_durable(SHARD, 1), [1]);
     storing.arrive(2, GOES);
