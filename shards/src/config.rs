@@ -26,9 +26,9 @@ pub enum Runtime {
 /// A listener that main has bound already, so that its address is known to be free.
 #[derive(Clone, Debug)]
 pub struct Listener {
-    /// Name in the log.
+    /// The listener's name in the log.
     pub id: String,
-    /// What was bound.
+    /// The address that main has reserved.
     pub bound: Arc<Bound>,
     /// The networks of load balancers. A connection from one of them begins with a PROXY header.
     pub proxies: Vec<Network>,
@@ -190,7 +190,7 @@ pub struct Limits {
     pub connect_timeout: Duration,
     /// PUBLISH packets per client and second, with a burst of one second's worth.
     pub publishes_per_sec: u64,
-    /// Subscriptions of a client.
+    /// Subscriptions per client.
     pub subscriptions_max: usize,
     /// Retained messages over all shards.
     pub retained_messages_max: u64,
@@ -198,7 +198,7 @@ pub struct Limits {
     pub retained_bytes_max: u64,
     /// Bytes that clients may make the node hold, over all shards.
     pub memory_bytes_max: u64,
-    /// Levels of a topic name or filter.
+    /// The most levels in a topic name or filter.
     pub topic_levels_max: usize,
     /// The largest will that a cluster replicates, in bytes of topic, properties and payload.
     pub will_row_bytes_max: usize,

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A CONNECT whose client id belongs to another user: refused, unless that user was deleted and the client has a Clean Start.
+//! A CONNECT whose client id belongs to another user: refused, unless that user was deleted and the client has a Clean
+//! Start.
 
 use corqtt_codec::{Connect, ReasonCode};
 use corqtt_port::auth::{Identity, Verdict};
@@ -46,7 +47,7 @@ impl Shard {
         }
     }
 
-    /// The authority has said whether the session's owner was deleted.
+    /// Continues with the auth provider's verdict on whether the session's owner was deleted.
     pub(crate) fn owner_answered(
         &mut self,
         slot: ConnectionSlot,
@@ -100,7 +101,7 @@ impl Shard {
         }
     }
 
-    /// Closes the session's connection without its will. A delayed will is refused when the authority is asked about it.
+    /// Closes the session's connection without its will. A delayed will is refused when the auth provider is asked about it.
     fn disconnect_deleted_user(&mut self, session: SessionSlot) {
         let connection = self.sessions[session].connection;
         if connection != ConnectionSlot::NONE {

@@ -17,7 +17,7 @@ const RULES_PER_WORK: usize = 4;
 /// instead.
 const COMPARISONS_MAX: usize = 4096;
 
-/// What decided, for the log.
+/// The rule that decided, for the log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Ruling<'a> {
     Of(Decision<'a>),

@@ -31,7 +31,7 @@ pub(crate) enum Judged {
     Will,
 }
 
-/// The rules of a session now.
+/// The rules that currently apply to a session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Rules {
     /// The session has no connection, or the auth provider is asked about each packet.
@@ -49,7 +49,7 @@ pub(crate) enum Rules {
 pub(crate) enum Reading {
     Allowed,
     Denied,
-    /// Its rules have lapsed: the message waits in its queue.
+    /// The session's rules have lapsed, so the message waits in its queue.
     Postponed,
 }
 
@@ -121,7 +121,7 @@ pub(crate) struct Access {
     /// Caches the last allowed publish, because a client mostly sends many in a row to one topic.
     last_publisher: Option<SessionSlot>,
     last_topic: String,
-    /// By [`Judged`]: denied, allowed.
+    /// Counts by [`Judged`], each as [denied, allowed].
     decisions: [[u64; 2]; JUDGED_NAMES.len()],
 }
 
@@ -249,7 +249,7 @@ impl Access {
         has_changed
     }
 
-    /// Some delivery to this session may be forbidden.
+    /// Whether some delivery to this session may be forbidden, so that each has to be judged.
     #[inline]
     pub(crate) fn judges_deliveries(&self, session: SessionSlot) -> bool {
         self.judges_deliveries.get(session.index()) == Some(&true)
@@ -478,7 +478,7 @@ mod tests {
         remote: None,
     };
 
-    /// Renewed after a second, lapsed after two.
+    /// Permissions that are due for renewal after one second, and lapse after two.
     fn terms(filter: &str) -> Terms {
         let rules = acl::Rules::new([Rule::new(filter, Permission::Write)], Matching::Longest);
         let permissions = Permissions {

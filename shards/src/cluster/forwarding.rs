@@ -22,7 +22,7 @@ pub(crate) struct ForwardingRecords {
     /// Each record with its stand-in: the session slot that holds the record's filters in the trie, if it has any.
     all: BTreeMap<Key, (ForwardingRecord, Option<SessionSlot>)>,
     stand_ins: BTreeMap<SessionSlot, Key>,
-    /// The highest `until` among them; 0: there is none.
+    /// The highest `until` of all records; 0: there is none.
     until: u64,
     /// (Raft id, index) of peers whose messages from below that index may have lost their forwarding records.
     expired_peers: Vec<(u64, u64)>,

@@ -10,7 +10,6 @@ use crate::slot::SessionSlot;
 /// The hand-overs that a shard takes part in.
 #[derive(Debug, Default)]
 pub(crate) struct HandOvers {
-    /// By slot of the session.
     moving: BTreeMap<SessionSlot, Moving>,
     /// By ticket: a reply, and how many confirmations of the store, other shards and the cluster state it still waits for.
     replies: BTreeMap<u64, (usize, Reply)>,

@@ -167,7 +167,7 @@ impl Outboxes {
                 && outbox.bytes > 0
             {
                 let (node, messages) = (format!("{peer:016x}"), outbox.entries.len());
-                log::warn!(node = node.as_str(), messages = messages, bytes = outbox.bytes; "an outbox is dropped: its node is no member of this cluster");
+                log::warn!(node = node.as_str(), messages = messages, bytes = outbox.bytes; "dropping the outbox of a node that is no longer a member of this cluster");
             }
         }
         self.peers

@@ -171,7 +171,7 @@ impl Shard {
             .collect(peer, adopted_upto, below, &mut self.persistence)
     }
 
-    /// See [`Outboxes::tend`].
+    /// See [`Outboxes::advance`].
     pub(crate) fn advance_outboxes(&mut self) {
         let (me, now_ms) = (self.me, self.now.wall_ms);
         let (outboxes, outbound, context) = self.outbox_parts();

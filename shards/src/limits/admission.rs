@@ -79,7 +79,7 @@ impl ConnectionLimit {
 
     fn give_back(&self) {
         let before = self.taken.fetch_sub(1, Ordering::Relaxed);
-        debug_assert!(before > 0, "nobody leaves who was not admitted");
+        debug_assert!(before > 0, "a connection left without being admitted");
     }
 }
 

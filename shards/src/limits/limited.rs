@@ -11,7 +11,7 @@ pub enum Limited {
     ListenerConnections,
     /// A connection was refused: its address has too many.
     ConnectionsPerIp,
-    /// A CONNECT was refused: too many in this second.
+    /// A CONNECT was refused by `connect-rate`.
     ConnectRate,
     /// A connection was closed: its CONNECT did not come in time.
     ConnectTimeout,
@@ -109,7 +109,7 @@ impl LimitCounts {
         self.0[reason as usize] += 1;
     }
 
-    /// (reason, how often).
+    /// Each limit's name and count.
     pub(crate) fn all(&self) -> impl Iterator<Item = (&'static str, u64)> {
         Limited::REASONS
             .iter()

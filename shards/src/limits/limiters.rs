@@ -32,13 +32,13 @@ impl Limiters {
         }
     }
 
-    /// Shared by all shards.
+    /// The node-wide limits, shared by all shards.
     #[inline]
     pub(crate) fn admission(&self) -> &Admission {
         &self.admission
     }
 
-    /// What each shard holds.
+    /// The memory and retained messages of each shard.
     #[inline]
     pub(crate) fn shares(&self) -> &Shares {
         &self.admission.shares

@@ -17,8 +17,8 @@ use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// A CONNECT of this size (bytes) is read only below this part of memory-max, in per cent: clients that have not logged in must
-/// not fill memory for all others.
+/// A CONNECT of this size (bytes) is read only below this part of memory-max, in per cent: clients that have not logged in
+/// must not fill memory for all others.
 const LARGE_CONNECT_BYTES: usize = 128 * 1024;
 const LARGE_CONNECT_PERCENT: u64 = 75;
 /// The process's excess over the counted memory counts as at most 1/`UNCOUNTED_PART` of `memory-max`, and three quarters of

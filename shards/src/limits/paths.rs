@@ -2,8 +2,8 @@
 //! Decides which publishers wait for a congested path, the way to a peer or to the store, and when each of them continues.
 //!
 //! * Below its limit a path takes everything.
-//! * Above its limit it takes at most half of what it has drained, so it empties faster than it fills. One quarter goes to the
-//!   waiting publishers in turn. The other quarter refills a reserve for publishers that send little.
+//! * Above its limit it takes at most half of what it has drained, so it empties faster than it fills. One quarter goes to
+//!   the waiting publishers in turn. The other quarter refills a reserve for publishers that send little.
 //! * Sizes are weights in bytes: a message counts with [`MESSAGE_BYTES`] more than it has.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -91,7 +91,7 @@ struct Waiting {
     connection: ConnectionKey,
     /// What its message adds to the path that it waits for (bytes).
     bytes: u64,
-    /// The destinations that it has not passed yet.
+    /// The message's further destinations, which it has not paid yet.
     others: Needs,
 }
 
@@ -162,8 +162,8 @@ impl Paths {
         self.pass(connection, needs, is_light)
     }
 
-    /// Pays each destination in turn, and queues for the first that has no room. What is paid stays paid, so a message for two
-    /// congested paths is not sent back and forth between them.
+    /// Pays each destination in turn, and queues for the first that has no room. What is paid stays paid, so a message for
+    /// two congested paths is not sent back and forth between them.
     fn pass(
         &mut self,
         connection: ConnectionKey,

@@ -4,7 +4,7 @@
 //! The number is the time at which the next event would be due if all were evenly spaced. An event is allowed while that
 //! time is less than a second ahead. No timer is needed, and the number 0 allows a full burst.
 
-/// Nanoseconds of the burst.
+/// The length of a burst.
 const BURST_NS: u64 = 1_000_000_000;
 
 /// A number of events per second.

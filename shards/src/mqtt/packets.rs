@@ -72,7 +72,7 @@ impl Shard {
                 ReasonCode::PROTOCOL_ERROR,
                 "a packet that only a server sends",
             ),
-            // filters are checked as they are handled
+            // filters are not validated here, but in parts while they are applied
             _ => match decode_unchecked(frame, version) {
                 Ok(packet) => self.handle_other(slot, packet, whole),
                 Err(error) => self.malformed(slot, error),

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Wills between the end of their connections and their subscribers.
 //!
-//! A will that has a row in the cluster state keeps that row until the will is refused, or published and durable. Until then,
-//! whatever would replace the row is withheld from the cluster.
+//! A will that has a row in the cluster state keeps that row until the will is refused, or published and durable. Until
+//! then, whatever would replace the row is withheld from the cluster.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;

@@ -79,7 +79,7 @@ pub(crate) struct Sessions {
     free: Vec<SessionSlot>,
     /// Slots that are neither used nor free.
     retired: usize,
-    /// Sessions that have begun on this shard.
+    /// The number of sessions that have ever begun on this shard.
     begun: u64,
     by_client: Index,
     hasher: NameHasher,

@@ -212,8 +212,8 @@ impl Shard {
         }
     }
 
-    /// Without a lease, a will's client may be connected elsewhere since the lease ended. The will is then retained as of that
-    /// time, so that it loses to what the new connection has retained. `None`: it is retained as of now.
+    /// Without a lease, a will's client may be connected elsewhere since the lease ended. The will is then retained as of
+    /// that time, so that it loses to what the new connection has retained. `None`: it is retained as of now.
     pub(crate) fn will_stamp(&self, will: &Will) -> Option<Stamp> {
         let until_ns = self
             .fence
@@ -257,7 +257,7 @@ impl Shard {
         });
         if will.is_none() && slot.session.will().is_some() {
             let client = slot.session.client_id();
-            log::warn!(client = client, will_row_max = bytes_max; "its will is larger than will-row-max: if this node dies it is not sent before this node is back");
+            log::warn!(client = client, will_row_max = bytes_max; "will is larger than will-row-max and is not replicated: if this node dies, the will waits until the node returns");
         }
         if will.is_some() || slot.will_is_announced {
             slot.will_is_announced = will.is_some();

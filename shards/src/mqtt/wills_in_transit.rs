@@ -17,7 +17,7 @@ pub(crate) type Unconfirmed = SmallVec<[(u8, u64); 4]>;
 /// One shard's wills in transit; each stays for [`TRANSIT_MAX_MS`] at most.
 #[derive(Debug, Default)]
 pub(crate) struct WillsInTransit {
-    /// In the order of publication.
+    /// The wills, in the order of their publication.
     wills: VecDeque<InTransit>,
     /// How many of `wills` each client has.
     counts: BTreeMap<Arc<str>, usize>,

@@ -128,7 +128,7 @@ impl Shard {
         let fd = self.connections[slot].fd.as_ref();
         let added = fd.map(|fd| self.poller.watch(fd, key));
         if let Some(Err(errno)) = added {
-            log::warn!(remote:% = peer, error:% = errno; "connection refused: it cannot be watched");
+            log::warn!(remote:% = peer, error:% = errno; "connection refused: cannot add its socket to epoll");
             self.forget(slot);
             return None;
         }

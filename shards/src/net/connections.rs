@@ -66,7 +66,7 @@ pub(crate) enum Queue {
 #[derive(Debug, Default)]
 pub(crate) struct Connections {
     slots: Vec<Connection>,
-    /// By slot.
+    /// Each connection's byte counts, by slot.
     traffic: Vec<Traffic>,
     free: Vec<ConnectionSlot>,
     #[expect(clippy::vec_box, reason = "the boxes themselves are used again")]

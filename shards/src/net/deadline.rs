@@ -10,15 +10,16 @@ use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
 use crate::slot::ConnectionSlot;
 
-/// A client whose CONNECT is late while bytes of it wait to be read has so much more time: whoever sends without end must not
-/// have all (ms).
+/// Extra time for a connection whose CONNECT is overdue while its bytes wait to be read (ms). It is bounded, so that a
+/// client cannot stay by sending without end.
 const OPENING_GRACE_MS: u64 = 20_000;
-/// What comes of the next step to CONNACK has so long in any case, or a step that we took late was for nothing (ms).
+/// The least time that a connection has left after the broker handles its TLS flight or its CONNECT (ms). A step that the
+/// broker took late would otherwise be wasted.
 pub(crate) const ANSWER_MS: u64 = 2000;
-/// A client whose keep-alive is over while bytes of it are not decoded yet is looked at again after so long.
+/// A connection whose keep-alive has expired while its input is not decoded yet is checked again after this long (ms).
 const UNREAD_LOOK_MS: u64 = 100;
 
-/// Monotonic ms at which a connection must be looked at.
+/// The connection's deadline (monotonic ms), if it has one.
 pub(super) fn deadline_ms(connection: &Connection) -> Option<u64> {
     match connection.stage {
         Stage::Free => None,
@@ -35,7 +36,7 @@ pub(crate) fn keep_alive_ms(secs: u16) -> Option<u64> {
 }
 
 impl Shard {
-    /// The wheel reached an entry of a connection slot.
+    /// Handles a connection's timer.
     pub(crate) fn connection_timer(&mut self, slot: ConnectionSlot) {
         let now = self.now.mono_ms;
         let Some(connection) = self.connections.get_mut(slot) else {
@@ -53,7 +54,7 @@ impl Shard {
         match connection.stage {
             Stage::Free => {}
             Stage::Lingering => {
-                // thousands of them may be due at once
+                // queued rather than closed now, because thousands may be due at once
                 let close = Close {
                     reason: None,
                     why: Why::Broker("it did not close its side"),
@@ -61,7 +62,7 @@ impl Shard {
                 };
                 self.connections.close_soon(slot, close);
             }
-            // its CONNECT came in time
+            // the CONNECT came in time, so the delay is the broker's
             Stage::Connecting
                 if !connection.closing
                     && matches!(
@@ -83,7 +84,7 @@ impl Shard {
                 let why = Why::Broker("its login was not checked in time");
                 self.refuse_why(slot, None, ReasonCode::SERVER_UNAVAILABLE, why);
             }
-            // it waits for us, among thousands who came at once
+            // its bytes wait for the broker, which may be busy with thousands of new connections
             Stage::Opening if connection.ready && now < at_ms + OPENING_GRACE_MS => {
                 self.connection_deadline(slot, now + UNREAD_LOOK_MS);
             }
@@ -97,7 +98,7 @@ impl Shard {
                 };
                 self.connections.close_soon(slot, close);
             }
-            // bytes of it wait for us to be done with earlier ones: what they are shows when they are decoded
+            // its input waits for the broker, and may well have the packet that restarts the keep-alive
             Stage::Live
                 if connection.decoding_waits()
                     || connection.ready

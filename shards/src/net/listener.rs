@@ -33,7 +33,7 @@ const KEEPALIVE_PROBES: u32 = 5;
 /// A listener's address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// With the port that the kernel chose where it was 0.
+    /// An IP address. A port of 0 is replaced by the one that the kernel chose.
     Ip(SocketAddr),
     /// A unix socket.
     Unix(PathBuf),
@@ -42,7 +42,7 @@ pub enum Place {
 impl fmt::Display for Place {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            // as it is named in settings
+            // `:PORT`, as the settings write all interfaces
             Self::Ip(address) if address.ip() == Ipv6Addr::UNSPECIFIED => {
                 write!(f, ":{}", address.port())
             }
@@ -91,9 +91,9 @@ impl fmt::Display for Peer {
 pub struct BindError {
     /// Name of the listener.
     pub id: String,
-    /// Its address.
+    /// The address that could not be bound.
     pub place: Place,
-    /// What the kernel said.
+    /// The kernel's error.
     pub errno: Errno,
 }
 
@@ -359,7 +359,7 @@ pub fn open_each<T>(
     match missing {
         Some(error) if opened.is_empty() => Err(error),
         Some(error) => {
-            log::info!(error:% = error; "an address is left out: this machine does not have it");
+            log::info!(error:% = error; "skipping a listen address that this machine does not have");
             Ok(opened)
         }
         None => Ok(opened),

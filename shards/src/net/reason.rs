@@ -14,9 +14,9 @@ use crate::limits::limited::Limited;
 pub(crate) struct Close {
     /// Sent in DISCONNECT to clients of 5.0.
     pub(crate) reason: Option<ReasonCode>,
-    /// For the log.
+    /// The cause, for the log and the Reason String.
     pub(crate) why: Why,
-    /// False after a normal DISCONNECT.
+    /// Whether the will is still to be published. False after a normal DISCONNECT.
     pub(crate) keep_will: bool,
 }
 

@@ -14,7 +14,7 @@ const DISCONNECTS_MAX: usize = 1024;
 /// A longer client id or user name is cut in the record of its disconnect.
 const NAME_BYTES_MAX: usize = 256;
 
-/// Bytes of one connection.
+/// The bytes that one connection has received and sent.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Traffic {
     pub(crate) received: u64,
@@ -92,7 +92,7 @@ impl Disconnects {
             .map(Record::describe)
     }
 
-    /// Newest first.
+    /// The newest records that match `search`, newest first.
     pub(crate) fn find(&self, search: &Search, count_max: usize) -> Vec<Arc<Disconnect>> {
         let mut scratch = String::new();
         let is_match = |record: &&Record| {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Reports what clients do: to the Kafka bridge, and to the lane of [`Event`]s of a program that embeds the shards.
+//! Reports what clients do: to the Kafka bridge, and to the mailbox of [`Event`]s of a program that embeds the shards.
 
 use std::sync::Arc;
 
@@ -24,7 +24,7 @@ const INLINE: Client<'static> = Client {
     id: "inline",
     username: "",
 };
-/// Encoding so many bytes of an entry costs as much as a packet or a delivery.
+/// Bytes of an entry that are encoded for one unit of work.
 const BYTES_PER_WORK: usize = 1024;
 
 fn publish_action<'a>(
@@ -133,7 +133,7 @@ impl Shard {
         }
     }
 
-    /// An acknowledgement of the session got one of its answers.
+    /// One of the answers that an acknowledgement of the session waits for has come, which may decide its bridge entries.
     #[inline]
     pub(crate) fn report_answer(&mut self, session: SessionSlot) {
         if let Some(feed) = self.observers.bridge()
@@ -294,7 +294,6 @@ impl Shard {
         }
     }
 
-    /// The bridge says something.
     pub(crate) fn handle_bridge(&mut self, message: FromBridge) {
         match message {
             FromBridge::Attach(port) => {
@@ -310,7 +309,7 @@ impl Shard {
         }
     }
 
-    /// Gives a commit back unless it has to wait for the bridge.
+    /// Returns the batch if it may go to the store now. Otherwise the bridge's feed keeps it until its entries are durable.
     pub(crate) fn commit_behind_bridge(&mut self, commit: store::Batch) -> Option<store::Batch> {
         match self.observers.bridge() {
             Some(feed) => feed.pass_commit(commit),
@@ -330,7 +329,7 @@ impl Shard {
     }
 
     fn release_acks(&mut self) {
-        // resolving one may decide further entries
+        // a loop, because resolving an acknowledgement may decide further entries
         while let Some(mut released) = self.observers.bridge().map(Feed::take_released)
             && !released.is_empty()
         {
@@ -338,7 +337,7 @@ impl Shard {
         }
     }
 
-    /// The filters that the bridge's rules take, after the sum of their lengths.
+    /// The total length and the list of the filters that the bridge's rules take.
     fn bridged_filters<'a>(&mut self, filters: &'a [Box<str>]) -> (usize, Vec<&'a str>) {
         let Some(feed) = self.observers.bridge() else {
             return (0, Vec::new());

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A shard's side of the bridge: the batch that gathers in this turn, and what waits for the bridge.
+//! A shard's side of the Kafka bridge: this turn's batch of entries, and what waits for the bridge.
 //!
 //! * A client's entries enter the batch in the order of its packets.
 //! * A publish that another shard or node may still refuse is *undecided*. Its entry waits outside the batch, and the
@@ -53,17 +53,17 @@ impl<'a> From<&'a Session> for Client<'a> {
 #[derive(Debug)]
 struct Undecided {
     entry: Vec<u8>,
-    /// Its acknowledgement, which is owed one answer of the feed.
+    /// The publish's acknowledgement, which waits for one answer from the feed.
     waiter: Option<Waiter>,
 }
 
-/// Owned by one shard.
+/// One shard's entries for the bridge, and the acknowledgements and commit that wait for them.
 #[derive(Debug)]
 pub(super) struct Feed {
     port: Port,
-    /// The batch that gathers.
+    /// The encoded entries of the open batch.
     entries: Vec<u8>,
-    /// The number of that batch.
+    /// The open batch's number.
     number: u64,
     /// The time of this turn's entries, read for the first of them.
     at_ms: Option<u64>,
@@ -186,7 +186,7 @@ impl Feed {
                     self.released
                         .extend(first.waiter.map(|waiter| (waiter, false)));
                 }
-                // one of the answers is the feed's own
+                // one pending answer is the feed's own, so any further one may still be a refusal
                 Some((answers, _)) if answers > 1 && !at_once => {
                     self.undecided.insert(slot, queue);
                     return;
@@ -201,7 +201,7 @@ impl Feed {
         }
     }
 
-    /// Makes the store's next commit wait until the batch that gathers is durable.
+    /// Makes the store's next commit wait until the bridge's open batch is durable.
     pub(super) const fn precede_commit(&mut self) {
         self.commit_follows = self.number;
     }
@@ -239,7 +239,7 @@ impl Feed {
         }
         let next = Vec::with_capacity(self.entries.len().min(RESERVED_BYTES_MAX));
         let mut entries = std::mem::replace(&mut self.entries, next);
-        // the backlog counts lengths, so a batch must not hold much more
+        // the backlog counts lengths, so a batch's capacity must not be much larger
         entries.shrink_to(2 * entries.len());
         let last_awaited = self.waiters.back().map(|(batch, _)| *batch);
         self.port.backlog.add(entries.len() as u64);
@@ -253,7 +253,7 @@ impl Feed {
 
     fn entry<'a>(&mut self, client: Client<'a>, action: Action<'a>) -> Entry<'a> {
         Entry {
-            // consumers compare it with other machines' clocks, so it follows the clock when that is set
+            // the system clock and not the broker's calendar, because consumers compare the time with other machines' clocks
             at_ms: *self.at_ms.get_or_insert_with(wall_ms),
             client_id: client.id,
             username: client.username,
@@ -261,7 +261,7 @@ impl Feed {
         }
     }
 
-    /// The entry of this acknowledgement has just entered the batch.
+    /// Holds the acknowledgement of an entry that has just entered the batch, if acknowledgements wait for the bridge.
     fn hold_ack(&mut self, waiter: Option<Waiter>) {
         match waiter {
             Some(waiter) if self.port.acks_wait => self.waiters.push_back((self.number, waiter)),

@@ -61,7 +61,7 @@ impl Clients {
         self.connected.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// The most that were connected at once since start.
+    /// The most clients that have been connected at once since the start.
     #[must_use]
     pub fn maximum(&self) -> u64 {
         self.maximum.load(Ordering::Relaxed)

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Copies of broadcasts that wait to be written, so that no commit holds more than a slice of them.
 //!
-//! A QoS 1 message for 100,000 offline sessions is 100,000 rows, and every CONNACK would wait for the commit that holds them.
-//! Instead the copies enter the sessions' queues at once, and the changes stay in the sessions' journals. Each batch for the store
-//! takes the journals of some sessions.
+//! A QoS 1 message for 100,000 offline sessions is 100,000 rows, and every CONNACK would wait for the commit that holds
+//! them. Instead the copies enter the sessions' queues at once, and the changes stay in the sessions' journals. Each batch
+//! for the store takes the journals of some sessions.
 //!
 //! * A session's changes are written in order: whatever else happens to the session takes its whole journal along.
 //! * A waiter leaves the backlog behind all sessions that were in it when the waiter came.

@@ -40,9 +40,9 @@ const CATCH_UP_MS: u64 = 200;
 /// The longest time for which a shard holds a QoS 1 message back from its store, in the hope that the subscriber
 /// acknowledges it first.
 ///
-/// A peer's stream may wait for that message. With a shorter [`Limits::link_stall`](crate::Limits::link_stall), the peer could
-/// take a healthy node for stalled.
-// one interval before a `FlushAcks` restarts the clock, both holds, and one interval until the next poll
+/// A peer's stream may wait for that message. With a shorter [`Limits::link_stall`](crate::Limits::link_stall), the peer
+/// could take a healthy node for stalled.
+// the sum: one interval before a `FlushAcks` restarts the clock, both holds, and one interval until the next poll
 pub const COMMIT_HOLD_MAX: Duration =
     Duration::from_millis(INTERVAL_MAX_MS + ACKS_HOLD_MS + CATCH_UP_MS + INTERVAL_MAX_MS);
 

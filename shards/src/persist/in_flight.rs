@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Finds the unacknowledged QoS 1 messages in the open batch, so that an acknowledgement can take its message out.
 //!
-//! A session's consecutive messages share an entry of the table. They come and go together, and one cache line serves them all.
+//! A session's consecutive messages share an entry of the table. They come and go together, and one cache line serves them
+//! all.
 
 use corqtt_port::store::Ops;
 use hashbrown::HashMap;
@@ -9,7 +10,7 @@ use hashbrown::hash_map::Entry;
 
 use crate::slot::SessionSlot;
 
-/// Sequence numbers that share an entry.
+/// Consecutive sequence numbers that share an entry of the table.
 const BLOCK: usize = u8::BITS as usize;
 
 #[derive(Debug, Default)]

@@ -2,7 +2,8 @@
 //! The batch that collects operations for the next commit.
 //!
 //! A QoS 1 message that its subscriber acknowledges while the batch is open is taken out again, and never written.
-//! [`CommitDelay`] holds a batch for that purpose. Every other operation ends the hold, and so does every wait for the commit.
+//! [`CommitDelay`] holds a batch for that purpose. Every other operation ends the hold, and so does every wait for the
+//! commit.
 
 use std::sync::Arc;
 

@@ -130,7 +130,9 @@ impl Shard {
             | Op::Unmarked(_)
             | Op::TenureOver { .. }
             | Op::Owed { .. }
-            | Op::Settled { .. } => debug_assert!(false, "no part of a state: {op:?}"),
+            | Op::Settled { .. } => {
+                debug_assert!(false, "a store does not restore this operation: {op:?}")
+            }
         }
     }
 
@@ -183,7 +185,7 @@ impl Shard {
             }
             Change::Received { packet_id } => session.restore_received(packet_id),
             Change::Begun { .. } | Change::Dequeued { .. } | Change::Freed { .. } => {
-                debug_assert!(false, "no part of a state");
+                debug_assert!(false, "a store does not restore this change");
             }
         }
     }

@@ -20,7 +20,7 @@ const WAITING_BYTES: usize = 64;
 /// The subscriptions of one connection that still get retained messages.
 #[derive(Debug, Default)]
 pub(crate) struct Pages {
-    /// Only the first one is being served.
+    /// The subscriptions in the order in which they are served, one at a time.
     pub(super) queue: VecDeque<Paging>,
     /// The SUBSCRIBE packets that wait behind `queue`. Entries for 100,000 filters could not be built or dropped in one
     /// turn.
@@ -73,7 +73,7 @@ pub(super) struct First {
 #[derive(Debug)]
 pub(super) struct Paging {
     pub(super) number: u64,
-    /// Without `$share/GROUP/`.
+    /// The filter, without `$share/GROUP/`.
     pub(super) filter: Arc<str>,
     pub(super) sub: Subscription,
     /// The store has to be told when the client has all of them.
@@ -140,7 +140,7 @@ impl Pages {
 
     /// The paging with this number, if it is still in the queue.
     pub(super) fn expecting(&mut self, number: u64) -> Option<&mut Paging> {
-        // numbers ascend
+        // the queue is sorted by number
         let at = self
             .queue
             .binary_search_by_key(&number, |paging| paging.number);

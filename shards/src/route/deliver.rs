@@ -66,7 +66,7 @@ impl Shard {
             .spend(1 + (outgoing.message().size() / BYTES_PER_WORK) as i64);
         let session = SessionSlot::of(client);
         if let Some(tap) = self.operators.tap(session) {
-            // A relayed message is a second copy for one client.
+            // A tap skips a relayed message, which is only a second copy for one client.
             if routed.only().is_none() {
                 tap.push(|| outgoing.share(), self.now.wall_ms);
             }

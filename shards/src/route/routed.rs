@@ -42,7 +42,7 @@ impl Source {
     }
 }
 
-/// A will that another node may publish too.
+/// A replicated will, which another node may publish too. `name` is its cluster-wide id.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct NamedWill {
     pub(super) name: u64,

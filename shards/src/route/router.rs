@@ -14,7 +14,7 @@ use crate::slot::SessionSlot;
 pub(crate) struct Router {
     topics: Partition,
     changes: Vec<Interest>,
-    /// `None` while it is taken.
+    /// A reused buffer; `None` while a message is being routed with it.
     matches: Option<Box<Matches>>,
     frame: Frame,
     resolved: Vec<(Waiter, bool)>,

@@ -40,7 +40,11 @@ impl Shard {
                 // begun to listen there since
                 ToShard::Listen(reply) => {
                     if !self.lifecycle.is_draining() {
-                        self.listen().unwrap_or_else(|errno| panic!("cannot listen any more on the addresses that were free at the start: {errno}"));
+                        self.listen().unwrap_or_else(|errno| {
+                            panic!(
+                                "cannot listen on the addresses that were bound at start: {errno}"
+                            )
+                        });
                     }
                     reply.push(self.me);
                 }

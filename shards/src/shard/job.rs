@@ -72,7 +72,7 @@ impl Jobs {
         self.queue.pop_front()
     }
 
-    /// Parked repairs do not count.
+    /// The number of runnable jobs. Parked repairs do not count.
     pub(crate) fn len(&self) -> usize {
         self.queue.len()
     }

@@ -25,7 +25,7 @@ pub(crate) struct Lifecycle {
     /// The shards know each other's interest: clients may connect, and timers fire.
     is_open: bool,
     drain_step: Option<DrainStep>,
-    /// Monotonic ms.
+    /// When the first step of the drain began (monotonic ms).
     drain_began_ms: u64,
     drain_reply: Option<Sender<ShardId>>,
     /// Connections that are closed once they have their queued messages; `None` until the first are closed.
@@ -103,7 +103,8 @@ impl Lifecycle {
         !self.is_draining() || now_ms < self.drain_began_ms + LAST_PUBLISHES_MS
     }
 
-    /// The connections that are still open for their queued messages, until [`Lifecycle::set_flushing`]. `None` the first time.
+    /// The connections that are still open for their queued messages, until [`Lifecycle::set_flushing`]. `None` the first
+    /// time.
     pub(crate) const fn take_flushing(
         &mut self,
         bytes_sent: u64,

@@ -183,7 +183,7 @@ impl Poller {
         epoll::add(&self.epoll, socket, data, flags)
     }
 
-    /// Only needed for a socket that stays open.
+    /// Removes a socket that stays open from the epoll set. Closing a socket removes it anyway.
     pub(crate) fn unwatch(&self, socket: &OwnedFd) {
         let _ = epoll::delete(&self.epoll, socket);
     }

@@ -10,7 +10,6 @@
 
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// Milliseconds of a tick.
 pub(crate) const TICK_MS: u64 = 100;
 const SLOTS: u64 = 64;
 const LEVELS: usize = 4;

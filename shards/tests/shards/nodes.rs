@@ -642,7 +642,7 @@ fn what_a_group_has_for_a_node_that_is_not_there_is_spread_over_all_others() {
             member.subscriber(&id, "$share/g/t", 0)
         });
         let mut client = member.broker.client(&on_shard(0, "publisher"));
-        // the first two messages would go here in any case
+        // six messages, because the first two would go to the local members in any case
         for _ in 0..6 {
             client.send(&publish_bytes(0x30, "t", 0, b"one"));
         }

@@ -76,7 +76,7 @@ fn who_reads_slowly_gets_all_that_is_retained() {
     assert_eq!(publisher.packet().0, 0xD0);
     let mut subscriber = broker.client("subscriber");
     subscriber.subscribe(1, "t/#", 0);
-    // pings, until the subscriber's socket is full
+    // each ping takes a turn, in which the shard fills the subscriber's socket further
     for _ in 0..500 {
         publisher.send(&[0xC0, 0]);
         assert_eq!(publisher.packet().0, 0xD0);
