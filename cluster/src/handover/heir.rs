@@ -57,7 +57,13 @@ impl Packed {
             let item = parcel.put(&mut batch, true);
             batch.items.push(item);
         }
-        let bodies = encode_publishes(&batch).into_iter();
+        let bodies = encode_publishes(&batch);
+        // the whole page leaves its outbox once the receiver confirms it
+        debug_assert_eq!(
+            bodies.iter().map(|body| body.count as usize).sum::<usize>(),
+            parcels.len()
+        );
+        let bodies = bodies.into_iter();
         Self {
             bodies: bodies.map(|body| (body.count, body.bytes.into())).collect(),
             now_ms: calendar.now_ms(),

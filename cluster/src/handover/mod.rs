@@ -19,6 +19,7 @@ mod bypass;
 mod give;
 mod heir;
 mod horizon;
+mod invariants;
 mod stop;
 mod take;
 mod wills;
@@ -413,6 +414,9 @@ impl HandOvers {
 
     /// Proposes a stage of a hand-over. Returns the entry's index once this node has applied it.
     async fn propose(&self, client_id: &str, began: u64, stage: Stage) -> Outcome<u64> {
+        if cfg!(debug_assertions) {
+            self.assert_may_propose(client_id, began, stage);
+        }
         let client_id = client_id.into();
         self.agree(ClientEntry::HandOver {
             client_id,
@@ -459,10 +463,21 @@ impl HandOvers {
         if !self.proposer.look(|tables| runs(tables, client_id, began)) {
             return Err(Hindrance::Ended);
         }
+        if cfg!(debug_assertions) {
+            self.assert_may_step(client_id, began, &step);
+        }
+        let is_new_holders = matches!(step, Step::Shadow(_) | Step::Adopt { .. });
         match timeout(STEP_MAX, self.ask_step(client_id, began, step)).await {
             Ok(Reply::Missing) => Err(Hindrance::Missing),
             Ok(Reply::Refused) => Err(Hindrance::NoRoom),
-            Ok(reply) => Ok(reply),
+            Ok(reply) => {
+                // the new holder takes any other reply for success, and goes on to have the old copy deleted
+                debug_assert!(
+                    !is_new_holders || reply == Reply::Done,
+                    "{client_id}: {reply:?}"
+                );
+                Ok(reply)
+            }
             Err(_) => Err(Hindrance::Slow),
         }
     }

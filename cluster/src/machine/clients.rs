@@ -245,6 +245,11 @@ impl Machine {
         epoch: u64,
         fate: Fate,
     ) {
+        debug_assert_ne!(
+            self.client(&client_id).and_then(ClientRow::holder),
+            Some(holder),
+            "the holder is to delete the current session of {client_id}"
+        );
         let Some(row) = self.state.nodes.get_mut(&holder) else {
             return;
         };

@@ -9,6 +9,7 @@ mod announcements;
 mod bypass;
 mod census;
 mod clients;
+mod invariants;
 mod moves;
 mod nodes;
 mod output;
@@ -139,7 +140,11 @@ impl Machine {
     pub fn apply(&mut self, index: u64, entry: Entry) -> Answer {
         debug_assert!(index > self.state.applied, "each entry once, in order");
         self.state.applied = index;
-        self.execute(index, entry)
+        let answer = self.execute(index, entry);
+        if cfg!(debug_assertions) {
+            self.assert_invariants();
+        }
+        answer
     }
 
     fn execute(&mut self, index: u64, entry: Entry) -> Answer {

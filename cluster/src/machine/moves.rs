@@ -21,7 +21,7 @@ pub(crate) struct Move {
     /// The index of the `Freeze` entry that began the hand-over.
     pub(crate) began: u64,
     /// The incarnation of the new holder.
-    boot: Boot,
+    pub(super) boot: Boot,
     shared_upto: u64,
 }
 
@@ -141,6 +141,14 @@ impl Machine {
             shared_upto,
             ..
         } = *running;
+        debug_assert_eq!(
+            self.state
+                .clients
+                .get(&client_id)
+                .and_then(ClientRow::holder),
+            Some(from),
+            "the holder of {client_id} has changed during its hand-over"
+        );
         match stage {
             Stage::Cut => {}
             Stage::Copied { shared_upto } => running.shared_upto = shared_upto,

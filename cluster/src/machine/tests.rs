@@ -1,6 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 mod batches;
 mod hand_overs;
+mod invariants;
 mod wills;
 
 use corqtt_port::handover;
