@@ -5,12 +5,12 @@ use std::path::Path;
 
 use anyhow::{Context, ensure};
 
-use crate::settings::side_file::read_text;
+use crate::settings::side_file::{Comments, read_commented};
 
 /// The secrets of a file, without blank lines and comments: a comment is no secret, and two clusters may have the same.
 pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<String>> {
     let shown = path.display();
-    let text = read_text(path)
+    let text = read_commented(path, Comments::Lines(|line| !is_secret(line)))
         .with_context(|| format!("--cluster-secret-file: {shown} cannot be read"))?;
     // files that were joined with `cat` have a byte order mark in the middle
     let lines = text.split(['\n', '\r']);
@@ -49,6 +49,15 @@ mod tests {
         for bytes in [text.as_bytes(), &utf16] {
             assert_eq!(secrets_of(bytes).expect("two"), ["first#1", "//2nd"]);
         }
+    }
+
+    #[test]
+    fn latin_1_is_read_in_a_comment_only() {
+        assert_eq!(
+            secrets_of(b"# f\xfcr uns\nfirst\n").expect("one"),
+            ["first"]
+        );
+        assert!(secrets_of(b"f\xfcr\n").is_err());
     }
 
     #[test]
