@@ -140,6 +140,7 @@ def test_the_deb_installs_serves_and_upgrades_in_a_clean_root(tmp_path):
     with running(*service, cwd=tmp_path) as broker:
         assert Path(f"/proc/{broker.process.pid}").stat().st_uid != 0
         broker.publish()
+        output("chroot", root, "env", f"MAINPID={broker.process.pid}", *shlex.split(unit["ExecReload"]))
         output("chroot", root, "dpkg", "-i", "/corqtt.deb")
     assert settings.read_text() == edited
     with running(*service, cwd=tmp_path) as broker:
