@@ -6,6 +6,7 @@
 //!  shards ◄─ inboxes ─ cluster thread: Member ◄── tables, peers
 //! ```
 
+mod roster;
 pub(crate) mod secrets;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -13,12 +14,12 @@ pub(crate) mod tests;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError, mpsc};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use corqtt_cluster::{
-    Bootstrap, Core, CoreSettings, Credentials, Farewell, HandOvers, JoinPolicy, MEMBERS_MAX,
-    Mailboxes, Member, MemberSettings, Proposer, RaftTiming, Shards, Timeouts,
+    Bootstrap, Core, CoreEvent, CoreSettings, Credentials, Farewell, HandOvers, JoinPolicy,
+    MEMBERS_MAX, Mailboxes, Member, MemberSettings, Proposer, RaftTiming, Shards, Timeouts,
 };
 use corqtt_port::calendar::Calendar;
 use corqtt_port::claims::{FromCluster, Lease, ToCluster};
@@ -34,9 +35,11 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use rustix::thread::{CpuSet, sched_setaffinity};
 
+use self::roster::RosterFile;
 use crate::polled;
 use crate::random;
 use crate::reload::Outcome;
+use crate::restart;
 use crate::settings::{ClusterSettings, LinkTlsSettings, RaftBootstrap};
 use crate::tls;
 
@@ -90,6 +93,7 @@ pub(crate) struct Cluster {
     files: Files,
     /// Those in force; their `Debug` shows no secret.
     credentials: Mutex<Credentials>,
+    roster_file: Option<RosterFile>,
 }
 
 /// Where what this node proves itself with comes from.
@@ -163,6 +167,7 @@ impl Cluster {
     /// When an address, a directory or the secret cannot be used.
     pub(crate) fn start(
         settings: &ClusterSettings,
+        roster_file: Option<&Path>,
         node: Node<'_>,
         lanes: Lanes,
         tell: mpsc::Sender<()>,
@@ -172,6 +177,8 @@ impl Cluster {
             tls: settings.tls.clone(),
         };
         let credentials = credentials(&files)?;
+        let roster_file = roster_file.map(RosterFile::open).transpose()?;
+        let roster = roster_file.as_ref().map(RosterFile::roster);
         let (cpu, shards) = (node.cpu, node.inboxes.len());
         let core = core_settings(settings, node.name, node.directory, credentials.clone())?;
         let member = member(node, &lanes, settings, tell)?;
@@ -180,9 +187,12 @@ impl Cluster {
             needs_majority: settings.bootstrap_majority,
             replaces_dead: settings.replace_dead,
         };
-        let (rows, ear, carrier) = (member.rows(), member.ear(), member.carrier());
-        let core = Core::start_with_policy(core, timing, policy, rows, ear, carrier)?;
+        let (rows, ear, carrier) = (member.rows(), rejoining(member.ear()), member.carrier());
+        let core = Core::start_with_roster(core, timing, policy, roster, rows, ear, carrier)?;
         let proposer = core.proposer();
+        if let Some(file) = &roster_file {
+            proposer.spawn(file.clone().follow());
+        }
         if let Some(cpu) = cpu {
             proposer.spawn(async move { pin(cpu) });
         }
@@ -193,6 +203,7 @@ impl Cluster {
             member,
             files,
             credentials: Mutex::new(credentials),
+            roster_file,
         })
     }
 
@@ -255,24 +266,50 @@ impl Cluster {
     pub(crate) fn give_all(&self, within: Duration) -> bool {
         let hand_overs = self.hand_overs.clone();
         self.give(within, async move { hand_overs.give_all().await })
+            .is_some()
     }
 
     /// Has other nodes take the sessions of the connected clients, if they can. False: time ran out.
     pub(crate) fn give_connected(&self, within: Duration) -> bool {
         let hand_overs = self.hand_overs.clone();
         self.give(within, async move { hand_overs.give_connected().await })
+            .is_some()
     }
 
-    fn give(&self, within: Duration, giving: impl Future<Output = ()> + Send + 'static) -> bool {
+    /// With a roster, prepares this node never to come back: other nodes take what it keeps, and at its stop its vote. A
+    /// quarter of the time is left for what comes behind.
+    pub(crate) fn vacate(&self, deadline: Instant) {
+        let (Some(file), None) = (&self.roster_file, self.exclusion()) else {
+            return;
+        };
+        // it may have changed just before the signal; its errors are logged by the task that follows it
+        let _ = file.refresh();
+        let left = || deadline.saturating_duration_since(Instant::now());
+        let hand_overs = self.hand_overs.clone();
+        let is_empty = self.give(left() * 3 / 4, async move { hand_overs.vacate().await });
+        if is_empty.is_none() {
+            log::warn!(
+                "not all sessions and messages were handed over in time: the rest stay in this node's store; raise drain-timeout before you scale it away"
+            );
+        }
+        self.proposer()
+            .step_down_at_stop(is_empty == Some(true), left());
+    }
+
+    /// `None`: time ran out.
+    fn give<T: Send + 'static>(
+        &self,
+        within: Duration,
+        giving: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
         let (done, is_done) = mpsc::channel();
         let giving = self.proposer().spawn(async move {
-            giving.await;
             // nobody listens any more if it took too long
-            let _ = done.send(());
+            let _ = done.send(giving.await);
         });
-        let is_done = is_done.recv_timeout(within).is_ok();
+        let outcome = is_done.recv_timeout(within).ok();
         giving.abort();
-        is_done
+        outcome
     }
 
     /// Tells the others that this node is gone, for good if it is to leave, and ends. False if it was none of them any more.
@@ -336,6 +373,20 @@ pub(crate) fn attend(
     let member = member.clone();
     proposer.spawn(each(lanes.said, move |said| member.handle_said(said)));
     hand_overs
+}
+
+/// Passes events to `ear`, but restarts the process when the node is to join again.
+fn rejoining(mut ear: impl FnMut(CoreEvent)) -> impl FnMut(CoreEvent) {
+    move |event| match event {
+        CoreEvent::Rejoin => {
+            log::info!(
+                "this node was removed from the cluster, and the roster lists it: it restarts to join as a new member"
+            );
+            let error = restart::begin_anew();
+            log::error!(error:% = error; "this process cannot restart: start it again");
+        }
+        event => ear(event),
+    }
 }
 
 fn stop_broker() {

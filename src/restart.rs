@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Restarts the program in place, for a node whose sessions another node has adopted.
+//! Restarts the program in place, for a node that was removed, or whose sessions another node has adopted.
 
 use std::os::unix::process::CommandExt;
 use std::sync::OnceLock;

@@ -32,7 +32,7 @@ pub use core::{
     ADMIN_REQUEST_MAX, AdminRequest, Bootstrap, Change, Core, CoreError, CoreEvent, CoreNumbers,
     CoreSettings, CoreStatus, Credentials, Farewell, GossipNumbers, Gossiping, JoinPolicy,
     MemberStatus, OnApplied, Opened, OwnRows, PeerNumbers, Presence, Proposer, RecordError,
-    Recovery, StatisticsAsked, Surroundings, begin, is_member_directory,
+    Recovery, Roster, StatisticsAsked, Surroundings, begin, forget_if_removed, is_member_directory,
 };
 pub use corqtt_quic::{Identity, InvalidIdentity, LinkNumbers};
 pub use corqtt_wire::{InvalidWire, decode_will, encode_will, is_deferred};

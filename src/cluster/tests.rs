@@ -74,7 +74,7 @@ impl Alone {
         let lanes = Lanes::new().expect("lanes");
         let claims = lanes.claims.clone();
         let (tell, _) = mpsc::channel();
-        let cluster = Cluster::start(&settings, node, lanes, tell).expect("it starts");
+        let cluster = Cluster::start(&settings, None, node, lanes, tell).expect("it starts");
         Self {
             cluster,
             claims,

@@ -13,6 +13,7 @@
 
 mod budget;
 mod calendar;
+mod clear;
 mod engine;
 mod fjall;
 mod index;
@@ -55,6 +56,7 @@ use corqtt_shards::Restored;
 
 use budget::Budget;
 use calendar::{ALIVE, BOOT_ID, ORIGIN};
+pub(crate) use clear::clear;
 pub(crate) use engine::forget_unwritten;
 use engine::{Engine, EngineError, Table};
 use index::{StoreIndex, WriteBatch};

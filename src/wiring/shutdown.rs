@@ -60,6 +60,9 @@ impl Broker {
                 leaves = self.give_all(deadline);
             } else if step == DrainStep::Close {
                 self.give_connected(deadline);
+                if let Some(cluster) = &self.cluster {
+                    cluster.vacate(deadline);
+                }
             }
             if !self.step(step, deadline) {
                 // there is more to tell of than the cluster's

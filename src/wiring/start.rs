@@ -7,7 +7,7 @@
 use std::sync::{Arc, mpsc};
 
 use anyhow::Context;
-use corqtt_cluster::is_member_directory;
+use corqtt_cluster::{forget_if_removed, is_member_directory};
 use corqtt_port::copies::Copies;
 use corqtt_port::lane::{self, Receiver, Sender};
 use corqtt_port::store::Answer;
@@ -76,6 +76,12 @@ impl Broker {
         let auth = auth::Config::read(settings)?;
         // a second broker is told of the address that is taken before it makes or opens anything
         let (config, certificates, http) = bind(settings)?;
+        forget_if_removed(raft_dir, || {
+            let sessions = store::clear(&settings.base)?;
+            log::warn!(sessions = sessions; "emptied the store of this node, which its cluster had removed");
+            anyhow::Ok(())
+        })
+        .context("the data of this removed node cannot be deleted")?;
         // without a store it is there at once
         let has_store = settings.storage.way != StorageWay::Memory;
         let meanwhile = http.as_ref().filter(|_| has_store);
@@ -273,7 +279,7 @@ impl<'a> Node<'a> {
             cpu: spare_cpu(&config.cpus),
             estates: store::estates(settings),
         };
-        Cluster::start(of, node, lanes, joined).map(Some)
+        Cluster::start(of, settings.roster_file.as_deref(), node, lanes, joined).map(Some)
     }
 
     /// Starts the edge thread, which takes over HTTP from the startup server.

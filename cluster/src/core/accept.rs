@@ -14,8 +14,8 @@ use super::dial::Heard;
 use super::hello::{Greeting, Hello, TOO_OLD};
 use super::metrics::Statistics;
 use super::requests::{
-    ADMIN, APPLIED, COMPARE, DRAIN, HAND_OVER, JOIN, JOIN_MAX, MEMBER, REFERENCE, REPLACE,
-    STATISTICS,
+    ADMIN, APPLIED, COMPARE, DRAIN, HAND_OVER, IS_RUNNING, JOIN, JOIN_MAX, MEMBER, REFERENCE,
+    RELEASE, REPLACE, STATISTICS,
 };
 use super::shared::Shared;
 use super::strangers::{Door, Strangers};
@@ -185,6 +185,8 @@ impl Answering {
                 let hand_overs = self.shared.hand_overs.get()?.upgrade()?;
                 hand_overs.respond(from, rest).await
             }
+            IS_RUNNING => Some(network::written(&!self.shared.is_stopping())),
+            RELEASE => Some(network::written(&self.shared.release().await)),
             REFERENCE => Some(network::written(&self.shared.reference())),
             DRAIN => {
                 let is_drained = network::read(rest).ok()?;

@@ -47,6 +47,20 @@ pub(super) struct Announcer {
     pub(super) gossip: Arc<dyn Presence>,
 }
 
+/// Why this node is not in the cluster.
+pub(super) enum Exclusion {
+    /// It was a member.
+    Removed,
+    /// In words, with the next step.
+    Other(String),
+}
+
+impl From<String> for Exclusion {
+    fn from(cause: String) -> Self {
+        Self::Other(cause)
+    }
+}
+
 /// Why a start of this node is over.
 enum Over {
     /// The cluster thinks it dead.
@@ -64,23 +78,31 @@ impl Announcer {
             biased;
             out = self.take_part() => out,
             // whatever waits for the tables would wait for ever
-            cause = shared.raft_ended() => Some(cause),
-            () = shared.await_removal() => Some(shared.removed()),
+            cause = shared.raft_ended() => Some(cause.into()),
+            () = shared.await_removal() => Some(Exclusion::Removed),
         };
-        if let Some(cause) = out {
-            shared.tell(CoreEvent::Out(cause));
-        }
+        let cause = match out {
+            None => return,
+            Some(Exclusion::Other(cause)) => cause,
+            Some(Exclusion::Removed) => {
+                if shared.prepare_rejoin().await {
+                    shared.tell(CoreEvent::Rejoin);
+                }
+                shared.removed()
+            }
+        };
+        shared.tell(CoreEvent::Out(cause));
     }
 
     /// Until it is told to stop, or is none of the cluster; why.
-    async fn take_part(mut self) -> Option<String> {
+    async fn take_part(mut self) -> Option<Exclusion> {
         if let Err(cause) = self.become_member().await {
             return Some(cause);
         }
         loop {
             match self.announce().await {
                 Over::Stopped => return None,
-                Over::Removed => return Some(self.shared.removed()),
+                Over::Removed => return Some(Exclusion::Removed),
                 Over::Dead => {
                     log::warn!(
                         "the cluster declared this node dead; it joins again as a new incarnation"
@@ -88,7 +110,9 @@ impl Announcer {
                     self.shared.with_lease(Lease::handle_over);
                     let birth = self.birth.clone();
                     if let Err(error) = aside(move || lock(&birth).begin_again()).await {
-                        return Some(format!("the raft directory cannot be written: {error}"));
+                        return Some(
+                            format!("the raft directory cannot be written: {error}").into(),
+                        );
                     }
                     let boot = self.boot();
                     let change = Box::new(move |card: &mut Card| card.boot = boot);
@@ -128,6 +152,7 @@ impl Announcer {
             }
         }
         self.agreed(index, self.taken);
+        self.shared.may_repair.send_replace(true);
         // who trusts its tables from here on has its own rows in them
         let mut applied = self.shared.shards_applied.subscribe();
         if applied.wait_for(|applied| *applied >= index).await.is_err() {

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use corqtt_quic::{Endpoint, Link, LinkError, Mark, SILENCE_MAX};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, timeout};
 
@@ -43,6 +43,8 @@ pub(crate) struct Dialler {
     pub(super) tally: Tally,
     pub(crate) raft: RaftNode,
     pub(crate) carrier: Arc<dyn Carrier>,
+    /// Retained messages are compared only once this is true.
+    pub(super) may_repair: watch::Receiver<bool>,
 }
 
 /// The links that this node dials.
@@ -232,6 +234,8 @@ async fn watch(carrier: &Arc<dyn Carrier>, peer: NodeId, link: &Link) {
 /// Finds what a peer lacks of what is retained here: often at first, since what is published while the link begins may be in
 /// neither place, and one that starts waits for it; and then now and again.
 async fn compare(dialler: &Dialler, me: NodeId, peer: NodeId) -> std::convert::Infallible {
+    // the sender lives as long as this node's tasks
+    let _ = dialler.may_repair.clone().wait_for(|may| *may).await;
     let mut pause = COMPARE_SOON;
     // one that takes less than there is never retains the same
     let mut soon = COMPARED_SOON;

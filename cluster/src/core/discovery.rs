@@ -50,6 +50,7 @@ impl Shared {
             tally: self.tally.clone(),
             raft: self.raft.clone(),
             carrier: self.carrier.clone(),
+            may_repair: self.may_repair.subscribe(),
         });
         let began = Instant::now();
         let mut looks = interval(TEND_PERIOD);

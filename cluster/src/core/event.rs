@@ -38,6 +38,8 @@ pub enum CoreEvent {
     Settled(u64),
     /// This node is none of the cluster any more, or never will be; why.
     Out(String),
+    /// This node was removed, and its roster lists it. The process is to restart, and to call [`crate::forget_if_removed`].
+    Rejoin,
     /// Whether clients are sent away, and where to.
     Directions(Directions),
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::announce::Announcer;
+use super::announce::{Announcer, Exclusion};
 use super::birth;
 use super::requests;
 use super::settings::Bootstrap;
@@ -22,7 +22,7 @@ const ASK_SEEDS: Duration = Duration::from_secs(5);
 
 impl Announcer {
     /// Founds, joins, or is a member already.
-    pub(super) async fn become_member(&self) -> Result<(), String> {
+    pub(super) async fn become_member(&self) -> Result<(), Exclusion> {
         let shared = &self.shared;
         let mut is_founder = false;
         if shared.is_new() {
@@ -34,7 +34,7 @@ impl Announcer {
             if founds && !shared.settings.timeouts.are_possible() {
                 return Err(
                     "dead-node-timeout is shorter than three leases; raise it, or shorten the lease"
-                        .to_owned(),
+                        .to_owned().into(),
                 );
             }
             if founds {
@@ -64,7 +64,7 @@ impl Announcer {
             if was_member {
                 // its tables are not there yet, or it was removed while it was away
                 if shared.was_removed().await {
-                    return Err(shared.removed());
+                    return Err(Exclusion::Removed);
                 }
                 sleep(RETRY).await;
                 continue;
@@ -78,7 +78,7 @@ impl Announcer {
                         let name = &shared.settings.name;
                         return Err(format!(
                             "another member is named {name}; if that was this node before it lost its raft directory, wait until another node's /cluster/ms shows it dead, send that other one DELETE /api/v1/node/{name}?force=true, and start this one again; otherwise give it another --node-name"
-                        ));
+                        ).into());
                     }
                     Answer::Refused(Refusal::Full) => {
                         if shared.join_policy.replaces_dead && shared.replace_namesake().await {
@@ -86,7 +86,7 @@ impl Announcer {
                         }
                         return Err(format!(
                             "the cluster has {MEMBERS_MAX} nodes, and takes no more; remove one that is dead first"
-                        ));
+                        ).into());
                     }
                     _ => {
                         // the entry is there; it comes with raft

@@ -3,6 +3,7 @@
 //!
 //! The leader makes one change at a time, and only with tables that are up to date.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -50,12 +51,13 @@ impl Shared {
         let began = Instant::now();
         let mut leads_since: Option<Instant> = None;
         let mut deaths = Deaths::default();
+        let mut reported = BTreeSet::new();
         loop {
             let now = Instant::now();
             deaths.handle_dead(self.dead(began, now), now);
             if self.raft.leader() == Some(self.me) {
                 let since = *leads_since.get_or_insert(now);
-                if let Err(cause) = self.lead_once(since, &deaths).await {
+                if let Err(cause) = self.lead_once(since, &deaths, &mut reported).await {
                     log::debug!(cause:% = cause; "a change of the members is tried again");
                 }
             } else {
@@ -82,7 +84,13 @@ impl Shared {
         dead.map(|row| (row.node, row.boot)).collect()
     }
 
-    async fn lead_once(&self, since: Instant, deaths: &Deaths) -> Result<(), RaftFailure> {
+    async fn lead_once(
+        &self,
+        since: Instant,
+        deaths: &Deaths,
+        reported: &mut BTreeSet<NodeId>,
+    ) -> Result<(), RaftFailure> {
+        let _turn = self.changing_members.lock().await;
         // what a change stopped halfway, by whoever led then, would need two majorities for ever
         if let Some(voters) = self.raft.half_changed() {
             return self.raft.set_voters(&voters, true).await;
@@ -123,6 +131,9 @@ impl Shared {
             .collect();
         if staying.len() < voters.len() {
             return self.raft.set_voters(&staying, false).await;
+        }
+        if self.follow_roster(&rows, reported).await? {
+            return Ok(());
         }
         let now = Instant::now();
         for row in &rows {
@@ -174,6 +185,11 @@ impl Shared {
             return removed.await.map(drop);
         }
         let (matched, last) = self.raft.progress();
+        let has_caught_up = |node: NodeId| {
+            let is_close = |matched: &u64| matched + BEHIND_MAX >= last;
+            node == self.me
+                || self.peers.link(node).is_some() && matched.get(&node).is_some_and(is_close)
+        };
         let members: Vec<Member> = rows
             .iter()
             .map(|row| Member {
@@ -182,11 +198,8 @@ impl Shared {
                 // one that has said nothing yet is not dead
                 is_live: row.node == self.me
                     || self.silence(row.node, since, now) < timeouts.dead_node,
-                has_caught_up: row.node == self.me
-                    || self.peers.link(row.node).is_some()
-                        && matched
-                            .get(&row.node)
-                            .is_some_and(|matched| matched + BEHIND_MAX >= last),
+                // a node that is stepping down is dead and still linked, and must not get its vote back
+                has_caught_up: !row.is_dead && has_caught_up(row.node),
             })
             .collect();
         if let Some(voters) = voters::next_voters(self.me, &members) {

@@ -25,6 +25,7 @@ use super::handle::Proposer;
 use super::hello::{Greeting, Hello};
 use super::metrics::{Statistics, Tally};
 use super::recovery;
+use super::roster::Roster;
 use super::settings::{Bootstrap, CoreError, CoreSettings, JoinPolicy};
 use super::shared::{Shared, ToSettle};
 use super::strangers::{Door, Strangers};
@@ -101,12 +102,22 @@ pub async fn begin(
     surroundings: &dyn Surroundings,
 ) -> Result<Opened, CoreError> {
     let join_policy = JoinPolicy::default();
-    begin_with(settings, join_policy, rows, on_event, carrier, surroundings).await
+    begin_with(
+        settings,
+        join_policy,
+        None,
+        rows,
+        on_event,
+        carrier,
+        surroundings,
+    )
+    .await
 }
 
 pub(super) async fn begin_with(
     settings: CoreSettings,
     join_policy: JoinPolicy,
+    roster: Option<Roster>,
     rows: impl FnMut() -> OwnRows + Send + 'static,
     on_event: impl FnMut(CoreEvent) + Send + 'static,
     carrier: Arc<dyn Carrier>,
@@ -182,6 +193,8 @@ pub(super) async fn begin_with(
     let shared = Arc::new(Shared {
         settings,
         join_policy,
+        may_repair: watch::Sender::new(roster.is_none()),
+        roster,
         me,
         batcher: Batcher::new(raft.clone()),
         raft,
@@ -198,6 +211,8 @@ pub(super) async fn begin_with(
         on_event,
         carrier,
         leaves: AtomicBool::new(false),
+        step_down: Mutex::default(),
+        changing_members: tokio::sync::Mutex::default(),
         applied,
         shards_applied: watch::Sender::new(0),
         unsaid_bytes: AtomicUsize::new(0),
@@ -331,11 +346,19 @@ impl Opened {
                 Err(cause) => log::error!("this node has not left the cluster for good: {cause}"),
             }
         }
+        let step_down = *lock(&shared.step_down);
+        if let Some(plan) = step_down {
+            shared.step_down(boot, plan).await;
+        }
         let over = Entry::NodeDead {
             node: shared.me,
             boot,
         };
-        if is_led() {
+        let has_stepped_down = step_down.is_some()
+            && shared
+                .raft
+                .look(|tables| tables.died_at(shared.me).is_some());
+        if is_led() && !has_stepped_down {
             let _ = shared.raft.propose(&over, GOODBYE_MAX).await;
         }
         let stop = async {

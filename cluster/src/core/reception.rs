@@ -48,8 +48,7 @@ impl Proposer {
 
     /// This node is shutting down.
     pub(crate) fn is_stopping(&self) -> bool {
-        let departure = self.shared.reception.borrow().departure;
-        matches!(departure, Some(Departure::Stopping | Departure::Leaving))
+        self.shared.is_stopping()
     }
 
     /// An operator has drained this node.
@@ -75,8 +74,7 @@ impl Proposer {
 impl Shared {
     /// As [`Proposer::set_drained`], of this node and on the cluster's thread.
     pub(super) async fn set_drained(&self, is_drained: bool) -> bool {
-        let before = self.reception.borrow().departure;
-        if matches!(before, Some(Departure::Stopping | Departure::Leaving)) {
+        if self.is_stopping() {
             return false;
         }
         let departure = is_drained.then_some(Departure::Drained);

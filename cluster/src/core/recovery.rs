@@ -194,6 +194,16 @@ fn mirror(from: &Path, to: &Path) -> io::Result<()> {
     sync(to)
 }
 
+/// Deletes all that a node keeps of its cluster.
+pub(super) fn clear(directory: &Path) -> io::Result<()> {
+    for path in FILES.map(|name| directory.join(name)) {
+        if path.try_exists()? {
+            fs::remove_file(path)?;
+        }
+    }
+    sync(directory)
+}
+
 fn sync(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }

@@ -34,6 +34,10 @@ pub(super) const REFERENCE: u8 = 32;
 pub(super) const DRAIN: u8 = 33;
 /// Asks a member to remove the dead member of a name.
 pub(super) const REPLACE: u8 = 37;
+/// Asks whether a node is not shutting down. Earlier releases do not answer, which counts as no.
+pub(super) const IS_RUNNING: u8 = 38;
+/// Asks the leader to do without the vote of a node that stops. Earlier releases do not answer.
+pub(super) const RELEASE: u8 = 39;
 /// Carries a request of the admin API. It needs [`crate::ProtocolLevel::ADMIN_API`].
 pub(super) const ADMIN: u8 = 48;
 

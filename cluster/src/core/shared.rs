@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The state that all tasks of the cluster thread share, and look-ups in that state.
 //!
-//! The broker reads it from other threads through a [`crate::Proposer`]. No lock is held across an await.
+//! The broker reads it from other threads through a [`crate::Proposer`]. No blocking lock is held across an await.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -20,6 +20,7 @@ use super::event::{CoreEvent, OnEvent};
 use super::hello::Greeting;
 use super::metrics::{Statistics, Tally};
 use super::requests::HandOverService;
+use super::roster::Roster;
 use super::settings::{CoreSettings, JoinPolicy};
 use crate::carrier::Carrier;
 use crate::entry::NodeId;
@@ -54,6 +55,7 @@ pub(super) struct ToSettle {
 pub(super) struct Shared {
     pub(super) settings: CoreSettings,
     pub(super) join_policy: JoinPolicy,
+    pub(super) roster: Option<Roster>,
     pub(super) me: NodeId,
     pub(super) raft: RaftNode,
     pub(super) batcher: Batcher,
@@ -72,12 +74,27 @@ pub(super) struct Shared {
     pub(super) carrier: Arc<dyn Carrier>,
     /// It is to be none of the cluster any more: it does not keep its own vote.
     pub(super) leaves: AtomicBool,
+    /// Set before the stop of a node with a roster.
+    pub(super) step_down: Mutex<Option<StepDown>>,
+    /// Held by the leader from looking at Raft's members until it has changed them.
+    pub(super) changing_members: tokio::sync::Mutex<()>,
+    /// Whether this node may send its stored retained messages to peers. With a roster it first has to know that it is still a
+    /// member: the others do not keep their deletions for a node that was removed.
+    pub(super) may_repair: watch::Sender<bool>,
     /// Raft has applied the entries up to this index,
     pub(super) applied: watch::Receiver<u64>,
     /// and all shards those up to this one.
     pub(super) shards_applied: watch::Sender<u64>,
     /// About what the deltas take that nobody has begun to say.
     pub(super) unsaid_bytes: AtomicUsize,
+}
+
+/// How a node with a roster ends its incarnation.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct StepDown {
+    /// Its store has no session and no message for a peer.
+    pub(super) is_empty: bool,
+    pub(super) deadline: Instant,
 }
 
 /// Whether this node takes clients.
@@ -95,6 +112,11 @@ impl Shared {
 
     pub(super) fn sessions_held_by(&self, node: NodeId) -> usize {
         self.raft.look(|tables| tables.sessions_held_by(node))
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        let departure = self.reception.borrow().departure;
+        matches!(departure, Some(Departure::Stopping | Departure::Leaving))
     }
 
     pub(super) fn is_member(&self) -> bool {

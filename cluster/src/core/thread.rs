@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 use super::event::{CoreEvent, OwnRows};
 use super::handle::Proposer;
 use super::node::{Ends, Farewell, begin_with};
+use super::roster::Roster;
 use super::settings::{CoreError, CoreSettings, Credentials, JoinPolicy};
 use super::surroundings::Real;
 use crate::carrier::Carrier;
@@ -72,6 +73,22 @@ impl Core {
         on_event: impl FnMut(CoreEvent) + Send + 'static,
         carrier: Arc<dyn Carrier>,
     ) -> Result<Self, CoreError> {
+        Self::start_with_roster(settings, timing, policy, None, rows, on_event, carrier)
+    }
+
+    /// As [`Self::start_with_policy`], for a node that may follow a roster.
+    ///
+    /// # Errors
+    /// When an address or the directory cannot be used.
+    pub fn start_with_roster(
+        settings: CoreSettings,
+        timing: RaftTiming,
+        policy: JoinPolicy,
+        roster: Option<Roster>,
+        rows: impl FnMut() -> OwnRows + Send + 'static,
+        on_event: impl FnMut(CoreEvent) + Send + 'static,
+        carrier: Arc<dyn Carrier>,
+    ) -> Result<Self, CoreError> {
         let (begun, beginning) = std_mpsc::channel();
         let (stop, stopped) = oneshot::channel();
         let run = move || {
@@ -83,7 +100,9 @@ impl Core {
                 Ok(runtime) => {
                     runtime.block_on(async {
                         let real = Real(timing);
-                        match begin_with(settings, policy, rows, on_event, carrier, &real).await {
+                        let begin =
+                            begin_with(settings, policy, roster, rows, on_event, carrier, &real);
+                        match begin.await {
                             Ok(node) => {
                                 let ends = node.ends();
                                 if begun.send(Ok((node.proposer(), ends))).is_ok() {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use compact_str::CompactString;
 use corqtt_port::handover::{Reply, Step};
 use corqtt_wire::{encode_filters, encode_session};
+use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use tokio::time::sleep;
 
@@ -44,6 +45,11 @@ impl HandOvers {
             }
             let mut peers = self.awaited();
             peers.retain(|peer| self.is_linked(*peer));
+            // peers that stop too would refuse; those of earlier releases never say that they run
+            let running = self.running(&peers).await;
+            if !running.is_empty() {
+                peers = running;
+            }
             // rotating the peers offers each session to another peer in the next round
             let takers = peers.into_iter().cycle().skip(round);
             let give = |(client_id, peer)| async move {
@@ -54,6 +60,13 @@ impl HandOvers {
                 .await;
             sleep(LEAVE_PERIOD).await;
         }
+    }
+
+    /// Those of `peers` that answer that they are not shutting down.
+    pub(super) async fn running(&self, peers: &[NodeId]) -> Vec<NodeId> {
+        let ask = |peer| async move { self.proposer.is_running(peer).await.then_some(peer) };
+        let answers = join_all(peers.iter().copied().map(ask)).await;
+        answers.into_iter().flatten().collect()
     }
 
     /// For a node without sessions: whether all messages for its former sessions have arrived and have been forwarded.

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! A node that stops hands the sessions of its connected clients to its peers, so that those clients can resume at once.
+//! A node with a roster hands over the other sessions too.
 
 use std::collections::BTreeSet;
 use std::sync::Mutex;
@@ -7,7 +8,7 @@ use std::time::Duration;
 
 use compact_str::CompactString;
 use futures_util::{StreamExt, stream};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::{HandOvers, Hindrance, Question};
 use crate::entry::NodeId;
@@ -15,6 +16,10 @@ use crate::threads::lock;
 
 /// Between two rounds, and two looks at the peers.
 const PERIOD: Duration = Duration::from_millis(20);
+/// Between two questions whether the peers still run.
+const ASK_PERIOD: Duration = Duration::from_millis(100);
+/// How long a node without sessions waits for an absent member, for which it keeps an outbox or forwarding records.
+const ABSENT_MAX: Duration = Duration::from_secs(3);
 
 impl HandOvers {
     /// Ends when peers hold the sessions of all clients that are connected now, or when no peer can take any more.
@@ -45,6 +50,36 @@ impl HandOvers {
         if !clients.is_empty() {
             log::info!(sessions = clients.len(); "no peer can take the sessions of connected clients: they stay with this node");
         }
+    }
+
+    /// As [`Self::give_all`], but gives up and returns false when the peers cannot take everything now. A node that knows
+    /// that it is scaled away never gives up, because the peers may only be restarting.
+    pub async fn vacate(&self) -> bool {
+        let hopeless = async {
+            let mut unblocked_at = Instant::now();
+            loop {
+                if !self.waits_for_absent_member() {
+                    unblocked_at = Instant::now();
+                }
+                let can_go_on = unblocked_at.elapsed() < ABSENT_MAX
+                    && !self.lacks_majority()
+                    && !self.running(&self.members()).await.is_empty();
+                if !can_go_on && !self.proposer.is_scaled_away() {
+                    return;
+                }
+                sleep(ASK_PERIOD).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = self.give_all() => true,
+            () = hopeless => false,
+        }
+    }
+
+    fn waits_for_absent_member(&self) -> bool {
+        self.senders().iter().any(|peer| !self.is_linked(*peer))
+            && self.proposer.sessions_held_by(self.proposer.me()) == 0
     }
 
     fn lacks_majority(&self) -> bool {

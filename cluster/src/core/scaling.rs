@@ -1,0 +1,226 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Lets a cluster with a [`super::Roster`] shrink.
+//!
+//! A node that gets SIGTERM cannot tell a restart from a scale-down, because its roster may be late. It therefore stops so
+//! that it need not come back: with an empty store, and leaving a majority behind. It stays a member. The leader removes it
+//! when the leader's own roster no longer lists it.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::handle::Proposer;
+use super::requests::{IS_RUNNING, JOIN_MAX, RELEASE};
+use super::shared::{RETRY, Shared, StepDown, TRY_MAX};
+use crate::entry::{Boot, Entry, NodeId};
+use crate::machine::{Answer, NodeRow};
+use crate::raft::RaftFailure;
+use crate::threads::lock;
+
+/// A peer that takes longer to say whether it runs does not count as running.
+const ANSWER_MAX: Duration = Duration::from_secs(2);
+/// A node has this long to step down even if its drain has used up the time, since the others may be stuck without that.
+const STEP_DOWN_MIN: Duration = Duration::from_secs(4);
+
+impl Proposer {
+    /// Makes this node's stop leave a majority behind, if that is possible `within` that time from now. `is_empty` is the
+    /// result of [`crate::HandOvers::vacate`].
+    pub fn step_down_at_stop(&self, is_empty: bool, within: Duration) {
+        let deadline = Instant::now() + within;
+        *lock(&self.shared.step_down) = Some(StepDown { is_empty, deadline });
+    }
+
+    /// This node is a member that its own roster no longer lists.
+    pub(crate) fn is_scaled_away(&self) -> bool {
+        self.shared.is_scaled_away()
+    }
+
+    /// Whether a peer answers that it is not shutting down.
+    pub(crate) async fn is_running(&self, peer: NodeId) -> bool {
+        self.shared.is_running(peer).await
+    }
+}
+
+/// The side of the node that stops.
+impl Shared {
+    /// Declares this incarnation dead, and goes on voting until the others have a majority without it.
+    pub(super) async fn step_down(&self, boot: Boot, plan: StepDown) {
+        let deadline = plan.deadline.max(Instant::now() + STEP_DOWN_MIN);
+        if !plan.is_empty && !self.is_scaled_away() && !self.is_first_running().await {
+            return;
+        }
+        let stepping_down = async {
+            self.declare_dead(boot, plan.is_empty).await;
+            loop {
+                // when the first node stops too, all of them are restarting, and they keep their votes
+                let is_over = match self.is_first_running().await {
+                    true => self.is_released().await,
+                    false => !self.is_scaled_away(),
+                };
+                if is_over {
+                    return;
+                }
+                sleep(RETRY).await;
+            }
+        };
+        let has_majority = || {
+            let (reached, voters) = self.status().voters_reached();
+            reached > voters / 2
+        };
+        let hopeless = async {
+            while has_majority() || self.is_scaled_away() {
+                sleep(RETRY).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            done = timeout_at(deadline, stepping_down) => if done.is_err() {
+                log::warn!("this node stops although the others may need its vote; if they do not become ready, start it again");
+            },
+            () = hopeless => {}
+        }
+    }
+
+    async fn declare_dead(&self, boot: Boot, is_empty: bool) -> Option<()> {
+        let node = self.me;
+        let dead = Entry::NodeDead { node, boot };
+        let index = self.raft.propose(&dead, Duration::MAX).await.ok()?.index;
+        let mut applied = self.applied.clone();
+        applied.wait_for(|applied| *applied >= index).await.ok()?;
+        // an adopter says the same of a store that it has emptied: nothing more can come from this node
+        let emptied = Entry::Adopted {
+            node,
+            died_at: self.raft.look(|tables| tables.died_at(node))?,
+            is_wound_up: true,
+        };
+        if is_empty
+            && self
+                .raft
+                .propose(&emptied, Duration::MAX)
+                .await
+                .ok()?
+                .answer
+                == Answer::Done
+        {
+            log::info!(
+                "this node has handed everything over; it stays a member while the roster lists it"
+            );
+        }
+        Some(())
+    }
+
+    fn is_scaled_away(&self) -> bool {
+        self.is_member() && !self.is_listed(&self.settings.name)
+    }
+
+    /// Without a roster, every name is listed.
+    fn is_listed(&self, name: &str) -> bool {
+        self.roster.as_ref().is_none_or(|roster| roster.lists(name))
+    }
+
+    /// Whether the roster's first node is another one, and is not shutting down.
+    async fn is_first_running(&self) -> bool {
+        let is_first = |row: &NodeRow| {
+            let roster = self.roster.as_ref();
+            roster.is_some_and(|roster| roster.begins_with(&row.name))
+        };
+        match self.raft.look(|tables| tables.nodes().find(is_first)) {
+            Some(first) if first.node != self.me => self.is_running(first.node).await,
+            _ => false,
+        }
+    }
+
+    async fn is_running(&self, peer: NodeId) -> bool {
+        let answer = self.peers.ask(peer, IS_RUNNING, &(), ANSWER_MAX).await;
+        answer.unwrap_or(false)
+    }
+
+    /// Asks the leader whether the others can do without this node's vote.
+    async fn is_released(&self) -> bool {
+        match self.raft.leader() {
+            Some(leader) if leader == self.me => self.release().await,
+            Some(leader) => {
+                let answer = self.peers.ask(leader, RELEASE, &(), JOIN_MAX).await;
+                // a leader of an earlier release does not answer
+                answer.unwrap_or_else(|_| self.is_majority(&self.staying()))
+            }
+            None => false,
+        }
+    }
+}
+
+/// The leader's side.
+impl Shared {
+    /// Makes the staying members the voters, unless they are a majority already. False: the caller has to ask again.
+    pub(super) async fn release(&self) -> bool {
+        let _turn = self.changing_members.lock().await;
+        let Ok(index) = self.raft.confirmed_index(TRY_MAX).await else {
+            return false;
+        };
+        if self.raft.leader() != Some(self.me) || *self.applied.borrow() < index {
+            return false;
+        }
+        let staying = self.staying();
+        if self.is_majority(&staying) {
+            return true;
+        }
+        if staying.is_empty() || self.raft.half_changed().is_some() {
+            return false;
+        }
+        let names: Vec<_> = staying.iter().map(|node| self.name_of(*node)).collect();
+        log::info!(voters = names.join(", ").as_str(); "most voters are stopping: only the others vote until they return");
+        self.raft.set_voters(&staying, true).await.is_ok()
+    }
+
+    /// The members that have not stopped, and that this node reaches.
+    fn staying(&self) -> Vec<NodeId> {
+        let rows: Vec<NodeRow> = self.raft.look(|tables| tables.nodes().collect());
+        let is_reached = |node: &NodeId| *node == self.me || self.peers.link(*node).is_some();
+        let live = rows.iter().filter(|row| row.is_live);
+        live.map(|row| row.node).filter(is_reached).collect()
+    }
+
+    fn is_majority(&self, nodes: &[NodeId]) -> bool {
+        let (voters, _) = self.raft.members();
+        let voting = voters.iter().filter(|voter| nodes.contains(voter));
+        voting.count() > voters.len() / 2 && self.raft.half_changed().is_none()
+    }
+
+    /// Removes one dead member that the roster does not list. A member whose store is still needed only loses its vote, and
+    /// is logged once, by `reported`. False: there was nothing to change.
+    pub(super) async fn follow_roster(
+        &self,
+        rows: &[NodeRow],
+        reported: &mut BTreeSet<NodeId>,
+    ) -> Result<bool, RaftFailure> {
+        let is_surplus = |row: &&NodeRow| {
+            let is_gone = row.is_dead && row.node != self.me && !self.is_heard(row.node);
+            is_gone && !self.is_listed(&row.name)
+        };
+        let surplus: Vec<&NodeRow> = rows.iter().filter(is_surplus).collect();
+        let is_among = |node: &NodeId| surplus.iter().any(|row| row.node == *node);
+        reported.retain(is_among);
+        for row in &surplus {
+            let (node, name) = (row.node, row.name.as_str());
+            if self.raft.look(|tables| tables.is_wound_up(node)) {
+                // refused if the member has started again meanwhile
+                let boot = row.boot;
+                let removed = Entry::NodeRemoved { node, boot };
+                if self.raft.propose_as_leader(&removed, TRY_MAX).await?.answer == Answer::Done {
+                    log::info!(node = name; "removed a member that the roster no longer lists");
+                }
+                return Ok(true);
+            }
+            if reported.insert(node) {
+                log::warn!(node = name, sessions = self.sessions_held_by(node); "a node was scaled away before it had handed everything over, and stays a member; scale up and down again, or give up its store with DELETE /api/v1/node/{name}?force=true");
+            }
+        }
+        let (voters, _) = self.raft.members();
+        let (gone, kept): (Vec<_>, Vec<_>) = voters.into_iter().partition(is_among);
+        if !gone.is_empty() {
+            self.raft.set_voters(&kept, true).await?;
+        }
+        Ok(!gone.is_empty())
+    }
+}

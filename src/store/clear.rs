@@ -1,0 +1,42 @@
+// SPDX-License-Identifier: Apache-2.0
+//! Empties the store of a node that its cluster has removed.
+
+use std::ops::ControlFlow;
+
+use super::engine::Table;
+use super::{Location, open};
+
+/// Rows that one commit deletes.
+const ROWS_AT_ONCE: usize = 10_000;
+
+/// Deletes every row but those of [`Table::Meta`], whose counters have to go on. Returns the number of sessions.
+///
+/// # Errors
+/// When the store cannot be opened or written. Only another call can then make it whole.
+pub(crate) fn clear<'a>(location: impl Into<Location<'a>>) -> anyhow::Result<usize> {
+    let Some(mut opened) = open(location, 0)? else {
+        return Ok(0);
+    };
+    let mut sessions = 0;
+    for table in Table::ALL.into_iter().filter(|table| *table != Table::Meta) {
+        let mut from = Vec::new();
+        loop {
+            let mut keys = Vec::new();
+            opened.engine.scan(table, &from, &mut |key, _| {
+                keys.push(key.to_vec());
+                match keys.len() < ROWS_AT_ONCE {
+                    true => ControlFlow::Continue(()),
+                    false => ControlFlow::Break(()),
+                }
+            })?;
+            let Some(last) = keys.last() else { break };
+            from.clone_from(last);
+            let mut rows = keys.iter().map(|key| (table, key.as_slice(), None));
+            opened.engine.commit(&mut rows, true)?;
+            if table == Table::Sessions {
+                sessions += keys.len();
+            }
+        }
+    }
+    Ok(sessions)
+}
