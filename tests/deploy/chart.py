@@ -3,10 +3,15 @@
 
 import base64
 import re
+import shutil
+import signal
 import subprocess
+import tempfile
+from pathlib import Path
 
 import yaml
 
+from harness import DEADLINE
 from harness.broker import ROOT
 
 CHART = ROOT / "configs/helm/corqtt"
@@ -16,6 +21,24 @@ NAMESPACE = "iot"
 def helm(command, values, *flags):
     words = ["helm", *command.split(), CHART, f"--namespace={NAMESPACE}", "--values=-", *flags]
     return subprocess.run(words, input=yaml.safe_dump(values), capture_output=True, text=True, check=False)
+
+
+def project(folder, files):
+    """Writes a ConfigMap or Secret as a kubelet does: each file is a link through `..data`, which one rename switches."""
+    version, data = Path(tempfile.mkdtemp(prefix="..", dir=folder)), folder / "..data"
+    version.chmod(0o755)
+    for name, text in files.items():
+        (version / name).write_text(text)
+    former = data.resolve() if data.exists() else None
+    (folder / "..data_tmp").symlink_to(version.name)
+    (folder / "..data_tmp").rename(data)
+    before = {file.name for file in former.iterdir()} if former else set()
+    for name in files.keys() - before:
+        (folder / name).symlink_to(f"..data/{name}")
+    for name in before - files.keys():
+        (folder / name).unlink()
+    if former:
+        shutil.rmtree(former)
 
 
 class Release:
@@ -45,11 +68,10 @@ class Release:
         volumes = {"data": site.volume(claim or f"data-{ordinal}")}
         for volume in self.pod["volumes"]:
             if volume["name"] not in volumes:
-                folder = volumes[volume["name"]] = site.volume(f"{volume['name']}-{len(site.containers)}")
-                for file, text in self.files(volume).items():
-                    (folder / file).write_text(text)
+                volumes[volume["name"]] = site.volume(f"{volume['name']}-{len(site.containers)}")
+                project(volumes[volume["name"]], self.files(volume))
         service = self.workload["spec"].get("serviceName")
-        return site.start(
+        pod = site.start(
             place,
             hostname=name,
             names=[f"{name}.{service}.{NAMESPACE}.svc.cluster.local"] if service else [],
@@ -57,3 +79,19 @@ class Release:
             arguments=[re.sub(r"\$\((\w+)\)", lambda found: env[found[1]], word) for word in self.container["args"]],
             env=env,
         )
+        pod.volumes = volumes
+        return pod
+
+    def refresh(self, pod):
+        """Gives a running pod this release's files, as a kubelet does some time after an upgrade."""
+        assert not any("subPath" in mount for mount in self.container["volumeMounts"]), "a kubelet would not update it"
+        for volume in self.pod["volumes"]:
+            if volume["name"] != "data":
+                project(pod.volumes[volume["name"]], self.files(volume))
+
+
+def terminate(pods):
+    """Deletes pods at once. Each has to exit by itself, within the default grace period."""
+    for pod in pods:
+        pod.process.send_signal(signal.SIGTERM)
+    assert [pod.process.wait(max(45, DEADLINE)) for pod in pods] == [0] * len(pods)

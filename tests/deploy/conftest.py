@@ -11,7 +11,7 @@ from deploy.containers import Container
 from harness import DEADLINE
 from harness.namespaces import Namespaces
 
-PLACES = 5
+PLACES = 6
 
 
 class Site:

@@ -42,6 +42,8 @@ class Container:
 
     def __init__(self, folder, network, place, *, hostname, mounts, writable=("/data",), arguments=(), env=None):
         self.image, self.network, self.place = Image(), network, place
+        # The folders of a pod's volumes, by name.
+        self.volumes = {}
         self.http = (network.host(place), 8080)
         self._hostname, self._env = hostname, {**self.image.env, **(env or {})}
         folder.mkdir()

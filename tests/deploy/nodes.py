@@ -6,11 +6,11 @@ import types
 from harness.cluster import get
 
 
-def ask(container, path):
+def ask(container, path, method="GET"):
     """From the container's own loopback, which needs no login."""
     with container.network.inside(container.place):
         try:
-            return get(types.SimpleNamespace(http=("127.0.0.1", 8080)), path)
+            return get(types.SimpleNamespace(http=("127.0.0.1", 8080)), path, method=method)
         except ConnectionError:
             return None, None
 
@@ -21,6 +21,13 @@ def voters(container):
         return {}
     members = ask(container, "/cluster/ms")[1]
     return {each["name"]: each["id"] for each in members if each["state"] == "alive" and each["raft"] != "learner"}
+
+
+def members(container):
+    """The Raft ids of all members by name, dead ones too, or nothing while the node is not ready."""
+    if ask(container, "/readyz")[0] != 200:
+        return {}
+    return {each["name"]: each["id"] for each in ask(container, "/cluster/ms")[1]}
 
 
 def await_one_cluster(containers):

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """What the chart renders."""
 
+import contextlib
 import hashlib
 import http.server
 import json
@@ -87,16 +88,22 @@ def test_values_that_cannot_work_are_named(values, named):
     assert named in done.stderr
 
 
-def test_an_upgrade_keeps_the_cluster_secret(tmp_path):
-    """Helm's `lookup` asks a stand-in for the API server, which has the Secret of the installation."""
-    values, volume = {"mode": "cluster"}, {"secret": {"secretName": "mq-corqtt-cluster"}}
-    installed = Release(values)
+def test_scaling_restarts_no_pod():
+    one, five = (Release({"mode": "cluster", "replicaCount": count}) for count in (1, 5))
+    assert one.workload["spec"]["template"] == five.workload["spec"]["template"]
+    assert five.find("ConfigMap")["data"]["roster"].split() == [f"mq-corqtt-{ordinal}" for ordinal in range(5)]
+
+
+@contextlib.contextmanager
+def upgrading(installed, tmp_path):
+    """Flags with which Helm's `lookup` asks a stand-in for the API server, which has the objects of the installation."""
     groups = [{"name": name, "versions": [{"groupVersion": f"{name}/v1", "version": "v1"}]} for name in ("apps", "policy")]
     answers = {
         "/version": {"major": "1", "minor": "33", "gitVersion": f"v{KUBERNETES}.0"},
         "/api": {"kind": "APIVersions", "versions": ["v1"]},
         "/apis": {"kind": "APIGroupList", "groups": groups},
         f"/api/v1/namespaces/{NAMESPACE}/secrets/mq-corqtt-cluster": installed.find("Secret", "mq-corqtt-cluster"),
+        f"/apis/apps/v1/namespaces/{NAMESPACE}/statefulsets/mq-corqtt": installed.workload,
     }
     for version, kind in {(each["apiVersion"], each["kind"]) for each in installed.objects}:
         path = "/api/v1" if version == "v1" else f"/apis/{version}"
@@ -116,7 +123,24 @@ def test_an_upgrade_keeps_the_cluster_secret(tmp_path):
         (tmp_path / "kubeconfig").touch()
         flags = [f"--kubeconfig={tmp_path}/kubeconfig", f"--kube-apiserver=http://127.0.0.1:{server.server_port}"]
         try:
-            upgraded = Release(values, "--dry-run=server", "--is-upgrade", "--disable-openapi-validation", *flags)
+            yield ["--dry-run=server", "--is-upgrade", "--disable-openapi-validation", *flags]
         finally:
             server.shutdown()
+
+
+def test_an_upgrade_keeps_the_cluster_secret(tmp_path):
+    values, volume = {"mode": "cluster"}, {"secret": {"secretName": "mq-corqtt-cluster"}}
+    installed = Release(values)
+    with upgrading(installed, tmp_path) as flags:
+        upgraded = Release(values, *flags)
     assert upgraded.files(volume) == installed.files(volume) != Release(values).files(volume)
+
+
+def test_an_upgrade_to_one_pod_is_refused_if_it_restarts_that_pod(tmp_path):
+    one, changed = {"mode": "cluster", "replicaCount": 1}, {"image": {"tag": "next"}}
+    with upgrading(Release({"mode": "cluster", "replicaCount": 5}), tmp_path) as flags:
+        assert "change replicaCount alone" in helm("template mq", one | changed, *flags).stderr
+        assert helm("template mq", one, *flags).returncode == 0
+        assert helm("template mq", one | changed | {"replicaCount": 3}, *flags).returncode == 0
+    with upgrading(Release(one), tmp_path) as flags:
+        assert helm("template mq", one | changed, *flags).returncode == 0

@@ -3,7 +3,6 @@
 
 import json
 import os
-import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -48,7 +47,6 @@ def test_the_image_starts_closed_and_keeps_its_data_under_another_host_name(site
     assert first.run(*first.image.health_check).returncode == 0
 
     add_user(first, "/data/users.yml")
-    first.process.send_signal(signal.SIGHUP)
     first.until(lambda: site.publish(first, "kept", *LOGIN), "the new user gets in")
     assert not site.publish(first, "kept")
     assert first.stop() == 0
@@ -89,6 +87,5 @@ def test_the_services_of_the_compose_file_form_one_cluster(site):
     assert nodes[0].run(*services["node1"]["healthcheck"]["test"][1:]).returncode == 0
     add_user(nodes[0], "/etc/corqtt/users/users.yml")
     for node in nodes:
-        node.process.send_signal(signal.SIGHUP)
         node.until(lambda node=node: site.publish(node, f"from/{node.place}", *LOGIN), "the new user gets in")
     assert site.receives(nodes[2], "from/0", *LOGIN)

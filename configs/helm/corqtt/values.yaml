@@ -3,7 +3,7 @@
 
 # single: one broker in a Deployment. cluster: a StatefulSet.
 mode: single
-# The nodes of a cluster: an odd number up to 11.
+# The nodes of a cluster: an odd number up to 11. docs/install.md says how to scale.
 replicaCount: 3
 # Lets every client in while config.auth.way is 0. Without it, only the users in the secret's file users.yml get in.
 allowAnonymous: false
@@ -49,6 +49,7 @@ tolerations: []
 affinity: {}
 priorityClassName: ""
 # Must be above config.mqtt.limits.drain-timeout. Below 40, the default of that key shrinks to fit.
+# Raise both if a pod needs more than 20 s to hand over its sessions.
 terminationGracePeriodSeconds: 45
 
 # A probe without a handler of its own asks /healthz, or /readyz for readiness.

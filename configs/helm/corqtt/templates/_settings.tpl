@@ -25,7 +25,7 @@
 {{- ceil $sum | int }}
 {{- end }}
 
-{{/* The settings that all pods share. */}}
+{{/* The settings that all pods share. They do not depend on replicaCount, so that scaling restarts no pod. */}}
 {{- define "corqtt.settings" -}}
 {{- $config := tpl (toYaml .Values.config) . | fromYaml }}
 {{- with $config.Error }}{{ fail (printf "config is not YAML after templating: %s" .) }}{{ end }}
@@ -62,18 +62,13 @@
 {{- end }}
 
 {{- if eq .Values.mode "cluster" }}
-  {{- $name := include "corqtt.fullname" . }}
-  {{- $seeds := list }}
-  {{- range until (int .Values.replicaCount) }}
-    {{- $seeds = append $seeds (printf "%s-%d.%s-headless.%s.svc.%s:%d" $name . $name $.Release.Namespace $.Values.cluster.domain (int $.Values.cluster.gossipPort)) }}
-  {{- end }}
   {{- $_ := set $added "cluster" (dict
-    "members" $seeds
     "bind-port" (int .Values.cluster.gossipPort)
     "peer-port" (int .Values.cluster.grpcPort)
     "queue-depth" (int .Values.cluster.queueDepth)
     "raft-dir" "/data/raft"
     "secret-file" "/etc/comqtt/cluster/secret"
+    "roster-file" "/etc/comqtt/roster"
     "bootstrap-majority" true
     "replace-dead" true) }}
 {{- end }}

@@ -5,10 +5,17 @@ kind: ConfigMap
 data:
   {{- $settings := include "corqtt.settings" . }}
   {{- if eq .Values.mode "cluster" }}
-  {{- /* A file per pod: the image has no shell that could tell pod 0 from the others. */}}
+  {{- $name := include "corqtt.fullname" . }}
+  {{- $pods := list }}
+  {{- $seeds := list }}
   {{- range until (int .Values.replicaCount) }}
-  {{- $pod := printf "%s-%d" (include "corqtt.fullname" $) . }}
-  {{- $own := dict "cluster" (dict "node-name" $pod "raft-bootstrap" (eq . 0)) }}
+    {{- $pods = append $pods (printf "%s-%d" $name .) }}
+    {{- $seeds = append $seeds (printf "%s.%s-headless.%s.svc.%s:%d" (last $pods) $name $.Release.Namespace $.Values.cluster.domain (int $.Values.cluster.gossipPort)) }}
+  {{- end }}
+  roster: | {{- join "\n" $pods | nindent 4 }}
+  {{- /* A file per pod: the image has no shell that could tell pod 0 from the others. */}}
+  {{- range $ordinal, $pod := $pods }}
+  {{- $own := dict "cluster" (dict "node-name" $pod "raft-bootstrap" (eq $ordinal 0) "members" $seeds) }}
   {{ $pod }}.yml: | {{- mergeOverwrite (fromYaml $settings) $own | toYaml | nindent 4 }}
   {{- end }}
   {{- else }}

@@ -6,9 +6,17 @@
 {{- if not .Values.persistence.enabled }}
   {{- fail "a cluster needs persistence.enabled for its Raft logs" }}
 {{- end }}
+{{- $pod := include "corqtt.pod" . }}
+{{- /* Kubernetes would stop pod 0 together with the surplus pods, which then have nobody to hand over to. */}}
+{{- if eq (int .Values.replicaCount) 1 }}
+  {{- $live := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "corqtt.fullname" .) }}
+  {{- if and (gt (dig "spec" "replicas" 0 $live | int) 1) (ne (dig "metadata" "annotations" "checksum/pod" "" $live) (sha256sum $pod)) }}
+    {{- fail "this upgrade lowers replicaCount to 1 and restarts the remaining pod: make the other changes first, and then change replicaCount alone" }}
+  {{- end }}
+{{- end }}
 apiVersion: apps/v1
 kind: StatefulSet
-{{ include "corqtt.metadata" (list . "" dict) }}
+{{ include "corqtt.metadata" (list . "" (dict "checksum/pod" (sha256sum $pod))) }}
 spec:
   replicas: {{ int .Values.replicaCount }}
   serviceName: {{ include "corqtt.fullname" . }}-headless
@@ -18,7 +26,7 @@ spec:
   minReadySeconds: 10
   selector:
     matchLabels: {{- include "corqtt.selector" . | nindent 6 }}
-  template: {{- include "corqtt.pod" . | nindent 4 }}
+  template: {{- $pod | nindent 4 }}
   volumeClaimTemplates:
     - metadata:
         name: data
