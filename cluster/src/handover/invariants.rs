@@ -13,7 +13,7 @@ use crate::threads::lock;
 impl HandOvers {
     /// Called before a shard takes a step of the hand-over that began at `began`.
     pub(super) fn assert_may_step(&self, client_id: &str, began: u64, step: &Step) {
-        let Some(running) = self.running(client_id, began) else {
+        let Some(running) = self.hand_over_begun_at(client_id, began) else {
             return;
         };
         match step {
@@ -33,7 +33,7 @@ impl HandOvers {
 
     /// Called before this node proposes a stage. Either node may abort a hand-over, but only the new holder advances it.
     pub(super) fn assert_may_propose(&self, client_id: &str, began: u64, stage: Stage) {
-        if let Some(running) = self.running(client_id, began)
+        if let Some(running) = self.hand_over_begun_at(client_id, began)
             && stage != Stage::Void
         {
             self.assert_drives(client_id, running);
@@ -52,7 +52,7 @@ impl HandOvers {
         );
     }
 
-    fn running(&self, client_id: &str, began: u64) -> Option<Move> {
+    fn hand_over_begun_at(&self, client_id: &str, began: u64) -> Option<Move> {
         let running = self.proposer.look(|tables| tables.move_of(client_id));
         running.filter(|running| running.began == began)
     }
