@@ -51,7 +51,7 @@ pub(crate) fn cut_torn_end(directory: &Path, synced: bool) -> io::Result<()> {
         )));
     }
     let copy = path.with_extension("torn");
-    log::warn!(path:% = path.display(), bytes = torn.len(), copy:% = copy.display(); "the journal ends in the middle of a commit, which was never acknowledged as kept: it is cut off");
+    log::warn!(path:% = path.display(), bytes = torn.len(), copy:% = copy.display(); "the journal ends in the middle of a commit, which was never durable: it is cut off");
     if let Err(error) = std::fs::write(&copy, torn) {
         // a full disk may be the reason why the journal is torn
         log::warn!(copy:% = copy.display(), error:% = error; "cannot save a copy of the journal's torn end");

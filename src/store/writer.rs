@@ -333,7 +333,7 @@ impl Writer {
                 let error = crate::restart::begin_anew();
                 log::error!(error:% = error; "cannot restart this process: start it again");
             }
-            log::error!(store = self.place, error:% = error; "the store failed, and nothing more would be kept: look at where it lies and the logs there, then run corqtt store check before the next start");
+            log::error!(store = self.place, error:% = error; "the store failed, and nothing more can be made durable: check its disk or server and the logs there, then run corqtt store check before the next start");
             let why = format!("the store in {} failed: {error}", self.place);
             std::panic::panic_any(Ended(why));
         }
@@ -709,7 +709,7 @@ impl Writer {
     }
 
     fn begin_outage(&mut self, why: &str, batches: Vec<Waiting>, writes: Option<Box<WriteBatch>>) {
-        log::error!(store = self.place, error = why; "the store cannot be reached: acknowledgements wait, and what would have to be kept is refused if that lasts");
+        log::error!(store = self.place, error = why; "the store cannot be reached: acknowledgements wait, and requests that need the store are refused if the outage lasts");
         let now = Instant::now();
         self.outage = Some(Outage {
             // clients have waited since then
@@ -727,7 +727,7 @@ impl Writer {
         match &mut self.full {
             Some(full) => (full.retry_at, full.fits) = (now + FULL_RETRY, false),
             None => {
-                log::error!(store = self.place, error = why; "the store has no room: what would have to be kept is refused until there is some");
+                log::error!(store = self.place, error = why; "the store has no room: requests that need the store are refused until space is freed");
                 let had_reserve = self.reserve.as_ref().is_some_and(Reserve::release);
                 self.full = Some(Full {
                     retry_at: if had_reserve { now } else { now + FULL_RETRY },
@@ -883,7 +883,7 @@ impl Writer {
         let room = u128::from(limit) * u128::from(ROOM_PERCENT) / 100;
         match &mut self.checks_above {
             None if used >= limit => {
-                log::warn!(used_bytes = used, limit = limit; "the store has reached store-bytes: what would have to be kept is refused");
+                log::warn!(used_bytes = used, limit = limit; "the store has reached store-bytes: requests that need the store are refused");
                 self.checks_above = Some(0);
             }
             Some(_) if u128::from(used) < room => {

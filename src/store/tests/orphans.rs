@@ -100,7 +100,7 @@ fn whoever_has_opened_a_store_last_is_the_only_one_who_commits() {
         assert_eq!(pulse(), adopted);
         orphan
             .receive(publishes(&[(5, 1)]), &TARGETS)
-            .expect("it is the heir's");
+            .expect("the adopter may commit");
 
         store.open = None;
         write_format(&mut store).expect("its node is back");
