@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What the nodes of a cluster agree on: who is in it, who wants what, and who a client id belongs to.
+//! The cluster of a corqtt broker: its members, their routes, and the owners of client ids, agreed through Raft.
 //!
 //! ```text
 //!  raft log ─► Entry ─► Machine::apply(index) ─► Answer      to whoever proposed it

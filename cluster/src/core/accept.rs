@@ -25,14 +25,14 @@ use crate::level::ProtocolLevel;
 use crate::machine::Machine;
 use crate::raft::{RaftNode, network};
 
-/// Questions of one peer that are answered at a time; the next one waits. Hand-overs in both directions and the streams
-/// of all shards must leave room for raft's, which they wait for.
+/// How many requests of one peer are answered concurrently; the next one waits. Hand-overs in both directions and the
+/// streams of all shards must leave room for Raft's requests, on which they depend.
 const QUESTIONS_MAX: usize = 768;
 
-/// A peer that dials this node, and where it can be dialled itself.
+/// A peer that has dialled this node, and the address at which that peer accepts links.
 pub(crate) type Called = (NodeId, SocketAddr);
 
-/// Hears who dials, until the endpoint is closed. Dropping it ends their links.
+/// Accepts and serves incoming links until the endpoint is closed. Dropping the future ends those links.
 pub(crate) async fn accept(
     endpoint: Arc<Endpoint>,
     greeting: Greeting,
@@ -70,7 +70,7 @@ async fn serve(
     let Some((hello, arrivals)) = admit(knock, &greeting, level, &answers.strangers).await else {
         return;
     };
-    // nobody listens when this node goes
+    // the receiver is gone when this node shuts down
     let _ = called.send((hello.node, hello.links)).await;
     answer(&hello, &arrivals, answers).await;
 }
@@ -105,7 +105,7 @@ async fn answer(hello: &Hello, arrivals: &Arrivals, answers: Answering) {
     let peer = hello.node;
     let mut answering = JoinSet::new();
     while let Ok(begun) = arrivals.next().await {
-        // it linked before the level was raised, and must not become a member now
+        // the peer linked before the protocol level was raised, and must not become a member now
         if hello.level < answers.raft.look(Machine::protocol_level) {
             return arrivals.close(TOO_OLD);
         }
@@ -129,13 +129,13 @@ async fn answer(hello: &Hello, arrivals: &Arrivals, answers: Answering) {
     }
 }
 
-/// Answers raft's questions, whoever wants to be a member, and whoever waits for this node's shards.
+/// Answers the requests of peers, and passes Raft's own on to Raft.
 #[derive(Clone)]
 pub(crate) struct Answering {
     pub(crate) raft: RaftNode,
     /// All shards have applied the entries up to this index.
     pub(crate) applied: watch::Receiver<u64>,
-    /// Who asks is there.
+    /// Updated for each request, which shows that its sender is alive.
     pub(crate) heard: Heard,
     pub(crate) carrier: Arc<dyn Carrier>,
     pub(super) statistics: Statistics,
@@ -164,13 +164,13 @@ impl Answering {
                 let index: u64 = network::read(rest).ok()?;
                 let mut applied = self.applied.clone();
                 let reached = applied.wait_for(|applied| *applied >= index);
-                // who asks does not wait longer
+                // the peer itself waits no longer than this
                 let reached = timeout(JOIN_MAX, reached).await.ok()?.is_ok();
-                // what it published before was matched without what that index says
+                // the messages sent so far were matched without that entry's routes, so the peer waits for them too
                 reached.then(|| network::written(&self.carrier.sent(from)))
             }
             MEMBER => {
-                // as of now, by whoever leads
+                // catch up with the leader first, so that the answer is current
                 let index = self.raft.confirmed_index(JOIN_MAX).await.ok()?;
                 let mut applied = self.applied.clone();
                 let reached = applied.wait_for(|applied| *applied >= index);

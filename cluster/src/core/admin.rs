@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Carries the admin API's requests between nodes, and its orders to this node. The core does not read the requests.
+//! Carries the admin API's requests between nodes, and the API's orders to this node. The requests are opaque here.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +9,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::gossip::NotJoined;
 
-/// Requests that wait for this node's admin API. Further ones get no response.
+/// How many requests may wait for this node's admin API. Further requests get no response.
 const WAITING_MAX: usize = 256;
 
 /// A peer's request, and where the response goes.
@@ -34,7 +34,7 @@ impl Admin {
         open(&self.requests)
     }
 
-    /// The orders to join. Only the first caller gets any.
+    /// The admin API's orders to join a gossip address. Only the first caller gets any.
     pub(super) fn joins(&self) -> mpsc::Receiver<JoinOrder> {
         open(&self.joins)
     }

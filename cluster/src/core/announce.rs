@@ -24,11 +24,12 @@ use crate::machine::{Answer, Refusal};
 use crate::raft::Agreed;
 use crate::threads::{aside, lock};
 
-/// Deltas of one entry, and about how many bytes they may take; of a series' part too. Other entries wait behind it.
+/// The most deltas, and roughly the most bytes, in one entry. The byte limit also applies to a part of a series. Other
+/// entries wait behind a large one.
 const DELTAS_MAX: usize = 1000;
 const PART_BYTES_MAX: usize = 64 << 10;
 
-/// Deltas, with the ticket of the last of them.
+/// The deltas of one push, with the ticket of the last delta.
 pub(super) type Pushed = (u64, Vec<Delta>);
 
 /// Announces this node's rows, as long as it is a member.
@@ -37,21 +38,21 @@ pub(super) struct Announcer {
     pub(super) birth: Arc<Mutex<Birth>>,
     pub(super) died: watch::Receiver<Boot>,
     pub(super) deltas: mpsc::UnboundedReceiver<Pushed>,
-    /// The last ticket that came.
+    /// The ticket of the last delta that was taken from the queue.
     pub(super) taken: u64,
-    /// Answers to the tables that the last start may not have said.
+    /// Confirmations, such as [`Delta::Ended`], that the previous incarnation may not have announced.
     pub(super) answers: Vec<Delta>,
     pub(super) settling: watch::Sender<Option<ToSettle>>,
-    /// Locked by this alone: what borrows this waits.
+    /// The callback that collects all rows. Only this task locks the mutex, which makes the struct `Sync` across awaits.
     pub(super) provide: Mutex<Provide>,
     pub(super) gossip: Arc<dyn Presence>,
 }
 
 /// Why this node is not in the cluster.
 pub(super) enum Exclusion {
-    /// It was a member.
+    /// The node was a member, and has been removed.
     Removed,
-    /// In words, with the next step.
+    /// A message for the operator, with the next step.
     Other(String),
 }
 
@@ -61,13 +62,13 @@ impl From<String> for Exclusion {
     }
 }
 
-/// Why a start of this node is over.
+/// Why an incarnation of this node has ended.
 enum Over {
-    /// The cluster thinks it dead.
+    /// The cluster has declared this node dead, or has refused its rows.
     Dead,
-    /// It is no member any more.
+    /// The node is no longer a member.
     Removed,
-    /// Nobody is to say rows any more.
+    /// The node is shutting down.
     Stopped,
 }
 
@@ -77,7 +78,7 @@ impl Announcer {
         let out = tokio::select! {
             biased;
             out = self.take_part() => out,
-            // whatever waits for the tables would wait for ever
+            // without Raft, everything that waits for the tables would wait for ever
             cause = shared.raft_ended() => Some(cause.into()),
             () = shared.await_removal() => Some(Exclusion::Removed),
         };
@@ -94,7 +95,8 @@ impl Announcer {
         shared.tell(CoreEvent::Out(cause));
     }
 
-    /// Until it is told to stop, or is none of the cluster; why.
+    /// Joins the cluster and announces rows, one incarnation after another. Returns why this node is excluded, or `None` if
+    /// it shuts down.
     async fn take_part(mut self) -> Option<Exclusion> {
         if let Err(cause) = self.become_member().await {
             return Some(cause);
@@ -126,7 +128,7 @@ impl Announcer {
         lock(&self.birth).boot
     }
 
-    /// All rows, and then what changes, until the start is over.
+    /// Announces all rows and then each change, until the incarnation ends.
     async fn announce(&mut self) -> Over {
         let boot = self.boot();
         if let Err(over) = self.catch_up().await {
@@ -135,7 +137,7 @@ impl Announcer {
         let me = self.shared.me;
         let ended = self.shared.raft.look(|tables| tables.ended_of(me));
         self.shared.tell(CoreEvent::Begun { boot, ended });
-        // what waits is in all the rows already, but for what answers the tables
+        // the series covers the queued deltas, except for the confirmations
         let mut waiting = std::mem::take(&mut self.answers);
         while let Ok(pushed) = self.deltas.try_recv() {
             waiting.extend(self.take(pushed).into_iter().filter(is_answer));
@@ -153,7 +155,7 @@ impl Announcer {
         }
         self.agreed(index, self.taken);
         self.shared.may_repair.send_replace(true);
-        // who trusts its tables from here on has its own rows in them
+        // no lease before the shards have applied this node's own rows
         let mut applied = self.shared.shards_applied.subscribe();
         if applied.wait_for(|applied| *applied >= index).await.is_err() {
             return Over::Stopped;
@@ -187,7 +189,7 @@ impl Announcer {
             match self.propose(rows).await {
                 Ok(index) => self.agreed(index, self.taken - waiting.len() as u64),
                 Err(over) => {
-                    // the next start repeats them; what is known already does nothing
+                    // the next incarnation repeats these confirmations; a duplicate has no effect
                     self.answers = kept;
                     return over;
                 }
@@ -196,7 +198,7 @@ impl Announcer {
         }
     }
 
-    /// Adds what is pushed until the next entry is due or full.
+    /// Adds newly pushed deltas to `waiting` until the next entry is due or full.
     async fn gather(&mut self, waiting: &mut Vec<Delta>, pace: &mut Pace) {
         pace.add(waiting);
         while waiting.len() < DELTAS_MAX {
@@ -222,7 +224,8 @@ impl Announcer {
         deltas
     }
 
-    /// Before a node says what it has, it knows what became of that meanwhile.
+    /// Waits until the shards have applied the leader's commit index, so that this node knows which of its sessions have
+    /// ended before it announces them.
     async fn catch_up(&self) -> Result<(), Over> {
         let index = loop {
             match self.shared.raft.confirmed_index(TRY_MAX).await {
@@ -258,7 +261,7 @@ impl Announcer {
                 let next = pin!(self.deltas.recv());
                 tokio::select! {
                     received = next => Some(received),
-                    // they are closed when raft has ended
+                    // these channels close when Raft has stopped
                     Ok(()) = self.died.changed() => None,
                     Ok(()) = applied.changed() => None,
                 }
@@ -276,7 +279,7 @@ impl Announcer {
         }
     }
 
-    /// The index from which on they are in the tables.
+    /// Proposes rows until they are committed, and returns the entry's index.
     async fn propose(&self, rows: Rows) -> Result<u64, Over> {
         let shared = &self.shared;
         let entry = Entry::Rows {
@@ -285,7 +288,7 @@ impl Announcer {
             rows,
         };
         loop {
-            // it stays queued however long it waits: a second copy would be no faster
+            // no time limit: the proposal stays queued at the leader, and a second copy would be no faster
             let mut proposing = pin!(shared.raft.propose(&entry, Duration::MAX));
             let proposed = loop {
                 match timeout(TRY_MAX, &mut proposing).await {
@@ -313,7 +316,8 @@ impl Announcer {
     }
 }
 
-/// It answers something that the tables have told, and no row says it again.
+/// Whether a delta confirms something that a later series would not repeat, so that it must survive the end of an
+/// incarnation.
 const fn is_answer(delta: &Delta) -> bool {
     matches!(
         delta,
@@ -362,12 +366,12 @@ fn size(delta: &Delta) -> usize {
         }
 }
 
-/// About how many bytes deltas take as long as they wait.
+/// About how much memory these deltas take while they are queued.
 pub(super) fn held_bytes(deltas: &[Delta]) -> usize {
     size_of_val(deltas) + deltas.iter().map(size).sum::<usize>()
 }
 
-/// All rows in parts that an entry can hold; at least one part.
+/// Splits all rows into parts that each fit into one entry. There is always at least one part.
 fn series(own: OwnRows) -> Vec<Rows> {
     let OwnRows { sessions, deltas } = own;
     let mut parts: Vec<(Vec<_>, Vec<_>)> = vec![Default::default()];

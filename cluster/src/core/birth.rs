@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Who this node is, as its raft directory has it: a raft id drawn once, a count of its starts, and the name of its cluster
-//! once it knows it, in one line of a file.
+//! This node's identity, stored as one line in the file `node` of its Raft directory: the Raft id, the incarnation, and the
+//! cluster id once that is known.
 //!
-//! A start that was counted is never counted again, so what a former one said cannot be taken for this one's.
+//! An incarnation's number is written before it is used, so no two incarnations share a number.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -13,7 +13,7 @@ use corqtt_port::kernel;
 
 use crate::entry::{Boot, NodeId};
 
-/// A node and its present start.
+/// This node's Raft id, current incarnation and cluster id.
 #[derive(Debug)]
 pub(crate) struct Birth {
     directory: PathBuf,
@@ -23,10 +23,11 @@ pub(crate) struct Birth {
 }
 
 impl Birth {
-    /// Begins a start of the node whose raft directory this is; a directory that is not there is made, and a node with it.
+    /// Reads the identity from a Raft directory and begins the next incarnation. A missing directory or file is created,
+    /// with a new Raft id.
     ///
     /// # Errors
-    /// When the directory cannot be used, or what is in it is not a node's.
+    /// The directory cannot be used, or its file `node` is malformed.
     pub(crate) fn begin(directory: &Path) -> io::Result<Self> {
         let named = |error: io::Error| {
             let path = directory.display();
@@ -54,7 +55,7 @@ impl Birth {
         Ok(birth)
     }
 
-    /// Another start of this node: the last one is over.
+    /// Begins the next incarnation, and stores its number.
     pub(crate) fn begin_again(&mut self) -> io::Result<()> {
         let next = Boot(self.boot.0 + 1);
         self.write(next, self.cluster)?;
@@ -62,7 +63,7 @@ impl Birth {
         Ok(())
     }
 
-    /// This node knows now which cluster is its own.
+    /// Stores the id of this node's cluster.
     pub(crate) fn set_cluster(&mut self, cluster: NonZeroU64) -> io::Result<()> {
         if self.cluster != Some(cluster) {
             self.write(self.boot, Some(cluster))?;
@@ -93,7 +94,7 @@ fn parse(text: &str) -> Option<(NodeId, Boot, Option<NonZeroU64>)> {
         .then_some((node, boot, NonZeroU64::new(cluster)))
 }
 
-/// The node whose raft directory this is, and its cluster; no start is counted.
+/// Reads the Raft id and cluster id from a Raft directory, without beginning an incarnation.
 pub(super) fn member_of(directory: &Path) -> io::Result<(NodeId, NonZeroU64)> {
     match parse(&fs::read_to_string(directory.join("node"))?) {
         Some((node, _, Some(cluster))) => Ok((node, cluster)),
@@ -101,13 +102,13 @@ pub(super) fn member_of(directory: &Path) -> io::Result<(NodeId, NonZeroU64)> {
     }
 }
 
-/// Whether what is kept there is a node's that was in a cluster.
+/// Whether this is the Raft directory of a node that has joined a cluster.
 #[must_use]
 pub fn is_member_directory(directory: &Path) -> bool {
     member_of(directory).is_ok()
 }
 
-/// A number that nobody else draws.
+/// Draws a random id that is not 0.
 pub(crate) fn draw() -> io::Result<NonZeroU64> {
     loop {
         if let Some(number) = NonZeroU64::new(kernel::random()?) {

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! How long members have been dead, so that a leader forgets those that never come back.
+//! Tracks how long members have been dead, so that the leader can remove those that never come back.
 //!
-//! Every node counts for itself, whoever leads. No clock is compared with another one: a process that starts counts from
-//! its start, so a member is forgotten later than it could be, and never sooner.
+//! Every node measures for itself, whether it leads or not, so no clocks are compared. A restarted process counts from its
+//! own start, which can delay a removal but never hasten it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,22 +11,22 @@ use tokio::time::Instant;
 
 use crate::entry::{Boot, NodeId};
 
-/// A start of a node that is over; `None`: it never said anything.
+/// A dead node and its last incarnation, which is `None` if the node never announced its rows.
 pub(super) type Start = (NodeId, Option<Boot>);
 
-/// Since when each is dead.
+/// When this process first saw each dead incarnation.
 #[derive(Debug, Default)]
 pub(super) struct Deaths(BTreeMap<Start, Instant>);
 
 impl Deaths {
-    /// All that are dead now; who is not among them any more has come back.
+    /// Replaces the set of dead members. A member that was already in the set keeps its time.
     pub(super) fn handle_dead(&mut self, dead: impl IntoIterator<Item = Start>, now: Instant) {
         let known = std::mem::take(&mut self.0);
         let since = |start: Start| (start, known.get(&start).copied().unwrap_or(now));
         self.0 = dead.into_iter().map(since).collect();
     }
 
-    /// One that has been dead for so long.
+    /// A member that has been dead for at least `limit`, if there is one.
     pub(super) fn longer_than(&self, limit: Duration, now: Instant) -> Option<Start> {
         let mut dead = self.0.iter();
         let found = dead.find(|(_, since)| now.saturating_duration_since(**since) >= limit)?;
@@ -48,7 +48,7 @@ mod tests {
         deaths.handle_dead([start(1, 1), start(2, 1)], at(9));
         assert_eq!(deaths.longer_than(limit, at(9)), None);
         assert_eq!(deaths.longer_than(limit, at(10)), Some(start(1, 1)));
-        // the first one is back, and then dead again
+        // node 1 comes back, and then dies again
         deaths.handle_dead([start(2, 1)], at(10));
         deaths.handle_dead([start(1, 2), start(2, 1)], at(11));
         assert_eq!(deaths.longer_than(limit, at(12)), Some(start(2, 1)));

@@ -21,19 +21,20 @@ use crate::machine::Machine;
 use crate::raft::{Peers, RaftNode};
 use crate::threads::lock;
 
-/// A peer that cannot be reached is dialled again after so long, and later after twice as long.
+/// The first pause before an unreachable peer is dialled again. The pause doubles up to `REDIAL_MAX`.
 const REDIAL: Duration = Duration::from_millis(50);
 const REDIAL_MAX: Duration = Duration::from_secs(1);
-/// A peer that is dialled in vain for so long, and dials itself, is dialled anew: it is there now, and QUIC's next try may be
-/// seconds away.
+/// If a dial has been pending this long and the peer dials this node, the dial is restarted: the peer is up now, and QUIC's
+/// next retransmission may be seconds away.
 const VAIN: Duration = Duration::from_millis(500);
-/// What two nodes retain is compared so soon again, until it is the same or this often, and then less and less often.
+/// The first pause between two comparisons of retained messages. Once the peer is in sync, or after `COMPARED_SOON` rounds,
+/// the pause doubles up to `COMPARE_PERIOD`.
 const COMPARE_SOON: Duration = Duration::from_millis(250);
 const COMPARED_SOON: u32 = 20;
 const COMPARE_PERIOD: Duration = Duration::from_secs(30);
 const WATCH_PERIOD: Duration = Duration::from_millis(500);
 
-/// What a link needs that this node dials.
+/// The state that the tasks of all outgoing links share.
 #[derive(Clone)]
 pub(crate) struct Dialler {
     pub(crate) endpoint: Arc<Endpoint>,
@@ -57,11 +58,11 @@ pub(crate) struct Dialling {
 struct Dialled {
     address: SocketAddr,
     task: AbortHandle,
-    /// The peer has dialled this node.
+    /// Notified when the peer dials this node.
     called: Arc<Notify>,
 }
 
-/// When each peer was there last.
+/// When each peer last showed a sign of life.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Heard(Arc<Mutex<BTreeMap<NodeId, Instant>>>);
 
@@ -84,7 +85,7 @@ impl Dialling {
         }
     }
 
-    /// A peer is there: it is dialled until it is told to be elsewhere, or no more.
+    /// Keeps a link to `peer` at `address`, until the peer gets another address or is forgotten.
     pub(crate) fn dial(&mut self, peer: NodeId, address: SocketAddr) {
         let known = self.dialled.get(&peer);
         if known.is_some_and(|known| known.address == address) {
@@ -102,7 +103,7 @@ impl Dialling {
         while self.tasks.try_join_next().is_some() {}
     }
 
-    /// A peer has dialled this node.
+    /// Handles an incoming link from `peer`: dials the peer back without waiting for the next retry.
     pub(crate) fn called(&mut self, peer: NodeId, address: SocketAddr) {
         self.dial(peer, address);
         if let Some(dialled) = self.dialled.get(&peer) {
@@ -110,7 +111,7 @@ impl Dialling {
         }
     }
 
-    /// Only these peers are dialled on.
+    /// Stops dialling the peers for which `is_dialled` is false.
     pub(crate) fn retain(&mut self, is_dialled: impl Fn(NodeId) -> bool) {
         let all = self.dialled.keys().copied();
         let others: Vec<NodeId> = all.filter(|peer| !is_dialled(*peer)).collect();
@@ -119,7 +120,7 @@ impl Dialling {
         }
     }
 
-    /// A peer is not dialled any more, and its link ends.
+    /// Stops dialling a peer, and closes its link.
     pub(crate) fn forget(&mut self, peer: NodeId) {
         if let Some(dialled) = self.dialled.remove(&peer) {
             dialled.task.abort();
@@ -153,7 +154,7 @@ async fn keep(dialler: Dialler, peer: NodeId, address: SocketAddr, called: Arc<N
                 log::info!(node = name.as_deref(), address:% = address; "link to a peer is up");
                 pause = REDIAL;
                 dialler.peers.set(peer, link.clone());
-                // its streams end with it
+                // dropping this set at the end of the link aborts the stream tasks
                 let _carrying = carry(&dialler.carrier, hello.node, peer, &link);
                 dialler.tally.begun(peer, link.clone());
                 let _linked = Linked(&dialler, peer);
@@ -168,7 +169,7 @@ async fn keep(dialler: Dialler, peer: NodeId, address: SocketAddr, called: Arc<N
                 };
                 dialler.peers.remove(peer);
                 dialler.heard.set(peer, Instant::now());
-                // that a peer which has stopped cannot be reached is no news
+                // after a peer has stopped on purpose, failed dials are not logged
                 is_told = cause.is_peer_stopping();
                 if is_told {
                     log::info!(node = name.as_deref(), address:% = address; "peer has stopped");
@@ -195,7 +196,7 @@ fn carry(carrier: &Arc<dyn Carrier>, me: NodeId, peer: NodeId, link: &Link) -> J
             let on_mark = |mark: &Mark| carrier.marked(peer, number, mark);
             let cause = link.carry(&stream, &header, on_mark).await;
             log::debug!(cause:% = cause; "a stream to a peer waits for the next link");
-            // nobody carries it over this one again; closing a closed link would hide why it was closed
+            // only a new link restarts the stream, so close this one; closing a closed link would hide the original cause
             if !matches!(cause, LinkError::Connection(_)) {
                 link.close("one of its streams has ended");
             }
@@ -204,7 +205,7 @@ fn carry(carrier: &Arc<dyn Carrier>, me: NodeId, peer: NodeId, link: &Link) -> J
     carrying
 }
 
-/// Tells that a link is gone, also when whoever kept it is.
+/// Reports the end of a link on drop, and so also when the link's task is aborted.
 struct Linked<'a>(&'a Dialler, NodeId);
 
 impl Drop for Linked<'_> {
@@ -214,9 +215,9 @@ impl Drop for Linked<'_> {
     }
 }
 
-/// Over when nothing was heard for too long. QUIC by itself gives a link three times as long as a packet may take, there and
-/// back: once a way was cut for seconds, or a process stood still, it takes that for the usual time, and a peer that is killed
-/// then would be missed for many seconds.
+/// Returns when the link has received nothing for [`SILENCE_MAX`]. QUIC's own idle timeout is at least three round trips.
+/// After a network outage or a paused process its estimate of the round trip is seconds long, so QUIC would be slow to
+/// notice a killed peer.
 async fn watch(carrier: &Arc<dyn Carrier>, peer: NodeId, link: &Link) {
     let (mut received, mut heard_at) = (0, Instant::now());
     loop {
@@ -231,13 +232,13 @@ async fn watch(carrier: &Arc<dyn Carrier>, peer: NodeId, link: &Link) {
     }
 }
 
-/// Finds what a peer lacks of what is retained here: often at first, since what is published while the link begins may be in
-/// neither place, and one that starts waits for it; and then now and again.
+/// Repeatedly compares retained messages with a peer, to find what the peer lacks. The first rounds come quickly, because a
+/// message published while the link comes up may be missed, and a starting node waits for the result.
 async fn compare(dialler: &Dialler, me: NodeId, peer: NodeId) -> std::convert::Infallible {
     // the sender lives as long as this node's tasks
     let _ = dialler.may_repair.clone().wait_for(|may| *may).await;
     let mut pause = COMPARE_SOON;
-    // one that takes less than there is never retains the same
+    // the quick rounds are limited, because a peer with lower limits for retained messages never gets in sync
     let mut soon = COMPARED_SOON;
     loop {
         let (at, sums) = dialler.carrier.sums();
@@ -271,7 +272,7 @@ async fn compare(dialler: &Dialler, me: NodeId, peer: NodeId) -> std::convert::I
     }
 }
 
-/// A link that is up is one that the peer is heard on.
+/// Records a sign of life from the peer every second, for as long as its link is up.
 async fn tell_heard(heard: &Heard, peer: NodeId) -> std::convert::Infallible {
     loop {
         heard.set(peer, Instant::now());
@@ -279,7 +280,7 @@ async fn tell_heard(heard: &Heard, peer: NodeId) -> std::convert::Infallible {
     }
 }
 
-/// A link to exactly that peer.
+/// Dials `address`, and checks that the node there is `peer` and may link with this node.
 async fn dial(
     endpoint: &Endpoint,
     hello: &Hello,

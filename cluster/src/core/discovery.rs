@@ -27,15 +27,16 @@ use crate::gossip::{Card, Event};
 use crate::machine::Machine;
 use crate::threads::{aside, lock};
 
-/// Seeds, and members that nobody sees alive, are joined anew so often.
+/// How often gossip rejoins the seeds and the members that are not seen alive.
 const TEND_PERIOD: Duration = Duration::from_secs(2);
-/// For so long after its start the others may have a node at its former address, and do not look for it elsewhere.
+/// For this long after its start, a node also rejoins nodes that are seen alive. They may know it only by its previous
+/// address.
 const BACK_WITHIN: Duration = Duration::from_secs(30);
 
 impl Shared {
-    /// What gossip brings: whoever is there has a link. So has who dials this node: gossip believes a new address only some
-    /// time after the death at the former one, and until then a leader could be one that nobody reaches. Who is silent is dialled
-    /// on as long as it is a member.
+    /// Dials every node that gossip shows, and every node that dials this one. The latter is needed because gossip accepts a
+    /// new address only some time after the old one's death, and until then the leader could be unreachable. A silent node
+    /// is dialled for as long as it is a member.
     pub(super) async fn hear(
         self: Arc<Self>,
         mut events: mpsc::Receiver<Event>,
@@ -54,7 +55,8 @@ impl Shared {
         });
         let began = Instant::now();
         let mut looks = interval(TEND_PERIOD);
-        // who did not know the secret an hour ago may be of another cluster now: that is news
+        // separate from the record of failed handshakes, so that a node that was logged for a wrong secret is logged again
+        // for a wrong cluster
         let refused = Strangers::default();
         loop {
             let event = tokio::select! {
@@ -101,7 +103,7 @@ impl Shared {
                     self.heard.set(node, Instant::now());
                     dialling.dial(node, links);
                 }
-                // its link goes on by itself: it may be that only gossip does not reach it
+                // the link stays, because perhaps only gossip fails to reach the node
                 Event::Gone { name, card } => {
                     log::info!(node = name.as_str(), on_purpose = card.leaves; "notify leave");
                     if let Some(seen) = lock(&self.seen).get_mut(&card.node) {
@@ -113,8 +115,8 @@ impl Shared {
                 }
                 Event::Namesake { name, known, other } => {
                     log::warn!(node = name.as_str(), address:% = known, other:% = other; "two nodes have one name");
-                    // a member that is back at another address is its own namesake for a while
-                    // and a node that replaces a member waits for that one to die
+                    // only a new node gives up: a member at a new address conflicts with itself for a while, and a replacing
+                    // node waits for its namesake to die
                     if name == self.settings.name
                         && self.is_new()
                         && !self.join_policy.replaces_dead
@@ -137,7 +139,8 @@ impl Shared {
         }
     }
 
-    /// Nodes that had this name before `node` has it: a raft directory was lost.
+    /// Marks other Raft ids with this name as not alive, and returns them. A node gets a new id when its Raft directory is
+    /// lost.
     fn replaced(&self, name: &CompactString, node: NodeId) -> Vec<NodeId> {
         let mut seen = lock(&self.seen);
         let former = seen.iter_mut();
@@ -171,7 +174,7 @@ impl Shared {
         }
     }
 
-    /// The next start finds the members where they were seen last.
+    /// Keeps the peer cache up to date, so that the next start finds the members without a seed.
     pub(super) async fn remember(self: Arc<Self>) {
         let mut cache = PeerCache::read(&self.settings.directory);
         loop {
@@ -185,7 +188,7 @@ impl Shared {
         }
     }
 
-    /// Some member is seen elsewhere than before, or for the first time.
+    /// Updates the cache from gossip. Returns whether the cache has changed.
     fn has_moved(&self, cache: &mut PeerCache) -> bool {
         let others = |tables: &Machine| {
             let others = tables.nodes().filter(|row| row.node != self.me);
@@ -197,7 +200,8 @@ impl Shared {
         cache.handle_seen(alive.map(|(node, seen)| (*node, seen.gossip)), &members)
     }
 
-    /// Where members were that nobody sees alive, and have not said goodbye; with `all` the others too.
+    /// The last known gossip addresses of the members that are not seen alive and have not left on purpose. With `all`, also
+    /// those of the nodes that are seen alive.
     fn known(&self, cache: &PeerCache, all: bool) -> Vec<String> {
         let members = self.members();
         let is_member = |node: &NodeId| members.as_ref().is_none_or(|of| of.contains(node));
@@ -212,7 +216,7 @@ impl Shared {
         all.map(|address| address.to_string()).collect()
     }
 
-    /// Once the cluster's name is known here, the others may know it too.
+    /// Waits for the cluster id, and then adds it to this node's hello, identity file and gossip metadata.
     pub(super) async fn tell_cluster(
         self: Arc<Self>,
         gossip: Arc<dyn Presence>,

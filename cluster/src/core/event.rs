@@ -11,36 +11,38 @@ use crate::raft::Applied;
 /// All rows of this node at one moment.
 #[derive(Clone, Debug, Default)]
 pub struct OwnRows {
-    /// Persistent sessions that it holds, with their users and expiry intervals (s).
+    /// The persistent sessions in this node's store: client id, login key and expiry interval (s).
     pub sessions: Vec<(CompactString, Option<CompactString>, u32)>,
     /// Routes, wills, and clients that connected before the node had joined.
     pub deltas: Vec<Delta>,
 }
 
-/// What the broker is told; on the cluster's thread, so it must not wait.
+/// An event for the broker. The callback runs on the cluster thread and must not block.
 #[derive(Debug)]
 #[non_exhaustive]
 pub enum CoreEvent {
     /// The tables changed.
     Applied(Applied),
-    /// The tables may be trusted until then (ns of `CLOCK_BOOTTIME`), or until this start is over. Not before all rows are said.
+    /// The tables may be trusted until this time (ns of `CLOCK_BOOTTIME`), or until the incarnation ends. Never sent before
+    /// all rows are announced.
     Lease(u64),
-    /// A start of this node begins, and its rows are said.
+    /// An incarnation of this node begins. Its rows are collected and announced next.
     Begun {
-        /// Which.
+        /// The new incarnation.
         boot: Boot,
-        /// Sessions that its store may have and that are over here: by which entry, and why.
+        /// The sessions that this node must delete from its store: client id, index of the entry that ended the session, and
+        /// why.
         ended: Vec<(CompactString, u64, Fate)>,
     },
-    /// All of its rows are in the tables.
+    /// This incarnation has announced all its rows, and the shards have applied them.
     Said(Boot),
-    /// What was pushed up to this ticket is in the tables of every member that may trust its own, or was superseded.
+    /// The deltas up to this ticket are in the tables of every member that holds a lease, or a series has replaced them.
     Settled(u64),
-    /// This node is none of the cluster any more, or never will be; why.
+    /// This node is no longer a member, or can never become one, for this reason.
     Out(String),
     /// This node was removed, and its roster lists it. The process is to restart, and to call [`crate::forget_if_removed`].
     Rejoin,
-    /// Whether clients are sent away, and where to.
+    /// Whether the shards are to redirect their clients, and to which servers.
     Directions(Directions),
 }
 

@@ -28,7 +28,7 @@ impl Shared {
         let needed = seeds.len() / 2 + 1;
         let (mut majority_since, mut logged) = (None, None);
         loop {
-            // names first: a look-up may take seconds, and the answers must not be that old
+            // resolve names first: a look-up may take seconds, and the seeds' answers must be fresh
             let addresses = join_all(seeds.iter().copied().map(resolve)).await;
             if self.knows_of_cluster() {
                 return false;
@@ -48,14 +48,14 @@ impl Shared {
         }
     }
 
-    /// Of several nodes that would found a cluster, the one with the lowest id does.
+    /// Whether a live node with a lower id is also ready to found a cluster. That node goes first.
     pub(super) fn sees_earlier_founder(&self) -> bool {
         let is_earlier =
             |seen: &Seen| seen.is_alive && seen.card.founds && seen.card.node < self.me;
         lock(&self.seen).values().any(is_earlier)
     }
 
-    /// This node or any that it has seen, alive or not, names a cluster.
+    /// Whether this node, or any node that it has seen alive or dead, has a cluster id.
     fn knows_of_cluster(&self) -> bool {
         let seen = lock(&self.seen).clone();
         let names_one = |(node, seen): (&NodeId, &Seen)| {
@@ -77,7 +77,7 @@ impl Shared {
     }
 }
 
-/// Gossip logs the names that do not resolve.
+/// Resolves a seed's name. Failures are ignored here, because gossip logs them.
 async fn resolve(seed: &str) -> Vec<SocketAddr> {
     let addresses = lookup_host(seed).await;
     addresses.map(Iterator::collect).unwrap_or_default()

@@ -24,14 +24,14 @@ use crate::machine::{Answer, ClientRow, Machine};
 use crate::raft::{Agreed, AskError, BatchError, Peers, RaftFailure};
 use crate::threads::lock;
 
-/// What this node has to say may wait up to so many bytes; then it lets nobody in who would add to it.
+/// While more than this many bytes of deltas wait to be announced, the node refuses new clients.
 const UNSAID_BYTES_MAX: usize = 64 << 20;
 
-/// Puts the broker's questions to the cluster, from any thread.
+/// Proposes entries and reads the cluster's state, from any thread.
 #[derive(Clone)]
 pub struct Proposer {
     pub(super) pushed: mpsc::UnboundedSender<Pushed>,
-    /// Deltas so far.
+    /// How many deltas have been pushed, which is the last delta's ticket.
     pub(super) tickets: Arc<Mutex<u64>>,
     pub(super) shared: Arc<Shared>,
     pub(super) runtime: Handle,
@@ -44,26 +44,27 @@ impl fmt::Debug for Proposer {
 }
 
 impl Proposer {
-    /// Rows of this node changed: they are said in this order. The ticket of the last of them, see
-    /// [`crate::CoreEvent::Settled`].
+    /// Queues changes of this node's rows, to be announced in this order. Returns the last delta's *ticket*, a sequence
+    /// number that [`crate::CoreEvent::Settled`] refers to.
     pub fn push(&self, deltas: Vec<Delta>) -> u64 {
-        // tickets are in the order of what is sent
+        // the lock is held while sending, so that the queue is in ticket order
         let mut tickets = lock(&self.tickets);
         *tickets += deltas.len() as u64;
         let unsaid_bytes = &self.shared.unsaid_bytes;
         unsaid_bytes.fetch_add(held_bytes(&deltas), Ordering::Relaxed);
-        // nobody listens once it stops
+        // the receiver is gone once the node shuts down
         let _ = self.pushed.send((*tickets, deltas));
         *tickets
     }
 
-    /// So much waits to be said that nobody is to be let in who would add to it: the cluster has not taken anything for long.
+    /// Whether so many deltas wait to be announced that new clients must be refused. That happens when nothing has been
+    /// committed for a long time.
     #[must_use]
     pub fn is_behind(&self) -> bool {
         self.shared.unsaid_bytes.load(Ordering::Relaxed) > UNSAID_BYTES_MAX
     }
 
-    /// All shards have applied the entries up to an index.
+    /// Reports that all shards have applied the entries up to `index`.
     pub fn applied(&self, index: u64) {
         self.shared.shards_applied.send_if_modified(|applied| {
             let is_later = index > *applied;
@@ -72,10 +73,10 @@ impl Proposer {
         });
     }
 
-    /// Proposes an entry, on the runtime that this is called on.
+    /// Proposes an entry, on the caller's runtime.
     ///
     /// # Errors
-    /// When it is not agreed on within `limit`: it still may be.
+    /// The entry is not committed within `limit`. It may still be committed later.
     pub async fn propose(&self, entry: &Entry, limit: Duration) -> Result<Agreed, RaftFailure> {
         self.shared.raft.propose(entry, limit).await
     }
@@ -101,25 +102,25 @@ impl Proposer {
         self.shared.raft.look(Machine::protocol_level)
     }
 
-    /// This node.
+    /// This node's Raft id.
     #[must_use]
     pub fn me(&self) -> NodeId {
         self.shared.me
     }
 
-    /// Whom a client id belongs to, and up to which entry that is known.
+    /// The row of a client id, if it has one, and the log index as of which that holds.
     #[must_use]
     pub fn client(&self, client_id: &str) -> (Option<ClientRow>, u64) {
         let look = |tables: &Machine| (tables.client(client_id).cloned(), tables.applied());
         self.shared.raft.look(look)
     }
 
-    /// Something of the tables.
+    /// Calls `look` with this node's tables.
     pub(crate) fn look<T>(&self, look: impl FnOnce(&Machine) -> T) -> T {
         self.shared.raft.look(look)
     }
 
-    /// Waits until something holds of the tables, or raft has ended.
+    /// Waits until `holds` is true for the tables, or Raft has stopped.
     pub(crate) async fn await_tables(&self, holds: impl Fn(&Machine) -> bool) {
         self.shared
             .await_tables(|tables| holds(tables).then_some(()))
@@ -130,7 +131,7 @@ impl Proposer {
         &self.shared.peers
     }
 
-    /// From now on peers are answered about hand-overs.
+    /// Registers the service that answers the peers' hand-over requests.
     pub(crate) fn answer_with(&self, hand_overs: Weak<dyn HandOverService>) {
         let _ = self.shared.hand_overs.set(hand_overs);
     }
@@ -141,37 +142,38 @@ impl Proposer {
         self.shared.raft.look(|tables| tables.is_banned(client_id))
     }
 
-    /// Waits until this node has applied an entry. False: it never will.
+    /// Waits until this node has applied the entry at `index`. Returns false if Raft stops first.
     pub async fn applied_here(&self, index: u64) -> bool {
         let mut applied = self.shared.applied.clone();
         applied.wait_for(|applied| *applied >= index).await.is_ok()
     }
 
-    /// Sessions that only this node's store has: they are lost with it.
+    /// Counts the persistent sessions that `node` holds, which would be lost with its store.
     #[must_use]
     pub fn sessions_held_by(&self, node: NodeId) -> usize {
         self.shared.sessions_held_by(node)
     }
 
-    /// Makes a node no member any more: all its rows go. It is not asked. False: it has started again since `boot`.
+    /// Removes a member and all its rows, without asking that node. Returns false if the node has begun a newer incarnation
+    /// than the given one.
     ///
     /// # Errors
-    /// When that is not agreed on in time: it still may be.
+    /// The removal is not committed in time. It may still be committed later.
     pub async fn remove_node(&self, node: NodeId, boot: Option<Boot>) -> Result<bool, RaftFailure> {
         let removed = Entry::NodeRemoved { node, boot };
         let agreed = self.shared.raft.propose(&removed, TRY_MAX).await?;
-        // who asks for the members next does not see it any more
+        // wait, so that the caller's next look at the members no longer shows the node
         self.applied_here(agreed.index).await;
         Ok(agreed.answer == Answer::Done)
     }
 
-    /// Clients that are connected to any node.
+    /// Counts the clients that are connected to any node.
     #[must_use]
     pub fn clients_connected(&self) -> usize {
         self.shared.raft.look(Machine::clients_connected)
     }
 
-    /// Runs something on the cluster's thread, which ends with it. It must not wait for anything but futures.
+    /// Spawns a task on the cluster thread. The task must not block, and ends with that thread.
     pub fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
         self.runtime.spawn(task).abort_handle()
     }
@@ -182,19 +184,19 @@ impl Proposer {
         self.shared.status()
     }
 
-    /// What keeps this node from its cluster, and what helps; `None`: somebody leads it.
+    /// Why this node knows no leader, with advice for the operator; `None` if it knows one.
     #[must_use]
     pub fn obstacle(&self) -> Option<&'static str> {
         self.shared.obstacle()
     }
 
-    /// What is counted of it.
+    /// The cluster's metrics, as this node sees them now.
     #[must_use]
     pub fn numbers(&self) -> CoreNumbers {
         self.shared.numbers()
     }
 
-    /// Peers that ask for this node's statistics from now on. For one taker only: to others nobody comes.
+    /// The peers' requests for this node's statistics. Only the first caller gets any.
     #[must_use]
     pub fn statistics_asked(&self) -> mpsc::Receiver<StatisticsAsked> {
         self.shared.statistics.asked()
@@ -245,10 +247,10 @@ impl Proposer {
         self.shared.admin.is_to_leave()
     }
 
-    /// A peer's statistics, as its broker gives them.
+    /// Fetches a peer's encoded statistics.
     ///
     /// # Errors
-    /// When there is no link to it, or it does not answer within `limit`.
+    /// There is no link to the peer, or the peer does not answer within `limit`.
     pub async fn statistics_of(&self, peer: NodeId, limit: Duration) -> Result<Vec<u8>, AskError> {
         requests::ask_statistics(&self.shared.peers, peer, limit).await
     }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What both ends of a link say of themselves, and which peers are refused for it.
+//! The hello that both ends of a link exchange, and the reasons to refuse a peer.
 
 use std::net::SocketAddr;
 use std::num::NonZeroU64;
@@ -13,20 +13,21 @@ use crate::level::ProtocolLevel;
 use crate::raft::Peers;
 use crate::threads::lock;
 
-/// The version of a hello: nodes that could not read each other's entries or streams do not link.
+/// The format version of a hello. It keeps nodes from linking that could not read each other's entries or streams.
 const VERSION: u8 = 2;
-/// Both ends log it.
+/// The reason for refusing a peer below the cluster's protocol level. Both ends log this text.
 pub(super) const TOO_OLD: &str = "a node of an older release than the cluster's protocol level allows; upgrade that node to the release of the others";
 
-/// What both ends of a link say of themselves.
+/// How a node introduces itself at the beginning of a link.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hello {
     pub(crate) node: NodeId,
     pub(crate) name: CompactString,
     pub(crate) cluster: Option<NonZeroU64>,
-    /// Where it is dialled.
+    /// The address at which the node accepts links.
     pub(crate) links: SocketAddr,
-    /// The highest that it speaks. It follows the other fields, where nodes of the initial level ignore it and send nothing.
+    /// The highest protocol level that the node speaks. It is encoded after the other fields, where nodes of the initial
+    /// level ignore it and send nothing.
     #[serde(skip)]
     pub(crate) level: ProtocolLevel,
 }
@@ -42,7 +43,7 @@ impl Hello {
         Some(Self { level, ..hello })
     }
 
-    /// Why one that says this is no peer of one that says `self`, in a cluster of that protocol level.
+    /// Why this node must refuse the sender of `other`, in a cluster at protocol `level`; `None` if the two may link.
     pub(super) fn refusal(&self, other: &Self, level: ProtocolLevel) -> Option<&'static str> {
         if self.node == other.node {
             return Some("this node itself");
@@ -55,7 +56,7 @@ impl Hello {
     }
 }
 
-/// What this node says of itself at the beginning of each link.
+/// This node's current hello, shared by all link tasks.
 #[derive(Clone, Debug)]
 pub(crate) struct Greeting(Arc<Mutex<Hello>>);
 

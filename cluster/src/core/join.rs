@@ -17,11 +17,11 @@ use crate::gossip::Card;
 use crate::machine::{Answer, MEMBERS_MAX, Refusal};
 use crate::raft::{Agreed, RaftFailure};
 
-/// A founder asks the seeds for so long whether there is a cluster already.
+/// How long a would-be founder looks for an existing cluster through its seeds.
 const ASK_SEEDS: Duration = Duration::from_secs(5);
 
 impl Announcer {
-    /// Founds, joins, or is a member already.
+    /// Founds or joins a cluster, unless this node is a member already.
     pub(super) async fn become_member(&self) -> Result<(), Exclusion> {
         let shared = &self.shared;
         let mut is_founder = false;
@@ -54,15 +54,15 @@ impl Announcer {
         }
         let (voters, learners) = shared.raft.members();
         let is_alone = is_founder || (voters == [shared.me] && learners.is_empty());
-        // raft follows the rows, so one that raft knew had a row
+        // Raft's membership follows the member rows, so a node that Raft already knows has had a row
         let was_member = !is_alone && !shared.is_new();
         if is_alone {
-            // again after a crash in between: then it is refused, or was not there
+            // also after a restart, in case of a crash before this entry; a repeat is refused and harmless
             self.found().await?;
         }
         while !shared.is_member() {
             if was_member {
-                // its tables are not there yet, or it was removed while it was away
+                // either the tables have not caught up yet, or this node was removed while it was down
                 if shared.was_removed().await {
                     return Err(Exclusion::Removed);
                 }
@@ -89,7 +89,7 @@ impl Announcer {
                         ).into());
                     }
                     _ => {
-                        // the entry is there; it comes with raft
+                        // the `Joined` entry is committed; wait until Raft has replicated it to this node
                         let mut applied = shared.applied.clone();
                         let reached = applied.wait_for(|applied| *applied >= index);
                         let _ = timeout(TRY_MAX, reached).await;
@@ -102,7 +102,8 @@ impl Announcer {
         Ok(())
     }
 
-    /// No cluster is found; of several nodes that look for one to found it else, the first does.
+    /// Looks for an existing cluster, and returns whether this node should found one. Among several would-be founders, the
+    /// lowest id founds.
     async fn is_to_found(&self) -> bool {
         let shared = &self.shared;
         if shared.join_policy.needs_majority {
@@ -116,20 +117,20 @@ impl Announcer {
                 }
             }
         }
-        // nobody is to wait for it
+        // tell other would-be founders not to wait for this node
         let change = Box::new(|card: &mut Card| card.founds = false);
         self.gossip.change_card(change).await;
         false
     }
 
-    /// Waits until somebody of a cluster is seen.
+    /// Waits until gossip shows a live node that belongs to a cluster.
     async fn find_cluster(&self) {
         while !self.shared.sees_cluster() {
             sleep(RETRY).await;
         }
     }
 
-    /// As the only voter.
+    /// Proposes the `Founded` entry. This node is the only voter.
     async fn found(&self) -> Result<(), String> {
         let shared = &self.shared;
         let cluster = birth::draw().map_err(|error| error.to_string())?;

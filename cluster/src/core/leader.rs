@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Follows who leads, and does the leader's work beside Raft: voters, learners, and declaring nodes dead.
+//! Tracks the leader, and does the leader's work beside Raft: managing voters and learners, and declaring nodes dead.
 //!
 //! The leader makes one change at a time, and only with tables that are up to date.
 
@@ -19,7 +19,7 @@ use crate::entry::{Entry, NodeId};
 use crate::machine::NodeRow;
 use crate::raft::RaftFailure;
 
-/// How often a leader looks at its members, and each node at where they are.
+/// How often the leader checks its members, and each node updates its peer cache.
 pub(super) const LEAD_PERIOD: Duration = Duration::from_millis(250);
 const QUORUM_PERIOD: Duration = Duration::from_millis(50);
 /// A learner that lacks no more entries than this has caught up.
@@ -46,7 +46,7 @@ impl Shared {
         }
     }
 
-    /// What a leader does beside raft's own: one thing at a time.
+    /// Tracks dead members, and while this node leads makes at most one change of the membership per round.
     pub(super) async fn lead(self: Arc<Self>) {
         let began = Instant::now();
         let mut leads_since: Option<Instant> = None;
@@ -67,11 +67,11 @@ impl Shared {
         }
     }
 
-    /// Members whose last start is over, and those that were gone before they said anything.
+    /// The members whose last incarnation has ended, and those that fell silent before they announced any rows.
     fn dead(&self, began: Instant, now: Instant) -> Vec<deaths::Start> {
         let rows: Vec<NodeRow> = self.raft.look(|tables| tables.nodes().collect());
         let is_dead = |row: &NodeRow| match row.boot {
-            // one that is back has no new row before it has caught up
+            // a node that is heard again is not dead, although its row says so until it has caught up
             Some(_) => {
                 row.is_dead && row.node != self.me && !self.silence(row.node, began, now).is_zero()
             }
@@ -91,11 +91,11 @@ impl Shared {
         reported: &mut BTreeSet<NodeId>,
     ) -> Result<(), RaftFailure> {
         let _turn = self.changing_members.lock().await;
-        // what a change stopped halfway, by whoever led then, would need two majorities for ever
+        // finish a voter change that a leader left in its joint phase, or every commit would need two majorities for ever
         if let Some(voters) = self.raft.half_changed() {
             return self.raft.set_voters(&voters, true).await;
         }
-        // tables that are not up to date show members as gone
+        // stale tables would make new members look removed
         let index = self.raft.confirmed_index(TRY_MAX).await?;
         if *self.applied.borrow() < index {
             return Ok(());
@@ -150,7 +150,7 @@ impl Shared {
                 return self.raft.propose_as_leader(&dead, TRY_MAX).await.map(drop);
             }
         }
-        // by then its lease is over, and its sessions stand still
+        // at least a lease, so that the silent node has frozen its sessions by then
         let holder_timeout = self
             .settings
             .holder_timeout
@@ -195,7 +195,7 @@ impl Shared {
             .map(|row| Member {
                 node: row.node,
                 votes: voters.contains(&row.node),
-                // one that has said nothing yet is not dead
+                // judged by silence, so a member that has not announced its rows yet counts as live
                 is_live: row.node == self.me
                     || self.silence(row.node, since, now) < timeouts.dead_node,
                 // a node that is stepping down is dead and still linked, and must not get its vote back

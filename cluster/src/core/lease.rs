@@ -24,7 +24,7 @@ use crate::lease::Lease;
 use crate::machine::Machine;
 use crate::threads::lock;
 
-/// A lease, and what two clocks may differ by.
+/// A change is settled after this many leases at the latest: one lease, plus a margin for the drift between two clocks.
 pub(super) const LEASES_TO_SETTLE: f64 = 1.1;
 
 impl Shared {
@@ -49,7 +49,7 @@ impl Shared {
     }
 
     pub(super) async fn keep_lease(self: Arc<Self>) {
-        // the cluster's own, whatever this node's settings say
+        // use the cluster's timeouts, whatever this node's settings say
         let Some(timeouts) = self.await_tables(Machine::timeouts).await else {
             return;
         };
@@ -75,7 +75,7 @@ impl Shared {
             if let Some(number) = question {
                 let shared = self.clone();
                 asking.spawn(async move {
-                    // one that takes longer is worth nothing
+                    // a failed request needs no retry, because the next one follows within the lease
                     if let Ok(index) = shared.raft.confirmed_index(TRY_MAX).await {
                         shared.with_lease(|lease| lease.handle_answer(number, index));
                     }
@@ -95,12 +95,12 @@ impl Shared {
             .mul_f64(LEASES_TO_SETTLE)
     }
 
-    /// Tells the broker what every member knows that may trust its tables: it says so itself, or could not ask for a
-    /// lease since. One round of questions runs at a time, but each change has a deadline of its own.
+    /// Reports each change as settled once every live member has confirmed it, or has lost any lease from before it. One
+    /// round of requests runs at a time, but each change has its own deadline.
     pub(super) async fn settle(self: Arc<Self>, mut to_settle: watch::Receiver<Option<ToSettle>>) {
         let mut waiting: VecDeque<ToSettle> = VecDeque::new();
         loop {
-            // whoever has the last change has those before it
+            // ask only about the newest change: a member that has applied it has applied the earlier ones
             let Some(asked) = waiting.back().copied() else {
                 if to_settle.changed().await.is_err() {
                     return;
@@ -139,7 +139,7 @@ impl Shared {
 
     /// Waits until each live member has applied an index, or has died.
     async fn ask_members(&self, index: u64) {
-        // whoever became a member before it is to be asked too
+        // apply the entry here first, so that every node that joined before it is asked too
         let _ = self
             .applied
             .clone()
@@ -154,7 +154,7 @@ impl Shared {
         let confirms = |node| async move {
             loop {
                 if let Some(sent) = requests::ask_applied(&self.peers, node, index).await {
-                    // whoever then asks what is retained misses nothing
+                    // also wait for the member's earlier messages, so that a new subscription misses no retained message
                     return self.carrier.received(node, sent).await;
                 }
                 sleep(RETRY).await;
@@ -178,7 +178,7 @@ impl Proposer {
         self.shared.settle_time()
     }
 
-    /// The lease has lapsed, but so recently that an election may be the reason.
+    /// Whether the lease has lapsed so recently that an election may be the reason.
     pub(crate) fn expects_lease(&self, lease: &claims::Lease) -> bool {
         let lapsed_ns = boottime_ns().checked_sub(lease.until_ns());
         lapsed_ns.is_some_and(|lapsed_ns| Duration::from_nanos(lapsed_ns) < self.settle_time())

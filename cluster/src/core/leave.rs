@@ -15,13 +15,14 @@ use crate::machine::Answer;
 use crate::raft::RaftFailure;
 use crate::threads::lock;
 
-/// How long a node that nobody leads waits before it asks whether it still is a member.
+/// How often a node without a lease asks its peers whether it is still a member.
 const ASK_WHETHER_MEMBER: Duration = Duration::from_secs(3);
-/// How long a node that is no member any more waits until raft does without its vote.
+/// How long a node that has given up its member row waits until Raft no longer needs its vote.
 const LEAVE_MAX: Duration = Duration::from_secs(10);
 
 impl Shared {
-    /// Out of the tables, which the others have to agree to `within` that time, and out of raft.
+    /// Leaves the cluster for good: removes this node's row, which must be committed `within` that time, and waits until
+    /// Raft has dropped the node.
     pub(super) async fn leave(&self, within: Duration) -> Result<(), String> {
         let sessions = self.sessions_held_by(self.me);
         if sessions > 0 {
@@ -39,7 +40,7 @@ impl Shared {
         }
         let agreed = timeout(within, self.propose_removal()).await;
         agreed.map_err(|_| "it stays a member: the others did not agree in time")??;
-        // as long as it counts as a voter the others may need its vote
+        // the other nodes may need this node's vote for as long as Raft counts it as a voter
         let out = async {
             while !self.was_removed().await {
                 sleep(RETRY).await;
@@ -51,7 +52,7 @@ impl Shared {
     }
 
     async fn propose_removal(&self) -> Result<(), String> {
-        // somebody has to agree without it
+        // wait for another voter, so that the cluster can go on without this node
         let is_other = |node: &NodeId| *node != self.me;
         while !self.raft.members().0.iter().any(is_other) {
             sleep(RETRY).await;
@@ -64,7 +65,7 @@ impl Shared {
                 boot: row.and_then(|row| row.boot),
             };
             match self.raft.propose(&removed, TRY_MAX).await {
-                // the row of a start that has just begun was not known here
+                // refused because this node had not yet applied its own newest incarnation; read the row again
                 Ok(agreed) if matches!(agreed.answer, Answer::Refused(_)) => sleep(RETRY).await,
                 Ok(_) => return Ok(()),
                 Err(RaftFailure::NoLeader) => {}
@@ -80,9 +81,9 @@ impl Shared {
         )
     }
 
-    /// Over when raft has ended on this node: why, and what is to be done.
+    /// Waits until Raft has stopped on this node. Returns the cause, with advice for the operator.
     pub(super) async fn raft_ended(&self) -> String {
-        // nothing is applied any more
+        // this channel closes when Raft stops applying entries
         let _ = self.applied.clone().wait_for(|_| false).await;
         let cause = self.raft.cause_of_end().await;
         let directory = self.settings.directory.display();
@@ -91,7 +92,8 @@ impl Shared {
         )
     }
 
-    /// Over when this node was removed while it was cut off: nobody tells it then, since nobody leads it any more.
+    /// Returns when a peer says that this node was removed. A node that is removed while it is cut off has to ask, because
+    /// no leader sends it entries any more.
     pub(super) async fn await_removal(&self) {
         loop {
             sleep(ASK_WHETHER_MEMBER).await;
@@ -103,7 +105,7 @@ impl Shared {
         }
     }
 
-    /// Some member says that this node is none, as of now.
+    /// Whether any live peer answers, from up-to-date tables, that this node is not a member.
     pub(super) async fn was_removed(&self) -> bool {
         let seen: Vec<NodeId> = lock(&self.seen)
             .iter()

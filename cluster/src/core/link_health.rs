@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Logs what is wrong with the network path to a peer: once, and again if it returns after it was gone.
+//! Logs problems of the network path to a peer. A problem is logged once, and again if it returns.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,18 +15,19 @@ const LOOK_PERIOD: Duration = Duration::from_secs(1);
 /// A link that sends smaller datagrams than this (UDP payload) has lost larger ones. Common tunnels carry more.
 const FULL_SIZE_BYTES: u16 = 1_350;
 
-/// What one look at a peer's link shows.
+/// A problem that one check of a peer's link shows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Symptom {
     /// Gossip, whose packets are small, reaches the peer, and the link does not come up.
     Unlinked,
-    /// The round trip leaves less than a fifth of raft's timeout.
+    /// The round trip takes more than four fifths of `raft-timeout`.
     Slow,
     SmallDatagrams,
 }
 
 impl Symptom {
-    /// Looks in a row after which it is logged. Gossip takes seconds to miss a node that was killed.
+    /// How many checks in a row must show the symptom before it is logged. Gossip takes seconds to notice a killed node,
+    /// which looks `Unlinked` until then.
     const fn looks_min(self) -> u32 {
         match self {
             Self::Unlinked => 12,
@@ -35,7 +36,7 @@ impl Symptom {
     }
 }
 
-/// For how many looks in a row a peer has shown a symptom.
+/// For how many checks in a row a peer has shown a symptom.
 #[derive(Debug, Default)]
 struct Streak {
     symptom: Option<Symptom>,
@@ -106,7 +107,7 @@ impl Shared {
 mod tests {
     use super::*;
 
-    /// The looks, counted from 1, at which something is logged.
+    /// Runs `looks` checks with this symptom, and returns those, counted from 1, at which it is logged.
     fn logged_at(streak: &mut Streak, symptom: Option<Symptom>, looks: u32) -> Vec<u32> {
         let is_logged = |_: &u32| streak.handle_look(symptom).is_some();
         (1..=looks).filter(is_logged).collect()

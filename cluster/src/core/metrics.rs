@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What this node can count of its cluster, for whoever watches it. Each look takes some locks for a moment and waits for
-//! nothing else.
+//! The cluster's metrics and the peers' requests for statistics. Reading the metrics takes a few locks briefly, and waits
+//! for nothing else.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, OnceLock};
@@ -16,55 +16,52 @@ use crate::machine::TableNumbers;
 use crate::raft::RaftNumbers;
 use crate::threads::lock;
 
-/// Peers that wait for this node's statistics; more get no answer.
+/// How many requests for this node's statistics may wait. Further requests get no answer.
 const ASKING_MAX: usize = 64;
 
-/// Numbers of the cluster, as this node sees it.
+/// The cluster's metrics, as this node sees them.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct CoreNumbers {
-    /// Where raft stands here.
     pub raft: RaftNumbers,
-    /// For how long the tables may still be trusted; zero: not now.
+    /// The remaining time of this node's lease; zero if it has none.
     pub lease: Duration,
-    /// Of all nodes' routes.
+    /// The size and digest of all nodes' routes.
     pub routes: TableNumbers,
-    /// Of the clients.
+    /// The size and digest of the client table.
     pub clients: TableNumbers,
-    /// Of all nodes' wills.
+    /// The size and digest of all nodes' wills.
     pub wills: TableNumbers,
-    /// Who of the members is there.
+    /// The members by their state in gossip.
     pub gossip: GossipNumbers,
     /// The other members.
     pub peers: Vec<PeerNumbers>,
 }
 
-/// Members by what gossip says of them; this node is alive.
+/// Counts the members by their state in gossip. This node counts as alive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct GossipNumbers {
-    /// They are there.
     pub alive: usize,
-    /// They said goodbye.
+    /// Members that have shut down on purpose.
     pub left: usize,
-    /// They are silent, or were never seen.
+    /// Members that have failed, or were never seen.
     pub dead: usize,
 }
 
-/// Another member, and the links that this node dials to it.
+/// The metrics of this node's outgoing links to another member.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct PeerNumbers {
-    /// Its name.
     pub name: CompactString,
-    /// There is a link now.
+    /// A link to the peer is up.
     pub is_linked: bool,
-    /// Links that there were after the first one.
+    /// How many links were established after the first one.
     pub reconnects: u64,
-    /// What all of them did; the round trip is the present one's.
+    /// The totals of all links so far, with the round trip of the current link.
     pub link: LinkNumbers,
-    /// What they carry beside raft.
+    /// The streams of publishes to the peer.
     pub streams: StreamNumbers,
 }
 
-/// What the links to each peer did, those that are over too.
+/// The totals of the links to each peer, including closed links.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Tally(Arc<Mutex<BTreeMap<NodeId, Links>>>);
 
@@ -91,7 +88,7 @@ impl Tally {
         }
     }
 
-    /// Without its name and streams.
+    /// A peer's link metrics. The caller fills in the name and the streams.
     pub(super) fn of(&self, peer: NodeId) -> PeerNumbers {
         let tally = lock(&self.0);
         let Some(links) = tally.get(&peer) else {
@@ -107,7 +104,7 @@ impl Tally {
     }
 }
 
-/// Of links that are over, and one behind them.
+/// Adds the counters of the `last` link to the totals of the earlier links. The round trip is that of `last`.
 fn sum(over: LinkNumbers, last: LinkNumbers) -> LinkNumbers {
     LinkNumbers {
         round_trip: last.round_trip,
@@ -118,23 +115,23 @@ fn sum(over: LinkNumbers, last: LinkNumbers) -> LinkNumbers {
     }
 }
 
-/// A peer's question for this node's statistics, to be answered with what the broker there can read.
+/// The channel on which to answer a peer's request with this node's encoded statistics.
 pub type StatisticsAsked = oneshot::Sender<Vec<u8>>;
 
-/// The way from peers to whoever knows this node's statistics.
+/// Passes the peers' requests for statistics to the broker.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Statistics(Arc<OnceLock<mpsc::Sender<StatisticsAsked>>>);
 
 impl Statistics {
-    /// The questions from now on; nobody gets them any more if somebody has them already.
+    /// The peers' requests. Only the first caller gets any.
     pub(super) fn asked(&self) -> mpsc::Receiver<StatisticsAsked> {
         let (sender, asked) = mpsc::channel(ASKING_MAX);
-        // without a sender it is over at once
+        // a second receiver has no sender, so it ends at once
         let _ = self.0.set(sender);
         asked
     }
 
-    /// `None`: nobody answers.
+    /// Asks the broker for this node's statistics; `None` if the broker does not answer.
     pub(super) async fn ask(&self) -> Option<Vec<u8>> {
         let (answer, answered) = oneshot::channel();
         self.0.get()?.try_send(answer).ok()?;

@@ -2,12 +2,12 @@
 //! The cluster thread: keeps this node a member of its cluster, and its copy of the cluster's state current.
 //!
 //! ```text
-//!  gossip ─ Seen, Gone ─► links to everybody ─► raft ─► tables ─► CoreEvent::Applied ... to the broker
+//!  gossip ─ Seen, Gone ─► links to all nodes ─► Raft ─► tables ─► CoreEvent::Applied ─► broker
 //!  broker ─ deltas ─► rows, one entry at a time      broker ─ applied ─► lease ─► CoreEvent::Lease
-//!  leader: members become learners and voters; who is silent on gossip and link for `dead_node` is dead
+//!  leader: makes members learners and voters; declares a node dead after `dead_node` of silence on gossip and link
 //! ```
 //!
-//! Everything runs on one thread, and nothing on it waits for a disk or a name.
+//! Everything runs on one thread, which never blocks on the disk or on name resolution.
 
 mod accept;
 mod admin;

@@ -39,14 +39,14 @@ use crate::machine::Output;
 use crate::raft::{Applied, Batcher, Peers};
 use crate::threads::lock;
 
-/// Peers that dialled this node and are not dialled back yet; the next one waits.
+/// How many peers that have dialled this node may wait to be dialled back. Further ones wait for room.
 const CALLED_MAX: usize = 64;
-/// How long a node that stops tries to tell the others.
+/// The time limit for each step in which a stopping node informs the others.
 const GOODBYE_MAX: Duration = Duration::from_secs(2);
-/// What others on their way down said last comes within this.
+/// How long a stopping node waits for the last deltas of its shards.
 const LAST_WORDS: Duration = Duration::from_millis(20);
 
-/// What shows this node's credentials to others; gone with the thread.
+/// The parts that present this node's credentials to peers. The references die with the cluster thread.
 pub(super) struct Ends {
     pub(super) endpoint: Weak<Endpoint>,
     pub(super) gossip: Weak<dyn Presence>,
@@ -61,14 +61,14 @@ impl fmt::Debug for Ends {
 /// What becomes of a node's membership when it stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Farewell {
-    /// It comes back.
+    /// The node stays a member, and is expected back.
     Stays,
-    /// It goes for good, if the others agree within this time, and if no session is lost with it. Otherwise it stays, and the
-    /// log says why.
+    /// The node leaves for good, if the other nodes agree within this time and it holds no session. Otherwise it stays a
+    /// member and logs why.
     Leaves(Duration),
 }
 
-/// A node's part in its cluster: what a start has bound and opened.
+/// A node whose sockets are bound and whose Raft is open, ready for [`Self::run`].
 pub struct Opened {
     shared: Arc<Shared>,
     endpoint: Arc<Endpoint>,
@@ -89,11 +89,11 @@ impl fmt::Debug for Opened {
     }
 }
 
-/// Binds and opens what a node needs for its cluster, on the runtime that this is called on; [`crate::Core::start`] does it on a
-/// thread of its own, and says what the rest is.
+/// Binds the sockets and opens Raft, on the caller's runtime. [`crate::Core::start`] does the same on a new thread, and
+/// describes the arguments.
 ///
 /// # Errors
-/// When an address or the directory cannot be used.
+/// An address or the Raft directory cannot be used.
 pub async fn begin(
     settings: CoreSettings,
     rows: impl FnMut() -> OwnRows + Send + 'static,
@@ -234,7 +234,7 @@ pub(super) async fn begin_with(
     })
 }
 
-/// Where others are told to dial: an address that names no interface is of no use to them.
+/// The address that peers are told to dial. A wildcard address is useless to them, so gossip's IP address replaces it.
 fn links_place(settings: &CoreSettings, bound: SocketAddr) -> SocketAddr {
     match settings.links_advertise {
         Some(address) => address,
@@ -247,7 +247,7 @@ fn links_place(settings: &CoreSettings, bound: SocketAddr) -> SocketAddr {
 }
 
 impl Opened {
-    /// Puts questions to it.
+    /// A handle for proposals and for reading the cluster's state.
     #[must_use]
     pub fn proposer(&self) -> Proposer {
         Proposer {
@@ -265,7 +265,7 @@ impl Opened {
         }
     }
 
-    /// Takes part until it is told to stop, and takes leave.
+    /// Runs the cluster's tasks until `stopped` fires, and then shuts them down and informs the other nodes.
     pub async fn run(self, stopped: oneshot::Receiver<Farewell>) {
         let Self {
             shared,
@@ -280,7 +280,7 @@ impl Opened {
             deltas,
             tickets,
         } = self;
-        // who has more to say has a proposer
+        // only proposers push deltas, and they have their own senders
         drop(pushed);
         let birth = Arc::new(Mutex::new(birth));
         let (settling, to_settle) = watch::channel::<Option<ToSettle>>(None);
@@ -326,18 +326,18 @@ impl Opened {
             gossip: gossip.clone(),
         };
         let announcing = tasks.spawn(rows.run());
-        // whoever dropped it has no more use for this either
+        // a dropped sender also means stop
         let farewell = stopped.await.unwrap_or(Farewell::Stays);
         let is_led = || shared.is_member() && shared.raft.leader().is_some();
         if is_led() {
-            // wills that were sent would be due otherwise
+            // announce the last deltas first, or other nodes would publish this node's already published wills again
             sleep(LAST_WORDS).await;
             let last = *lock(&tickets);
             let is_said =
                 |said: &Option<ToSettle>| said.as_ref().map_or(0, |said| said.ticket) >= last;
             let _ = timeout(GOODBYE_MAX, said.wait_for(is_said)).await;
         }
-        // others need not find out by themselves; and nothing begins again because of it
+        // stop announcing first, so that the death proposed below does not begin a new incarnation
         announcing.abort();
         let boot = lock(&birth).boot;
         if let Farewell::Leaves(within) = farewell {
@@ -367,7 +367,7 @@ impl Opened {
             gossip.leave().await;
             shared.peers.clear();
         };
-        // first, or the tasks would drop their links without telling the peers that this node stops
+        // close the endpoint first, or the tasks would drop their links without telling the peers that this node stops
         let _ = tokio::join!(biased; timeout(GOODBYE_MAX, endpoint.close()), stop);
     }
 }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What keeps this node from its cluster, as the log tells it: once, and again when it is something else.
+//! Decides when to log why this node cannot reach its cluster: once for each cause.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,20 +8,20 @@ use tokio::time::Instant;
 
 use crate::gossip::NotJoined;
 
-/// An election, or a founder's question to its seeds, is over by then.
+/// A missing leader is logged only after this long. An election, or a founder's wait for its seeds, takes less.
 const UNLED_MAX: Duration = Duration::from_secs(10);
 
-/// This node belongs to no cluster, and sees nobody who does.
+/// The not-ready reason of a node that belongs to no cluster and sees no node that does.
 pub(super) const NO_CLUSTER: &str = "no cluster found; start exactly one node with --raft-bootstrap, or check --members, ports and secret";
-/// There is a cluster, and nobody leads it.
+/// The not-ready reason when there is a cluster but no leader.
 pub(super) const NO_MAJORITY: &str = "most voters have to be up and to reach each other";
 
-/// Whom gossip does not reach, by address, and why.
+/// The addresses that gossip failed to join in its last round, each with the cause.
 #[derive(Debug, Default)]
 pub(super) struct Unjoined(BTreeMap<String, String>);
 
 impl Unjoined {
-    /// What the log is to tell of those that were not joined this time; the others are forgotten.
+    /// Records this round's failures, and returns those that are new or have a new cause.
     pub(super) fn news(&mut self, not_joined: Vec<NotJoined>) -> Vec<NotJoined> {
         let told = std::mem::replace(&mut self.0, not_joined.into_iter().collect());
         let is_news = |(place, cause): &(&String, &String)| told.get(*place) != Some(*cause);
@@ -31,7 +31,7 @@ impl Unjoined {
     }
 }
 
-/// For how long nobody has led this node.
+/// Since when this node has known no leader, and the reason that was last logged.
 #[derive(Debug)]
 pub(super) struct Unled {
     since: Instant,
@@ -46,7 +46,7 @@ impl Unled {
         }
     }
 
-    /// What the log is to tell now; `obstacle` is `None` while somebody leads.
+    /// Returns the not-ready reason if it should be logged now. Pass `None` while there is a leader.
     pub(super) fn news(
         &mut self,
         obstacle: Option<&'static str>,
@@ -81,7 +81,7 @@ mod tests {
         assert_eq!(unjoined.news(both), []);
         let other = of(&[("a:1", "refused"), ("b:1", "another secret")]);
         assert_eq!(unjoined.news(other), of(&[("b:1", "another secret")]));
-        // one that was joined meanwhile is told of again
+        // an address that was joined in between is logged again when it fails
         assert_eq!(unjoined.news(of(&[("b:1", "another secret")])), []);
         let again = of(&[("a:1", "refused"), ("b:1", "another secret")]);
         assert_eq!(unjoined.news(again), of(&[("a:1", "refused")]));
@@ -96,7 +96,7 @@ mod tests {
         assert_eq!(news(Some(NO_CLUSTER), 10), Some(NO_CLUSTER));
         assert_eq!(news(Some(NO_CLUSTER), 11), None);
         assert_eq!(news(Some(NO_MAJORITY), 12), Some(NO_MAJORITY));
-        // an election
+        // a leader is elected, which restarts the delay
         assert_eq!(news(None, 20), None);
         assert_eq!(news(Some(NO_MAJORITY), 29), None);
         assert_eq!(news(Some(NO_MAJORITY), 30), Some(NO_MAJORITY));

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Spaces the entries with this node's rows. An entry costs every member a sync and several round trips, however few rows it has.
+//! Spaces the entries with this node's rows. An entry costs every member a sync and several round trips, however few rows it
+//! has.
 //!
-//! A change that comes alone is proposed at once. Only changes that keep coming wait for each other.
+//! A single change is proposed at once. Only changes that keep coming are batched.
 
 use std::time::Duration;
 
@@ -9,22 +10,22 @@ use tokio::time::Instant;
 
 use crate::entry::Delta;
 
-/// Between two entries, unless a SUBACK waits.
+/// The pause between two entries, unless a SUBACK waits.
 const GAP: Duration = Duration::from_millis(20);
-/// Routes wait so long for each further push that the last entry had, up to [`GAP`].
+/// An entry with routes waits this long for each push after the first in the previous entry, up to [`GAP`].
 const GAP_PER_PUSH: Duration = Duration::from_millis(2);
-/// Between entries that only say who has connected and disconnected, on average over [`BURST`].
+/// The pause between entries that have only connects and disconnects, on average over [`BURST`].
 const SUSTAINED_GAP: Duration = Duration::from_millis(100);
 const BURST: Duration = Duration::from_secs(1);
 
 /// How soon a delta is needed in the tables, from the least urgent.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Urgency {
-    /// No client waits for it, and nothing is lost if the node dies first.
+    /// No client waits for the delta, and nothing is lost if the node dies first.
     #[default]
     Low,
     Normal,
-    /// A SUBACK may wait for it.
+    /// A SUBACK may wait for the delta.
     Awaited,
 }
 
@@ -40,14 +41,14 @@ impl Urgency {
 
 #[derive(Debug)]
 pub(super) struct Pace {
-    /// Of what waits for the next entry.
+    /// The highest urgency among the deltas for the next entry.
     urgency: Urgency,
-    /// Pushes with routes among it, and in the last entry.
+    /// How many pushes with routes the next entry has; `last_pushes` is the same for the previous entry.
     pushes: u32,
     last_pushes: u32,
     /// When the last entry was proposed.
     last_at: Option<Instant>,
-    /// A leaky bucket of entries with low urgency: when it is empty.
+    /// When the leaky bucket of low-urgency entries will be empty.
     drained_at: Instant,
 }
 
@@ -62,7 +63,7 @@ impl Pace {
         }
     }
 
-    /// These deltas were pushed together, and wait for the next entry.
+    /// Notes deltas that were pushed together and wait for the next entry.
     pub(super) fn add(&mut self, deltas: &[Delta]) {
         let urgency = deltas.iter().map(Urgency::of).max().unwrap_or_default();
         self.urgency = self.urgency.max(urgency);
@@ -83,10 +84,10 @@ impl Pace {
         }
     }
 
-    /// An entry is proposed.
+    /// Notes that an entry was proposed at `now`.
     pub(super) fn handle_proposed(&mut self, now: Instant) {
         if std::mem::take(&mut self.urgency) == Urgency::Low {
-            // a full entry does not wait for its time, and must not delay later ones
+            // clamped, because a full entry is proposed before it is due and must not delay later entries
             self.drained_at = self.drained_at.clamp(now, now + BURST) + SUSTAINED_GAP;
         }
         self.last_pushes = std::mem::take(&mut self.pushes);

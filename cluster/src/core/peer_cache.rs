@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Where the members gossiped when this node saw them last, in a file of its raft directory: after a restart it finds them
-//! without a seed, and whatever its own address is now. What is lost of it costs time and nothing else.
+//! The members' last known gossip addresses, in the file `members` of the Raft directory. With them a restarted node finds
+//! its cluster without a seed, even from a new address. Losing the file only costs time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use crate::entry::NodeId;
 
-/// By member.
+/// The gossip address of each member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct PeerCache {
     path: PathBuf,
@@ -18,7 +18,7 @@ pub(super) struct PeerCache {
 }
 
 impl PeerCache {
-    /// Those of the last process; none where they cannot be read.
+    /// Reads the cache that the last process wrote. Unreadable lines are skipped, and an unreadable file counts as empty.
     pub(super) fn read(directory: &Path) -> Self {
         let path = directory.join("members");
         let text = fs::read_to_string(&path).unwrap_or_default();
@@ -31,7 +31,7 @@ impl PeerCache {
         Self { path, known }
     }
 
-    /// Members are there now; who is none of `members` is forgotten. True: it is to be written.
+    /// Records the `seen` addresses and forgets nodes that are not `members`. Returns whether the cache has changed.
     pub(super) fn handle_seen(
         &mut self,
         seen: impl IntoIterator<Item = (NodeId, SocketAddr)>,
@@ -55,7 +55,6 @@ impl PeerCache {
         fs::rename(&new, &self.path)
     }
 
-    /// All of them.
     pub(super) fn iter(&self) -> impl Iterator<Item = (NodeId, SocketAddr)> {
         self.known.iter().map(|(node, address)| (*node, *address))
     }

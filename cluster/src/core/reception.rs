@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Whether this node takes clients, and who does in its place.
+//! Whether this node accepts clients, and to which peers it redirects them otherwise.
 //!
-//! A node that sends clients away asks its peers then, and every second from then on. So it names nobody who has just begun
-//! to send its own away, as gossip's cards would for a while, and nothing travels as long as all take clients.
+//! A node asks its peers when it begins to redirect, and then every second. It thus does not name a peer that has just begun
+//! to redirect too, as gossip's metadata would for a while. No requests are sent while all nodes accept clients.
 
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
@@ -18,21 +18,21 @@ use super::shared::{Reception, Shared};
 use crate::entry::NodeId;
 use crate::raft::AskError;
 
-/// A peer that takes longer to answer is sent no clients.
+/// No clients are redirected to a peer that takes longer to answer.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
-/// How long a peer may take to carry out an order: it asks its own peers first.
+/// How long a peer may take to carry out a drain order. The peer has to ask its own peers first.
 const ORDER_MAX: Duration = ANSWER_MAX.saturating_mul(2);
 const ASK_PERIOD: Duration = Duration::from_secs(1);
 
 impl Proposer {
-    /// This node listens: others may send their clients to `reference` from now on.
+    /// Notes that this node is listening, so that peers may redirect their clients to the server `reference`.
     pub fn welcome(&self, reference: String) {
         let reception = &self.shared.reception;
         reception.send_modify(|reception| reception.reference = Some(reference));
     }
 
-    /// This node takes no clients any more. Blocks until [`CoreEvent::Directions`] was told, for `limit` at most, so it must
-    /// not be called on the cluster's thread.
+    /// Has this node stop accepting clients and redirect them. Blocks until [`CoreEvent::Directions`] is sent, for `limit`
+    /// at most, so it must not be called on the cluster thread.
     pub fn depart(&self, departure: Departure, limit: Duration) {
         let shared = self.shared.clone();
         let (done, waiting) = mpsc::channel();
@@ -42,25 +42,25 @@ impl Proposer {
             shared.direct(ANSWER_MAX.min(limit / 2)).await;
             let _ = done.send(());
         });
-        // without directions clients are told that the broker shuts down
+        // after a timeout the shards have no directions, and tell their clients that the broker shuts down
         let _ = waiting.recv_timeout(limit);
     }
 
-    /// This node is shutting down.
+    /// Whether this node is shutting down.
     pub(crate) fn is_stopping(&self) -> bool {
         self.shared.is_stopping()
     }
 
-    /// An operator has drained this node.
+    /// Whether an operator has drained this node.
     #[must_use]
     pub fn is_drained(&self) -> bool {
         self.shared.reception.borrow().departure == Some(Departure::Drained)
     }
 
-    /// A node, this one or a peer, sends its clients away from now on, or takes some again. False: it is shutting down.
+    /// Drains or undrains `node`, which may be this node or a peer. Returns false if `node` is shutting down.
     ///
     /// # Errors
-    /// When there is no link to it, or it does not answer in time: it may have the order all the same.
+    /// There is no link to `node`, or it does not answer in time. It may have received the order anyway.
     pub async fn set_drained(&self, node: NodeId, is_drained: bool) -> Result<bool, AskError> {
         let shared = self.shared.clone();
         if node != shared.me {
@@ -72,7 +72,7 @@ impl Proposer {
 }
 
 impl Shared {
-    /// As [`Proposer::set_drained`], of this node and on the cluster's thread.
+    /// Carries out [`Proposer::set_drained`] for this node, on the cluster thread.
     pub(super) async fn set_drained(&self, is_drained: bool) -> bool {
         if self.is_stopping() {
             return false;
@@ -90,14 +90,14 @@ impl Shared {
         true
     }
 
-    /// Where clients reach this node, if it takes any.
+    /// This node's `server-reference`; `None` while it accepts no clients.
     pub(super) fn reference(&self) -> Option<String> {
         let reception = self.reception.borrow();
         let reference = reception.reference.clone();
         reference.filter(|_| reception.departure.is_none())
     }
 
-    /// Keeps the directions true while other nodes come and go.
+    /// Refreshes the redirect targets every second while this node redirects clients.
     pub(super) async fn keep_directing(self: Arc<Self>) {
         let mut reception = self.reception.subscribe();
         let departs = |reception: &Reception| reception.departure.is_some();
@@ -107,7 +107,7 @@ impl Shared {
         }
     }
 
-    /// Tells the broker where to send its clients: to peers that say within `limit` that they take some.
+    /// Tells the broker to redirect its clients to the peers that answer within `limit` that they accept clients.
     async fn direct(&self, limit: Duration) {
         let others: Vec<_> = self.raft.look(|tables| {
             let others = tables.nodes().filter(|row| row.node != self.me);
@@ -118,7 +118,7 @@ impl Shared {
                 .ask::<Option<String>>(peer, REFERENCE, &(), limit)
         };
         let answers = join_all(others.into_iter().map(ask)).await;
-        // as of now: it may have changed meanwhile
+        // read only now, because the node may have been undrained during the wait
         let departure = self.reception.borrow().departure;
         let references = answers.into_iter().flatten().flatten().map(Arc::from);
         let references = references.filter(|_| departure.is_some()).collect();

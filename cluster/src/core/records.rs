@@ -57,7 +57,7 @@ impl Proposer {
         })
     }
 
-    /// The highest version of any record on this node.
+    /// Watches the highest record version that this node has applied.
     #[must_use]
     pub fn watch_records(&self) -> watch::Receiver<u64> {
         let (sender, receiver) = watch::channel(0);

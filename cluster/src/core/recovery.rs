@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A stopped node whose majority is lost becomes a new cluster of one.
+//! Turns a stopped node whose cluster has lost its majority into a new cluster of one.
 //!
-//! Everything happens inside the raft directory, which may be a mount point, or have the store in it:
+//! Everything happens inside the Raft directory, which may be a mount point or contain the store:
 //!
 //! ```text
-//!  1  before-CLUSTER/   a copy of raft's files, which stays
-//!  2  recovering/       the new cluster is founded here; it means nothing under this name
-//!  3  recovered/        the same, renamed: from here on the node is of the new cluster
-//!  4  its files are copied over the old ones, and it goes; after a crash the next start does that again
+//!  1  before-CLUSTER/   a backup of the Raft files, which is kept
+//!  2  recovering/       the new cluster is founded here; a start ignores this directory
+//!  3  recovered/        the same directory, renamed: from now on the node belongs to the new cluster
+//!  4  its files are copied over the old ones, and it is deleted; after a crash the next start repeats this step
 //! ```
 
 use std::fs::{self, File, TryLockError};
@@ -26,15 +26,15 @@ use crate::raft::{RaftNode, replay};
 
 const NODE: &str = "node";
 const LOG: &str = "log.redb";
-/// All that a node keeps of its cluster.
+/// The files of the Raft directory that hold a node's cluster state.
 const FILES: [&str; 4] = [NODE, LOG, "snapshot", "members"];
 const DRAFT: &str = "recovering";
 const DECIDED: &str = "recovered";
-/// Entries that are proposed together, and how long the disk may take for them.
+/// How many entries are proposed together, and how long writing them may take.
 const ENTRIES_AT_ONCE: usize = 256;
 const WRITE_MAX: Duration = Duration::from_secs(60);
 
-/// What a stopped node knows of its cluster. The node cannot start as long as this is there.
+/// The cluster state of a stopped node. This value locks the Raft log, so the node cannot start while it exists.
 #[derive(Debug)]
 pub struct Recovery {
     directory: PathBuf,
@@ -45,14 +45,14 @@ pub struct Recovery {
 }
 
 impl Recovery {
-    /// Reads a raft directory.
+    /// Reads a Raft directory.
     ///
     /// # Errors
-    /// When it is no member's, cannot be read, or its node runs.
+    /// The directory is not a member's, cannot be read, or its node is running.
     pub fn read(directory: &Path) -> io::Result<Self> {
         resume(directory)?;
         let (node, cluster) = birth::member_of(directory)?;
-        // the log takes the same lock while it is read, and would not say what to do
+        // try the lock first for a helpful error: opening the log takes the same lock, but fails with a vague message
         drop(lock(directory)?);
         let tables = run(replay(node, directory))?;
         Ok(Self {
@@ -64,19 +64,19 @@ impl Recovery {
         })
     }
 
-    /// This node.
+    /// This node's Raft id.
     #[must_use]
     pub const fn node(&self) -> NodeId {
         self.node
     }
 
-    /// The cluster that is given up.
+    /// The id of the old cluster.
     #[must_use]
     pub const fn cluster(&self) -> NonZeroU64 {
         self.cluster
     }
 
-    /// Its members, this node too.
+    /// The members of the old cluster, including this node.
     #[must_use]
     pub fn members(&self) -> Vec<Census> {
         self.tables.census()
@@ -88,23 +88,23 @@ impl Recovery {
         self.tables.bans().count()
     }
 
-    /// Where the old files are kept.
+    /// The directory that receives the backup of the old files.
     #[must_use]
     pub fn aside(&self) -> PathBuf {
         self.directory.join(format!("before-{:016x}", self.cluster))
     }
 
-    /// Founds a cluster of this node alone, with the bans of the old one; its id.
+    /// Founds a cluster of this node alone, with the old cluster's bans. Returns the new cluster id.
     ///
     /// # Errors
-    /// When the directory cannot be written: the node is wholly of the old cluster then, or of the new one.
+    /// The directory cannot be written. The node then belongs entirely to the old cluster or entirely to the new one.
     pub fn carry_out(self, name: &str, timeouts: Timeouts) -> io::Result<NonZeroU64> {
         let cluster = self.decide(name, timeouts)?;
         install(&self.directory)?;
         Ok(cluster)
     }
 
-    /// Steps 1 to 3.
+    /// Backs up the old files, founds the new cluster in a draft directory, and commits to it by a rename.
     fn decide(&self, name: &str, timeouts: Timeouts) -> io::Result<NonZeroU64> {
         let (directory, draft) = (&self.directory, self.directory.join(DRAFT));
         fs::create_dir_all(self.aside())?;
@@ -115,7 +115,7 @@ impl Recovery {
             fs::remove_dir_all(&draft)?;
         }
         fs::create_dir(&draft)?;
-        // it keeps its raft id, and goes on counting its starts
+        // the node keeps its Raft id and its incarnation counter
         fs::copy(directory.join(NODE), draft.join(NODE))?;
         let (node, cluster) = (self.node, birth::draw()?);
         Birth::begin(&draft)?.set_cluster(cluster)?;
@@ -136,7 +136,7 @@ impl Recovery {
     }
 }
 
-/// Finishes a recovery that was cut short, if there is one; before anything else reads the directory.
+/// Finishes an interrupted recovery, if there is one. Call this before anything else reads the directory.
 pub(super) fn resume(directory: &Path) -> io::Result<()> {
     if !directory.join(DECIDED).is_dir() {
         return Ok(());
@@ -150,13 +150,13 @@ pub(super) fn resume(directory: &Path) -> io::Result<()> {
     })
 }
 
-/// Step 4.
+/// Copies the new cluster's files over the old ones, and removes the directory that they came from.
 fn install(directory: &Path) -> io::Result<()> {
     let (decided, draft) = (directory.join(DECIDED), directory.join(DRAFT));
-    // fails if another process has finished it meanwhile
+    // this fails if another process has finished the recovery meanwhile
     sync(&decided)?;
     mirror(&decided, directory)?;
-    // half of it must never be found under its name
+    // rename before deleting, so that a half-deleted directory is never taken for a finished recovery
     fs::rename(&decided, &draft)?;
     sync(directory)?;
     fs::remove_dir_all(&draft)
@@ -180,7 +180,8 @@ async fn found(node: NodeId, directory: &Path, entries: &[Entry]) -> io::Result<
     Ok(())
 }
 
-/// Makes raft's files in `to` the same as in `from`. They are written in place, so they keep their owner and their lock.
+/// Makes the Raft files in `to` equal to those in `from`. The files are overwritten in place, so they keep their owner and
+/// their lock.
 fn mirror(from: &Path, to: &Path) -> io::Result<()> {
     for name in FILES {
         let (from, to) = (from.join(name), to.join(name));
@@ -194,7 +195,7 @@ fn mirror(from: &Path, to: &Path) -> io::Result<()> {
     sync(to)
 }
 
-/// Deletes all that a node keeps of its cluster.
+/// Deletes the files that hold a node's cluster state.
 pub(super) fn clear(directory: &Path) -> io::Result<()> {
     for path in FILES.map(|name| directory.join(name)) {
         if path.try_exists()? {
@@ -208,7 +209,7 @@ fn sync(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// The lock that a running node has on its log.
+/// Takes the file lock that a running node holds on its Raft log.
 fn lock(directory: &Path) -> io::Result<File> {
     let file = File::options().write(true).open(directory.join(LOG))?;
     match file.try_lock() {
@@ -221,7 +222,7 @@ fn lock(directory: &Path) -> io::Result<File> {
     }
 }
 
-/// On a runtime of its own: with that go raft's tasks, and the files that they have open.
+/// Runs `task` on a temporary runtime. Dropping that runtime ends Raft's tasks and closes their files.
 fn run<T>(task: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     builder.enable_time().build()?.block_on(task)

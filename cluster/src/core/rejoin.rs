@@ -15,7 +15,8 @@ use crate::threads::aside;
 const NOTE: &str = "removed";
 
 impl Shared {
-    /// Notes that this node was removed, if it is to join again. False: it is not.
+    /// Writes the note of this node's removal if the roster still lists the node. Returns whether the process should restart
+    /// now.
     pub(super) async fn prepare_rejoin(&self) -> bool {
         let roster = self.roster.as_ref();
         if !roster.is_some_and(|roster| roster.lists(&self.settings.name)) {
@@ -26,7 +27,7 @@ impl Shared {
             log::error!(error:% = error; "the raft directory cannot be written: this node cannot join again");
             return false;
         }
-        // a restart would swallow the signal; the next start finds the note
+        // a restart would swallow a stop signal; the next start finds the note anyway
         !self.is_stopping()
     }
 }

@@ -27,12 +27,14 @@ pub(super) enum Namesake {
 }
 
 impl Shared {
-    /// Waits until no other member has this node's name. False: none had it.
+    /// Asks members to remove the dead member that has this node's name, until one does. Returns false if no member has the
+    /// name.
     pub(super) async fn replace_namesake(&self) -> bool {
         let name = &self.settings.name;
         log::info!(node = name.as_str(); "waiting to replace the member of this name, which must be dead first");
         loop {
-            // this node has no tables that tell the cluster's level; the removal itself is an entry of every level
+            // this node has no tables that give the cluster's level, so check each member's own; the removal entry exists at
+            // every level
             let can_answer = |node: &NodeId| {
                 level_of(&self.peers, *node)
                     .is_some_and(|level| level >= ProtocolLevel::REPLACEMENT)

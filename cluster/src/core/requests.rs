@@ -12,25 +12,25 @@ use futures_util::future::BoxFuture;
 use crate::entry::NodeId;
 use crate::raft::{Agreed, AskError, Peers, RaftFailure};
 
-/// How long becoming a member may take, before it is tried again.
+/// The time limit for a join request, and for most other requests to a peer.
 pub(super) const JOIN_MAX: Duration = Duration::from_secs(5);
 
-/// Asks to become a member; in raft's form, beside its own questions.
+/// Asks a member to propose the sender's `Joined` entry.
 pub(super) const JOIN: u8 = 16;
-/// Asks to be answered once all shards have applied an index.
+/// Asks for an answer once all of the peer's shards have applied a log index.
 pub(super) const APPLIED: u8 = 17;
 
 /// Asks for a step of a hand-over.
 pub(crate) const HAND_OVER: u8 = 21;
-/// Asks whether who asks is a member, or raft still counts it as one.
+/// Asks whether the sender is still a member, in the tables or in Raft.
 pub(super) const MEMBER: u8 = 18;
-/// Asks where other messages are retained than those of the sums.
+/// Sends digests of retained messages, and asks in which buckets the peer differs.
 pub(super) const COMPARE: u8 = 19;
 /// Asks for a node's statistics.
 pub(super) const STATISTICS: u8 = 20;
-/// Asks where clients reach a node, if it takes any.
+/// Asks for a node's `server-reference`, which it gives only while it accepts clients.
 pub(super) const REFERENCE: u8 = 32;
-/// Orders a node to send its clients away, or to take some again.
+/// Drains or undrains a node.
 pub(super) const DRAIN: u8 = 33;
 /// Asks a member to remove the dead member of a name.
 pub(super) const REPLACE: u8 = 37;
@@ -47,12 +47,13 @@ pub(crate) trait HandOverService: Send + Sync {
     fn respond(self: Arc<Self>, peer: NodeId, request: &[u8]) -> BoxFuture<'_, Option<Vec<u8>>>;
 }
 
-/// Waits until a member's shards have applied an index; what it had sent to this node by then. `None`: it does not say so.
+/// Waits until a member's shards have applied `index`. Returns the last entry that each of the member's streams to this node
+/// had by then, or `None` if the request fails.
 pub(crate) async fn ask_applied(peers: &Peers, member: NodeId, index: u64) -> Option<Vec<u64>> {
     peers.ask(member, APPLIED, &index, JOIN_MAX).await.ok()
 }
 
-/// A peer's statistics, as its broker gives them.
+/// Fetches a peer's encoded statistics.
 pub(crate) async fn ask_statistics(
     peers: &Peers,
     peer: NodeId,
@@ -61,12 +62,12 @@ pub(crate) async fn ask_statistics(
     peers.ask(peer, STATISTICS, &(), limit).await
 }
 
-/// Whether a node is a member, by what another one says; `None`: that does not know.
+/// Asks `member` whether this node is still a member; `None` if the request fails.
 pub(crate) async fn ask_membership(peers: &Peers, member: NodeId) -> Option<bool> {
     peers.ask(member, MEMBER, &(), JOIN_MAX).await.ok()
 }
 
-/// Asks a member to let this node be one too.
+/// Asks `member` to propose this node's `Joined` entry.
 pub(crate) async fn ask_to_join(
     peers: &Peers,
     member: NodeId,

@@ -18,7 +18,7 @@ impl Roster {
         Self(Arc::new(Mutex::new(names)))
     }
 
-    /// Replaces the names. False: they were the same.
+    /// Replaces the names. Returns whether they have changed.
     pub fn replace(&self, names: &[String]) -> bool {
         std::mem::replace(&mut *lock(&self.0), names.to_vec()) != names
     }

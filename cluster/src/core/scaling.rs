@@ -31,7 +31,7 @@ impl Proposer {
         *lock(&self.shared.step_down) = Some(StepDown { is_empty, deadline });
     }
 
-    /// This node is a member that its own roster no longer lists.
+    /// Whether this node is a member that its own roster no longer lists.
     pub(crate) fn is_scaled_away(&self) -> bool {
         self.shared.is_scaled_away()
     }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What the cluster thread is started with, and the error of a start that fails.
+//! The settings of the cluster thread, and its start-up error.
 
 use std::fmt;
 use std::net::SocketAddr;
@@ -15,11 +15,11 @@ use crate::gossip::Tags;
 /// Whether a node founds a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bootstrap {
-    /// It joins one.
+    /// Never founds a cluster; only joins one.
     No,
-    /// If no seed knows of one.
+    /// Founds a cluster if no seed knows of one.
     IfNone,
-    /// Without asking.
+    /// Founds a cluster without asking the seeds.
     Force,
 }
 
@@ -32,36 +32,34 @@ pub struct JoinPolicy {
     pub replaces_dead: bool,
 }
 
-/// What the cluster's thread needs to begin.
+/// The settings of the cluster thread.
 #[derive(Clone)]
 pub struct CoreSettings {
-    /// This node's name, unlike any other member's.
+    /// This node's name, which must be unique among the members.
     pub name: CompactString,
-    /// Where raft keeps its log, and the node who it is.
+    /// The Raft directory, which holds the log, the snapshot and this node's identity.
     pub directory: PathBuf,
-    /// Gossip listens here, TCP and UDP.
+    /// The address on which gossip listens, for TCP and UDP.
     pub gossip: SocketAddr,
-    /// Where the others are told that it does.
+    /// The gossip address that other nodes are told; `None` uses `gossip`.
     pub gossip_advertise: Option<SocketAddr>,
-    /// Links are taken here (UDP).
+    /// The UDP address on which links are accepted.
     pub links: SocketAddr,
-    /// Where the others are told to dial.
+    /// The address that other nodes are told to dial; `None` derives it from `links`.
     pub links_advertise: Option<SocketAddr>,
-    /// `HOST:GOSSIP-PORT` of others.
+    /// The gossip addresses of other nodes, as `HOST:PORT`.
     pub seeds: Vec<String>,
-    /// What the others are told beside its name.
+    /// The operator's labels for this node, which gossip spreads.
     pub tags: Tags,
-    /// Packets of gossip that wait to be handled.
+    /// How many gossip packets may wait to be handled.
     pub queue_depth: usize,
-    /// Whether it founds.
     pub bootstrap: Bootstrap,
-    /// What it proves itself with.
     pub credentials: Credentials,
-    /// Of a cluster that it founds.
+    /// The timeouts for a cluster that this node founds. An existing cluster keeps its own.
     pub timeouts: Timeouts,
-    /// While it leads, a member that has been dead for so long is removed; `None`: never.
+    /// As leader, this node removes a member that has been dead for this long; `None`: never.
     pub forget_node: Option<Duration>,
-    /// While it leads, sessions of a member that has been silent for so long may begin anew elsewhere.
+    /// As leader, this node lets clients begin new sessions elsewhere when their holder has been silent for this long.
     pub holder_timeout: Duration,
 }
 
@@ -79,12 +77,12 @@ impl fmt::Debug for CoreSettings {
     }
 }
 
-/// What proves to the others that a node is one of them.
+/// What a node uses to prove to other nodes that it belongs to the cluster.
 #[derive(Clone)]
 pub struct Credentials {
-    /// Of the cluster; the first one is shown, all are accepted.
+    /// The cluster's secrets. This node uses the first, and accepts all.
     pub secrets: Vec<String>,
-    /// What is shown in place of the first secret; gossip's packets are sealed with that all the same.
+    /// Certificates that replace the first secret in TLS handshakes. Gossip's packets are still encrypted with that secret.
     pub certificates: Option<Identity>,
 }
 
@@ -104,7 +102,7 @@ impl Credentials {
     }
 }
 
-/// The cluster's thread cannot begin.
+/// Why the cluster thread cannot start.
 #[derive(Debug)]
 pub struct CoreError(pub(super) String);
 

@@ -30,7 +30,7 @@ use crate::machine::Machine;
 use crate::raft::{Batcher, Peers, RaftNode};
 use crate::threads::lock;
 
-/// How long one try of the cluster's own entries may take.
+/// The time limit for one attempt to commit an entry or to confirm the commit index.
 pub(super) const TRY_MAX: Duration = Duration::from_secs(5);
 pub(super) const RETRY: Duration = Duration::from_millis(100);
 
@@ -43,11 +43,11 @@ pub(super) struct Seen {
     pub(super) is_alive: bool,
 }
 
-/// What the cluster has agreed on and not every member may know yet.
+/// A committed entry with this node's rows that not every member may have applied yet.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct ToSettle {
     pub(super) index: u64,
-    /// Of the last delta that the entries up to it hold.
+    /// The ticket of the last delta that the entries up to `index` cover.
     pub(super) ticket: u64,
     pub(super) agreed_at: Instant,
 }
@@ -65,14 +65,14 @@ pub(super) struct Shared {
     pub(super) tally: Tally,
     pub(super) statistics: Statistics,
     pub(super) admin: Admin,
-    /// Who answers what peers ask about hand-overs.
+    /// The service that answers the peers' hand-over requests.
     pub(super) hand_overs: OnceLock<Weak<dyn HandOverService>>,
     pub(super) reception: watch::Sender<Reception>,
     pub(super) seen: Mutex<BTreeMap<NodeId, Seen>>,
     pub(super) lease: Arc<Mutex<Lease>>,
     pub(super) on_event: Arc<Mutex<OnEvent>>,
     pub(super) carrier: Arc<dyn Carrier>,
-    /// It is to be none of the cluster any more: it does not keep its own vote.
+    /// This node is leaving for good, so as leader it must not keep its own vote.
     pub(super) leaves: AtomicBool,
     /// Set before the stop of a node with a roster.
     pub(super) step_down: Mutex<Option<StepDown>>,
@@ -81,26 +81,26 @@ pub(super) struct Shared {
     /// Whether this node may send its stored retained messages to peers. With a roster it first has to know that it is still a
     /// member: the others do not keep their deletions for a node that was removed.
     pub(super) may_repair: watch::Sender<bool>,
-    /// Raft has applied the entries up to this index,
+    /// The index up to which Raft has applied the log to the tables.
     pub(super) applied: watch::Receiver<u64>,
-    /// and all shards those up to this one.
+    /// The index up to which all shards have applied the log.
     pub(super) shards_applied: watch::Sender<u64>,
-    /// About what the deltas take that nobody has begun to say.
+    /// About how much memory the queued deltas take that the announcer has not taken yet.
     pub(super) unsaid_bytes: AtomicUsize,
 }
 
 /// How a node with a roster ends its incarnation.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StepDown {
-    /// Its store has no session and no message for a peer.
+    /// The node's store has no session and no message for a peer.
     pub(super) is_empty: bool,
     pub(super) deadline: Instant,
 }
 
-/// Whether this node takes clients.
+/// Whether this node accepts clients.
 #[derive(Debug, Default)]
 pub(super) struct Reception {
-    /// Its `server-reference`, once it listens.
+    /// This node's `server-reference`, once it is listening.
     pub(super) reference: Option<String>,
     pub(super) departure: Option<Departure>,
 }
@@ -123,7 +123,7 @@ impl Shared {
         self.raft.look(|tables| tables.node(self.me).is_some())
     }
 
-    /// Something that the tables do not have from the beginning; `None`: raft has ended.
+    /// Waits until `look` finds something in the tables. Returns `None` if Raft stops first.
     pub(super) async fn await_tables<T>(&self, look: impl Fn(&Machine) -> Option<T>) -> Option<T> {
         let mut applied = self.applied.clone();
         loop {
@@ -134,20 +134,20 @@ impl Shared {
         }
     }
 
-    /// Who is looked for however long it is silent; `None`: the tables do not say, since they do not have this node either.
+    /// The ids of all members. `None` if the tables lack this node, which means that they may be incomplete.
     pub(super) fn members(&self) -> Option<BTreeSet<NodeId>> {
         let rows = |tables: &Machine| tables.nodes().map(|row| row.node).collect();
         let members: BTreeSet<NodeId> = self.raft.look(rows);
         Some(members).filter(|members| members.contains(&self.me))
     }
 
-    /// Its raft directory belongs to no cluster yet.
+    /// Whether this node's Raft directory belongs to no cluster yet.
     pub(super) fn is_new(&self) -> bool {
         let (voters, learners) = self.raft.members();
         voters.is_empty() && learners.is_empty()
     }
 
-    /// Somebody of a cluster is there.
+    /// Whether gossip shows a live node that belongs to a cluster.
     pub(super) fn sees_cluster(&self) -> bool {
         let is_of_cluster = |seen: &Seen| seen.is_alive && seen.card.cluster.is_some();
         lock(&self.seen).values().any(is_of_cluster)
@@ -173,7 +173,7 @@ impl Shared {
         }
     }
 
-    /// Gossip shows a node, or its link is up.
+    /// Whether gossip shows the node alive, or the link to it is up.
     pub(super) fn is_heard(&self, node: NodeId) -> bool {
         let is_alive = lock(&self.seen)
             .get(&node)
@@ -181,7 +181,7 @@ impl Shared {
         is_alive || self.peers.link(node).is_some()
     }
 
-    /// For how long nothing was heard of a node, neither on its link nor by gossip, since this one leads.
+    /// How long the node has been silent on both its link and gossip, counted from `since` at the earliest.
     pub(super) fn silence(&self, node: NodeId, since: Instant, now: Instant) -> Duration {
         if self.is_heard(node) {
             return Duration::ZERO;

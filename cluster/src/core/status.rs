@@ -18,52 +18,50 @@ use crate::threads::lock;
 /// A member, as this node sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberStatus {
-    /// Its row.
     pub row: NodeRow,
-    /// It has a vote in raft.
+    /// The member is a Raft voter.
     pub votes: bool,
-    /// Where it gossips, while it is seen.
+    /// The member's gossip address, while gossip shows it alive.
     pub gossip: Option<SocketAddr>,
-    /// Where its links are, while it is seen.
+    /// The address at which the member accepts links, while gossip shows it alive.
     pub links: Option<SocketAddr>,
-    /// This node has a link to it.
+    /// This node has a link to the member.
     pub is_linked: bool,
-    /// What its operator calls it beside its name, while it is seen.
+    /// The operator's labels for the member, while gossip shows it alive.
     pub tags: Tags,
 }
 
 /// The cluster, as this node sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CoreStatus {
-    /// This node.
+    /// This node's Raft id.
     pub node: NodeId,
-    /// Its cluster, once there is one.
+    /// The cluster id, once this node knows it.
     pub cluster: Option<NonZeroU64>,
-    /// Who leads.
+    /// The leader, as far as this node knows.
     pub leader: Option<NodeId>,
-    /// All members.
     pub members: Vec<MemberStatus>,
-    /// The last entry that was applied here.
+    /// The index of the last entry that this node has applied.
     pub applied: u64,
-    /// The lease (ns of `CLOCK_BOOTTIME`).
+    /// The end of this node's lease (ns of `CLOCK_BOOTTIME`).
     pub lease_until_ns: Option<u64>,
 }
 
 impl MemberStatus {
-    /// What has become of its last start, in a word.
+    /// The state of the member's last incarnation: `alive`, `dead` or `joining`.
     #[must_use]
     pub const fn state(&self) -> &'static str {
         match (self.row.is_dead, self.row.is_live) {
             (true, _) => "dead",
             (false, true) => "alive",
-            // its rows are not there yet
+            // the member has not announced all its rows yet
             (false, false) => "joining",
         }
     }
 }
 
 impl CoreStatus {
-    /// The name of who leads.
+    /// The leader's node name.
     #[must_use]
     pub fn leader_name(&self) -> Option<&str> {
         let leader = self.leader?;
@@ -72,7 +70,7 @@ impl CoreStatus {
         Some(&found.row.name)
     }
 
-    /// What a member is in raft, in a word.
+    /// A member's role in Raft: `leader`, `follower` or `learner`.
     #[must_use]
     pub fn role_of(&self, member: &MemberStatus) -> &'static str {
         if self.leader == Some(member.row.node) {
@@ -84,7 +82,7 @@ impl CoreStatus {
         }
     }
 
-    /// Voters that this node reaches, itself among them, and how many there are: more than half have to reach each other.
+    /// How many voters this node reaches, including itself, and how many voters there are. A majority is more than half.
     #[must_use]
     pub fn voters_reached(&self) -> (usize, usize) {
         let voters = self.members.iter().filter(|member| member.votes);
@@ -92,7 +90,7 @@ impl CoreStatus {
         (voters.clone().filter(is_reached).count(), voters.count())
     }
 
-    /// The tables may be trusted now; reads the clock.
+    /// Whether this node holds a lease now. Reads the clock.
     #[must_use]
     pub fn is_current(&self) -> bool {
         let now_ns = boottime_ns();

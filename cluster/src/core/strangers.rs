@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Whom the log has told to be refused: each tries on, and there may be any number of them.
+//! Limits the log lines about refused callers. Each caller keeps retrying, and there may be any number of them.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -10,12 +10,12 @@ use tokio::time::Instant;
 
 use crate::threads::lock;
 
-/// The log tells of one again after so long.
+/// A refused address is logged again after this long.
 const AGAIN: Duration = Duration::from_secs(3600);
-/// So many are remembered; of others it does not tell.
+/// How many refused addresses are remembered. Further ones are not logged.
 const TOLD_MAX: usize = 256;
 
-/// Where somebody was refused.
+/// The listener that refused a caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Door {
     Gossip,
@@ -26,7 +26,7 @@ pub(super) enum Door {
 pub(super) struct Strangers(Arc<Mutex<BTreeMap<(IpAddr, Door), Instant>>>);
 
 impl Strangers {
-    /// Whether the log is to tell that this one was refused now.
+    /// Records a refusal, and returns whether it should be logged.
     pub(super) fn are_news(&self, from: SocketAddr, door: Door, now: Instant) -> bool {
         let mut told = lock(&self.0);
         told.retain(|_, at| now.saturating_duration_since(*at) < AGAIN);

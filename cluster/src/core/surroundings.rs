@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What the cluster's thread reaches others by: a socket for links, gossip, and raft. A simulation has others, and the rest is
-//! as it is.
+//! The cluster thread's interfaces to other nodes: the socket for links, gossip, and Raft. The simulation replaces these
+//! three and runs the rest unchanged.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::path::Path;
@@ -15,19 +15,19 @@ use crate::entry::NodeId;
 use crate::gossip::{Card, Event, Gossip, NotJoined, Settings as GossipSettings};
 use crate::raft::{Applied, Peers, RaftNode, RaftTiming};
 
-/// What changes in this node's tables is told by it.
+/// The callback that Raft calls after each change of this node's tables.
 pub type OnApplied = Box<dyn FnMut(Applied) + Send + Sync>;
 
-/// Opens what a node reaches others by, on the runtime that it is called on.
+/// Opens a node's link socket, Raft and gossip, on the caller's runtime.
 pub trait Surroundings: Send + Sync {
-    /// The socket of links.
+    /// Binds the socket for links.
     ///
     /// # Errors
-    /// When its address cannot be used.
+    /// The address cannot be used.
     fn endpoint(&self, settings: &CoreSettings, identity: &Identity)
     -> Result<Endpoint, CoreError>;
 
-    /// Raft on its directory; see [`RaftNode::start`].
+    /// Starts Raft on its directory; see [`RaftNode::start`].
     fn raft<'a>(
         &'a self,
         me: NodeId,
@@ -36,34 +36,34 @@ pub trait Surroundings: Send + Sync {
         on_applied: OnApplied,
     ) -> BoxFuture<'a, Result<RaftNode, CoreError>>;
 
-    /// Gossip, and what it brings.
+    /// Starts gossip.
     fn gossip(&self, settings: GossipSettings) -> BoxFuture<'_, Result<Gossiping, CoreError>>;
 }
 
-/// Gossip that has begun, and what it brings.
+/// A running gossip instance, and the receiver of its events.
 pub type Gossiping = (Arc<dyn Presence>, mpsc::Receiver<Event>);
 
-/// This node among those that gossip; see [`Gossip`].
+/// A running gossip instance, real or simulated; see [`Gossip`].
 pub trait Presence: Send + Sync + 'static {
     /// The gossip address that this node advertises.
     fn address(&self) -> SocketAddr;
-    /// Tells all others something new of this node.
+    /// Changes this node's metadata and broadcasts it.
     fn change_card<'a>(&'a self, change: Change<'a>) -> BoxFuture<'a, ()>;
-    /// Joins these `HOST:PORT`; with `anew` also those that are seen alive. Whom it did not reach, and why.
+    /// Joins each `HOST:PORT` that is not seen alive, or with `anew` all of them. Returns the failures.
     fn join(&self, wanted: Vec<String>, anew: bool) -> BoxFuture<'_, Vec<NotJoined>>;
-    /// Proves this node with something else from now on.
+    /// Replaces gossip's TLS identity and encryption keys.
     ///
     /// # Errors
-    /// When it cannot be used.
+    /// There is no secret, or one is too short.
     fn change_seal(&self, identity: &Identity, secrets: &[String]) -> Result<(), InvalidIdentity>;
     /// Tells the other nodes that this node leaves on purpose, and stops gossip.
     fn leave(&self) -> BoxFuture<'_, ()>;
 }
 
-/// What is to be different on a card.
+/// A change of this node's gossip metadata.
 pub type Change<'a> = Box<dyn FnOnce(&mut Card) + Send + 'a>;
 
-/// The kernel's sockets, memberlist and openraft.
+/// The production [`Surroundings`]: the kernel's sockets, memberlist and openraft.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Real(pub(super) RaftTiming);
 

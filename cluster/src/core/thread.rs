@@ -16,7 +16,7 @@ use super::surroundings::Real;
 use crate::carrier::Carrier;
 use crate::raft::RaftTiming;
 
-/// The cluster's thread of a node.
+/// The handle that owns a node's cluster thread.
 #[derive(Debug)]
 pub struct Core {
     proposer: Proposer,
@@ -26,11 +26,12 @@ pub struct Core {
 }
 
 impl Core {
-    /// Begins; the sockets are bound and raft has read its log when it returns. `rows` is asked for all rows of this node
-    /// at the beginning of each of its starts, on the cluster's thread; `carrier` has what the links carry beside raft.
+    /// Starts the cluster thread, and returns once the sockets are bound and Raft has read its log. The thread calls `rows`
+    /// for all of this node's rows at the beginning of each incarnation, and `on_event` for each event. `carrier` supplies
+    /// the streams that links carry beside Raft.
     ///
     /// # Errors
-    /// When an address or the directory cannot be used.
+    /// An address or the Raft directory cannot be used.
     pub fn start(
         settings: CoreSettings,
         rows: impl FnMut() -> OwnRows + Send + 'static,
@@ -112,7 +113,7 @@ impl Core {
                             Err(error) => drop(begun.send(Err(error))),
                         }
                     });
-                    // what waits for a disk or a name is not waited for
+                    // do not wait for blocking tasks, which may be stuck on the disk or on name resolution
                     runtime.shutdown_background();
                 }
                 Err(error) => {
@@ -134,7 +135,7 @@ impl Core {
                 thread,
             }),
             Ok(Err(error)) => {
-                // with it goes what it has opened
+                // wait for the thread, so that its sockets and files are closed on return
                 let _ = thread.join();
                 Err(error)
             }
@@ -144,16 +145,17 @@ impl Core {
         }
     }
 
-    /// Puts questions to it.
+    /// A handle for proposals and for reading the cluster's state.
     #[must_use]
     pub fn proposer(&self) -> Proposer {
         self.proposer.clone()
     }
 
-    /// Shows other credentials from now on; links that are there stay. Takes 100 ms of a core for each secret.
+    /// Uses other credentials for new connections; established links stay up. Takes about 100 ms of CPU time for each
+    /// secret.
     ///
     /// # Errors
-    /// When they cannot be used: the former ones hold.
+    /// The credentials cannot be used. The previous ones stay in effect.
     pub fn change_credentials(&self, credentials: &Credentials) -> Result<(), CoreError> {
         let failed = |error: InvalidIdentity| CoreError(error.to_string());
         let identity = credentials.identity().map_err(failed)?;
@@ -167,9 +169,10 @@ impl Core {
         Ok(())
     }
 
-    /// Tells the others that this start is over, or that the node goes for good, and ends.
+    /// Tells the other nodes that this incarnation ends, or that this node leaves for good, and waits for the thread to
+    /// exit.
     pub fn stop(self, farewell: Farewell) {
-        // it has ended already, or ends now
+        // this fails only if the thread has already ended
         let _ = self.stop.send(farewell);
         if let Err(panic) = self.thread.join() {
             std::panic::resume_unwind(panic);

@@ -11,13 +11,15 @@ use crate::machine::{Machine, NodeRow};
 use crate::raft::RaftFailure;
 
 impl Shared {
-    /// There is a link to the node, and it can read the log. An older node may have joined just as the level was raised.
+    /// Whether the node is linked and speaks the cluster's protocol level. An older node may have joined just as the level
+    /// was raised.
     pub(super) fn can_follow(&self, node: NodeId) -> bool {
         let needed = self.raft.look(Machine::protocol_level);
         level_of(&self.peers, node).is_some_and(|level| level >= needed)
     }
 
-    /// A founder calls it before anybody can join: a new cluster has no older member, so its first client gets every guarantee.
+    /// Sets the highest protocol level before any node can join a new cluster. There is no older member yet, so the first
+    /// client gets every guarantee.
     pub(super) async fn begin_at_supported_level(&self) {
         let level = Entry::ProtocolLevel(ProtocolLevel::SUPPORTED);
         while self.raft.propose(&level, TRY_MAX).await.is_err() {

@@ -1,11 +1,11 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Which members vote: the largest odd number of those that can, up to five; of two both.
+//! Chooses the voters: the largest odd number of eligible members, up to five. In a cluster of two, both vote.
 
 use std::collections::BTreeSet;
 
 use crate::entry::NodeId;
 
-/// More voters make each commit slower, and survive more than three failures at once.
+/// Five voters survive two failures at once. More voters would make each commit slower.
 const VOTERS_MAX: usize = 5;
 
 /// What a leader knows of a member.
@@ -13,9 +13,9 @@ const VOTERS_MAX: usize = 5;
 pub(crate) struct Member {
     pub(crate) node: NodeId,
     pub(crate) votes: bool,
-    /// It is not dead.
+    /// The member has been heard within `dead-node-timeout`.
     pub(crate) is_live: bool,
-    /// It has about all that the leader has.
+    /// The member has replicated nearly all of the leader's log.
     pub(crate) has_caught_up: bool,
 }
 
@@ -27,8 +27,8 @@ const fn voters_of(able: usize) -> usize {
     }
 }
 
-/// The voters that there should be, if not those that there are; `leader` stays one. Dead voters stay as long as nobody
-/// can take their place: a smaller cluster would agree to what they do not know.
+/// The new set of voters, or `None` if the current set is right. `leader` always stays a voter. A dead voter stays until
+/// another member can replace it, because a smaller quorum could commit entries that the dead voters never see.
 pub(crate) fn next_voters(leader: NodeId, members: &[Member]) -> Option<BTreeSet<NodeId>> {
     let present: BTreeSet<NodeId> = of(members, |member| member.votes);
     let mut able = of(members, |member| {
@@ -48,7 +48,7 @@ pub(crate) fn next_voters(leader: NodeId, members: &[Member]) -> Option<BTreeSet
     {
         voters.insert(next);
     }
-    // after a removal there may be an even number
+    // a removal may have left an even number of voters
     while voters.len() > wanted.max(1)
         && let Some(last) = voters.iter().rev().find(|node| **node != leader).copied()
     {
@@ -70,7 +70,8 @@ mod tests {
         NodeId::new(number).expect("it is not 0")
     }
 
-    /// `V` votes, `v` votes and is dead, `L` has caught up, `l` has not, `d` is dead; numbered from 1, which leads.
+    /// Runs [`next_voters`] on one letter per member: `V` live voter, `v` dead voter, `L` learner that has caught up, `l`
+    /// lagging learner, `d` dead learner. Members are numbered from 1, and member 1 leads.
     fn next(members: &str) -> Option<Vec<u64>> {
         let members: Vec<Member> = members
             .chars()

@@ -2,10 +2,10 @@
 //! Connects this node's shards with the cluster: subscriptions go to the tables, publishes to peers, and acks come back.
 //!
 //! ```text
-//!  shard ─ interest ─► OwnRoutes ─► deltas ─► tables            settled ─► mark
-//!  shard ─ publish ──► wire ─► Stream (per node and shard) ─►   Mark ────► mark
+//!  shard ─ interest ─► OwnRoutes ─► deltas ─► tables            settled ────► ack to the shard
+//!  shard ─ publish ──► wire ─► Stream (per peer and shard)      peer's ack ─► ack to the shard
 //!  tables ─ Route ───► interest ─┐
-//!  node ── Stream ─► wire ───────┴► Merge (per node and shard) ─► batch    mark ─► applied index, or the stream's mark
+//!  peer ── Stream ─► wire ───────┴► Merge (per peer and shard) ─► shard ─ ack ─► applied index, or ack to the peer
 //! ```
 //!
 //! A shard's streams are identified by `ShardId`s: first this node's shards, then the tables, then one *slot* for each peer.

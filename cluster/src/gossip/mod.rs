@@ -2,11 +2,10 @@
 //! Discovery and failure detection by gossip: memberlist's SWIM (Das, Gupta, Motivala 2002), with this cluster's additions.
 //!
 //! ```text
-//!  Gossip::start ── card ─► every node                 change_card tells a new one
-//!                  events ◄ Seen, Gone, Namesake       in order, per node
-//!  Gossip::tend  ── joins whom nobody has seen alive: to be called every 2 s, or a partition never heals
-//!  Gossip::join_anew ── joins the others too: instead, in the first seconds
-//!  Gossip::leave ── a card that says goodbye, then memberlist's own
+//!  Gossip::start      spreads this node's metadata, and yields Seen, Gone and Namesake events, in order per node
+//!  Gossip::tend       joins nodes that are not seen alive; call it every 2 s, or a partition never heals
+//!  Gossip::join_anew  also joins nodes that are seen alive; replaces tend in the first seconds after a start
+//!  Gossip::leave      flags the leave in the metadata, then leaves through memberlist
 //! ```
 //!
 //! memberlist reports a crash and a clean leave in the same way, so a leaving node first sets a flag in its metadata.

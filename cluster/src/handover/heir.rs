@@ -3,8 +3,8 @@
 //! part in the hand-overs.
 //!
 //! ```text
-//!  the others' outboxes for it ── collect ──► its store ── copies ──► the heir's shards
-//!                                                 └─ its own outboxes ── deliver ──► all members, as if it sent them
+//!  members' outboxes for the dead node ── collect ──► orphaned store ── session copies ──► the adopter's shards
+//!                                                           └─ the dead node's outboxes ── deliver ──► members
 //! ```
 //!
 //! Collecting and delivering repeat until nothing is left, because a member that is away may still have messages.

@@ -14,15 +14,15 @@ use super::{HandOvers, Hindrance, Question};
 use crate::entry::NodeId;
 use crate::threads::lock;
 
-/// Between two rounds, and two looks at the peers.
+/// The pause between two rounds of hand-overs, and between two checks of the peers.
 const PERIOD: Duration = Duration::from_millis(20);
-/// Between two questions whether the peers still run.
+/// How often the peers are asked whether they still run.
 const ASK_PERIOD: Duration = Duration::from_millis(100);
 /// How long a node without sessions waits for an absent member, for which it keeps an outbox or forwarding records.
 const ABSENT_MAX: Duration = Duration::from_secs(3);
 
 impl HandOvers {
-    /// Ends when peers hold the sessions of all clients that are connected now, or when no peer can take any more.
+    /// Returns when peers hold the sessions of all clients that are connected now, or when no peer can take any more.
     pub async fn give_connected(&self) {
         let me = self.proposer.me();
         let mut clients = self.proposer.look(|tables| tables.held_by(me));
@@ -95,7 +95,8 @@ impl HandOvers {
         peers
     }
 
-    /// Leaves in `clients` those whose sessions are still here. A peer that fails to take one is not asked again.
+    /// Offers the sessions of `clients` to the peers, and removes each client from the list once its session has moved. A
+    /// peer that fails to take a session is not asked again.
     async fn give_each(&self, clients: &mut Vec<CompactString>, unfit: &Mutex<BTreeSet<NodeId>>) {
         let me = self.proposer.me();
         while !clients.is_empty() {
@@ -117,7 +118,7 @@ impl HandOvers {
                 .for_each_concurrent(self.at_once(), give)
                 .await;
             sleep(PERIOD).await;
-            // a session is gone once the store has dropped it, and its routes with it
+            // a session counts as moved only when the store has deleted it, which also removes its routes
             self.proposer.look(|tables| {
                 let is_held = |client_id: &str| {
                     tables

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Decides the shards' claims of client ids: at once, or through the cluster's log.
 //!
-//! A claim waits for its turn in the node's next batch. One that is refused before its turn costs raft nothing. Only a claim that
-//! was already sent has to be withdrawn, and a node has one batch of those at most.
+//! A claim waits for its turn in the node's next batch. A claim that is refused before its turn never reaches Raft. Only a
+//! claim that was already sent has to be withdrawn, and a node has at most one batch of those.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -47,8 +47,8 @@ impl Member {
         });
     }
 
-    /// Whether a claim would be refused now for a reason that passes: an earlier claim of its client is open, another
-    /// user's clean session has just ended here, or the lease has lapsed so recently that a new leader may be on its way.
+    /// Whether a claim would be refused now for a temporary reason: an earlier claim of its client is open, another
+    /// user's clean session has just ended here, or the lease has lapsed so recently that an election may be under way.
     fn has_to_wait(
         &self,
         proposer: &Proposer,
@@ -79,7 +79,7 @@ impl Member {
         if proposer.is_behind() {
             return self.answer(&asked, claims::Verdict::Behind);
         }
-        // below that level a row without a login key refuses every client that has one
+        // below `LOGIN_KEYS`, a row without a login key refuses every client that has one
         let stays_keyless = row.as_ref().is_some_and(|row| row.user.is_none())
             && proposer.protocol_level() < ProtocolLevel::LOGIN_KEYS;
         let key = asked.username.as_deref().filter(|_| !stays_keyless);

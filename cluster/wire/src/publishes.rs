@@ -2,14 +2,14 @@
 //! Publishes as bytes: a batch's items, each as an entry of a stream.
 //!
 //! ```text
-//!  body     awaited u8 | entry ...          a quic frame; as many entries as it says, at least one
-//!  entry    flags u16                       how it was published, and which of the next are there
-//!           publisher u64                   a hash; not there: as the entry before, like the topic
-//!           expiry u64                      ms, the sender's wall clock
-//!           stamp: time u64, origin u64     where it is to be retained
-//!           index u64                       of the cluster's log, when it was matched; not there: as before, at first 0
-//!           serial: stream u64, number u64  by which a repeat is known
-//!           only                            length u32, bytes: the client id that it is relayed for
+//!  body     awaited u8 | entry ...          one frame; the frame gives the number of entries, at least one
+//!  entry    flags u16                       QoS, retain, and which of the following fields are present
+//!           publisher u64                   a hash; if absent, that of the previous entry, as for the topic
+//!           expiry u64                      ms by the sender's wall clock
+//!           stamp: time u64, origin u64     the timestamp of a retained message
+//!           index u64                       the log index of the match; if absent, that of the previous entry, or 0
+//!           serial: stream u64, number u64  identifies a repeat
+//!           only                            length u32, bytes: the one client that a forwarded message is for
 //!           topic | properties | groups     each: length u32, bytes; a group is a full filter, ended by a NUL
 //!           payload                         length u32, bytes
 //! ```
