@@ -5,7 +5,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use corqtt_port::outbox::Backlog;
-use corqtt_quic::{Mark, Opening, Stream};
+use corqtt_quic::{CumulativeAck, Opening, Stream};
 use tokio::time::Instant;
 
 use crate::entry::NodeId;
@@ -18,7 +18,7 @@ pub trait Carrier: Send + Sync + 'static {
     fn streams(&self, me: NodeId, peer: NodeId) -> Vec<(Arc<Stream>, Vec<u8>)>;
 
     /// Handles a peer's cumulative ack. `stream` is an index into the result of [`Self::streams`]. Must not block.
-    fn marked(&self, peer: NodeId, stream: usize, mark: &Mark);
+    fn marked(&self, peer: NodeId, stream: usize, ack: &CumulativeAck);
 
     /// Called when the link to a peer has ended.
     fn lost(&self, peer: NodeId);
@@ -36,7 +36,7 @@ pub trait Carrier: Send + Sync + 'static {
     fn sent(&self, peer: NodeId) -> Vec<u64>;
 
     /// The metrics of the streams to a peer. May be called from any thread.
-    fn numbers(&self, peer: NodeId) -> StreamNumbers;
+    fn numbers(&self, peer: NodeId) -> StreamMetrics;
 
     /// Completes when a peer's entries are durable on this node up to `sent`, which is the result of that peer's
     /// [`Self::sent`].
@@ -59,7 +59,7 @@ pub trait Carrier: Send + Sync + 'static {
 
 /// Metrics of the streams from this node's shards to one peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct StreamNumbers {
+pub struct StreamMetrics {
     /// Entries added to the streams so far.
     pub entries: u64,
     /// Entries that the peer has not acknowledged as handled.

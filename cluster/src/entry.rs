@@ -27,7 +27,7 @@ impl NodeId {
 /// Numbers one run of a node, from a start to its stop or declared death. The counter is stored in the Raft directory, so a
 /// later run has a greater number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Boot(pub u64);
+pub struct Incarnation(pub u64);
 
 /// A node's interest in one topic filter. Each value is complete and replaces the previous one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
@@ -146,7 +146,7 @@ pub struct WillId {
     /// The node that the will's client was connected to.
     pub node: NodeId,
     /// That node's incarnation.
-    pub boot: Boot,
+    pub boot: Incarnation,
     /// The log index of the entry that announced the will.
     pub index: u64,
     /// The position of the will among that entry's deltas, from 0.
@@ -181,7 +181,7 @@ pub struct Claim {
     /// The node that the client has connected to.
     pub node: NodeId,
     /// The incarnation of `node`.
-    pub boot: Boot,
+    pub boot: Incarnation,
     /// The claim's sequence number in this incarnation, from 1. A repeated claim gets the same verdict again.
     pub number: u64,
     /// The node has received the verdicts of all its claims below this number, so the tables can forget those verdicts.
@@ -234,7 +234,7 @@ pub enum Entry {
     Rows {
         node: NodeId,
         /// The incarnation of `node`.
-        boot: Boot,
+        boot: Incarnation,
         rows: Rows,
     },
     /// A node claims a client id.
@@ -243,7 +243,7 @@ pub enum Entry {
     Unclaimed {
         node: NodeId,
         /// The incarnation of `node`.
-        boot: Boot,
+        boot: Incarnation,
         /// The [`Claim::number`] of the withdrawn claim.
         number: u64,
     },
@@ -251,13 +251,13 @@ pub enum Entry {
     NodeDead {
         node: NodeId,
         /// The incarnation that ends.
-        boot: Boot,
+        boot: Incarnation,
     },
     /// Removes a member and all its rows. Refused if the node has begun another incarnation meanwhile.
     NodeRemoved {
         node: NodeId,
         /// The node's last incarnation; `None` if the node never announced its rows.
-        boot: Option<Boot>,
+        boot: Option<Incarnation>,
     },
     /// Bans a client id, or lifts the ban.
     Ban {
@@ -272,7 +272,7 @@ pub enum Entry {
         /// The new holder.
         node: NodeId,
         /// The incarnation of `node`.
-        boot: Boot,
+        boot: Incarnation,
     },
     /// Advances or ends a hand-over. Refused if that hand-over has already ended.
     HandOver {
@@ -286,7 +286,7 @@ pub enum Entry {
     HolderDown {
         node: NodeId,
         /// The node's last incarnation.
-        boot: Boot,
+        boot: Incarnation,
         /// False: the node is heard again.
         is_down: bool,
     },
@@ -338,7 +338,7 @@ pub enum ClientEntry {
         /// The node that made the claim.
         node: NodeId,
         /// The incarnation of `node`.
-        boot: Boot,
+        boot: Incarnation,
         /// The claim's number.
         number: u64,
     },
@@ -355,7 +355,7 @@ pub enum ClientEntry {
         /// The new holder.
         node: NodeId,
         /// The incarnation of `node`.
-        boot: Boot,
+        boot: Incarnation,
     },
     /// See [`Entry::HandOver`].
     HandOver {
@@ -406,7 +406,15 @@ impl From<ClientEntry> for Entry {
         match entry {
             ClientEntry::Claim(claim) => Self::Claim(claim),
             ClientEntry::ClaimWithWill { claim, name } => Self::ClaimWithWill { claim, name },
-            ClientEntry::Unclaimed { node, boot, number } => Self::Unclaimed { node, boot, number },
+            ClientEntry::Unclaimed {
+                node,
+                boot: incarnation,
+                number,
+            } => Self::Unclaimed {
+                node,
+                boot: incarnation,
+                number,
+            },
             ClientEntry::Ban {
                 client_id,
                 is_banned,
@@ -417,11 +425,11 @@ impl From<ClientEntry> for Entry {
             ClientEntry::Freeze {
                 client_id,
                 node,
-                boot,
+                boot: incarnation,
             } => Self::Freeze {
                 client_id,
                 node,
-                boot,
+                boot: incarnation,
             },
             ClientEntry::HandOver {
                 client_id,
@@ -529,7 +537,7 @@ mod tests {
     fn an_entry_comes_out_as_it_went_in() {
         let entry = Entry::Rows {
             node: NodeId(NonZeroU64::MIN),
-            boot: Boot(3),
+            boot: Incarnation(3),
             rows: Rows::Deltas {
                 first: 7,
                 deltas: vec![Delta::Route {

@@ -59,7 +59,7 @@ impl Lease {
     }
 
     /// Notes that all shards have applied the last part of this incarnation's series.
-    pub const fn handle_said(&mut self) {
+    pub const fn handle_announced(&mut self) {
         self.is_awaited = true;
     }
 
@@ -92,8 +92,8 @@ impl Lease {
 
     /// Handles the leader's answer to request `number`, which is its commit index.
     pub fn handle_answer(&mut self, number: u64, index: u64) {
-        let place = self.asked.iter().position(|(asked, _)| *asked == number);
-        if let Some((_, asked_ns)) = place.and_then(|place| self.asked.remove(place)) {
+        let position = self.asked.iter().position(|(asked, _)| *asked == number);
+        if let Some((_, asked_ns)) = position.and_then(|position| self.asked.remove(position)) {
             self.granted.push((index, asked_ns));
             // the oldest answer would grant a lease that has already expired
             if self.granted.len() as u64 > QUESTIONS_PER_LEASE {
@@ -140,7 +140,7 @@ mod tests {
     /// The lease of a node whose rows are in the tables.
     fn begun() -> Lease {
         let mut lease = Lease::new(LEASE);
-        lease.handle_said();
+        lease.handle_announced();
         lease
     }
 
@@ -211,7 +211,7 @@ mod tests {
         let question = asked(&mut lease, SECOND);
         lease.handle_answer(question, 0);
         assert_eq!(lease.until_ns(), None);
-        lease.handle_said();
+        lease.handle_announced();
         assert_eq!(lease.until_ns(), Some(3 * SECOND));
         lease.handle_over();
         let question = asked(&mut lease, 2 * SECOND);

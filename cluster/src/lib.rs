@@ -11,6 +11,7 @@
 #![forbid(unsafe_code)]
 
 mod carrier;
+mod compat;
 mod core;
 mod entry;
 mod exchange;
@@ -27,34 +28,38 @@ mod raft;
 mod testing;
 mod threads;
 
-pub use carrier::{Carrier, StreamNumbers};
-pub use core::{
-    ADMIN_REQUEST_MAX, AdminRequest, Bootstrap, Change, Core, CoreError, CoreEvent, CoreNumbers,
-    CoreSettings, CoreStatus, Credentials, Farewell, GossipNumbers, Gossiping, JoinPolicy,
-    MemberStatus, OnApplied, Opened, OwnRows, PeerNumbers, Presence, Proposer, RecordError,
-    Recovery, Roster, StatisticsAsked, Surroundings, begin, forget_if_removed, is_member_directory,
+pub use carrier::{Carrier, StreamMetrics};
+pub use compat::{
+    Boot, Card, Carried, Census, CoreNumbers, Farewell, GossipNumbers, LinkNumbers, Marked,
+    PeerNumbers, RaftNumbers, Standing, StreamNumbers, TableNumbers, Way, Wish,
 };
-pub use corqtt_quic::{Identity, InvalidIdentity, LinkNumbers};
+pub use core::{
+    ADMIN_REQUEST_MAX, AdminRequest, Bootstrap, Change, Core, CoreError, CoreEvent, CoreMetrics,
+    CoreSettings, CoreStatus, Credentials, GossipMetrics, Gossiping, JoinPolicy, MemberStatus,
+    OnApplied, Opened, OwnRows, PeerMetrics, Presence, Proposer, RecordError, Recovery, Roster,
+    StatisticsAsked, StopMode, Surroundings, begin, forget_if_removed, is_member_directory,
+};
+pub use corqtt_quic::{Identity, InvalidIdentity, LinkMetrics};
 pub use corqtt_wire::{InvalidWire, decode_will, encode_will, is_deferred};
 pub use entry::{
-    Boot, Claim, ClientEntry, Delta, Entry, InvalidEntry, NodeId, Rows, Stage, Timeouts, Want,
-    Will, WillId, decode_entry, encode_entry,
+    Claim, ClientEntry, Delta, Entry, Incarnation, InvalidEntry, NodeId, Rows, Stage, Timeouts,
+    Want, Will, WillId, decode_entry, encode_entry,
 };
-pub use exchange::{Carried, Exchange, Intake, Marked, Merge, Shards};
+pub use exchange::{Exchange, ExchangeCarrier, Intake, Merge, Shards, SourceAck};
 pub use gossip::{
-    Card, Event, Gossip, GossipError, NotJoined, OnStranger, Seal, Settings as GossipSettings,
-    TAGS_BYTES_MAX, Tags, tags_bytes,
+    Event, Gossip, GossipError, NodeMetadata, NotJoined, OnStranger, Seal,
+    Settings as GossipSettings, TAGS_BYTES_MAX, Tags, tags_bytes,
 };
 pub use handover::{HandOvers, Holder};
 pub use lease::Lease;
 pub use level::ProtocolLevel;
 pub use machine::{
-    Answer, Census, ClientRow, InvalidSnapshot, Kind, MEMBERS_MAX, Machine, NodeRow, Output,
-    Record, Refusal, TableNumbers, Verdict,
+    Answer, ClientRow, InvalidSnapshot, Kind, MEMBERS_MAX, Machine, MemberRowCounts, NodeRow,
+    Output, Record, Refusal, TableMetrics, Verdict,
 };
 pub use member::{Mailboxes, Member, MemberSettings};
-pub use own::{OwnClients, OwnRoutes, OwnWills, Way, Wish};
+pub use own::{ConnectDecision, ConnectRequest, OwnClients, OwnRoutes, OwnWills};
 pub use raft::{
     Agreed, Applied, AskError, BatchError, Consensus, Deciding, InvalidQuestion, Peers,
-    RaftFailure, RaftNode, RaftNumbers, RaftTiming, Standing, StartError,
+    RaftFailure, RaftMetrics, RaftNode, RaftStatus, RaftTiming, StartError,
 };

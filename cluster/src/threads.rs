@@ -9,7 +9,9 @@ pub(crate) fn lock<T>(of: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// Runs blocking work on another thread, so that heartbeats do not wait for the disk.
-pub(crate) async fn aside<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
+pub(crate) async fn run_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> T {
     #[cfg(feature = "doubles")]
     if corqtt_port::kernel::simulated::is_here() {
         return work();

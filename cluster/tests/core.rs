@@ -16,12 +16,12 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use corqtt_cluster::{
-    Boot, Bootstrap, Card, Carrier, Core, CoreError, CoreEvent, CoreSettings, Credentials, Delta,
-    Entry, Farewell, Gossip, GossipSettings, MemberStatus, NodeId, Output, OwnRows, Proposer,
-    StreamNumbers, Tags, Timeouts, Want,
+    Bootstrap, Carrier, Core, CoreError, CoreEvent, CoreSettings, Credentials, Delta, Entry,
+    Gossip, GossipSettings, Incarnation, MemberStatus, NodeId, NodeMetadata, Output, OwnRows,
+    Proposer, StopMode, StreamMetrics, Tags, Timeouts, Want,
 };
 use corqtt_port::kernel::boottime_ns;
-use corqtt_quic::{Identity, Incoming, Mark, Opening, Stream};
+use corqtt_quic::{CumulativeAck, Identity, Incoming, Opening, Stream};
 
 use common::{Directory, SECRET, core_settings, free_address, run};
 
@@ -29,12 +29,12 @@ const LIMIT: Duration = Duration::from_secs(40);
 
 /// The state that a node's events have reported so far.
 #[derive(Debug, Default)]
-struct Told {
+struct Reported {
     /// The other nodes' routes, as `NODE FILTER`.
     routes: BTreeSet<String>,
-    said: Vec<Boot>,
+    announced: Vec<Incarnation>,
     /// The current incarnation has announced all its rows, and has not ended.
-    has_said: bool,
+    has_announced: bool,
     settled: u64,
     has_lease: bool,
     /// The node got a lease while its rows were not in the tables, which must never happen.
@@ -46,28 +46,28 @@ struct Told {
 
 #[derive(Default)]
 struct State {
-    told: Mutex<Told>,
+    reported: Mutex<Reported>,
     changed: Condvar,
     proposer: OnceLock<Proposer>,
 }
 
 impl State {
     fn take(&self, event: CoreEvent) {
-        let mut told = self.told.lock().expect("nobody panics with it");
+        let mut reported = self.reported.lock().expect("nobody panics with it");
         match event {
             CoreEvent::Applied(applied) => {
                 if applied.is_anew {
-                    told.routes.clear();
+                    reported.routes.clear();
                 }
                 for output in applied.outputs {
                     if let Output::Died { .. } = output {
-                        (told.has_said, told.has_lease) = (false, false);
+                        (reported.has_announced, reported.has_lease) = (false, false);
                     }
                     if let Output::Route { node, filter, want } = output {
                         let route = format!("{} {filter}", node.0);
                         match want {
-                            Some(_) => told.routes.insert(route),
-                            None => told.routes.remove(&route),
+                            Some(_) => reported.routes.insert(route),
+                            None => reported.routes.remove(&route),
                         };
                     }
                 }
@@ -76,46 +76,46 @@ impl State {
                 }
             }
             CoreEvent::Lease(_) => {
-                told.has_lease = true;
-                told.was_early |= !told.has_said;
+                reported.has_lease = true;
+                reported.was_early |= !reported.has_announced;
             }
-            CoreEvent::Said(boot) => {
-                told.has_said = true;
-                told.said.push(boot);
+            CoreEvent::Said(incarnation) => {
+                reported.has_announced = true;
+                reported.announced.push(incarnation);
             }
-            CoreEvent::Settled(ticket) => told.settled = ticket,
-            CoreEvent::Out(cause) => told.out = Some(cause),
+            CoreEvent::Settled(ticket) => reported.settled = ticket,
+            CoreEvent::Out(cause) => reported.out = Some(cause),
             _ => {}
         }
         self.changed.notify_all();
-        while told.is_held {
-            told = self.changed.wait(told).expect("nobody panics with it");
+        while reported.is_held {
+            reported = self.changed.wait(reported).expect("nobody panics with it");
         }
     }
 
     fn hold(&self, is_held: bool) {
-        self.told.lock().expect("nobody panics with it").is_held = is_held;
+        self.reported.lock().expect("nobody panics with it").is_held = is_held;
         self.changed.notify_all();
     }
 
     /// Waits for the next event, or for 20 ms.
     fn pause(&self) {
-        let told = self.told.lock().expect("nobody panics with it");
+        let reported = self.reported.lock().expect("nobody panics with it");
         let moment = Duration::from_millis(20);
-        let waited = self.changed.wait_timeout(told, moment);
+        let waited = self.changed.wait_timeout(reported, moment);
         drop(waited.expect("nobody panics with it"));
     }
 
     #[track_caller]
-    fn wait_for(&self, wanted: impl Fn(&Told) -> bool) {
+    fn wait_for(&self, wanted: impl Fn(&Reported) -> bool) {
         let deadline = Instant::now() + LIMIT;
-        let mut told = self.told.lock().expect("nobody panics with it");
-        while !wanted(&told) {
+        let mut reported = self.reported.lock().expect("nobody panics with it");
+        while !wanted(&reported) {
             let left = deadline.saturating_duration_since(Instant::now());
-            assert!(!left.is_zero(), "it did not come to that: {told:?}");
-            told = self
+            assert!(!left.is_zero(), "it did not come to that: {reported:?}");
+            reported = self
                 .changed
-                .wait_timeout(told, left)
+                .wait_timeout(reported, left)
                 .expect("nobody panics with it")
                 .0;
         }
@@ -131,7 +131,7 @@ struct Post {
     out: Mutex<BTreeMap<NodeId, Arc<Stream>>>,
     came: Arc<Mutex<BTreeMap<NodeId, Arrived>>>,
     /// Each peer's last cumulative ack.
-    marks: Mutex<BTreeMap<NodeId, u64>>,
+    acks: Mutex<BTreeMap<NodeId, u64>>,
 }
 
 impl Post {
@@ -147,10 +147,10 @@ impl Carrier for Post {
         vec![(self.stream(peer), b"a header".to_vec())]
     }
 
-    fn marked(&self, peer: NodeId, stream: usize, mark: &Mark) {
+    fn marked(&self, peer: NodeId, stream: usize, ack: &CumulativeAck) {
         assert_eq!(stream, 0);
-        let mut marks = self.marks.lock().expect("no panic");
-        marks.insert(peer, mark.kept);
+        let mut acks = self.acks.lock().expect("no panic");
+        acks.insert(peer, ack.kept);
     }
 
     fn lost(&self, _: NodeId) {}
@@ -167,8 +167,8 @@ impl Carrier for Post {
         Vec::new()
     }
 
-    fn numbers(&self, _: NodeId) -> StreamNumbers {
-        StreamNumbers::default()
+    fn numbers(&self, _: NodeId) -> StreamMetrics {
+        StreamMetrics::default()
     }
 
     fn received(&self, _: NodeId, _: Vec<u64>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
@@ -198,7 +198,7 @@ impl Carrier for Post {
                 .expect("no panic")
                 .insert(peer, (incoming.clone(), bodies.clone()));
             let Ok(mut accepted) = accepted else { return };
-            let marks = accepted.marks.clone();
+            let acks = accepted.marks.clone();
             let writing = tokio::spawn(accepted.writer.run());
             while let Ok(frame) = accepted.frames.next().await {
                 let Ok(repeated) = incoming.handle_frame(&frame) else {
@@ -208,7 +208,7 @@ impl Carrier for Post {
                     bodies.push(frame.body.clone());
                     let last = frame.first + u64::from(frame.count) - 1;
                     incoming.finish(last, last, &[]);
-                    marks.mark(last, last, &[]);
+                    acks.ack(last, last, &[]);
                 }
                 came.lock()
                     .expect("no panic")
@@ -296,7 +296,7 @@ impl Node {
 
     fn stop(&mut self) {
         if let Some((core, _)) = self.running.take() {
-            core.stop(Farewell::Stays);
+            core.stop(StopMode::Stays);
         }
     }
 
@@ -327,9 +327,9 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         if let Some((_, state)) = &self.running
-            && let Ok(mut told) = state.told.lock()
+            && let Ok(mut reported) = state.reported.lock()
         {
-            told.is_held = false;
+            reported.is_held = false;
             state.changed.notify_all();
         }
         if !std::thread::panicking() {
@@ -365,14 +365,15 @@ fn three_that_forget(forget_node: Option<Duration>) -> [Node; 3] {
     let nodes = [one, two, three];
     for node in &nodes {
         node.wait_for_members(3, 3);
-        node.state().wait_for(|told| told.has_lease);
+        node.state().wait_for(|reported| reported.has_lease);
     }
     nodes
 }
 
 fn sees(node: &Node, of: u64, filter: &str) {
     let route = format!("{of} {filter}");
-    node.state().wait_for(|told| told.routes.contains(&route));
+    node.state()
+        .wait_for(|reported| reported.routes.contains(&route));
 }
 
 #[test]
@@ -407,7 +408,7 @@ fn three_nodes_become_a_cluster_that_comes_back_from_its_disks() {
     let stopped = Instant::now();
     nodes[0]
         .state()
-        .wait_for(|told| !told.routes.contains(&gone));
+        .wait_for(|reported| !reported.routes.contains(&gone));
     // sooner than failure detection could have noticed
     assert!(stopped.elapsed() < Duration::from_millis(1500));
     nodes[0].subscribe("while it is away");
@@ -425,13 +426,13 @@ fn three_nodes_become_a_cluster_that_comes_back_from_its_disks() {
     }
     for (at, node) in nodes.iter().enumerate() {
         node.wait_for_members(3, 3);
-        node.state().wait_for(|told| told.has_lease);
+        node.state().wait_for(|reported| reported.has_lease);
         assert_eq!(node.id(), ids[at]);
     }
     sees(&nodes[1], ids[0], "a");
     sees(&nodes[0], ids[1], "b");
-    let told = nodes[0].state().told.lock().expect("no panic");
-    assert!(!told.routes.contains(&gone));
+    let reported = nodes[0].state().reported.lock().expect("no panic");
+    assert!(!reported.routes.contains(&gone));
 }
 
 #[test]
@@ -442,19 +443,26 @@ fn a_node_that_stands_still_is_dead_and_begins_again_when_it_goes_on() {
     for node in &nodes[..2] {
         sees(node, id, "c");
     }
-    let began = nodes[2].state().told.lock().expect("no panic").said.clone();
+    let began = nodes[2]
+        .state()
+        .reported
+        .lock()
+        .expect("no panic")
+        .announced
+        .clone();
     nodes[2].state().hold(true);
     // the held node blocks only once it gets an event, so cause one
     nodes[0].subscribe("something else");
     for node in &nodes[..2] {
         let route = format!("{id} c");
-        node.state().wait_for(|told| !told.routes.contains(&route));
+        node.state()
+            .wait_for(|reported| !reported.routes.contains(&route));
         node.wait_for_members(2, 3);
     }
     nodes[2].state().hold(false);
     nodes[2]
         .state()
-        .wait_for(|told| told.said.len() > began.len());
+        .wait_for(|reported| reported.announced.len() > began.len());
     for node in &nodes[..2] {
         sees(node, id, "c");
         node.wait_for_members(3, 3);
@@ -477,13 +485,15 @@ fn the_founders_timeouts_hold_on_nodes_with_other_settings() {
     let lease_ns = founder.settings.timeouts.lease.as_nanos() as u64;
     for node in &others {
         node.wait_for_members(3, 3);
-        node.state().wait_for(|told| told.has_lease);
+        node.state().wait_for(|reported| reported.has_lease);
         assert!(node.proposer().status().lease_until_ns <= Some(boottime_ns() + lease_ns));
     }
     // once these two routes are settled, both phases of the voter change are committed
     for filter in ["a", "b"] {
         let ticket = founder.subscribe(filter);
-        founder.state().wait_for(|told| told.settled >= ticket);
+        founder
+            .state()
+            .wait_for(|reported| reported.settled >= ticket);
     }
     founder.state().hold(true);
     others[0].wait_for_members(2, 3);
@@ -498,10 +508,13 @@ fn a_node_has_a_lease_only_while_its_rows_are_in_the_tables() {
     nodes[0].subscribe("it stands still in this");
     nodes[0].wait_for_members(2, 3);
     third.hold(false);
-    third.wait_for(|told| told.said.len() == 2 && told.has_lease);
+    third.wait_for(|reported| reported.announced.len() == 2 && reported.has_lease);
     for node in &nodes {
-        let told = node.state().told.lock().expect("no panic");
-        assert!(!told.was_early, "others did not wait for it: {told:?}");
+        let reported = node.state().reported.lock().expect("no panic");
+        assert!(
+            !reported.was_early,
+            "others did not wait for it: {reported:?}"
+        );
     }
 }
 
@@ -516,9 +529,12 @@ fn a_node_that_never_comes_back_is_forgotten_and_its_vote_too() {
     }
     // a removed node that restarts with its old Raft directory is excluded
     nodes[2].start();
-    nodes[2]
-        .state()
-        .wait_for(|told| told.out.as_ref().is_some_and(|out| out.contains("removed")));
+    nodes[2].state().wait_for(|reported| {
+        reported
+            .out
+            .as_ref()
+            .is_some_and(|out| out.contains("removed"))
+    });
 }
 
 #[test]
@@ -532,7 +548,7 @@ fn nobody_looks_for_a_node_that_was_removed() {
     };
     core.change_credentials(&unknown)
         .expect("it is long enough");
-    core.stop(Farewell::Stays);
+    core.stop(StopMode::Stays);
     let settings = &nodes[2].settings;
     let links = UdpSocket::bind(settings.links).expect("it is free again");
     let moment = Some(Duration::from_millis(50));
@@ -599,20 +615,20 @@ fn a_node_that_goes_for_good_leaves_a_cluster_that_goes_on() {
             std::thread::yield_now();
         };
         let (core, _) = nodes[at].running.take().expect("it runs");
-        core.stop(Farewell::Leaves(LIMIT));
+        core.stop(StopMode::Leaves(LIMIT));
         for node in nodes.iter().filter(|node| node.running.is_some()) {
             node.wait_for_members(left, left);
             assert_eq!(node.proposer().status().members.len(), left);
             let ticket = node.subscribe(&format!("with {left}"));
-            node.state().wait_for(|told| told.settled >= ticket);
+            node.state().wait_for(|reported| reported.settled >= ticket);
         }
     }
     // a removed node that restarts with its old Raft directory is excluded
     let gone = nodes.iter_mut().find(|node| node.running.is_none());
     let gone = gone.expect("two are gone");
     gone.start();
-    gone.state().wait_for(|told| {
-        let out = told.out.as_ref();
+    gone.state().wait_for(|reported| {
+        let out = reported.out.as_ref();
         out.is_some_and(|out| out.contains("remove its raft directory"))
     });
 }
@@ -624,13 +640,15 @@ fn what_is_settled_is_known_to_all_who_may_trust_their_tables() {
     for number in 0..200 {
         let filter = format!("f/{number}");
         let ticket = nodes[0].subscribe(&filter);
-        nodes[0].state().wait_for(|told| told.settled >= ticket);
+        nodes[0]
+            .state()
+            .wait_for(|reported| reported.settled >= ticket);
         let route = format!("{id} {filter}");
         for node in &nodes[1..] {
-            let told = node.state().told.lock().expect("no panic");
+            let reported = node.state().reported.lock().expect("no panic");
             assert!(
-                told.routes.contains(&route),
-                "{route} was settled: {told:?}"
+                reported.routes.contains(&route),
+                "{route} was settled: {reported:?}"
             );
         }
     }
@@ -638,7 +656,9 @@ fn what_is_settled_is_known_to_all_who_may_trust_their_tables() {
     nodes[2].state().hold(true);
     nodes[0].subscribe("it stands still in this");
     let ticket = nodes[0].subscribe("and this is settled without it");
-    nodes[0].state().wait_for(|told| told.settled >= ticket);
+    nodes[0]
+        .state()
+        .wait_for(|reported| reported.settled >= ticket);
     let lease = nodes[2].proposer().status().lease_until_ns;
     assert!(lease.is_some_and(|until_ns| until_ns < boottime_ns()));
     nodes[2].state().hold(false);
@@ -651,8 +671,8 @@ fn streams_go_to_each_peer_and_on_when_a_node_was_away() {
         .iter()
         .map(|node| node.proposer().status().node)
         .collect();
-    let send = |from: &Node, to: NodeId, numbers: std::ops::Range<u8>| {
-        for number in numbers {
+    let send = |from: &Node, to: NodeId, metrics: std::ops::Range<u8>| {
+        for number in metrics {
             let stream = from.post.stream(to);
             stream
                 .push(1, 0, Bytes::copy_from_slice(&[number]))
@@ -672,8 +692,8 @@ fn streams_go_to_each_peer_and_on_when_a_node_was_away() {
     for (from, to) in [(0, 1), (0, 2), (1, 0), (2, 1)] {
         has(&nodes[to], ids[from], 10);
         nodes[from].wait_until(|_| {
-            let marks = nodes[from].post.marks.lock().expect("no panic");
-            marks.get(&ids[to]) == Some(&10)
+            let acks = nodes[from].post.acks.lock().expect("no panic");
+            acks.get(&ids[to]) == Some(&10)
         });
     }
     // entries for a stopped node wait for its return, and none arrives twice
@@ -692,8 +712,9 @@ fn a_name_that_is_taken_and_another_secret_are_refused() {
     one.wait_for_members(1, 1);
     let mut namesake = Node::new("one", &[&one], Bootstrap::No);
     namesake.start();
-    namesake.state().wait_for(|told| {
-        told.out
+    namesake.state().wait_for(|reported| {
+        reported
+            .out
             .as_ref()
             .is_some_and(|out| out.contains("--node-name"))
     });
@@ -759,10 +780,10 @@ fn the_log_tells_once_of_a_node_of_another_cluster_however_often_it_joins() {
     one.wait_for_members(1, 1);
     run(async {
         let address = free_address();
-        let card = Card {
+        let metadata = NodeMetadata {
             cluster: Some(NonZeroU64::MIN),
             node: NodeId(NonZeroU64::MIN),
-            boot: Boot(1),
+            boot: Incarnation(1),
             links: address,
             founds: false,
             leaves: false,
@@ -772,7 +793,7 @@ fn the_log_tells_once_of_a_node_of_another_cluster_however_often_it_joins() {
             name: "elsewhere".into(),
             bind: address,
             advertise: None,
-            card,
+            card: metadata,
             identity: Identity::of_secrets(&[SECRET]).expect("it is long enough"),
             secrets: vec![SECRET.to_owned()],
             on_stranger: Arc::new(|_, _| ()),
@@ -801,8 +822,8 @@ fn a_node_that_lost_its_raft_directory_is_told_the_way_back() {
     std::fs::remove_dir_all(&nodes[2].settings.directory).expect("it is there");
     nodes[2].start();
     let state = nodes[2].state();
-    state.wait_for(|told| told.out.is_some());
-    let out = state.told.lock().expect("no panic").out.clone();
+    state.wait_for(|reported| reported.out.is_some());
+    let out = state.reported.lock().expect("no panic").out.clone();
     let way = "DELETE /api/v1/node/three?force=true";
     assert!(out.as_ref().is_some_and(|out| out.contains(way)), "{out:?}");
     nodes[2].stop();
@@ -822,8 +843,8 @@ fn a_node_that_lost_its_raft_directory_is_told_the_way_back() {
 fn a_node_that_finds_no_cluster_says_so() {
     let mut alone = Node::new("alone", &[], Bootstrap::No);
     alone.start();
-    let obstacle = alone.proposer().obstacle();
-    assert!(obstacle.is_some_and(|text| text.starts_with("no cluster found")));
+    let not_ready_reason = alone.proposer().not_ready_reason();
+    assert!(not_ready_reason.is_some_and(|text| text.starts_with("no cluster found")));
 }
 
 #[test]
@@ -834,15 +855,15 @@ fn a_node_without_a_majority_says_so() {
     two.start();
     one.wait_for_members(2, 2);
     two.wait_for_members(2, 2);
-    two.wait_until(|_| two.proposer().obstacle().is_none());
+    two.wait_until(|_| two.proposer().not_ready_reason().is_none());
     one.stop();
     // "two" restarts alone: it knows its cluster but sees no member, and briefly takes the previous leader for the current
     // one
     two.stop();
     two.start();
     two.wait_until(|_| {
-        let obstacle = two.proposer().obstacle();
-        obstacle.is_some_and(|text| text.starts_with("most voters"))
+        let not_ready_reason = two.proposer().not_ready_reason();
+        not_ready_reason.is_some_and(|text| text.starts_with("most voters"))
     });
 }
 
@@ -853,14 +874,14 @@ fn who_wants_to_found_with_a_directory_that_has_a_node_is_told_that_it_does_not(
     let directory = node.settings.directory.display().to_string();
     let is_it =
         |line: &str, _: Option<&str>| line.contains("does nothing") && line.contains(&directory);
-    let is_told = || WARNINGS.count(is_it) > 0;
+    let is_reported = || WARNINGS.count(is_it) > 0;
     node.start();
     node.wait_for_members(1, 1);
-    assert!(!is_told());
+    assert!(!is_reported());
     node.stop();
     node.start();
     node.wait_for_members(1, 1);
-    assert!(is_told());
+    assert!(is_reported());
 }
 
 #[test]
@@ -911,7 +932,8 @@ fn fill(path: &Path) {
 fn a_node_that_cannot_write_its_log_any_more_is_out_and_says_why() {
     let mut node = Node::new("one", &[], Bootstrap::Force);
     node.start();
-    node.state().wait_for(|told| !told.said.is_empty());
+    node.state()
+        .wait_for(|reported| !reported.announced.is_empty());
     fill(&node.settings.directory.join("log.redb"));
     // an idle node writes nothing and would not notice the full disk, so propose an entry
     let proposer = node.proposer();
@@ -922,8 +944,8 @@ fn a_node_that_cannot_write_its_log_any_more_is_out_and_says_why() {
         };
         let _ = proposer.propose(&ban, LIMIT).await;
     });
-    node.state().wait_for(|told| {
-        let out = told.out.as_ref();
+    node.state().wait_for(|reported| {
+        let out = reported.out.as_ref();
         out.is_some_and(|out| out.contains("raft has ended") && out.contains("No space left"))
     });
 }

@@ -8,13 +8,13 @@ use std::sync::{Arc, Condvar, Mutex, OnceLock};
 use std::time::{Duration, Instant};
 
 use corqtt_cluster::{
-    Bootstrap, Carried, Carrier, Core, CoreEvent, CoreSettings, Exchange, Farewell, NodeId, Output,
-    OwnRows, Proposer, Shards, Timeouts, Want as NodeWant,
+    Bootstrap, Carrier, Core, CoreEvent, CoreSettings, Exchange, ExchangeCarrier, NodeId, Output,
+    OwnRows, Proposer, Shards, StopMode, Timeouts, Want as NodeWant,
 };
 use corqtt_codec::{Message, MessageRef, Payload, QoS, TopicName};
 use corqtt_port::calendar::Calendar;
-use corqtt_port::copies::{Copies, Difference};
-use corqtt_port::routes::{Batch, Item, Mark};
+use corqtt_port::replica::{Difference, ReplicaState};
+use corqtt_port::routes::{Batch, CumulativeAck, Item};
 use corqtt_topics::{Interest, Retained, ShardId, Stamp, Want};
 
 use common::{Directory, core_settings};
@@ -45,7 +45,7 @@ impl log::Log for Errors {
 
 type All = (
     Vec<(ShardId, Batch)>,
-    Vec<(ShardId, Mark)>,
+    Vec<(ShardId, CumulativeAck)>,
     Vec<(ShardId, Difference)>,
 );
 
@@ -65,9 +65,9 @@ impl Shards for Ends {
         self.0.changed.notify_all();
     }
 
-    fn mark(&self, shard: ShardId, mark: Mark) {
+    fn mark(&self, shard: ShardId, ack: CumulativeAck) {
         let mut all = self.0.all.lock().expect("no panic");
-        all.1.push((shard, mark));
+        all.1.push((shard, ack));
         self.0.changed.notify_all();
     }
 
@@ -83,7 +83,7 @@ impl Shards for Ends {
 struct Node {
     settings: CoreSettings,
     shards: u8,
-    copies: Arc<Copies>,
+    replica: Arc<ReplicaState>,
     exchange: Arc<OnceLock<Arc<Exchange>>>,
     sent: Arc<Sent>,
     proposer: Arc<OnceLock<Proposer>>,
@@ -109,7 +109,7 @@ impl Node {
         let mut node = Self {
             settings,
             shards,
-            copies: Arc::new(Copies::shared(0, u64::from(shards))),
+            replica: Arc::new(ReplicaState::shared(0, u64::from(shards))),
             exchange: Arc::default(),
             sent: Arc::default(),
             proposer: Arc::default(),
@@ -122,8 +122,8 @@ impl Node {
 
     /// Restarts the node with a fresh exchange. Only the Raft directory survives, as after a crash.
     fn restart(&mut self) {
-        self.core.take().expect("it runs").stop(Farewell::Stays);
-        self.copies = Arc::new(Copies::shared(0, u64::from(self.shards)));
+        self.core.take().expect("it runs").stop(StopMode::Stays);
+        self.replica = Arc::new(ReplicaState::shared(0, u64::from(self.shards)));
         self.exchange = Arc::default();
         self.sent = Arc::default();
         self.proposer = Arc::default();
@@ -133,12 +133,12 @@ impl Node {
     fn run(&mut self) {
         static STORES: AtomicU64 = AtomicU64::new(1);
         let sent = Box::new(Ends(self.sent.clone()));
-        let copies = self.copies.clone();
+        let replica = self.replica.clone();
         let exchange = Exchange::new(
             self.shards,
             3,
             STORES.fetch_add(1, Ordering::Relaxed),
-            copies,
+            replica,
             Calendar::begin(),
             STALL,
             sent,
@@ -160,8 +160,8 @@ impl Node {
             sessions: Vec::new(),
             deltas: providing.routes(),
         };
-        let carried = Arc::new(Carried(exchange));
-        let core = Core::start(self.settings.clone(), rows, tell, carried).expect("it starts");
+        let carrier = Arc::new(ExchangeCarrier(exchange));
+        let core = Core::start(self.settings.clone(), rows, tell, carrier).expect("it starts");
         let _ = self.proposer.set(core.proposer());
         core.proposer().applied(core.proposer().status().applied);
         self.core = Some(core);
@@ -202,15 +202,15 @@ impl Node {
     }
 
     /// Waits until a shard's stream is acknowledged as durable up to the given item. Returns the refused items.
-    fn mark(&self, shard: u8, lane: u8, kept: u64) -> Vec<u64> {
-        self.take(|(_, marks, _)| {
-            let is_it = |(of, mark): &(ShardId, Mark)| {
-                of.0 == shard && mark.from.0 == lane && mark.kept == kept
+    fn ack(&self, shard: u8, stream_id: u8, durable: u64) -> Vec<u64> {
+        self.take(|(_, acks, _)| {
+            let is_it = |(of, ack): &(ShardId, CumulativeAck)| {
+                of.0 == shard && ack.from.0 == stream_id && ack.kept == durable
             };
-            marks.iter().find(|mark| is_it(mark))?;
-            let mut refused: Vec<u64> = marks
-                .extract_if(.., |(of, mark)| of.0 == shard && mark.from.0 == lane)
-                .flat_map(|(_, mark)| mark.refused)
+            acks.iter().find(|ack| is_it(ack))?;
+            let mut refused: Vec<u64> = acks
+                .extract_if(.., |(of, ack)| of.0 == shard && ack.from.0 == stream_id)
+                .flat_map(|(_, ack)| ack.refused)
                 .collect();
             refused.sort_unstable();
             refused.dedup();
@@ -219,15 +219,15 @@ impl Node {
     }
 
     /// Has a shard acknowledge a batch from a peer as durable.
-    fn kept(&self, shard: u8, batch: &Batch, refused: &[u64]) {
+    fn durable(&self, shard: u8, batch: &Batch, refused: &[u64]) {
         let upto = batch.first + batch.items.len() as u64 - 1;
-        let mark = Mark {
+        let ack = CumulativeAck {
             from: ShardId(shard),
             upto,
             kept: upto,
             refused: refused.to_vec(),
         };
-        let index = self.exchange().marked_by_shard(batch.from, &mark);
+        let index = self.exchange().handle_shard_ack(batch.from, &ack);
         self.proposer().applied(index);
     }
 
@@ -249,9 +249,9 @@ impl Node {
     }
 
     /// Has a shard send messages with these topics on its stream to a peer.
-    fn publish(&self, shard: u8, lane: u8, first: u64, topics: &[&str]) {
+    fn publish(&self, shard: u8, stream_id: u8, first: u64, topics: &[&str]) {
         let batch = messages(shard, first, topics);
-        assert!(self.exchange().publish(ShardId(lane), &batch, 0));
+        assert!(self.exchange().publish(ShardId(stream_id), &batch, 0));
     }
 
     fn wait_until(&self, wanted: impl Fn(&Proposer) -> bool) {
@@ -273,7 +273,7 @@ impl Node {
 impl Drop for Node {
     fn drop(&mut self) {
         if let Some(core) = self.core.take().filter(|_| !std::thread::panicking()) {
-            core.stop(Farewell::Stays);
+            core.stop(StopMode::Stays);
         }
     }
 }
@@ -337,8 +337,8 @@ fn interest_is_marked_when_both_nodes_shards_have_it() {
         came.push((shard, batch));
     }
     // the interest is not acknowledged while only one of the peer's two shards has applied it
-    two.kept(0, &came[0].1, &[]);
-    let is_of_tables = |(_, mark): &(ShardId, Mark)| mark.from == ShardId(1);
+    two.durable(0, &came[0].1, &[]);
+    let is_of_tables = |(_, ack): &(ShardId, CumulativeAck)| ack.from == ShardId(1);
     assert!(
         !one.sent
             .all
@@ -348,30 +348,30 @@ fn interest_is_marked_when_both_nodes_shards_have_it() {
             .iter()
             .any(is_of_tables)
     );
-    two.kept(1, &came[1].1, &[]);
-    assert_eq!(one.mark(0, 1, 7), [0; 0]);
+    two.durable(1, &came[1].1, &[]);
+    assert_eq!(one.ack(0, 1, 7), [0; 0]);
     // repeated interest is acknowledged at once
     one.wants(0, 8, "t/#");
-    assert_eq!(one.mark(0, 1, 8), [0; 0]);
+    assert_eq!(one.ack(0, 1, 8), [0; 0]);
 }
 
 #[test]
 fn interest_is_marked_when_what_the_other_node_had_sent_is_kept() {
     let [one, two] = pair();
-    let lane = ShardId(3);
-    two.wait_until(|_| two.copies.linked() == lane.bit());
-    two.publish(0, lane.0, 1, &["t"]);
+    let stream_id = ShardId(3);
+    two.wait_until(|_| two.replica.linked() == stream_id.bit());
+    two.publish(0, stream_id.0, 1, &["t"]);
     let earlier = one.batch(0);
     one.wants(0, 1, "t");
     for shard in [0, 1] {
-        two.kept(shard, &two.batch(shard), &[]);
+        two.durable(shard, &two.batch(shard), &[]);
     }
     // a stall takes longer to detect than an answer would take to arrive
-    two.wait_until(|_| two.copies.linked() == 0);
-    let is_of_tables = |(_, mark): &(ShardId, Mark)| mark.from == ShardId(1);
-    assert!(!one.take(|(_, marks, _)| Some(marks.iter().any(is_of_tables))));
-    one.kept(0, &earlier, &[]);
-    one.mark(0, 1, 1);
+    two.wait_until(|_| two.replica.linked() == 0);
+    let is_of_tables = |(_, ack): &(ShardId, CumulativeAck)| ack.from == ShardId(1);
+    assert!(!one.take(|(_, acks, _)| Some(acks.iter().any(is_of_tables))));
+    one.durable(0, &earlier, &[]);
+    one.ack(0, 1, 1);
 }
 
 #[test]
@@ -382,10 +382,10 @@ fn messages_go_to_the_shard_of_their_number_and_marks_come_back() {
     two.wants(1, 1, "u");
     for shard in [0, 1] {
         let batch = two.batch(shard);
-        two.kept(shard, &batch, &[]);
+        two.durable(shard, &batch, &[]);
     }
     let batch = one.batch(0);
-    one.kept(0, &batch, &[]);
+    one.durable(0, &batch, &[]);
     two.publish(0, 3, 1, &["t/a", "t/b"]);
     two.publish(1, 3, 1, &["t/c"]);
     let mut all = Vec::new();
@@ -399,39 +399,39 @@ fn messages_go_to_the_shard_of_their_number_and_marks_come_back() {
             .filter(|(topic, _)| topic.as_str() == "t/b")
             .map(|(_, number)| number)
             .collect();
-        one.kept(0, &batch, &refused);
+        one.durable(0, &batch, &refused);
     }
     all.sort();
     assert_eq!(all, ["t/a", "t/b", "t/c"]);
-    assert_eq!(two.mark(0, 3, 2), [2]);
-    assert_eq!(two.mark(1, 3, 1), [0; 0]);
+    assert_eq!(two.ack(0, 3, 2), [2]);
+    assert_eq!(two.ack(1, 3, 1), [0; 0]);
     // the other direction, from the only shard of "one"
     one.publish(0, 2, 1, &["u"]);
     let batch = two.batch(0);
     assert_eq!(topics(&batch), ["u"]);
-    two.kept(0, &batch, &[]);
-    assert_eq!(one.mark(0, 2, 1), [0; 0]);
+    two.durable(0, &batch, &[]);
+    assert_eq!(one.ack(0, 2, 1), [0; 0]);
 }
 
 #[test]
-fn a_node_that_restarts_misses_nothing_of_what_it_had_kept() {
+fn a_node_that_restarts_reports_no_loss_of_what_was_durable() {
     // this fails harmlessly if the logger is already set
     let _ = log::set_logger(&ERRORS);
     log::set_max_level(log::LevelFilter::Error);
     let [one, mut two] = pair();
-    let lane = ShardId(2);
-    one.wait_until(|_| one.copies.linked() == lane.bit());
-    one.publish(0, lane.0, 1, &["t/a", "t/b"]);
+    let stream_id = ShardId(2);
+    one.wait_until(|_| one.replica.linked() == stream_id.bit());
+    one.publish(0, stream_id.0, 1, &["t/a", "t/b"]);
     let batch = two.batch(0);
     assert_eq!(topics(&batch), ["t/a", "t/b"]);
-    two.kept(0, &batch, &[]);
-    one.mark(0, lane.0, 2);
+    two.durable(0, &batch, &[]);
+    one.ack(0, stream_id.0, 2);
     two.restart();
-    one.publish(0, lane.0, 3, &["t/c"]);
+    one.publish(0, stream_id.0, 3, &["t/c"]);
     let batch = two.batch(0);
     assert_eq!(topics(&batch), ["t/c"]);
-    two.kept(0, &batch, &[]);
-    one.mark(0, lane.0, 3);
+    two.durable(0, &batch, &[]);
+    one.ack(0, stream_id.0, 3);
     assert_eq!(*ERRORS.0.lock().expect("no panic"), [""; 0]);
 }
 
@@ -448,54 +448,54 @@ fn a_node_hears_where_another_one_retains_something_else() {
     });
     let (time, origin) = (60_000_000_000, 1);
     let stamp = Stamp { time, origin };
-    let shard = |node: &Node| Retained::shared(node.copies.digests().expect("shared").clone());
+    let shard = |node: &Node| Retained::shared(node.replica.digests().expect("shared").clone());
     assert!(shard(&one).set(message.clone(), stamp));
-    one.copies.saw(stamp);
+    one.replica.saw(stamp);
     let two = Node::start("two", 2, &[&one]);
     let (to, difference) = one.take(|(_, _, differences)| differences.pop());
     assert_eq!((to, difference.lane), (ShardId(0), ShardId(2)));
     assert!(difference.tells_removals);
     assert!(difference.parts.contains("t") && !difference.parts.contains("u"));
-    assert_eq!(one.copies.linked(), ShardId(2).bit());
-    assert_eq!(one.copies.passed(), 0);
+    assert_eq!(one.replica.linked(), ShardId(2).bit());
+    assert_eq!(one.replica.passed(), 0);
     // once the peer has the message, both nodes find that they are in sync
     assert!(shard(&two).set(message, stamp));
     drop(difference);
-    one.wait_until(|_| (time / 2..=time).contains(&one.copies.passed()));
+    one.wait_until(|_| (time / 2..=time).contains(&one.replica.passed()));
 }
 
 #[test]
 fn a_node_that_keeps_nothing_is_not_waited_for() {
     let [one, two] = pair();
-    let lane = ShardId(2);
-    one.wait_until(|_| one.copies.linked() == lane.bit());
-    one.publish(0, lane.0, 1, &["t"]);
+    let stream_id = ShardId(2);
+    one.wait_until(|_| one.replica.linked() == stream_id.bit());
+    one.publish(0, stream_id.0, 1, &["t"]);
     let batch = two.batch(0);
-    one.wait_until(|_| one.copies.linked() == 0);
+    one.wait_until(|_| one.replica.linked() == 0);
     // the peer counts as linked again once it acknowledges the batch
-    two.kept(0, &batch, &[]);
-    one.wait_until(|_| one.copies.linked() == lane.bit());
+    two.durable(0, &batch, &[]);
+    one.wait_until(|_| one.replica.linked() == stream_id.bit());
 }
 
 #[test]
-fn shards_know_who_is_behind_a_lane() {
-    let copies = Arc::new(Copies::shared(0, 1));
+fn shards_know_the_peer_of_a_stream() {
+    let replica = Arc::new(ReplicaState::shared(0, 1));
     let ends = Box::new(Ends(Arc::default()));
     let calendar = Calendar::begin();
-    let exchange = Exchange::new(1, 1, 7, copies.clone(), calendar, STALL, ends);
+    let exchange = Exchange::new(1, 1, 7, replica.clone(), calendar, STALL, ends);
     let [me, peer] = [1, 2].map(|node| NodeId::new(node).expect("not 0"));
-    Carried(exchange).streams(me, peer);
-    let nodes = copies.nodes();
+    ExchangeCarrier(exchange).streams(me, peer);
+    let nodes = replica.nodes();
     assert_eq!((nodes.own(), nodes.behind(ShardId(2))), (1, Some(2)));
 }
 
 #[test]
-fn the_lane_of_a_removed_node_is_another_ones() {
+fn the_slot_of_a_removed_node_is_reused() {
     let sent = Arc::new(Sent::default());
-    let copies = Arc::new(Copies::shared(0, 1));
+    let replica = Arc::new(ReplicaState::shared(0, 1));
     let ends = Box::new(Ends(sent.clone()));
-    let exchange = Exchange::new(1, 1, 7, copies, Calendar::begin(), STALL, ends);
-    let (shard, lane) = (ShardId(0), ShardId(2));
+    let exchange = Exchange::new(1, 1, 7, replica, Calendar::begin(), STALL, ends);
+    let (shard, stream_id) = (ShardId(0), ShardId(2));
     let [first, second] = [1, 2].map(|node| NodeId::new(node).expect("not 0"));
     let wants = |node, persistent: Option<bool>| Output::Route {
         node,
@@ -503,39 +503,40 @@ fn the_lane_of_a_removed_node_is_another_ones() {
         want: persistent.map(|persistent| NodeWant::Plain { persistent }),
     };
     // acknowledges the shard's last batch, and returns that batch's stream and item numbers
-    let mark = || {
+    let ack = || {
         let batches: Vec<_> = std::mem::take(&mut sent.all.lock().expect("no panic").0);
         let (_, batch) = batches.last().expect("one came");
         let upto = batch.first + batch.items.len() as u64 - 1;
-        let mark = Mark {
+        let ack = CumulativeAck {
             from: shard,
             upto,
             kept: upto,
             refused: Vec::new(),
         };
-        exchange.marked_by_shard(batch.from, &mark);
+        exchange.handle_shard_ack(batch.from, &ack);
         (batch.from, batch.first, upto)
     };
-    let marks = || std::mem::take(&mut sent.all.lock().expect("no panic").1);
+    let acks = || std::mem::take(&mut sent.all.lock().expect("no panic").1);
     exchange.apply(1, &[wants(first, Some(true))]);
-    assert_eq!(mark(), (lane, 1, 1));
-    assert!(exchange.publish(lane, &messages(0, 1, &["t"]), 1));
+    assert_eq!(ack(), (stream_id, 1, 1));
+    assert!(exchange.publish(stream_id, &messages(0, 1, &["t"]), 1));
     exchange.apply(2, &[wants(first, None), Output::Removed { node: first }]);
-    assert_eq!(mark(), (lane, 2, 2));
+    assert_eq!(ack(), (stream_id, 2, 2));
     // items for the removed node are acknowledged at once
-    let kept = |marks: &[(ShardId, Mark)]| marks.last().map(|(_, mark)| (mark.from, mark.kept));
-    assert_eq!(kept(&marks()), Some((lane, 1)));
+    let durable =
+        |acks: &[(ShardId, CumulativeAck)]| acks.last().map(|(_, ack)| (ack.from, ack.kept));
+    assert_eq!(durable(&acks()), Some((stream_id, 1)));
     exchange.apply(3, &[wants(second, Some(true))]);
-    assert_eq!(mark(), (lane, 3, 3));
-    assert!(exchange.publish(lane, &messages(0, 2, &["t", "t"]), 3));
+    assert_eq!(ack(), (stream_id, 3, 3));
+    assert!(exchange.publish(stream_id, &messages(0, 2, &["t", "t"]), 3));
     // the stream to the second node counts from 1, although the shard's item numbers continue
-    let said = corqtt_quic::Mark {
+    let ack = corqtt_quic::CumulativeAck {
         done: 2,
         kept: 2,
         verdicts: vec![(1, 1)],
     };
-    Carried(exchange.clone()).marked(second, 0, &said);
-    let marks = marks();
-    assert_eq!(kept(&marks), Some((lane, 3)));
-    assert_eq!(marks[0].1.refused, [2]);
+    ExchangeCarrier(exchange.clone()).marked(second, 0, &ack);
+    let acks = acks();
+    assert_eq!(durable(&acks), Some((stream_id, 3)));
+    assert_eq!(acks[0].1.refused, [2]);
 }

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use corqtt_cluster::{Boot, Card, Event, Gossip, GossipSettings, NodeId, Tags};
+use corqtt_cluster::{Event, Gossip, GossipSettings, Incarnation, NodeId, NodeMetadata, Tags};
 use corqtt_quic::Identity;
 use tokio::sync::mpsc::Receiver;
 
@@ -23,14 +23,14 @@ struct Node {
     /// Events that have arrived and that the test has not taken yet.
     heard: Vec<Event>,
     strangers: Arc<AtomicUsize>,
-    card: Card,
+    metadata: NodeMetadata,
 }
 
-fn card(number: u64) -> Card {
-    Card {
+fn metadata(number: u64) -> NodeMetadata {
+    NodeMetadata {
         cluster: NonZeroU64::new(7),
         node: NodeId::new(number).expect("it is not 0"),
-        boot: Boot(1),
+        boot: Incarnation(1),
         links: SocketAddr::from(([127, 0, 0, 1], 17_946)),
         founds: false,
         leaves: false,
@@ -38,14 +38,14 @@ fn card(number: u64) -> Card {
     }
 }
 
-async fn start_at(name: &str, bind: SocketAddr, card: Card, secrets: &[&str]) -> Node {
+async fn start_at(name: &str, bind: SocketAddr, metadata: NodeMetadata, secrets: &[&str]) -> Node {
     let strangers = Arc::new(AtomicUsize::new(0));
     let counted = strangers.clone();
     let settings = GossipSettings {
         name: name.into(),
         bind,
         advertise: None,
-        card: card.clone(),
+        card: metadata.clone(),
         identity: Identity::of_secrets(secrets).expect("they are long enough"),
         secrets: secrets.iter().map(ToString::to_string).collect(),
         on_stranger: Arc::new(move |_, _| {
@@ -59,21 +59,21 @@ async fn start_at(name: &str, bind: SocketAddr, card: Card, secrets: &[&str]) ->
         events,
         heard: Vec::new(),
         strangers,
-        card,
+        metadata,
     }
 }
 
 async fn start(name: &str, number: u64) -> Node {
-    start_at(name, free_address(), card(number), &[SECRET]).await
+    start_at(name, free_address(), metadata(number), &[SECRET]).await
 }
 
 impl Node {
-    fn place(&self) -> String {
+    fn host_port(&self) -> String {
         self.gossip.address().to_string()
     }
 
     async fn join(&self, other: &Self) {
-        assert_eq!(self.gossip.tend([other.place()]).await, []);
+        assert_eq!(self.gossip.tend([other.host_port()]).await, []);
     }
 
     /// Waits for the first untaken event that satisfies `wanted`.
@@ -101,8 +101,8 @@ impl Node {
         let wanted: BTreeSet<_> = others.iter().map(|other| other.gossip.address()).collect();
         while !self.gossip.alive().await.is_superset(&wanted) {
             assert!(Instant::now() < deadline, "they are found");
-            let places = others.iter().map(|other| other.place());
-            assert_eq!(self.gossip.tend(places).await, []);
+            let host_ports = others.iter().map(|other| other.host_port());
+            assert_eq!(self.gossip.tend(host_ports).await, []);
             if let Ok(event) =
                 tokio::time::timeout(Duration::from_millis(200), self.events.recv()).await
             {
@@ -111,24 +111,24 @@ impl Node {
         }
     }
 
-    async fn sees(&mut self, wanted: &str) -> Card {
+    async fn sees(&mut self, wanted: &str) -> NodeMetadata {
         let event = self
             .hear(|event| matches!(event, Event::Seen { name, .. } if name == wanted))
             .await;
-        let Event::Seen { card, .. } = event else {
+        let Event::Seen { card: metadata, .. } = event else {
             unreachable!("it was wanted")
         };
-        card
+        metadata
     }
 
-    async fn misses(&mut self, wanted: &str) -> Card {
+    async fn misses(&mut self, wanted: &str) -> NodeMetadata {
         let event = self
             .hear(|event| matches!(event, Event::Gone { name, .. } if name == wanted))
             .await;
-        let Event::Gone { card, .. } = event else {
+        let Event::Gone { card: metadata, .. } = event else {
             unreachable!("it was wanted")
         };
-        card
+        metadata
     }
 }
 
@@ -142,23 +142,26 @@ fn three_nodes_find_each_other_by_one_seed_and_hear_what_changes() {
         );
         two.join(&one).await;
         three.join(&one).await;
-        assert_eq!(one.sees("two").await, two.card);
-        assert_eq!(one.sees("three").await, three.card);
-        assert_eq!(two.sees("three").await, three.card);
-        assert_eq!(three.sees("two").await, two.card);
-        let changed = Card {
-            boot: Boot(2),
-            ..three.card.clone()
+        assert_eq!(one.sees("two").await, two.metadata);
+        assert_eq!(one.sees("three").await, three.metadata);
+        assert_eq!(two.sees("three").await, three.metadata);
+        assert_eq!(three.sees("two").await, two.metadata);
+        let changed = NodeMetadata {
+            boot: Incarnation(2),
+            ..three.metadata.clone()
         };
         let tell = changed.clone();
-        three.gossip.change_card(|card| *card = tell).await;
+        three
+            .gossip
+            .change_metadata(|metadata| *metadata = tell)
+            .await;
         assert_eq!(one.sees("three").await, changed);
         assert_eq!(two.sees("three").await, changed);
     });
 }
 
 #[test]
-fn a_goodbye_is_told_from_a_death_and_who_is_back_is_seen_anew() {
+fn a_leave_differs_from_a_death_and_a_returning_node_is_seen_again() {
     run(async {
         let (mut one, two, three) = (
             start("one", 1).await,
@@ -169,23 +172,23 @@ fn a_goodbye_is_told_from_a_death_and_who_is_back_is_seen_anew() {
         three.join(&one).await;
         one.sees("two").await;
         one.sees("three").await;
-        let place = two.gossip.address();
+        let host_port = two.gossip.address();
         two.gossip.leave().await;
         assert!(one.misses("two").await.leaves);
         three.gossip.end().await;
         assert!(!one.misses("three").await.leaves);
         // "two" returns at its old address, and "three" at a new one
-        let again = Card {
-            boot: Boot(2),
-            ..card(2)
+        let again = NodeMetadata {
+            boot: Incarnation(2),
+            ..metadata(2)
         };
-        let two = start_at("two", place, again.clone(), &[SECRET]).await;
+        let two = start_at("two", host_port, again.clone(), &[SECRET]).await;
         let three = start("three", 3).await;
         one.find(&[&two, &three]).await;
         // skip the event with the metadata that "two" sent when it left
-        one.hear(|event| matches!(event, Event::Seen { card, .. } if *card == again))
+        one.hear(|event| matches!(event, Event::Seen { card: metadata, .. } if *metadata == again))
             .await;
-        assert_eq!(one.sees("three").await, three.card);
+        assert_eq!(one.sees("three").await, three.metadata);
     });
 }
 
@@ -201,7 +204,7 @@ fn who_is_back_at_another_address_after_a_crash_makes_itself_known() {
         let deadline = Instant::now() + Duration::from_secs(20);
         while !one.gossip.alive().await.contains(&two.gossip.address()) {
             assert!(Instant::now() < deadline, "it is found");
-            assert_eq!(two.gossip.join_anew([one.place()]).await, []);
+            assert_eq!(two.gossip.join_anew([one.host_port()]).await, []);
             if let Ok(event) =
                 tokio::time::timeout(Duration::from_millis(200), one.events.recv()).await
             {
@@ -216,12 +219,12 @@ fn who_does_not_know_the_secret_is_not_heard() {
     run(async {
         let (mut one, two) = (start("one", 1).await, start("two", 2).await);
         let other = "another secret, which nobody else knows";
-        let stranger = start_at("stranger", free_address(), card(3), &[other]).await;
-        let not_joined = stranger.gossip.tend([one.place()]).await;
+        let stranger = start_at("stranger", free_address(), metadata(3), &[other]).await;
+        let not_joined = stranger.gossip.tend([one.host_port()]).await;
         assert_eq!(not_joined.len(), 1, "{not_joined:?}");
         let (_, cause) = &not_joined[0];
         assert!(cause.contains("--cluster-secret-file"), "{cause}");
-        assert_eq!(one.gossip.tend([stranger.place()]).await.len(), 1);
+        assert_eq!(one.gossip.tend([stranger.host_port()]).await.len(), 1);
         // a raw memberlist header that announces a message of 4 GiB
         let mut raw = TcpStream::connect(one.gossip.address()).expect("anybody may connect");
         raw.write_all(&[7, 1, 0xff, 0xff, 0xff, 0xff])
@@ -243,7 +246,7 @@ fn who_does_not_know_the_secret_is_not_heard() {
                 .expect("it is sent");
         }
         two.join(&one).await;
-        assert_eq!(one.sees("two").await, two.card);
+        assert_eq!(one.sees("two").await, two.metadata);
         let alive = one.gossip.alive().await;
         assert_eq!(alive, [two.gossip.address()].into());
         assert!(one.strangers.load(Ordering::Relaxed) >= 2);
@@ -262,7 +265,7 @@ fn who_is_slow_to_prove_itself_delays_nobody() {
             silent.push(connected.expect("anybody may connect"));
         }
         two.join(&one).await;
-        assert_eq!(one.sees("two").await, two.card);
+        assert_eq!(one.sees("two").await, two.metadata);
         drop(silent);
     });
 }
@@ -271,11 +274,11 @@ fn who_is_slow_to_prove_itself_delays_nobody() {
 fn secrets_change_one_after_the_other() {
     run(async {
         let new = "the secret that all of them will know";
-        let mut one = start_at("one", free_address(), card(1), &[SECRET, new]).await;
-        let mut two = start_at("two", free_address(), card(2), &[new, SECRET]).await;
+        let mut one = start_at("one", free_address(), metadata(1), &[SECRET, new]).await;
+        let mut two = start_at("two", free_address(), metadata(2), &[new, SECRET]).await;
         two.join(&one).await;
-        assert_eq!(one.sees("two").await, two.card);
-        assert_eq!(two.sees("one").await, one.card);
+        assert_eq!(one.sees("two").await, two.metadata);
+        assert_eq!(two.sees("one").await, one.metadata);
         two.gossip.leave().await;
         assert!(one.misses("two").await.leaves);
     });
@@ -287,12 +290,12 @@ fn another_cluster_and_a_namesake_are_not_let_in() {
         let (mut one, two) = (start("one", 1).await, start("two", 2).await);
         two.join(&one).await;
         one.sees("two").await;
-        let elsewhere = Card {
+        let elsewhere = NodeMetadata {
             cluster: NonZeroU64::new(8),
-            ..card(3)
+            ..metadata(3)
         };
         let other = start_at("other", free_address(), elsewhere, &[SECRET]).await;
-        other.gossip.tend([one.place()]).await;
+        other.gossip.tend([one.host_port()]).await;
         let event = one.hear(|event| !matches!(event, Event::Seen { .. })).await;
         let Event::Refused {
             name,
@@ -306,7 +309,7 @@ fn another_cluster_and_a_namesake_are_not_let_in() {
         assert!(cause.contains("remove its raft directory"), "{cause}");
         other.gossip.end().await;
         let namesake = start("two", 4).await;
-        namesake.gossip.tend([one.place()]).await;
+        namesake.gossip.tend([one.host_port()]).await;
         let event = one
             .hear(|event| matches!(event, Event::Namesake { .. }))
             .await;

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use corqtt_cluster::{
     Answer, Applied, Entry, NodeId, Output, Peers, RaftFailure, RaftNode, RaftTiming,
 };
-use corqtt_quic::{Arrival, Endpoint, Identity, Knock};
+use corqtt_quic::{Arrival, Endpoint, Identity, PendingLink};
 use tokio::task::JoinSet;
 
 use common::{Directory, run};
@@ -33,7 +33,7 @@ fn ban(client_id: &str) -> Entry {
 
 /// The bans that a node has applied, and its last applied index.
 #[derive(Debug, Default)]
-struct Told {
+struct Reported {
     index: u64,
     bans: Vec<String>,
 }
@@ -66,7 +66,7 @@ struct Node {
     id: NodeId,
     raft: RaftNode,
     peers: Arc<Peers>,
-    told: Arc<Mutex<Told>>,
+    reported: Arc<Mutex<Reported>>,
     large: Large,
     endpoint: Arc<Endpoint>,
     /// The tasks that dial the node's links and serve those of its peers.
@@ -83,8 +83,8 @@ fn addresses() -> Addresses {
     })
 }
 
-async fn serve_link(knock: Knock, raft: RaftNode, large: Large) {
-    let Ok(arrivals) = knock.admit(b"").await else {
+async fn serve_link(pending: PendingLink, raft: RaftNode, large: Large) {
+    let Ok(arrivals) = pending.admit(b"").await else {
         return;
     };
     let mut answers = JoinSet::new();
@@ -108,8 +108,8 @@ async fn serve(endpoint: Arc<Endpoint>, raft: RaftNode, large: Large) {
     while let Some(caller) = endpoint.accept().await {
         let (raft, large) = (raft.clone(), large.clone());
         links.spawn(async move {
-            if let Ok(knock) = caller.knock().await {
-                serve_link(knock, raft, large).await;
+            if let Ok(pending) = caller.handshake().await {
+                serve_link(pending, raft, large).await;
             }
         });
     }
@@ -134,26 +134,24 @@ impl Node {
         addresses: &Addresses,
         identity: &Identity,
     ) -> Self {
-        let told = Arc::new(Mutex::new(Told::default()));
-        let telling = told.clone();
-        let on_applied = move |applied: Applied| {
-            let mut told = telling.lock().expect("nobody panics with it");
-            if applied.is_anew {
-                told.bans.clear();
-            }
-            told.index = applied.index;
-            told.bans.extend(
-                applied
-                    .outputs
-                    .into_iter()
-                    .filter_map(|output| match output {
+        let reported = Arc::new(Mutex::new(Reported::default()));
+        let telling = reported.clone();
+        let on_applied =
+            move |applied: Applied| {
+                let mut reported = telling.lock().expect("nobody panics with it");
+                if applied.is_anew {
+                    reported.bans.clear();
+                }
+                reported.index = applied.index;
+                reported.bans.extend(applied.outputs.into_iter().filter_map(
+                    |output| match output {
                         Output::Ban { client_id, .. } => Some(client_id.to_string()),
                         _ => None,
-                    }),
-            );
-            // an entry may have been proposed twice
-            told.bans.dedup();
-        };
+                    },
+                ));
+                // an entry may have been proposed twice
+                reported.bans.dedup();
+            };
         let peers = Arc::new(Peers::default());
         let raft = RaftNode::start(id(number), directory, peers.clone(), Box::new(on_applied))
             .await
@@ -190,7 +188,7 @@ impl Node {
             id: id(number),
             raft,
             peers,
-            told,
+            reported,
             large,
             endpoint,
             tasks,
@@ -213,7 +211,7 @@ impl Node {
     }
 
     fn bans(&self) -> Vec<String> {
-        self.told
+        self.reported
             .lock()
             .expect("nobody panics with it")
             .bans
@@ -334,7 +332,7 @@ fn what_any_node_proposes_all_nodes_have() {
                 .await
                 .expect("there is a leader");
             until("the confirmed index", || {
-                node.told.lock().expect("nobody panics").index >= index
+                node.reported.lock().expect("nobody panics").index >= index
             })
             .await;
             assert_eq!(node.raft.members().0, [id(1), id(2), id(3)]);
@@ -471,8 +469,8 @@ fn a_silent_leader_is_waited_for_only_until_another_one_leads() {
         let silent = Endpoint::new(socket, &cluster.identity).expect("an endpoint");
         let admitting = async {
             let caller = silent.accept().await.expect("it is dialled");
-            let knock = caller.knock().await.expect("the same secret");
-            knock.admit(b"").await.expect("a link")
+            let pending = caller.handshake().await.expect("the same secret");
+            pending.admit(b"").await.expect("a link")
         };
         let (link, _unread) = tokio::join!(follower.endpoint.dial(address, b""), admitting);
         follower.peers.set(id(former), link.expect("a link"));
@@ -506,12 +504,12 @@ fn a_proposal_that_waits_at_the_leader_is_not_sent_again() {
         let mut cluster = Cluster::new().await;
         let (number, _) = cluster.leader().await;
         let (leader, follower) = (cluster.node(number), cluster.node(number % 3 + 1));
-        let term = leader.raft.numbers().term;
+        let term = leader.raft.metrics().term;
         leader.large().delay = Duration::from_secs(3);
         let agreed = follower.ban(&"x".repeat(LARGE_BYTES)).await;
         assert_eq!(agreed, Ok(Answer::Done));
         // a busy machine may cause an election, after which the entry is sent again
-        let elections = leader.raft.numbers().term - term;
+        let elections = leader.raft.metrics().term - term;
         let copies = leader.large().count;
         assert!(copies == 1 || elections > 0, "{copies} copies");
         cluster.stop_all().await;
@@ -528,7 +526,7 @@ fn few_large_entries_are_compacted_and_a_node_that_missed_them_catches_up() {
             assert_eq!(cluster.node(1).ban(&large).await, Ok(Answer::Done));
         }
         for node in cluster.running() {
-            until("a snapshot", || node.raft.numbers().snapshot > 0).await;
+            until("a snapshot", || node.raft.metrics().snapshot > 0).await;
         }
         cluster.start(3).await;
         cluster.all_have(&[&large]).await;

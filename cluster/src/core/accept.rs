@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use compact_str::CompactString;
-use corqtt_quic::{Arrival, Arrivals, Caller, Endpoint, Knock};
+use corqtt_quic::{Arrival, Arrivals, Caller, Endpoint, PendingLink};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
@@ -54,12 +54,12 @@ async fn serve(
     called: mpsc::Sender<Called>,
 ) {
     let from = caller.remote();
-    let knock = match caller.knock().await {
-        Ok(knock) => knock,
+    let pending = match caller.handshake().await {
+        Ok(pending) => pending,
         Err(error) => {
             if answers
                 .strangers
-                .are_news(from, Door::Links, Instant::now())
+                .should_log(from, Door::Links, Instant::now())
             {
                 log::warn!(address:% = from, error:% = error; "a link was refused: the caller does not prove that it knows the cluster's secret");
             }
@@ -67,7 +67,7 @@ async fn serve(
         }
     };
     let level = answers.raft.look(Machine::protocol_level);
-    let Some((hello, arrivals)) = admit(knock, &greeting, level, &answers.strangers).await else {
+    let Some((hello, arrivals)) = admit(pending, &greeting, level, &answers.strangers).await else {
         return;
     };
     // the receiver is gone when this node shuts down
@@ -76,28 +76,28 @@ async fn serve(
 }
 
 async fn admit(
-    knock: Knock,
+    pending: PendingLink,
     greeting: &Greeting,
     level: ProtocolLevel,
     strangers: &Strangers,
 ) -> Option<(Hello, Arrivals)> {
-    let (own, from) = (greeting.hello(), knock.remote());
-    let are_news = || strangers.are_news(from, Door::Links, Instant::now());
-    let Some(hello) = Hello::decode(knock.hello()) else {
-        if are_news() {
+    let (own, from) = (greeting.hello(), pending.remote());
+    let should_log = || strangers.should_log(from, Door::Links, Instant::now());
+    let Some(hello) = Hello::decode(pending.hello()) else {
+        if should_log() {
             log::warn!(address:% = from; "a link was refused: the peer greets in a version that is not known here");
         }
-        knock.refuse("a hello of another version");
+        pending.refuse("a hello of another version");
         return None;
     };
     if let Some(refusal) = own.refusal(&hello, level) {
-        if are_news() {
+        if should_log() {
             log::warn!(address:% = from, node = hello.name.as_str(), cause = refusal; "a link was refused");
         }
-        knock.refuse(refusal);
+        pending.refuse(refusal);
         return None;
     }
-    let arrivals = knock.admit(&own.encode()).await.ok()?;
+    let arrivals = pending.admit(&own.encode()).await.ok()?;
     Some((hello, arrivals))
 }
 

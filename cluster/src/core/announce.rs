@@ -12,17 +12,17 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::birth::Birth;
 use super::event::{CoreEvent, OwnRows, Provide};
+use super::local_node::LocalNode;
 use super::pace::Pace;
 use super::shared::{RETRY, Shared, TRY_MAX, ToSettle};
 use super::surroundings::Presence;
-use crate::entry::{Boot, Delta, Entry, Rows};
-use crate::gossip::Card;
+use crate::entry::{Delta, Entry, Incarnation, Rows};
+use crate::gossip::NodeMetadata;
 use crate::lease::Lease;
 use crate::machine::{Answer, Refusal};
 use crate::raft::Agreed;
-use crate::threads::{aside, lock};
+use crate::threads::{lock, run_blocking};
 
 /// The most deltas, and roughly the most bytes, in one entry. The byte limit also applies to a part of a series. Other
 /// entries wait behind a large one.
@@ -35,13 +35,13 @@ pub(super) type Pushed = (u64, Vec<Delta>);
 /// Announces this node's rows, as long as it is a member.
 pub(super) struct Announcer {
     pub(super) shared: Arc<Shared>,
-    pub(super) birth: Arc<Mutex<Birth>>,
-    pub(super) died: watch::Receiver<Boot>,
+    pub(super) local_node: Arc<Mutex<LocalNode>>,
+    pub(super) died: watch::Receiver<Incarnation>,
     pub(super) deltas: mpsc::UnboundedReceiver<Pushed>,
     /// The ticket of the last delta that was taken from the queue.
     pub(super) taken: u64,
     /// Confirmations, such as [`Delta::Ended`], that the previous incarnation may not have announced.
-    pub(super) answers: Vec<Delta>,
+    pub(super) confirmations: Vec<Delta>,
     pub(super) settling: watch::Sender<Option<ToSettle>>,
     /// The callback that collects all rows. Only this task locks the mutex, which makes the struct `Sync` across awaits.
     pub(super) provide: Mutex<Provide>,
@@ -63,7 +63,7 @@ impl From<String> for Exclusion {
 }
 
 /// Why an incarnation of this node has ended.
-enum Over {
+enum EndCause {
     /// The cluster has declared this node dead, or has refused its rows.
     Dead,
     /// The node is no longer a member.
@@ -87,12 +87,12 @@ impl Announcer {
             Some(Exclusion::Other(cause)) => cause,
             Some(Exclusion::Removed) => {
                 if shared.prepare_rejoin().await {
-                    shared.tell(CoreEvent::Rejoin);
+                    shared.emit(CoreEvent::Rejoin);
                 }
                 shared.removed()
             }
         };
-        shared.tell(CoreEvent::Out(cause));
+        shared.emit(CoreEvent::Out(cause));
     }
 
     /// Joins the cluster and announces rows, one incarnation after another. Returns why this node is excluded, or `None` if
@@ -103,53 +103,58 @@ impl Announcer {
         }
         loop {
             match self.announce().await {
-                Over::Stopped => return None,
-                Over::Removed => return Some(Exclusion::Removed),
-                Over::Dead => {
+                EndCause::Stopped => return None,
+                EndCause::Removed => return Some(Exclusion::Removed),
+                EndCause::Dead => {
                     log::warn!(
                         "the cluster declared this node dead; it joins again as a new incarnation"
                     );
                     self.shared.with_lease(Lease::handle_over);
-                    let birth = self.birth.clone();
-                    if let Err(error) = aside(move || lock(&birth).begin_again()).await {
+                    let local_node = self.local_node.clone();
+                    if let Err(error) = run_blocking(move || lock(&local_node).begin_again()).await
+                    {
                         return Some(
                             format!("the raft directory cannot be written: {error}").into(),
                         );
                     }
-                    let boot = self.boot();
-                    let change = Box::new(move |card: &mut Card| card.boot = boot);
+                    let incarnation = self.incarnation();
+                    let change =
+                        Box::new(move |metadata: &mut NodeMetadata| metadata.boot = incarnation);
                     self.gossip.change_card(change).await;
                 }
             }
         }
     }
 
-    fn boot(&self) -> Boot {
-        lock(&self.birth).boot
+    fn incarnation(&self) -> Incarnation {
+        lock(&self.local_node).incarnation
     }
 
     /// Announces all rows and then each change, until the incarnation ends.
-    async fn announce(&mut self) -> Over {
-        let boot = self.boot();
-        if let Err(over) = self.catch_up().await {
-            return over;
+    async fn announce(&mut self) -> EndCause {
+        let incarnation = self.incarnation();
+        if let Err(cause) = self.catch_up().await {
+            return cause;
         }
         let me = self.shared.me;
         let ended = self.shared.raft.look(|tables| tables.ended_of(me));
-        self.shared.tell(CoreEvent::Begun { boot, ended });
+        self.shared.emit(CoreEvent::Begun {
+            boot: incarnation,
+            ended,
+        });
         // the series covers the queued deltas, except for the confirmations
-        let mut waiting = std::mem::take(&mut self.answers);
+        let mut waiting = std::mem::take(&mut self.confirmations);
         while let Ok(pushed) = self.deltas.try_recv() {
-            waiting.extend(self.take(pushed).into_iter().filter(is_answer));
+            waiting.extend(self.take(pushed).into_iter().filter(is_confirmation));
         }
         let own = lock(&self.provide)();
         let mut index = 0;
         for rows in series(own) {
             match self.propose(rows).await {
                 Ok(at) => index = at,
-                Err(over) => {
-                    self.answers = waiting;
-                    return over;
+                Err(cause) => {
+                    self.confirmations = waiting;
+                    return cause;
                 }
             }
         }
@@ -158,40 +163,40 @@ impl Announcer {
         // no lease before the shards have applied this node's own rows
         let mut applied = self.shared.shards_applied.subscribe();
         if applied.wait_for(|applied| *applied >= index).await.is_err() {
-            return Over::Stopped;
+            return EndCause::Stopped;
         }
-        if *self.died.borrow() == boot {
-            self.answers = waiting;
-            return Over::Dead;
+        if *self.died.borrow() == incarnation {
+            self.confirmations = waiting;
+            return EndCause::Dead;
         }
-        self.shared.tell(CoreEvent::Said(boot));
-        self.shared.with_lease(Lease::handle_said);
+        self.shared.emit(CoreEvent::Said(incarnation));
+        self.shared.with_lease(Lease::handle_announced);
         let mut first = 1;
         let mut pace = Pace::new(Instant::now());
         loop {
             if waiting.is_empty() {
                 match self.next_deltas().await {
                     Ok(some) => waiting = some,
-                    Err(over) => return over,
+                    Err(cause) => return cause,
                 }
             }
             self.gather(&mut waiting, &mut pace).await;
             let count = fitting(&waiting);
             let deltas: Vec<Delta> = waiting.drain(..count).collect();
-            let answers = || {
+            let confirmations = || {
                 deltas
                     .iter()
                     .chain(&waiting)
-                    .filter(|delta| is_answer(delta))
+                    .filter(|delta| is_confirmation(delta))
             };
-            let kept: Vec<Delta> = answers().cloned().collect();
+            let unconfirmed: Vec<Delta> = confirmations().cloned().collect();
             let rows = Rows::Deltas { first, deltas };
             match self.propose(rows).await {
                 Ok(index) => self.agreed(index, self.taken - waiting.len() as u64),
-                Err(over) => {
+                Err(cause) => {
                     // the next incarnation repeats these confirmations; a duplicate has no effect
-                    self.answers = kept;
-                    return over;
+                    self.confirmations = unconfirmed;
+                    return cause;
                 }
             }
             first += count as u64;
@@ -219,14 +224,14 @@ impl Announcer {
 
     fn take(&mut self, (last, deltas): Pushed) -> Vec<Delta> {
         self.taken = last;
-        let unsaid_bytes = &self.shared.unsaid_bytes;
-        unsaid_bytes.fetch_sub(held_bytes(&deltas), Ordering::Relaxed);
+        let queued_bytes = &self.shared.queued_bytes;
+        queued_bytes.fetch_sub(held_bytes(&deltas), Ordering::Relaxed);
         deltas
     }
 
     /// Waits until the shards have applied the leader's commit index, so that this node knows which of its sessions have
     /// ended before it announces them.
-    async fn catch_up(&self) -> Result<(), Over> {
+    async fn catch_up(&self) -> Result<(), EndCause> {
         let index = loop {
             match self.shared.raft.confirmed_index(TRY_MAX).await {
                 Ok(index) => break index,
@@ -235,7 +240,7 @@ impl Announcer {
         };
         let mut applied = self.shared.shards_applied.subscribe();
         let reached = applied.wait_for(|applied| *applied >= index).await;
-        reached.map(drop).map_err(|_| Over::Stopped)
+        reached.map(drop).map_err(|_| EndCause::Stopped)
     }
 
     fn agreed(&self, index: u64, ticket: u64) {
@@ -246,14 +251,14 @@ impl Announcer {
         }));
     }
 
-    async fn next_deltas(&mut self) -> Result<Vec<Delta>, Over> {
-        let boot = self.boot();
+    async fn next_deltas(&mut self) -> Result<Vec<Delta>, EndCause> {
+        let incarnation = self.incarnation();
         loop {
-            if *self.died.borrow_and_update() == boot {
-                return Err(Over::Dead);
+            if *self.died.borrow_and_update() == incarnation {
+                return Err(EndCause::Dead);
             }
             if !self.shared.is_member() {
-                return Err(Over::Removed);
+                return Err(EndCause::Removed);
             }
             let mut applied = self.shared.applied.clone();
             applied.mark_unchanged();
@@ -273,18 +278,18 @@ impl Announcer {
                         return Ok(deltas);
                     }
                 }
-                Some(None) => return Err(Over::Stopped),
+                Some(None) => return Err(EndCause::Stopped),
                 None => {}
             }
         }
     }
 
     /// Proposes rows until they are committed, and returns the entry's index.
-    async fn propose(&self, rows: Rows) -> Result<u64, Over> {
+    async fn propose(&self, rows: Rows) -> Result<u64, EndCause> {
         let shared = &self.shared;
         let entry = Entry::Rows {
             node: shared.me,
-            boot: self.boot(),
+            boot: self.incarnation(),
             rows,
         };
         loop {
@@ -300,10 +305,10 @@ impl Announcer {
             };
             match proposed {
                 Ok(Agreed { index, answer }) => match answer {
-                    Answer::Refused(Refusal::NoMember) => return Err(Over::Removed),
+                    Answer::Refused(Refusal::NoMember) => return Err(EndCause::Removed),
                     Answer::Refused(refusal) => {
                         log::warn!(refusal:? = refusal; "the cluster refused this node's routes and clients");
-                        return Err(Over::Dead);
+                        return Err(EndCause::Dead);
                     }
                     Answer::Done | Answer::Claim(_) | Answer::Batch(_) => return Ok(index),
                 },
@@ -318,7 +323,7 @@ impl Announcer {
 
 /// Whether a delta confirms something that a later series would not repeat, so that it must survive the end of an
 /// incarnation.
-const fn is_answer(delta: &Delta) -> bool {
+const fn is_confirmation(delta: &Delta) -> bool {
     matches!(
         delta,
         Delta::Ended { .. }

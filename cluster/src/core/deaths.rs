@@ -9,25 +9,25 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::entry::{Boot, NodeId};
+use crate::entry::{Incarnation, NodeId};
 
 /// A dead node and its last incarnation, which is `None` if the node never announced its rows.
-pub(super) type Start = (NodeId, Option<Boot>);
+pub(super) type DeadNode = (NodeId, Option<Incarnation>);
 
 /// When this process first saw each dead incarnation.
 #[derive(Debug, Default)]
-pub(super) struct Deaths(BTreeMap<Start, Instant>);
+pub(super) struct Deaths(BTreeMap<DeadNode, Instant>);
 
 impl Deaths {
     /// Replaces the set of dead members. A member that was already in the set keeps its time.
-    pub(super) fn handle_dead(&mut self, dead: impl IntoIterator<Item = Start>, now: Instant) {
+    pub(super) fn handle_dead(&mut self, dead: impl IntoIterator<Item = DeadNode>, now: Instant) {
         let known = std::mem::take(&mut self.0);
-        let since = |start: Start| (start, known.get(&start).copied().unwrap_or(now));
+        let since = |start: DeadNode| (start, known.get(&start).copied().unwrap_or(now));
         self.0 = dead.into_iter().map(since).collect();
     }
 
     /// A member that has been dead for at least `limit`, if there is one.
-    pub(super) fn longer_than(&self, limit: Duration, now: Instant) -> Option<Start> {
+    pub(super) fn longer_than(&self, limit: Duration, now: Instant) -> Option<DeadNode> {
         let mut dead = self.0.iter();
         let found = dead.find(|(_, since)| now.saturating_duration_since(**since) >= limit)?;
         Some(*found.0)
@@ -40,7 +40,12 @@ mod tests {
 
     #[test]
     fn who_is_dead_for_long_is_found_and_who_came_back_counts_anew() {
-        let start = |node, boot| (NodeId::new(node).expect("it is not 0"), Some(Boot(boot)));
+        let start = |node, incarnation| {
+            (
+                NodeId::new(node).expect("it is not 0"),
+                Some(Incarnation(incarnation)),
+            )
+        };
         let (limit, began) = (Duration::from_secs(10), Instant::now());
         let at = |secs| began + Duration::from_secs(secs);
         let mut deaths = Deaths::default();

@@ -6,13 +6,13 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use corqtt_quic::{Endpoint, Link, LinkError, Mark, SILENCE_MAX};
+use corqtt_quic::{CumulativeAck, Endpoint, Link, LinkError, SILENCE_MAX};
 use tokio::sync::{Notify, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, timeout};
 
 use super::hello::{Greeting, Hello};
-use super::metrics::Tally;
+use super::metrics::LinkTotals;
 use super::requests::{COMPARE, JOIN_MAX};
 use crate::carrier::Carrier;
 use crate::entry::NodeId;
@@ -26,7 +26,7 @@ const REDIAL: Duration = Duration::from_millis(50);
 const REDIAL_MAX: Duration = Duration::from_secs(1);
 /// If a dial has been pending this long and the peer dials this node, the dial is restarted: the peer is up now, and QUIC's
 /// next retransmission may be seconds away.
-const VAIN: Duration = Duration::from_millis(500);
+const DIAL_RESTART_AFTER: Duration = Duration::from_millis(500);
 /// The first pause between two comparisons of retained messages. Once the peer is in sync, or after `COMPARED_SOON` rounds,
 /// the pause doubles up to `COMPARE_PERIOD`.
 const COMPARE_SOON: Duration = Duration::from_millis(250);
@@ -41,7 +41,7 @@ pub(crate) struct Dialler {
     pub(crate) greeting: Greeting,
     pub(crate) peers: Arc<Peers>,
     pub(crate) heard: Heard,
-    pub(super) tally: Tally,
+    pub(super) totals: LinkTotals,
     pub(crate) raft: RaftNode,
     pub(crate) carrier: Arc<dyn Carrier>,
     /// Retained messages are compared only once this is true.
@@ -93,7 +93,7 @@ impl Dialling {
         }
         self.forget(peer);
         let called = Arc::<Notify>::default();
-        let task = keep(self.dialler.clone(), peer, address, called.clone());
+        let task = keep_linked(self.dialler.clone(), peer, address, called.clone());
         let dialled = Dialled {
             address,
             task: self.tasks.spawn(task),
@@ -133,20 +133,20 @@ impl Dialling {
     }
 }
 
-async fn keep(dialler: Dialler, peer: NodeId, address: SocketAddr, called: Arc<Notify>) {
+async fn keep_linked(dialler: Dialler, peer: NodeId, address: SocketAddr, called: Arc<Notify>) {
     let mut pause = REDIAL;
-    let mut is_told = false;
+    let mut is_logged = false;
     let mut name = None;
     loop {
         let hello = dialler.greeting.hello();
         let level = dialler.raft.look(Machine::protocol_level);
-        let in_vain = async {
-            tokio::time::sleep(VAIN).await;
+        let restart = async {
+            tokio::time::sleep(DIAL_RESTART_AFTER).await;
             called.notified().await;
         };
         let dialled = tokio::select! {
             dialled = dial(&dialler.endpoint, &hello, level, peer, address) => dialled,
-            () = in_vain => continue,
+            () = restart => continue,
         };
         match dialled {
             Ok(link) => {
@@ -156,11 +156,11 @@ async fn keep(dialler: Dialler, peer: NodeId, address: SocketAddr, called: Arc<N
                 dialler.peers.set(peer, link.clone());
                 // dropping this set at the end of the link aborts the stream tasks
                 let _carrying = carry(&dialler.carrier, hello.node, peer, &link);
-                dialler.tally.begun(peer, link.clone());
+                dialler.totals.begun(peer, link.clone());
                 let _linked = Linked(&dialler, peer);
                 let cause = tokio::select! {
                     cause = link.closed() => cause,
-                    never = tell_heard(&dialler.heard, peer) => match never {},
+                    never = record_heard(&dialler.heard, peer) => match never {},
                     never = compare(&dialler, hello.node, peer) => match never {},
                     () = watch(&dialler.carrier, peer, &link) => {
                         link.close("nothing is heard on it");
@@ -170,15 +170,15 @@ async fn keep(dialler: Dialler, peer: NodeId, address: SocketAddr, called: Arc<N
                 dialler.peers.remove(peer);
                 dialler.heard.set(peer, Instant::now());
                 // after a peer has stopped on purpose, failed dials are not logged
-                is_told = cause.is_peer_stopping();
-                if is_told {
+                is_logged = cause.is_peer_stopping();
+                if is_logged {
                     log::info!(node = name.as_deref(), address:% = address; "peer has stopped");
                 } else {
                     log::warn!(node = name.as_deref(), address:% = address, cause:% = cause; "link to a peer is down");
                 }
             }
-            Err(cause) if !is_told => {
-                is_told = true;
+            Err(cause) if !is_logged => {
+                is_logged = true;
                 log::warn!(node = name.as_deref(), address:% = address, cause:% = cause; "cannot reach peer, retrying");
             }
             Err(_) => {}
@@ -193,8 +193,8 @@ fn carry(carrier: &Arc<dyn Carrier>, me: NodeId, peer: NodeId, link: &Link) -> J
     for (number, (stream, header)) in carrier.streams(me, peer).into_iter().enumerate() {
         let (carrier, link) = (carrier.clone(), link.clone());
         carrying.spawn(async move {
-            let on_mark = |mark: &Mark| carrier.marked(peer, number, mark);
-            let cause = link.carry(&stream, &header, on_mark).await;
+            let on_ack = |ack: &CumulativeAck| carrier.marked(peer, number, ack);
+            let cause = link.carry(&stream, &header, on_ack).await;
             log::debug!(cause:% = cause; "a stream to a peer waits for the next link");
             // only a new link restarts the stream, so close this one; closing a closed link would hide the original cause
             if !matches!(cause, LinkError::Connection(_)) {
@@ -210,7 +210,7 @@ struct Linked<'a>(&'a Dialler, NodeId);
 
 impl Drop for Linked<'_> {
     fn drop(&mut self) {
-        self.0.tally.ended(self.1);
+        self.0.totals.ended(self.1);
         self.0.carrier.lost(self.1);
     }
 }
@@ -222,7 +222,7 @@ async fn watch(carrier: &Arc<dyn Carrier>, peer: NodeId, link: &Link) {
     let (mut received, mut heard_at) = (0, Instant::now());
     loop {
         tokio::time::sleep(WATCH_PERIOD).await;
-        let (bytes, now) = (link.numbers().received_bytes, Instant::now());
+        let (bytes, now) = (link.metrics().received_bytes, Instant::now());
         if bytes != received {
             (received, heard_at) = (bytes, now);
         } else if now.saturating_duration_since(heard_at) >= SILENCE_MAX {
@@ -273,7 +273,7 @@ async fn compare(dialler: &Dialler, me: NodeId, peer: NodeId) -> std::convert::I
 }
 
 /// Records a sign of life from the peer every second, for as long as its link is up.
-async fn tell_heard(heard: &Heard, peer: NodeId) -> std::convert::Infallible {
+async fn record_heard(heard: &Heard, peer: NodeId) -> std::convert::Infallible {
     loop {
         heard.set(peer, Instant::now());
         tokio::time::sleep(REDIAL_MAX).await;

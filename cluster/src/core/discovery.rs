@@ -13,19 +13,19 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, interval, sleep, timeout};
 
 use super::accept::Called;
-use super::birth::Birth;
 use super::dial::{Dialler, Dialling};
 use super::event::CoreEvent;
 use super::leader::LEAD_PERIOD;
-use super::not_ready::Unjoined;
+use super::local_node::LocalNode;
+use super::not_ready::JoinFailures;
 use super::peer_cache::PeerCache;
 use super::shared::{Seen, Shared};
 use super::strangers::{Door, Strangers};
 use super::surroundings::Presence;
 use crate::entry::NodeId;
-use crate::gossip::{Card, Event};
+use crate::gossip::{Event, NodeMetadata};
 use crate::machine::Machine;
-use crate::threads::{aside, lock};
+use crate::threads::{lock, run_blocking};
 
 /// How often gossip rejoins the seeds and the members that are not seen alive.
 const TEND_PERIOD: Duration = Duration::from_secs(2);
@@ -48,7 +48,7 @@ impl Shared {
             greeting: self.greeting.clone(),
             peers: self.peers.clone(),
             heard: self.heard.clone(),
-            tally: self.tally.clone(),
+            totals: self.totals.clone(),
             raft: self.raft.clone(),
             carrier: self.carrier.clone(),
             may_repair: self.may_repair.subscribe(),
@@ -83,12 +83,12 @@ impl Shared {
                 Event::Seen {
                     name,
                     address,
-                    card,
+                    card: metadata,
                 } => {
-                    let (node, links) = (card.node, card.links);
+                    let (node, links) = (metadata.node, metadata.links);
                     let seen = Seen {
                         name: name.clone(),
-                        card,
+                        metadata,
                         gossip: address,
                         is_alive: true,
                     };
@@ -104,13 +104,16 @@ impl Shared {
                     dialling.dial(node, links);
                 }
                 // the link stays, because perhaps only gossip fails to reach the node
-                Event::Gone { name, card } => {
-                    log::info!(node = name.as_str(), on_purpose = card.leaves; "notify leave");
-                    if let Some(seen) = lock(&self.seen).get_mut(&card.node) {
+                Event::Gone {
+                    name,
+                    card: metadata,
+                } => {
+                    log::info!(node = name.as_str(), on_purpose = metadata.leaves; "notify leave");
+                    if let Some(seen) = lock(&self.seen).get_mut(&metadata.node) {
                         seen.is_alive = false;
                     }
-                    if card.leaves {
-                        dialling.forget(card.node);
+                    if metadata.leaves {
+                        dialling.forget(metadata.node);
                     }
                 }
                 Event::Namesake { name, known, other } => {
@@ -121,7 +124,7 @@ impl Shared {
                         && self.is_new()
                         && !self.join_policy.replaces_dead
                     {
-                        self.tell(CoreEvent::Out(format!(
+                        self.emit(CoreEvent::Out(format!(
                             "another node is named {name}, at {other}; give this one another --node-name"
                         )));
                     }
@@ -131,7 +134,7 @@ impl Shared {
                     address,
                     cause,
                 } => {
-                    if refused.are_news(address, Door::Gossip, Instant::now()) {
+                    if refused.should_log(address, Door::Gossip, Instant::now()) {
                         log::warn!(node = name.as_str(), address:% = address, cause = cause; "gossip refused a node");
                     }
                 }
@@ -155,7 +158,7 @@ impl Shared {
 
     pub(super) async fn tend(self: Arc<Self>, gossip: Arc<dyn Presence>) {
         let began = Instant::now();
-        let mut unjoined = Unjoined::default();
+        let mut failures = JoinFailures::default();
         let cache = PeerCache::read(&self.settings.directory);
         let mut orders = self.admin.joins();
         loop {
@@ -164,8 +167,8 @@ impl Shared {
             let known = self.known(&cache, is_back);
             let wanted = seeds.chain(known).collect();
             let not_joined = gossip.join(wanted, is_back).await;
-            for (place, cause) in unjoined.news(not_joined) {
-                log::warn!(address = place.as_str(), cause = cause.as_str(); "cannot reach seed, retrying");
+            for (target, cause) in failures.news(not_joined) {
+                log::warn!(address = target.as_str(), cause = cause.as_str(); "cannot reach seed, retrying");
             }
             if let Ok(Some((address, done))) = timeout(TEND_PERIOD, orders.recv()).await {
                 // The operator may have stopped waiting.
@@ -180,7 +183,7 @@ impl Shared {
         loop {
             if self.raft.leader().is_some() && self.has_moved(&mut cache) {
                 let cache = cache.clone();
-                if let Err(error) = aside(move || cache.write()).await {
+                if let Err(error) = run_blocking(move || cache.write()).await {
                     log::warn!(error:% = error; "the raft directory cannot be written: the next start needs a seed");
                 }
             }
@@ -207,7 +210,7 @@ impl Shared {
         let is_member = |node: &NodeId| members.as_ref().is_none_or(|of| of.contains(node));
         let seen = lock(&self.seen);
         let silent = seen.iter().filter(|(node, seen)| {
-            all && seen.is_alive || !seen.is_alive && !seen.card.leaves && is_member(node)
+            all && seen.is_alive || !seen.is_alive && !seen.metadata.leaves && is_member(node)
         });
         let unseen = cache.iter();
         let unseen = unseen.filter(|(node, _)| !seen.contains_key(node) && is_member(node));
@@ -217,19 +220,19 @@ impl Shared {
     }
 
     /// Waits for the cluster id, and then adds it to this node's hello, identity file and gossip metadata.
-    pub(super) async fn tell_cluster(
+    pub(super) async fn publish_cluster_id(
         self: Arc<Self>,
         gossip: Arc<dyn Presence>,
-        birth: Arc<Mutex<Birth>>,
+        local_node: Arc<Mutex<LocalNode>>,
     ) {
         let Some(cluster) = self.await_tables(Machine::cluster).await else {
             return;
         };
         self.greeting.set_cluster(cluster);
-        if let Err(error) = aside(move || lock(&birth).set_cluster(cluster)).await {
+        if let Err(error) = run_blocking(move || lock(&local_node).set_cluster(cluster)).await {
             log::error!(error:% = error; "the raft directory cannot be written: the next start does not know its cluster");
         }
-        let change = Box::new(move |card: &mut Card| card.cluster = Some(cluster));
+        let change = Box::new(move |metadata: &mut NodeMetadata| metadata.cluster = Some(cluster));
         gossip.change_card(change).await;
     }
 }

@@ -5,7 +5,7 @@ use compact_str::CompactString;
 use corqtt_port::departure::Directions;
 use corqtt_port::handover::Fate;
 
-use crate::entry::{Boot, Delta};
+use crate::entry::{Delta, Incarnation};
 use crate::raft::Applied;
 
 /// All rows of this node at one moment.
@@ -29,13 +29,13 @@ pub enum CoreEvent {
     /// An incarnation of this node begins. Its rows are collected and announced next.
     Begun {
         /// The new incarnation.
-        boot: Boot,
+        boot: Incarnation,
         /// The sessions that this node must delete from its store: client id, index of the entry that ended the session, and
         /// why.
         ended: Vec<(CompactString, u64, Fate)>,
     },
     /// This incarnation has announced all its rows, and the shards have applied them.
-    Said(Boot),
+    Said(Incarnation),
     /// The deltas up to this ticket are in the tables of every member that holds a lease, or a series has replaced them.
     Settled(u64),
     /// This node is no longer a member, or can never become one, for this reason.

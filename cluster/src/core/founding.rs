@@ -51,7 +51,7 @@ impl Shared {
     /// Whether a live node with a lower id is also ready to found a cluster. That node goes first.
     pub(super) fn sees_earlier_founder(&self) -> bool {
         let is_earlier =
-            |seen: &Seen| seen.is_alive && seen.card.founds && seen.card.node < self.me;
+            |seen: &Seen| seen.is_alive && seen.metadata.founds && seen.metadata.node < self.me;
         lock(&self.seen).values().any(is_earlier)
     }
 
@@ -59,7 +59,8 @@ impl Shared {
     fn knows_of_cluster(&self) -> bool {
         let seen = lock(&self.seen).clone();
         let names_one = |(node, seen): (&NodeId, &Seen)| {
-            seen.card.cluster.is_some() || matches!(cluster_of(&self.peers, *node), Some(Some(_)))
+            seen.metadata.cluster.is_some()
+                || matches!(cluster_of(&self.peers, *node), Some(Some(_)))
         };
         self.greeting.hello().cluster.is_some() || seen.iter().any(names_one)
     }
@@ -72,7 +73,7 @@ impl Shared {
             return Some(self.me);
         }
         let is_there = |seen: &&Seen| seen.is_alive && addresses.contains(&seen.gossip);
-        let node = lock(&self.seen).values().find(is_there)?.card.node;
+        let node = lock(&self.seen).values().find(is_there)?.metadata.node;
         (cluster_of(&self.peers, node) == Some(None)).then_some(node)
     }
 }

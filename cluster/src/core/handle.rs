@@ -13,19 +13,19 @@ use tokio::task::AbortHandle;
 use super::admin::AdminRequest;
 use super::announce::{Pushed, held_bytes};
 use super::hello::level_of;
-use super::metrics::{CoreNumbers, StatisticsAsked};
+use super::metrics::{CoreMetrics, StatisticsAsked};
 use super::requests::{self, HandOverService};
 use super::shared::{Shared, TRY_MAX};
 use super::status::CoreStatus;
 use crate::entry::ClientEntry;
-use crate::entry::{Boot, Delta, Entry, NodeId};
+use crate::entry::{Delta, Entry, Incarnation, NodeId};
 use crate::level::ProtocolLevel;
 use crate::machine::{Answer, ClientRow, Machine};
 use crate::raft::{Agreed, AskError, BatchError, Peers, RaftFailure};
 use crate::threads::lock;
 
 /// While more than this many bytes of deltas wait to be announced, the node refuses new clients.
-const UNSAID_BYTES_MAX: usize = 64 << 20;
+const QUEUED_BYTES_MAX: usize = 64 << 20;
 
 /// Proposes entries and reads the cluster's state, from any thread.
 #[derive(Clone)]
@@ -50,8 +50,8 @@ impl Proposer {
         // the lock is held while sending, so that the queue is in ticket order
         let mut tickets = lock(&self.tickets);
         *tickets += deltas.len() as u64;
-        let unsaid_bytes = &self.shared.unsaid_bytes;
-        unsaid_bytes.fetch_add(held_bytes(&deltas), Ordering::Relaxed);
+        let queued_bytes = &self.shared.queued_bytes;
+        queued_bytes.fetch_add(held_bytes(&deltas), Ordering::Relaxed);
         // the receiver is gone once the node shuts down
         let _ = self.pushed.send((*tickets, deltas));
         *tickets
@@ -61,7 +61,7 @@ impl Proposer {
     /// committed for a long time.
     #[must_use]
     pub fn is_behind(&self) -> bool {
-        self.shared.unsaid_bytes.load(Ordering::Relaxed) > UNSAID_BYTES_MAX
+        self.shared.queued_bytes.load(Ordering::Relaxed) > QUEUED_BYTES_MAX
     }
 
     /// Reports that all shards have applied the entries up to `index`.
@@ -159,8 +159,15 @@ impl Proposer {
     ///
     /// # Errors
     /// The removal is not committed in time. It may still be committed later.
-    pub async fn remove_node(&self, node: NodeId, boot: Option<Boot>) -> Result<bool, RaftFailure> {
-        let removed = Entry::NodeRemoved { node, boot };
+    pub async fn remove_node(
+        &self,
+        node: NodeId,
+        incarnation: Option<Incarnation>,
+    ) -> Result<bool, RaftFailure> {
+        let removed = Entry::NodeRemoved {
+            node,
+            boot: incarnation,
+        };
         let agreed = self.shared.raft.propose(&removed, TRY_MAX).await?;
         // wait, so that the caller's next look at the members no longer shows the node
         self.applied_here(agreed.index).await;
@@ -186,14 +193,14 @@ impl Proposer {
 
     /// Why this node knows no leader, with advice for the operator; `None` if it knows one.
     #[must_use]
-    pub fn obstacle(&self) -> Option<&'static str> {
-        self.shared.obstacle()
+    pub fn not_ready_reason(&self) -> Option<&'static str> {
+        self.shared.not_ready_reason()
     }
 
     /// The cluster's metrics, as this node sees them now.
     #[must_use]
-    pub fn numbers(&self) -> CoreNumbers {
-        self.shared.numbers()
+    pub fn metrics(&self) -> CoreMetrics {
+        self.shared.metrics()
     }
 
     /// The peers' requests for this node's statistics. Only the first caller gets any.

@@ -8,12 +8,12 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::announce::{Announcer, Exclusion};
-use super::birth;
+use super::local_node;
 use super::requests;
 use super::settings::Bootstrap;
 use super::shared::{RETRY, TRY_MAX};
 use crate::entry::Entry;
-use crate::gossip::Card;
+use crate::gossip::NodeMetadata;
 use crate::machine::{Answer, MEMBERS_MAX, Refusal};
 use crate::raft::{Agreed, RaftFailure};
 
@@ -118,7 +118,7 @@ impl Announcer {
             }
         }
         // tell other would-be founders not to wait for this node
-        let change = Box::new(|card: &mut Card| card.founds = false);
+        let change = Box::new(|metadata: &mut NodeMetadata| metadata.founds = false);
         self.gossip.change_card(change).await;
         false
     }
@@ -133,7 +133,7 @@ impl Announcer {
     /// Proposes the `Founded` entry. This node is the only voter.
     async fn found(&self) -> Result<(), String> {
         let shared = &self.shared;
-        let cluster = birth::draw().map_err(|error| error.to_string())?;
+        let cluster = local_node::draw().map_err(|error| error.to_string())?;
         let founded = Entry::Founded {
             cluster,
             timeouts: shared.settings.timeouts,

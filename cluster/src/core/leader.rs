@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use super::deaths::{self, Deaths};
 use super::lease::LEASES_TO_SETTLE;
-use super::not_ready::Unled;
+use super::not_ready::Leaderless;
 use super::shared::{Shared, TRY_MAX};
 use super::voters::{self, Member};
 use crate::entry::{Entry, NodeId};
@@ -28,11 +28,11 @@ const BEHIND_MAX: u64 = 1000;
 impl Shared {
     pub(super) async fn watch_quorum(self: Arc<Self>) {
         let mut led_by = None;
-        let mut unled = Unled::new(Instant::now());
+        let mut leaderless = Leaderless::new(Instant::now());
         loop {
             self.raft.check_quorum(Instant::now()).await;
-            if let Some(obstacle) = unled.news(self.obstacle(), Instant::now()) {
-                log::warn!(cause = obstacle; "this node waits for its cluster");
+            if let Some(reason) = leaderless.news(self.not_ready_reason(), Instant::now()) {
+                log::warn!(cause = reason; "this node waits for its cluster");
             }
             let leader = self.raft.leader();
             if leader != led_by
@@ -68,7 +68,7 @@ impl Shared {
     }
 
     /// The members whose last incarnation has ended, and those that fell silent before they announced any rows.
-    fn dead(&self, began: Instant, now: Instant) -> Vec<deaths::Start> {
+    fn dead(&self, began: Instant, now: Instant) -> Vec<deaths::DeadNode> {
         let rows: Vec<NodeRow> = self.raft.look(|tables| tables.nodes().collect());
         let is_dead = |row: &NodeRow| match row.boot {
             // a node that is heard again is not dead, although its row says so until it has caught up
@@ -137,7 +137,7 @@ impl Shared {
         }
         let now = Instant::now();
         for row in &rows {
-            if let Some(boot) = row.boot
+            if let Some(incarnation) = row.boot
                 && !row.is_dead
                 && row.node != self.me
                 && self.silence(row.node, since, now) >= timeouts.dead_node
@@ -145,7 +145,7 @@ impl Shared {
                 log::warn!(node = row.name.as_str(); "a node is dead: nothing was heard of it");
                 let dead = Entry::NodeDead {
                     node: row.node,
-                    boot,
+                    boot: incarnation,
                 };
                 return self.raft.propose_as_leader(&dead, TRY_MAX).await.map(drop);
             }
@@ -160,7 +160,7 @@ impl Shared {
             let is_down = node != self.me
                 && !self.is_heard(node)
                 && (was_down || self.silence(node, since, now) >= holder_timeout);
-            if let Some(boot) = row.boot
+            if let Some(incarnation) = row.boot
                 && is_down != was_down
             {
                 if is_down {
@@ -168,19 +168,22 @@ impl Shared {
                 }
                 let down = Entry::HolderDown {
                     node,
-                    boot,
+                    boot: incarnation,
                     is_down,
                 };
                 return self.raft.propose_as_leader(&down, TRY_MAX).await.map(drop);
             }
         }
         if let Some(limit) = self.settings.forget_node
-            && let Some((node, boot)) = deaths.longer_than(limit, now)
+            && let Some((node, incarnation)) = deaths.longer_than(limit, now)
             && is_row(&node)
         {
             let (name, sessions) = (self.name_of(node), self.sessions_held_by(node));
             log::warn!(node = name.as_str(), sessions = sessions; "a node is removed from the cluster: it has been dead for node-forget-timeout");
-            let removed = Entry::NodeRemoved { node, boot };
+            let removed = Entry::NodeRemoved {
+                node,
+                boot: incarnation,
+            };
             let removed = self.raft.propose_as_leader(&removed, TRY_MAX);
             return removed.await.map(drop);
         }

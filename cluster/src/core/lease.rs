@@ -44,7 +44,7 @@ impl Shared {
             lease.until_ns().filter(|after| Some(*after) != before)
         };
         if let Some(until_ns) = changed {
-            self.tell(CoreEvent::Lease(until_ns));
+            self.emit(CoreEvent::Lease(until_ns));
         }
     }
 
@@ -132,7 +132,7 @@ impl Shared {
                 {
                     return;
                 }
-                self.tell(CoreEvent::Settled(settled.ticket));
+                self.emit(CoreEvent::Settled(settled.ticket));
             }
         }
     }
@@ -179,7 +179,7 @@ impl Proposer {
     }
 
     /// Whether the lease has lapsed so recently that an election may be the reason.
-    pub(crate) fn expects_lease(&self, lease: &claims::Lease) -> bool {
+    pub(crate) fn expects_lease(&self, lease: &claims::LeaseGrant) -> bool {
         let lapsed_ns = boottime_ns().checked_sub(lease.until_ns());
         lapsed_ns.is_some_and(|lapsed_ns| Duration::from_nanos(lapsed_ns) < self.settle_time())
     }

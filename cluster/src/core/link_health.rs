@@ -74,7 +74,7 @@ impl Shared {
     fn look_at_link(&self, peer: NodeId, streak: &mut Streak) {
         let timeout = self.raft.timing().timeout();
         let link = self.peers.link(peer);
-        let path = link.map(|link| (link.numbers().round_trip, link.datagram_bytes()));
+        let path = link.map(|link| (link.metrics().round_trip, link.datagram_bytes()));
         let symptom = match path {
             None => Some(Symptom::Unlinked),
             Some((round_trip, _)) if round_trip > timeout * 4 / 5 => Some(Symptom::Slow),

@@ -7,13 +7,13 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use compact_str::CompactString;
-use corqtt_quic::{Link, LinkNumbers};
+use corqtt_quic::{Link, LinkMetrics};
 use tokio::sync::{mpsc, oneshot};
 
-use crate::carrier::StreamNumbers;
+use crate::carrier::StreamMetrics;
 use crate::entry::NodeId;
-use crate::machine::TableNumbers;
-use crate::raft::RaftNumbers;
+use crate::machine::TableMetrics;
+use crate::raft::RaftMetrics;
 use crate::threads::lock;
 
 /// How many requests for this node's statistics may wait. Further requests get no answer.
@@ -21,25 +21,25 @@ const ASKING_MAX: usize = 64;
 
 /// The cluster's metrics, as this node sees them.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct CoreNumbers {
-    pub raft: RaftNumbers,
+pub struct CoreMetrics {
+    pub raft: RaftMetrics,
     /// The remaining time of this node's lease; zero if it has none.
     pub lease: Duration,
     /// The size and digest of all nodes' routes.
-    pub routes: TableNumbers,
+    pub routes: TableMetrics,
     /// The size and digest of the client table.
-    pub clients: TableNumbers,
+    pub clients: TableMetrics,
     /// The size and digest of all nodes' wills.
-    pub wills: TableNumbers,
+    pub wills: TableMetrics,
     /// The members by their state in gossip.
-    pub gossip: GossipNumbers,
+    pub gossip: GossipMetrics,
     /// The other members.
-    pub peers: Vec<PeerNumbers>,
+    pub peers: Vec<PeerMetrics>,
 }
 
 /// Counts the members by their state in gossip. This node counts as alive.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct GossipNumbers {
+pub struct GossipMetrics {
     pub alive: usize,
     /// Members that have shut down on purpose.
     pub left: usize,
@@ -49,64 +49,64 @@ pub struct GossipNumbers {
 
 /// The metrics of this node's outgoing links to another member.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct PeerNumbers {
+pub struct PeerMetrics {
     pub name: CompactString,
     /// A link to the peer is up.
     pub is_linked: bool,
     /// How many links were established after the first one.
     pub reconnects: u64,
     /// The totals of all links so far, with the round trip of the current link.
-    pub link: LinkNumbers,
+    pub link: LinkMetrics,
     /// The streams of publishes to the peer.
-    pub streams: StreamNumbers,
+    pub streams: StreamMetrics,
 }
 
 /// The totals of the links to each peer, including closed links.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Tally(Arc<Mutex<BTreeMap<NodeId, Links>>>);
+pub(super) struct LinkTotals(Arc<Mutex<BTreeMap<NodeId, Links>>>);
 
 #[derive(Debug, Default)]
 struct Links {
     begun: u64,
-    over: LinkNumbers,
+    over: LinkMetrics,
     present: Option<Link>,
 }
 
-impl Tally {
+impl LinkTotals {
     pub(super) fn begun(&self, peer: NodeId, link: Link) {
-        let mut tally = lock(&self.0);
-        let links = tally.entry(peer).or_default();
+        let mut totals = lock(&self.0);
+        let links = totals.entry(peer).or_default();
         links.begun += 1;
         links.present = Some(link);
     }
 
     pub(super) fn ended(&self, peer: NodeId) {
-        let mut tally = lock(&self.0);
-        let links = tally.entry(peer).or_default();
+        let mut totals = lock(&self.0);
+        let links = totals.entry(peer).or_default();
         if let Some(link) = links.present.take() {
-            links.over = sum(links.over, link.numbers());
+            links.over = sum(links.over, link.metrics());
         }
     }
 
     /// A peer's link metrics. The caller fills in the name and the streams.
-    pub(super) fn of(&self, peer: NodeId) -> PeerNumbers {
-        let tally = lock(&self.0);
-        let Some(links) = tally.get(&peer) else {
-            return PeerNumbers::default();
+    pub(super) fn of(&self, peer: NodeId) -> PeerMetrics {
+        let totals = lock(&self.0);
+        let Some(links) = totals.get(&peer) else {
+            return PeerMetrics::default();
         };
-        let present = links.present.as_ref().map(Link::numbers);
-        PeerNumbers {
+        let present = links.present.as_ref().map(Link::metrics);
+        PeerMetrics {
             is_linked: present.is_some(),
             reconnects: links.begun.saturating_sub(1),
             link: sum(links.over, present.unwrap_or_default()),
-            ..PeerNumbers::default()
+            ..PeerMetrics::default()
         }
     }
 }
 
 /// Adds the counters of the `last` link to the totals of the earlier links. The round trip is that of `last`.
-fn sum(over: LinkNumbers, last: LinkNumbers) -> LinkNumbers {
-    LinkNumbers {
+fn sum(over: LinkMetrics, last: LinkMetrics) -> LinkMetrics {
+    LinkMetrics {
         round_trip: last.round_trip,
         sent_bytes: over.sent_bytes + last.sent_bytes,
         received_bytes: over.received_bytes + last.received_bytes,
@@ -145,14 +145,14 @@ mod tests {
 
     #[test]
     fn what_links_did_adds_up_and_the_round_trip_is_the_last_ones() {
-        let link = |of: u64| LinkNumbers {
+        let link = |of: u64| LinkMetrics {
             round_trip: Duration::from_millis(of),
             sent_bytes: of,
             received_bytes: 2 * of,
             sent_packets: 3 * of,
             lost_packets: 4 * of,
         };
-        let expected = LinkNumbers {
+        let expected = LinkMetrics {
             round_trip: Duration::from_millis(10),
             ..link(11)
         };

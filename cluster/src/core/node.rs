@@ -18,12 +18,12 @@ use tokio::time::{Instant, sleep, timeout};
 use super::accept::{self, Answering};
 use super::admin::Admin;
 use super::announce::{Announcer, Pushed};
-use super::birth::Birth;
 use super::dial::Heard;
 use super::event::{CoreEvent, OnEvent, OwnRows, Provide};
 use super::handle::Proposer;
 use super::hello::{Greeting, Hello};
-use super::metrics::{Statistics, Tally};
+use super::local_node::LocalNode;
+use super::metrics::{LinkTotals, Statistics};
 use super::recovery;
 use super::roster::Roster;
 use super::settings::{Bootstrap, CoreError, CoreSettings, JoinPolicy};
@@ -31,8 +31,8 @@ use super::shared::{Shared, ToSettle};
 use super::strangers::{Door, Strangers};
 use super::surroundings::{Presence, Surroundings};
 use crate::carrier::Carrier;
-use crate::entry::{Boot, Entry};
-use crate::gossip::{Card, Event, Settings as GossipSettings};
+use crate::entry::{Entry, Incarnation};
+use crate::gossip::{Event, NodeMetadata, Settings as GossipSettings};
 use crate::lease::Lease;
 use crate::level::ProtocolLevel;
 use crate::machine::Output;
@@ -44,7 +44,7 @@ const CALLED_MAX: usize = 64;
 /// The time limit for each step in which a stopping node informs the others.
 const GOODBYE_MAX: Duration = Duration::from_secs(2);
 /// How long a stopping node waits for the last deltas of its shards.
-const LAST_WORDS: Duration = Duration::from_millis(20);
+const LAST_DELTAS_WAIT: Duration = Duration::from_millis(20);
 
 /// The parts that present this node's credentials to peers. The references die with the cluster thread.
 pub(super) struct Ends {
@@ -60,7 +60,7 @@ impl fmt::Debug for Ends {
 
 /// What becomes of a node's membership when it stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Farewell {
+pub enum StopMode {
     /// The node stays a member, and is expected back.
     Stays,
     /// The node leaves for good, if the other nodes agree within this time and it holds no session. Otherwise it stays a
@@ -74,8 +74,8 @@ pub struct Opened {
     endpoint: Arc<Endpoint>,
     gossip: Arc<dyn Presence>,
     events: mpsc::Receiver<Event>,
-    birth: Birth,
-    died: watch::Receiver<Boot>,
+    local_node: LocalNode,
+    died: watch::Receiver<Incarnation>,
     strangers: Strangers,
     provide: Provide,
     pushed: mpsc::UnboundedSender<Pushed>,
@@ -126,8 +126,8 @@ pub(super) async fn begin_with(
     let on_event: OnEvent = Box::new(on_event);
     let failed = |error: &dyn fmt::Display| CoreError(error.to_string());
     recovery::resume(&settings.directory).map_err(|error| failed(&error))?;
-    let birth = Birth::begin(&settings.directory).map_err(|error| failed(&error))?;
-    let me = birth.node;
+    let local_node = LocalNode::begin(&settings.directory).map_err(|error| failed(&error))?;
+    let me = local_node.node;
     let identity = settings.credentials.identity();
     let identity = identity.map_err(|error| failed(&error))?;
     let identity = identity.of_node(me.0.get());
@@ -135,47 +135,47 @@ pub(super) async fn begin_with(
     let peers = Arc::new(Peers::default());
     let on_event = Arc::new(Mutex::new(on_event));
     let (set_applied, applied) = watch::channel(0);
-    let (set_died, died) = watch::channel(Boot(0));
+    let (set_died, died) = watch::channel(Incarnation(0));
     let lease = Arc::new(Mutex::new(Lease::new(settings.timeouts.lease)));
-    let (tell, own_lease) = (on_event.clone(), lease.clone());
+    let (emit, own_lease) = (on_event.clone(), lease.clone());
     let on_applied = move |applied: Applied| {
         for output in &applied.outputs {
-            if let Output::Died { boot } = output {
+            if let Output::Died { boot: incarnation } = output {
                 lock(&own_lease).handle_over();
-                set_died.send_replace(*boot);
+                set_died.send_replace(*incarnation);
             }
         }
         let index = applied.index;
-        lock(&tell)(CoreEvent::Applied(applied));
+        lock(&emit)(CoreEvent::Applied(applied));
         set_applied.send_replace(index);
     };
     log::info!(directory:% = settings.directory.display(); "setup raft");
     let raft = surroundings
         .raft(me, &settings.directory, peers.clone(), Box::new(on_applied))
         .await?;
-    let cluster = raft.look(|tables| tables.cluster()).or(birth.cluster);
+    let cluster = raft.look(|tables| tables.cluster()).or(local_node.cluster);
     let bound = endpoint.address().map_err(|error| failed(&error))?;
-    let card = Card {
+    let metadata = NodeMetadata {
         cluster,
         node: me,
-        boot: birth.boot,
-        links: links_place(&settings, bound),
+        boot: local_node.incarnation,
+        links: links_address(&settings, bound),
         founds: cluster.is_none() && settings.bootstrap != Bootstrap::No,
         leaves: false,
         tags: settings.tags.clone(),
     };
-    let links = card.links;
+    let links = metadata.links;
     let strangers = Strangers::default();
     let callers = strangers.clone();
     let gossiping = surroundings.gossip(GossipSettings {
         name: settings.name.clone(),
         bind: settings.gossip,
         advertise: settings.gossip_advertise,
-        card,
+        card: metadata,
         identity,
         secrets: settings.credentials.secrets.clone(),
         on_stranger: Arc::new(move |from, error| {
-            if callers.are_news(from, Door::Gossip, Instant::now()) {
+            if callers.should_log(from, Door::Gossip, Instant::now()) {
                 log::warn!(address:% = from, error:% = error; "gossip refused a caller: it does not prove that it knows the cluster's secret");
             }
         }),
@@ -201,7 +201,7 @@ pub(super) async fn begin_with(
         peers,
         greeting,
         heard: Heard::default(),
-        tally: Tally::default(),
+        totals: LinkTotals::default(),
         statistics: Statistics::default(),
         admin: Admin::default(),
         hand_overs: OnceLock::new(),
@@ -215,7 +215,7 @@ pub(super) async fn begin_with(
         changing_members: tokio::sync::Mutex::default(),
         applied,
         shards_applied: watch::Sender::new(0),
-        unsaid_bytes: AtomicUsize::new(0),
+        queued_bytes: AtomicUsize::new(0),
     });
     log::info!("cluster node created");
     let (pushed, deltas) = mpsc::unbounded_channel();
@@ -224,7 +224,7 @@ pub(super) async fn begin_with(
         endpoint: Arc::new(endpoint),
         gossip,
         events,
-        birth,
+        local_node,
         died,
         strangers,
         provide: Box::new(rows),
@@ -235,7 +235,7 @@ pub(super) async fn begin_with(
 }
 
 /// The address that peers are told to dial. A wildcard address is useless to them, so gossip's IP address replaces it.
-fn links_place(settings: &CoreSettings, bound: SocketAddr) -> SocketAddr {
+fn links_address(settings: &CoreSettings, bound: SocketAddr) -> SocketAddr {
     match settings.links_advertise {
         Some(address) => address,
         None if bound.ip().is_unspecified() => {
@@ -266,13 +266,13 @@ impl Opened {
     }
 
     /// Runs the cluster's tasks until `stopped` fires, and then shuts them down and informs the other nodes.
-    pub async fn run(self, stopped: oneshot::Receiver<Farewell>) {
+    pub async fn run(self, stopped: oneshot::Receiver<StopMode>) {
         let Self {
             shared,
             endpoint,
             gossip,
             events,
-            birth,
+            local_node,
             died,
             strangers,
             provide,
@@ -282,9 +282,9 @@ impl Opened {
         } = self;
         // only proposers push deltas, and they have their own senders
         drop(pushed);
-        let birth = Arc::new(Mutex::new(birth));
+        let local_node = Arc::new(Mutex::new(local_node));
         let (settling, to_settle) = watch::channel::<Option<ToSettle>>(None);
-        let mut said = to_settle.clone();
+        let mut announced = to_settle.clone();
         let (calling, called) = mpsc::channel(CALLED_MAX);
         let mut tasks = JoinSet::new();
         tasks.spawn(accept::accept(
@@ -305,7 +305,11 @@ impl Opened {
         tasks.spawn(shared.clone().tend(gossip.clone()));
         tasks.spawn(shared.clone().remember());
         tasks.spawn(shared.clone().keep_directing());
-        tasks.spawn(shared.clone().tell_cluster(gossip.clone(), birth.clone()));
+        tasks.spawn(
+            shared
+                .clone()
+                .publish_cluster_id(gossip.clone(), local_node.clone()),
+        );
         tasks.spawn(shared.clone().watch_quorum());
         tasks.spawn(shared.clone().watch_link_health());
         let batching = shared.clone();
@@ -316,31 +320,32 @@ impl Opened {
         tasks.spawn(shared.clone().settle(to_settle));
         let rows = Announcer {
             shared: shared.clone(),
-            birth: birth.clone(),
+            local_node: local_node.clone(),
             died,
             deltas,
             taken: 0,
-            answers: Vec::new(),
+            confirmations: Vec::new(),
             settling,
             provide: Mutex::new(provide),
             gossip: gossip.clone(),
         };
         let announcing = tasks.spawn(rows.run());
         // a dropped sender also means stop
-        let farewell = stopped.await.unwrap_or(Farewell::Stays);
+        let mode = stopped.await.unwrap_or(StopMode::Stays);
         let is_led = || shared.is_member() && shared.raft.leader().is_some();
         if is_led() {
             // announce the last deltas first, or other nodes would publish this node's already published wills again
-            sleep(LAST_WORDS).await;
+            sleep(LAST_DELTAS_WAIT).await;
             let last = *lock(&tickets);
-            let is_said =
-                |said: &Option<ToSettle>| said.as_ref().map_or(0, |said| said.ticket) >= last;
-            let _ = timeout(GOODBYE_MAX, said.wait_for(is_said)).await;
+            let is_announced = |announced: &Option<ToSettle>| {
+                announced.as_ref().map_or(0, |announced| announced.ticket) >= last
+            };
+            let _ = timeout(GOODBYE_MAX, announced.wait_for(is_announced)).await;
         }
         // stop announcing first, so that the death proposed below does not begin a new incarnation
         announcing.abort();
-        let boot = lock(&birth).boot;
-        if let Farewell::Leaves(within) = farewell {
+        let incarnation = lock(&local_node).incarnation;
+        if let StopMode::Leaves(within) = mode {
             match shared.leave(within).await {
                 Ok(()) => log::info!("this node has left the cluster for good"),
                 Err(cause) => log::error!("this node has not left the cluster for good: {cause}"),
@@ -348,11 +353,11 @@ impl Opened {
         }
         let step_down = *lock(&shared.step_down);
         if let Some(plan) = step_down {
-            shared.step_down(boot, plan).await;
+            shared.step_down(incarnation, plan).await;
         }
         let over = Entry::NodeDead {
             node: shared.me,
-            boot,
+            boot: incarnation,
         };
         let has_stepped_down = step_down.is_some()
             && shared

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 use crate::gossip::NotJoined;
 
 /// A missing leader is logged only after this long. An election, or a founder's wait for its seeds, takes less.
-const UNLED_MAX: Duration = Duration::from_secs(10);
+const LEADERLESS_MAX: Duration = Duration::from_secs(10);
 
 /// The not-ready reason of a node that belongs to no cluster and sees no node that does.
 pub(super) const NO_CLUSTER: &str = "no cluster found; start exactly one node with --raft-bootstrap, or check --members, ports and secret";
@@ -18,48 +18,48 @@ pub(super) const NO_MAJORITY: &str = "most voters have to be up and to reach eac
 
 /// The addresses that gossip failed to join in its last round, each with the cause.
 #[derive(Debug, Default)]
-pub(super) struct Unjoined(BTreeMap<String, String>);
+pub(super) struct JoinFailures(BTreeMap<String, String>);
 
-impl Unjoined {
+impl JoinFailures {
     /// Records this round's failures, and returns those that are new or have a new cause.
     pub(super) fn news(&mut self, not_joined: Vec<NotJoined>) -> Vec<NotJoined> {
-        let told = std::mem::replace(&mut self.0, not_joined.into_iter().collect());
-        let is_news = |(place, cause): &(&String, &String)| told.get(*place) != Some(*cause);
+        let logged = std::mem::replace(&mut self.0, not_joined.into_iter().collect());
+        let is_news = |(target, cause): &(&String, &String)| logged.get(*target) != Some(*cause);
         let news = self.0.iter().filter(is_news);
-        news.map(|(place, cause)| (place.clone(), cause.clone()))
+        news.map(|(target, cause)| (target.clone(), cause.clone()))
             .collect()
     }
 }
 
 /// Since when this node has known no leader, and the reason that was last logged.
 #[derive(Debug)]
-pub(super) struct Unled {
+pub(super) struct Leaderless {
     since: Instant,
-    told: Option<&'static str>,
+    logged: Option<&'static str>,
 }
 
-impl Unled {
+impl Leaderless {
     pub(super) const fn new(now: Instant) -> Self {
         Self {
             since: now,
-            told: None,
+            logged: None,
         }
     }
 
     /// Returns the not-ready reason if it should be logged now. Pass `None` while there is a leader.
     pub(super) fn news(
         &mut self,
-        obstacle: Option<&'static str>,
+        reason: Option<&'static str>,
         now: Instant,
     ) -> Option<&'static str> {
-        if obstacle.is_none() {
+        if reason.is_none() {
             *self = Self::new(now);
         }
-        let is_news = obstacle != self.told && now.duration_since(self.since) >= UNLED_MAX;
+        let is_news = reason != self.logged && now.duration_since(self.since) >= LEADERLESS_MAX;
         if is_news {
-            self.told = obstacle;
+            self.logged = reason;
         }
-        obstacle.filter(|_| is_news)
+        reason.filter(|_| is_news)
     }
 }
 
@@ -68,30 +68,30 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_cause_is_told_once_for_each_address() {
+    fn each_cause_is_logged_once_for_each_address() {
         let of = |causes: &[(&str, &str)]| -> Vec<NotJoined> {
             let causes = causes.iter();
             causes
-                .map(|(place, cause)| ((*place).to_owned(), (*cause).to_owned()))
+                .map(|(target, cause)| ((*target).to_owned(), (*cause).to_owned()))
                 .collect()
         };
-        let mut unjoined = Unjoined::default();
+        let mut failures = JoinFailures::default();
         let both = of(&[("a:1", "refused"), ("b:1", "refused")]);
-        assert_eq!(unjoined.news(both.clone()), both);
-        assert_eq!(unjoined.news(both), []);
+        assert_eq!(failures.news(both.clone()), both);
+        assert_eq!(failures.news(both), []);
         let other = of(&[("a:1", "refused"), ("b:1", "another secret")]);
-        assert_eq!(unjoined.news(other), of(&[("b:1", "another secret")]));
+        assert_eq!(failures.news(other), of(&[("b:1", "another secret")]));
         // an address that was joined in between is logged again when it fails
-        assert_eq!(unjoined.news(of(&[("b:1", "another secret")])), []);
+        assert_eq!(failures.news(of(&[("b:1", "another secret")])), []);
         let again = of(&[("a:1", "refused"), ("b:1", "another secret")]);
-        assert_eq!(unjoined.news(again), of(&[("a:1", "refused")]));
+        assert_eq!(failures.news(again), of(&[("a:1", "refused")]));
     }
 
     #[test]
-    fn a_node_that_nobody_leads_tells_each_obstacle_once_and_not_at_once() {
+    fn a_node_without_a_leader_logs_each_reason_once_and_after_a_delay() {
         let began = Instant::now();
-        let mut unled = Unled::new(began);
-        let mut news = |obstacle, secs| unled.news(obstacle, began + Duration::from_secs(secs));
+        let mut leaderless = Leaderless::new(began);
+        let mut news = |reason, secs| leaderless.news(reason, began + Duration::from_secs(secs));
         assert_eq!(news(Some(NO_CLUSTER), 9), None);
         assert_eq!(news(Some(NO_CLUSTER), 10), Some(NO_CLUSTER));
         assert_eq!(news(Some(NO_CLUSTER), 11), None);

@@ -85,7 +85,7 @@ impl Shared {
             self.direct(ANSWER_MAX).await;
         } else {
             log::info!("this node is undrained: it takes clients");
-            self.tell(CoreEvent::Directions(Directions::default()));
+            self.emit(CoreEvent::Directions(Directions::default()));
         }
         true
     }
@@ -122,7 +122,7 @@ impl Shared {
         let departure = self.reception.borrow().departure;
         let references = answers.into_iter().flatten().flatten().map(Arc::from);
         let references = references.filter(|_| departure.is_some()).collect();
-        self.tell(CoreEvent::Directions(Directions {
+        self.emit(CoreEvent::Directions(Directions {
             departure,
             references,
         }));

@@ -19,9 +19,9 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 
-use super::birth::{self, Birth};
+use super::local_node::{self, LocalNode};
 use crate::entry::{Entry, NodeId, Timeouts};
-use crate::machine::{Answer, Census, Machine};
+use crate::machine::{Answer, Machine, MemberRowCounts};
 use crate::raft::{RaftNode, replay};
 
 const NODE: &str = "node";
@@ -51,7 +51,7 @@ impl Recovery {
     /// The directory is not a member's, cannot be read, or its node is running.
     pub fn read(directory: &Path) -> io::Result<Self> {
         resume(directory)?;
-        let (node, cluster) = birth::member_of(directory)?;
+        let (node, cluster) = local_node::member_of(directory)?;
         // try the lock first for a helpful error: opening the log takes the same lock, but fails with a vague message
         drop(lock(directory)?);
         let tables = run(replay(node, directory))?;
@@ -78,8 +78,8 @@ impl Recovery {
 
     /// The members of the old cluster, including this node.
     #[must_use]
-    pub fn members(&self) -> Vec<Census> {
-        self.tables.census()
+    pub fn members(&self) -> Vec<MemberRowCounts> {
+        self.tables.row_counts()
     }
 
     /// How many client ids are banned.
@@ -117,8 +117,8 @@ impl Recovery {
         fs::create_dir(&draft)?;
         // the node keeps its Raft id and its incarnation counter
         fs::copy(directory.join(NODE), draft.join(NODE))?;
-        let (node, cluster) = (self.node, birth::draw()?);
-        Birth::begin(&draft)?.set_cluster(cluster)?;
+        let (node, cluster) = (self.node, local_node::draw()?);
+        LocalNode::begin(&draft)?.set_cluster(cluster)?;
         let name = name.into();
         let mut entries = vec![
             Entry::Founded { cluster, timeouts },
@@ -240,12 +240,12 @@ mod tests {
             dead_node: Duration::from_secs(10),
             lease: Duration::from_secs(2),
         };
-        let (mut birth, cluster) = (Birth::begin(path)?, birth::draw()?);
-        birth.set_cluster(cluster)?;
+        let (mut local_node, cluster) = (LocalNode::begin(path)?, local_node::draw()?);
+        local_node.set_cluster(cluster)?;
         let entries = [
             Entry::Founded { cluster, timeouts },
             Entry::Joined {
-                node: NodeId(birth::draw()?),
+                node: NodeId(local_node::draw()?),
                 name: "lost".into(),
             },
             Entry::Ban {
@@ -253,13 +253,19 @@ mod tests {
                 is_banned: true,
             },
         ];
-        run(found(birth.node, path, &entries))?;
+        run(found(local_node.node, path, &entries))?;
         let new = Recovery::read(path)?.decide("own", timeouts)?;
         fs::write(path.join(LOG), "half of a copy")?;
 
         let after = Recovery::read(path)?;
         assert_eq!((after.cluster(), after.tables.cluster()), (new, Some(new)));
-        assert!(after.tables.nodes().map(|row| row.node).eq([birth.node]));
+        assert!(
+            after
+                .tables
+                .nodes()
+                .map(|row| row.node)
+                .eq([local_node.node])
+        );
         assert!(after.tables.is_banned("bad"));
         Ok(())
     }

@@ -10,7 +10,7 @@ use std::path::Path;
 
 use super::recovery;
 use super::shared::Shared;
-use crate::threads::aside;
+use crate::threads::run_blocking;
 
 const NOTE: &str = "removed";
 
@@ -23,7 +23,7 @@ impl Shared {
             return false;
         }
         let note = self.settings.directory.join(NOTE);
-        if let Err(error) = aside(move || File::create(note)).await {
+        if let Err(error) = run_blocking(move || File::create(note)).await {
             log::error!(error:% = error; "the raft directory cannot be written: this node cannot join again");
             return false;
         }
@@ -53,7 +53,7 @@ pub fn forget_if_removed<E: From<io::Error>>(
 
 #[cfg(test)]
 mod tests {
-    use super::super::birth::Birth;
+    use super::super::local_node::LocalNode;
     use super::*;
 
     #[test]
@@ -61,17 +61,17 @@ mod tests {
         let directory = crate::testing::Directory::new();
         let path = directory.path();
         let fails = || Err(io::Error::other("the store is away"));
-        let before = Birth::begin(path)?.node;
+        let before = LocalNode::begin(path)?.node;
         forget_if_removed(path, fails)?;
         File::create(path.join(NOTE))?;
         assert!(forget_if_removed(path, fails).is_err());
-        assert_eq!(Birth::begin(path)?.node, before);
+        assert_eq!(LocalNode::begin(path)?.node, before);
 
         forget_if_removed(path, || io::Result::Ok(()))?;
-        let after = Birth::begin(path)?.node;
+        let after = LocalNode::begin(path)?.node;
         assert_ne!(after, before);
         forget_if_removed(path, fails)?;
-        assert_eq!(Birth::begin(path)?.node, after);
+        assert_eq!(LocalNode::begin(path)?.node, after);
         Ok(())
     }
 }

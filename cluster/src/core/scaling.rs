@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use super::handle::Proposer;
 use super::requests::{IS_RUNNING, JOIN_MAX, RELEASE};
 use super::shared::{RETRY, Shared, StepDown, TRY_MAX};
-use crate::entry::{Boot, Entry, NodeId};
+use crate::entry::{Entry, Incarnation, NodeId};
 use crate::machine::{Answer, NodeRow};
 use crate::raft::RaftFailure;
 use crate::threads::lock;
@@ -45,13 +45,13 @@ impl Proposer {
 /// The side of the node that stops.
 impl Shared {
     /// Declares this incarnation dead, and goes on voting until the others have a majority without it.
-    pub(super) async fn step_down(&self, boot: Boot, plan: StepDown) {
+    pub(super) async fn step_down(&self, incarnation: Incarnation, plan: StepDown) {
         let deadline = plan.deadline.max(Instant::now() + STEP_DOWN_MIN);
         if !plan.is_empty && !self.is_scaled_away() && !self.is_first_running().await {
             return;
         }
         let stepping_down = async {
-            self.declare_dead(boot, plan.is_empty).await;
+            self.declare_dead(incarnation, plan.is_empty).await;
             loop {
                 // when the first node stops too, all of them are restarting, and they keep their votes
                 let is_over = match self.is_first_running().await {
@@ -82,9 +82,12 @@ impl Shared {
         }
     }
 
-    async fn declare_dead(&self, boot: Boot, is_empty: bool) -> Option<()> {
+    async fn declare_dead(&self, incarnation: Incarnation, is_empty: bool) -> Option<()> {
         let node = self.me;
-        let dead = Entry::NodeDead { node, boot };
+        let dead = Entry::NodeDead {
+            node,
+            boot: incarnation,
+        };
         let index = self.raft.propose(&dead, Duration::MAX).await.ok()?.index;
         let mut applied = self.applied.clone();
         applied.wait_for(|applied| *applied >= index).await.ok()?;
@@ -203,10 +206,13 @@ impl Shared {
         reported.retain(is_among);
         for row in &surplus {
             let (node, name) = (row.node, row.name.as_str());
-            if self.raft.look(|tables| tables.is_wound_up(node)) {
+            if self.raft.look(|tables| tables.is_finalised(node)) {
                 // refused if the member has started again meanwhile
-                let boot = row.boot;
-                let removed = Entry::NodeRemoved { node, boot };
+                let incarnation = row.boot;
+                let removed = Entry::NodeRemoved {
+                    node,
+                    boot: incarnation,
+                };
                 if self.raft.propose_as_leader(&removed, TRY_MAX).await?.answer == Answer::Done {
                     log::info!(node = name; "removed a member that the roster no longer lists");
                 }

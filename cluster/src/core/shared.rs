@@ -18,13 +18,13 @@ use super::admin::Admin;
 use super::dial::Heard;
 use super::event::{CoreEvent, OnEvent};
 use super::hello::Greeting;
-use super::metrics::{Statistics, Tally};
+use super::metrics::{LinkTotals, Statistics};
 use super::requests::HandOverService;
 use super::roster::Roster;
 use super::settings::{CoreSettings, JoinPolicy};
 use crate::carrier::Carrier;
 use crate::entry::NodeId;
-use crate::gossip::Card;
+use crate::gossip::NodeMetadata;
 use crate::lease::Lease;
 use crate::machine::Machine;
 use crate::raft::{Batcher, Peers, RaftNode};
@@ -38,7 +38,7 @@ pub(super) const RETRY: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug)]
 pub(super) struct Seen {
     pub(super) name: CompactString,
-    pub(super) card: Card,
+    pub(super) metadata: NodeMetadata,
     pub(super) gossip: SocketAddr,
     pub(super) is_alive: bool,
 }
@@ -62,7 +62,7 @@ pub(super) struct Shared {
     pub(super) peers: Arc<Peers>,
     pub(super) greeting: Greeting,
     pub(super) heard: Heard,
-    pub(super) tally: Tally,
+    pub(super) totals: LinkTotals,
     pub(super) statistics: Statistics,
     pub(super) admin: Admin,
     /// The service that answers the peers' hand-over requests.
@@ -86,7 +86,7 @@ pub(super) struct Shared {
     /// The index up to which all shards have applied the log.
     pub(super) shards_applied: watch::Sender<u64>,
     /// About how much memory the queued deltas take that the announcer has not taken yet.
-    pub(super) unsaid_bytes: AtomicUsize,
+    pub(super) queued_bytes: AtomicUsize,
 }
 
 /// How a node with a roster ends its incarnation.
@@ -106,7 +106,7 @@ pub(super) struct Reception {
 }
 
 impl Shared {
-    pub(super) fn tell(&self, event: CoreEvent) {
+    pub(super) fn emit(&self, event: CoreEvent) {
         lock(&self.on_event)(event);
     }
 
@@ -149,7 +149,7 @@ impl Shared {
 
     /// Whether gossip shows a live node that belongs to a cluster.
     pub(super) fn sees_cluster(&self) -> bool {
-        let is_of_cluster = |seen: &Seen| seen.is_alive && seen.card.cluster.is_some();
+        let is_of_cluster = |seen: &Seen| seen.is_alive && seen.metadata.cluster.is_some();
         lock(&self.seen).values().any(is_of_cluster)
     }
 
@@ -157,7 +157,7 @@ impl Shared {
     pub(super) fn seen_in_cluster(&self) -> Vec<NodeId> {
         lock(&self.seen)
             .iter()
-            .filter(|(_, seen)| seen.is_alive && seen.card.cluster.is_some())
+            .filter(|(_, seen)| seen.is_alive && seen.metadata.cluster.is_some())
             .map(|(node, _)| *node)
             .collect()
     }

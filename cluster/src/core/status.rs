@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use corqtt_port::kernel::boottime_ns;
 
-use super::metrics::{CoreNumbers, PeerNumbers};
+use super::metrics::{CoreMetrics, PeerMetrics};
 use super::not_ready::{NO_CLUSTER, NO_MAJORITY};
 use super::shared::Shared;
 use crate::entry::NodeId;
@@ -113,11 +113,11 @@ impl Shared {
             let own_gossip = settings.map(|of| of.gossip_advertise.unwrap_or(of.gossip));
             let own_links = settings.map(|of| of.links_advertise.unwrap_or(of.links));
             let own_tags = settings.map(|of| of.tags.clone());
-            let tags = own_tags.or_else(|| alive.map(|seen| seen.card.tags.clone()));
+            let tags = own_tags.or_else(|| alive.map(|seen| seen.metadata.tags.clone()));
             MemberStatus {
                 votes: voters.contains(&row.node),
                 gossip: own_gossip.or_else(|| alive.map(|seen| seen.gossip)),
-                links: own_links.or_else(|| alive.map(|seen| seen.card.links)),
+                links: own_links.or_else(|| alive.map(|seen| seen.metadata.links)),
                 is_linked: self.peers.link(row.node).is_some(),
                 tags: tags.unwrap_or_default(),
                 row,
@@ -133,7 +133,7 @@ impl Shared {
         }
     }
 
-    pub(super) fn obstacle(&self) -> Option<&'static str> {
+    pub(super) fn not_ready_reason(&self) -> Option<&'static str> {
         if self.raft.leader().is_some() {
             return None;
         }
@@ -141,39 +141,39 @@ impl Shared {
         Some(if is_lost { NO_CLUSTER } else { NO_MAJORITY })
     }
 
-    pub(super) fn numbers(&self) -> CoreNumbers {
-        let (mut numbers, rows) = self.raft.look(|tables| {
-            let numbers = CoreNumbers {
-                routes: tables.route_numbers(),
-                clients: tables.client_numbers(),
-                wills: tables.will_numbers(),
-                ..CoreNumbers::default()
+    pub(super) fn metrics(&self) -> CoreMetrics {
+        let (mut metrics, rows) = self.raft.look(|tables| {
+            let metrics = CoreMetrics {
+                routes: tables.route_metrics(),
+                clients: tables.client_metrics(),
+                wills: tables.will_metrics(),
+                ..CoreMetrics::default()
             };
-            (numbers, tables.nodes().collect::<Vec<NodeRow>>())
+            (metrics, tables.nodes().collect::<Vec<NodeRow>>())
         });
-        numbers.raft = self.raft.numbers();
+        metrics.raft = self.raft.metrics();
         let until_ns = lock(&self.lease).until_ns().unwrap_or(0);
-        numbers.lease = Duration::from_nanos(until_ns.saturating_sub(boottime_ns()));
+        metrics.lease = Duration::from_nanos(until_ns.saturating_sub(boottime_ns()));
         for row in rows {
             let (is_alive, leaves) = match lock(&self.seen).get(&row.node) {
                 _ if row.node == self.me => (true, false),
-                Some(seen) => (seen.is_alive, seen.card.leaves),
+                Some(seen) => (seen.is_alive, seen.metadata.leaves),
                 None => (false, false),
             };
-            let members = &mut numbers.gossip;
+            let members = &mut metrics.gossip;
             match (is_alive, leaves) {
                 (true, _) => members.alive += 1,
                 (false, true) => members.left += 1,
                 (false, false) => members.dead += 1,
             }
             if row.node != self.me {
-                numbers.peers.push(PeerNumbers {
+                metrics.peers.push(PeerMetrics {
                     name: row.name,
                     streams: self.carrier.numbers(row.node),
-                    ..self.tally.of(row.node)
+                    ..self.totals.of(row.node)
                 });
             }
         }
-        numbers
+        metrics
     }
 }

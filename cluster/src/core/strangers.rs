@@ -13,7 +13,7 @@ use crate::threads::lock;
 /// A refused address is logged again after this long.
 const AGAIN: Duration = Duration::from_secs(3600);
 /// How many refused addresses are remembered. Further ones are not logged.
-const TOLD_MAX: usize = 256;
+const LOGGED_MAX: usize = 256;
 
 /// The listener that refused a caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,13 +27,13 @@ pub(super) struct Strangers(Arc<Mutex<BTreeMap<(IpAddr, Door), Instant>>>);
 
 impl Strangers {
     /// Records a refusal, and returns whether it should be logged.
-    pub(super) fn are_news(&self, from: SocketAddr, door: Door, now: Instant) -> bool {
-        let mut told = lock(&self.0);
-        told.retain(|_, at| now.saturating_duration_since(*at) < AGAIN);
+    pub(super) fn should_log(&self, from: SocketAddr, door: Door, now: Instant) -> bool {
+        let mut logged = lock(&self.0);
+        logged.retain(|_, at| now.saturating_duration_since(*at) < AGAIN);
         let key = (from.ip(), door);
-        let is_news = !told.contains_key(&key) && told.len() < TOLD_MAX;
+        let is_news = !logged.contains_key(&key) && logged.len() < LOGGED_MAX;
         if is_news {
-            told.insert(key, now);
+            logged.insert(key, now);
         }
         is_news
     }
@@ -48,12 +48,12 @@ mod tests {
         let strangers = Strangers::default();
         let now = Instant::now();
         let at = |host: u32, port| SocketAddr::from((host.to_be_bytes(), port));
-        assert!(strangers.are_news(at(1, 1), Door::Links, now));
-        assert!(strangers.are_news(at(1, 1), Door::Gossip, now));
-        assert!(!strangers.are_news(at(1, 2), Door::Links, now + AGAIN / 2));
-        assert!(strangers.are_news(at(1, 2), Door::Links, now + AGAIN));
-        let told =
-            (2..1000).filter(|host| strangers.are_news(at(*host, 1), Door::Links, now + AGAIN));
-        assert_eq!(told.count(), TOLD_MAX - 1);
+        assert!(strangers.should_log(at(1, 1), Door::Links, now));
+        assert!(strangers.should_log(at(1, 1), Door::Gossip, now));
+        assert!(!strangers.should_log(at(1, 2), Door::Links, now + AGAIN / 2));
+        assert!(strangers.should_log(at(1, 2), Door::Links, now + AGAIN));
+        let logged =
+            (2..1000).filter(|host| strangers.should_log(at(*host, 1), Door::Links, now + AGAIN));
+        assert_eq!(logged.count(), LOGGED_MAX - 1);
     }
 }

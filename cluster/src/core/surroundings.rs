@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 
 use super::settings::{CoreError, CoreSettings};
 use crate::entry::NodeId;
-use crate::gossip::{Card, Event, Gossip, NotJoined, Settings as GossipSettings};
+use crate::gossip::{Event, Gossip, NodeMetadata, NotJoined, Settings as GossipSettings};
 use crate::raft::{Applied, Peers, RaftNode, RaftTiming};
 
 /// The callback that Raft calls after each change of this node's tables.
@@ -61,7 +61,7 @@ pub trait Presence: Send + Sync + 'static {
 }
 
 /// A change of this node's gossip metadata.
-pub type Change<'a> = Box<dyn FnOnce(&mut Card) + Send + 'a>;
+pub type Change<'a> = Box<dyn FnOnce(&mut NodeMetadata) + Send + 'a>;
 
 /// The production [`Surroundings`]: the kernel's sockets, memberlist and openraft.
 #[derive(Clone, Copy, Debug)]
@@ -113,7 +113,7 @@ impl Presence for Gossip {
     }
 
     fn change_card<'a>(&'a self, change: Change<'a>) -> BoxFuture<'a, ()> {
-        Box::pin(self.change_card(change))
+        Box::pin(self.change_metadata(change))
     }
 
     fn join(&self, wanted: Vec<String>, anew: bool) -> BoxFuture<'_, Vec<NotJoined>> {

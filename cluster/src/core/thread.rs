@@ -9,7 +9,7 @@ use tokio::sync::oneshot;
 
 use super::event::{CoreEvent, OwnRows};
 use super::handle::Proposer;
-use super::node::{Ends, Farewell, begin_with};
+use super::node::{Ends, StopMode, begin_with};
 use super::roster::Roster;
 use super::settings::{CoreError, CoreSettings, Credentials, JoinPolicy};
 use super::surroundings::Real;
@@ -21,7 +21,7 @@ use crate::raft::RaftTiming;
 pub struct Core {
     proposer: Proposer,
     ends: Ends,
-    stop: oneshot::Sender<Farewell>,
+    stop: oneshot::Sender<StopMode>,
     thread: JoinHandle<()>,
 }
 
@@ -171,9 +171,9 @@ impl Core {
 
     /// Tells the other nodes that this incarnation ends, or that this node leaves for good, and waits for the thread to
     /// exit.
-    pub fn stop(self, farewell: Farewell) {
+    pub fn stop(self, mode: StopMode) {
         // this fails only if the thread has already ended
-        let _ = self.stop.send(farewell);
+        let _ = self.stop.send(mode);
         if let Err(panic) = self.thread.join() {
             std::panic::resume_unwind(panic);
         }

@@ -5,7 +5,7 @@
 
 use std::sync::{Arc, Weak};
 
-use corqtt_port::copies::Difference;
+use corqtt_port::replica::Difference;
 use corqtt_topics::{Parts, ShardId};
 
 use super::state::Exchange;
@@ -20,7 +20,7 @@ impl Exchange {
     pub(super) fn differs(&self, peer: NodeId, at: u64, parts: Parts, members: &[NodeId]) -> bool {
         let mut state = self.state();
         // each new link gets the tombstones: the peer may have lost them in a restart while an absent node still needs them
-        let mut tells_removals = !state.told_removals.contains(&peer);
+        let mut sends_tombstones = !state.sent_tombstones.contains(&peer);
         let (since, left) = (state.differing)
             .entry(peer)
             .or_insert_with(|| (at, parts.clone()));
@@ -34,27 +34,27 @@ impl Exchange {
             let equal_at = |node| state.equal_at.get(node).copied().unwrap_or(0);
             let passed = members.iter().map(equal_at).min();
             // `members` is empty while the tables have no members yet
-            self.copies.set_passed(passed.unwrap_or(0));
+            self.replica.set_passed(passed.unwrap_or(0));
             self.compared.notify_waiters();
         }
-        if parts.is_empty() && !tells_removals {
+        if parts.is_empty() && !sends_tombstones {
             return is_equal;
         }
         let is_sent = |parts: &Weak<Parts>| parts.strong_count() == 0;
         if !state.lacking.get(&peer).is_none_or(is_sent) {
             return is_equal;
         }
-        let Some(place) = state.lanes.get(&peer).copied() else {
+        let Some(slot) = state.slots.get(&peer).copied() else {
             return is_equal;
         };
-        tells_removals &= state.told_removals.insert(peer);
+        sends_tombstones &= state.sent_tombstones.insert(peer);
         let parts = Arc::new(parts);
         state.lacking.insert(peer, Arc::downgrade(&parts));
         for shard in 0..self.shards {
             let difference = Difference {
-                lane: self.lane(place),
+                lane: self.stream_id(slot),
                 parts: parts.clone(),
-                tells_removals,
+                tells_removals: sends_tombstones,
             };
             self.to.difference(ShardId(shard), difference);
         }
@@ -65,12 +65,12 @@ impl Exchange {
     pub async fn has_retained(&self) {
         loop {
             let compared = self.compared.notified();
-            let linked = self.copies.linked();
+            let linked = self.replica.linked();
             let has_all = {
                 let state = self.state();
-                let mut peers = state.lanes.iter();
-                peers.all(|(peer, place)| {
-                    linked & self.lane(*place).bit() == 0 || state.equal_at.contains_key(peer)
+                let mut peers = state.slots.iter();
+                peers.all(|(peer, slot)| {
+                    linked & self.stream_id(*slot).bit() == 0 || state.equal_at.contains_key(peer)
                 })
             };
             if has_all {

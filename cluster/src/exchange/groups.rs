@@ -40,7 +40,7 @@ impl GroupRoutes {
 
 /// Whether a group's route counts a connected member.
 pub(super) const fn is_online(want: Want) -> bool {
-    matches!(want, Want::Group { clean, kept, .. } if clean > 0 || kept > 0)
+    matches!(want, Want::Group { clean, kept: online_persistent, .. } if clean > 0 || online_persistent > 0)
 }
 
 /// The link to a peer.

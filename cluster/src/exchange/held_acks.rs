@@ -4,14 +4,14 @@
 //! A peer that returns also acknowledges the entries whose groups were erased. The shard then deletes their outbox entries,
 //! which are the only stored copies until the new members' shards have committed.
 
-use corqtt_port::routes::Mark;
+use corqtt_port::routes::CumulativeAck;
 
 /// The acks of one peer for one shard.
 #[derive(Debug, Default)]
 pub(super) struct HeldAcks {
     /// The number of the last rerouted item in the stream from the peer to the shard.
     rerouted: u64,
-    held: Option<Mark>,
+    held: Option<CumulativeAck>,
 }
 
 impl HeldAcks {
@@ -21,17 +21,17 @@ impl HeldAcks {
     }
 
     /// Replaces the held ack. The earlier ack's refusals are carried over, because a peer reports each refusal only once.
-    pub(super) fn push(&mut self, mut mark: Mark) {
+    pub(super) fn push(&mut self, mut ack: CumulativeAck) {
         if let Some(earlier) = self.held.take() {
-            mark.refused.extend(earlier.refused);
-            mark.refused.sort_unstable();
-            mark.refused.dedup();
+            ack.refused.extend(earlier.refused);
+            ack.refused.sort_unstable();
+            ack.refused.dedup();
         }
-        self.held = Some(mark);
+        self.held = Some(ack);
     }
 
     /// Releases the held ack if the rerouted items are durable. `durable` is the shard's last durable item.
-    pub(super) fn poll(&mut self, durable: u64) -> Option<Mark> {
+    pub(super) fn poll(&mut self, durable: u64) -> Option<CumulativeAck> {
         self.held.take_if(|_| durable >= self.rerouted)
     }
 }
@@ -42,8 +42,8 @@ mod tests {
 
     use super::*;
 
-    fn mark(upto: u64, refused: &[u64]) -> Mark {
-        Mark {
+    fn ack(upto: u64, refused: &[u64]) -> CumulativeAck {
+        CumulativeAck {
             from: ShardId(2),
             upto,
             kept: upto,
@@ -55,9 +55,9 @@ mod tests {
     fn acks_wait_for_rerouted_messages_and_keep_their_refusals() {
         let mut acks = HeldAcks::default();
         acks.hold_until(3);
-        acks.push(mark(5, &[4]));
+        acks.push(ack(5, &[4]));
         assert!(acks.poll(2).is_none());
-        acks.push(mark(9, &[7]));
+        acks.push(ack(9, &[7]));
         let passed = acks.poll(3).expect("the rerouted item is durable");
         assert_eq!((passed.kept, passed.refused), (9, vec![4, 7]));
         assert!(acks.poll(3).is_none());

@@ -7,17 +7,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use corqtt_codec::QoS;
-use corqtt_port::claims::Lease;
-use corqtt_port::routes::{Batch, Item, PASSED_ON_MAX, Serial, WILLS_MARKED_MAX};
+use corqtt_port::claims::LeaseGrant;
+use corqtt_port::routes::{Batch, Item, PASSED_ON_MAX, Serial, WILL_WATERMARKS_MAX};
 
 use crate::threads::lock;
 
 /// The checks that the streams of all peers pass before they reach a shard.
 #[derive(Debug, Default)]
 pub struct Intake {
-    marks: Mutex<Marks>,
+    watermarks: Mutex<Watermarks>,
     /// While this is unset, no batch is held back.
-    lease: OnceLock<Arc<Lease>>,
+    lease: OnceLock<Arc<LeaseGrant>>,
     is_informed: AtomicBool,
     /// The log index at which this process began its first incarnation. A peer that had applied no more than that may have
     /// sent its messages to an earlier process.
@@ -26,14 +26,14 @@ pub struct Intake {
 
 /// The dedup watermarks: which serials the shards have received, in this process or an earlier one.
 #[derive(Debug, Default)]
-struct Marks {
+struct Watermarks {
     /// The highest received sequence number, by stream id.
     streams: BTreeMap<u64, u64>,
     /// The stream ids that stand for single wills, the oldest first.
     wills: VecDeque<u64>,
 }
 
-impl Marks {
+impl Watermarks {
     /// Raises the stream's watermark. Returns false if `serial` is a repeat.
     fn note(&mut self, serial: Serial) -> bool {
         if self.streams.get(&serial.stream) >= Some(&serial.number) {
@@ -42,7 +42,7 @@ impl Marks {
         self.streams.insert(serial.stream, serial.number);
         self.wills
             .extend(serial.is_of_will().then_some(serial.stream));
-        if self.wills.len() > WILLS_MARKED_MAX
+        if self.wills.len() > WILL_WATERMARKS_MAX
             && let Some(oldest) = self.wills.pop_front()
         {
             self.streams.remove(&oldest);
@@ -54,7 +54,7 @@ impl Marks {
 impl Intake {
     /// From now on, a batch for persistent sessions waits while this node has no lease and has applied less of the log than
     /// the batch's sender.
-    pub fn guard(&self, lease: Arc<Lease>) {
+    pub fn guard(&self, lease: Arc<LeaseGrant>) {
         let _ = self.lease.set(lease);
     }
 
@@ -88,12 +88,12 @@ impl Intake {
     /// Raises a watermark for a message that reached the shards by another path, such as the store. Returns false for a
     /// repeat.
     pub fn note(&self, serial: Serial) -> bool {
-        lock(&self.marks).note(serial)
+        lock(&self.watermarks).note(serial)
     }
 
     /// Whether the shards have received a copy of the will with this id.
     pub(crate) fn has_will(&self, name: u64) -> bool {
-        lock(&self.marks).streams.contains_key(&name)
+        lock(&self.watermarks).streams.contains_key(&name)
     }
 
     /// The log index that a batch has to wait for; `None` if the batch may go to the shards now.
@@ -118,12 +118,12 @@ impl Intake {
 
     /// Removes the recipients of repeated messages. The items stay in the batch, so that they are acknowledged in order.
     pub(crate) fn blank_repeats(&self, batch: &mut Batch) {
-        let mut marks = lock(&self.marks);
+        let mut watermarks = lock(&self.watermarks);
         for item in &mut batch.items {
             if let Item::Publish(publish) = item
                 && publish
                     .dedup_serial()
-                    .is_some_and(|serial| !marks.note(serial))
+                    .is_some_and(|serial| !watermarks.note(serial))
             {
                 publish.blank();
             }
@@ -177,7 +177,7 @@ mod tests {
             (true, INDEX, 0, None),
             (true, INDEX - 1, u64::MAX, None),
         ] {
-            let (intake, lease) = (Intake::default(), Arc::new(Lease::default()));
+            let (intake, lease) = (Intake::default(), Arc::new(LeaseGrant::default()));
             lease.set_applied(applied);
             lease.extend(until_ns);
             intake.guard(lease);

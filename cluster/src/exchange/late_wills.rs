@@ -16,7 +16,7 @@ impl Exchange {
     /// Drops the superseded wills from a batch that goes into an orphaned store, where no shard checks them. Returns how
     /// many were dropped.
     pub(crate) fn drop_superseded_wills(&self, batch: &mut Batch) -> usize {
-        let superseded = self.copies.superseded_wills();
+        let superseded = self.replica.superseded_wills();
         let is_late = |item: &mut Item| matches!(item, Item::Publish(publish) if publish.will().is_some_and(|name| superseded.contains(name)));
         batch.items.extract_if(.., is_late).count()
     }
@@ -32,7 +32,7 @@ impl Exchange {
         let Some(tables) = self.tables.get().filter(|_| !copies.is_empty()) else {
             return;
         };
-        let void = tables.look(|tables| tables.void_copies(peer, &copies));
+        let void = tables.look(|tables| tables.fenced_copies(peer, &copies));
         for item in &mut batch.items {
             if let Item::Publish(publish) = item
                 && fenceable(publish).is_some_and(|name| void.contains(&name))

@@ -8,7 +8,7 @@ use std::collections::VecDeque;
 
 /// A shard's cumulative ack for one source, in that source's own numbers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Marked<S> {
+pub struct SourceAck<S> {
     pub source: S,
     /// The shard has handled all items up to this one; 0 if that has not advanced.
     pub done: u64,
@@ -43,7 +43,7 @@ impl<S> Part<S> {
 pub struct Merge<S> {
     last: u64,
     done: u64,
-    kept: u64,
+    durable: u64,
     parts: VecDeque<Part<S>>,
 }
 
@@ -52,7 +52,7 @@ impl<S> Default for Merge<S> {
         Self {
             last: 0,
             done: 0,
-            kept: 0,
+            durable: 0,
             parts: VecDeque::new(),
         }
     }
@@ -81,57 +81,61 @@ impl<S: Copy + PartialEq> Merge<S> {
 
     /// The last item that the shard has reported as durable.
     #[must_use]
-    pub const fn kept(&self) -> u64 {
-        self.kept
+    pub const fn durable(&self) -> u64 {
+        self.durable
     }
 
     /// How many items the shard has not reported as durable.
     #[must_use]
     pub const fn outstanding(&self) -> u64 {
-        self.last - self.kept
+        self.last - self.durable
     }
 
-    /// Handles a shard's ack: items up to `done` are handled, and items up to `kept` are durable or refused. `refused` is
-    /// ascending, with no item above `kept`. Returns the ack for each source, in the order of their items.
-    pub fn handle_mark(&mut self, done: u64, kept: u64, refused: &[u64]) -> Vec<Marked<S>> {
+    /// Handles a shard's ack: items up to `done` are handled, and items up to `durable` are stored or refused. `refused` is
+    /// ascending, with no item above `durable`. Returns the ack for each source, in the order of their items.
+    pub fn handle_ack(&mut self, done: u64, durable: u64, refused: &[u64]) -> Vec<SourceAck<S>> {
         let done = done.min(self.last).max(self.done);
-        let kept = kept.min(done).max(self.kept);
-        let mut all: Vec<Marked<S>> = Vec::new();
+        let durable = durable.min(done).max(self.durable);
+        let mut all: Vec<SourceAck<S>> = Vec::new();
         for part in &self.parts {
             if part.first > done {
                 break;
             }
-            let upto = |mark: u64, before: u64| {
-                let item = mark.min(part.last());
+            let upto = |ack: u64, before: u64| {
+                let item = ack.min(part.last());
                 let is_new = item > before && item >= part.first;
                 if is_new { part.number(item) } else { 0 }
             };
-            let (newly_done, newly_kept) = (upto(done, self.done), upto(kept, self.kept));
-            if newly_done == 0 && newly_kept == 0 {
+            let (newly_done, newly_durable) = (upto(done, self.done), upto(durable, self.durable));
+            if newly_done == 0 && newly_durable == 0 {
                 continue;
             }
             let from = refused.partition_point(|item| *item < part.first);
-            let to = refused.partition_point(|item| *item <= part.last().min(kept));
+            let to = refused.partition_point(|item| *item <= part.last().min(durable));
             let refused = refused[from..to.max(from)].iter();
             let refused = refused
-                .filter(|item| **item > self.kept)
+                .filter(|item| **item > self.durable)
                 .map(|item| part.number(*item));
             match all.iter_mut().find(|known| known.source == part.source) {
                 Some(known) => {
                     known.done = known.done.max(newly_done);
-                    known.kept = known.kept.max(newly_kept);
+                    known.kept = known.kept.max(newly_durable);
                     known.refused.extend(refused);
                 }
-                None => all.push(Marked {
+                None => all.push(SourceAck {
                     source: part.source,
                     done: newly_done,
-                    kept: newly_kept,
+                    kept: newly_durable,
                     refused: refused.collect(),
                 }),
             }
         }
-        (self.done, self.kept) = (done, kept);
-        while self.parts.front().is_some_and(|part| part.last() <= kept) {
+        (self.done, self.durable) = (done, durable);
+        while self
+            .parts
+            .front()
+            .is_some_and(|part| part.last() <= durable)
+        {
             self.parts.pop_front();
         }
         all
@@ -142,47 +146,47 @@ impl<S: Copy + PartialEq> Merge<S> {
 mod tests {
     use super::*;
 
-    fn marked(source: char, done: u64, kept: u64, refused: &[u64]) -> Marked<char> {
-        Marked {
+    fn acked(source: char, done: u64, durable: u64, refused: &[u64]) -> SourceAck<char> {
+        SourceAck {
             source,
             done,
-            kept,
+            kept: durable,
             refused: refused.to_vec(),
         }
     }
 
     #[test]
-    fn marks_go_back_in_the_numbers_of_each_source() {
+    fn acks_go_back_in_the_numbers_of_each_source() {
         let mut merge = Merge::new();
         assert_eq!(merge.push('a', 10, 3), 1);
         assert_eq!(merge.push('b', 1, 2), 4);
         assert_eq!(merge.push('a', 13, 1), 6);
         // an ack that ends in the middle of a part
-        assert_eq!(merge.handle_mark(2, 0, &[]), [marked('a', 11, 0, &[])]);
+        assert_eq!(merge.handle_ack(2, 0, &[]), [acked('a', 11, 0, &[])]);
         assert_eq!(
-            merge.handle_mark(5, 2, &[2]),
-            [marked('a', 12, 11, &[11]), marked('b', 2, 0, &[])]
+            merge.handle_ack(5, 2, &[2]),
+            [acked('a', 12, 11, &[11]), acked('b', 2, 0, &[])]
         );
         assert_eq!(merge.outstanding(), 4);
         // a repeated ack yields nothing
-        assert_eq!(merge.handle_mark(5, 2, &[]), []);
+        assert_eq!(merge.handle_ack(5, 2, &[]), []);
         assert_eq!(
-            merge.handle_mark(6, 6, &[3, 5]),
-            [marked('a', 13, 13, &[12]), marked('b', 0, 2, &[2])]
+            merge.handle_ack(6, 6, &[3, 5]),
+            [acked('a', 13, 13, &[12]), acked('b', 0, 2, &[2])]
         );
         assert_eq!(merge.outstanding(), 0);
         assert_eq!(merge.push('c', 1, 1), 7);
-        assert_eq!(merge.handle_mark(7, 7, &[]), [marked('c', 1, 1, &[])]);
+        assert_eq!(merge.handle_ack(7, 7, &[]), [acked('c', 1, 1, &[])]);
     }
 
     #[test]
-    fn a_mark_that_goes_too_far_or_back_says_no_more_than_it_can() {
+    fn an_ack_that_goes_too_far_or_backwards_is_clamped() {
         let mut merge = Merge::new();
         merge.push('a', 1, 2);
-        assert_eq!(merge.handle_mark(9, 9, &[]), [marked('a', 2, 2, &[])]);
+        assert_eq!(merge.handle_ack(9, 9, &[]), [acked('a', 2, 2, &[])]);
         merge.push('a', 3, 2);
-        assert_eq!(merge.handle_mark(1, 1, &[]), []);
-        assert_eq!(merge.handle_mark(3, 4, &[]), [marked('a', 3, 3, &[])]);
+        assert_eq!(merge.handle_ack(1, 1, &[]), []);
+        assert_eq!(merge.handle_ack(3, 4, &[]), [acked('a', 3, 3, &[])]);
     }
 
     /// Compares random operations with a model that remembers each item.
@@ -196,9 +200,10 @@ mod tests {
         for _ in 0..200 {
             let mut merge = Merge::new();
             let (mut items, mut next) = (Vec::new(), [1; 3]);
-            let (mut done, mut kept) = (0, 0);
-            let (mut dones, mut keeps, mut refusals) = ([0; 3], [0; 3], Vec::new());
-            let (mut told_dones, mut told_keeps, mut told_refusals) = ([0; 3], [0; 3], Vec::new());
+            let (mut done, mut durable) = (0, 0);
+            let (mut dones, mut durables, mut refusals) = ([0; 3], [0; 3], Vec::new());
+            let (mut acked_dones, mut acked_durables, mut acked_refusals) =
+                ([0; 3], [0; 3], Vec::new());
             for _ in 0..50 {
                 if dice(2) == 0 {
                     let (source, count) = (dice(3) as usize, dice(4) + 1);
@@ -209,13 +214,13 @@ mod tests {
                     }
                     continue;
                 }
-                let before = kept;
+                let before = durable;
                 done += dice(items.len() as u64 - done + 1);
-                kept += dice(done - kept + 1);
+                durable += dice(done - durable + 1);
                 let mut refused = Vec::new();
-                for item in before + 1..=kept {
+                for item in before + 1..=durable {
                     let (source, number) = items[item as usize - 1];
-                    keeps[source] = number;
+                    durables[source] = number;
                     if dice(4) == 0 {
                         refused.push(item);
                         refusals.push((source, number));
@@ -224,17 +229,17 @@ mod tests {
                 for (source, number) in &items[..done as usize] {
                     dones[*source] = *number;
                 }
-                for marked in merge.handle_mark(done, kept, &refused) {
-                    let source = marked.source;
-                    told_dones[source] = marked.done.max(told_dones[source]);
-                    told_keeps[source] = marked.kept.max(told_keeps[source]);
-                    told_refusals.extend(marked.refused.iter().map(|number| (source, *number)));
+                for acked in merge.handle_ack(done, durable, &refused) {
+                    let source = acked.source;
+                    acked_dones[source] = acked.done.max(acked_dones[source]);
+                    acked_durables[source] = acked.kept.max(acked_durables[source]);
+                    acked_refusals.extend(acked.refused.iter().map(|number| (source, *number)));
                 }
-                assert_eq!((told_dones, told_keeps), (dones, keeps));
+                assert_eq!((acked_dones, acked_durables), (dones, durables));
                 refusals.sort_unstable();
-                told_refusals.sort_unstable();
-                assert_eq!(told_refusals, refusals);
-                assert_eq!(merge.outstanding(), items.len() as u64 - kept);
+                acked_refusals.sort_unstable();
+                assert_eq!(acked_refusals, refusals);
+                assert_eq!(merge.outstanding(), items.len() as u64 - durable);
             }
         }
     }

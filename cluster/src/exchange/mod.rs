@@ -11,7 +11,7 @@
 //! A shard's streams are identified by `ShardId`s: first this node's shards, then the tables, then one *slot* for each peer.
 
 mod anti_entropy;
-mod carried;
+mod carrier;
 mod groups;
 mod held_acks;
 mod intake;
@@ -24,8 +24,8 @@ mod source;
 mod state;
 mod streams;
 
-pub use carried::Carried;
+pub use carrier::ExchangeCarrier;
 pub use intake::Intake;
-pub use merge::{Marked, Merge};
+pub use merge::{Merge, SourceAck};
 pub use shards::Shards;
 pub use state::Exchange;

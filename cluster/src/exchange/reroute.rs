@@ -37,9 +37,9 @@ impl Exchange {
     pub(crate) async fn keep_rerouting(self: Arc<Self>) {
         loop {
             sleep(SEARCH_PERIOD).await;
-            let lanes = self.state().lanes.clone();
-            for (peer, place) in lanes {
-                for (shard, batch) in self.search(peer, usize::from(place), Instant::now()) {
+            let slots = self.state().slots.clone();
+            for (peer, slot) in slots {
+                for (shard, batch) in self.search(peer, usize::from(slot), Instant::now()) {
                     self.arrived(peer, Origin::Rerouted, shard, batch);
                 }
             }
@@ -47,9 +47,9 @@ impl Exchange {
     }
 
     /// Takes the next group messages out of the streams to a peer, if its link has been down long enough.
-    fn search(&self, peer: NodeId, place: usize, now: Instant) -> Vec<(ShardId, Batch)> {
+    fn search(&self, peer: NodeId, slot: usize, now: Instant) -> Vec<(ShardId, Batch)> {
         let mut state = self.state();
-        let Some(node) = &mut state.nodes[place] else {
+        let Some(node) = &mut state.nodes[slot] else {
             return Vec::new();
         };
         let mut search = match std::mem::take(&mut node.link) {
@@ -67,9 +67,9 @@ impl Exchange {
         let mut found = Vec::new();
         if now.duration_since(search.down_since) >= DOWN_MIN && self.intake.admits(applied(&state))
         {
-            found = self.search_streams(&state, peer, place, &mut search);
+            found = self.search_streams(&state, peer, slot, &mut search);
         }
-        if let Some(node) = &mut state.nodes[place] {
+        if let Some(node) = &mut state.nodes[slot] {
             node.link = LinkState::Down(search);
         }
         found
@@ -79,7 +79,7 @@ impl Exchange {
         &self,
         state: &State,
         peer: NodeId,
-        place: usize,
+        slot: usize,
         search: &mut Search,
     ) -> Vec<(ShardId, Batch)> {
         let may_go = |group: &str| self.may_reroute(state, peer, group);
@@ -94,7 +94,7 @@ impl Exchange {
             }
             goes
         };
-        let nodes = state.nodes[place].iter();
+        let nodes = state.nodes[slot].iter();
         let streams = nodes.flat_map(|node| node.streams.iter().zip(&node.inbound));
         let mut found = Vec::new();
         for (shard, ((stream, inbound), position)) in (0..).zip(streams.zip(&mut search.positions))
@@ -110,10 +110,10 @@ impl Exchange {
 
     /// Whether a group's messages should no longer wait for `peer`.
     fn may_reroute(&self, state: &State, peer: NodeId, group: &str) -> bool {
-        let linked = self.copies.linked();
+        let linked = self.replica.linked();
         let is_linked = |node| {
-            let place = state.lanes.get(&node);
-            place.is_some_and(|place| linked & self.lane(*place).bit() != 0)
+            let slot = state.slots.get(&node);
+            slot.is_some_and(|slot| linked & self.stream_id(*slot).bit() != 0)
         };
         state.own.want(group).is_some_and(is_online)
             || state.groups.online(group).any(is_linked)
@@ -150,7 +150,7 @@ fn take_groups(
             let Item::Publish(publish) = item else {
                 continue;
             };
-            if number <= stream.kept() || publish.qos != QoS::AtLeastOnce {
+            if number <= stream.durable() || publish.qos != QoS::AtLeastOnce {
                 continue;
             }
             let groups = batch.name_of(&publish.groups).to_owned();

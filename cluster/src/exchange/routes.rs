@@ -50,7 +50,7 @@ impl Exchange {
 
     /// Acknowledges the shards' interest whose deltas, up to `ticket`, are now settled in the cluster.
     pub fn settled(&self, ticket: u64) {
-        let mut marks = Vec::new();
+        let mut acks = Vec::new();
         let mut state = self.state();
         state.settled = state.settled.max(ticket);
         for (shard, settling) in (0..).zip(&mut state.settling) {
@@ -59,10 +59,10 @@ impl Exchange {
                 upto = Some(*item);
                 settling.pop_front();
             }
-            marks.extend(upto.map(|upto| (ShardId(shard), upto)));
+            acks.extend(upto.map(|upto| (ShardId(shard), upto)));
         }
         drop(state);
-        for (shard, upto) in marks {
+        for (shard, upto) in acks {
             self.to.mark(shard, all_done(ShardId(self.shards), upto));
         }
     }
@@ -76,22 +76,22 @@ impl Exchange {
         for output in outputs {
             if let Output::Route { node, filter, want } = output {
                 state.groups.set(*node, filter, *want);
-                let Some(place) = self.place(&mut state, *node) else {
+                let Some(slot) = self.assign_slot(&mut state, *node) else {
                     log::error!(nodes = self.nodes; "the cluster has more nodes than this node supports; one node's routes are ignored");
                     continue;
                 };
                 let filter = filter.clone();
                 let want = shard_want(&filter, *want);
                 interests
-                    .entry(place)
+                    .entry(slot)
                     .or_default()
                     .push(Interest { filter, want });
             }
         }
-        for (place, interests) in interests {
+        for (slot, interests) in interests {
             for shard in 0..self.shards {
-                let lane = self.lane(place);
-                let Some(node) = &mut state.nodes[usize::from(place)] else {
+                let stream_id = self.stream_id(slot);
+                let Some(node) = &mut state.nodes[usize::from(slot)] else {
                     continue;
                 };
                 let inbound = &mut node.inbound[usize::from(shard)];
@@ -104,7 +104,7 @@ impl Exchange {
                 let batch = Batch {
                     items: interests.iter().cloned().map(Item::Interest).collect(),
                     is_awaited: true,
-                    ..Batch::new(lane, first)
+                    ..Batch::new(stream_id, first)
                 };
                 self.to.batch(ShardId(shard), batch);
             }
@@ -144,11 +144,11 @@ fn shard_want(filter: &str, want: Option<Want>) -> ShardWant {
         },
         Some(Want::Group {
             clean,
-            kept,
+            kept: online_persistent,
             offline,
             persistent,
         }) => ShardWant::Group {
-            online: clean.saturating_add(kept),
+            online: clean.saturating_add(online_persistent),
             offline,
             persistent,
         },

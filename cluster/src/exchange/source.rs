@@ -6,7 +6,7 @@
 use std::sync::{Mutex, MutexGuard};
 
 use corqtt_port::routes::Batch;
-use corqtt_quic::{Frame, Incoming, MarkSender, OutOfOrder};
+use corqtt_quic::{AckSender, Frame, Incoming, OutOfOrder};
 use corqtt_topics::ShardId;
 use corqtt_wire::{InvalidWire, decode_publishes};
 
@@ -32,9 +32,9 @@ pub(super) struct Arriving {
     pub(super) incoming: Incoming,
     /// Counts the links that have carried the stream, so that the reader of an earlier link can tell that it must stop.
     pub(super) link: u64,
-    pub(super) marks: Option<MarkSender>,
+    pub(super) acks: Option<AckSender>,
     pub(super) done: u64,
-    pub(super) kept: u64,
+    pub(super) durable: u64,
 }
 
 /// Why a frame does not count as received.
@@ -78,15 +78,15 @@ impl Source {
         lock(&self.state)
     }
 
-    pub(super) fn marked(&self, done: u64, kept: u64, refused: &[u64]) {
+    pub(super) fn handle_ack(&self, done: u64, durable: u64, refused: &[u64]) {
         let mut state = self.state();
         state.done = state.done.max(done);
-        state.kept = state.kept.max(kept);
+        state.durable = state.durable.max(durable);
         let verdicts: Vec<(u64, u8)> = refused.iter().map(|entry| (*entry, REFUSED)).collect();
-        let (done, kept) = (state.done, state.kept);
-        state.incoming.finish(done, kept, &verdicts);
-        if let Some(marks) = &state.marks {
-            marks.mark(done, kept, &verdicts);
+        let (done, durable) = (state.done, state.durable);
+        state.incoming.finish(done, durable, &verdicts);
+        if let Some(acks) = &state.acks {
+            acks.ack(done, durable, &verdicts);
         }
     }
 }

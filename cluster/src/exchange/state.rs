@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
 use std::time::Duration;
 
 use corqtt_port::calendar::Calendar;
-use corqtt_port::copies::Copies;
-use corqtt_port::routes::Mark;
+use corqtt_port::replica::ReplicaState;
+use corqtt_port::routes::CumulativeAck;
 use corqtt_quic::Stream;
 use corqtt_topics::{Parts, ShardId};
 use tokio::sync::Notify;
@@ -38,7 +38,7 @@ pub(super) enum Origin {
     /// One of the peer's streams, by its index in [`State::sources`].
     Stream(usize),
     /// The peer is dead, and its adopter delivers its outbox.
-    Heir,
+    Adopter,
     /// Group messages that were sent to the peer and that it did not acknowledge.
     Rerouted,
 }
@@ -81,9 +81,9 @@ impl Node {
 
 #[derive(Debug, Default)]
 pub(super) struct State {
-    pub(super) lanes: BTreeMap<NodeId, u8>,
+    pub(super) slots: BTreeMap<NodeId, u8>,
     /// How many peers have been given a slot so far.
-    pub(super) placed: u64,
+    pub(super) slots_assigned: u64,
     pub(super) nodes: Vec<Option<Node>>,
     pub(super) sources: Vec<Arc<Source>>,
     pub(super) own: OwnRoutes,
@@ -105,15 +105,15 @@ pub(super) struct State {
     /// The buckets that the shards are sending to each peer. The reference dies when all shards have finished.
     pub(super) lacking: BTreeMap<NodeId, Weak<Parts>>,
     /// The peers that have been sent the tombstones on their current link.
-    pub(super) told_removals: BTreeSet<NodeId>,
+    pub(super) sent_tombstones: BTreeSet<NodeId>,
     /// For each peer: how far it has acknowledged its streams, and since when.
     pub(super) progress: BTreeMap<NodeId, (u64, Instant)>,
 }
 
 impl State {
     pub(super) fn set_link(&mut self, peer: NodeId, link: LinkState) {
-        let place = self.lanes.get(&peer).copied().map(usize::from);
-        if let Some(node) = place.and_then(|place| self.nodes[place].as_mut()) {
+        let slot = self.slots.get(&peer).copied().map(usize::from);
+        if let Some(node) = slot.and_then(|slot| self.nodes[slot].as_mut()) {
             node.link = link;
         }
     }
@@ -126,7 +126,7 @@ pub struct Exchange {
     pub(super) nodes: u8,
     /// A random id of this process, which distinguishes its streams from all others.
     pub(super) store: u64,
-    pub(super) copies: Arc<Copies>,
+    pub(super) replica: Arc<ReplicaState>,
     pub(super) calendar: Calendar,
     /// A peer whose acks make no progress for this long counts as stalled, and is not waited for.
     pub(super) link_stall: Duration,
@@ -136,7 +136,7 @@ pub struct Exchange {
     /// Unset until the cluster thread has started.
     pub(super) tables: OnceLock<Proposer>,
     /// Notified when a shard has acknowledged items from a peer.
-    pub(super) marked: Notify,
+    pub(super) acked: Notify,
     /// Notified when a peer is found in sync, or is no longer linked.
     pub(super) compared: Notify,
 }
@@ -156,7 +156,7 @@ impl Exchange {
         shards: u8,
         nodes: u8,
         store: u64,
-        copies: Arc<Copies>,
+        replica: Arc<ReplicaState>,
         calendar: Calendar,
         link_stall: Duration,
         to: Box<dyn Shards>,
@@ -170,14 +170,14 @@ impl Exchange {
             shards,
             nodes,
             store,
-            copies,
+            replica,
             calendar,
             link_stall,
             to,
             state: Mutex::new(state),
             intake: Intake::default(),
             tables: OnceLock::new(),
-            marked: Notify::new(),
+            acked: Notify::new(),
             compared: Notify::new(),
         })
     }
@@ -194,21 +194,21 @@ impl Exchange {
 
     /// Whether this is the shards' stream to the tables. The streams with higher ids go to peers.
     #[must_use]
-    pub const fn is_of_tables(&self, lane: ShardId) -> bool {
-        lane.0 == self.shards
+    pub const fn is_of_tables(&self, stream_id: ShardId) -> bool {
+        stream_id.0 == self.shards
     }
 
-    pub(super) const fn lane(&self, node: u8) -> ShardId {
+    pub(super) const fn stream_id(&self, node: u8) -> ShardId {
         ShardId(self.shards + 1 + node)
     }
 
     /// Returns the peer's slot, and assigns one if it has none. `None` if all slots are taken.
-    pub(super) fn place(&self, state: &mut State, node: NodeId) -> Option<u8> {
-        if let Some(place) = state.lanes.get(&node)
-            && let Some(Some(known)) = state.nodes.get(usize::from(*place))
+    pub(super) fn assign_slot(&self, state: &mut State, node: NodeId) -> Option<u8> {
+        if let Some(slot) = state.slots.get(&node)
+            && let Some(Some(known)) = state.nodes.get(usize::from(*slot))
             && !known.is_removed
         {
-            return Some(*place);
+            return Some(*slot);
         }
         let is_free = |of: &Option<Node>| of.as_ref().is_none_or(Node::is_free);
         let free = state.nodes.iter().position(is_free)?;
@@ -226,32 +226,32 @@ impl Exchange {
                 (inbound.collect(), vec![0; usize::from(self.shards)])
             }
         };
-        state.lanes.retain(|_, place| usize::from(*place) != free);
-        self.copies.set_linked(self.lane(free as u8), false);
-        let nodes = self.copies.nodes();
-        nodes.set_behind(self.lane(free as u8), node.0.get());
-        state.placed += 1;
+        state.slots.retain(|_, slot| usize::from(*slot) != free);
+        self.replica.set_linked(self.stream_id(free as u8), false);
+        let nodes = self.replica.nodes();
+        nodes.set_behind(self.stream_id(free as u8), node.0.get());
+        state.slots_assigned += 1;
         state.nodes[free] = Some(Node {
             streams: of_shards()
                 .map(|_| Arc::new(Stream::new(STREAM_BYTES_MAX)))
                 .collect(),
             inbound,
             before: last.clone(),
-            number: self.store.wrapping_add(state.placed),
+            number: self.store.wrapping_add(state.slots_assigned),
             last,
             is_removed: false,
             link: LinkState::Lost,
         });
-        state.lanes.insert(node, free as u8);
+        state.slots.insert(node, free as u8);
         Some(free as u8)
     }
 
     /// Marks a peer as removed: acknowledges everything that the shards have sent it, and lets its slot be reused.
     pub(super) fn remove(&self, state: &mut State, peer: NodeId) {
-        let Some(place) = state.lanes.get(&peer).copied() else {
+        let Some(slot) = state.slots.get(&peer).copied() else {
             return;
         };
-        let Some(node) = &mut state.nodes[usize::from(place)] else {
+        let Some(node) = &mut state.nodes[usize::from(slot)] else {
             return;
         };
         if !std::mem::replace(&mut node.is_removed, true) {
@@ -259,19 +259,19 @@ impl Exchange {
                 inbound.held_acks = HeldAcks::default();
             }
             for (shard, last) in (0..).zip(&node.last).filter(|(_, last)| **last > 0) {
-                let mark = all_done(self.lane(place), *last);
-                self.to.mark(ShardId(shard), mark);
+                let ack = all_done(self.stream_id(slot), *last);
+                self.to.mark(ShardId(shard), ack);
             }
         }
     }
 
     /// Sets whether the shards send retained messages to a peer and wait for its acks.
-    pub(super) fn set_linked(&self, lane: ShardId, is_linked: bool) {
-        let was_linked = self.copies.linked() & lane.bit() != 0;
-        self.copies.set_linked(lane, is_linked);
+    pub(super) fn set_linked(&self, stream_id: ShardId, is_linked: bool) {
+        let was_linked = self.replica.linked() & stream_id.bit() != 0;
+        self.replica.set_linked(stream_id, is_linked);
         if was_linked && !is_linked {
             for shard in 0..self.shards {
-                self.to.unlinked(ShardId(shard), lane);
+                self.to.unlinked(ShardId(shard), stream_id);
             }
             self.compared.notify_waiters();
         }
@@ -279,9 +279,9 @@ impl Exchange {
 }
 
 /// A cumulative ack that reports a stream's items up to `upto` as handled and durable.
-pub(super) const fn all_done(lane: ShardId, upto: u64) -> Mark {
-    Mark {
-        from: lane,
+pub(super) const fn all_done(stream_id: ShardId, upto: u64) -> CumulativeAck {
+    CumulativeAck {
+        from: stream_id,
         upto,
         kept: upto,
         refused: Vec::new(),

@@ -6,10 +6,10 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use corqtt_port::routes::{Batch, Mark};
+use corqtt_port::routes::{Batch, CumulativeAck};
 use corqtt_quic::{OWN_BODY_BYTES_MIN, Opening};
 use corqtt_topics::ShardId;
-use corqtt_wire::{KEPT_IN_PLACE_BYTES_MIN, StreamHeader, encode_publishes};
+use corqtt_wire::{StreamHeader, ZERO_COPY_BYTES_MIN, encode_publishes};
 
 use super::source::{NotReceived, Source};
 use super::state::{Exchange, Node, Origin, State, all_done, applied};
@@ -20,20 +20,21 @@ pub(super) const OUTSTANDING_MAX: u64 = 64 * 1024;
 /// The polling period while a stream waits for this node to catch up with the log.
 const INTAKE_PERIOD: Duration = Duration::from_millis(10);
 // a payload that is not copied keeps its frame's buffer alive, so that frame must have a buffer of its own
-const _: () = assert!(KEPT_IN_PLACE_BYTES_MIN >= OWN_BODY_BYTES_MIN);
+const _: () = assert!(ZERO_COPY_BYTES_MIN >= OWN_BODY_BYTES_MIN);
 
 impl Exchange {
     /// Adds a shard's batch of publishes to its stream to a peer. Returns false if that stream has no peer.
-    pub fn publish(&self, lane: ShardId, batch: &Batch, applied: u64) -> bool {
+    pub fn publish(&self, stream_id: ShardId, batch: &Batch, applied: u64) -> bool {
         let shard = usize::from(batch.from.0);
         let stream = {
             let mut state = self.state();
-            let node = lane.0.checked_sub(self.shards + 1).map(usize::from);
+            let node = stream_id.0.checked_sub(self.shards + 1).map(usize::from);
             let node = node.and_then(|node| state.nodes.get_mut(node)?.as_mut());
             let Some(node) = node else { return false };
             node.last[shard] = batch.first + batch.items.len() as u64 - 1;
             if node.is_removed {
-                self.to.mark(batch.from, all_done(lane, node.last[shard]));
+                self.to
+                    .mark(batch.from, all_done(stream_id, node.last[shard]));
                 return true;
             }
             node.streams[shard].clone()
@@ -47,29 +48,26 @@ impl Exchange {
 
     /// Passes a shard's ack for a peer's stream on to the items' sources. Returns the log index up to which all shards have
     /// applied every route change.
-    pub fn marked_by_shard(&self, lane: ShardId, mark: &Mark) -> u64 {
+    pub fn handle_shard_ack(&self, stream_id: ShardId, ack: &CumulativeAck) -> u64 {
         let mut state = self.state();
-        let place = lane.0.checked_sub(self.shards + 1).map(usize::from);
-        let shard = usize::from(mark.from.0);
+        let slot = stream_id.0.checked_sub(self.shards + 1).map(usize::from);
+        let shard = usize::from(ack.from.0);
         let State {
             nodes,
             sources,
             applying,
             ..
         } = &mut *state;
-        let node = place.and_then(|place| nodes.get_mut(place)?.as_mut());
+        let node = slot.and_then(|slot| nodes.get_mut(slot)?.as_mut());
         if let Some(inbound) = node.and_then(|node| node.inbound.get_mut(shard)) {
-            for marked in inbound
-                .merge
-                .handle_mark(mark.upto, mark.kept, &mark.refused)
-            {
-                match marked.source {
+            for acked in inbound.merge.handle_ack(ack.upto, ack.kept, &ack.refused) {
+                match acked.source {
                     Origin::Tables => {
                         while let Some((_, index)) = inbound
                             .applying
                             .front()
                             .copied()
-                            .filter(|(number, _)| *number <= marked.done)
+                            .filter(|(number, _)| *number <= acked.done)
                         {
                             inbound.applying.pop_front();
                             if let Some(left) = applying.get_mut(&index) {
@@ -80,35 +78,35 @@ impl Exchange {
                             }
                         }
                     }
-                    Origin::Heir | Origin::Rerouted => {}
+                    Origin::Adopter | Origin::Rerouted => {}
                     Origin::Stream(at) => {
-                        sources[at].marked(marked.done, marked.kept, &marked.refused);
+                        sources[at].handle_ack(acked.done, acked.kept, &acked.refused);
                     }
                 }
             }
-            if let Some(held) = inbound.held_acks.poll(inbound.merge.kept()) {
-                self.to.mark(mark.from, held);
+            if let Some(held) = inbound.held_acks.poll(inbound.merge.durable()) {
+                self.to.mark(ack.from, held);
             }
         }
-        self.marked.notify_waiters();
+        self.acked.notify_waiters();
         applied(&state)
     }
 
     /// Returns when each of a peer's streams is durable on this node up to the entry that `sent` gives for it.
     pub(super) async fn has_received(self: Arc<Self>, peer: NodeId, sent: Vec<u64>) {
-        let is_kept = |(of_shard, last): (u8, &u64)| {
+        let is_durable = |(of_shard, last): (u8, &u64)| {
             let state = self.state();
             let is_it = |source: &&Arc<Source>| source.peer == peer && source.of_shard == of_shard;
             // the newest source belongs to the peer's current process
             let source = state.sources.iter().rfind(is_it);
-            *last == 0 || source.is_some_and(|source| source.state().kept >= *last)
+            *last == 0 || source.is_some_and(|source| source.state().durable >= *last)
         };
         loop {
-            let marked = self.marked.notified();
-            if (0..).zip(&sent).all(is_kept) {
+            let acked = self.acked.notified();
+            if (0..).zip(&sent).all(is_durable) {
                 return;
             }
-            marked.await;
+            acked.await;
         }
     }
 
@@ -116,7 +114,7 @@ impl Exchange {
     /// the peer.
     fn source(&self, peer: NodeId, header: &StreamHeader) -> Option<(usize, Arc<Source>)> {
         let mut state = self.state();
-        self.place(&mut state, peer)?;
+        self.assign_slot(&mut state, peer)?;
         let is_known = |source: &Arc<Source>| {
             source.peer == peer && source.stream == header.stream && source.of_shard == header.shard
         };
@@ -159,16 +157,16 @@ impl Exchange {
                 return;
             }
             // on this process's first link, missing entries are no loss: an earlier process had made them durable
-            if accepted.missing > 0 && state.marks.is_some() {
+            if accepted.missing > 0 && state.acks.is_some() {
                 log::error!(entries = accepted.missing; "messages from a peer are lost: it no longer has them");
             }
-            let known = incoming.mark();
+            let known = incoming.ack();
             state.done = state.done.max(known.done);
-            state.kept = state.kept.max(known.kept);
+            state.durable = state.durable.max(known.kept);
             state.incoming = incoming;
-            state.marks = Some(accepted.marks.clone());
+            state.acks = Some(accepted.marks.clone());
         }
-        self.marked.notify_waiters();
+        self.acked.notify_waiters();
         let shard = ShardId(header.shard % self.shards);
         let reading = async {
             let mut early = None;
@@ -220,17 +218,17 @@ impl Exchange {
     async fn has_room(&self, peer: NodeId, shard: ShardId) -> bool {
         loop {
             // register before the check, or an ack in between would be missed
-            let marked = self.marked.notified();
+            let acked = self.acked.notified();
             let outstanding = {
                 let state = self.state();
-                let place = state.lanes.get(&peer).copied();
-                let node = place.and_then(|place| state.nodes[usize::from(place)].as_ref());
+                let slot = state.slots.get(&peer).copied();
+                let node = slot.and_then(|slot| state.nodes[usize::from(slot)].as_ref());
                 node.map(|node| node.inbound[usize::from(shard.0)].merge.outstanding())
             };
             match outstanding {
                 None => return false,
                 Some(outstanding) if outstanding < OUTSTANDING_MAX => return true,
-                Some(_) => marked.await,
+                Some(_) => acked.await,
             }
         }
     }
@@ -245,11 +243,11 @@ impl Exchange {
     ) -> Option<(u8, u64)> {
         self.blank_fenced_wills(peer, &mut batch);
         let mut state = self.state();
-        let place = *state.lanes.get(&peer)?;
-        let node = state.nodes[usize::from(place)].as_mut()?;
+        let slot = *state.slots.get(&peer)?;
+        let node = state.nodes[usize::from(slot)].as_mut()?;
         let inbound = &mut node.inbound[usize::from(shard.0)];
         self.intake.blank_repeats(&mut batch);
-        batch.from = self.lane(place);
+        batch.from = self.stream_id(slot);
         let count = batch.items.len() as u32;
         batch.first = inbound.merge.push(origin, batch.first, count);
         let last = batch.first + u64::from(count) - 1;
@@ -258,28 +256,30 @@ impl Exchange {
         }
         // sent under the lock, so that batches reach the shard in the order of their numbers
         self.to.batch(shard, batch);
-        Some((place, last))
+        Some((slot, last))
     }
 
     /// Delivers a dead node's messages as if that node had sent them, and returns when they are durable. Returns false if
     /// this node cannot take them now.
-    pub(crate) async fn take_from_heir(&self, dead: NodeId, batch: Batch) -> bool {
-        if self.intake.holds(&batch).is_some() || self.place(&mut self.state(), dead).is_none() {
+    pub(crate) async fn take_from_adopter(&self, dead: NodeId, batch: Batch) -> bool {
+        if self.intake.holds(&batch).is_some()
+            || self.assign_slot(&mut self.state(), dead).is_none()
+        {
             return false;
         }
-        let Some((place, last)) = self.arrived(dead, Origin::Heir, ShardId(0), batch) else {
+        let Some((slot, last)) = self.arrived(dead, Origin::Adopter, ShardId(0), batch) else {
             return false;
         };
-        let is_kept = |node: &Node| node.inbound[0].merge.kept() >= last;
+        let is_durable = |node: &Node| node.inbound[0].merge.durable() >= last;
         loop {
-            let marked = self.marked.notified();
-            if self.state().nodes[usize::from(place)]
+            let acked = self.acked.notified();
+            if self.state().nodes[usize::from(slot)]
                 .as_ref()
-                .is_some_and(is_kept)
+                .is_some_and(is_durable)
             {
                 return true;
             }
-            marked.await;
+            acked.await;
         }
     }
 }

@@ -41,9 +41,9 @@ use serde::{Deserialize, Serialize};
 use smol_str::SmolStr;
 use tokio::sync::mpsc;
 
-use crate::entry::{Boot, NodeId};
+use crate::entry::{Incarnation, NodeId};
 use crate::threads::lock;
-use sealed::{Current, Sealed, Terms};
+use sealed::{Current, Sealed, TlsSettings};
 
 pub use sealed::OnStranger;
 
@@ -53,7 +53,7 @@ const ALPN: &[u8] = b"corqtt-gossip/1";
 /// A dead node's name may be used at another address after this long.
 const RECLAIM: Duration = Duration::from_secs(1);
 /// How long to wait for the broadcast of new metadata, or of this node's leave.
-const TELL_MAX: Duration = Duration::from_secs(2);
+const BROADCAST_MAX: Duration = Duration::from_secs(2);
 /// The capacity of the event queue. Gossip waits while the queue is full.
 const EVENTS_MAX: usize = 256;
 /// The format version of the node metadata.
@@ -77,13 +77,13 @@ pub fn tags_bytes<T: AsRef<str>>(tags: &BTreeMap<T, T>) -> usize {
 
 /// What a node tells all others about itself through gossip. At most 512 bytes when encoded.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Card {
+pub struct NodeMetadata {
     /// The node's cluster id, once the node knows it.
     pub cluster: Option<NonZeroU64>,
     /// The node's Raft id.
     pub node: NodeId,
     /// The node's incarnation.
-    pub boot: Boot,
+    pub boot: Incarnation,
     /// The address at which the node accepts links.
     pub links: SocketAddr,
     /// The node will found a cluster if it finds none.
@@ -94,7 +94,7 @@ pub struct Card {
     pub tags: Tags,
 }
 
-impl Card {
+impl NodeMetadata {
     fn encode(&self) -> Meta {
         let bytes = postcard::to_extend(self, vec![VERSION]).expect("a card is a plain value");
         Meta::try_from(bytes).expect("a card is small")
@@ -118,13 +118,13 @@ pub enum Event {
         /// The node's gossip address.
         address: SocketAddr,
         /// The node's metadata.
-        card: Card,
+        card: NodeMetadata,
     },
     /// A node has failed or left. Its metadata says whether it left on purpose.
     Gone {
         name: CompactString,
         /// The node's last metadata.
-        card: Card,
+        card: NodeMetadata,
     },
     /// Two nodes have one name, or one is back at another address within a second of its death.
     Namesake {
@@ -152,7 +152,7 @@ pub struct Settings {
     /// The address that other nodes are told; `None` uses `bind`.
     pub advertise: Option<SocketAddr>,
     /// This node's metadata.
-    pub card: Card,
+    pub card: NodeMetadata,
     /// The TLS identity that proves this node's membership on gossip's TCP connections.
     pub identity: Identity,
     /// Packets are encrypted with the first secret. Packets encrypted with any of the secrets are accepted.
@@ -212,7 +212,7 @@ type Delegate = CompositeDelegate<SmolStr, SocketAddr, Watch, Watch, Watch, Void
 pub struct Gossip {
     list: Memberlist<Transport, Delegate>,
     seal: Seal,
-    card: Arc<Mutex<Card>>,
+    metadata: Arc<Mutex<NodeMetadata>>,
     address: SocketAddr,
 }
 
@@ -234,7 +234,7 @@ impl Gossip {
             name,
             bind,
             advertise,
-            card,
+            card: metadata,
             identity,
             secrets,
             on_stranger,
@@ -242,18 +242,18 @@ impl Gossip {
         } = settings;
         let keys = keys_of(&secrets).map_err(GossipError::Secret)?;
         let (server, client, tls_name) = identity.over_tcp(ALPN);
-        let terms = Terms {
+        let tls = TlsSettings {
             server,
             client,
             name: tls_name,
             on_stranger,
         };
-        let terms = Current::new(terms);
+        let tls = Current::new(tls);
         let (sender, events) = mpsc::channel(EVENTS_MAX);
-        let card = Arc::new(Mutex::new(card));
+        let metadata = Arc::new(Mutex::new(metadata));
         let watch = Watch {
             own: SmolStr::new(&name),
-            card: card.clone(),
+            metadata: metadata.clone(),
             events: sender,
         };
         let delegate = CompositeDelegate::new()
@@ -262,7 +262,7 @@ impl Gossip {
             .with_event_delegate(watch.clone())
             .with_node_delegate(watch);
         let mut transport =
-            NetTransportOptions::with_stream_layer_options(SmolStr::new(&name), terms.clone());
+            NetTransportOptions::with_stream_layer_options(SmolStr::new(&name), tls.clone());
         transport.add_bind_address(bind);
         let transport = transport.maybe_advertise_address(advertise);
         let mut keys = keys.into_iter();
@@ -288,8 +288,8 @@ impl Gossip {
         Ok((
             Self {
                 list,
-                seal: Seal { keys, terms },
-                card,
+                seal: Seal { keys, tls },
+                metadata,
                 address,
             },
             events,
@@ -309,9 +309,9 @@ impl Gossip {
     }
 
     /// Changes this node's metadata and broadcasts it. A timeout is no error, because gossip keeps spreading the change.
-    pub async fn change_card(&self, change: impl FnOnce(&mut Card)) {
-        change(&mut lock(&self.card));
-        let _ = self.list.update_node(TELL_MAX).await;
+    pub async fn change_metadata(&self, change: impl FnOnce(&mut NodeMetadata)) {
+        change(&mut lock(&self.metadata));
+        let _ = self.list.update_node(BROADCAST_MAX).await;
     }
 
     /// The addresses of the other nodes that gossip considers alive.
@@ -338,16 +338,16 @@ impl Gossip {
         wanted: impl IntoIterator<Item = String>,
         known: BTreeSet<SocketAddr>,
     ) -> Vec<NotJoined> {
-        let joins = wanted.into_iter().map(|place| self.join(place, &known));
+        let joins = wanted.into_iter().map(|target| self.join(target, &known));
         join_all(joins).await.into_iter().flatten().collect()
     }
 
-    async fn join(&self, place: String, known: &BTreeSet<SocketAddr>) -> Option<NotJoined> {
-        let resolved = tokio::net::lookup_host(place.as_str()).await;
+    async fn join(&self, target: String, known: &BTreeSet<SocketAddr>) -> Option<NotJoined> {
+        let resolved = tokio::net::lookup_host(target.as_str()).await;
         let resolved = resolved.map(|addresses| addresses.collect::<Vec<_>>());
         let addresses = match resolved {
             Ok(addresses) => addresses,
-            Err(error) => return Some((place, format!("the name cannot be resolved: {error}"))),
+            Err(error) => return Some((target, format!("the name cannot be resolved: {error}"))),
         };
         let is_known = |address: &SocketAddr| *address == self.address || known.contains(address);
         if addresses.iter().any(is_known) {
@@ -367,14 +367,15 @@ impl Gossip {
                 Err(error) => cause = error.to_string(),
             }
         }
-        Some((place, cause))
+        Some((target, cause))
     }
 
     /// Tells the other nodes that this node leaves on purpose, and stops gossip.
     pub async fn leave(&self) {
-        self.change_card(|card| card.leaves = true).await;
+        self.change_metadata(|metadata| metadata.leaves = true)
+            .await;
         // if the broadcast times out, the other nodes detect the failure by themselves
-        let _ = self.list.leave(TELL_MAX).await;
+        let _ = self.list.leave(BROADCAST_MAX).await;
         self.end().await;
     }
 
@@ -410,7 +411,7 @@ pub struct Seal {
     /// The keys for memberlist's messages.
     keys: Keyring,
     /// The TLS configuration for TCP connections.
-    terms: Current,
+    tls: Current,
 }
 
 impl fmt::Debug for Seal {
@@ -441,8 +442,8 @@ impl Seal {
                 .expect("it is not the first one");
         }
         let (server, client, name) = identity.over_tcp(ALPN);
-        self.terms.change(|terms| {
-            (terms.server, terms.client, terms.name) = (server, client, name);
+        self.tls.change(|tls| {
+            (tls.server, tls.client, tls.name) = (server, client, name);
         });
         Ok(())
     }
@@ -452,47 +453,51 @@ impl Seal {
 #[derive(Clone, Debug)]
 struct Watch {
     own: SmolStr,
-    card: Arc<Mutex<Card>>,
+    metadata: Arc<Mutex<NodeMetadata>>,
     events: mpsc::Sender<Event>,
 }
 
 type Node = Arc<NodeState<SmolStr, SocketAddr>>;
 
 impl Watch {
-    fn card(&self) -> Card {
-        lock(&self.card).clone()
+    fn metadata(&self) -> NodeMetadata {
+        lock(&self.metadata).clone()
     }
 
-    async fn tell(&self, event: Event) {
+    async fn emit(&self, event: Event) {
         // the receiver is gone when this node shuts down
         let _ = self.events.send(event).await;
     }
 
     /// Sends an event about another node. A node whose metadata cannot be decoded was refused, and gets no event.
-    async fn tell_of(&self, node: &Node, event: impl FnOnce(CompactString, Card) -> Event) {
-        if let Some(card) = Card::decode(node.meta())
+    async fn emit_about(
+        &self,
+        node: &Node,
+        event: impl FnOnce(CompactString, NodeMetadata) -> Event,
+    ) {
+        if let Some(metadata) = NodeMetadata::decode(node.meta())
             && *node.id() != self.own
         {
-            self.tell(event(node.id().as_str().into(), card)).await;
+            self.emit(event(node.id().as_str().into(), metadata)).await;
         }
     }
 
-    async fn tell_seen(&self, node: &Node) {
+    async fn emit_seen(&self, node: &Node) {
         let address = *node.address();
-        self.tell_of(node, |name, card| Event::Seen {
+        self.emit_about(node, |name, metadata| Event::Seen {
             name,
             address,
-            card,
+            card: metadata,
         })
         .await;
     }
 
     /// Why a node must be refused; `None` if it may join.
     fn refusal(&self, node: &Node) -> Option<&'static str> {
-        let own = self.card();
-        match Card::decode(node.meta()) {
+        let own = self.metadata();
+        match NodeMetadata::decode(node.meta()) {
             None => Some("it tells of itself what this version cannot read"),
-            Some(card) => match (own.cluster, card.cluster) {
+            Some(metadata) => match (own.cluster, metadata.cluster) {
                 (Some(own), Some(other)) if own != other => Some(
                     "it is of another cluster; stop whichever node is to join the other (after corqtt cluster recover: the one that was not recovered), remove its raft directory, start it without --raft-bootstrap and with --members",
                 ),
@@ -526,7 +531,7 @@ impl AliveDelegate for Watch {
         match self.refusal(&node) {
             None => Ok(()),
             Some(cause) => {
-                self.tell(Event::Refused {
+                self.emit(Event::Refused {
                     name: node.id().as_str().into(),
                     address: *node.address(),
                     cause,
@@ -543,7 +548,7 @@ impl ConflictDelegate for Watch {
     type Address = SocketAddr;
 
     async fn notify_conflict(&self, existing: Node, other: Node) {
-        self.tell(Event::Namesake {
+        self.emit(Event::Namesake {
             name: existing.id().as_str().into(),
             known: *existing.address(),
             other: *other.address(),
@@ -557,22 +562,25 @@ impl EventDelegate for Watch {
     type Address = SocketAddr;
 
     async fn notify_join(&self, node: Node) {
-        self.tell_seen(&node).await;
+        self.emit_seen(&node).await;
     }
 
     async fn notify_leave(&self, node: Node) {
-        self.tell_of(&node, |name, card| Event::Gone { name, card })
-            .await;
+        self.emit_about(&node, |name, metadata| Event::Gone {
+            name,
+            card: metadata,
+        })
+        .await;
     }
 
     async fn notify_update(&self, node: Node) {
-        self.tell_seen(&node).await;
+        self.emit_seen(&node).await;
     }
 }
 
 impl NodeDelegate for Watch {
     async fn node_meta(&self, _limit: usize) -> Meta {
-        self.card().encode()
+        self.metadata().encode()
     }
 }
 
@@ -597,11 +605,11 @@ mod tests {
     }
 
     #[test]
-    fn a_card_comes_out_as_it_went_in_and_another_version_does_not() {
-        let card = Card {
+    fn metadata_survives_a_round_trip_and_another_version_is_refused() {
+        let metadata = NodeMetadata {
             cluster: NonZeroU64::new(u64::MAX),
             node: NodeId(NonZeroU64::MAX),
-            boot: Boot(u64::MAX),
+            boot: Incarnation(u64::MAX),
             links: "[ffff:ffff:ffff:ffff:ffff:ffff:ffff:ffff]:65535"
                 .parse()
                 .expect("an address"),
@@ -609,11 +617,11 @@ mod tests {
             leaves: true,
             tags: Tags::from([("name".into(), "x".repeat(TAGS_BYTES_MAX - 8).into())]),
         };
-        assert_eq!(tags_bytes(&card.tags), TAGS_BYTES_MAX);
-        let mut bytes = card.encode().to_vec();
-        assert_eq!(Card::decode(&bytes), Some(card));
+        assert_eq!(tags_bytes(&metadata.tags), TAGS_BYTES_MAX);
+        let mut bytes = metadata.encode().to_vec();
+        assert_eq!(NodeMetadata::decode(&bytes), Some(metadata));
         bytes[0] += 1;
-        assert_eq!(Card::decode(&bytes), None);
-        assert_eq!(Card::decode(&[]), None);
+        assert_eq!(NodeMetadata::decode(&bytes), None);
+        assert_eq!(NodeMetadata::decode(&[]), None);
     }
 }

@@ -11,7 +11,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corqtt_quic::Places;
+use corqtt_quic::HandshakeSlots;
 use memberlist::agnostic::tokio::TokioRuntime;
 use memberlist::net::stream_layer::{Listener, PromisedStream, StreamLayer};
 use memberlist::proto::{ProtoReader, ProtoWriter};
@@ -36,14 +36,14 @@ pub type OnStranger = Arc<dyn Fn(SocketAddr, &io::Error) + Send + Sync>;
 
 /// This node's TLS configuration, and the callback for refused callers.
 #[derive(Clone)]
-pub(super) struct Terms {
+pub(super) struct TlsSettings {
     pub(super) server: Arc<ServerConfig>,
     pub(super) client: Arc<ClientConfig>,
     pub(super) name: ServerName<'static>,
     pub(super) on_stranger: OnStranger,
 }
 
-impl fmt::Debug for Terms {
+impl fmt::Debug for TlsSettings {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Terms").finish_non_exhaustive()
     }
@@ -51,18 +51,18 @@ impl fmt::Debug for Terms {
 
 /// The current TLS configuration. A change does not affect established connections.
 #[derive(Clone, Debug)]
-pub(super) struct Current(Arc<std::sync::Mutex<Terms>>);
+pub(super) struct Current(Arc<std::sync::Mutex<TlsSettings>>);
 
 impl Current {
-    pub(super) fn new(terms: Terms) -> Self {
-        Self(Arc::new(std::sync::Mutex::new(terms)))
+    pub(super) fn new(tls: TlsSettings) -> Self {
+        Self(Arc::new(std::sync::Mutex::new(tls)))
     }
 
-    pub(super) fn change(&self, change: impl FnOnce(&mut Terms)) {
+    pub(super) fn change(&self, change: impl FnOnce(&mut TlsSettings)) {
         change(&mut lock(&self.0));
     }
 
-    fn terms(&self) -> Terms {
+    fn tls(&self) -> TlsSettings {
         lock(&self.0).clone()
     }
 }
@@ -76,17 +76,17 @@ impl StreamLayer for Sealed {
     type Stream = SealedStream;
     type Options = Current;
 
-    async fn new(terms: Current) -> io::Result<Self> {
-        Ok(Self(terms))
+    async fn new(tls: Current) -> io::Result<Self> {
+        Ok(Self(tls))
     }
 
     async fn connect(&self, address: SocketAddr) -> io::Result<SealedStream> {
         let connecting = async {
             let stream = TcpStream::connect(address).await?;
             let local = stream.local_addr()?;
-            let terms = self.0.terms();
-            let connector = TlsConnector::from(terms.client);
-            let stream = connector.connect(terms.name, stream).await?;
+            let tls = self.0.tls();
+            let connector = TlsConnector::from(tls.client);
+            let stream = connector.connect(tls.name, stream).await?;
             Ok(SealedStream::new(stream.into(), local, address))
         };
         timeout(HANDSHAKE_MAX, connecting)
@@ -118,18 +118,18 @@ async fn accept(
     current: Current,
     sender: mpsc::Sender<SealedStream>,
 ) {
-    let places = Places::default();
+    let slots = HandshakeSlots::default();
     loop {
         let Ok((stream, from)) = listener.accept().await else {
             sleep(ACCEPT_PAUSE).await;
             continue;
         };
-        let place = places.take(from.ip());
-        let terms = current.terms();
-        let handshake = TlsAcceptor::from(terms.server).accept(stream);
-        let (sender, on_stranger) = (sender.clone(), terms.on_stranger);
+        let slot = slots.take(from.ip());
+        let tls = current.tls();
+        let handshake = TlsAcceptor::from(tls.server).accept(stream);
+        let (sender, on_stranger) = (sender.clone(), tls.on_stranger);
         tokio::spawn(async move {
-            let shaken = place.prove(timeout(HANDSHAKE_MAX, handshake)).await;
+            let shaken = slot.prove(timeout(HANDSHAKE_MAX, handshake)).await;
             let shaken = shaken.and_then(Result::ok);
             match shaken.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into())) {
                 // sending fails only when the listener has been dropped

@@ -15,7 +15,7 @@ use std::time::Duration;
 use futures_util::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{HandOvers, Hindrance, Outcome, Question, STEP_MAX};
+use super::{HandOverError, HandOvers, Outcome, Question, STEP_MAX};
 use crate::entry::{Delta, Entry, NodeId};
 use crate::level::ProtocolLevel;
 use crate::machine::{Machine, Move};
@@ -54,7 +54,7 @@ impl HandOvers {
 
     fn silence(&self, node: NodeId) -> Duration {
         let link = self.proposer.peers().link(node);
-        let received = link.map(|link| link.numbers().received_bytes);
+        let received = link.map(|link| link.metrics().received_bytes);
         let mut heard = lock(&self.bypass.heard);
         let last = heard.entry(node).or_insert_with(|| (0, Instant::now()));
         if let Some(bytes) = received.filter(|bytes| *bytes != last.0) {
@@ -96,7 +96,7 @@ impl HandOvers {
                 && !self.is_absent(node).await
             {
                 if !self.may_bypass() || Instant::now() >= until {
-                    return Err(Hindrance::ThirdNode);
+                    return Err(HandOverError::ThirdNode);
                 }
                 sleep(LOOK_PERIOD).await;
             }
@@ -145,7 +145,7 @@ impl HandOvers {
             .await?;
         // the new holder may not have applied what this node has reissued
         let is_undisturbed = self.proposer.look(Machine::last_death) < running.began;
-        is_undisturbed.then_some(()).ok_or(Hindrance::Ended)
+        is_undisturbed.then_some(()).ok_or(HandOverError::Ended)
     }
 
     /// Returns the index of a `Bypassed` entry for the member that lies above `cut`, and proposes one if there is none.
@@ -166,7 +166,7 @@ impl HandOvers {
     /// Makes due those wills that the bypass at `index` has fenced and of which this node has received a copy.
     pub(super) async fn reissue_wills(&self, node: NodeId, index: u64) -> Outcome<()> {
         if !self.proposer.applied_here(index).await {
-            return Err(Hindrance::CutOff);
+            return Err(HandOverError::CutOff);
         }
         let mut reissued = self.bypass.reissued.lock().await;
         if reissued.get(&node).is_some_and(|known| *known >= index) {
@@ -197,7 +197,7 @@ impl HandOvers {
     /// Handles a bypass of this node by `holder`: revokes the lease until `holder` has forwarded this node's late messages.
     pub(crate) fn catch_up(self: &Arc<Self>, holder: NodeId) {
         // the bypass concerns an earlier incarnation, whose publishers are gone
-        if lock(&self.holder.clients).boot().is_none() {
+        if lock(&self.holder.clients).incarnation().is_none() {
             return;
         }
         self.holder.lease.revoke();

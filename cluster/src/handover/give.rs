@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use tokio::time::sleep;
 
-use super::{HandOvers, Hindrance, MOMENT, Outcome, Question, Response};
+use super::{HandOverError, HandOvers, MOMENT, Outcome, Question, Response};
 use crate::entry::NodeId;
 use crate::threads::lock;
 
@@ -94,7 +94,7 @@ impl HandOvers {
             sleep(ROOM_PERIOD).await;
         }
         if !self.holder.lease.is_current() || !self.proposer.applied_here(began).await {
-            return Err(Hindrance::CutOff);
+            return Err(HandOverError::CutOff);
         }
         let awaited = self.awaited();
         // fail now, before the freeze disconnects the client for nothing
@@ -125,7 +125,7 @@ impl HandOvers {
         awaited.extend(
             &lock(&self.giving)
                 .get(&(began, client_id.into()))
-                .ok_or(Hindrance::Ended)?
+                .ok_or(HandOverError::Ended)?
                 .awaited,
         );
         awaited.sort_unstable();
@@ -133,7 +133,7 @@ impl HandOvers {
         let running = self.proposer.look(|tables| tables.move_of(client_id));
         let running = running
             .filter(|of| of.began == began)
-            .ok_or(Hindrance::Ended)?;
+            .ok_or(HandOverError::Ended)?;
         let is_whole = self.await_arrival_or_bypass(&awaited, running, cut).await?;
         loop {
             if let Reply::Copy(copy) = self
@@ -158,7 +158,7 @@ impl HandOvers {
     fn first_page(&self, began: u64, client_id: &str, answer: Vec<u8>) -> Outcome<Response> {
         lock(&self.giving)
             .get_mut(&(began, client_id.into()))
-            .ok_or(Hindrance::Ended)?
+            .ok_or(HandOverError::Ended)?
             .answer = answer;
         self.page(began, Some(client_id), 0)
     }
@@ -176,7 +176,7 @@ impl HandOvers {
             *index == began && client_id.is_none_or(|client_id| client_id == *of)
         });
         let rest = found.and_then(|(_, giving)| giving.answer.get(offset..));
-        let rest = rest.ok_or(Hindrance::Ended)?;
+        let rest = rest.ok_or(HandOverError::Ended)?;
         Ok(Response::Page {
             bytes: rest[..rest.len().min(PAGE_BYTES)].to_vec(),
             is_last: rest.len() <= PAGE_BYTES,

@@ -14,7 +14,7 @@ use corqtt_port::handover::{Ask, Reply};
 use futures_util::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep};
 
-use super::{HandOvers, Hindrance, MOMENT, Outcome, Question, Response};
+use super::{HandOverError, HandOvers, MOMENT, Outcome, Question, Response};
 use crate::entry::NodeId;
 use crate::threads::lock;
 
@@ -39,7 +39,7 @@ struct Peer {
     /// alone still answers, but its floor does not rise.
     lags: Option<(Instant, u64)>,
     /// The index of the peer's last death whose adoption the shards know to be finalised.
-    wound_up: Option<u64>,
+    finalised: Option<u64>,
 }
 
 impl Horizon {
@@ -72,22 +72,22 @@ impl HandOvers {
     pub(super) fn senders(&self) -> Vec<NodeId> {
         let mut members = self.members();
         members.retain(|node| {
-            let told = lock(&self.horizon.peers)
+            let reported = lock(&self.horizon.peers)
                 .get(node)
-                .and_then(|peer| peer.wound_up);
-            told.is_none() || told != self.proposer.look(|tables| tables.died_at(*node))
+                .and_then(|peer| peer.finalised);
+            reported.is_none() || reported != self.proposer.look(|tables| tables.died_at(*node))
         });
         members
     }
 
     /// The members with a finalised adoption, each with the index of its death, for [`Ask::Tidy`].
-    pub(super) fn note_wound_up(&self, members: &[NodeId]) -> Vec<(u64, u64)> {
+    pub(super) fn note_finalised(&self, members: &[NodeId]) -> Vec<(u64, u64)> {
         let note = |&node: &NodeId| {
             let now = self
                 .proposer
-                .look(|tables| tables.died_at(node).filter(|_| tables.is_wound_up(node)));
+                .look(|tables| tables.died_at(node).filter(|_| tables.is_finalised(node)));
             let mut peers = lock(&self.horizon.peers);
-            let known = &mut peers.entry(node).or_default().wound_up;
+            let known = &mut peers.entry(node).or_default().finalised;
             // keep an earlier value: a paused process begins a new incarnation before it notices that its store was adopted
             *known = now.or(*known);
             Some((node.0.get(), (*known)?))
@@ -129,7 +129,7 @@ impl HandOvers {
         while self
             .floor_of(peer, index)
             .await
-            .ok_or(Hindrance::ThirdNode)?
+            .ok_or(HandOverError::ThirdNode)?
             < index
         {}
         Ok(())
@@ -168,11 +168,12 @@ impl HandOvers {
             .clone();
         let mut floor = floor.lock().await;
         if *floor < wanted {
-            let Ok(Response::Floor(told)) = self.ask_peer(peer, &Question::Floor { wanted }).await
+            let Ok(Response::Floor(reported)) =
+                self.ask_peer(peer, &Question::Floor { wanted }).await
             else {
                 return None;
             };
-            *floor = told.max(*floor);
+            *floor = reported.max(*floor);
             if let Some(peer) = lock(&self.horizon.peers).get_mut(&peer) {
                 let still = peer.lags.filter(|(_, wanted)| *floor < *wanted);
                 peer.lags = still.or_else(|| (*floor < wanted).then(|| (Instant::now(), wanted)));

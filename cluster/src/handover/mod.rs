@@ -15,9 +15,9 @@
 //! Only a log entry ends a hand-over. A node that sees that a hand-over cannot go on proposes to abort it. The end of either
 //! node's incarnation and a Clean Start also abort it.
 
+mod adopter;
 mod bypass;
 mod give;
-mod heir;
 mod horizon;
 mod invariants;
 mod stop;
@@ -32,9 +32,9 @@ use std::time::Duration;
 
 use compact_str::CompactString;
 use corqtt_port::calendar::Calendar;
-use corqtt_port::claims::{FromCluster, Lease};
-use corqtt_port::estate::Estates;
+use corqtt_port::claims::{FromCluster, LeaseGrant};
 use corqtt_port::handover::{Ask, Left, Reply, Step};
+use corqtt_port::orphan::OrphanedStores;
 use futures_util::future::{BoxFuture, join_all};
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, oneshot};
@@ -74,7 +74,7 @@ pub struct Holder {
     pub clients: Arc<Mutex<OwnClients>>,
     pub wills: Arc<Mutex<OwnWills>>,
     /// Says until when this node may trust its tables.
-    pub lease: Arc<Lease>,
+    pub lease: Arc<LeaseGrant>,
     /// The clock by which this node's sessions and messages expire.
     pub calendar: Calendar,
     /// Hand-overs stop waiting for a member that has been unreachable for this long.
@@ -82,7 +82,7 @@ pub struct Holder {
     /// Receives the messages from other nodes.
     pub exchange: Arc<Exchange>,
     /// Opens the orphaned stores of dead nodes; `None` if the store engine is not shared between nodes.
-    pub estates: Option<Arc<dyn Estates>>,
+    pub estates: Option<Arc<dyn OrphanedStores>>,
 }
 
 impl fmt::Debug for Holder {
@@ -101,19 +101,19 @@ pub struct HandOvers {
     asking: Mutex<BTreeMap<u64, oneshot::Sender<Reply>>>,
     /// The clients whose sessions are being moved to this node.
     taking: Mutex<BTreeSet<CompactString>>,
-    places: Arc<Semaphore>,
+    permits: Arc<Semaphore>,
     /// Sessions that are being moved away from this node, by the hand-over's first index and the client id.
     giving: Mutex<BTreeMap<(u64, CompactString), give::Giving>>,
     horizon: horizon::Horizon,
     bypass: bypass::Bypass,
     /// The log index that the horizon must reach before the shards can drop all their forwarding records.
-    tenures_until: AtomicU64,
-    mourning: Mutex<wills::Mourning>,
+    forwarding_until: AtomicU64,
+    will_wait: Mutex<wills::DueWillWait>,
     /// When each peer last reported that its store is full.
     full: Mutex<BTreeMap<NodeId, Instant>>,
     /// The running adoptions, by dead node.
-    estates: Mutex<BTreeMap<NodeId, Weak<heir::Heir>>>,
-    estates_turn: tokio::sync::Mutex<()>,
+    adoptions: Mutex<BTreeMap<NodeId, Weak<adopter::Adopter>>>,
+    store_turn: tokio::sync::Mutex<()>,
 }
 
 /// A request between nodes. The order of the variants and their fields is part of the wire format.
@@ -145,7 +145,7 @@ pub(crate) enum Question {
     Collect {
         dead: NodeId,
         shard: usize,
-        kept: heir::Receipt,
+        receipt: adopter::Receipt,
         below: u64,
     },
     /// From an adopter: a page of the dead node's outbox for `to`. That is the receiver itself, or another dead node that
@@ -153,7 +153,7 @@ pub(crate) enum Question {
     Deliver {
         dead: NodeId,
         to: NodeId,
-        parcels: heir::Packed,
+        entries: adopter::Packed,
     },
     /// Replaces [`Self::Page`] from [`ProtocolLevel::BATCHES`] on, where several hand-overs can begin at one index.
     PageOf {
@@ -180,13 +180,13 @@ pub(crate) enum Question {
 pub(crate) enum Response {
     Page { bytes: Vec<u8>, is_last: bool },
     Floor(u64),
-    Parcels(heir::Packed, heir::Receipt),
+    OutboxPage(adopter::Packed, adopter::Receipt),
     Done,
 }
 
 /// Why a hand-over cannot continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum Hindrance {
+pub(crate) enum HandOverError {
     Missing,
     Ended,
     CutOff,
@@ -197,7 +197,7 @@ pub(crate) enum Hindrance {
     Unreadable,
 }
 
-impl fmt::Display for Hindrance {
+impl fmt::Display for HandOverError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Missing => "its holder does not have it any more",
@@ -212,7 +212,7 @@ impl fmt::Display for Hindrance {
     }
 }
 
-type Outcome<T> = Result<T, Hindrance>;
+type Outcome<T> = Result<T, HandOverError>;
 
 impl HandOverService for HandOvers {
     fn respond(self: Arc<Self>, peer: NodeId, request: &[u8]) -> BoxFuture<'_, Option<Vec<u8>>> {
@@ -233,22 +233,22 @@ impl HandOvers {
             tickets: AtomicU64::new(0),
             asking: Mutex::default(),
             taking: Mutex::default(),
-            places: Arc::new(Semaphore::new(AT_ONCE)),
+            permits: Arc::new(Semaphore::new(AT_ONCE)),
             giving: Mutex::default(),
             horizon: horizon::Horizon::default(),
             bypass: bypass::Bypass::default(),
-            tenures_until: AtomicU64::new(0),
-            mourning: Mutex::default(),
+            forwarding_until: AtomicU64::new(0),
+            will_wait: Mutex::default(),
             full: Mutex::default(),
-            estates: Mutex::default(),
-            estates_turn: tokio::sync::Mutex::default(),
+            adoptions: Mutex::default(),
+            store_turn: tokio::sync::Mutex::default(),
         });
         proposer.answer_with(Arc::<Self>::downgrade(&hand_overs));
         proposer.spawn(hand_overs.clone().watch_silence());
         proposer.spawn(hand_overs.clone().tend());
         proposer.spawn(hand_overs.clone().keep_tidy());
-        if let Some(estates) = hand_overs.holder.estates.clone() {
-            proposer.spawn(hand_overs.clone().watch_estates(estates));
+        if let Some(stores) = hand_overs.holder.estates.clone() {
+            proposer.spawn(hand_overs.clone().watch_dead_nodes(stores));
         }
         hand_overs
     }
@@ -267,11 +267,11 @@ impl HandOvers {
     pub fn tidy(&self) -> impl Future<Output = Left> + use<> {
         let members = self.members();
         let mut full = lock(&self.full);
-        full.retain(|_, said_at| said_at.elapsed() < FULL_FOR);
+        full.retain(|_, reported_at| reported_at.elapsed() < FULL_FOR);
         let replies = self.ask_shards(&Ask::Tidy {
             members: members.iter().map(|node| node.0.get()).collect(),
             full: full.keys().map(|node| node.0.get()).collect(),
-            wound_up: self.note_wound_up(&members),
+            wound_up: self.note_finalised(&members),
             arrived: self.horizon.arrived(),
             applied: self.proposer.look(Machine::applied),
         });
@@ -309,11 +309,11 @@ impl HandOvers {
                 Question::Collect {
                     dead,
                     shard,
-                    kept,
+                    receipt,
                     below,
-                } => Ok(self.give_parcels(dead, shard, kept, below).await),
-                Question::Deliver { dead, to, parcels } => {
-                    self.take_parcels(dead, to, parcels).await
+                } => Ok(self.give_outbox_page(dead, shard, receipt, below).await),
+                Question::Deliver { dead, to, entries } => {
+                    self.take_outbox_page(dead, to, entries).await
                 }
                 Question::Pause => {
                     lock(&self.full).insert(peer, Instant::now());
@@ -326,7 +326,7 @@ impl HandOvers {
                 Question::Silent { node } => self
                     .is_silent(node)
                     .then_some(Response::Done)
-                    .ok_or(Hindrance::ThirdNode),
+                    .ok_or(HandOverError::ThirdNode),
                 Question::Arrived { from, index } => self
                     .await_arrival(&[from], index)
                     .await
@@ -335,7 +335,7 @@ impl HandOvers {
                     .reissue_wills(node, index)
                     .await
                     .map(|()| Response::Done),
-                Question::Take { .. } if self.proposer.is_stopping() => Err(Hindrance::NoRoom),
+                Question::Take { .. } if self.proposer.is_stopping() => Err(HandOverError::NoRoom),
                 Question::Take { client_id } => {
                     self.take(&client_id).await.map(|()| Response::Done)
                 }
@@ -349,8 +349,8 @@ impl HandOvers {
         loop {
             sleep(TIDY_PERIOD).await;
             if self.holder.lease.is_current() {
-                self.void_stuck().await;
-                self.advance_horizon(self.tenures_until.load(Ordering::Relaxed))
+                self.abort_stuck().await;
+                self.advance_horizon(self.forwarding_until.load(Ordering::Relaxed))
                     .await;
             }
         }
@@ -364,7 +364,7 @@ impl HandOvers {
             self.watch_links();
             if self.holder.lease.is_current() {
                 let left = self.tidy().await;
-                self.tenures_until.store(left.until, Ordering::Relaxed);
+                self.forwarding_until.store(left.until, Ordering::Relaxed);
                 if left.is_full {
                     let members = self.members().into_iter();
                     let pauses = members.map(|peer| self.ask_peer(peer, &Question::Pause));
@@ -377,7 +377,7 @@ impl HandOvers {
 
     /// Aborts hand-overs to this node that no task drives any more, and hand-overs from this node whose new holder is
     /// unreachable.
-    async fn void_stuck(&self) {
+    async fn abort_stuck(&self) {
         let me = self.proposer.me();
         let is_stuck = |(client_id, of): &(&CompactString, &Move)| {
             of.to == me && !lock(&self.taking).contains(*client_id)
@@ -437,10 +437,10 @@ impl HandOvers {
         proposing: impl Future<Output = Result<Agreed, E>>,
     ) -> Outcome<u64> {
         in_time(async {
-            let agreed = proposing.await.map_err(|_| Hindrance::CutOff)?;
+            let agreed = proposing.await.map_err(|_| HandOverError::CutOff)?;
             let is_done =
                 self.proposer.applied_here(agreed.index).await && agreed.answer == Answer::Done;
-            is_done.then_some(agreed.index).ok_or(Hindrance::Ended)
+            is_done.then_some(agreed.index).ok_or(HandOverError::Ended)
         })
         .await
     }
@@ -461,15 +461,15 @@ impl HandOvers {
     /// the step before any notice of the hand-over's end.
     async fn step(&self, client_id: &str, began: u64, step: Step) -> Outcome<Reply> {
         if !self.proposer.look(|tables| runs(tables, client_id, began)) {
-            return Err(Hindrance::Ended);
+            return Err(HandOverError::Ended);
         }
         if cfg!(debug_assertions) {
             self.assert_may_step(client_id, began, &step);
         }
         let is_new_holders = matches!(step, Step::Shadow(_) | Step::Adopt { .. });
         match timeout(STEP_MAX, self.ask_step(client_id, began, step)).await {
-            Ok(Reply::Missing) => Err(Hindrance::Missing),
-            Ok(Reply::Refused) => Err(Hindrance::NoRoom),
+            Ok(Reply::Missing) => Err(HandOverError::Missing),
+            Ok(Reply::Refused) => Err(HandOverError::NoRoom),
             Ok(reply) => {
                 // the new holder takes any other reply for success, and goes on to have the old copy deleted
                 debug_assert!(
@@ -478,7 +478,7 @@ impl HandOvers {
                 );
                 Ok(reply)
             }
-            Err(_) => Err(Hindrance::Slow),
+            Err(_) => Err(HandOverError::Slow),
         }
     }
 
@@ -520,7 +520,7 @@ impl HandOvers {
             .proposer
             .peers()
             .ask(peer, HAND_OVER, question, STEP_MAX);
-        asking.await.unwrap_or(Err(Hindrance::Unreachable))
+        asking.await.unwrap_or(Err(HandOverError::Unreachable))
     }
 
     fn is_linked(&self, peer: NodeId) -> bool {
@@ -549,5 +549,5 @@ fn runs(tables: &Machine, client_id: &str, began: u64) -> bool {
 async fn in_time<T>(step: impl Future<Output = Outcome<T>>) -> Outcome<T> {
     timeout(STEP_MAX, step)
         .await
-        .unwrap_or(Err(Hindrance::Slow))
+        .unwrap_or(Err(HandOverError::Slow))
 }

@@ -10,7 +10,7 @@ use compact_str::CompactString;
 use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, sleep};
 
-use super::{HandOvers, Hindrance, Question};
+use super::{HandOverError, HandOvers, Question};
 use crate::entry::NodeId;
 use crate::threads::lock;
 
@@ -109,7 +109,7 @@ impl HandOvers {
                         .0
                         .is_some_and(|row| row.holder() == Some(me))
                     && let Err(cause) = self.ask_peer(peer, &Question::Take { client_id }).await
-                    && cause != Hindrance::Ended
+                    && cause != HandOverError::Ended
                 {
                     lock(unfit).insert(peer);
                 }

@@ -10,7 +10,7 @@ use corqtt_port::handover::{Filter, Step};
 use corqtt_wire::{decode_filters, decode_session};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{AT_ONCE, HandOvers, Hindrance, Outcome, Question, Response, in_time, runs};
+use super::{AT_ONCE, HandOverError, HandOvers, Outcome, Question, Response, in_time, runs};
 use crate::entry::ClientEntry;
 use crate::entry::{NodeId, Stage};
 use crate::machine::{Machine, Move};
@@ -18,7 +18,7 @@ use crate::threads::lock;
 
 /// A task that waited for another hand-over of the session pauses this long, so that the other hand-over's client can
 /// connect first. Otherwise a session could move back and forth for ever.
-const COURTESY: Duration = Duration::from_millis(20);
+const YIELD_PAUSE: Duration = Duration::from_millis(20);
 
 impl HandOvers {
     /// For a claim that found its session on another node or in a hand-over: moves the session here, or waits until that
@@ -27,24 +27,24 @@ impl HandOvers {
     pub async fn bring(self: &Arc<Self>, client_id: &str, limit: Duration) -> bool {
         matches!(
             timeout(limit, self.take(client_id)).await,
-            Ok(Ok(()) | Err(Hindrance::Ended))
+            Ok(Ok(()) | Err(HandOverError::Ended))
         )
     }
 
     pub(super) async fn take(self: &Arc<Self>, client_id: &str) -> Outcome<()> {
         let me = self.proposer.me();
         let permits = (AT_ONCE / self.at_once()) as u32;
-        let place = self.places.clone().acquire_many_owned(permits).await;
-        let place = place.map_err(|_| Hindrance::NoRoom)?;
+        let permit = self.permits.clone().acquire_many_owned(permits).await;
+        let permit = permit.map_err(|_| HandOverError::NoRoom)?;
         let death = self.await_wills().await;
         if self.proposer.look(|tables| tables.is_moving(client_id, me))
             || lock(&self.taking).contains(client_id)
         {
-            drop(place);
+            drop(permit);
             self.proposer
                 .await_tables(|tables| !tables.is_moving(client_id, me))
                 .await;
-            sleep(COURTESY).await;
+            sleep(YIELD_PAUSE).await;
             return Ok(());
         }
         let holder = self
@@ -54,7 +54,7 @@ impl HandOvers {
             return Ok(());
         };
         if !holder.is_live || !self.is_linked(holder.node) {
-            return Err(Hindrance::Unreachable);
+            return Err(HandOverError::Unreachable);
         }
         let (this, client_id) = (self.clone(), CompactString::from(client_id));
         lock(&self.taking).insert(client_id.clone());
@@ -63,7 +63,7 @@ impl HandOvers {
             let began = Instant::now();
             let outcome = this.run(&client_id, death).await;
             lock(&this.taking).remove(&client_id);
-            drop(place);
+            drop(permit);
             let (client, from) = (client_id.as_str(), holder.name.as_str());
             match outcome {
                 Ok(()) => {
@@ -75,7 +75,7 @@ impl HandOvers {
             }
             outcome
         });
-        running.await.unwrap_or(Err(Hindrance::Ended))
+        running.await.unwrap_or(Err(HandOverError::Ended))
     }
 
     /// Runs a hand-over from its first entry to its last. `death` is the result of [`Self::await_wills`].
@@ -91,18 +91,20 @@ impl HandOvers {
     /// Begins a hand-over to this node.
     pub(super) async fn freeze(self: &Arc<Self>, client_id: &CompactString) -> Outcome<Move> {
         let node = self.proposer.me();
-        let boot = lock(&self.holder.clients).boot().ok_or(Hindrance::CutOff)?;
+        let incarnation = lock(&self.holder.clients)
+            .incarnation()
+            .ok_or(HandOverError::CutOff)?;
         let frozen = self
             .agree(ClientEntry::Freeze {
                 client_id: client_id.clone(),
                 node,
-                boot,
+                boot: incarnation,
             })
             .await;
         // the tables decide, not the answer: a proposal that reached the log twice is refused the second time
         let own = self.proposer.look(|tables| tables.move_of(client_id));
         let Some(own) = own.filter(|own| own.to == node) else {
-            return frozen.and(Err(Hindrance::Ended));
+            return frozen.and(Err(HandOverError::Ended));
         };
         self.thaw_at_end(client_id.clone(), own.began);
         Ok(own)
@@ -115,8 +117,8 @@ impl HandOvers {
             began,
         };
         let filters = match self.read(from, client_id, began, question).await {
-            Err(Hindrance::Missing) => return Ok(Stage::Missing),
-            read => decode_filters(&read?).map_err(|_| Hindrance::Unreadable)?,
+            Err(HandOverError::Missing) => return Ok(Stage::Missing),
+            read => decode_filters(&read?).map_err(|_| HandOverError::Unreadable)?,
         };
         let groups = groups_of(&filters);
         self.step(client_id, began, Step::Shadow(filters)).await?;
@@ -142,7 +144,7 @@ impl HandOvers {
         groups: &[Box<str>],
     ) -> Outcome<()> {
         let copy = decode_session(copy, self.holder.calendar.now_ms());
-        let copy = Box::new(copy.map_err(|_| Hindrance::Unreadable)?);
+        let copy = Box::new(copy.map_err(|_| HandOverError::Unreadable)?);
         let shared = copy
             .messages
             .iter()
@@ -179,7 +181,7 @@ impl HandOvers {
         let mut all = Vec::new();
         loop {
             let Response::Page { bytes, is_last } = self.ask_peer(from, &question).await? else {
-                return Err(Hindrance::Unreadable);
+                return Err(HandOverError::Unreadable);
             };
             all.extend(bytes);
             if is_last {

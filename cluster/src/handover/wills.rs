@@ -10,7 +10,7 @@ use std::time::Duration;
 use corqtt_port::handover::Ask;
 use tokio::time::{Instant, sleep};
 
-use super::{HandOvers, Hindrance, Outcome, Question, Response};
+use super::{HandOverError, HandOvers, Outcome, Question, Response};
 use crate::entry::NodeId;
 use crate::machine::Machine;
 use crate::threads::lock;
@@ -23,7 +23,7 @@ const ASK_AGAIN: Duration = Duration::from_millis(200);
 
 /// The wait for the due wills of ended incarnations to be published.
 #[derive(Debug, Default)]
-pub(super) struct Mourning {
+pub(super) struct DueWillWait {
     /// The index of the last entry that ended an incarnation.
     death: u64,
     /// When the wait began; `None` once the wait is over.
@@ -36,7 +36,7 @@ impl HandOvers {
     pub(super) async fn await_wills(&self) -> u64 {
         loop {
             let death = self.proposer.look(Machine::last_death);
-            if !self.mourns(death) {
+            if !self.waits_for_wills(death) {
                 return death;
             }
             sleep(LOOK_PERIOD).await;
@@ -66,39 +66,40 @@ impl HandOvers {
     /// when it is asked.
     pub(super) async fn confirm_wills(&self, client_id: &str, index: u64) -> Outcome<Response> {
         if !self.proposer.applied_here(index).await {
-            return Err(Hindrance::CutOff);
+            return Err(HandOverError::CutOff);
         }
         let (shard, client_id) = ((self.holder.owner)(client_id), client_id.into());
         self.ask_shard(shard, Ask::Wills { client_id }).await;
         Ok(Response::Done)
     }
 
-    fn mourns(&self, death: u64) -> bool {
-        let mut mourning = lock(&self.mourning);
-        if mourning.death != death {
-            *mourning = Mourning {
+    fn waits_for_wills(&self, death: u64) -> bool {
+        let mut will_wait = lock(&self.will_wait);
+        if will_wait.death != death {
+            *will_wait = DueWillWait {
                 death,
                 since: Some(Instant::now()),
             };
         }
-        mourning.since = mourning.since.filter(|since| {
-            since.elapsed() < self.holder.holder_timeout && self.proposer.look(Machine::owes_wills)
+        will_wait.since = will_wait.since.filter(|since| {
+            since.elapsed() < self.holder.holder_timeout
+                && self.proposer.look(Machine::has_undelayed_wills)
         });
-        mourning.since.is_some()
+        will_wait.since.is_some()
     }
 
     /// Fails if an incarnation has ended, or a will was reissued, after the entry at `death`.
     pub(super) fn no_death_since(&self, death: u64) -> Outcome<()> {
         let is_last = self.proposer.look(Machine::last_death) == death;
-        is_last.then_some(()).ok_or(Hindrance::Ended)
+        is_last.then_some(()).ok_or(HandOverError::Ended)
     }
 
     /// The lowest index at which this node matched a will that may be published again. Returns 0 until the tables show the
     /// current incarnation, because the previous one's published wills are unknown.
     pub(super) fn floor_of_wills(&self) -> Option<u64> {
-        let boot = lock(&self.holder.clients).boot();
+        let incarnation = lock(&self.holder.clients).incarnation();
         let own = self.proposer.look(|tables| tables.node(self.proposer.me()));
-        if own.is_some_and(|row| row.boot == boot) {
+        if own.is_some_and(|row| row.boot == incarnation) {
             lock(&self.holder.wills).floor()
         } else {
             Some(0)

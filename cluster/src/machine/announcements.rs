@@ -5,14 +5,14 @@ use super::Machine;
 use super::clients::{ClientRow, Kind};
 use super::output::{Output, Refusal};
 use super::table::Table;
-use crate::entry::{Boot, Delta, NodeId, Rows, WillId};
+use crate::entry::{Delta, Incarnation, NodeId, Rows, WillId};
 
 impl Machine {
     pub(super) fn rows(
         &mut self,
         index: u64,
         node: NodeId,
-        boot: Boot,
+        incarnation: Incarnation,
         rows: Rows,
     ) -> Result<(), Refusal> {
         match rows {
@@ -22,10 +22,10 @@ impl Machine {
                 sessions,
                 deltas,
             } => {
-                if part == 0 && !self.begin_series(node, boot)? {
+                if part == 0 && !self.begin_series(node, incarnation)? {
                     return Ok(());
                 }
-                let row = self.current(node, boot)?;
+                let row = self.current(node, incarnation)?;
                 match row.part {
                     Some(next) if next == part => row.part = Some(part + 1),
                     // the series is complete, so this part is a repeat
@@ -34,16 +34,16 @@ impl Machine {
                     Some(next) => return Err(Refusal::Gap { next: next.into() }),
                 }
                 for (client_id, user, expiry_secs) in sessions {
-                    self.state_session(index, node, boot, client_id, user, expiry_secs);
+                    self.announce_session(index, node, incarnation, client_id, user, expiry_secs);
                 }
-                self.deltas(index, node, boot, deltas);
+                self.deltas(index, node, incarnation, deltas);
                 if is_last {
-                    self.end_series(node, boot);
+                    self.end_series(node, incarnation);
                 }
                 Ok(())
             }
             Rows::Deltas { first, mut deltas } => {
-                let row = self.current(node, boot)?;
+                let row = self.current(node, incarnation)?;
                 if row.part.is_some() {
                     return Err(Refusal::Gap { next: 0 });
                 }
@@ -53,7 +53,7 @@ impl Machine {
                 let known = (row.delta - first).min(deltas.len() as u64);
                 row.delta += deltas.len() as u64 - known;
                 deltas.drain(..known as usize);
-                self.deltas(index, node, boot, deltas);
+                self.deltas(index, node, incarnation, deltas);
                 Ok(())
             }
         }
@@ -61,24 +61,26 @@ impl Machine {
 
     /// Begins a new incarnation of `node`, and ends the previous one as a death would. Returns false if the incarnation has
     /// already begun.
-    fn begin_series(&mut self, node: NodeId, boot: Boot) -> Result<bool, Refusal> {
+    fn begin_series(&mut self, node: NodeId, incarnation: Incarnation) -> Result<bool, Refusal> {
         let row = self.state.nodes.get(&node).ok_or(Refusal::NoMember)?;
-        if row.boot == Some(boot) && !row.is_dead {
+        if row.incarnation == Some(incarnation) && !row.is_dead {
             return Ok(false);
         }
-        if row.boot.is_some_and(|known| known >= boot) {
-            return Err(Refusal::OtherBoot { current: row.boot });
+        if row.incarnation.is_some_and(|known| known >= incarnation) {
+            return Err(Refusal::OtherBoot {
+                current: row.incarnation,
+            });
         }
-        if row.boot.is_some() && !row.is_dead {
-            self.bury(node);
+        if row.incarnation.is_some() && !row.is_dead {
+            self.end_incarnation(node);
         }
         // the node is back, so its adopter must not finish the hand-overs that it has begun
-        self.void_all(node);
+        self.abort_hand_overs_of(node);
         if let Some(row) = self.state.nodes.get_mut(&node) {
-            row.boot = Some(boot);
+            row.incarnation = Some(incarnation);
             row.is_dead = false;
             row.is_down = false;
-            row.is_wound_up = false;
+            row.is_finalised = false;
             row.part = Some(0);
             row.delta = 1;
             row.taken = Table::default();
@@ -89,8 +91,8 @@ impl Machine {
     }
 
     /// Completes a series: removes the node's sessions and routes from earlier incarnations that the series did not repeat.
-    fn end_series(&mut self, node: NodeId, boot: Boot) {
-        let is_old = |row: &ClientRow| row.holder() == Some(node) && row.boot < boot;
+    fn end_series(&mut self, node: NodeId, incarnation: Incarnation) {
+        let is_old = |row: &ClientRow| row.holder() == Some(node) && row.incarnation < incarnation;
         let Some(row) = self.state.nodes.get_mut(&node) else {
             return;
         };
@@ -100,7 +102,7 @@ impl Machine {
             row.ended.remove(&client_id);
         }
         row.part = None;
-        for filter in row.routes.names(|route| route.boot < boot) {
+        for filter in row.routes.names(|route| route.incarnation < incarnation) {
             row.routes.remove(&filter);
             if node != self.me {
                 let want = None;
@@ -112,10 +114,10 @@ impl Machine {
         self.assign_wills();
     }
 
-    fn deltas(&mut self, index: u64, node: NodeId, boot: Boot, deltas: Vec<Delta>) {
+    fn deltas(&mut self, index: u64, node: NodeId, incarnation: Incarnation, deltas: Vec<Delta>) {
         for (at, delta) in deltas.into_iter().enumerate() {
             match delta {
-                Delta::Route { filter, want } => self.route(node, boot, filter, want),
+                Delta::Route { filter, want } => self.route(node, incarnation, filter, want),
                 Delta::Connected {
                     client_id,
                     user,
@@ -129,7 +131,7 @@ impl Machine {
                         connected: Some((node, connection)),
                         epoch: index,
                         at_ms,
-                        boot,
+                        incarnation,
                     };
                     self.connected(node, client_id, connection, since, row);
                 }
@@ -153,7 +155,7 @@ impl Machine {
                 Delta::Will { client_id, will } => {
                     let id = WillId {
                         node,
-                        boot,
+                        boot: incarnation,
                         index,
                         delta: at as u32,
                     };

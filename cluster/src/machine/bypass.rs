@@ -80,7 +80,7 @@ impl Bypasses {
 impl Machine {
     /// Given a peer's copies of wills as (will id, log index of the match), returns the ids of the fenced ones. Those must
     /// be dropped, because another copy follows. Scans all wills if a copy was matched before the peer was bypassed.
-    pub(crate) fn void_copies(&self, peer: NodeId, copies: &[(u64, u64)]) -> BTreeSet<u64> {
+    pub(crate) fn fenced_copies(&self, peer: NodeId, copies: &[(u64, u64)]) -> BTreeSet<u64> {
         let bypasses = &self.state.bypasses;
         let bypassed_at = bypasses.last_of(peer);
         let late = copies.iter().filter(|(_, index)| *index < bypassed_at);
@@ -131,7 +131,7 @@ impl Machine {
     }
 
     /// Emits an output for each bypass of this node that a snapshot has skipped.
-    pub(super) fn say_bypasses(&mut self, before: &Self) {
+    pub(super) fn emit_bypasses(&mut self, before: &Self) {
         let own = self.state.bypasses.of(self.me);
         let skipped = own.filter(|(_, index)| *index > before.applied());
         self.outputs
@@ -152,7 +152,7 @@ impl Machine {
             // the will was already published once, so its delay is over
             (will.delay_secs, will.sender) = (0, Some(sender));
             self.state.bypasses.last_reissue = self.state.applied;
-            self.outputs.extend(self.due(&will));
+            self.outputs.extend(self.due_output(&will));
             self.make_due(will);
         }
     }

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 use super::Machine;
 use super::output::{Output, Refusal, Verdict};
 use super::recent_wills::WillStage;
-use super::table::{TableNumbers, numbers};
-use crate::entry::{Boot, Claim, NodeId};
+use super::table::{TableMetrics, metrics};
+use crate::entry::{Claim, Incarnation, NodeId};
 use crate::level::ProtocolLevel;
 
 /// The owner of a client id: its user, connection and session.
@@ -26,7 +26,7 @@ pub struct ClientRow {
     /// When the client connected, by its node's wall clock (ms).
     pub(super) at_ms: u64,
     /// The incarnation of the owning node when the row was written.
-    pub(super) boot: Boot,
+    pub(super) incarnation: Incarnation,
 }
 
 /// Whether a session outlives its connection.
@@ -105,16 +105,16 @@ impl Machine {
 
     /// The size and digest of the client table.
     #[must_use]
-    pub fn client_numbers(&self) -> TableNumbers {
-        numbers(&self.state.clients)
+    pub fn client_metrics(&self) -> TableMetrics {
+        metrics(&self.state.clients)
     }
 
     /// Records a session that a starting node has found in its store, unless that session has ended or moved meanwhile.
-    pub(super) fn state_session(
+    pub(super) fn announce_session(
         &mut self,
         index: u64,
         node: NodeId,
-        boot: Boot,
+        incarnation: Incarnation,
         client_id: CompactString,
         user: Option<CompactString>,
         expiry_secs: u32,
@@ -154,7 +154,7 @@ impl Machine {
             connected: None,
             epoch,
             at_ms,
-            boot,
+            incarnation,
         };
         self.state.clients.insert(client_id, row);
     }
@@ -182,20 +182,20 @@ impl Machine {
                 self.has_login_keys() && row.user.is_some() && row.user != new.user;
             if is_elsewhere && row.epoch > since && (is_earlier || is_other_users) {
                 self.will_too_late((node, connection), &client_id);
-                return self.take(node, client_id, new.boot, connection);
+                return self.take_over_connection(node, client_id, new.incarnation, connection);
             }
             if let Some(old) = row.connected.filter(|(at, _)| *at != node) {
                 self.will_too_late(old, &client_id);
             }
         }
-        self.give(client_id, new, true);
+        self.set_owner(client_id, new, true);
     }
 
     /// Gives a client id to a new owner, and has the previous owner close its connection. A previous session on another node
     /// is ended with Clean Start. Without Clean Start it is stranded: its holder is down, and forwards the queue on its
     /// return.
-    fn give(&mut self, client_id: CompactString, row: ClientRow, clean_start: bool) {
-        self.void(&client_id);
+    fn set_owner(&mut self, client_id: CompactString, row: ClientRow, clean_start: bool) {
+        self.abort_hand_over(&client_id);
         if clean_start {
             self.give_up_stranded(&client_id);
         }
@@ -205,7 +205,7 @@ impl Machine {
             if let Some((node, connection)) = old.connected
                 && owner.map(|(node, _)| node) != Some(node)
             {
-                self.take(node, client_id.clone(), old.boot, connection);
+                self.take_over_connection(node, client_id.clone(), old.incarnation, connection);
             }
             match (old.holder(), owner) {
                 (None, _) => {}
@@ -216,13 +216,19 @@ impl Machine {
                 (Some(former), _) => self.end_held(former, client_id.clone(), epoch, Fate::Ended),
             }
         }
-        self.settle_due(&client_id, goes_on);
+        self.update_due(&client_id, goes_on);
     }
 
     /// Records that `node` must close a client's connection. The record stays until the node confirms, which may take long.
-    fn take(&mut self, node: NodeId, client_id: CompactString, boot: Boot, connection: u64) {
+    fn take_over_connection(
+        &mut self,
+        node: NodeId,
+        client_id: CompactString,
+        incarnation: Incarnation,
+        connection: u64,
+    ) {
         if let Some(row) = self.state.nodes.get_mut(&node)
-            && row.boot == Some(boot)
+            && row.incarnation == Some(incarnation)
         {
             let known = row.taken.get(&client_id).copied().unwrap_or(0);
             row.taken.insert(client_id.clone(), connection.max(known));
@@ -230,7 +236,7 @@ impl Machine {
         if node == self.me {
             self.outputs.push(Output::Taken {
                 client_id,
-                boot,
+                boot: incarnation,
                 connection,
             });
         }
@@ -273,7 +279,7 @@ impl Machine {
         }
         let row = self.state.clients.get(client_id);
         if row.is_some_and(|row| row.holder() == Some(node) && row.epoch == epoch) {
-            self.void(client_id);
+            self.abort_hand_over(client_id);
             self.state.clients.remove(client_id);
         }
     }
@@ -321,7 +327,9 @@ impl Machine {
     ) -> Result<Verdict, Refusal> {
         let row = self.current(claim.node, claim.boot)?;
         if row.part.is_some() {
-            return Err(Refusal::OtherBoot { current: row.boot });
+            return Err(Refusal::OtherBoot {
+                current: row.incarnation,
+            });
         }
         if claim.answered > row.answered {
             row.answered = claim.answered;
@@ -351,10 +359,10 @@ impl Machine {
     pub(super) fn unclaimed(
         &mut self,
         node: NodeId,
-        boot: Boot,
+        incarnation: Incarnation,
         number: u64,
     ) -> Result<Verdict, Refusal> {
-        let row = self.current(node, boot)?;
+        let row = self.current(node, incarnation)?;
         if number < row.answered {
             return Err(Refusal::Answered);
         }
@@ -394,7 +402,7 @@ impl Machine {
             },
         };
         let row = ClientRow::new(&claim, kind, index);
-        self.give(claim.client_id, row, claim.clean_start);
+        self.set_owner(claim.client_id, row, claim.clean_start);
         Verdict::Granted { epoch: index }
     }
 }
@@ -408,7 +416,7 @@ impl ClientRow {
             connected: Some((claim.node, claim.connection)),
             epoch,
             at_ms: claim.at_ms,
-            boot: claim.boot,
+            incarnation: claim.boot,
         }
     }
 

@@ -7,7 +7,7 @@ use super::Machine;
 use super::clients::Kind;
 use super::nodes::Node;
 use super::will_rows::{DUE_MAX, will_key};
-use crate::entry::{Boot, NodeId};
+use crate::entry::{Incarnation, NodeId};
 
 /// The checks read whole tables after each entry. With more rows they are skipped: tests of that size would take too long.
 const ROWS_MAX: usize = 1024;
@@ -32,7 +32,10 @@ impl Machine {
             assert!(row.epoch <= self.state.applied, "{client_id}: {row:?}");
             match row.connected {
                 Some((node, _)) => {
-                    assert!(self.is_running(node, row.boot), "{client_id}: {row:?}");
+                    assert!(
+                        self.is_running(node, row.incarnation),
+                        "{client_id}: {row:?}"
+                    );
                     assert_eq!(row.holder().unwrap_or(node), node, "{client_id}");
                 }
                 None => assert_ne!(row.kind, Kind::Clean, "{client_id}"),
@@ -40,7 +43,7 @@ impl Machine {
             if let Some(holder) = row.holder() {
                 let holder = self.state.nodes.get(&holder).expect("a holder is a member");
                 assert!(
-                    !holder.is_wound_up,
+                    !holder.is_finalised,
                     "the session of {client_id} is in a store that counts as empty"
                 );
                 let ended_at = holder.ended.get(client_id).map(|(index, _)| *index);
@@ -59,7 +62,7 @@ impl Machine {
             assert_eq!(holder, Some(running.from), "{client_id}: {running:?}");
             assert_ne!(running.from, running.to, "{client_id}");
             assert!(
-                self.is_running(running.to, running.boot),
+                self.is_running(running.to, running.incarnation),
                 "{client_id}: {running:?}"
             );
             let to = &self.state.nodes[&running.to];
@@ -74,13 +77,13 @@ impl Machine {
     /// A live node has only the routes of its current incarnation, and a dead node only those of its persistent sessions.
     fn assert_routes(&self) {
         for node in self.state.nodes.values() {
-            assert!(node.is_dead || !node.is_wound_up, "{}", node.name);
+            assert!(node.is_dead || !node.is_finalised, "{}", node.name);
             for (filter, route) in node.routes.iter() {
-                assert!(!node.is_wound_up, "{}: {filter}", node.name);
+                assert!(!node.is_finalised, "{}: {filter}", node.name);
                 if node.is_dead {
-                    assert_eq!(route.want.of_dead(), Some(route.want), "{filter}");
+                    assert_eq!(route.want.after_death(), Some(route.want), "{filter}");
                 } else if node.is_live() {
-                    assert_eq!(Some(route.boot), node.boot, "{filter}");
+                    assert_eq!(Some(route.incarnation), node.incarnation, "{filter}");
                 }
             }
         }
@@ -112,8 +115,8 @@ impl Machine {
     }
 
     /// Whether this is a member's current incarnation, and has not ended.
-    fn is_running(&self, node: NodeId, boot: Boot) -> bool {
+    fn is_running(&self, node: NodeId, incarnation: Incarnation) -> bool {
         let row = self.state.nodes.get(&node);
-        row.is_some_and(|row| row.boot == Some(boot) && !row.is_dead)
+        row.is_some_and(|row| row.incarnation == Some(incarnation) && !row.is_dead)
     }
 }

@@ -7,7 +7,6 @@
 
 mod announcements;
 mod bypass;
-mod census;
 mod clients;
 mod invariants;
 mod moves;
@@ -16,6 +15,7 @@ mod output;
 mod recent_wills;
 mod records;
 mod routes;
+mod row_counts;
 mod snapshot;
 mod table;
 mod will_rows;
@@ -34,7 +34,6 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::entry::{ClientEntry, Entry, NodeId, Timeouts};
 use crate::level::ProtocolLevel;
 use bypass::Bypasses;
-pub use census::Census;
 pub use clients::{ClientRow, Kind};
 pub(crate) use moves::Move;
 use nodes::Node;
@@ -43,9 +42,10 @@ pub use output::{Answer, Output, Refusal, Verdict};
 use recent_wills::RecentWills;
 pub use records::Record;
 use records::Records;
+pub use row_counts::MemberRowCounts;
 pub use snapshot::InvalidSnapshot;
 use table::Table;
-pub use table::TableNumbers;
+pub use table::TableMetrics;
 use will_rows::WillRow;
 
 /// The cluster's tables as of one log index.
@@ -168,7 +168,11 @@ impl Machine {
             }
             Entry::Founded { cluster, timeouts } => self.found(cluster, timeouts),
             Entry::Joined { node, name } => self.join(node, name),
-            Entry::Rows { node, boot, rows } => self.rows(index, node, boot, rows),
+            Entry::Rows {
+                node,
+                boot: incarnation,
+                rows,
+            } => self.rows(index, node, incarnation, rows),
             Entry::Claim(claim) => match self.claim(index, claim, None) {
                 Ok(verdict) => return Answer::Claim(verdict),
                 Err(refusal) => Err(refusal),
@@ -177,15 +181,19 @@ impl Machine {
                 Ok(verdict) => return Answer::Claim(verdict),
                 Err(refusal) => Err(refusal),
             },
-            Entry::Unclaimed { node, boot, number } => match self.unclaimed(node, boot, number) {
+            Entry::Unclaimed {
+                node,
+                boot: incarnation,
+                number,
+            } => match self.unclaimed(node, incarnation, number) {
                 Ok(verdict) => return Answer::Claim(verdict),
                 Err(refusal) => Err(refusal),
             },
             Entry::Freeze {
                 client_id,
                 node,
-                boot,
-            } => self.freeze(index, client_id, node, boot),
+                boot: incarnation,
+            } => self.freeze(index, client_id, node, incarnation),
             Entry::HandOver {
                 client_id,
                 began,
@@ -193,27 +201,35 @@ impl Machine {
             } => self.hand_over(index, client_id, began, stage),
             Entry::HolderDown {
                 node,
-                boot,
+                boot: incarnation,
                 is_down,
-            } => self.holder_down(node, boot, is_down),
+            } => self.holder_down(node, incarnation, is_down),
             Entry::Adopted {
                 node,
                 died_at,
-                is_wound_up,
-            } => self.adopted(node, died_at, is_wound_up),
-            Entry::NodeDead { node, boot } => {
+                is_wound_up: is_finalised,
+            } => self.adopted(node, died_at, is_finalised),
+            Entry::NodeDead {
+                node,
+                boot: incarnation,
+            } => {
                 let known = self.state.nodes.get(&node);
-                if known.is_some_and(|known| known.boot == Some(boot) && !known.is_dead) {
+                if known
+                    .is_some_and(|known| known.incarnation == Some(incarnation) && !known.is_dead)
+                {
                     if node == self.me {
-                        self.outputs.push(Output::Died { boot });
+                        self.outputs.push(Output::Died { boot: incarnation });
                     }
-                    self.bury(node);
+                    self.end_incarnation(node);
                 }
                 Ok(())
             }
-            Entry::NodeRemoved { node, boot } => match self.state.nodes.get(&node) {
-                Some(known) if known.boot != boot => Err(Refusal::OtherBoot {
-                    current: known.boot,
+            Entry::NodeRemoved {
+                node,
+                boot: incarnation,
+            } => match self.state.nodes.get(&node) {
+                Some(known) if known.incarnation != incarnation => Err(Refusal::OtherBoot {
+                    current: known.incarnation,
                 }),
                 _ => {
                     self.remove(node);

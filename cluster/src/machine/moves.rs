@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use super::clients::{ClientRow, Fate, Kind};
 use super::output::{Output, Refusal};
 use super::{Machine, rendezvous};
-use crate::entry::{Boot, NodeId, Stage, Want};
+use crate::entry::{Incarnation, NodeId, Stage, Want};
 
 /// A running hand-over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,7 +21,7 @@ pub(crate) struct Move {
     /// The index of the `Freeze` entry that began the hand-over.
     pub(crate) began: u64,
     /// The incarnation of the new holder.
-    pub(super) boot: Boot,
+    pub(super) incarnation: Incarnation,
     shared_upto: u64,
 }
 
@@ -62,21 +62,21 @@ impl Machine {
     }
 
     /// Whether any due will has no delay and so is about to be published. May scan all due wills.
-    pub(crate) fn owes_wills(&self) -> bool {
+    pub(crate) fn has_undelayed_wills(&self) -> bool {
         let mut due = self.state.due.iter().flat_map(|(_, wills)| wills);
         due.any(|will| will.delay_secs == 0 && !corqtt_wire::is_deferred(&will.message))
     }
 
     /// Whether a dead node's adoption is finalised, so that no message that it matched can still arrive.
-    pub(crate) fn is_wound_up(&self, node: NodeId) -> bool {
+    pub(crate) fn is_finalised(&self, node: NodeId) -> bool {
         self.state
             .nodes
             .get(&node)
-            .is_some_and(|row| row.is_wound_up)
+            .is_some_and(|row| row.is_finalised)
     }
 
     /// The live node that adopts the sessions of `node` if `node` dies. This applies only to the Redis store.
-    pub(crate) fn heir_of(&self, node: NodeId) -> Option<NodeId> {
+    pub(crate) fn adopter_of(&self, node: NodeId) -> Option<NodeId> {
         let live = self.nodes().filter(|row| row.is_live && row.node != node);
         let live: Vec<NodeId> = live.map(|row| row.node).collect();
         rendezvous(&live, &self.state.nodes.get(&node)?.name)
@@ -99,9 +99,9 @@ impl Machine {
         began: u64,
         client_id: CompactString,
         to: NodeId,
-        boot: Boot,
+        incarnation: Incarnation,
     ) -> Result<(), Refusal> {
-        self.current(to, boot)?;
+        self.current(to, incarnation)?;
         let is_live = |node: &NodeId| self.state.nodes.get(node).is_some_and(|row| row.is_live());
         let holder = self.client(&client_id).and_then(ClientRow::holder);
         let from = holder.filter(|from| {
@@ -116,7 +116,7 @@ impl Machine {
                 from,
                 to,
                 began,
-                boot,
+                incarnation,
                 shared_upto: 0,
             },
         );
@@ -137,7 +137,7 @@ impl Machine {
         let Move {
             from,
             to,
-            boot,
+            incarnation,
             shared_upto,
             ..
         } = *running;
@@ -152,7 +152,7 @@ impl Machine {
         match stage {
             Stage::Cut => {}
             Stage::Copied { shared_upto } => running.shared_upto = shared_upto,
-            Stage::Void => self.void(&client_id),
+            Stage::Void => self.abort_hand_over(&client_id),
             Stage::Missing => {
                 self.state.moves.remove(&client_id);
                 self.state.clients.remove(&client_id);
@@ -163,7 +163,7 @@ impl Machine {
                     if let Kind::Kept { holder, .. } = &mut row.kind {
                         *holder = to;
                     }
-                    (row.connected, row.epoch, row.boot) = (None, index, boot);
+                    (row.connected, row.epoch, row.incarnation) = (None, index, incarnation);
                     self.state.clients.insert(client_id.clone(), row);
                 }
                 self.end_held(from, client_id, index, Fate::Copied(shared_upto));
@@ -175,17 +175,19 @@ impl Machine {
     pub(super) fn holder_down(
         &mut self,
         node: NodeId,
-        boot: Boot,
+        incarnation: Incarnation,
         is_down: bool,
     ) -> Result<(), Refusal> {
         let row = self.state.nodes.get_mut(&node).ok_or(Refusal::NoMember)?;
-        if row.boot != Some(boot) {
-            return Err(Refusal::OtherBoot { current: row.boot });
+        if row.incarnation != Some(incarnation) {
+            return Err(Refusal::OtherBoot {
+                current: row.incarnation,
+            });
         }
         row.is_down = is_down;
         // the hand-overs from a dead node are run by its adopter, and go on
         if is_down && !row.is_dead {
-            self.void_all(node);
+            self.abort_hand_overs_of(node);
         }
         Ok(())
     }
@@ -194,20 +196,20 @@ impl Machine {
         &mut self,
         node: NodeId,
         died_at: u64,
-        is_wound_up: bool,
+        is_finalised: bool,
     ) -> Result<(), Refusal> {
         if self.died_at(node) != Some(died_at) || self.sessions_held_by(node) > 0 {
             return Err(Refusal::NoHandOver);
         }
         self.drop_routes(node);
         if let Some(row) = self.state.nodes.get_mut(&node) {
-            row.is_wound_up |= is_wound_up;
+            row.is_finalised |= is_finalised;
         }
         Ok(())
     }
 
     /// Aborts the hand-over of a client's session, if one is running. The new holder must then delete its copy.
-    pub(super) fn void(&mut self, client_id: &str) {
+    pub(super) fn abort_hand_over(&mut self, client_id: &str) {
         if let Some((client_id, void)) = self.state.moves.remove_entry(client_id) {
             self.end_held(
                 void.to,
@@ -219,7 +221,7 @@ impl Machine {
     }
 
     /// Aborts all hand-overs from or to `node`.
-    pub(super) fn void_all(&mut self, node: NodeId) {
+    pub(super) fn abort_hand_overs_of(&mut self, node: NodeId) {
         let own = self
             .moves()
             .filter(|(_, of)| of.from == node || of.to == node);
@@ -227,7 +229,7 @@ impl Machine {
             .map(|(client_id, _)| client_id.clone())
             .collect::<Vec<_>>()
         {
-            self.void(&client_id);
+            self.abort_hand_over(&client_id);
         }
     }
 

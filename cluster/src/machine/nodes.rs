@@ -12,19 +12,19 @@ use super::output::{Output, Refusal, Verdict};
 use super::routes::RouteRow;
 use super::table::Table;
 use super::will_rows::WillRow;
-use crate::entry::{Boot, NodeId};
+use crate::entry::{Incarnation, NodeId};
 
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Node {
     pub(super) name: CompactString,
     /// The node's last incarnation; `None` until the node first announces its rows.
-    pub(super) boot: Option<Boot>,
+    pub(super) incarnation: Option<Incarnation>,
     /// The node's last incarnation has ended.
     pub(super) is_dead: bool,
     /// The index of the last entry that ended an incarnation of this node; 0 if none has.
     pub(super) died_at: u64,
     /// The dead node's store has no more messages for other nodes, and other nodes have none for it.
-    pub(super) is_wound_up: bool,
+    pub(super) is_finalised: bool,
     /// The leader has not heard the node for `holder-timeout`.
     pub(super) is_down: bool,
     /// The next expected part of the node's series; `None` when no series is under way.
@@ -49,7 +49,7 @@ pub struct NodeRow {
     pub node: NodeId,
     pub name: CompactString,
     /// The node's last incarnation; `None` until the node first announces its rows.
-    pub boot: Option<Boot>,
+    pub boot: Option<Incarnation>,
     /// The node has announced all its rows, and has not died since.
     pub is_live: bool,
     /// The node's last incarnation has ended.
@@ -61,14 +61,14 @@ pub const MEMBERS_MAX: usize = 12;
 
 impl Node {
     pub(super) const fn is_live(&self) -> bool {
-        self.boot.is_some() && self.part.is_none() && !self.is_dead
+        self.incarnation.is_some() && self.part.is_none() && !self.is_dead
     }
 
     fn row(&self, id: NodeId) -> NodeRow {
         NodeRow {
             node: id,
             name: self.name.clone(),
-            boot: self.boot,
+            boot: self.incarnation,
             is_live: self.is_live(),
             is_dead: self.is_dead,
         }
@@ -101,18 +101,24 @@ impl Machine {
     }
 
     /// The row of `node`, if the given incarnation is its current one and has not ended.
-    pub(super) fn current(&mut self, node: NodeId, boot: Boot) -> Result<&mut Node, Refusal> {
+    pub(super) fn current(
+        &mut self,
+        node: NodeId,
+        incarnation: Incarnation,
+    ) -> Result<&mut Node, Refusal> {
         let row = self.state.nodes.get_mut(&node).ok_or(Refusal::NoMember)?;
-        if row.boot != Some(boot) || row.is_dead {
-            return Err(Refusal::OtherBoot { current: row.boot });
+        if row.incarnation != Some(incarnation) || row.is_dead {
+            return Err(Refusal::OtherBoot {
+                current: row.incarnation,
+            });
         }
         Ok(row)
     }
 
     /// Ends a node's incarnation: aborts its hand-overs, removes its connections and the routes of its clean sessions, and
     /// makes its wills due.
-    pub(super) fn bury(&mut self, node: NodeId) {
-        self.void_all(node);
+    pub(super) fn end_incarnation(&mut self, node: NodeId) {
+        self.abort_hand_overs_of(node);
         let Some(row) = self.state.nodes.get_mut(&node) else {
             return;
         };
@@ -121,14 +127,15 @@ impl Machine {
         row.part = None;
         for filter in row
             .routes
-            .names(|route| route.want.of_dead() != Some(route.want))
+            .names(|route| route.want.after_death() != Some(route.want))
         {
-            let Some(RouteRow { want, boot }) = row.routes.remove(&filter) else {
+            let Some(RouteRow { want, incarnation }) = row.routes.remove(&filter) else {
                 continue;
             };
-            let want = want.of_dead();
+            let want = want.after_death();
             if let Some(want) = want {
-                row.routes.insert(filter.clone(), RouteRow { want, boot });
+                row.routes
+                    .insert(filter.clone(), RouteRow { want, incarnation });
             }
             if node != self.me {
                 self.outputs.push(Output::Route { node, filter, want });
@@ -156,9 +163,9 @@ impl Machine {
 
     pub(super) fn remove(&mut self, node: NodeId) {
         if self.state.nodes.get(&node).is_some_and(|row| !row.is_dead) {
-            self.bury(node);
+            self.end_incarnation(node);
         }
-        self.void_all(node);
+        self.abort_hand_overs_of(node);
         self.drop_routes(node);
         self.state.bypasses.forget(node);
         if self.state.nodes.remove(&node).is_none() {
@@ -172,7 +179,7 @@ impl Machine {
         for client_id in self.state.due.names(|wills| wills.iter().any(waits)) {
             let mut wills = self.state.due.remove(&client_id).unwrap_or_default();
             for will in wills.iter_mut().filter(|will| waits(will)) {
-                self.bring_forward(will);
+                self.drop_delay(will);
             }
             self.put_due(client_id, wills);
         }

@@ -5,7 +5,7 @@ use compact_str::CompactString;
 use corqtt_port::handover;
 use serde::{Deserialize, Serialize};
 
-use crate::entry::{Boot, NodeId, Want, Will, WillId};
+use crate::entry::{Incarnation, NodeId, Want, Will, WillId};
 
 /// The state machine's answer to the proposer of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,7 +44,7 @@ pub enum Refusal {
     /// The entry names an incarnation that has ended, or that has not announced all its rows yet.
     OtherBoot {
         /// The node's incarnation according to the tables.
-        current: Option<Boot>,
+        current: Option<Incarnation>,
     },
     /// Earlier deltas, or earlier parts of the series, are missing.
     Gap {
@@ -82,7 +82,7 @@ pub enum Output {
     Taken {
         client_id: CompactString,
         /// The incarnation of this node that had the connection.
-        boot: Boot,
+        boot: Incarnation,
         /// The number that this node gave the connection.
         connection: u64,
     },
@@ -106,7 +106,7 @@ pub enum Output {
     /// declared dead, and the will reassigned.
     WillDue {
         /// The incarnation of this node that has the task. A later incarnation gets its own output.
-        boot: Boot,
+        boot: Incarnation,
         id: WillId,
         client_id: CompactString,
         will: Will,
@@ -120,7 +120,7 @@ pub enum Output {
     /// connections and begin a new one.
     Died {
         /// The incarnation that has ended.
-        boot: Boot,
+        boot: Incarnation,
     },
     /// A client id was banned, or its ban was lifted.
     Ban {

@@ -6,30 +6,30 @@ use serde::{Deserialize, Serialize};
 
 use super::Machine;
 use super::output::Output;
-use super::table::{TableNumbers, numbers, sum};
-use crate::entry::{Boot, NodeId, Want};
+use super::table::{TableMetrics, metrics, sum};
+use crate::entry::{Incarnation, NodeId, Want};
 
 /// A node's interest in one filter.
 #[derive(Clone, Debug, Hash, Serialize, Deserialize)]
 pub(super) struct RouteRow {
     pub(super) want: Want,
     /// The incarnation that announced the route.
-    pub(super) boot: Boot,
+    pub(super) incarnation: Incarnation,
 }
 
 impl Want {
     /// The interest that remains when the node dies: that of its persistent sessions, which are all offline then.
-    pub(super) const fn of_dead(self) -> Option<Self> {
+    pub(super) const fn after_death(self) -> Option<Self> {
         match self {
             Self::Plain { persistent: true } => Some(self),
             Self::Plain { persistent: false } => None,
             Self::Group {
-                kept,
+                kept: online_persistent,
                 offline,
                 persistent,
                 ..
             } => {
-                let offline = u32::saturating_add(offline, kept);
+                let offline = u32::saturating_add(offline, online_persistent);
                 if offline == 0 {
                     return None;
                 }
@@ -47,14 +47,14 @@ impl Want {
 impl Machine {
     /// The size and digest of all nodes' routes.
     #[must_use]
-    pub fn route_numbers(&self) -> TableNumbers {
-        sum(self.state.nodes.values().map(|node| numbers(&node.routes)))
+    pub fn route_metrics(&self) -> TableMetrics {
+        sum(self.state.nodes.values().map(|node| metrics(&node.routes)))
     }
 
     pub(super) fn route(
         &mut self,
         node: NodeId,
-        boot: Boot,
+        incarnation: Incarnation,
         filter: CompactString,
         want: Option<Want>,
     ) {
@@ -62,7 +62,9 @@ impl Machine {
             return;
         };
         let old = match want {
-            Some(want) => row.routes.insert(filter.clone(), RouteRow { want, boot }),
+            Some(want) => row
+                .routes
+                .insert(filter.clone(), RouteRow { want, incarnation }),
             None => row.routes.remove(&filter),
         };
         if node != self.me && old.map(|old| old.want) != want {

@@ -80,9 +80,9 @@ impl Machine {
             outputs: Vec::new(),
         };
         if let Some(before) = before {
-            machine.say_changes(before);
+            machine.emit_changes(before);
         }
-        machine.say_all();
+        machine.emit_all();
         Ok(machine)
     }
 
@@ -112,7 +112,7 @@ impl Machine {
 
     /// Emits outputs for what a snapshot has skipped since `before`: lifted bans, removed routes and members, bypasses of
     /// this node, and wills that this node no longer has to publish.
-    fn say_changes(&mut self, before: &Self) {
+    fn emit_changes(&mut self, before: &Self) {
         let lifted = before.state.bans.difference(&self.state.bans);
         self.outputs.extend(lifted.map(|client_id| Output::Ban {
             client_id: client_id.clone(),
@@ -131,7 +131,7 @@ impl Machine {
                 self.outputs.push(Output::Removed { node });
             }
         }
-        self.say_bypasses(before);
+        self.emit_bypasses(before);
         let due: BTreeSet<WillId> = self.own_due().map(|will| will.id).collect();
         let before = before.own_due().map(|will| will.id);
         let void = before.filter(|id| !due.contains(id));
@@ -140,7 +140,7 @@ impl Machine {
 
     /// Emits outputs for the whole state as if it were new: the other nodes' routes, bans, and everything that this node has
     /// yet to act on.
-    fn say_all(&mut self) {
+    fn emit_all(&mut self) {
         let me = self.me;
         for (node, row) in &self.state.nodes {
             if *node != me {
@@ -154,20 +154,20 @@ impl Machine {
                     }));
             }
             if *node == me
-                && let Some(boot) = row.boot.filter(|_| row.is_dead)
+                && let Some(incarnation) = row.incarnation.filter(|_| row.is_dead)
             {
-                self.outputs.push(Output::Died { boot });
+                self.outputs.push(Output::Died { boot: incarnation });
             }
         }
         if let Some(row) = self.state.nodes.get(&me)
-            && let Some(boot) = row.boot
+            && let Some(incarnation) = row.incarnation
         {
             for client_id in row.taken.names(|_| true) {
                 self.outputs
                     .extend(row.taken.get(&client_id).map(|connection| Output::Taken {
                         connection: *connection,
                         client_id,
-                        boot,
+                        boot: incarnation,
                     }));
             }
         }
@@ -178,8 +178,11 @@ impl Machine {
                 fate,
             });
         }
-        self.say_superseded(self.state.recent_wills.superseded().collect());
-        let due: Vec<Output> = self.own_due().filter_map(|will| self.due(will)).collect();
+        self.emit_superseded(self.state.recent_wills.superseded().collect());
+        let due: Vec<Output> = self
+            .own_due()
+            .filter_map(|will| self.due_output(will))
+            .collect();
         self.outputs.extend(due);
         let bans = self.state.bans.iter().map(|client_id| Output::Ban {
             client_id: client_id.clone(),

@@ -102,21 +102,21 @@ impl<'de, V: Deserialize<'de> + Hash> Deserialize<'de> for Table<V> {
 
 /// The size and digest of a table, by which nodes can be compared.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct TableNumbers {
+pub struct TableMetrics {
     pub rows: usize,
     /// A hash over all rows. Equal tables have equal digests.
     pub digest: u64,
 }
 
-pub(super) fn numbers<V: std::hash::Hash>(table: &Table<V>) -> TableNumbers {
-    TableNumbers {
+pub(super) fn metrics<V: Hash>(table: &Table<V>) -> TableMetrics {
+    TableMetrics {
         rows: table.len(),
         digest: table.digest(),
     }
 }
 
-pub(super) fn sum(tables: impl Iterator<Item = TableNumbers>) -> TableNumbers {
-    tables.fold(TableNumbers::default(), |sum, table| TableNumbers {
+pub(super) fn sum(tables: impl Iterator<Item = TableMetrics>) -> TableMetrics {
+    tables.fold(TableMetrics::default(), |sum, table| TableMetrics {
         rows: sum.rows + table.rows,
         digest: sum.digest.wrapping_add(table.digest),
     })

@@ -8,7 +8,7 @@ use corqtt_port::handover;
 
 use super::will_rows::DUE_MAX;
 use super::*;
-use crate::entry::{Boot, Claim, Delta, Rows, Want, Will, WillId};
+use crate::entry::{Claim, Delta, Incarnation, Rows, Want, Will, WillId};
 
 const A: NodeId = node(1);
 const B: NodeId = node(2);
@@ -56,9 +56,9 @@ impl Cluster {
         assert!(answers.iter().all(|answer| *answer == answers[0]));
         let tables = |machine: &Machine| {
             (
-                machine.route_numbers(),
-                machine.client_numbers(),
-                machine.will_numbers(),
+                machine.route_metrics(),
+                machine.client_metrics(),
+                machine.will_metrics(),
             )
         };
         let same = tables(&self.machines[0]);
@@ -81,7 +81,7 @@ impl Cluster {
     fn series(
         &mut self,
         node: NodeId,
-        boot: u64,
+        incarnation: u64,
         sessions: &[&str],
         deltas: &[Delta],
         part: u32,
@@ -89,7 +89,7 @@ impl Cluster {
     ) -> Answer {
         self.apply(Entry::Rows {
             node,
-            boot: Boot(boot),
+            boot: Incarnation(incarnation),
             rows: Rows::Series {
                 part,
                 is_last,
@@ -102,17 +102,17 @@ impl Cluster {
         })
     }
 
-    fn start(&mut self, node: NodeId, boot: u64, sessions: &[&str], deltas: &[Delta]) {
+    fn start(&mut self, node: NodeId, incarnation: u64, sessions: &[&str], deltas: &[Delta]) {
         assert_eq!(
-            self.series(node, boot, sessions, deltas, 0, true),
+            self.series(node, incarnation, sessions, deltas, 0, true),
             Answer::Done
         );
     }
 
-    fn deltas(&mut self, node: NodeId, boot: u64, first: u64, deltas: &[Delta]) -> Answer {
+    fn deltas(&mut self, node: NodeId, incarnation: u64, first: u64, deltas: &[Delta]) -> Answer {
         self.apply(Entry::Rows {
             node,
-            boot: Boot(boot),
+            boot: Incarnation(incarnation),
             rows: Rows::Deltas {
                 first,
                 deltas: deltas.to_vec(),
@@ -136,17 +136,23 @@ impl Cluster {
         }
     }
 
-    fn dead(&mut self, node: NodeId, boot: u64) {
-        let boot = Boot(boot);
-        assert_eq!(self.apply(Entry::NodeDead { node, boot }), Answer::Done);
+    fn dead(&mut self, node: NodeId, incarnation: u64) {
+        let incarnation = Incarnation(incarnation);
+        assert_eq!(
+            self.apply(Entry::NodeDead {
+                node,
+                boot: incarnation
+            }),
+            Answer::Done
+        );
     }
 
     fn rows(&self) -> (usize, usize, usize) {
         let machine = &self.machines[0];
         (
-            machine.route_numbers().rows,
-            machine.client_numbers().rows,
-            machine.will_numbers().rows,
+            machine.route_metrics().rows,
+            machine.client_metrics().rows,
+            machine.will_metrics().rows,
         )
     }
 }
@@ -155,7 +161,7 @@ impl Cluster {
 fn claim(node: NodeId, client_id: &str, number: u64, clean_start: bool, expiry_secs: u32) -> Claim {
     Claim {
         node,
-        boot: Boot(1),
+        boot: Incarnation(1),
         number,
         answered: 0,
         at_ms: 0,
@@ -175,7 +181,7 @@ fn ended(client_id: &str, epoch: u64) -> Delta {
 fn taken(client_id: &str, connection: u64) -> Output {
     Output::Taken {
         client_id: client_id.into(),
-        boot: Boot(1),
+        boot: Incarnation(1),
         connection,
     }
 }
@@ -231,7 +237,7 @@ fn will(client_id: &str, delay_secs: u32) -> Delta {
     }
 }
 
-fn told(node: NodeId, filter: &str, want: Option<Want>) -> Output {
+fn route_output(node: NodeId, filter: &str, want: Option<Want>) -> Output {
     let filter = filter.into();
     Output::Route { node, filter, want }
 }
@@ -241,10 +247,10 @@ fn a_route_is_told_to_all_others_and_only_when_it_changes() {
     let mut cluster = Cluster::new();
     cluster.deltas(A, 1, 1, &[route("t/#", PLAIN)]);
     cluster.deltas(A, 1, 2, &[route("t/#", PLAIN)]);
-    let output = told(A, "t/#", PLAIN);
+    let output = route_output(A, "t/#", PLAIN);
     assert_eq!(cluster.outputs(), [(B, output.clone()), (C, output)]);
     cluster.deltas(A, 1, 3, &[route("t/#", None)]);
-    let output = told(A, "t/#", None);
+    let output = route_output(A, "t/#", None);
     assert_eq!(cluster.outputs(), [(B, output.clone()), (C, output)]);
     assert_eq!(cluster.rows(), (0, 0, 0));
 }
@@ -260,7 +266,7 @@ fn deltas_that_are_repeated_change_nothing_and_gaps_are_refused() {
     let gap = Answer::Refused(Refusal::Gap { next: 4 });
     assert_eq!(cluster.deltas(A, 1, 5, &deltas), gap);
     let other = Answer::Refused(Refusal::OtherBoot {
-        current: Some(Boot(1)),
+        current: Some(Incarnation(1)),
     });
     assert_eq!(cluster.deltas(A, 2, 4, &deltas), other);
     assert_eq!(cluster.rows(), (1, 0, 0));
@@ -289,8 +295,8 @@ fn a_node_that_starts_anew_replaces_what_it_said_before() {
     );
     // the first part removes the routes of clean sessions; those of stored sessions stay until the series is complete
     let outputs = cluster.outputs();
-    assert!(outputs.contains(&(B, told(A, "clean", None))));
-    assert!(!outputs.contains(&(B, told(A, "old", None))));
+    assert!(outputs.contains(&(B, route_output(A, "clean", None))));
+    assert!(!outputs.contains(&(B, route_output(A, "old", None))));
     // a restart does not tell the node that it has died
     assert!(
         !outputs
@@ -307,7 +313,7 @@ fn a_node_that_starts_anew_replaces_what_it_said_before() {
         cluster.series(A, 2, &[], &[route("new", PLAIN)], 1, true),
         Answer::Done
     );
-    let (old, new) = (told(A, "old", None), told(A, "new", PLAIN));
+    let (old, new) = (route_output(A, "old", None), route_output(A, "new", PLAIN));
     assert_eq!(
         cluster.outputs(),
         [(B, new.clone()), (B, old.clone()), (C, new), (C, old)]
@@ -320,7 +326,7 @@ fn a_node_that_starts_anew_replaces_what_it_said_before() {
     assert_eq!(machine.client("goes"), None);
     // a series of the previous incarnation is refused
     let other = Answer::Refused(Refusal::OtherBoot {
-        current: Some(Boot(2)),
+        current: Some(Incarnation(2)),
     });
     assert_eq!(cluster.series(A, 1, &[], &[], 0, true), other);
     assert_eq!(cluster.series(A, 2, &[], &[], 1, true), Answer::Done);
@@ -356,11 +362,16 @@ fn a_dead_node_leaves_what_its_store_has() {
             .map(|(_, output)| output.clone())
             .collect::<Vec<_>>()
     };
-    assert_eq!(of(A), [Output::Died { boot: Boot(1) }]);
+    assert_eq!(
+        of(A),
+        [Output::Died {
+            boot: Incarnation(1)
+        }]
+    );
     let gone = [
-        told(A, "$share/g/clean", None),
-        told(A, "$share/g/mixed", group(0, 0, 4)),
-        told(A, "plain", None),
+        route_output(A, "$share/g/clean", None),
+        route_output(A, "$share/g/mixed", group(0, 0, 4)),
+        route_output(A, "plain", None),
     ];
     assert_eq!(of(B), gone);
     assert_eq!(of(C), gone);
@@ -371,7 +382,7 @@ fn a_dead_node_leaves_what_its_store_has() {
     cluster.dead(A, 1);
     assert_eq!(cluster.outputs(), []);
     let other = Answer::Refused(Refusal::OtherBoot {
-        current: Some(Boot(1)),
+        current: Some(Incarnation(1)),
     });
     assert_eq!(cluster.deltas(A, 1, 6, &[route("late", PLAIN)]), other);
 }
@@ -383,16 +394,19 @@ fn a_removed_node_leaves_nothing() {
     cluster.deltas(A, 1, 1, &[route("persistent", PERSISTENT)]);
     cluster.dead(A, 1);
     cluster.outputs();
-    let removed = |boot| Entry::NodeRemoved {
+    let removed = |incarnation| Entry::NodeRemoved {
         node: A,
-        boot: Some(Boot(boot)),
+        boot: Some(Incarnation(incarnation)),
     };
     let other = Answer::Refused(Refusal::OtherBoot {
-        current: Some(Boot(1)),
+        current: Some(Incarnation(1)),
     });
     assert_eq!(cluster.apply(removed(2)), other);
     assert_eq!(cluster.apply(removed(1)), Answer::Done);
-    let gone = [told(A, "persistent", None), Output::Removed { node: A }];
+    let gone = [
+        route_output(A, "persistent", None),
+        Output::Removed { node: A },
+    ];
     let by_all = [B, C].map(|node| gone.clone().map(|output| (node, output)));
     assert_eq!(cluster.outputs(), by_all.concat());
     assert_eq!(cluster.rows(), (0, 0, 0));
@@ -576,7 +590,7 @@ fn a_claim_that_comes_twice_has_one_answer() {
 }
 
 #[test]
-fn a_connection_that_is_told_after_a_later_claim_of_its_node_is_late() {
+fn a_connection_that_is_announced_after_a_later_claim_of_its_node_is_ignored() {
     let mut cluster = Cluster::new();
     cluster.claims = 5;
     let since = cluster.index;
@@ -686,7 +700,7 @@ fn a_will_that_is_due_is_void_when_its_session_goes_on() {
     cluster.start(A, 2, &["c"], &[]);
     cluster.outputs();
     let back = Claim {
-        boot: Boot(2),
+        boot: Incarnation(2),
         ..claim(A, "c", 1, false, 3600)
     };
     assert!(matches!(
@@ -713,7 +727,7 @@ fn a_clean_start_where_the_session_was_held_makes_its_will_due_at_once() {
     cluster.start(A, 2, &["c"], &[]);
     cluster.outputs();
     cluster.apply(Entry::Claim(Claim {
-        boot: Boot(2),
+        boot: Incarnation(2),
         ..claim(A, "c", 1, true, 3600)
     }));
     assert_eq!(dues(&cluster.outputs()), [(sender, id, 0)]);
@@ -730,7 +744,7 @@ fn a_will_without_a_delay_is_owed_although_its_session_goes_on() {
         panic!("{due:?}");
     };
     cluster.apply(Entry::Claim(Claim {
-        boot: Boot(2),
+        boot: Incarnation(2),
         ..claim(A, "c", 1, false, 3600)
     }));
     assert_eq!(cluster.outputs(), []);
@@ -763,15 +777,15 @@ fn a_will_that_is_owed_is_not_replaced_by_the_next_one_of_its_client() {
 fn of_wills_that_nobody_sends_the_oldest_gives_way() {
     let mut cluster = Cluster::new();
     let mut due = Vec::new();
-    for boot in 1..=DUE_MAX as u64 {
-        cluster.deltas(A, boot, 1, &[will("c", 0)]);
-        cluster.start(A, boot + 1, &[], &[]);
+    for incarnation in 1..=DUE_MAX as u64 {
+        cluster.deltas(A, incarnation, 1, &[will("c", 0)]);
+        cluster.start(A, incarnation + 1, &[], &[]);
         due.extend(dues(&cluster.outputs()));
     }
     assert_eq!((due.len(), cluster.rows().2), (DUE_MAX, DUE_MAX));
-    let boot = DUE_MAX as u64 + 1;
-    cluster.deltas(A, boot, 1, &[will("c", 0)]);
-    cluster.start(A, boot + 1, &[], &[]);
+    let incarnation = DUE_MAX as u64 + 1;
+    cluster.deltas(A, incarnation, 1, &[will("c", 0)]);
+    cluster.start(A, incarnation + 1, &[], &[]);
     let (sender, id, _) = due[0];
     assert!(
         cluster
@@ -827,7 +841,7 @@ fn a_will_of_a_removed_node_is_still_sent() {
     cluster.deltas(A, 1, 1, &[connected("c", 1, 3), will("c", 300)]);
     cluster.apply(Entry::NodeRemoved {
         node: A,
-        boot: Some(Boot(1)),
+        boot: Some(Incarnation(1)),
     });
     let due = dues(&cluster.outputs());
     // the will is due without a delay, because its session has ended
@@ -860,7 +874,7 @@ fn a_will_that_was_sent_by_a_node_taken_for_dead_is_not_sent_again() {
 }
 
 #[test]
-fn wills_of_nodes_that_were_all_down_are_due_at_one_new_start() {
+fn wills_of_nodes_that_were_all_down_are_due_at_one_new_incarnation() {
     let mut cluster = Cluster::new();
     let clients: Vec<String> = (0..20).map(|n| format!("c{n}")).collect();
     let deltas: Vec<Delta> = clients.iter().map(|client| will(client, 0)).collect();
@@ -869,14 +883,17 @@ fn wills_of_nodes_that_were_all_down_are_due_at_one_new_start() {
     for node in [A, B, C] {
         cluster.start(node, 2, &[], &[]);
     }
-    let boots = cluster
+    let incarnations = cluster
         .outputs()
         .into_iter()
         .filter_map(|(_, output)| match output {
-            Output::WillDue { boot, .. } => Some(boot),
+            Output::WillDue {
+                boot: incarnation, ..
+            } => Some(incarnation),
             _ => None,
         });
-    let (new, old): (Vec<_>, Vec<_>) = boots.partition(|boot| *boot == Boot(2));
+    let (new, old): (Vec<_>, Vec<_>) =
+        incarnations.partition(|incarnation| *incarnation == Incarnation(2));
     assert_eq!(new.len(), clients.len());
     assert!(!old.is_empty());
 }
@@ -889,9 +906,9 @@ fn wills_of_the_only_node_are_due_when_it_is_back() {
         index += 1;
         assert_eq!(machine.apply(index, entry), Answer::Done);
     };
-    let rows = |boot, rows| Entry::Rows {
+    let rows = |incarnation, rows| Entry::Rows {
         node: A,
-        boot: Boot(boot),
+        boot: Incarnation(incarnation),
         rows,
     };
     let series = || Rows::Series {
@@ -974,14 +991,14 @@ fn a_snapshot_brings_back_all_tables_and_says_what_they_hold() {
     let mut restored = Machine::restore(B, &bytes, None).expect("a snapshot");
     assert_eq!(restored.applied(), cluster.index);
     assert_eq!(
-        restored.route_numbers(),
-        cluster.machines[1].route_numbers()
+        restored.route_metrics(),
+        cluster.machines[1].route_metrics()
     );
     assert_eq!(
-        restored.client_numbers(),
-        cluster.machines[1].client_numbers()
+        restored.client_metrics(),
+        cluster.machines[1].client_metrics()
     );
-    assert_eq!(restored.will_numbers(), cluster.machines[1].will_numbers());
+    assert_eq!(restored.will_metrics(), cluster.machines[1].will_metrics());
     let ban = Output::Ban {
         client_id: "x".into(),
         is_banned: true,
@@ -989,20 +1006,20 @@ fn a_snapshot_brings_back_all_tables_and_says_what_they_hold() {
     // the outputs leave out the node's own routes
     assert_eq!(
         restored.poll_output(),
-        [told(A, "a", PLAIN), ban, Output::Members]
+        [route_output(A, "a", PLAIN), ban, Output::Members]
     );
     // the restored machine and the original stay equal after a further entry
     cluster.index += 1;
     let entry = Entry::NodeDead {
         node: A,
-        boot: Boot(1),
+        boot: Incarnation(1),
     };
     restored.apply(cluster.index, entry.clone());
     cluster.machines[1].apply(cluster.index, entry);
-    assert_eq!(restored.will_numbers(), cluster.machines[1].will_numbers());
+    assert_eq!(restored.will_metrics(), cluster.machines[1].will_metrics());
     assert_eq!(
-        restored.route_numbers(),
-        cluster.machines[1].route_numbers()
+        restored.route_metrics(),
+        cluster.machines[1].route_metrics()
     );
     assert_eq!(
         Machine::restore(A, &bytes[..9], None).err(),
@@ -1046,7 +1063,7 @@ fn a_node_that_catches_up_by_a_snapshot_hears_what_became_of_its_own() {
     let before = cluster.machines[0].clone();
     cluster.apply(Entry::NodeRemoved {
         node: B,
-        boot: Some(Boot(1)),
+        boot: Some(Incarnation(1)),
     });
     cluster.deltas(C, 1, 2, &[route("c", None)]);
     cluster.claim(C, "held", true, 0);
@@ -1073,10 +1090,12 @@ fn a_node_that_catches_up_by_a_snapshot_hears_what_became_of_its_own() {
             epoch,
             fate: handover::Fate::Ended,
         },
-        Output::Died { boot: Boot(1) },
-        told(B, "b", None),
+        Output::Died {
+            boot: Incarnation(1),
+        },
+        route_output(B, "b", None),
         Output::Removed { node: B },
-        told(C, "c", None),
+        route_output(C, "c", None),
     ];
     expected.extend(due.into_iter().map(|id| Output::WillVoid { id }));
     for output in &expected {
@@ -1122,7 +1141,7 @@ fn random_delta(random: &mut Random, since: u64) -> Delta {
         _ => sent(
             WillId {
                 node: node(1 + random.below(3)),
-                boot: Boot(1 + random.below(3)),
+                boot: Incarnation(1 + random.below(3)),
                 index: since.saturating_sub(random.below(9)),
                 delta: 0,
             },
@@ -1136,21 +1155,24 @@ fn a_machine_that_was_restored_somewhere_goes_on_like_the_others() {
     for seed in 0..300 {
         let mut random = Random(seed);
         let mut cluster = Cluster::new();
-        let mut boots = [1u64; 3];
+        let mut incarnations = [1u64; 3];
         let mut next = [1u64; 3];
         let mut restored: Option<Machine> = None;
         for _ in 0..60 {
             let at = random.below(3) as usize;
-            let (of, boot) = (node(at as u64 + 1), Boot(boots[at]));
+            let (of, incarnation) = (node(at as u64 + 1), Incarnation(incarnations[at]));
             let since = cluster.index;
             let entry = match random.below(10) {
-                0 => Entry::NodeDead { node: of, boot },
+                0 => Entry::NodeDead {
+                    node: of,
+                    boot: incarnation,
+                },
                 1 => {
-                    boots[at] += 1;
+                    incarnations[at] += 1;
                     next[at] = 1;
                     Entry::Rows {
                         node: of,
-                        boot: Boot(boots[at]),
+                        boot: Incarnation(incarnations[at]),
                         rows: Rows::Series {
                             part: 0,
                             is_last: random.below(4) > 0,
@@ -1160,7 +1182,7 @@ fn a_machine_that_was_restored_somewhere_goes_on_like_the_others() {
                     }
                 }
                 2 | 3 => Entry::Claim(Claim {
-                    boot,
+                    boot: incarnation,
                     ..claim(
                         of,
                         &format!("c{}", random.below(6)),
@@ -1175,7 +1197,7 @@ fn a_machine_that_was_restored_somewhere_goes_on_like_the_others() {
                     let deltas = vec![random_delta(&mut random, since)];
                     Entry::Rows {
                         node: of,
-                        boot,
+                        boot: incarnation,
                         rows: Rows::Deltas { first, deltas },
                     }
                 }
@@ -1191,12 +1213,12 @@ fn a_machine_that_was_restored_somewhere_goes_on_like_the_others() {
                     "seed {seed}"
                 );
                 assert_eq!(
-                    machine.client_numbers(),
-                    like.client_numbers(),
+                    machine.client_metrics(),
+                    like.client_metrics(),
                     "seed {seed}"
                 );
-                assert_eq!(machine.route_numbers(), like.route_numbers(), "seed {seed}");
-                assert_eq!(machine.will_numbers(), like.will_numbers(), "seed {seed}");
+                assert_eq!(machine.route_metrics(), like.route_metrics(), "seed {seed}");
+                assert_eq!(machine.will_metrics(), like.will_metrics(), "seed {seed}");
             } else if random.below(20) == 0 {
                 let bytes = cluster.machines[0].snapshot();
                 let mut machine = Machine::restore(B, &bytes, None).expect("a snapshot");
@@ -1209,7 +1231,7 @@ fn a_machine_that_was_restored_somewhere_goes_on_like_the_others() {
 }
 
 #[test]
-fn a_session_that_goes_on_for_one_connection_is_kept_up_to_its_end() {
+fn a_session_that_resumes_for_one_connection_is_persistent_until_that_ends() {
     let mut cluster = Cluster::new();
     cluster.claim(A, "c", false, 60);
     cluster.claim(A, "c", false, 0);
@@ -1246,7 +1268,7 @@ fn a_claim_that_nobody_waits_for_is_not_granted_later() {
     let given_up = claim(A, "c", 1, true, 60);
     let unclaimed = |number| Entry::Unclaimed {
         node: A,
-        boot: Boot(1),
+        boot: Incarnation(1),
         number,
     };
     assert_eq!(cluster.apply(unclaimed(1)), Answer::Claim(Verdict::Void));

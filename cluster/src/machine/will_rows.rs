@@ -5,7 +5,7 @@ use compact_str::CompactString;
 use serde::{Deserialize, Serialize};
 
 use super::output::Output;
-use super::table::{TableNumbers, numbers, sum};
+use super::table::{TableMetrics, metrics, sum};
 use super::{Machine, rendezvous};
 use crate::entry::{NodeId, Will, WillId};
 
@@ -27,18 +27,18 @@ pub(super) const DUE_MAX: usize = 16;
 impl Machine {
     /// The size and digest of all wills, due or not.
     #[must_use]
-    pub fn will_numbers(&self) -> TableNumbers {
-        let due = TableNumbers {
+    pub fn will_metrics(&self) -> TableMetrics {
+        let due = TableMetrics {
             rows: self.state.due.iter().map(|(_, wills)| wills.len()).sum(),
             digest: self.state.due.digest(),
         };
-        sum([numbers(&self.state.wills), due].into_iter())
+        sum([metrics(&self.state.wills), due].into_iter())
     }
 
     /// Updates the delayed wills that are due for a client that has connected again. If the session resumes, they are
     /// cancelled `[MQTT5-3.1.3-9]`. Otherwise the old session has ended, and they are due at once. A will without a delay
     /// stays due.
-    pub(super) fn settle_due(&mut self, client_id: &str, goes_on: bool) {
+    pub(super) fn update_due(&mut self, client_id: &str, goes_on: bool) {
         let Some(mut wills) = self.state.due.remove(client_id) else {
             return;
         };
@@ -47,9 +47,9 @@ impl Machine {
                 return true;
             }
             if goes_on {
-                self.take_back(will);
+                self.unassign(will);
             } else {
-                self.bring_forward(will);
+                self.drop_delay(will);
             }
             !goes_on
         });
@@ -81,7 +81,7 @@ impl Machine {
         };
         if let Some(at) = wills.iter().position(|will| will.id == id) {
             let will = wills.remove(at);
-            self.take_back(&will);
+            self.unassign(&will);
         }
         self.put_due(client_id.into(), wills);
     }
@@ -91,7 +91,7 @@ impl Machine {
         let client_id = will.client_id.clone();
         let mut wills = self.state.due.remove(&client_id).unwrap_or_default();
         if wills.len() >= DUE_MAX {
-            self.take_back(&wills.remove(0));
+            self.unassign(&wills.remove(0));
         }
         wills.push(will);
         self.put_due(client_id, wills);
@@ -113,9 +113,9 @@ impl Machine {
             let sender = rendezvous(&live, &client_id);
             for will in &mut wills {
                 if is_orphaned(will) {
-                    self.take_back(will);
+                    self.unassign(will);
                     will.sender = sender;
-                    self.outputs.extend(self.due(will));
+                    self.outputs.extend(self.due_output(will));
                 }
             }
             self.put_due(client_id, wills);
@@ -130,13 +130,13 @@ impl Machine {
     }
 
     /// Removes the delay of a due will.
-    pub(super) fn bring_forward(&mut self, will: &mut WillRow) {
+    pub(super) fn drop_delay(&mut self, will: &mut WillRow) {
         will.delay_secs = 0;
-        self.outputs.extend(self.due(will));
+        self.outputs.extend(self.due_output(will));
     }
 
     /// Cancels the publishing of a due will, if this node was assigned to it.
-    fn take_back(&mut self, will: &WillRow) {
+    fn unassign(&mut self, will: &WillRow) {
         if will.sender == Some(self.me) {
             self.outputs.push(Output::WillVoid { id: will.id });
         }
@@ -151,13 +151,13 @@ impl Machine {
     }
 
     /// The output that has this node publish `will`; `None` if this node is not assigned to it.
-    pub(super) fn due(&self, will: &WillRow) -> Option<Output> {
+    pub(super) fn due_output(&self, will: &WillRow) -> Option<Output> {
         if will.sender != Some(self.me) {
             return None;
         }
-        let boot = self.state.nodes.get(&self.me)?.boot?;
+        let incarnation = self.state.nodes.get(&self.me)?.incarnation?;
         Some(Output::WillDue {
-            boot,
+            boot: incarnation,
             id: will.id,
             client_id: will.client_id.clone(),
             will: Will {

@@ -131,10 +131,10 @@ impl Machine {
                 .recent_wills
                 .insert(client_id, *name, WillStage::Superseded);
         }
-        self.say_superseded(names);
+        self.emit_superseded(names);
     }
 
-    pub(super) fn say_superseded(&mut self, names: Vec<u64>) {
+    pub(super) fn emit_superseded(&mut self, names: Vec<u64>) {
         if !names.is_empty() {
             self.outputs.push(Output::WillsSuperseded { names });
         }

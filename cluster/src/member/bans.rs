@@ -20,7 +20,7 @@ impl Member {
         if let Err(error) = proposing.await {
             log::warn!(client = client_id, banned = banned, error:% = error; "a ban was not agreed on in time");
             let banned = proposer.is_banned(client_id);
-            self.tell(client_id, |client_id| FromCluster::Ban {
+            self.notify_owner(client_id, |client_id| FromCluster::Ban {
                 client_id,
                 banned,
             });

@@ -16,7 +16,7 @@ use crate::core::Proposer;
 use crate::entry::{Claim, ClientEntry, Delta};
 use crate::level::ProtocolLevel;
 use crate::machine::{Answer, ClientRow, Kind, Verdict};
-use crate::own::{Way, Wish};
+use crate::own::{ConnectDecision, ConnectRequest};
 use crate::raft::{Agreed, BatchError};
 use crate::threads::lock;
 
@@ -83,7 +83,7 @@ impl Member {
         let stays_keyless = row.as_ref().is_some_and(|row| row.user.is_none())
             && proposer.protocol_level() < ProtocolLevel::LOGIN_KEYS;
         let key = asked.username.as_deref().filter(|_| !stays_keyless);
-        let wish = Wish {
+        let request = ConnectRequest {
             client_id: (*asked.client_id).into(),
             user: key.map(Into::into),
             clean_start: asked.clean_start,
@@ -91,26 +91,31 @@ impl Member {
         };
         let (me, now_ms) = (proposer.me(), wall_ms());
         let needs_claim = self.wills_need_claim(proposer, &asked.client_id, has_will);
-        let way =
-            lock(&self.clients).choose_way(me, wish, row.as_ref(), (applied, now_ms), needs_claim);
-        match way {
-            Way::At(number, delta) => {
+        let decision = lock(&self.clients).decide_admission(
+            me,
+            request,
+            row.as_ref(),
+            (applied, now_ms),
+            needs_claim,
+        );
+        match decision {
+            ConnectDecision::At(number, delta) => {
                 proposer.push(vec![delta]);
                 let clean_start = true;
                 let granted = claims::Verdict::Granted {
                     number,
                     clean_start,
                 };
-                self.tell_earlier_wills(proposer, &asked, number);
+                self.send_earlier_wills(proposer, &asked, number);
                 self.answer(&asked, granted);
             }
-            Way::Nowhere => self.answer(&asked, claims::Verdict::Unknown),
+            ConnectDecision::Nowhere => self.answer(&asked, claims::Verdict::Unknown),
             // without a lease the leader is probably unreachable, so refuse at once
-            Way::Claim(claim) if !self.lease.is_current() => {
+            ConnectDecision::Claim(claim) if !self.lease.is_current() => {
                 lock(&self.clients).answered(proposer.me(), &claim, None);
                 self.answer(&asked, claims::Verdict::Unknown);
             }
-            Way::Claim(claim) => {
+            ConnectDecision::Claim(claim) => {
                 let (member, asking) = (self.clone(), proposer.clone());
                 proposer.spawn(async move { member.agree(&asking, &asked, claim, has_will).await });
             }
@@ -139,7 +144,7 @@ impl Member {
                 {
                     self.await_earlier_wills(proposer, &asked.client_id, agreed.index, has_will)
                         .await;
-                    self.tell_earlier_wills(proposer, asked, claim.connection);
+                    self.send_earlier_wills(proposer, asked, claim.connection);
                 }
                 if let Some(verdict) = self.verdict(proposer, &claim, &agreed).await {
                     self.answer(asked, self.after_hand_over(asked, began, verdict).await);
@@ -192,7 +197,7 @@ impl Member {
             boot: claim.boot,
             number: claim.number,
         };
-        while lock(&self.clients).boot() == Some(claim.boot) {
+        while lock(&self.clients).incarnation() == Some(claim.boot) {
             let proposing = proposer.propose_batched(entry.clone(), self.claim_max, self.claim_max);
             if let Ok(agreed) = proposing.await {
                 let verdict = self.verdict(proposer, claim, &agreed).await;
@@ -240,11 +245,11 @@ impl Member {
     }
 
     fn answer(&self, asked: &claims::Claim, verdict: claims::Verdict) {
-        let told = FromCluster::Verdict {
+        let message = FromCluster::Verdict {
             connection: asked.connection,
             client_id: asked.client_id.clone(),
             verdict,
         };
-        self.mailboxes.tell(asked.shard, told);
+        self.mailboxes.tell(asked.shard, message);
     }
 }

@@ -90,7 +90,7 @@ impl Member {
         has_will: bool,
     ) -> ClientEntry {
         if has_will && proposer.look(Machine::orders_wills) {
-            let name = self.copies.will_name(claim.connection);
+            let name = self.replica.will_id(claim.connection);
             ClientEntry::ClaimWithWill { claim, name }
         } else {
             ClientEntry::Claim(claim)
@@ -98,7 +98,7 @@ impl Member {
     }
 
     /// Tells the shard which wills must not follow the CONNACK of connection `number`.
-    pub(super) fn tell_earlier_wills(
+    pub(super) fn send_earlier_wills(
         &self,
         proposer: &Proposer,
         asked: &claims::Claim,
@@ -109,10 +109,10 @@ impl Member {
         }
         let (mut names, stamp_ns) =
             proposer.look(|tables| (tables.will_names(&asked.client_id), tables.will_stamp_ns()));
-        names.retain(|name| *name != self.copies.will_name(number));
+        names.retain(|name| *name != self.replica.will_id(number));
         if !names.is_empty() {
             // what the connection retains must be newer than a will that has not arrived here
-            self.copies.saw(self.copies.stamp_at(stamp_ns));
+            self.replica.saw(self.replica.stamp_at(stamp_ns));
             let connection = asked.connection;
             self.mailboxes
                 .tell(asked.shard, FromCluster::EarlierWills { connection, names });
@@ -142,7 +142,7 @@ impl Member {
                 client_id: client_id.into(),
                 name,
                 index,
-                stamp_ns: self.copies.newest(),
+                stamp_ns: self.replica.newest(),
             }]);
         }
     }

@@ -13,20 +13,23 @@ use corqtt_topics::ShardId;
 
 use super::Member;
 use crate::core::CoreEvent;
-use crate::entry::Boot;
+use crate::entry::Incarnation;
 use crate::machine::Output;
 use crate::threads::lock;
 
 impl Member {
     pub(super) fn handle_event(self: &Arc<Self>, event: CoreEvent) {
         match event {
-            CoreEvent::Begun { boot, ended } => {
+            CoreEvent::Begun {
+                boot: incarnation,
+                ended,
+            } => {
                 // the previous incarnation's death may have been skipped by a snapshot, which yields no `Died` output for it
-                let before = lock(&self.clients).boot();
-                if let Some(before) = before.filter(|before| *before != boot) {
-                    self.is_dead(before);
+                let before = lock(&self.clients).incarnation();
+                if let Some(before) = before.filter(|before| *before != incarnation) {
+                    self.handle_death(before);
                 }
-                lock(&self.clients).begin(boot);
+                lock(&self.clients).begin(incarnation);
                 self.exchange.intake().handle_begun(self.lease.applied());
                 self.exchange.intake().set_informed(true);
                 for (client_id, epoch, fate) in ended {
@@ -47,7 +50,7 @@ impl Member {
             }
             // after a pause of the process, the first lease of a new incarnation may have expired already
             CoreEvent::Lease(until_ns) if until_ns > boottime_ns() && !self.is_catching_up() => {
-                self.hand_on_stranded();
+                self.release_stranded();
                 self.lease.extend(until_ns);
                 self.may_open();
             }
@@ -62,7 +65,7 @@ impl Member {
             }
             CoreEvent::Out(why) => {
                 log::error!("the broker stops, because this node is not in the cluster: {why}");
-                lock(&self.waiting).tell = None;
+                lock(&self.waiting).ready = None;
                 self.exclusion.get_or_init(|| why);
                 (self.stop_broker)();
             }
@@ -74,19 +77,19 @@ impl Member {
         match output {
             Output::Taken {
                 client_id,
-                boot,
+                boot: incarnation,
                 connection,
             } => {
                 let number = *connection;
-                if lock(&self.clients).boot() == Some(*boot) {
+                if lock(&self.clients).incarnation() == Some(*incarnation) {
                     // the client's new node waits for the will only as long as this node's lease lasts
                     if !self.lease.is_current() {
-                        self.tell(client_id, |client_id| FromCluster::WillTooLate {
+                        self.notify_owner(client_id, |client_id| FromCluster::WillTooLate {
                             client_id,
                             number,
                         });
                     }
-                    self.tell(client_id, |client_id| FromCluster::Taken {
+                    self.notify_owner(client_id, |client_id| FromCluster::Taken {
                         client_id,
                         number,
                     });
@@ -97,50 +100,52 @@ impl Member {
                 client_id,
                 epoch,
                 fate,
-            } if lock(&self.clients).boot().is_some() => {
+            } if lock(&self.clients).incarnation().is_some() => {
                 self.end_session(client_id, *epoch, *fate);
             }
-            Output::Fresh { client_id, epoch } if lock(&self.clients).boot().is_some() => {
+            Output::Fresh { client_id, epoch } if lock(&self.clients).incarnation().is_some() => {
                 let epoch = *epoch;
-                self.tell(client_id, |client_id| FromCluster::Fresh {
+                self.notify_owner(client_id, |client_id| FromCluster::Fresh {
                     client_id,
                     epoch,
                 });
             }
             Output::WillDue {
-                boot,
+                boot: incarnation,
                 id,
                 client_id,
                 will,
-            } if lock(&self.clients).boot() == Some(*boot) => {
-                self.will_is_due(*id, client_id, will);
+            } if lock(&self.clients).incarnation() == Some(*incarnation) => {
+                self.schedule_will(*id, client_id, will);
             }
-            Output::WillVoid { id } => lock(&self.wills).is_void(*id),
+            Output::WillVoid { id } => lock(&self.wills).handle_void(*id),
             Output::WillTooLate {
                 client_id,
                 connection,
-            } if lock(&self.clients).boot().is_some() => {
+            } if lock(&self.clients).incarnation().is_some() => {
                 let number = *connection;
-                self.tell(client_id, |client_id| FromCluster::WillTooLate {
+                self.notify_owner(client_id, |client_id| FromCluster::WillTooLate {
                     client_id,
                     number,
                 });
             }
             Output::WillsSuperseded { names } => {
-                self.copies.superseded_wills().extend(names.iter().copied());
+                self.replica
+                    .superseded_wills()
+                    .extend(names.iter().copied());
             }
             Output::Bypassed { holder } => {
                 if let Some(hand_overs) = self.hand_overs.get() {
                     hand_overs.catch_up(*holder);
                 }
             }
-            Output::Died { boot } => self.is_dead(*boot),
+            Output::Died { boot: incarnation } => self.handle_death(*incarnation),
             Output::Ban {
                 client_id,
                 is_banned,
             } => {
                 let banned = *is_banned;
-                self.tell(client_id, |client_id| FromCluster::Ban {
+                self.notify_owner(client_id, |client_id| FromCluster::Ban {
                     client_id,
                     banned,
                 });
@@ -160,7 +165,7 @@ impl Member {
             self.exchange.intake().set_informed(false);
             return lock(&self.stranded).push((client_id.into(), epoch));
         }
-        self.tell(client_id, |client_id| FromCluster::Ended {
+        self.notify_owner(client_id, |client_id| FromCluster::Ended {
             client_id,
             epoch,
             fate,
@@ -168,10 +173,10 @@ impl Member {
     }
 
     /// Tells the shards of the stranded sessions that waited for a lease, and then lets the peers' messages in again.
-    fn hand_on_stranded(&self) {
+    fn release_stranded(&self) {
         let fate = Fate::Stranded;
         for (client_id, epoch) in std::mem::take(&mut *lock(&self.stranded)) {
-            self.tell(&client_id, |client_id| FromCluster::Ended {
+            self.notify_owner(&client_id, |client_id| FromCluster::Ended {
                 client_id,
                 epoch,
                 fate,
@@ -181,9 +186,9 @@ impl Member {
     }
 
     /// Handles the death of an incarnation of this node. If it is the current one, the shards close their connections.
-    fn is_dead(&self, boot: Boot) {
+    fn handle_death(&self, incarnation: Incarnation) {
         let mut clients = lock(&self.clients);
-        if clients.boot() == Some(boot) {
+        if clients.incarnation() == Some(incarnation) {
             if !self.is_stopping.load(Ordering::Relaxed) {
                 log::error!("the cluster declared this node dead; its clients must reconnect");
             }

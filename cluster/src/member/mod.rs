@@ -24,15 +24,15 @@ use std::sync::{Arc, Mutex, OnceLock, mpsc};
 use std::time::Duration;
 
 use corqtt_port::calendar::Calendar;
-use corqtt_port::claims::{FromCluster, Lease, ToCluster};
-use corqtt_port::copies::Copies;
+use corqtt_port::claims::{FromCluster, LeaseGrant, ToCluster};
 use corqtt_port::departure::Directions;
-use corqtt_port::estate::Estates;
+use corqtt_port::orphan::OrphanedStores;
+use corqtt_port::replica::ReplicaState;
 use corqtt_topics::ShardId;
 
 use crate::carrier::Carrier;
 use crate::core::{CoreEvent, OwnRows, Proposer};
-use crate::exchange::{Carried, Exchange, Shards};
+use crate::exchange::{Exchange, ExchangeCarrier, Shards};
 use crate::handover::{HandOvers, Holder};
 use crate::own::{OwnClients, OwnWills};
 use crate::threads::lock;
@@ -43,7 +43,7 @@ const RETRY: Duration = Duration::from_millis(100);
 /// Sends the shards the cluster's messages that are not part of a stream. No method may block.
 pub trait Mailboxes: Shards {
     /// Sends one shard a message about its clients.
-    fn tell(&self, shard: ShardId, told: FromCluster);
+    fn tell(&self, shard: ShardId, message: FromCluster);
     /// Tells one shard whether to redirect its clients, and to which servers.
     fn direct(&self, shard: ShardId, directions: Directions);
 }
@@ -69,13 +69,13 @@ pub struct MemberSettings {
     /// Clients with clean sessions may connect although the node starts without a majority.
     pub minority_start: bool,
     /// Says until when the shards may trust the tables.
-    pub lease: Arc<Lease>,
+    pub lease: Arc<LeaseGrant>,
     /// The retained-message and link state that the shards share.
-    pub copies: Arc<Copies>,
+    pub copies: Arc<ReplicaState>,
     /// The clock by which sessions and messages expire.
     pub calendar: Calendar,
     /// Opens the orphaned stores of dead nodes; `None` if the store engine is not shared between nodes.
-    pub estates: Option<Arc<dyn Estates>>,
+    pub estates: Option<Arc<dyn OrphanedStores>>,
     /// Receives one message when clients may connect. The sender is dropped if they never may.
     pub ready: mpsc::Sender<()>,
     /// Stops the broker when this node is excluded from its cluster. Must not block.
@@ -93,10 +93,10 @@ pub struct Member {
     exchange: Arc<Exchange>,
     clients: Arc<Mutex<OwnClients>>,
     wills: Arc<Mutex<OwnWills>>,
-    copies: Arc<Copies>,
+    replica: Arc<ReplicaState>,
     /// See [`MemberSettings::drain_timeout`].
     drain_timeout: Duration,
-    lease: Arc<Lease>,
+    lease: Arc<LeaseGrant>,
     mailboxes: Arc<dyn Mailboxes>,
     shards: u8,
     /// Maps a client id to the shard that owns it.
@@ -106,7 +106,7 @@ pub struct Member {
     /// Unset until the cluster thread has started.
     proposer: OnceLock<Proposer>,
     hand_overs: OnceLock<Arc<HandOvers>>,
-    estates: Option<Arc<dyn Estates>>,
+    orphaned_stores: Option<Arc<dyn OrphanedStores>>,
     calendar: Calendar,
     holder_timeout: Duration,
     minority_start: bool,
@@ -125,7 +125,7 @@ pub struct Member {
 struct Waiting {
     /// The task that waits for the peers' retained messages has been spawned.
     is_comparing: bool,
-    tell: Option<mpsc::Sender<()>>,
+    ready: Option<mpsc::Sender<()>>,
 }
 
 impl fmt::Debug for Member {
@@ -151,22 +151,22 @@ impl Member {
             Box::new(mailboxes.clone()),
         );
         let mut clients = OwnClients::new();
-        for said in restored {
-            match said {
+        for message in restored {
+            match message {
                 ToCluster::Marked(serial) => _ = exchange.intake().note(serial),
-                said => hold(&mut clients, said),
+                message => hold(&mut clients, message),
             }
         }
         exchange.intake().guard(settings.lease.clone());
         let waiting = Waiting {
-            tell: Some(settings.ready),
+            ready: Some(settings.ready),
             ..Waiting::default()
         };
         Arc::new(Self {
             exchange,
             clients: Arc::new(Mutex::new(clients)),
             wills: Arc::default(),
-            copies: settings.copies,
+            replica: settings.copies,
             drain_timeout: settings.drain_timeout,
             lease: settings.lease,
             mailboxes: Arc::new(mailboxes),
@@ -176,7 +176,7 @@ impl Member {
             claim_max: settings.connect_timeout / 2,
             proposer: OnceLock::new(),
             hand_overs: OnceLock::new(),
-            estates: settings.estates,
+            orphaned_stores: settings.estates,
             calendar: settings.calendar,
             holder_timeout: settings.holder_timeout,
             minority_start: settings.minority_start,
@@ -211,7 +211,7 @@ impl Member {
 
     /// The streams that the links to peers are to carry.
     pub fn carrier(&self) -> Arc<dyn Carrier> {
-        Arc::new(Carried(self.exchange.clone()))
+        Arc::new(ExchangeCarrier(self.exchange.clone()))
     }
 
     /// Call this once the cluster thread has started. The shards' requests are handled from then on.
@@ -220,13 +220,13 @@ impl Member {
         let holder = Holder {
             shards: usize::from(self.shards),
             owner: self.owner.clone(),
-            tell: Box::new(move |shard, told| mailboxes.tell(ShardId(shard as u8), told)),
+            tell: Box::new(move |shard, message| mailboxes.tell(ShardId(shard as u8), message)),
             clients: self.clients.clone(),
             wills: self.wills.clone(),
             lease: self.lease.clone(),
             calendar: self.calendar,
             exchange: self.exchange.clone(),
-            estates: self.estates.clone(),
+            estates: self.orphaned_stores.clone(),
             holder_timeout: self.holder_timeout,
         };
         let hand_overs = self
@@ -261,10 +261,10 @@ impl Member {
     }
 
     /// Sends a message to the shard that owns `client_id`.
-    fn tell(&self, client_id: &str, told: impl FnOnce(Arc<str>) -> FromCluster) {
-        let told = told(client_id.into());
+    fn notify_owner(&self, client_id: &str, message: impl FnOnce(Arc<str>) -> FromCluster) {
+        let message = message(client_id.into());
         let shard = ShardId((self.owner)(client_id) as u8);
-        self.mailboxes.tell(shard, told);
+        self.mailboxes.tell(shard, message);
     }
 
     fn has_applied(&self, index: u64) {
@@ -275,12 +275,12 @@ impl Member {
     }
 }
 
-fn hold(clients: &mut OwnClients, said: ToCluster) {
+fn hold(clients: &mut OwnClients, message: ToCluster) {
     if let ToCluster::Held {
         client_id,
         username,
         expiry_secs,
-    } = said
+    } = message
     {
         let user = username.as_deref().map(Into::into);
         clients.hold((*client_id).into(), user, expiry_secs);

@@ -30,14 +30,14 @@ impl Member {
         tokio::time::sleep(CUT_OFF_AFTER).await;
         let mut waiting = lock(&self.waiting);
         if !self.lease.is_current()
-            && let Some(tell) = waiting.tell.take()
+            && let Some(ready) = waiting.ready.take()
         {
             log::warn!(
                 "this node starts without its cluster, as minority-start says: only clean sessions are let in, and QoS 1 and 2 wait"
             );
             lock(&self.clients).let_in_early();
             // the receiver is gone if the broker is stopping
-            let _ = tell.send(());
+            let _ = ready.send(());
         }
     }
 
@@ -49,9 +49,9 @@ impl Member {
                 "accepting clients although retained messages of other nodes are still missing"
             );
         }
-        if let Some(tell) = lock(&self.waiting).tell.take() {
+        if let Some(ready) = lock(&self.waiting).ready.take() {
             // the receiver is gone if the broker is stopping
-            let _ = tell.send(());
+            let _ = ready.send(());
         }
     }
 }

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 
 use corqtt_port::claims::ToCluster;
-use corqtt_port::routes::{Batch, Mark};
+use corqtt_port::routes::{Batch, CumulativeAck};
 use corqtt_topics::ShardId;
 use corqtt_wire::encode_will;
 
@@ -16,28 +16,28 @@ use crate::threads::lock;
 
 impl Member {
     /// Handles a batch that a shard has sent on a stream: interest for the tables, or publishes for a peer.
-    pub fn handle_batch(&self, lane: ShardId, batch: &Batch) {
+    pub fn handle_batch(&self, stream_id: ShardId, batch: &Batch) {
         let exchange = &self.exchange;
-        if exchange.is_of_tables(lane) {
+        if exchange.is_of_tables(stream_id) {
             if let Some(proposer) = self.proposer.get() {
                 exchange.interest(batch, |deltas| proposer.push(deltas));
             }
-        } else if !exchange.publish(lane, batch, self.lease.applied()) {
-            log::error!(lane = lane.0; "messages for a node that is not there");
+        } else if !exchange.publish(stream_id, batch, self.lease.applied()) {
+            log::error!(lane = stream_id.0; "messages for a node that is not there");
         }
     }
 
     /// Handles a shard's cumulative ack for the stream from a peer.
-    pub fn handle_mark(&self, lane: ShardId, mark: &Mark) {
-        self.has_applied(self.exchange.marked_by_shard(lane, mark));
+    pub fn handle_ack(&self, stream_id: ShardId, ack: &CumulativeAck) {
+        self.has_applied(self.exchange.handle_shard_ack(stream_id, ack));
     }
 
     /// Handles a shard's request or report about a client.
-    pub fn handle_said(self: &Arc<Self>, said: ToCluster) {
+    pub fn handle_request(self: &Arc<Self>, message: ToCluster) {
         let Some(proposer) = self.proposer.get() else {
             return;
         };
-        match said {
+        match message {
             ToCluster::Claim(claim) => self.claim(proposer, claim, false),
             ToCluster::ClaimWithWill(claim) => self.claim(proposer, claim, true),
             ToCluster::WillsSuperseded { client_id, names } => {
@@ -79,14 +79,14 @@ impl Member {
                     delay_secs: will.delay_secs,
                     message: encode_will(&will, username.as_deref()),
                 });
-                let push = |said| proposer.push(vec![said]);
-                lock(&self.wills).say((*client_id).into(), will, push);
+                let push = |message| proposer.push(vec![message]);
+                lock(&self.wills).announce((*client_id).into(), will, push);
             }
             ToCluster::WillDeferred { client_id, number } => {
                 self.defer_will(proposer, client_id, number)
             }
-            ToCluster::WillKept { index } => lock(&self.wills).handle_kept(index),
-            ToCluster::WillSent { number } => self.will_is_over(proposer, number),
+            ToCluster::WillKept { index } => lock(&self.wills).handle_durable(index),
+            ToCluster::WillSent { number } => self.finish_will(proposer, number),
             ToCluster::Ban { client_id, banned } => {
                 let (member, asking) = (self.clone(), proposer.clone());
                 proposer.spawn(async move { member.ban(&asking, &client_id, banned).await });

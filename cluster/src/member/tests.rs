@@ -1,12 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Tests of a [`Member`] without a cluster thread. The tests supply its events.
 
-use corqtt_port::copies::Difference;
-use corqtt_port::lane::{self, Receiver, Sender};
-use corqtt_port::routes::{Batch, Mark};
+use corqtt_port::mailbox::{self, Receiver, Sender};
+use corqtt_port::replica::Difference;
+use corqtt_port::routes::{Batch, CumulativeAck};
 
 use super::*;
-use crate::entry::{Boot, Will};
+use crate::entry::{Incarnation, Will};
 use crate::machine::Output;
 use crate::raft::Applied;
 
@@ -16,14 +16,14 @@ struct Mailbox(Sender<FromCluster>);
 
 impl Shards for Mailbox {
     fn batch(&self, _: ShardId, _: Batch) {}
-    fn mark(&self, _: ShardId, _: Mark) {}
+    fn mark(&self, _: ShardId, _: CumulativeAck) {}
     fn difference(&self, _: ShardId, _: Difference) {}
     fn unlinked(&self, _: ShardId, _: ShardId) {}
 }
 
 impl Mailboxes for Mailbox {
-    fn tell(&self, _: ShardId, told: FromCluster) {
-        self.0.push(told);
+    fn tell(&self, _: ShardId, messages: FromCluster) {
+        self.0.push(messages);
     }
 
     fn direct(&self, _: ShardId, _: Directions) {}
@@ -31,7 +31,7 @@ impl Mailboxes for Mailbox {
 
 /// A member in its node's first incarnation, and its shard's mailbox.
 fn begun() -> (Arc<Member>, Receiver<FromCluster>) {
-    let (sender, inbox) = lane::blocking();
+    let (sender, inbox) = mailbox::blocking();
     let settings = MemberSettings {
         shards: 1,
         nodes: 1,
@@ -43,7 +43,7 @@ fn begun() -> (Arc<Member>, Receiver<FromCluster>) {
         holder_timeout: Duration::ZERO,
         minority_start: false,
         lease: Arc::default(),
-        copies: Arc::new(Copies::shared(0, 1)),
+        copies: Arc::new(ReplicaState::shared(0, 1)),
         calendar: Calendar::begin(),
         estates: None,
         ready: mpsc::channel().0,
@@ -51,18 +51,20 @@ fn begun() -> (Arc<Member>, Receiver<FromCluster>) {
     };
     let member = Member::new(settings, Mailbox(sender), Vec::new());
     member.handle_event(CoreEvent::Begun {
-        boot: Boot(1),
+        boot: Incarnation(1),
         ended: Vec::new(),
     });
     (member, inbox)
 }
 
 /// Applies an entry that declares the member's first incarnation dead.
-fn bury(member: &Arc<Member>) {
+fn declare_dead(member: &Arc<Member>) {
     member.handle_event(CoreEvent::Applied(Applied {
         is_anew: false,
         index: 1,
-        outputs: vec![Output::Died { boot: Boot(1) }],
+        outputs: vec![Output::Died {
+            boot: Incarnation(1),
+        }],
     }));
 }
 
@@ -70,7 +72,7 @@ fn bury(member: &Arc<Member>) {
 fn a_node_that_was_taken_for_dead_has_no_lease_any_more() {
     let (member, _inbox) = begun();
     member.lease.extend(u64::MAX);
-    bury(&member);
+    declare_dead(&member);
     assert!(!member.lease.is_current());
 }
 
@@ -82,15 +84,15 @@ fn shards_are_told_which_wills_others_send() {
             delay_secs: 0,
             message: Vec::new(),
         };
-        lock(&member.wills).say(client_id.into(), Some(will), |_| ticket);
+        lock(&member.wills).announce(client_id.into(), Some(will), |_| ticket);
     }
     member.handle_event(CoreEvent::Settled(1));
-    bury(&member);
-    let mut told = Vec::new();
-    inbox.drain(&mut told);
-    let [told] = &told[..] else {
-        panic!("one thing: {told:?}");
+    declare_dead(&member);
+    let mut messages = Vec::new();
+    inbox.drain(&mut messages);
+    let [messages] = &messages[..] else {
+        panic!("one thing: {messages:?}");
     };
     let (number, wills) = (0, vec!["known".into()]);
-    assert_eq!(*told, FromCluster::Over { number, wills });
+    assert_eq!(*messages, FromCluster::Over { number, wills });
 }

@@ -19,11 +19,11 @@ const LOOK_PERIOD: Duration = Duration::from_secs(1);
 
 impl Member {
     /// Schedules a due will that the tables have assigned to this node.
-    pub(super) fn will_is_due(self: &Arc<Self>, id: WillId, client_id: &str, will: &Will) {
+    pub(super) fn schedule_will(self: &Arc<Self>, id: WillId, client_id: &str, will: &Will) {
         let Some(proposer) = self.proposer.get() else {
             return;
         };
-        let Some(number) = lock(&self.wills).is_due(id, client_id.into()) else {
+        let Some(number) = lock(&self.wills).handle_due(id, client_id.into()) else {
             return;
         };
         let is_deferred = is_deferred(&will.message);
@@ -42,7 +42,7 @@ impl Member {
                     sleep(RETRY).await;
                 }
             } else if member.comes_back(&asking, &client_id, 0).await {
-                return member.will_is_over(&asking, number);
+                return member.finish_will(&asking, number);
             }
             if lock(&member.wills).give(id, number) {
                 member.send_will(&asking, &client_id, &will, number);
@@ -60,7 +60,7 @@ impl Member {
         connection: u64,
     ) {
         let delay_secs = self.drain_timeout.as_secs().clamp(1, u32::MAX.into()) as u32;
-        let push = |said| proposer.push(vec![said]);
+        let push = |delta| proposer.push(vec![delta]);
         let Some((will, number)) = lock(&self.wills).defer(&client_id, delay_secs, push) else {
             return;
         };
@@ -71,14 +71,14 @@ impl Member {
             {
                 member.send_will(&asking, &client_id, &will, number);
             } else {
-                member.will_is_over(&asking, number);
+                member.finish_will(&asking, number);
             }
         });
     }
 
     /// Announces that the will with this number was published or given up.
-    pub(super) fn will_is_over(&self, proposer: &Proposer, number: u64) {
-        let sent = lock(&self.wills).is_sent(number);
+    pub(super) fn finish_will(&self, proposer: &Proposer, number: u64) {
+        let sent = lock(&self.wills).handle_sent(number);
         proposer.push(sent.into_iter().collect());
     }
 
@@ -103,7 +103,7 @@ impl Member {
             Ok(decoded) => decoded,
             Err(error) => {
                 log::error!(client = client_id, error:% = error; "a will of a dead node cannot be sent");
-                return self.will_is_over(proposer, number);
+                return self.finish_will(proposer, number);
             }
         };
         let (row, _) = proposer.client(client_id);
@@ -112,7 +112,7 @@ impl Member {
             Arc::make_mut(&mut will.message).retain = false;
         }
         let is_known = !self.exchange.intake().note(Serial::of_will(will.name));
-        self.tell(client_id, |client_id| FromCluster::Will {
+        self.notify_owner(client_id, |client_id| FromCluster::Will {
             client_id,
             username,
             will,

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use compact_str::CompactString;
 use hashbrown::{HashMap, HashSet};
 
-use crate::entry::{Boot, Claim, Delta, NodeId};
+use crate::entry::{Claim, Delta, Incarnation, NodeId};
 use crate::machine::{ClientRow, Kind};
 
 /// The most claims that may wait for a verdict. Further clients that need a claim are refused.
@@ -25,7 +25,7 @@ struct Held {
 
 /// The parts of a CONNECT that decide how the client is admitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wish {
+pub struct ConnectRequest {
     pub client_id: CompactString,
     /// The client's login key, if it has one.
     pub user: Option<CompactString>,
@@ -37,7 +37,7 @@ pub struct Wish {
 
 /// How a connecting client is admitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum ConnectDecision {
     /// At once, with this connection number. The caller must announce the delta.
     At(u64, Delta),
     /// After this claim is committed. The caller must then call [`OwnClients::answered`].
@@ -49,7 +49,7 @@ pub enum Way {
 /// The connections, claims and sessions of all shards of this node.
 #[derive(Debug, Default)]
 pub struct OwnClients {
-    boot: Option<Boot>,
+    incarnation: Option<Incarnation>,
     /// The number of the last connection in this process.
     number: u64,
     /// The number of the last claim in this incarnation.
@@ -73,8 +73,8 @@ impl OwnClients {
 
     /// Begins an incarnation. The held sessions forget their epochs, because the series gives a new epoch to any session
     /// that the tables lack.
-    pub fn begin(&mut self, boot: Boot) {
-        self.boot = Some(boot);
+    pub fn begin(&mut self, incarnation: Incarnation) {
+        self.incarnation = Some(incarnation);
         self.claim = 0;
         for held in self.held.values_mut() {
             held.epoch = 0;
@@ -85,7 +85,7 @@ impl OwnClients {
 
     /// Allows clean sessions to connect before the first incarnation begins, for a node that starts without a majority.
     pub fn let_in_early(&mut self) {
-        if self.boot.is_none() {
+        if self.incarnation.is_none() {
             self.early.get_or_insert_default();
         }
     }
@@ -109,7 +109,7 @@ impl OwnClients {
 
     /// Ends the incarnation; no client is admitted until the next one begins. Returns the number of the last connection.
     pub fn end(&mut self) -> u64 {
-        self.boot = None;
+        self.incarnation = None;
         self.number
     }
 
@@ -120,54 +120,54 @@ impl OwnClients {
 
     /// The running incarnation, if there is one.
     #[must_use]
-    pub const fn boot(&self) -> Option<Boot> {
-        self.boot
+    pub const fn incarnation(&self) -> Option<Incarnation> {
+        self.incarnation
     }
 
     /// Decides how a client is admitted. `row` is the client's row as of the log index `applied`, and `now_ms` is wall-clock
     /// time.
     ///
     /// A clean session needs no claim if no other node, user or persistent session has its client id.
-    pub fn wish(
+    pub fn admit(
         &mut self,
         me: NodeId,
-        wish: Wish,
+        request: ConnectRequest,
         row: Option<&ClientRow>,
         applied: u64,
         now_ms: u64,
-    ) -> Way {
-        self.choose_way(me, wish, row, (applied, now_ms), false)
+    ) -> ConnectDecision {
+        self.decide_admission(me, request, row, (applied, now_ms), false)
     }
 
-    /// As [`Self::wish`]. With `needs_claim` no client is admitted at once.
-    pub(crate) fn choose_way(
+    /// As [`Self::admit`]. With `needs_claim` no client is admitted at once.
+    pub(crate) fn decide_admission(
         &mut self,
         me: NodeId,
-        wish: Wish,
+        request: ConnectRequest,
         row: Option<&ClientRow>,
         (applied, now_ms): (u64, u64),
         needs_claim: bool,
-    ) -> Way {
-        if self.boot.is_none() && self.early.is_none() {
-            return Way::Nowhere;
+    ) -> ConnectDecision {
+        if self.incarnation.is_none() && self.early.is_none() {
+            return ConnectDecision::Nowhere;
         }
         self.number += 1;
         let number = self.number;
         let is_anothers = row.is_some_and(|row| {
             matches!(row.kind, Kind::Kept { .. })
                 || row.connected.is_some_and(|(node, _)| node != me)
-                || row.user != wish.user
+                || row.user != request.user
         });
         // two open claims of one client could be applied in either order
-        if self.waiting.contains(&wish.client_id) {
-            return Way::Nowhere;
+        if self.waiting.contains(&request.client_id) {
+            return ConnectDecision::Nowhere;
         }
-        if wish.clean_start && wish.expiry_secs == 0 && !is_anothers && !needs_claim {
-            let client_id = wish.client_id;
+        if request.clean_start && request.expiry_secs == 0 && !is_anothers && !needs_claim {
+            let client_id = request.client_id;
             self.held.remove(&client_id);
             let connected = Delta::Connected {
                 client_id: client_id.clone(),
-                user: wish.user,
+                user: request.user,
                 connection: number,
                 since: applied,
                 at_ms: now_ms,
@@ -175,33 +175,33 @@ impl OwnClients {
             if let Some(early) = &mut self.early {
                 early.insert(client_id, connected.clone());
             }
-            return Way::At(number, connected);
+            return ConnectDecision::At(number, connected);
         }
-        let Some(boot) = self.boot.filter(|_| self.open.len() < OPEN_MAX) else {
-            return Way::Nowhere;
+        let Some(incarnation) = self.incarnation.filter(|_| self.open.len() < OPEN_MAX) else {
+            return ConnectDecision::Nowhere;
         };
         self.claim += 1;
         self.open.insert(self.claim);
         let answered = self.open.first().copied().unwrap_or(self.claim);
-        self.waiting.insert(wish.client_id.clone());
-        Way::Claim(Claim {
+        self.waiting.insert(request.client_id.clone());
+        ConnectDecision::Claim(Claim {
             node: me,
-            boot,
+            boot: incarnation,
             number: self.claim,
             answered,
-            client_id: wish.client_id,
-            user: wish.user,
+            client_id: request.client_id,
+            user: request.user,
             connection: number,
             at_ms: now_ms,
-            clean_start: wish.clean_start,
-            expiry_secs: wish.expiry_secs,
+            clean_start: request.clean_start,
+            expiry_secs: request.expiry_secs,
         })
     }
 
     /// Closes a claim whose verdict this node has applied. `row` is the client's current row. Returns whether the claim's
     /// connection owns the client id.
     pub fn answered(&mut self, me: NodeId, claim: &Claim, row: Option<&ClientRow>) -> bool {
-        if self.boot != Some(claim.boot) {
+        if self.incarnation != Some(claim.boot) {
             return false;
         }
         self.open.remove(&claim.number);
@@ -295,8 +295,8 @@ mod tests {
         NodeId::new(1).expect("not 0")
     }
 
-    fn wish(client_id: &str, clean_start: bool, expiry_secs: u32) -> Wish {
-        Wish {
+    fn request(client_id: &str, clean_start: bool, expiry_secs: u32) -> ConnectRequest {
+        ConnectRequest {
             client_id: client_id.into(),
             user: None,
             clean_start,
@@ -304,23 +304,26 @@ mod tests {
         }
     }
 
-    fn claim(own: &mut OwnClients, of: Wish) -> Claim {
-        match own.wish(me(), of, None, 7, 0) {
-            Way::Claim(claim) => claim,
+    fn claim(own: &mut OwnClients, of: ConnectRequest) -> Claim {
+        match own.admit(me(), of, None, 7, 0) {
+            ConnectDecision::Claim(claim) => claim,
             other => panic!("a claim: {other:?}"),
         }
     }
 
     fn begun() -> OwnClients {
         let mut own = OwnClients::new();
-        own.begin(Boot(3));
+        own.begin(Incarnation(3));
         own
     }
 
     #[test]
     fn nobody_comes_before_the_node_has_begun() {
         let mut own = OwnClients::new();
-        assert_eq!(own.wish(me(), wish("a", true, 0), None, 0, 0), Way::Nowhere);
+        assert_eq!(
+            own.admit(me(), request("a", true, 0), None, 0, 0),
+            ConnectDecision::Nowhere
+        );
     }
 
     #[test]
@@ -328,11 +331,11 @@ mod tests {
         let mut own = OwnClients::new();
         own.let_in_early();
         assert_eq!(
-            own.wish(me(), wish("a", false, 60), None, 0, 0),
-            Way::Nowhere
+            own.admit(me(), request("a", false, 60), None, 0, 0),
+            ConnectDecision::Nowhere
         );
-        let mut come = |client_id| match own.wish(me(), wish(client_id, true, 0), None, 0, 0) {
-            Way::At(number, delta) => (number, delta),
+        let mut come = |client_id| match own.admit(me(), request(client_id, true, 0), None, 0, 0) {
+            ConnectDecision::At(number, delta) => (number, delta),
             other => panic!("at once: {other:?}"),
         };
         let (first, _) = come("a");
@@ -340,7 +343,7 @@ mod tests {
         let (gone, _) = come("b");
         own.disconnected("a", first);
         own.disconnected("b", gone);
-        own.begin(Boot(3));
+        own.begin(Incarnation(3));
         assert_eq!(own.take_early().collect::<Vec<_>>(), [again]);
         assert_eq!(own.take_early().count(), 0);
     }
@@ -348,17 +351,18 @@ mod tests {
     #[test]
     fn a_clean_client_comes_at_once_where_nobody_else_has_its_id() {
         let mut own = begun();
-        let Way::At(number, delta) = own.wish(me(), wish("a", true, 0), None, 7, 0) else {
+        let ConnectDecision::At(number, delta) = own.admit(me(), request("a", true, 0), None, 7, 0)
+        else {
             panic!("at once");
         };
-        let said = Delta::Connected {
+        let expected = Delta::Connected {
             client_id: "a".into(),
             user: None,
             connection: number,
             since: 7,
             at_ms: 0,
         };
-        assert_eq!((number, delta), (1, said));
+        assert_eq!((number, delta), (1, expected));
     }
 
     /// The row that the tables have after granting `claim`.
@@ -380,30 +384,33 @@ mod tests {
     #[test]
     fn a_client_whose_claim_is_open_comes_again_later() {
         let mut own = begun();
-        let first = claim(&mut own, wish("a", false, 60));
-        let next = own.wish(me(), wish("a", true, 0), None, 7, 0);
-        assert_eq!(next, Way::Nowhere);
-        let other = claim(&mut own, wish("b", true, 60));
+        let first = claim(&mut own, request("a", false, 60));
+        let next = own.admit(me(), request("a", true, 0), None, 7, 0);
+        assert_eq!(next, ConnectDecision::Nowhere);
+        let other = claim(&mut own, request("b", true, 60));
         assert_eq!((first.answered, other.answered), (1, 1));
         assert!(granted(&mut own, &first, 11));
         assert_eq!(own.sessions().count(), 1);
-        let second = claim(&mut own, wish("a", true, 60));
+        let second = claim(&mut own, request("a", true, 60));
         assert_eq!(second.answered, other.number);
         assert!(granted(&mut own, &second, 12));
-        let clean = own.wish(me(), wish("a", true, 0), None, 7, 0);
-        assert!(matches!(clean, Way::At(..)), "{clean:?}");
+        let clean = own.admit(me(), request("a", true, 0), None, 7, 0);
+        assert!(matches!(clean, ConnectDecision::At(..)), "{clean:?}");
         assert_eq!(own.sessions().count(), 0);
     }
 
     #[test]
     fn a_clean_client_waits_where_its_id_is_anothers() {
         let mut own = begun();
-        let first = claim(&mut own, wish("a", false, 60));
+        let first = claim(&mut own, request("a", false, 60));
         let mut known = row(&first, 11);
         known.kind = Kind::Clean;
-        let mut other = wish("a", true, 0);
-        let at_once = |own: &mut OwnClients, wish: &Wish, row: &ClientRow| {
-            matches!(own.wish(me(), wish.clone(), Some(row), 12, 0), Way::At(..))
+        let mut other = request("a", true, 0);
+        let at_once = |own: &mut OwnClients, request: &ConnectRequest, row: &ClientRow| {
+            matches!(
+                own.admit(me(), request.clone(), Some(row), 12, 0),
+                ConnectDecision::At(..)
+            )
         };
         assert!(granted(&mut own, &first, 11));
         assert!(at_once(&mut own, &other, &known));
@@ -418,7 +425,7 @@ mod tests {
     #[test]
     fn a_client_that_was_taken_while_its_claim_was_open_does_not_live() {
         let mut own = begun();
-        let open = claim(&mut own, wish("a", false, 60));
+        let open = claim(&mut own, request("a", false, 60));
         let mut now = row(&open, 12);
         now.connected = NodeId::new(2).map(|node| (node, 1));
         assert!(!own.answered(me(), &open, Some(&now)));
@@ -426,15 +433,15 @@ mod tests {
     }
 
     #[test]
-    fn a_claim_of_a_former_start_counts_no_more() {
+    fn a_claim_of_an_earlier_incarnation_is_ignored() {
         let mut own = begun();
-        let open = claim(&mut own, wish("a", false, 60));
+        let open = claim(&mut own, request("a", false, 60));
         assert_eq!(own.end(), open.connection);
         assert_eq!(
-            own.wish(me(), wish("b", true, 0), None, 12, 0),
-            Way::Nowhere
+            own.admit(me(), request("b", true, 0), None, 12, 0),
+            ConnectDecision::Nowhere
         );
-        own.begin(Boot(4));
+        own.begin(Incarnation(4));
         assert!(!granted(&mut own, &open, 11));
         assert_eq!(own.sessions().count(), 0);
     }
@@ -442,17 +449,17 @@ mod tests {
     #[test]
     fn the_end_of_a_session_names_its_claim_and_not_a_later_one() {
         let mut own = begun();
-        let first = claim(&mut own, wish("a", false, 60));
+        let first = claim(&mut own, request("a", false, 60));
         assert!(granted(&mut own, &first, 11));
-        let second = claim(&mut own, wish("a", true, 60));
+        let second = claim(&mut own, request("a", true, 60));
         assert!(granted(&mut own, &second, 12));
         assert_eq!(own.ended(me(), "a", first.connection, None), None);
         let ended = own.ended(me(), "a", second.connection, None);
-        let said = Delta::Ended {
+        let expected = Delta::Ended {
             client_id: "a".into(),
             epoch: 12,
         };
-        assert_eq!(ended, Some(said));
+        assert_eq!(ended, Some(expected));
         assert_eq!(own.ended(me(), "a", second.connection, None), None);
     }
 }

@@ -7,6 +7,6 @@ mod clients;
 mod routes;
 mod wills;
 
-pub use clients::{OwnClients, Way, Wish};
+pub use clients::{ConnectDecision, ConnectRequest, OwnClients};
 pub use routes::OwnRoutes;
 pub use wills::OwnWills;

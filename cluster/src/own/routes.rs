@@ -81,19 +81,19 @@ fn sum(wants: &[(u8, Want)]) -> Option<Want> {
             (
                 Want::Group {
                     clean,
-                    kept,
+                    kept: online_persistent,
                     offline,
                     persistent,
                 },
                 Want::Group {
                     clean: other_clean,
-                    kept: other_kept,
+                    kept: other_online_persistent,
                     offline: other_offline,
                     persistent: other_persistent,
                 },
             ) => Want::Group {
                 clean: clean.saturating_add(other_clean),
-                kept: kept.saturating_add(other_kept),
+                kept: online_persistent.saturating_add(other_online_persistent),
                 offline: offline.saturating_add(other_offline),
                 persistent: persistent | other_persistent,
             },
@@ -118,10 +118,15 @@ mod tests {
         Some(Want::Plain { persistent })
     }
 
-    const fn group(clean: u32, kept: u32, offline: u32, persistent: bool) -> Option<Want> {
+    const fn group(
+        clean: u32,
+        online_persistent: u32,
+        offline: u32,
+        persistent: bool,
+    ) -> Option<Want> {
         Some(Want::Group {
             clean,
-            kept,
+            kept: online_persistent,
             offline,
             persistent,
         })

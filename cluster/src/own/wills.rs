@@ -14,7 +14,7 @@ use crate::entry::{Delta, Will, WillId};
 #[derive(Debug, Default)]
 pub struct OwnWills {
     /// The announced wills by client id, each with the ticket of its delta.
-    said: BTreeMap<CompactString, (Will, u64)>,
+    announced: BTreeMap<CompactString, (Will, u64)>,
     /// The ticket of the last delta that set or removed a will.
     pushed: u64,
     /// The deltas up to this ticket are in the tables.
@@ -68,7 +68,7 @@ impl OwnWills {
     }
 
     /// Sets or removes a client's will. `push` announces the delta and returns its ticket (see [`crate::Proposer::push`]).
-    pub fn say(
+    pub fn announce(
         &mut self,
         client_id: CompactString,
         will: Option<Will>,
@@ -80,8 +80,8 @@ impl OwnWills {
         });
         self.pushed = ticket;
         match will {
-            Some(will) => self.said.insert(client_id, (will, ticket)),
-            None => self.said.remove(&client_id),
+            Some(will) => self.announced.insert(client_id, (will, ticket)),
+            None => self.announced.remove(&client_id),
         };
     }
 
@@ -96,7 +96,7 @@ impl OwnWills {
     }
 
     /// Notes that the last announced delta removes the row of a will that was matched at `index` and is now durable.
-    pub fn handle_kept(&mut self, index: u64) {
+    pub fn handle_durable(&mut self, index: u64) {
         if self.pushed > self.settled {
             while self.published.pop_back_if(|(_, of)| *of >= index).is_some() {}
             self.published.push_back((self.pushed, index));
@@ -108,18 +108,18 @@ impl OwnWills {
         self.published.front().map(|(_, index)| *index)
     }
 
-    /// Defers the will of a redirected client, which has `delay_secs` to reconnect. `push` is as for [`Self::say`]. Returns
-    /// the will and its number for [`Self::is_sent`], or `None` if the client has no will.
+    /// Defers the will of a redirected client, which has `delay_secs` to reconnect. `push` is as for [`Self::announce`]. Returns
+    /// the will and its number for [`Self::handle_sent`], or `None` if the client has no will.
     pub fn defer(
         &mut self,
         client_id: &str,
         delay_secs: u32,
         push: impl FnOnce(Delta) -> u64,
     ) -> Option<(Will, u64)> {
-        let (mut will, _) = self.said.remove(client_id)?;
+        let (mut will, _) = self.announced.remove(client_id)?;
         will.delay_secs = delay_secs;
         defer_will(&mut will.message);
-        self.say(client_id.into(), Some(will.clone()), push);
+        self.announce(client_id.into(), Some(will.clone()), push);
         self.last += 1;
         self.deferred
             .insert(self.last, (client_id.into(), self.pushed));
@@ -132,7 +132,7 @@ impl OwnWills {
         self.deferred
             .get(&number)
             .is_some_and(|(client_id, ticket)| {
-                self.said
+                self.announced
                     .get(client_id)
                     .is_some_and(|(_, last)| last == ticket)
             })
@@ -140,10 +140,12 @@ impl OwnWills {
 
     /// The rows of all wills that this node has announced.
     pub fn rows(&self) -> impl Iterator<Item = Delta> {
-        self.said.iter().map(|(client_id, (will, _))| Delta::Will {
-            client_id: client_id.clone(),
-            will: Some(will.clone()),
-        })
+        self.announced
+            .iter()
+            .map(|(client_id, (will, _))| Delta::Will {
+                client_id: client_id.clone(),
+                will: Some(will.clone()),
+            })
     }
 
     /// Ends the incarnation. Returns the clients whose wills are in the tables, which other nodes now publish. This node
@@ -151,7 +153,7 @@ impl OwnWills {
     pub fn end(&mut self) -> Vec<CompactString> {
         let mut others = Vec::new();
         let settled = self.settled;
-        self.said.retain(|client_id, (_, ticket)| {
+        self.announced.retain(|client_id, (_, ticket)| {
             let is_own = *ticket > settled;
             if !is_own {
                 others.push(client_id.clone());
@@ -163,7 +165,7 @@ impl OwnWills {
 
     /// Records that this node must publish a due will, or that the will's delay has changed. Returns a new number for the
     /// will, or `None` if the will is already being published.
-    pub fn is_due(&mut self, id: WillId, client_id: CompactString) -> Option<u64> {
+    pub fn handle_due(&mut self, id: WillId, client_id: CompactString) -> Option<u64> {
         if let Some(due) = self.due.get(&id)
             && due.stage != Stage::Waits
         {
@@ -198,7 +200,7 @@ impl OwnWills {
     }
 
     /// Cancels a due will that the tables no longer assign to this node. A publish that has begun still completes.
-    pub fn is_void(&mut self, id: WillId) {
+    pub fn handle_void(&mut self, id: WillId) {
         match self.due.get_mut(&id) {
             Some(due) if due.stage == Stage::Given => due.is_over = true,
             _ => self.forget(id),
@@ -219,12 +221,12 @@ impl OwnWills {
     }
 
     /// Notes that the will with this number was published or given up. Returns the delta to announce.
-    pub fn is_sent(&mut self, number: u64) -> Option<Delta> {
+    pub fn handle_sent(&mut self, number: u64) -> Option<Delta> {
         let is_own_row = self.is_still_deferred(number);
         if let Some((client_id, _)) = self.deferred.remove(&number)
             && is_own_row
         {
-            self.said.remove(&client_id);
+            self.announced.remove(&client_id);
             return Some(Delta::Will {
                 client_id,
                 will: None,
@@ -244,12 +246,12 @@ impl OwnWills {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::entry::{Boot, NodeId};
+    use crate::entry::{Incarnation, NodeId};
 
     fn id(index: u64) -> WillId {
         WillId {
             node: NodeId::new(2).expect("it is not 0"),
-            boot: Boot(1),
+            boot: Incarnation(1),
             index,
             delta: 0,
         }
@@ -263,29 +265,29 @@ mod tests {
     }
 
     #[test]
-    fn the_rows_are_what_was_said_last() {
-        let (mut wills, mut said) = (OwnWills::new(), Vec::new());
-        let mut say = |client_id: &str, will| {
-            wills.say(client_id.into(), will, |delta| {
-                said.push(delta);
-                said.len() as u64
+    fn the_rows_are_what_was_announced_last() {
+        let (mut wills, mut announced) = (OwnWills::new(), Vec::new());
+        let mut announce = |client_id: &str, will| {
+            wills.announce(client_id.into(), will, |delta| {
+                announced.push(delta);
+                announced.len() as u64
             });
         };
-        say("a", Some(will(0)));
-        say("b", Some(will(1)));
-        say("b", Some(will(2)));
-        say("c", Some(will(3)));
-        say("c", None);
-        let last = [said[0].clone(), said[2].clone()];
+        announce("a", Some(will(0)));
+        announce("b", Some(will(1)));
+        announce("b", Some(will(2)));
+        announce("c", Some(will(3)));
+        announce("c", None);
+        let last = [announced[0].clone(), announced[2].clone()];
         assert_eq!(wills.rows().collect::<Vec<_>>(), last);
     }
 
     #[test]
-    fn others_send_what_the_tables_have_when_a_start_is_over() {
+    fn others_publish_the_replicated_wills_when_an_incarnation_ends() {
         let mut wills = OwnWills::new();
-        let said = [("a", 1), ("b", 2), ("c", 3), ("a", 4)];
-        for (client_id, ticket) in said {
-            wills.say(client_id.into(), Some(will(0)), |_| ticket);
+        let announced = [("a", 1), ("b", 2), ("c", 3), ("a", 4)];
+        for (client_id, ticket) in announced {
+            wills.announce(client_id.into(), Some(will(0)), |_| ticket);
         }
         wills.handle_settled(2);
         // the tables have only an earlier will of "a", so its newest will stays with this node
@@ -296,32 +298,32 @@ mod tests {
     #[test]
     fn a_will_is_given_once_after_its_last_delay() {
         let mut wills = OwnWills::new();
-        let first = wills.is_due(id(1), "a".into()).expect("it waits");
-        let second = wills.is_due(id(1), "a".into()).expect("it waits anew");
+        let first = wills.handle_due(id(1), "a".into()).expect("it waits");
+        let second = wills.handle_due(id(1), "a".into()).expect("it waits anew");
         assert!(!wills.give(id(1), first));
         assert!(wills.give(id(1), second));
         assert!(!wills.give(id(1), second));
         // a will that is being published is not scheduled again
-        assert_eq!(wills.is_due(id(1), "a".into()), None);
+        assert_eq!(wills.handle_due(id(1), "a".into()), None);
         let sent = Delta::WillSent {
             id: id(1),
             client_id: "a".into(),
         };
-        assert_eq!(wills.is_sent(second), Some(sent));
-        assert_eq!(wills.is_due(id(1), "a".into()), None);
+        assert_eq!(wills.handle_sent(second), Some(sent));
+        assert_eq!(wills.handle_due(id(1), "a".into()), None);
         // the tables have applied `WillSent`
-        wills.is_void(id(1));
+        wills.handle_void(id(1));
         assert!(wills.due.is_empty() && wills.numbers.is_empty());
     }
 
     #[test]
     fn a_will_that_is_void_too_late_is_forgotten_when_it_is_sent() {
         let mut wills = OwnWills::new();
-        let number = wills.is_due(id(1), "a".into()).expect("it waits");
+        let number = wills.handle_due(id(1), "a".into()).expect("it waits");
         assert!(wills.give(id(1), number));
-        wills.is_void(id(1));
-        assert_eq!(wills.is_due(id(1), "a".into()), None);
-        assert!(wills.is_sent(number).is_some());
+        wills.handle_void(id(1));
+        assert_eq!(wills.handle_due(id(1), "a".into()), None);
+        assert!(wills.handle_sent(number).is_some());
         assert!(wills.due.is_empty() && wills.numbers.is_empty());
     }
 
@@ -329,8 +331,8 @@ mod tests {
     fn a_published_will_holds_the_floor_until_its_row_is_gone() {
         let mut wills = OwnWills::new();
         for (ticket, index) in [(1, 20), (2, 10), (3, 30)] {
-            wills.say("a".into(), None, |_| ticket);
-            wills.handle_kept(index);
+            wills.announce("a".into(), None, |_| ticket);
+            wills.handle_durable(index);
         }
         let floors = [1, 2, 3].map(|ticket| {
             wills.handle_settled(ticket);
@@ -342,19 +344,19 @@ mod tests {
     #[test]
     fn the_end_of_a_deferred_will_leaves_the_next_one_of_its_client() {
         let mut wills = OwnWills::new();
-        wills.say("a".into(), Some(will(0)), |_| 1);
+        wills.announce("a".into(), Some(will(0)), |_| 1);
         let (_, number) = wills.defer("a", 30, |_| 2).expect("it has one");
         assert!(wills.is_still_deferred(number));
-        wills.say("a".into(), Some(will(0)), |_| 3);
-        assert_eq!(wills.is_sent(number), None);
+        wills.announce("a".into(), Some(will(0)), |_| 3);
+        assert_eq!(wills.handle_sent(number), None);
         assert_eq!((wills.rows().count(), wills.deferred.len()), (1, 0));
     }
 
     #[test]
     fn a_void_will_is_not_given() {
         let mut wills = OwnWills::new();
-        let number = wills.is_due(id(1), "a".into()).expect("it waits");
-        wills.is_void(id(1));
+        let number = wills.handle_due(id(1), "a".into()).expect("it waits");
+        wills.handle_void(id(1));
         assert!(!wills.give(id(1), number));
     }
 }

@@ -248,14 +248,14 @@ mod tests {
     use std::num::NonZeroU64;
 
     use super::*;
-    use crate::entry::{Boot, Claim, NodeId};
+    use crate::entry::{Claim, Incarnation, NodeId};
 
     type Caller = (oneshot::Receiver<()>, oneshot::Receiver<Outcome>);
 
     fn claim(client_id: &str) -> ClientEntry {
         ClientEntry::Claim(Claim {
             node: NodeId(NonZeroU64::MIN),
-            boot: Boot(1),
+            boot: Incarnation(1),
             number: 1,
             answered: 1,
             client_id: client_id.into(),

@@ -36,7 +36,7 @@ pub type Deciding<'a, T> = BoxFuture<'a, Result<T, RaftFailure>>;
 /// The methods for a leader fail on any other node. A membership change fails while another one is under way.
 pub trait Consensus: Send + Sync + 'static {
     /// This node's current Raft state.
-    fn standing(&self) -> Standing;
+    fn standing(&self) -> RaftStatus;
     /// The leader, as far as this node knows.
     fn leader(&self) -> Option<NodeId>;
     /// Calls `look` with this node's tables. No entry is applied meanwhile.
@@ -67,7 +67,7 @@ pub trait Consensus: Send + Sync + 'static {
 
 /// The Raft state of one node. An index is 0 while there is no such entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Standing {
+pub struct RaftStatus {
     /// The Raft term, which also counts elections that had no winner.
     pub term: u64,
     /// The index of the last entry in the log.
@@ -213,7 +213,7 @@ async fn maintain(raft: Raft<Types>, tables: Tables, timing: RaftTiming) -> Resu
 }
 
 impl Consensus for Openraft {
-    fn standing(&self) -> Standing {
+    fn standing(&self) -> RaftStatus {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow();
         let membership = metrics.membership_config.membership();
@@ -222,7 +222,7 @@ impl Consensus for Openraft {
         // leave out a member that was never reached: index 0 would claim that it has the first entry
         let matched =
             matched.filter_map(|(node, last)| Some((NodeId::new(*node)?, (*last)?.index)));
-        Standing {
+        RaftStatus {
             term: metrics.current_term,
             last: metrics.last_log_index.unwrap_or(0),
             applied: metrics.last_applied.map_or(0, |id| id.index),

@@ -21,9 +21,9 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 pub use batcher::BatchError;
 pub(crate) use batcher::Batcher;
-pub use consensus::{Consensus, Deciding, Standing};
+pub use consensus::{Consensus, Deciding, RaftStatus};
 pub use network::{AskError, InvalidQuestion, Peers};
-pub use node::{RaftNode, RaftNumbers};
+pub use node::{RaftMetrics, RaftNode};
 pub use outcome::{Agreed, RaftFailure, StartError};
 pub(crate) use replay::replay;
 pub use state::Applied;

@@ -48,7 +48,7 @@ impl fmt::Debug for RaftNode {
 
 /// The Raft metrics of one node. An index is 0 while there is no such entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RaftNumbers {
+pub struct RaftMetrics {
     /// The Raft term, which also counts elections that had no winner.
     pub term: u64,
     /// The index of the last entry in the log.
@@ -145,31 +145,31 @@ impl RaftNode {
     }
 
     #[must_use]
-    pub fn numbers(&self) -> RaftNumbers {
-        let standing = self.consensus.standing();
-        RaftNumbers {
-            term: standing.term,
-            last: standing.last,
-            applied: standing.applied,
-            snapshot: standing.snapshot,
-            leads: standing.leader == Some(self.me),
-            knows_leader: standing.leader.is_some(),
+    pub fn metrics(&self) -> RaftMetrics {
+        let status = self.consensus.standing();
+        RaftMetrics {
+            term: status.term,
+            last: status.last,
+            applied: status.applied,
+            snapshot: status.snapshot,
+            leads: status.leader == Some(self.me),
+            knows_leader: status.leader.is_some(),
         }
     }
 
     /// The voters and the learners.
     #[must_use]
     pub fn members(&self) -> (Vec<NodeId>, Vec<NodeId>) {
-        let standing = self.consensus.standing();
-        let voters: BTreeSet<NodeId> = standing.voters.into_iter().flatten().collect();
-        (voters.into_iter().collect(), standing.learners)
+        let status = self.consensus.standing();
+        let voters: BTreeSet<NodeId> = status.voters.into_iter().flatten().collect();
+        (voters.into_iter().collect(), status.learners)
     }
 
     /// On the leader: the last index that each member has replicated, and the last index of the leader's own log.
     #[must_use]
     pub fn progress(&self) -> (BTreeMap<NodeId, u64>, u64) {
-        let standing = self.consensus.standing();
-        (standing.matched, standing.last)
+        let status = self.consensus.standing();
+        (status.matched, status.last)
     }
 
     /// The new voters, if a membership change is in its joint phase. The current leader has to finish that change (Ongaro
@@ -336,10 +336,10 @@ impl RaftNode {
     /// Has a leader that has lost its quorum stand for election, because openraft's leader does not step down by itself
     /// (Ongaro 2014, section 6.2). Call this every few tens of milliseconds.
     pub async fn check_quorum(&self, now: Instant) {
-        let standing = self.consensus.standing();
-        let voters = standing.voters.iter().flatten().collect::<BTreeSet<_>>();
-        let (heard, quorum_lost) = (standing.quorum_heard, self.timing.quorum_lost());
-        let leads = standing.leader == Some(self.me);
+        let status = self.consensus.standing();
+        let voters = status.voters.iter().flatten().collect::<BTreeSet<_>>();
+        let (heard, quorum_lost) = (status.quorum_heard, self.timing.quorum_lost());
+        let leads = status.leader == Some(self.me);
         // a new leader has not heard from a quorum yet, so it gets the grace period below too
         let is_alone = leads && voters.len() > 1 && heard.is_none_or(|heard| heard > quorum_lost);
         let stands = {

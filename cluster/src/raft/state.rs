@@ -16,7 +16,7 @@ use super::compaction::Compaction;
 use super::{Reply, Types, any};
 use crate::entry::{NodeId, decode_entry};
 use crate::machine::{Machine, Output};
-use crate::threads::{aside, lock};
+use crate::threads::{lock, run_blocking};
 
 type Id = LogId<u64>;
 type Failure = StorageError<u64>;
@@ -208,7 +208,7 @@ impl RaftSnapshotBuilder<Types> for Builder {
             };
             files.write(&meta, &bytes).map(|()| (meta, bytes))
         };
-        let (meta, bytes) = aside(build)
+        let (meta, bytes) = run_blocking(build)
             .await
             .map_err(|error| StorageIOError::write_snapshot(None, any(&error)))?;
         Ok(Snapshot {
@@ -291,7 +291,7 @@ impl RaftStateMachine<Types> for StateMachine {
             .map_err(|error| unreadable(&error))?;
         let compaction = Compaction::after_snapshot(bytes.len());
         let (files, written) = (self.files.clone(), meta.clone());
-        aside(move || files.write(&written, &bytes))
+        run_blocking(move || files.write(&written, &bytes))
             .await
             .map_err(|error| StorageIOError::write_snapshot(Some(meta.signature()), any(&error)))?;
         let applied = Applied {
@@ -311,7 +311,7 @@ impl RaftStateMachine<Types> for StateMachine {
 
     async fn get_current_snapshot(&mut self) -> Result<Option<Snapshot<Types>>, Failure> {
         let files = self.files.clone();
-        let read = aside(move || files.read())
+        let read = run_blocking(move || files.read())
             .await
             .map_err(|error| StorageIOError::read_snapshot(None, any(&error)))?;
         Ok(read.map(|(meta, bytes)| Snapshot {

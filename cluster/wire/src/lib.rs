@@ -13,6 +13,7 @@
 //! timestamp of a retained message is sent unchanged, because only the order of timestamps matters.
 #![forbid(unsafe_code)]
 
+mod compat;
 mod publishes;
 mod sessions;
 
@@ -23,7 +24,8 @@ use corqtt_codec::{Message, PublishProperties, QoS, TopicName};
 use corqtt_port::store::Will;
 use serde::{Deserialize, Serialize};
 
-pub use publishes::{Body, KEPT_IN_PLACE_BYTES_MIN, decode_publishes, encode_publishes};
+pub use compat::KEPT_IN_PLACE_BYTES_MIN;
+pub use publishes::{Body, ZERO_COPY_BYTES_MIN, decode_publishes, encode_publishes};
 pub use sessions::{decode_filters, decode_session, encode_filters, encode_session};
 
 /// The format version of stream headers, digests and sessions.

@@ -32,7 +32,7 @@ use crate::InvalidWire;
 /// allocator to map from the kernel.
 const BODY_BYTES_MAX: usize = 64 << 10;
 /// A payload of at least this many bytes may share the buffer of its frame. Shorter payloads are copied.
-pub const KEPT_IN_PLACE_BYTES_MIN: usize = 512 << 10;
+pub const ZERO_COPY_BYTES_MIN: usize = 512 << 10;
 
 /// No entry is shorter than its flags and the length of its payload (bytes).
 const ENTRY_BYTES_MIN: usize = 6;
@@ -197,16 +197,16 @@ pub fn decode_publishes(
         is_awaited,
         ..Batch::new(from, first + u64::from(known.min(count)))
     };
-    let (mut before, mut placed) = (None, None);
+    let (mut before, mut stored_topic) = (None, None);
     for at in 0..count {
         let entry = take_entry(&mut rest, before.as_ref()).ok_or(InvalidWire::Entry(at))?;
         if at >= known {
             // consecutive entries with the same topic share one copy of the topic
-            let topic = match placed {
-                Some(placed) if entry.flags & TOPIC == 0 => placed,
+            let topic = match stored_topic {
+                Some(stored_topic) if entry.flags & TOPIC == 0 => stored_topic,
                 _ => batch.put_topic(entry.topic),
             };
-            placed = Some(topic.clone());
+            stored_topic = Some(topic.clone());
             let publish = publish_of(&entry, topic, bytes, &mut batch, ahead_ms);
             (batch.items).push(Item::Publish(publish.ok_or(InvalidWire::Entry(at))?));
         }
@@ -317,7 +317,7 @@ fn publish_of(
     let payload = entry.payload;
     let is_large = payload.len() >= SHARED_PAYLOAD_BYTES_MIN;
     // share the frame's buffer only if the payload is at least half of it, so that a long-lived payload pins little else
-    let large = || match payload.len() >= KEPT_IN_PLACE_BYTES_MIN.max(bytes.len() / 2) {
+    let large = || match payload.len() >= ZERO_COPY_BYTES_MIN.max(bytes.len() / 2) {
         true => bytes.slice_ref(payload),
         false => Bytes::copy_from_slice(payload),
     };
@@ -449,14 +449,14 @@ mod tests {
 
     #[test]
     fn only_a_long_payload_keeps_the_body_that_it_came_in() {
-        for (payload, is_kept) in [
+        for (payload, is_shared) in [
             (SHARED_PAYLOAD_BYTES_MIN, false),
-            (KEPT_IN_PLACE_BYTES_MIN - 1, false),
-            (KEPT_IN_PLACE_BYTES_MIN, true),
+            (ZERO_COPY_BYTES_MIN - 1, false),
+            (ZERO_COPY_BYTES_MIN, true),
         ] {
             let body = encode_publishes(&batch(1, &vec![7; payload], b"", "")).remove(0);
             let _got = decode(&body.bytes, 1).expect("its own bytes");
-            assert_eq!(body.bytes.is_unique(), !is_kept, "{payload}");
+            assert_eq!(body.bytes.is_unique(), !is_shared, "{payload}");
         }
     }
 

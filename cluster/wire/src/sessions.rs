@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use corqtt_codec::{Message, PacketId, PublishProperties, QoS, TopicFilter, TopicName, Version};
-use corqtt_port::handover::{Carried, Delivery, Filter, SessionCopy};
+use corqtt_port::handover::{Delivery, Filter, SessionCopy, TransferredMessage};
 use corqtt_port::store::Terms;
 use corqtt_topics::Subscription;
 use serde::{Deserialize, Serialize};
@@ -44,7 +44,7 @@ pub fn encode_session(copy: &SessionCopy, now_ms: u64) -> Vec<u8> {
         left_ago_ms: copy.left_ago_ms,
         will: will.map(|will| (encode_will(will, None), will.delay_secs)),
         messages: messages
-            .map(|each| CarriedFields::new(each, now_ms))
+            .map(|each| TransferredFields::new(each, now_ms))
             .collect(),
         received: copy.received.iter().map(|id| id.0).collect(),
     })
@@ -108,7 +108,7 @@ struct SessionFields<'a> {
     left_ago_ms: u64,
     /// The encoded will, and its delay (s).
     will: Option<(Vec<u8>, u32)>,
-    messages: Vec<CarriedFields<'a>>,
+    messages: Vec<TransferredFields<'a>>,
     received: Vec<NonZeroU16>,
 }
 
@@ -122,7 +122,10 @@ impl SessionFields<'_> {
         let will = self
             .will
             .map(|(will, delay_secs)| decode_will(&will, delay_secs));
-        let messages = self.messages.into_iter().map(|each| each.carried(now_ms));
+        let messages = self
+            .messages
+            .into_iter()
+            .map(|each| each.transferred(now_ms));
         Some(SessionCopy {
             terms: Terms {
                 username: self.username.map(Into::into),
@@ -143,7 +146,7 @@ fn are_distinct(mut ids: impl Iterator<Item = NonZeroU16>) -> bool {
 }
 
 #[derive(Serialize, Deserialize)]
-struct CarriedFields<'a> {
+struct TransferredFields<'a> {
     seq: u64,
     #[serde(borrow)]
     message: Option<MessageFields<'a>>,
@@ -154,8 +157,8 @@ struct CarriedFields<'a> {
     packet_id: Option<NonZeroU16>,
 }
 
-impl<'a> CarriedFields<'a> {
-    fn new(of: &'a Carried, now_ms: u64) -> Self {
+impl<'a> TransferredFields<'a> {
+    fn new(of: &'a TransferredMessage, now_ms: u64) -> Self {
         let message = of.message.as_deref();
         Self {
             seq: of.seq,
@@ -168,13 +171,13 @@ impl<'a> CarriedFields<'a> {
         }
     }
 
-    fn carried(self, now_ms: u64) -> Option<Carried> {
+    fn transferred(self, now_ms: u64) -> Option<TransferredMessage> {
         let message = match (self.message, self.packet_id) {
             (Some(fields), _) => Some(Arc::new(fields.message(now_ms)?)),
             (None, Some(_)) => None,
             (None, None) => return None,
         };
-        Some(Carried {
+        Some(TransferredMessage {
             seq: Some(self.seq).filter(|seq| *seq < SEQ_MAX)?,
             message,
             delivery: Delivery {
@@ -240,13 +243,13 @@ mod tests {
             ids: Some([7].into()),
             group: Some("$share/g/t".into()),
         };
-        let released = Carried {
+        let released = TransferredMessage {
             seq: 1,
             message: None,
             delivery,
             packet_id: PacketId::new(9),
         };
-        let queued = Carried {
+        let queued = TransferredMessage {
             seq: 2,
             message: Some(Arc::new(message)),
             packet_id: None,

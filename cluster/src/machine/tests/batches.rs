@@ -50,7 +50,7 @@ fn hand_overs_that_begin_in_one_batch_end_independently() {
     cluster.apply(batch(clients.map(|client_id| ClientEntry::Freeze {
         client_id: client_id.into(),
         node: B,
-        boot: Boot(1),
+        boot: Incarnation(1),
     })));
     let began = cluster.index;
     let end = |client_id: &str, stage| ClientEntry::HandOver {
@@ -81,12 +81,12 @@ fn the_protocol_level_never_falls_and_only_a_raised_one_changes_the_snapshot_ver
 
 #[test]
 fn stored_entries_of_version_2_are_read_and_written_unchanged() {
-    let (node, boot) = (A, Boot(1));
+    let (node, incarnation) = (A, Incarnation(1));
     let each_kind = batch([
         ClientEntry::Claim(claim(A, "a", 7, false, 60)),
         ClientEntry::Unclaimed {
             node,
-            boot,
+            boot: incarnation,
             number: 6,
         },
         ClientEntry::Ban {
@@ -96,7 +96,7 @@ fn stored_entries_of_version_2_are_read_and_written_unchanged() {
         ClientEntry::Freeze {
             client_id: "c".into(),
             node,
-            boot,
+            boot: incarnation,
         },
         ClientEntry::HandOver {
             client_id: "d".into(),
@@ -122,7 +122,7 @@ fn a_stored_snapshot_of_version_4_opens_whole_or_not_at_all() {
     assert!(machine.is_banned("b"));
     assert_eq!(machine.record("k").expect("a record").value, b"v");
     assert_eq!((machine.will_stamp_ns(), machine.last_death()), (6, 5));
-    assert_eq!(machine.void_copies(A, &[(3, 2)]), [3].into());
+    assert_eq!(machine.fenced_copies(A, &[(3, 2)]), [3].into());
     assert_eq!(machine.snapshot(), SNAPSHOT_4);
     for length in 0..SNAPSHOT_4.len() {
         let cut = Machine::restore(A, &SNAPSHOT_4[..length], None);

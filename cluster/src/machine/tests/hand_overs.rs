@@ -38,7 +38,7 @@ impl Cluster {
         self.apply(Entry::Freeze {
             client_id: "c".into(),
             node,
-            boot: Boot(1),
+            boot: Incarnation(1),
         })
     }
 
@@ -53,7 +53,7 @@ impl Cluster {
     fn down(&mut self, node: NodeId, is_down: bool) {
         self.apply(Entry::HolderDown {
             node,
-            boot: Boot(1),
+            boot: Incarnation(1),
             is_down,
         });
     }

@@ -10,10 +10,13 @@ fn random_entry(random: &mut Random, cluster: &Cluster) -> Entry {
     let tables = &cluster.machines[0];
     let id = node(1 + random.below(3));
     let last = tables.node(id).and_then(|row| row.boot);
-    let boot = last.unwrap_or(Boot(0));
+    let incarnation = last.unwrap_or(Incarnation(0));
     let client_id = CompactString::from(format!("c{}", random.below(3)));
     match random.below(24) {
-        0 => Entry::NodeDead { node: id, boot },
+        0 => Entry::NodeDead {
+            node: id,
+            boot: incarnation,
+        },
         1 if random.below(4) == 0 => Entry::NodeRemoved {
             node: id,
             boot: last,
@@ -24,7 +27,7 @@ fn random_entry(random: &mut Random, cluster: &Cluster) -> Entry {
         },
         2 | 3 => Entry::Rows {
             node: id,
-            boot: Boot(boot.0 + 1),
+            boot: Incarnation(incarnation.0 + 1),
             rows: Rows::Series {
                 part: 0,
                 is_last: random.below(8) > 0,
@@ -34,7 +37,7 @@ fn random_entry(random: &mut Random, cluster: &Cluster) -> Entry {
         },
         4 => Entry::HolderDown {
             node: id,
-            boot,
+            boot: incarnation,
             is_down: random.below(2) == 0,
         },
         5 => Entry::Adopted {
@@ -45,7 +48,7 @@ fn random_entry(random: &mut Random, cluster: &Cluster) -> Entry {
         6..=9 => Entry::Freeze {
             client_id,
             node: id,
-            boot,
+            boot: incarnation,
         },
         10..=13 => Entry::HandOver {
             began: tables.move_of(&client_id).map_or(0, |of| of.began),
@@ -54,7 +57,7 @@ fn random_entry(random: &mut Random, cluster: &Cluster) -> Entry {
                 [random.below(4) as usize],
         },
         14..=17 => Entry::Claim(Claim {
-            boot,
+            boot: incarnation,
             ..claim(id, &client_id, cluster.index, random.below(3) == 0, 60)
         }),
         _ => {
@@ -62,7 +65,7 @@ fn random_entry(random: &mut Random, cluster: &Cluster) -> Entry {
             let ended = ended.map(|(client_id, epoch, _)| Delta::Ended { client_id, epoch });
             Entry::Rows {
                 node: id,
-                boot,
+                boot: incarnation,
                 rows: Rows::Deltas {
                     first: tables.state.nodes.get(&id).map_or(1, |row| row.delta),
                     deltas: ended.chain([random_delta(random, cluster.index)]).collect(),

@@ -49,7 +49,7 @@ impl Cluster {
     }
 
     fn is_void(&self, peer: NodeId, index: u64) -> bool {
-        let void = self.restored(C).void_copies(peer, &[(NAME, index)]);
+        let void = self.restored(C).fenced_copies(peer, &[(NAME, index)]);
         void.contains(&NAME)
     }
 
@@ -92,12 +92,12 @@ fn a_superseded_will_loses_its_row_and_a_snapshot_tells_of_it() {
     cluster.announce_will();
     let (client_id, names) = ("c".into(), vec![NAME]);
     cluster.deltas(B, 1, 1, &[Delta::WillsSuperseded { client_id, names }]);
-    let told = Output::WillsSuperseded { names: vec![NAME] };
+    let route_output = Output::WillsSuperseded { names: vec![NAME] };
     assert_eq!(
         cluster.outputs(),
-        [A, B, C].map(|node| (node, told.clone()))
+        [A, B, C].map(|node| (node, route_output.clone()))
     );
-    assert!(cluster.restored(C).poll_output().contains(&told));
+    assert!(cluster.restored(C).poll_output().contains(&route_output));
     cluster.dead(A, 1);
     assert_eq!(cluster.senders(), []);
 }
@@ -147,11 +147,11 @@ fn a_member_learns_of_its_bypass_from_a_snapshot() {
     let mut cluster = Cluster::raised();
     let before = cluster.machines[0].clone();
     cluster.bypass();
-    let is_told = |before| {
+    let is_notified = |before| {
         let restored = Machine::restore(A, &cluster.machines[1].snapshot(), Some(before));
         let outputs = restored.expect("a snapshot").poll_output();
         outputs.contains(&Output::Bypassed { holder: B })
     };
-    assert!(is_told(&before));
-    assert!(!is_told(&cluster.machines[0]));
+    assert!(is_notified(&before));
+    assert!(!is_notified(&cluster.machines[0]));
 }

@@ -11,18 +11,18 @@ use std::path::{Path, PathBuf};
 
 use corqtt_port::kernel;
 
-use crate::entry::{Boot, NodeId};
+use crate::entry::{Incarnation, NodeId};
 
 /// This node's Raft id, current incarnation and cluster id.
 #[derive(Debug)]
-pub(crate) struct Birth {
+pub(crate) struct LocalNode {
     directory: PathBuf,
     pub(crate) node: NodeId,
-    pub(crate) boot: Boot,
+    pub(crate) incarnation: Incarnation,
     pub(crate) cluster: Option<NonZeroU64>,
 }
 
-impl Birth {
+impl LocalNode {
     /// Reads the identity from a Raft directory and begins the next incarnation. A missing directory or file is created,
     /// with a new Raft id.
     ///
@@ -34,64 +34,68 @@ impl Birth {
             io::Error::new(error.kind(), format!("the raft directory {path}: {error}"))
         };
         fs::create_dir_all(directory).map_err(named)?;
-        let (node, boot, cluster) = match fs::read_to_string(directory.join("node")) {
+        let (node, incarnation, cluster) = match fs::read_to_string(directory.join("node")) {
             Ok(text) => parse(&text).ok_or_else(|| {
                 named(io::Error::other(
                     "its file \"node\" is not a node's; restore it, or remove the directory and join anew",
                 ))
             })?,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                (NodeId(draw().map_err(named)?), Boot(0), None)
+                (NodeId(draw().map_err(named)?), Incarnation(0), None)
             }
             Err(error) => return Err(named(error)),
         };
-        let mut birth = Self {
+        let mut local_node = Self {
             directory: directory.to_owned(),
             node,
-            boot,
+            incarnation,
             cluster,
         };
-        birth.begin_again().map_err(named)?;
-        Ok(birth)
+        local_node.begin_again().map_err(named)?;
+        Ok(local_node)
     }
 
     /// Begins the next incarnation, and stores its number.
     pub(crate) fn begin_again(&mut self) -> io::Result<()> {
-        let next = Boot(self.boot.0 + 1);
+        let next = Incarnation(self.incarnation.0 + 1);
         self.write(next, self.cluster)?;
-        self.boot = next;
+        self.incarnation = next;
         Ok(())
     }
 
     /// Stores the id of this node's cluster.
     pub(crate) fn set_cluster(&mut self, cluster: NonZeroU64) -> io::Result<()> {
         if self.cluster != Some(cluster) {
-            self.write(self.boot, Some(cluster))?;
+            self.write(self.incarnation, Some(cluster))?;
             self.cluster = Some(cluster);
         }
         Ok(())
     }
 
-    fn write(&self, boot: Boot, cluster: Option<NonZeroU64>) -> io::Result<()> {
+    fn write(&self, incarnation: Incarnation, cluster: Option<NonZeroU64>) -> io::Result<()> {
         let (path, new) = (self.directory.join("node"), self.directory.join("node.new"));
         let mut file = File::create(&new)?;
         let cluster = cluster.map_or(0, NonZeroU64::get);
-        writeln!(file, "{:016x} {} {cluster:016x}", self.node.0, boot.0)?;
+        writeln!(
+            file,
+            "{:016x} {} {cluster:016x}",
+            self.node.0, incarnation.0
+        )?;
         file.sync_all()?;
         fs::rename(&new, &path)?;
         File::open(&self.directory)?.sync_all()
     }
 }
 
-fn parse(text: &str) -> Option<(NodeId, Boot, Option<NonZeroU64>)> {
+fn parse(text: &str) -> Option<(NodeId, Incarnation, Option<NonZeroU64>)> {
     let mut words = text.trim_end().split(' ');
     let node = NodeId::new(u64::from_str_radix(words.next()?, 16).ok()?)?;
-    let boot = Boot(words.next()?.parse().ok()?);
+    let incarnation = Incarnation(words.next()?.parse().ok()?);
     let cluster = u64::from_str_radix(words.next()?, 16).ok()?;
     words
         .next()
         .is_none()
-        .then_some((node, boot, NonZeroU64::new(cluster)))
+        .then_some((node, incarnation, NonZeroU64::new(cluster)))
 }
 
 /// Reads the Raft id and cluster id from a Raft directory, without beginning an incarnation.
@@ -125,26 +129,29 @@ mod tests {
     fn a_node_stays_itself_and_counts_its_starts() {
         let directory = crate::testing::Directory::new();
         let path = directory.path().join("raft");
-        let first = Birth::begin(&path).expect("a node");
-        assert_eq!(first.boot, Boot(1));
-        let mut second = Birth::begin(&path).expect("the same node");
-        assert_eq!((second.node, second.boot), (first.node, Boot(2)));
+        let first = LocalNode::begin(&path).expect("a node");
+        assert_eq!(first.incarnation, Incarnation(1));
+        let mut second = LocalNode::begin(&path).expect("the same node");
+        assert_eq!(
+            (second.node, second.incarnation),
+            (first.node, Incarnation(2))
+        );
         second.begin_again().expect("it is written");
         second.set_cluster(NonZeroU64::MAX).expect("it is written");
-        let third = Birth::begin(&path).expect("the same node");
+        let third = LocalNode::begin(&path).expect("the same node");
         assert_eq!(
-            (third.boot, third.cluster),
-            (Boot(4), Some(NonZeroU64::MAX))
+            (third.incarnation, third.cluster),
+            (Incarnation(4), Some(NonZeroU64::MAX))
         );
         fs::write(path.join("node"), "0000000000000000 1 0\n").expect("a file");
-        let error = Birth::begin(&path).expect_err("0 is nobody");
+        let error = LocalNode::begin(&path).expect_err("0 is nobody");
         assert!(
             error
                 .to_string()
                 .contains("its file \"node\" is not a node's"),
             "{error}"
         );
-        let other = Birth::begin(&directory.path().join("other")).expect("another node");
+        let other = LocalNode::begin(&directory.path().join("other")).expect("another node");
         assert_ne!(other.node, first.node);
     }
 }

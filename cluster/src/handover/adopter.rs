@@ -18,9 +18,9 @@ use compact_str::CompactString;
 use corqtt_codec::MessageId;
 use corqtt_port::calendar::Calendar;
 use corqtt_port::claims::FromCluster;
-use corqtt_port::estate::{Estate, Estates, Onward};
 use corqtt_port::handover::{Ask, Reply, Step};
-use corqtt_port::outbox::Parcel;
+use corqtt_port::orphan::{ForwardTargets, OrphanedStore, OrphanedStores};
+use corqtt_port::outbox::OutboxEntry;
 use corqtt_port::routes::Batch;
 use corqtt_topics::ShardId;
 use corqtt_wire::{decode_publishes, encode_publishes, encode_session};
@@ -30,10 +30,10 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 use super::take::groups_of;
-use super::{HandOvers, Hindrance, MOMENT, Outcome, Question, Response, STEP_MAX, TIDY_PERIOD};
+use super::{HandOverError, HandOvers, MOMENT, Outcome, Question, Response, STEP_MAX, TIDY_PERIOD};
 use crate::entry::{Entry, NodeId, Stage};
 use crate::machine::Machine;
-use crate::threads::{aside, lock};
+use crate::threads::{lock, run_blocking};
 
 /// How many sessions are adopted with one cut.
 const ROUND_SESSIONS: usize = 1024;
@@ -51,17 +51,17 @@ pub(crate) struct Packed {
 }
 
 impl Packed {
-    fn new(parcels: &[Parcel], calendar: Calendar) -> Self {
+    fn new(entries: &[OutboxEntry], calendar: Calendar) -> Self {
         let mut batch = Batch::new(ShardId(0), 1);
-        for parcel in parcels {
-            let item = parcel.put(&mut batch, true);
+        for entry in entries {
+            let item = entry.put(&mut batch, true);
             batch.items.push(item);
         }
         let bodies = encode_publishes(&batch);
         // the whole page leaves its outbox once the receiver confirms it
         debug_assert_eq!(
             bodies.iter().map(|body| body.count as usize).sum::<usize>(),
-            parcels.len()
+            entries.len()
         );
         let bodies = bodies.into_iter();
         Self {
@@ -76,13 +76,13 @@ impl Packed {
             decode_publishes(&body.into(), count, 1, 0, ShardId(0), ahead_ms)
         };
         let batches: Result<_, _> = self.bodies.into_iter().map(read).collect();
-        batches.map_err(|_| Hindrance::Unreadable)
+        batches.map_err(|_| HandOverError::Unreadable)
     }
 }
 
 impl HandOvers {
     /// Runs an adoption task for each unlinked member whose adopter is this node.
-    pub(super) async fn watch_estates(self: Arc<Self>, estates: Arc<dyn Estates>) {
+    pub(super) async fn watch_dead_nodes(self: Arc<Self>, stores: Arc<dyn OrphanedStores>) {
         let mut watched: BTreeMap<NodeId, JoinHandle<()>> = BTreeMap::new();
         loop {
             sleep(TIDY_PERIOD).await;
@@ -90,62 +90,63 @@ impl HandOvers {
             for node in self
                 .members()
                 .into_iter()
-                .filter(|node| self.is_heir_of(*node))
+                .filter(|node| self.is_adopter_of(*node))
             {
-                let inherit = || tokio::spawn(self.clone().inherit(estates.clone(), node));
-                watched.entry(node).or_insert_with(inherit);
+                let run_adoption = || tokio::spawn(self.clone().run_adoption(stores.clone(), node));
+                watched.entry(node).or_insert_with(run_adoption);
             }
         }
     }
 
-    fn is_heir_of(&self, node: NodeId) -> bool {
+    fn is_adopter_of(&self, node: NodeId) -> bool {
         !self.is_linked(node)
-            && self
-                .proposer
-                .look(|tables| tables.heir_of(node).filter(|_| !tables.is_wound_up(node)))
-                == Some(self.proposer.me())
+            && self.proposer.look(|tables| {
+                tables
+                    .adopter_of(node)
+                    .filter(|_| !tables.is_finalised(node))
+            }) == Some(self.proposer.me())
     }
 
-    async fn inherit(self: Arc<Self>, estates: Arc<dyn Estates>, dead: NodeId) {
+    async fn run_adoption(self: Arc<Self>, stores: Arc<dyn OrphanedStores>, dead: NodeId) {
         let Some(row) = self.proposer.look(|tables| tables.node(dead)) else {
             return;
         };
         let name = row.name.clone();
         match self
             .clone()
-            .open_estate(estates.clone(), dead, row.name)
+            .open_orphaned_store(stores.clone(), dead, row.name)
             .await
         {
             Ok(None) => {}
-            Ok(Some(heir)) => {
-                let heir = Arc::new(heir);
-                lock(&self.estates).insert(dead, Arc::downgrade(&heir));
-                heir.run().await;
-                lock(&self.estates).remove(&dead);
+            Ok(Some(adopter)) => {
+                let adopter = Arc::new(adopter);
+                lock(&self.adoptions).insert(dead, Arc::downgrade(&adopter));
+                adopter.run().await;
+                lock(&self.adoptions).remove(&dead);
             }
             Err(error) => {
                 log::warn!(node = name.as_str(), error:% = error; "cannot open the store of a dead node, retrying");
-                sleep(estates.pulse_period()).await;
+                sleep(stores.pulse_period()).await;
             }
         }
     }
 
     /// Opens a node's store once the node is dead and has stopped committing. Returns `None` if the node is back, has
     /// another adopter, or still commits and so is only partitioned.
-    async fn open_estate(
+    async fn open_orphaned_store(
         self: Arc<Self>,
-        estates: Arc<dyn Estates>,
+        stores: Arc<dyn OrphanedStores>,
         dead: NodeId,
         name: CompactString,
-    ) -> io::Result<Option<Heir>> {
+    ) -> io::Result<Option<Adopter>> {
         let pulse = || {
-            let (estates, name) = (estates.clone(), name.clone());
-            aside(move || estates.pulse(&name))
+            let (stores, name) = (stores.clone(), name.clone());
+            run_blocking(move || stores.pulse(&name))
         };
         let before = pulse().await?;
-        sleep(estates.pulse_period()).await;
+        sleep(stores.pulse_period()).await;
         let died_at = loop {
-            if !self.is_heir_of(dead) {
+            if !self.is_adopter_of(dead) {
                 return Ok(None);
             }
             // a node that stops cleanly is dead at once but usually restarts soon, so its link must have been down for long
@@ -163,63 +164,70 @@ impl HandOvers {
             return Ok(None);
         }
         let of = name.clone();
-        let estate = aside(move || estates.open(&of)).await?;
-        Ok(Some(Heir {
+        let store = run_blocking(move || stores.open(&of)).await?;
+        Ok(Some(Adopter {
             node: self,
             dead,
             died_at,
             name,
-            calendar: estate.calendar(),
-            estate: Mutex::new(Some(estate)),
+            calendar: store.calendar(),
+            store: Mutex::new(Some(store)),
             has_failed: AtomicBool::new(false),
             released: Mutex::default(),
         }))
     }
 
     /// Answers an adopter's [`Question::Collect`].
-    pub(super) async fn give_parcels(
+    pub(super) async fn give_outbox_page(
         &self,
         dead: NodeId,
         shard: usize,
-        kept: Receipt,
+        receipt: Receipt,
         below: u64,
     ) -> Response {
-        let (peer, kept) = (dead.0.get(), kept.map(MessageId::from_bytes));
+        let (peer, receipt) = (dead.0.get(), receipt.map(MessageId::from_bytes));
         if shard >= self.holder.shards {
             return Response::Done;
         }
         loop {
-            if let Reply::Parcels(parcels) = self
-                .ask_shard(shard, Ask::Parcels { peer, kept, below })
+            if let Reply::Parcels(entries) = self
+                .ask_shard(
+                    shard,
+                    Ask::Parcels {
+                        peer,
+                        kept: receipt,
+                        below,
+                    },
+                )
                 .await
             {
-                let last = parcels.last().map(|parcel| parcel.id.to_bytes());
-                return Response::Parcels(Packed::new(&parcels, self.holder.calendar), last);
+                let last = entries.last().map(|entry| entry.id.to_bytes());
+                return Response::OutboxPage(Packed::new(&entries, self.holder.calendar), last);
             }
             sleep(MOMENT).await;
         }
     }
 
     /// Answers an adopter's [`Question::Deliver`], once the messages are durable.
-    pub(super) async fn take_parcels(
+    pub(super) async fn take_outbox_page(
         &self,
         dead: NodeId,
         to: NodeId,
-        parcels: Packed,
+        entries: Packed,
     ) -> Outcome<Response> {
         if to != self.proposer.me() {
-            let heir = lock(&self.estates)
+            let adopter = lock(&self.adoptions)
                 .get(&to)
                 .and_then(Weak::upgrade)
-                .ok_or(Hindrance::Unreachable)?;
-            heir.release().await?;
-            heir.receive(dead, parcels).await?;
-            heir.with(|estate, onward| estate.settle(onward)).await?;
+                .ok_or(HandOverError::Unreachable)?;
+            adopter.release().await?;
+            adopter.receive(dead, entries).await?;
+            adopter.with(|store, targets| store.settle(targets)).await?;
             return Ok(Response::Done);
         }
-        for batch in parcels.unpack(self.holder.calendar)? {
-            if !self.holder.exchange.take_from_heir(dead, batch).await {
-                return Err(Hindrance::CutOff);
+        for batch in entries.unpack(self.holder.calendar)? {
+            if !self.holder.exchange.take_from_adopter(dead, batch).await {
+                return Err(HandOverError::CutOff);
             }
         }
         Ok(Response::Done)
@@ -227,14 +235,14 @@ impl HandOvers {
 }
 
 /// The adoption of one dead node's store by this node.
-pub(super) struct Heir {
+pub(super) struct Adopter {
     node: Arc<HandOvers>,
     dead: NodeId,
     died_at: u64,
     name: CompactString,
     calendar: Calendar,
     /// `None` while a blocking thread uses the store, and after an error.
-    estate: Mutex<Option<Box<dyn Estate>>>,
+    store: Mutex<Option<Box<dyn OrphanedStore>>>,
     has_failed: AtomicBool,
     /// The clients whose sessions have been deleted from the orphaned store.
     released: Mutex<BTreeSet<CompactString>>,
@@ -249,7 +257,7 @@ struct Shadow {
     groups: Vec<Box<str>>,
 }
 
-impl Heir {
+impl Adopter {
     async fn run(&self) {
         let (name, proposer) = (self.name.as_str(), &self.node.proposer);
         let sessions = proposer.sessions_held_by(self.dead);
@@ -258,7 +266,7 @@ impl Heir {
             match self.adopt_all().await {
                 Ok(()) => break,
                 Err(_) if !self.goes_on() => return,
-                Err(cause @ Hindrance::NoRoom) => {
+                Err(cause @ HandOverError::NoRoom) => {
                     log::error!(node = name, cause:% = cause; "a session of a dead node cannot be adopted now");
                     sleep(STEP_MAX).await;
                 }
@@ -268,7 +276,7 @@ impl Heir {
         log::info!(node = name; "all sessions of a dead node are adopted");
         while self.goes_on() {
             let is_whole = self.collect(proposer.look(Machine::applied)).await == Ok(true);
-            if self.deliver().await && is_whole && self.say_adopted(true).await.is_ok() {
+            if self.deliver().await && is_whole && self.propose_adopted(true).await.is_ok() {
                 return log::info!(node = name; "nothing is left of a dead node: it can be removed without a loss");
             }
             sleep(TIDY_PERIOD).await;
@@ -277,14 +285,14 @@ impl Heir {
 
     fn goes_on(&self) -> bool {
         let died_at = self.node.proposer.look(|tables| tables.died_at(self.dead));
-        self.node.is_heir_of(self.dead)
+        self.node.is_adopter_of(self.dead)
             && died_at == Some(self.died_at)
             && !self.has_failed.load(Ordering::Relaxed)
     }
 
     async fn adopt_all(&self) -> Outcome<()> {
         let node = self.dead;
-        self.with(|estate, onward| estate.settle(onward)).await?;
+        self.with(|store, targets| store.settle(targets)).await?;
         // deliver the dead node's outboxes first, so that its publishers' old messages precede those that they send on other
         // nodes
         self.deliver().await;
@@ -300,7 +308,7 @@ impl Heir {
             }
             adopted?;
         }
-        self.say_adopted(false).await.map(drop)
+        self.propose_adopted(false).await.map(drop)
     }
 
     /// Deletes the sessions that have moved or ended from the orphaned store, so that they do not queue their clients'
@@ -309,7 +317,7 @@ impl Heir {
         for (client_id, epoch, fate) in self.node.proposer.look(|tables| tables.ended_of(self.dead))
         {
             if lock(&self.released).insert(client_id.clone()) {
-                self.with(move |estate, onward| estate.release(&client_id, epoch, fate, onward))
+                self.with(move |store, targets| store.release(&client_id, epoch, fate, targets))
                     .await?;
             }
         }
@@ -324,8 +332,8 @@ impl Heir {
             .buffer_unordered(self.node.at_once())
             .collect()
             .await;
-        if shadows.contains(&Err(Hindrance::NoRoom)) {
-            return Err(Hindrance::NoRoom);
+        if shadows.contains(&Err(HandOverError::NoRoom)) {
+            return Err(HandOverError::NoRoom);
         }
         let shadows: Vec<Shadow> = shadows.into_iter().flatten().collect();
         let Some(first) = shadows.first() else {
@@ -344,9 +352,9 @@ impl Heir {
                 groups,
             } = shadow;
             let (of, calendar) = (client_id.clone(), self.calendar);
-            let copy = self.with(move |estate, _| {
+            let copy = self.with(move |store, _| {
                 Ok(encode_session(
-                    &estate.copy(&of, cut, is_whole)?,
+                    &store.copy(&of, cut, is_whole)?,
                     calendar.now_ms(),
                 ))
             });
@@ -371,14 +379,14 @@ impl Heir {
         if own.from != self.dead
             || self.node.proposer.look(|tables| tables.died_at(self.dead)) != Some(self.died_at)
         {
-            return Err(Hindrance::Ended);
+            return Err(HandOverError::Ended);
         }
         let of = client_id.clone();
-        let Some(filters) = self.with(move |estate, _| estate.filters(&of)).await? else {
+        let Some(filters) = self.with(move |store, _| store.filters(&of)).await? else {
             self.node
                 .propose(&client_id, own.began, Stage::Missing)
                 .await?;
-            return Err(Hindrance::Missing);
+            return Err(HandOverError::Missing);
         };
         let groups = groups_of(&filters);
         self.node
@@ -402,7 +410,7 @@ impl Heir {
             outcome = outcome.and(self.collect_from(member, below, &mut has_come).await);
         }
         if has_come {
-            self.with(|estate, onward| estate.settle(onward)).await?;
+            self.with(|store, targets| store.settle(targets)).await?;
         }
         outcome?;
         Ok(self
@@ -413,37 +421,37 @@ impl Heir {
     }
 
     async fn collect_from(&self, member: NodeId, below: u64, has_come: &mut bool) -> Outcome<()> {
-        let (dead, mut shard, mut kept) = (self.dead, 0, None);
-        while let Response::Parcels(parcels, last) = self
+        let (dead, mut shard, mut receipt) = (self.dead, 0, None);
+        while let Response::OutboxPage(entries, last) = self
             .ask(
                 member,
                 Question::Collect {
                     dead,
                     shard,
-                    kept,
+                    receipt,
                     below,
                 },
             )
             .await?
         {
             *has_come |= last.is_some();
-            self.receive(member, parcels).await?;
-            (shard, kept) = (shard + usize::from(last.is_none()), last);
+            self.receive(member, entries).await?;
+            (shard, receipt) = (shard + usize::from(last.is_none()), last);
         }
         Ok(())
     }
 
     /// Puts a page of `sender`'s outbox into the dead node's store.
-    async fn receive(&self, sender: NodeId, parcels: Packed) -> Outcome<()> {
+    async fn receive(&self, sender: NodeId, entries: Packed) -> Outcome<()> {
         let holder = &self.node.holder;
-        for mut batch in parcels.unpack(self.calendar)? {
+        for mut batch in entries.unpack(self.calendar)? {
             holder.exchange.blank_fenced_wills(sender, &mut batch);
             // outboxes are collected one after the other, so a will could get behind its client's later messages
             let count = holder.exchange.drop_superseded_wills(&mut batch);
             if count > 0 {
                 (holder.tell)(0, FromCluster::WillsDropped { count });
             }
-            self.with(move |estate, onward| estate.receive(batch, onward))
+            self.with(move |store, targets| store.receive(batch, targets))
                 .await?;
         }
         Ok(())
@@ -465,30 +473,33 @@ impl Heir {
     }
 
     async fn deliver_to(&self, to: NodeId) -> Outcome<()> {
-        let heir = self
+        let adopter = self
             .node
             .proposer
-            .look(|tables| tables.died_at(to).and_then(|_| tables.heir_of(to)));
+            .look(|tables| tables.died_at(to).and_then(|_| tables.adopter_of(to)));
         let mut page = Vec::new();
         loop {
             page = self
-                .with(move |estate, _| estate.parcels(to.0.get(), &page))
+                .with(move |store, _| store.parcels(to.0.get(), &page))
                 .await?;
             if page.is_empty() {
                 return Ok(());
             }
-            let (dead, parcels) = (self.dead, Packed::new(&page, self.calendar));
-            self.ask(heir.unwrap_or(to), Question::Deliver { dead, to, parcels })
-                .await?;
+            let (dead, entries) = (self.dead, Packed::new(&page, self.calendar));
+            self.ask(
+                adopter.unwrap_or(to),
+                Question::Deliver { dead, to, entries },
+            )
+            .await?;
         }
     }
 
-    async fn say_adopted(&self, is_wound_up: bool) -> Outcome<u64> {
+    async fn propose_adopted(&self, is_finalised: bool) -> Outcome<u64> {
         let (node, died_at) = (self.dead, self.died_at);
         let adopted = Entry::Adopted {
             node,
             died_at,
-            is_wound_up,
+            is_wound_up: is_finalised,
         };
         let proposing = self.node.proposer.propose(&adopted, STEP_MAX);
         self.node.await_done(proposing).await
@@ -505,11 +516,11 @@ impl Heir {
 
     async fn with<T: Send + 'static>(
         &self,
-        work: impl FnOnce(&mut dyn Estate, &Onward) -> io::Result<T> + Send + 'static,
+        work: impl FnOnce(&mut dyn OrphanedStore, &ForwardTargets) -> io::Result<T> + Send + 'static,
     ) -> Outcome<T> {
         // all orphaned stores share one blocking thread, because Raft needs the others
-        let _turn = self.node.estates_turn.lock().await;
-        let onward = self.node.proposer.look(|tables| Onward {
+        let _turn = self.node.store_turn.lock().await;
+        let targets = self.node.proposer.look(|tables| ForwardTargets {
             heir: self.node.proposer.me().0.get(),
             members: tables
                 .nodes()
@@ -518,18 +529,18 @@ impl Heir {
                 .collect(),
             index: tables.applied(),
         });
-        let Some(mut estate) = lock(&self.estate).take() else {
+        let Some(mut store) = lock(&self.store).take() else {
             self.has_failed.store(true, Ordering::Relaxed);
-            return Err(Hindrance::Unreachable);
+            return Err(HandOverError::Unreachable);
         };
-        match aside(move || (work(&mut *estate, &onward), estate)).await {
-            (Ok(done), estate) => {
-                *lock(&self.estate) = Some(estate);
+        match run_blocking(move || (work(&mut *store, &targets), store)).await {
+            (Ok(done), store) => {
+                *lock(&self.store) = Some(store);
                 Ok(done)
             }
             (Err(error), _) => {
                 log::warn!(node = self.name.as_str(), error:% = error; "closed the store of a dead node after an error; retrying unless that node returns");
-                Err(Hindrance::Unreachable)
+                Err(HandOverError::Unreachable)
             }
         }
     }

@@ -4,7 +4,7 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use corqtt_port::routes::Mark;
+use corqtt_port::routes::CumulativeAck;
 use corqtt_quic::{Opening, Stream};
 use corqtt_topics::{Parts, ShardId};
 use corqtt_wire::{StreamHeader, decode_words, encode_words};
@@ -12,25 +12,25 @@ use tokio::time::Instant;
 
 use super::groups::LinkState;
 use super::state::Exchange;
-use crate::carrier::{Carrier, StreamNumbers};
+use crate::carrier::{Carrier, StreamMetrics};
 use crate::entry::NodeId;
 
 /// Implements [`Carrier`] for an [`Exchange`].
 #[derive(Clone, Debug)]
-pub struct Carried(pub Arc<Exchange>);
+pub struct ExchangeCarrier(pub Arc<Exchange>);
 
-impl Carrier for Carried {
+impl Carrier for ExchangeCarrier {
     fn streams(&self, me: NodeId, peer: NodeId) -> Vec<(Arc<Stream>, Vec<u8>)> {
         let exchange = &self.0;
         let mut state = exchange.state();
-        let Some(place) = exchange.place(&mut state, peer) else {
+        let Some(slot) = exchange.assign_slot(&mut state, peer) else {
             return Vec::new();
         };
         state.set_link(peer, LinkState::Up);
-        exchange.copies.nodes().set_own(me.0.get());
+        exchange.replica.nodes().set_own(me.0.get());
         // the peer gets new retained messages from now on; the comparison of digests finds the older ones
-        exchange.set_linked(exchange.lane(place), true);
-        let node = state.nodes[usize::from(place)].as_ref();
+        exchange.set_linked(exchange.stream_id(slot), true);
+        let node = state.nodes[usize::from(slot)].as_ref();
         let streams = node.map(|node| node.streams.clone()).unwrap_or_default();
         let number = node.map_or(exchange.store, |node| node.number);
         (0..)
@@ -50,27 +50,27 @@ impl Carrier for Carried {
             .collect()
     }
 
-    fn marked(&self, peer: NodeId, stream: usize, mark: &corqtt_quic::Mark) {
+    fn marked(&self, peer: NodeId, stream: usize, ack: &corqtt_quic::CumulativeAck) {
         let exchange = &self.0;
         let mut state = exchange.state();
-        let Some(place) = state.lanes.get(&peer).copied() else {
+        let Some(slot) = state.slots.get(&peer).copied() else {
             return;
         };
-        let Some(node) = &mut state.nodes[usize::from(place)] else {
+        let Some(node) = &mut state.nodes[usize::from(slot)] else {
             return;
         };
         let before = node.before[stream];
-        let refused = mark.verdicts.iter().map(|(entry, _)| before + *entry);
-        let mark = Mark {
-            from: exchange.lane(place),
-            upto: before + mark.done,
-            kept: before + mark.kept,
+        let refused = ack.verdicts.iter().map(|(entry, _)| before + *entry);
+        let ack = CumulativeAck {
+            from: exchange.stream_id(slot),
+            upto: before + ack.done,
+            kept: before + ack.kept,
             refused: refused.collect(),
         };
         let inbound = &mut node.inbound[stream];
-        inbound.held_acks.push(mark);
-        if let Some(mark) = inbound.held_acks.poll(inbound.merge.kept()) {
-            exchange.to.mark(ShardId(stream as u8), mark);
+        inbound.held_acks.push(ack);
+        if let Some(ack) = inbound.held_acks.poll(inbound.merge.durable()) {
+            exchange.to.mark(ShardId(stream as u8), ack);
         }
     }
 
@@ -78,20 +78,20 @@ impl Carrier for Carried {
         let exchange = &self.0;
         let mut state = exchange.state();
         state.set_link(peer, LinkState::Lost);
-        state.told_removals.remove(&peer);
+        state.sent_tombstones.remove(&peer);
         state.differing.remove(&peer);
         state.progress.remove(&peer);
-        let place = state.lanes.get(&peer).copied();
+        let slot = state.slots.get(&peer).copied();
         drop(state);
-        if let Some(place) = place {
-            exchange.set_linked(exchange.lane(place), false);
+        if let Some(slot) = slot {
+            exchange.set_linked(exchange.stream_id(slot), false);
         }
     }
 
     fn retain(&self, is_there: &dyn Fn(NodeId) -> bool) {
         let exchange = &self.0;
         let mut state = exchange.state();
-        let peers = state.lanes.keys().copied();
+        let peers = state.slots.keys().copied();
         let gone: Vec<NodeId> = peers.filter(|peer| !is_there(*peer)).collect();
         for peer in gone {
             exchange.remove(&mut state, peer);
@@ -101,66 +101,67 @@ impl Carrier for Carried {
     fn watch(&self, peer: NodeId, now: Instant) {
         let exchange = &self.0;
         let mut state = exchange.state();
-        let Some(place) = state.lanes.get(&peer).copied() else {
+        let Some(slot) = state.slots.get(&peer).copied() else {
             return;
         };
-        let (mut kept, mut waits) = (0, false);
-        let node = state.nodes[usize::from(place)].as_ref();
+        let (mut durable, mut waits) = (0, false);
+        let node = state.nodes[usize::from(slot)].as_ref();
         for stream in node.iter().flat_map(|node| &node.streams) {
             let outgoing = stream.outgoing();
-            kept += outgoing.progress();
+            durable += outgoing.progress();
             waits |= outgoing.bytes() > 0;
         }
-        let progress = state.progress.entry(peer).or_insert((kept, now));
-        if !waits || progress.0 != kept {
-            *progress = (kept, now);
+        let progress = state.progress.entry(peer).or_insert((durable, now));
+        if !waits || progress.0 != durable {
+            *progress = (durable, now);
         }
         let stalls = now.saturating_duration_since(progress.1) >= exchange.link_stall;
         drop(state);
-        let lane = exchange.lane(place);
+        let stream_id = exchange.stream_id(slot);
         if stalls {
-            exchange.copies.missed(lane);
+            exchange.replica.missed(stream_id);
         }
-        exchange.set_linked(lane, !stalls);
+        exchange.set_linked(stream_id, !stalls);
     }
 
     fn has_missed(&self, peer: NodeId) -> bool {
         let exchange = &self.0;
-        let place = exchange.state().lanes.get(&peer).copied();
-        place.is_some_and(|place| {
-            let lane = exchange.lane(place);
+        let slot = exchange.state().slots.get(&peer).copied();
+        slot.is_some_and(|slot| {
+            let stream_id = exchange.stream_id(slot);
             // a stalled peer is compared only when it makes progress again
-            exchange.copies.linked() & lane.bit() != 0 && exchange.copies.take_missed(lane)
+            exchange.replica.linked() & stream_id.bit() != 0
+                && exchange.replica.take_missed(stream_id)
         })
     }
 
     fn sent(&self, peer: NodeId) -> Vec<u64> {
         let state = self.0.state();
-        let place = state.lanes.get(&peer).copied().map(usize::from);
-        let node = place.and_then(|place| state.nodes[place].as_ref());
+        let slot = state.slots.get(&peer).copied().map(usize::from);
+        let node = slot.and_then(|slot| state.nodes[slot].as_ref());
         let streams = node.iter().flat_map(|node| &node.streams);
         streams.map(|stream| stream.outgoing().last()).collect()
     }
 
-    fn numbers(&self, peer: NodeId) -> StreamNumbers {
+    fn numbers(&self, peer: NodeId) -> StreamMetrics {
         let streams = {
             let state = self.0.state();
-            let place = state.lanes.get(&peer).copied().map(usize::from);
-            let node = place.and_then(|place| state.nodes[place].as_ref());
+            let slot = state.slots.get(&peer).copied().map(usize::from);
+            let node = slot.and_then(|slot| state.nodes[slot].as_ref());
             node.map(|node| node.streams.clone()).unwrap_or_default()
         };
-        let mut numbers = StreamNumbers {
-            outbox: self.0.copies.backlogs().of(peer.0.get()),
-            ..StreamNumbers::default()
+        let mut metrics = StreamMetrics {
+            outbox: self.0.replica.backlogs().of(peer.0.get()),
+            ..StreamMetrics::default()
         };
         for stream in streams {
             let outgoing = stream.outgoing();
-            numbers.entries += outgoing.last();
-            numbers.unhandled += outgoing.outstanding();
-            numbers.unkept += outgoing.last() - outgoing.floor();
-            numbers.unkept_bytes += outgoing.bytes() as u64;
+            metrics.entries += outgoing.last();
+            metrics.unhandled += outgoing.outstanding();
+            metrics.unkept += outgoing.last() - outgoing.floor();
+            metrics.unkept_bytes += outgoing.bytes() as u64;
         }
-        numbers
+        metrics
     }
 
     fn received(&self, peer: NodeId, sent: Vec<u64>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
@@ -168,15 +169,15 @@ impl Carrier for Carried {
     }
 
     fn sums(&self) -> (u64, Vec<u8>) {
-        let copies = &self.0.copies;
-        let newest = copies.newest();
-        let sums = copies.digests().map(|digests| digests.sums());
+        let replica = &self.0.replica;
+        let newest = replica.newest();
+        let sums = replica.digests().map(|digests| digests.sums());
         (newest, encode_words(&sums.unwrap_or_default()))
     }
 
     fn compare(&self, sums: &[u8]) -> Option<Vec<u8>> {
         let sums = decode_words(sums).ok()?;
-        let parts = self.0.copies.digests()?.differing(&sums)?;
+        let parts = self.0.replica.digests()?.differing(&sums)?;
         Some(encode_words(parts.words()))
     }
 

@@ -8,7 +8,7 @@ use crate::entry::NodeId;
 
 /// How many rows one member has in the tables.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Census {
+pub struct MemberRowCounts {
     pub node: NodeId,
     pub name: CompactString,
     /// Persistent sessions that the member holds.
@@ -21,11 +21,11 @@ pub struct Census {
 
 impl Machine {
     /// The counts of all members, ordered by name. Scans all rows.
-    pub(crate) fn census(&self) -> Vec<Census> {
+    pub(crate) fn row_counts(&self) -> Vec<MemberRowCounts> {
         let members = self.state.nodes.iter().map(|(&node, row)| {
             let due = self.state.due.iter().flat_map(|(_, wills)| wills);
             let wills = self.state.wills.iter().map(|(_, will)| will).chain(due);
-            Census {
+            MemberRowCounts {
                 node,
                 name: row.name.clone(),
                 sessions: self.sessions_held_by(node),
