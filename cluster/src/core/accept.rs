@@ -85,7 +85,7 @@ async fn admit(
     let should_log = || strangers.should_log(from, Door::Links, Instant::now());
     let Some(hello) = Hello::decode(pending.hello()) else {
         if should_log() {
-            log::warn!(address:% = from; "a link was refused: the peer greets in a version that is not known here");
+            log::warn!(address:% = from; "a link was refused: the peer's hello has an unknown version");
         }
         pending.refuse("a hello of another version");
         return None;

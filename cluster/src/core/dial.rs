@@ -126,7 +126,7 @@ impl Dialling {
             dialled.task.abort();
             let peers = &self.dialler.peers;
             if let Some(link) = peers.link(peer) {
-                link.close("it is not dialled any more");
+                link.close("the peer is no longer dialled");
                 peers.remove(peer);
             }
         }
@@ -163,7 +163,7 @@ async fn keep_linked(dialler: Dialler, peer: NodeId, address: SocketAddr, called
                     never = record_heard(&dialler.heard, peer) => match never {},
                     never = compare(&dialler, hello.node, peer) => match never {},
                     () = watch(&dialler.carrier, peer, &link) => {
-                        link.close("nothing is heard on it");
+                        link.close("the link has been silent for too long");
                         link.closed().await
                     }
                 };
@@ -198,7 +198,7 @@ fn carry(carrier: &Arc<dyn Carrier>, me: NodeId, peer: NodeId, link: &Link) -> J
             log::debug!(cause:% = cause; "a stream to a peer waits for the next link");
             // only a new link restarts the stream, so close this one; closing a closed link would hide the original cause
             if !matches!(cause, LinkError::Connection(_)) {
-                link.close("one of its streams has ended");
+                link.close("a stream of the link has ended");
             }
         });
     }
@@ -253,7 +253,9 @@ async fn compare(dialler: &Dialler, me: NodeId, peer: NodeId) -> std::convert::I
                     soon = 0;
                 }
             }
-            Err(error) => log::debug!(error:% = error; "a peer did not compare what it retains"),
+            Err(error) => {
+                log::debug!(error:% = error; "cannot compare retained messages with a peer")
+            }
         }
         let mut left = pause;
         if soon == 0 {
@@ -290,8 +292,8 @@ async fn dial(
 ) -> Result<Link, LinkError> {
     let link = endpoint.dial(address, &hello.encode()).await?;
     let refusal = match Hello::decode(link.answer()) {
-        None => Some("it greets in a version that is not known here"),
-        Some(answer) if answer.node != peer => Some("it is another node"),
+        None => Some("the peer's hello has an unknown version"),
+        Some(answer) if answer.node != peer => Some("another node answers at this address"),
         Some(answer) => hello.refusal(&answer, level),
     };
     match refusal {

@@ -58,7 +58,7 @@ impl Shared {
             if self.raft.leader() == Some(self.me) {
                 let since = *leads_since.get_or_insert(now);
                 if let Err(cause) = self.lead_once(since, &deaths, &mut reported).await {
-                    log::debug!(cause:% = cause; "a change of the members is tried again");
+                    log::debug!(cause:% = cause; "a membership change failed, retrying");
                 }
             } else {
                 leads_since = None;

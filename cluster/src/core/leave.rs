@@ -88,7 +88,7 @@ impl Shared {
         let cause = self.raft.cause_of_end().await;
         let directory = self.settings.directory.display();
         format!(
-            "raft has ended: {cause}; mend that, and start this node again; its raft directory is {directory}"
+            "raft has ended: {cause}; fix the cause, and start this node again; its raft directory is {directory}"
         )
     }
 

@@ -102,7 +102,9 @@ fn parse(text: &str) -> Option<(NodeId, Incarnation, Option<NonZeroU64>)> {
 pub(super) fn member_of(directory: &Path) -> io::Result<(NodeId, NonZeroU64)> {
     match parse(&fs::read_to_string(directory.join("node"))?) {
         Some((node, _, Some(cluster))) => Ok((node, cluster)),
-        _ => Err(io::Error::other("it is not that of a member of a cluster")),
+        _ => Err(io::Error::other(
+            "the directory belongs to no member of a cluster",
+        )),
     }
 }
 

@@ -118,7 +118,7 @@ impl Core {
                 }
                 Err(error) => {
                     let _ = begun.send(Err(CoreError(format!(
-                        "the cluster's thread cannot begin: {error}"
+                        "cannot create the runtime of the cluster thread: {error}"
                     ))));
                 }
             }
@@ -126,7 +126,7 @@ impl Core {
         let thread = std::thread::Builder::new()
             .name("cluster".to_owned())
             .spawn(run)
-            .map_err(|error| CoreError(format!("no thread for the cluster: {error}")))?;
+            .map_err(|error| CoreError(format!("cannot start the cluster thread: {error}")))?;
         match beginning.recv() {
             Ok(Ok((proposer, ends))) => Ok(Self {
                 proposer,
@@ -140,7 +140,7 @@ impl Core {
                 Err(error)
             }
             Err(_) => Err(CoreError(
-                "the cluster's thread ended at its start".to_owned(),
+                "the cluster thread ended while it was starting".to_owned(),
             )),
         }
     }

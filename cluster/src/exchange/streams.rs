@@ -41,7 +41,7 @@ impl Exchange {
         };
         for body in encode_publishes(batch) {
             let pushed = stream.push(body.count, applied, body.bytes);
-            pushed.expect("a stream takes what its lane lets through");
+            pushed.expect("a stream has no limit of its own");
         }
         true
     }

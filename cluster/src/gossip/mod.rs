@@ -96,8 +96,9 @@ pub struct NodeMetadata {
 
 impl NodeMetadata {
     fn encode(&self) -> Meta {
-        let bytes = postcard::to_extend(self, vec![VERSION]).expect("a card is a plain value");
-        Meta::try_from(bytes).expect("a card is small")
+        let bytes =
+            postcard::to_extend(self, vec![VERSION]).expect("node metadata is a plain value");
+        Meta::try_from(bytes).expect("the limit on tags keeps the metadata small")
     }
 
     fn decode(bytes: &[u8]) -> Option<Self> {
@@ -266,7 +267,7 @@ impl Gossip {
         transport.add_bind_address(bind);
         let transport = transport.maybe_advertise_address(advertise);
         let mut keys = keys.into_iter();
-        let label = Label::try_from(LABEL).expect("it is short");
+        let label = Label::try_from(LABEL).expect("the label is short");
         // without both `gossip_verify_*` options, memberlist accepts or sends unencrypted messages
         let options = Options::lan()
             .with_label(label)
@@ -435,11 +436,11 @@ impl Seal {
         let first = keys.first().ok_or(InvalidIdentity::NoSecret)?;
         self.keys
             .use_key(first.as_ref())
-            .expect("it was put there before");
+            .expect("the key was inserted above");
         for old in self.keys.keys().filter(|key| !keys.contains(key)) {
             self.keys
                 .remove(old.as_ref())
-                .expect("it is not the first one");
+                .expect("an old key is not the primary key");
         }
         let (server, client, name) = identity.over_tcp(ALPN);
         self.tls.change(|tls| {
@@ -496,7 +497,7 @@ impl Watch {
     fn refusal(&self, node: &Node) -> Option<&'static str> {
         let own = self.metadata();
         match NodeMetadata::decode(node.meta()) {
-            None => Some("it tells of itself what this version cannot read"),
+            None => Some("its gossip metadata has a format that this release cannot read"),
             Some(metadata) => match (own.cluster, metadata.cluster) {
                 (Some(own), Some(other)) if own != other => Some(
                     "it is of another cluster; stop whichever node is to join the other (after corqtt cluster recover: the one that was not recovered), remove its raft directory, start it without --raft-bootstrap and with --members",

@@ -200,14 +200,14 @@ pub(crate) enum HandOverError {
 impl fmt::Display for HandOverError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Missing => "its holder does not have it any more",
+            Self::Missing => "the holder no longer has the session",
             Self::Ended => "an entry has ended the hand-over",
             Self::CutOff => "one of the two nodes is cut off from the cluster",
-            Self::Unreachable => "its holder cannot be reached",
-            Self::ThirdNode => "a node that may have messages for it cannot be reached",
-            Self::NoRoom => "this node has no room for it",
+            Self::Unreachable => "the session's holder cannot be reached",
+            Self::ThirdNode => "a node that may have messages for the session cannot be reached",
+            Self::NoRoom => "this node has no room for the session",
             Self::Slow => "a step took too long",
-            Self::Unreadable => "what its holder sent cannot be read",
+            Self::Unreadable => "the holder's answer cannot be decoded",
         })
     }
 }

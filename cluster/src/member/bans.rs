@@ -18,7 +18,7 @@ impl Member {
         };
         let proposing = proposer.propose_batched(entry, self.queued_max(), self.claim_max);
         if let Err(error) = proposing.await {
-            log::warn!(client = client_id, banned = banned, error:% = error; "a ban was not agreed on in time");
+            log::warn!(client = client_id, banned = banned, error:% = error; "a ban was not committed in time");
             let banned = proposer.is_banned(client_id);
             self.notify_owner(client_id, |client_id| FromCluster::Ban {
                 client_id,

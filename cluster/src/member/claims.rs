@@ -159,7 +159,7 @@ impl Member {
                 self.answer(asked, verdict);
             }
             Err(error) => {
-                log::debug!(client = &*asked.client_id, error:% = error; "a client id was not agreed on in time");
+                log::debug!(client = &*asked.client_id, error:% = error; "the claim of a client id was not committed in time");
                 self.answer(asked, claims::Verdict::Unknown);
                 self.withdraw(proposer, asked, &claim).await;
             }

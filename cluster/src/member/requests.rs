@@ -23,7 +23,7 @@ impl Member {
                 exchange.interest(batch, |deltas| proposer.push(deltas));
             }
         } else if !exchange.publish(stream_id, batch, self.lease.applied()) {
-            log::error!(lane = stream_id.0; "messages for a node that is not there");
+            log::error!(lane = stream_id.0; "a shard sent messages on a stream that has no peer");
         }
     }
 

@@ -102,7 +102,7 @@ impl Member {
         let (mut will, username) = match decode_will(&will.message, 0) {
             Ok(decoded) => decoded,
             Err(error) => {
-                log::error!(client = client_id, error:% = error; "a will of a dead node cannot be sent");
+                log::error!(client = client_id, error:% = error; "cannot decode a replicated will; it is dropped");
                 return self.finish_will(proposer, number);
             }
         };

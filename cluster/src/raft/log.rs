@@ -273,7 +273,7 @@ impl LogStore {
         self.ask(Op::Put(key, encode(value), done));
         waiting
             .await
-            .unwrap_or_else(|_| Err("the writer has ended".to_owned()))
+            .unwrap_or_else(|_| Err("the raft log's writer thread has ended".to_owned()))
     }
 }
 

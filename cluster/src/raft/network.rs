@@ -279,10 +279,10 @@ impl fmt::Display for InvalidQuestion {
             Self::Version(version) => {
                 write!(
                     f,
-                    "a question of version {version}, this node knows {VERSION}"
+                    "a request of version {version}, this node knows {VERSION}"
                 )
             }
-            Self::Malformed => f.write_str("a question that cannot be read"),
+            Self::Malformed => f.write_str("a request that cannot be read"),
         }
     }
 }

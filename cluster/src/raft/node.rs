@@ -125,7 +125,7 @@ impl RaftNode {
         self.consensus.look(&mut |tables| {
             found = look.take().map(|look| look(tables));
         });
-        found.expect("the tables are shown once")
+        found.expect("the consensus calls its callback once")
     }
 
     /// The leader, as far as this node knows.

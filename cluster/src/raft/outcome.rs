@@ -54,7 +54,7 @@ impl fmt::Display for RaftFailure {
             Self::NotLeader(_) => f.write_str("this node does not lead the cluster"),
             Self::Members(cause) => write!(f, "the members cannot be changed: {cause}"),
             Self::Founded => f.write_str("the cluster has been founded already"),
-            Self::Entry(cause) => write!(f, "the leader does not take {cause}"),
+            Self::Entry(cause) => write!(f, "the leader refuses {cause}"),
             Self::Ended(cause) => write!(f, "raft has ended: {cause}"),
         }
     }
