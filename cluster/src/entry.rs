@@ -117,7 +117,7 @@ pub enum Delta {
     /// A client has its CONNACK, so no node may deliver these wills any more. Needs [`ProtocolLevel::ORDERED_WILLS`].
     WillsSuperseded {
         client_id: CompactString,
-        /// The ids of the wills of its earlier connections.
+        /// The ids of the wills of the client's earlier connections.
         names: Vec<u64>,
     },
     /// The node has received a bypassed member's will, and publishes it again. Needs [`ProtocolLevel::BYPASS`].

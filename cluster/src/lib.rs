@@ -2,7 +2,7 @@
 //! The cluster of a corqtt broker: its members, their routes, and the owners of client ids, agreed through Raft.
 //!
 //! ```text
-//!  raft log ─► Entry ─► Machine::apply(index) ─► Answer      to whoever proposed it
+//!  Raft log ─► Entry ─► Machine::apply(index) ─► Answer      to the proposer
 //!                            │                └► Output ...  to this node's shards, in order
 //!                            └► snapshot, Machine::restore
 //! ```

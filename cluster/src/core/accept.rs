@@ -118,7 +118,7 @@ async fn answer(hello: &Hello, arrivals: &Arrivals, answers: Answering) {
             match begun.read().await {
                 Ok(Arrival::Request(request)) => {
                     if let Some(answer) = answers.answer(peer, request.body()).await {
-                        // the peer may be gone
+                        // sending the answer fails if the link has ended meanwhile
                         let _ = request.answer(&answer).await;
                     }
                 }

@@ -235,7 +235,7 @@ async fn watch(carrier: &Arc<dyn Carrier>, peer: NodeId, link: &Link) {
 /// Repeatedly compares retained messages with a peer, to find what the peer lacks. The first rounds come quickly, because a
 /// message published while the link comes up may be missed, and a starting node waits for the result.
 async fn compare(dialler: &Dialler, me: NodeId, peer: NodeId) -> std::convert::Infallible {
-    // the sender lives as long as this node's tasks
+    // the wait cannot fail: the channel's sender outlives this task
     let _ = dialler.may_repair.clone().wait_for(|may| *may).await;
     let mut pause = COMPARE_SOON;
     // the quick rounds are limited, because a peer with lower limits for retained messages never gets in sync

@@ -122,7 +122,7 @@ impl Shared {
         if !gone.is_empty() {
             return self.raft.remove_learners(&gone).await;
         }
-        // the founder votes before it has a row
+        // this node keeps its vote without a row, because a founder votes before it has one
         let is_own = |node: &NodeId| *node == self.me && !self.leaves.load(Ordering::Relaxed);
         let staying: Vec<NodeId> = voters
             .iter()

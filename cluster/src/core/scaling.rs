@@ -42,7 +42,7 @@ impl Proposer {
     }
 }
 
-/// The side of the node that stops.
+/// What the stopping node does.
 impl Shared {
     /// Declares this incarnation dead, and goes on voting until the others have a majority without it.
     pub(super) async fn step_down(&self, incarnation: Incarnation, plan: StepDown) {
@@ -153,7 +153,7 @@ impl Shared {
     }
 }
 
-/// The leader's side.
+/// What the leader does for nodes that stop or are scaled away.
 impl Shared {
     /// Makes the staying members the voters, unless they are a majority already. False: the caller has to ask again.
     pub(super) async fn release(&self) -> bool {

@@ -41,7 +41,7 @@ impl Core {
         Self::start_with(settings, RaftTiming::default(), rows, on_event, carrier)
     }
 
-    /// As [`Self::start`], with other timers for raft than the default.
+    /// As [`Self::start`], with other timers for Raft than the default.
     ///
     /// # Errors
     /// When an address or the directory cannot be used.

@@ -37,7 +37,7 @@ impl Shared {
         let level = others
             .map(|row| level_of(&self.peers, row.node).unwrap_or_default())
             .fold(ProtocolLevel::SUPPORTED, Ord::min);
-        // a founder has no row at first
+        // `members` is empty until a founder has its own row
         if !members.is_empty() && level > self.raft.look(Machine::protocol_level) {
             let raised = Entry::ProtocolLevel(level);
             self.raft.propose_as_leader(&raised, TRY_MAX).await?;

@@ -45,7 +45,7 @@ impl HandOvers {
             }
             let mut peers = self.awaited();
             peers.retain(|peer| self.is_linked(*peer));
-            // peers that stop too would refuse; those of earlier releases never say that they run
+            // prefer running peers, because stopping ones refuse; but peers of earlier releases never report that they run
             let running = self.running(&peers).await;
             if !running.is_empty() {
                 peers = running;

@@ -318,7 +318,7 @@ impl Machine {
         }
     }
 
-    /// `will` is the id of the connection's will, if it has one.
+    /// Applies a claim, or repeats its verdict. `will` is the id of the connection's will, if it has one.
     pub(super) fn claim(
         &mut self,
         index: u64,
@@ -370,7 +370,7 @@ impl Machine {
         Ok(verdict.clone())
     }
 
-    /// Every member judges login keys as this release does.
+    /// Whether all members follow the rules of [`ProtocolLevel::LOGIN_KEYS`].
     fn has_login_keys(&self) -> bool {
         self.state.protocol_level >= ProtocolLevel::LOGIN_KEYS
     }
@@ -392,7 +392,7 @@ impl Machine {
             }
             is_held_here = row.holder() == Some(claim.node);
         }
-        // a session that goes on is kept, if only up to the end of this connection
+        // a resumed session stays persistent, if only until this connection ends
         let goes_on = !claim.clean_start && is_held_here;
         let kind = match claim.expiry_secs {
             0 if !goes_on => Kind::Clean,

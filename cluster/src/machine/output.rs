@@ -134,7 +134,7 @@ pub enum Output {
     /// CONNACK.
     WillTooLate {
         client_id: CompactString,
-        /// This node's connection.
+        /// The number that this node gave the connection.
         connection: u64,
     },
     /// The clients of these wills have connected again: copies that still come are dropped.

@@ -74,7 +74,7 @@ impl Member {
             .collect();
         let publishers = wills.iter().filter_map(|will| will.publisher);
         limits.extend(publishers.chain(closing).map(|node| (node, limit)));
-        // the shard itself waits for this node's wills
+        // this node is not asked: the client's shard itself holds CONNACK back for local wills
         limits.remove(&proposer.me());
         let arrived =
             |(node, limit)| timeout(limit, hand_overs.await_wills_of(node, client_id, index));

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The queue through which a node proposes every [`ClientEntry`].
 //!
-//! One batch is in flight at a time, and what arrives meanwhile forms the next. So raft's load depends on the number of nodes,
-//! not of clients. An entry whose caller gives up before its turn never reaches raft. Entries that finish work (steps of
+//! One batch is in flight at a time, and what arrives meanwhile forms the next. So Raft's load depends on the number of nodes,
+//! not of clients. An entry whose caller gives up before its turn never reaches Raft. Entries that finish work (steps of
 //! hand-overs, withdrawn claims, bans) go before new claims.
 
 use std::collections::{BTreeSet, VecDeque};

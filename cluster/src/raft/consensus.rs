@@ -125,7 +125,7 @@ impl Openraft {
             // openraft uses this interval as the timeout of its requests; `maintain` sends heartbeats more often
             heartbeat_interval: timing.timeout().as_millis() as u64,
             enable_heartbeat: false,
-            // see `allow_elections`
+            // `allow_elections` enables elections after a delay
             enable_elect: false,
             election_timeout_min: timing.election().start.as_millis() as u64,
             election_timeout_max: timing.election().end.as_millis() as u64,
@@ -191,7 +191,7 @@ async fn allow_elections(raft: Raft<Types>, timing: RaftTiming) {
     raft.runtime_config().elect(true);
 }
 
-/// Sends a leader's heartbeats and compacts the log, until raft has ended.
+/// Sends a leader's heartbeats and compacts the log, until Raft has stopped.
 async fn maintain(raft: Raft<Types>, tables: Tables, timing: RaftTiming) -> Result<(), Fatal<u64>> {
     let mut purged_behind = None;
     loop {

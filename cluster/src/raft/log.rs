@@ -36,7 +36,7 @@ const CACHE_BYTES: usize = 4 << 20;
 type Id = LogId<u64>;
 type Failure = StorageError<u64>;
 
-/// The raft directory's database cannot be opened.
+/// The Raft directory's database cannot be opened.
 #[derive(Debug)]
 pub(crate) struct OpenError {
     path: PathBuf,

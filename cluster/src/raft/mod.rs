@@ -35,7 +35,7 @@ use state::StateMachine;
 use crate::machine::Answer;
 
 openraft::declare_raft_types!(
-    /// The types of the cluster's one raft group.
+    /// The types of the cluster's one Raft group.
     pub(crate) Types:
         D = Proposal,
         R = Reply,
