@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The command line: every form in which comqtt's users write flags, brought to one form for the parser.
+//! Parses the command line. Every flag form that comqtt accepts is normalised to one form for the parser.
 //!
-//! `--x=y`, `--x y`, `-x=y` and `-x y` mean the same. A switch may stand alone, with `=value`, or before a word that
-//! can only be its value. What a flag means and takes is in the table of settings; here are only names and texts.
+//! `--x=y`, `--x y`, `-x=y` and `-x y` mean the same. A boolean flag may stand alone, take `=value`, or precede a word such
+//! as `false`. Values stay strings here; the settings table defines their types.
 
 use std::ffi::OsString;
 use std::fmt;
@@ -31,7 +31,7 @@ The flags are the broker's, and say which store it is: --conf, --storage-way and
 --node-name. corqtt --help describes them.
 ";
 
-/// A command line that was not. Exit code 2.
+/// An invalid command line. The process exits with code 2.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UsageError(String);
 
@@ -43,7 +43,7 @@ impl fmt::Display for UsageError {
 
 impl std::error::Error for UsageError {}
 
-/// The struct that argh fills: all flags are texts here, the table of settings knows their kinds.
+/// Defines the struct that argh fills. Every value is a string here; the settings table defines its type.
 macro_rules! flags {
     ($($field:ident)+) => {
         /// A clustered MQTT broker.
@@ -81,7 +81,7 @@ flags! {
     log_enable level env log_file info_file error_file
 }
 
-/// Reads a command line, the program's name left out.
+/// Parses a command line without the program's name.
 ///
 /// # Errors
 ///
@@ -112,7 +112,7 @@ pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Args, UsageErr
     })
 }
 
-/// The command that a command line begins with, and the words behind it.
+/// Splits off a leading `store` subcommand, and returns it with the remaining words.
 fn store_command(words: &[String]) -> Result<(Option<StoreCommand>, &[String]), UsageError> {
     let Some(("store", words)) = words
         .split_first()
@@ -141,7 +141,7 @@ fn store_command(words: &[String]) -> Result<(Option<StoreCommand>, &[String]), 
     Ok((Some(command), behind))
 }
 
-/// Takes `cluster recover` and its `--confirm` out of a command line that begins so.
+/// Removes a leading `cluster recover`, and its `--confirm`, from `words`.
 fn take_cluster_command(words: &mut Vec<String>) -> Result<Option<ClusterCommand>, UsageError> {
     if words.first().is_none_or(|word| word != "cluster") {
         return Ok(None);
@@ -166,8 +166,8 @@ fn is_help(word: &str) -> bool {
     matches!(word, "--help" | "-help" | "-h")
 }
 
-/// Brings every form of a flag to `--flag value`, or to `--flag` for the ones that act at once. `--help` is taken out:
-/// argh would answer it itself, but the text is made from the table.
+/// Rewrites every flag as `--flag value`, or as `--flag` for `--check` and `--version`. `--help` is removed and returned as
+/// the boolean: argh would print its own help, but ours is generated from the settings table.
 fn normalise(words: &[String]) -> Result<(Vec<String>, bool), UsageError> {
     let mut normal = Vec::with_capacity(words.len() + 8);
     let mut help = false;
@@ -214,7 +214,7 @@ fn normalise(words: &[String]) -> Result<(Vec<String>, bool), UsageError> {
     Ok((normal, help))
 }
 
-/// A flag of one letter, as other programs have them: every name is as near to it as any other.
+/// The error for an unknown one-letter flag such as `-c`. One letter is too short to suggest a similar flag.
 fn unknown_letter(word: &str) -> UsageError {
     let written = word.split('=').next().unwrap_or(word);
     let instead = match written.trim_start_matches('-') {

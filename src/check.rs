@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `--check`: what would run with these settings, and what this build lacks for them.
+//! `--check`: validates the settings, and prints what would run with them.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -22,7 +22,7 @@ pub fn report(read: &Result<Settings, SettingsError>) -> (String, u8) {
     report_extended(&read.clone().map(Into::into))
 }
 
-/// As [`report`], with all keys.
+/// Like [`report`], and also checks the settings that only [`ExtendedSettings`] has.
 #[must_use]
 pub fn report_extended(read: &Result<ExtendedSettings, SettingsError>) -> (String, u8) {
     let problems: Vec<String> = match read {
@@ -59,7 +59,7 @@ pub fn report_extended(read: &Result<ExtendedSettings, SettingsError>) -> (Strin
     (text, 1)
 }
 
-/// What the start would find wrong with certificates, origins and directories.
+/// The errors in certificates, allowed origins and directories that would stop a start.
 fn start_errors(settings: &Settings) -> Vec<anyhow::Error> {
     let mut errors = Vec::new();
     for listener in &settings.listeners {
@@ -259,7 +259,7 @@ fn would_run(
             line(&mut text, format_args!("  {note}"));
         }
     }
-    // last, where the reader's eye is
+    // warnings come last, where they are hardest to miss
     let of_settings = settings.access_warnings.iter().map(String::as_str);
     for warning in of_settings.chain(auth.into_iter().flat_map(auth::Config::warnings)) {
         line(&mut text, format_args!("WARNING: {warning}"));

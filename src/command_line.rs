@@ -1,42 +1,42 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A command line that was understood. `args.rs` parses it; the settings and the commands read it.
+//! The parsed command line. It lives apart from the parser, so that the settings can read it without an import cycle.
 
-/// A command line that was understood.
+/// A parsed command line.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Args {
     pub help: bool,
     pub version: bool,
     /// Read the settings, report and exit.
     pub check: bool,
-    /// `help` is asked for the commands of `corqtt store`.
+    /// The command was `corqtt store --help`.
     pub help_on_store: bool,
-    /// Do something with a store that no broker uses, and exit.
+    /// The `corqtt store` subcommand to run instead of the broker.
     pub store: Option<StoreCommand>,
-    /// Do something with the raft directory of a node that is stopped, and exit.
+    /// The `corqtt cluster` subcommand to run instead of the broker.
     pub cluster: Option<ClusterCommand>,
-    /// Flags without dashes, in a fixed order, with the text that was given. Of a repeated flag the last.
+    /// Flag names without dashes and their raw values, in a fixed order. A repeated flag has its last value.
     pub(crate) flags: Vec<(&'static str, String)>,
 }
 
-/// What `corqtt store` is to do; the flags behind it say which store that is.
+/// A subcommand of `corqtt store`. The flags after it select the store.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoreCommand {
     /// Reads every row and reports what is wrong.
     Check,
     /// Writes every row as a line of text.
     Dump,
-    /// Reads what [`StoreCommand::Dump`] wrote to this file into an empty store; `-`: from standard input.
+    /// Loads the output of [`StoreCommand::Dump`] from this file into an empty store. `-` is standard input.
     Load(String),
-    /// Gives back what deleted rows took.
+    /// Frees the disk space of deleted rows.
     Compact,
 }
 
-/// What `corqtt cluster` is to do; the flags behind it say which node that is.
+/// A subcommand of `corqtt cluster`. The flags after it select the node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterCommand {
     /// Makes the node a new cluster of one.
     Recover {
-        /// Otherwise it only says what would be given up.
+        /// `--confirm` was given. Without it, the command only reports what would be lost.
         is_confirmed: bool,
     },
 }

@@ -25,7 +25,7 @@ Asks the broker for /healthz. The exit code is 0 if the broker is well, and 1 ot
 The broker's flags and CORQTT_* variables say where it listens: --conf or --http.
 ";
 
-/// Runs the command with the words behind `health`.
+/// Runs the command. `words` are the arguments after `health`.
 pub(crate) fn main(words: impl Iterator<Item = std::ffi::OsString>) -> ExitCode {
     let (ready, flags): (Vec<_>, Vec<_>) = words.partition(|word| word == "--ready");
     let args = match args::parse(flags) {

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! How much memory this process may use: the machine's, or less where a control group says so.
+//! Tunes the allocator, and finds out how much memory the process uses and may use (machine or cgroup limit).
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -8,22 +8,22 @@ use std::sync::LazyLock;
 
 use crate::settings::Limit;
 
-/// Blocks from this size on are the kernel's again as soon as they are freed (bytes).
+/// Allocations of at least this size are mapped separately, so they return to the kernel as soon as they are freed.
 const RETURNED_BYTES_MIN: libc::c_int = 256 * 1024;
 
-/// Free memory at the end of a heap stays with the process up to this size (bytes). With glibc's 128 KiB, the batches between
-/// threads would be returned and faulted in again all the time.
+/// Free memory at the end of a heap stays with the process up to this size. With glibc's default of 128 KiB, the memory of
+/// the batches between threads would constantly be returned and faulted in again.
 const KEPT_BYTES_MAX: libc::c_int = 2 << 20;
 
-/// Tells the allocator to give large blocks back at once, and to join small ones as they are freed.
+/// Makes glibc return large blocks to the kernel at once, and coalesce small blocks as they are freed.
 ///
-/// glibc raises the size of what is large by itself with each block it frees, up to 32 MiB, and from then on a thousand
-/// packets of a megabyte leave their memory with the process. Small blocks it gathers until somebody frees a larger one,
-/// who then joins all of them: with hundreds of thousands a shard stands still for milliseconds.
+/// By default, glibc raises its mmap threshold as large blocks are freed, up to 32 MiB. After that, a thousand packets of a
+/// megabyte leave their memory with the process. glibc also collects small freed blocks in fastbins, and coalesces them all
+/// when a larger block is freed. With hundreds of thousands of blocks, that stalls a shard for milliseconds.
 ///
-/// To be called before other threads start.
+/// Call this before other threads start.
 pub(crate) fn set_up_allocator() {
-    // elsewhere the allocator has no such knobs
+    // only glibc has these options
     #[cfg(target_env = "gnu")]
     for (knob, value) in [
         (libc::M_MMAP_THRESHOLD, RETURNED_BYTES_MIN),
@@ -37,7 +37,8 @@ pub(crate) fn set_up_allocator() {
     }
 }
 
-/// Gives the kernel what the allocator keeps of freed memory. Others wait for theirs meanwhile: not while clients are served.
+/// Returns freed memory to the kernel. Other threads' allocations block meanwhile, so do not call this while serving
+/// clients.
 pub(crate) fn trim() {
     #[cfg(target_env = "gnu")]
     // SAFETY: malloc_trim has no preconditions.
@@ -46,10 +47,10 @@ pub(crate) fn trim() {
     }
 }
 
-/// What this process takes (bytes), without what is in files; 0 where the kernel does not say it.
+/// The resident anonymous memory of this process, which excludes mapped files. 0 if `/proc` does not report it.
 #[must_use]
 pub(crate) fn taken() -> u64 {
-    // it stays open: it is to be read when the process has no descriptor left, too
+    // the file stays open, so that it can be read when the process has no file descriptor left
     static STATUS: LazyLock<Option<File>> = LazyLock::new(|| File::open("/proc/self/status").ok());
     let mut status = [0; 4096];
     let read = STATUS.as_ref().map(|file| file.read_at(&mut status, 0));
@@ -67,7 +68,7 @@ pub(crate) fn limit(setting: Limit) -> u64 {
     }
 }
 
-/// Bytes; 0 where nothing says how many.
+/// The machine's memory in bytes, or the cgroup's limit if that is lower. 0 if neither is known.
 #[must_use]
 pub(crate) fn available() -> u64 {
     available_below(Path::new("/"))
@@ -84,14 +85,15 @@ fn machine(root: &Path) -> Option<u64> {
     kibibytes(&text, "MemTotal:")
 }
 
-/// The value behind a name in one of the kernel's lists, in bytes.
+/// Parses the `NAME: 123 kB` line of a `/proc` file, and returns bytes.
 fn kibibytes(text: &str, name: &str) -> Option<u64> {
     let value = text.lines().find_map(|line| line.strip_prefix(name))?;
     let kib: u64 = value.trim().strip_suffix("kB")?.trim().parse().ok()?;
     Some(kib * 1024)
 }
 
-/// The lowest limit of a group and of those above it. `line`: `NUMBER:CONTROLLERS:PATH`; version 2 names none.
+/// The lowest memory limit of a cgroup and its ancestors. `line` is `NUMBER:CONTROLLERS:PATH` from `/proc/self/cgroup`; in
+/// cgroup v2, `CONTROLLERS` is empty.
 fn group_limit(root: &Path, line: &str) -> Option<u64> {
     let (_, rest) = line.split_once(':')?;
     let (controllers, path) = rest.split_once(':')?;
@@ -104,11 +106,11 @@ fn group_limit(root: &Path, line: &str) -> Option<u64> {
     };
     let mount = root.join(mount);
     let group: PathBuf = mount.join(path.trim_start_matches('/'));
-    // in a container the path may be one outside of it; what is mounted there is its own group
+    // in a container, the path may exist only on the host; the mount's root is then the container's own cgroup
     let groups = group
         .ancestors()
         .take_while(|group| group.starts_with(&mount));
-    // "max" is no limit
+    // "max" means no limit, and is skipped because it is not a number
     let limits = groups.filter_map(|group| {
         let text = fs::read_to_string(group.join(file)).ok()?;
         text.trim().parse().ok()
@@ -122,7 +124,7 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// A directory with these files; gone when the test is over.
+    /// A temporary directory of files, removed on drop.
     struct Tree(PathBuf);
 
     impl Tree {
@@ -181,7 +183,7 @@ mod tests {
                     "proc/self/cgroup",
                     "5:cpu,cpuacct:/docker/1\n4:memory:/docker/1\n0::/docker/1\n",
                 ),
-                // as it is seen from inside the container
+                // inside a container, its cgroup is the root of the mount
                 ("sys/fs/cgroup/memory/memory.limit_in_bytes", "536870912\n"),
             ],
         );

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Tells the service manager what the process does: systemd's notification protocol, sd_notify(3).
+//! Reports the state of the process to systemd, as described in sd_notify(3).
 //!
-//! A message is one datagram of `NAME=value` lines to the socket that `NOTIFY_SOCKET` names. Without that variable
-//! nobody listens and nothing is sent.
+//! A message is one datagram of `NAME=value` lines to the socket that `NOTIFY_SOCKET` names. Without that variable, nothing
+//! is sent.
 
 use std::env;
 use std::ffi::OsStr;
@@ -17,26 +17,26 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// What the service manager shows while clients are served.
+/// The status text that systemd shows while the broker serves clients.
 pub(crate) const SERVING: &str = "serving";
-/// Longest wait for a manager that does not read.
+/// Write timeout, in case systemd does not read its socket.
 const SEND_MAX: Duration = Duration::from_secs(1);
-/// What is left to end the process after its drain, beyond what the drain may take.
+/// The time that the process requests for exiting, on top of the drain timeout.
 const STOP_SLACK: Duration = Duration::from_secs(10);
-/// A start that lasts longer asks for more time this often, and each time for so much.
+/// How often a slow start extends systemd's start timeout, each time by `START_EXTENSION`.
 const START_ASK_EVERY: Duration = Duration::from_secs(10);
 const START_MORE: Duration = Duration::from_secs(60);
 
-/// The way to the service manager.
+/// Sends notifications to systemd.
 #[derive(Debug)]
 pub struct Notifier {
-    /// None: nobody listens.
+    /// `None`: `NOTIFY_SOCKET` is unset or unusable.
     to: Option<(UnixDatagram, SocketAddr)>,
     watchdog: Option<Duration>,
 }
 
 impl Notifier {
-    /// As the environment says; a socket that cannot be used is told in the log.
+    /// Reads `NOTIFY_SOCKET` and the watchdog variables. Logs a warning if the socket cannot be used.
     #[must_use]
     pub fn from_environment() -> Self {
         let to = env::var_os("NOTIFY_SOCKET").filter(|path| !path.is_empty());
@@ -56,17 +56,17 @@ impl Notifier {
         Self { to, watchdog }
     }
 
-    /// How often the manager wants to hear that all is well, if it does.
+    /// The timeout of systemd's watchdog, if the watchdog is enabled.
     #[must_use]
     pub fn watchdog(&self) -> Option<Duration> {
         self.watchdog.filter(|_| self.to.is_some())
     }
 
-    /// The process starts, and asks for more time until the answer is dropped: after a crash a store may have to be read as
-    /// a whole first.
+    /// Extends systemd's start timeout repeatedly, until the returned sender is dropped. After a crash, a start may have to
+    /// read the whole store.
     ///
     /// # Errors
-    /// If there is no thread to ask from.
+    /// If the thread cannot be started.
     pub(crate) fn starting(self: &Arc<Self>) -> io::Result<Sender<()>> {
         self.starting_asks(START_ASK_EVERY)
     }
@@ -88,12 +88,12 @@ impl Notifier {
         Ok(starting)
     }
 
-    /// Everything is up; also the end of a reload.
+    /// Reports that the start or a reload has finished.
     pub fn ready(&self, status: &str) {
         self.send(&format!("READY=1\nSTATUS={status}"));
     }
 
-    /// A reload begins; [`Notifier::ready`] ends it.
+    /// Reports that a reload has begun. [`Notifier::ready`] reports its end.
     pub fn reloading(&self) {
         let now = clock_gettime(ClockId::Monotonic);
         let micros = now.tv_sec as u64 * 1_000_000 + now.tv_nsec as u64 / 1000;
@@ -102,7 +102,7 @@ impl Notifier {
         ));
     }
 
-    /// The process is going down, and may take so long for it.
+    /// Reports that the shutdown has begun, and extends systemd's stop timeout to cover `drain_max`.
     pub fn stopping(&self, drain_max: Duration) {
         let micros = (drain_max + STOP_SLACK).as_micros();
         self.send(&format!(
@@ -110,7 +110,7 @@ impl Notifier {
         ));
     }
 
-    /// All is well.
+    /// Resets systemd's watchdog.
     pub fn alive(&self) {
         self.send("WATCHDOG=1");
     }
@@ -124,7 +124,7 @@ impl Notifier {
     }
 }
 
-/// `/path`, or `@name` for an abstract socket.
+/// `path` is `/path`, or `@name` for an abstract socket.
 fn connect(path: &OsStr) -> io::Result<(UnixDatagram, SocketAddr)> {
     let manager = match path.as_bytes() {
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
@@ -141,7 +141,7 @@ fn connect(path: &OsStr) -> io::Result<(UnixDatagram, SocketAddr)> {
     Ok((socket, manager))
 }
 
-/// The interval, if it is meant for the process `own`.
+/// The watchdog timeout from `WATCHDOG_USEC`, unless `WATCHDOG_PID` names a process other than `own`.
 fn watchdog(usec: Option<&str>, pid: Option<&str>, own: u32) -> Option<Duration> {
     if pid.is_some_and(|pid| pid.parse() != Ok(own)) {
         return None;
@@ -195,7 +195,7 @@ mod tests {
         assert_eq!(hear(&manager), "WATCHDOG=1");
         drop(manager);
         std::fs::remove_file(&path).expect("the socket's file");
-        // nobody listens any more: that is told in the log and nothing else
+        // a send to a closed socket is only logged
         notifier.alive();
     }
 
@@ -215,7 +215,7 @@ mod tests {
             );
         }
         drop(starting);
-        // the thread ends, and with it its part of the notifier
+        // the thread ends, and drops its clone of the notifier
         let deadline = Instant::now() + Duration::from_secs(10);
         while Arc::strong_count(&notifier) > 1 {
             assert!(Instant::now() < deadline, "it asks no more");

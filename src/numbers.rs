@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The numbers of the whole node: what the shards count, summed up, and what the process knows of itself.
+//! The metrics of the whole node: the sums over all shards, and the process's own memory and threads.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,7 +10,7 @@ use corqtt_shards::Clients;
 use serde::Serialize;
 use utoipa::ToSchema;
 
-/// Counters that a store keeps beyond the process, as its rows name them. The first is a maximum.
+/// The row names of the counters that the store persists across restarts. The first is a maximum; the others are sums.
 pub(crate) const LASTING: [&str; 9] = [
     "clients-maximum",
     "bytes-received",
@@ -23,7 +23,7 @@ pub(crate) const LASTING: [&str; 9] = [
     "inflight-dropped",
 ];
 
-/// The last known values of [`LASTING`]: written by the edge thread, read by the store's.
+/// The latest values of [`PERSISTENT_COUNTERS`]. The edge thread writes them, and the store thread reads them.
 #[derive(Debug, Default)]
 pub(crate) struct Lasting([AtomicU64; LASTING.len()]);
 
@@ -43,14 +43,14 @@ impl Lasting {
     }
 }
 
-/// What stays the same while the node runs.
+/// The inputs of a [`Snapshot`] that do not come from the shards.
 #[derive(Clone, Debug)]
 pub(crate) struct Node {
     /// Wall clock, seconds since 1970.
     started_secs: u64,
     started: Instant,
     clients: Arc<Clients>,
-    /// What [`LASTING`] goes on from.
+    /// The values of [`PERSISTENT_COUNTERS`] that this run continues from; zeros if it does not continue them.
     former: [u64; LASTING.len()],
     lasting: Option<Arc<Lasting>>,
 }
@@ -66,7 +66,8 @@ impl Node {
         }
     }
 
-    /// With a store that keeps [`LASTING`]; `goes_on`: from where the last process left it.
+    /// Reports the persistent counters to the store through `counters`. With `resumes`, they continue from their stored
+    /// values.
     pub(crate) fn with_lasting(self, lasting: Option<Arc<Lasting>>, goes_on: bool) -> Self {
         let former = lasting.as_ref().filter(|_| goes_on);
         Self {
@@ -77,11 +78,11 @@ impl Node {
     }
 }
 
-/// All numbers at one time.
+/// The metrics of the node at one moment.
 #[derive(Clone, Debug)]
 pub(crate) struct Snapshot {
     pub(crate) overall: Overall,
-    /// By shard.
+    /// Indexed by shard.
     pub(crate) shards: Vec<Numbers>,
 }
 
@@ -163,7 +164,7 @@ impl Overall {
 }
 
 impl Overall {
-    /// Those of [`LASTING`].
+    /// The fields that correspond to [`PERSISTENT_COUNTERS`], in the same order.
     const fn lasting(&mut self) -> [&mut u64; LASTING.len()] {
         [
             &mut self.clients_maximum,
@@ -179,12 +180,12 @@ impl Overall {
     }
 }
 
-/// Over all reasons.
+/// The sum of a counter over all its reasons.
 pub(crate) fn total_of(by_reason: &ByReason) -> u64 {
     by_reason.iter().map(|(_, count)| count).sum()
 }
 
-/// What the kernel says of this process.
+/// The memory and threads of this process, from `/proc/self/status`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Process {
     resident_bytes: u64,
@@ -220,7 +221,7 @@ fn wall_secs() -> u64 {
 pub(crate) mod tests {
     use super::*;
 
-    /// Two shards whose numbers all differ.
+    /// A snapshot of two shards with different values.
     pub(crate) fn snapshot() -> Snapshot {
         let shard = |n: u64| Numbers {
             bytes_received: 10 * n,

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A lane whose receiver is a task of a tokio runtime.
+//! Receives from a mailbox in a Tokio task.
 
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
@@ -8,7 +8,7 @@ use corqtt_port::lane::{self, Receiver, Sender};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
-/// The receiving side.
+/// A mailbox's receiver, registered with the Tokio runtime.
 #[derive(Debug)]
 pub(crate) struct Polled<T>(AsyncFd<Watched<T>>);
 
@@ -22,7 +22,7 @@ impl<T> AsRawFd for Watched<T> {
 }
 
 impl<T> Polled<T> {
-    /// A lane to a task of the runtime that this is called in.
+    /// Creates a mailbox whose receiver is registered with the current runtime.
     ///
     /// # Errors
     /// When the process has no file descriptor left.
@@ -31,50 +31,50 @@ impl<T> Polled<T> {
         Ok((sender, Self::new(receiver)?))
     }
 
-    /// The receiver of a lane made by [`lane::polled`], as a task of the runtime that this is called in.
+    /// Registers a receiver from [`mailbox::polled`] with the current runtime.
     ///
     /// # Errors
-    /// When the runtime cannot watch it.
+    /// When the runtime cannot register the mailbox's file descriptor.
     pub(crate) fn new(receiver: Receiver<T>) -> io::Result<Self> {
-        // SAFETY: the descriptor is the lane's eventfd, which lives in the receiver and is never replaced; the receiver
-        // is owned by what is made here.
+        // SAFETY: the descriptor is the mailbox's eventfd, which lives in the receiver and is never replaced. The `AsyncFd`
+        // owns the receiver.
         let watched =
             unsafe { AsyncFd::register_with_interest(Watched(receiver), Interest::READABLE) };
         Ok(Self(watched?))
     }
 
-    /// Takes all that is there, behind what `into` holds.
+    /// Appends all waiting messages to `into`.
     pub(crate) fn take(&self, into: &mut Vec<T>) {
         let Watched(receiver) = self.0.get_ref();
         receiver.disarm();
         receiver.drain(into);
     }
 
-    /// Waits until something may be there.
+    /// Waits until the mailbox may have messages. Spurious wake-ups are possible.
     pub(crate) async fn wait(&self) {
         if !self.0.get_ref().0.arm() {
             return;
         }
         match self.0.readable().await {
-            // edge-triggered: the next wake-up is an event of its own, and the counter is not looked at
+            // readiness is edge-triggered: each wake-up is a new event, so the eventfd's counter need not be read
             Ok(mut ready) => ready.clear_ready(),
-            // the runtime is going down, and this task with it
+            // the runtime is shutting down, and drops this task
             Err(_) => std::future::pending().await,
         }
     }
 }
 
-/// Handles what comes through a lane made by [`lane::polled`], in order; ends with the runtime that this is spawned on.
+/// Calls `handle` for each message of a mailbox from [`mailbox::polled`], in order, until the runtime shuts down.
 ///
 /// # Errors
-/// When the runtime cannot watch it.
+/// When the runtime cannot register the mailbox's file descriptor.
 pub(crate) async fn each<T>(receiver: Receiver<T>, mut handle: impl FnMut(T)) -> io::Result<()> {
     let lane = Polled::new(receiver)?;
     let mut taken = Vec::new();
     loop {
         lane.take(&mut taken);
         taken.drain(..).for_each(&mut handle);
-        // others on this thread have their turn, however much there is
+        // let the thread's other tasks run, even if the mailbox is never empty
         tokio::task::yield_now().await;
         lane.wait().await;
     }

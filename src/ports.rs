@@ -10,15 +10,15 @@ use corqtt_shards::ToShard;
 use crate::settings::Settings;
 use crate::store::{self, Opened};
 
-/// What the shards ask their questions of.
+/// Selects the real store and authentication, or test doubles.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Edges {
-    /// What the settings say.
+    /// The store and the auth source that the settings name.
     Real,
     /// Doubles that answer late and in random order.
     #[cfg(feature = "doubles")]
     Doubles {
-        /// Repeats a run.
+        /// Seeds the random delays, so that a run can be repeated.
         seed: u64,
     },
 }
@@ -26,7 +26,7 @@ pub enum Edges {
 type Answering = (Box<dyn Auth>, Box<dyn Store>, Vec<Sender<ToShard>>);
 
 impl Edges {
-    /// The store that the settings name; `None`: memory, or a double.
+    /// Opens the store that the settings name. Returns `None` for the memory store and for doubles.
     pub(crate) fn open(self, settings: &Settings) -> anyhow::Result<Option<Opened>> {
         match self {
             Self::Real => store::open(settings, settings.limits.store_bytes.unwrap_or(0)),
@@ -35,7 +35,7 @@ impl Edges {
         }
     }
 
-    /// The way of answers to operators.
+    /// The sender for the shards' replies to admin queries. Doubles add delays to it.
     pub(crate) fn replies(self, to: Sender<Reply>) -> Sender<Reply> {
         match self {
             Self::Real => to,
@@ -44,7 +44,7 @@ impl Edges {
         }
     }
 
-    /// A shard's authority, its store, and its ways to send marks.
+    /// A shard's default auth and store ports, and its senders for cumulative acks to each shard.
     #[cfg_attr(
         not(feature = "doubles"),
         expect(unused_variables, reason = "only doubles need to know the shard")

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The broker's process: reads settings, starts logging, then everything else, and takes every signal.
+//! The process's `main`: runs a subcommand, or starts the broker and handles signals until it stops.
 
 use std::io::Write;
 use std::process::ExitCode;
@@ -19,8 +19,8 @@ use crate::{
     watch,
 };
 
-/// Runs the broker until a signal ends it. The exit code is 0 after a drain, and where it had not started yet; 1 if it could
-/// not start or drain, 2 for a wrong command line.
+/// Runs the broker until a signal stops it. The exit code is 0 after a drain or a signal during the start, 1 if the start or
+/// the drain failed, and 2 for an invalid command line.
 pub fn main(edges: Edges) -> ExitCode {
     let mut words = std::env::args_os().skip(1);
     match words.next() {
@@ -75,7 +75,7 @@ pub fn main(edges: Edges) -> ExitCode {
         };
     }
     memory::set_up_allocator();
-    // before any other thread starts, so that all of them inherit it and signals come to the one that waits for them
+    // block the signals before any other thread starts: threads inherit the mask, so only the signal thread receives them
     let signals = signals::handled();
     if let Err(error) = signals.thread_block() {
         eprintln!("corqtt: signals cannot be blocked: {error}");
@@ -125,7 +125,7 @@ pub fn main(edges: Edges) -> ExitCode {
         }
         Err(error) => {
             log::error!("{error:#}");
-            // whoever starts it looks there, wherever its lines go
+            // a failed start must show on the console, even if the log goes elsewhere or is off
             if !settings.log.console || settings.log.level == settings::Level::Off {
                 logging::tell_console(&format!("{error:#}"));
             }
@@ -136,9 +136,9 @@ pub fn main(edges: Edges) -> ExitCode {
     code
 }
 
-/// `corqtt store`, on a store that no broker uses.
+/// Runs `corqtt store`. No broker may be using the store.
 fn with_store(command: &args::StoreCommand, settings: &Settings) -> ExitCode {
-    // a store may say what it had to do when it was opened
+    // print the warnings that a store logs while it opens
     let warnings = env_logger::Builder::new()
         .filter_level(log::LevelFilter::Warn)
         .format(|out, record| {
@@ -160,7 +160,7 @@ fn with_store(command: &args::StoreCommand, settings: &Settings) -> ExitCode {
     }
 }
 
-/// What a running broker is surrounded by.
+/// What the main loop needs besides the broker.
 struct Around<'a> {
     args: &'a Args,
     settings: &'a Settings,
@@ -179,7 +179,7 @@ fn run(broker: Broker, started: SystemTime, signals: &Signals, around: &Around<'
         }
     }) {
         if signal != Signal::SIGHUP {
-            // a node that its cluster excludes sends SIGTERM to itself
+            // a node that its cluster has excluded sends SIGTERM to itself
             match broker.exclusion() {
                 Some(cause) => log::info!(cause = cause; "server draining"),
                 None => log::info!(signal = signal.as_str(); "server draining"),
@@ -202,9 +202,9 @@ fn run(broker: Broker, started: SystemTime, signals: &Signals, around: &Around<'
     }
 }
 
-/// SIGHUP: every file that may change under a running broker is read again, and what cannot be used changes nothing.
+/// Handles SIGHUP: reads every reloadable file again. If a file is invalid, its previous contents stay in force.
 fn reload(broker: &Broker, watcher: &mut Watcher<'_>, around: &Around<'_>) {
-    // to the service manager a node that waits for its cluster is still starting
+    // systemd considers a node that waits for its cluster to be starting, and must not get READY=1 from a reload
     let is_serving = broker.is_serving();
     if is_serving {
         around.notifier.reloading();
@@ -230,7 +230,7 @@ fn version() -> String {
     }
 }
 
-/// Writes to standard output; that nobody reads it is no error.
+/// Writes to standard output, and ignores errors such as a closed pipe.
 fn print(text: &str, code: u8) -> ExitCode {
     let _ = std::io::stdout().lock().write_all(text.as_bytes());
     ExitCode::from(code)

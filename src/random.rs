@@ -1,13 +1,13 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Numbers that nobody can guess.
+//! Unpredictable random numbers.
 
 use anyhow::Context;
 use corqtt_port::kernel;
 
-/// Draws one.
+/// Returns a random number from the kernel.
 ///
 /// # Errors
-/// When the kernel has none.
+/// When the kernel cannot supply one.
 pub(crate) fn draw() -> anyhow::Result<u64> {
     kernel::random().context("no random numbers")
 }

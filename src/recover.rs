@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `corqtt cluster recover`: a stopped node goes on without a majority that is lost for good.
+//! `corqtt cluster recover`: turns a stopped node into a new cluster after the Raft majority is permanently lost.
 
 use std::io::Write;
 
@@ -24,10 +24,10 @@ usage: corqtt cluster recover [--confirm] [--flag=value]...
 Run it as the broker's user, in its directory and with its flags. corqtt --help describes them.
 ";
 
-/// Carries the command out, and says what it does.
+/// Runs the command, and writes its report to `out`.
 ///
 /// # Errors
-/// When the node was not recovered, be it only for want of `--confirm`.
+/// When the node was not recovered, which includes a run without `--confirm`.
 pub(crate) fn run(
     command: ClusterCommand,
     settings: &Settings,
@@ -50,7 +50,7 @@ pub(crate) fn run(
         lease: of_cluster.lease,
     };
     let cluster = recovery.carry_out(name, timeouts).with_context(place)?;
-    // it is done, whether anybody reads this or not
+    // the recovery has succeeded, so a failure to print is not an error
     let _ = writeln!(
         out,
         "{name} is now the only member of cluster {cluster:016x}; the old raft files are in {}\n\

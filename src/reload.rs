@@ -1,24 +1,24 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What came of a reload, thing by thing: taken over, or kept as it was and why.
+//! The results of a reload: which files took effect, which did not, and why.
 
 use std::collections::BTreeSet;
 
 use crate::args::Args;
 use crate::settings::Settings;
 
-/// One thing that a reload looked at.
+/// The result of reloading one item, such as a listener's certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outcome {
-    /// What it is, in the plural: certificates, say.
+    /// A plural noun for the log line, such as "certificates".
     what: &'static str,
-    /// Whose they are: the listener's, say.
+    /// The item's owner, such as a listener id.
     of: String,
-    /// Why the old ones still hold, and how much the operator should mind; None: the new ones do.
+    /// The log level and the reason if the old version stays in force. `None`: the new version took effect.
     kept_because: Option<(log::Level, String)>,
 }
 
 impl Outcome {
-    /// The new ones hold.
+    /// The new version took effect.
     #[must_use]
     pub fn taken_over(what: &'static str, of: &str) -> Self {
         Self {
@@ -28,7 +28,7 @@ impl Outcome {
         }
     }
 
-    /// The old ones still hold, because the new ones cannot be used.
+    /// The old version stays in force, because the new version is invalid.
     #[must_use]
     pub fn kept(what: &'static str, of: &str, why: impl Into<String>) -> Self {
         Self {
@@ -38,7 +38,7 @@ impl Outcome {
         }
     }
 
-    /// The old ones hold until a restart.
+    /// The old version stays in force until a restart.
     fn waits(what: &'static str, of: &str, why: String) -> Self {
         Self {
             kept_because: Some((log::Level::Warn, why)),
@@ -46,7 +46,7 @@ impl Outcome {
         }
     }
 
-    /// Tells the operator.
+    /// Writes the result to the log.
     pub fn log(&self) {
         let Self { what, of, .. } = self;
         match &self.kept_because {
@@ -58,7 +58,7 @@ impl Outcome {
     }
 }
 
-/// Settings themselves are read at start only. An operator who changed them and reloads is told that nothing happened.
+/// Settings are read only at start. Returns an outcome that says so if the settings have changed or become invalid.
 #[must_use]
 pub fn settings(args: &Args, in_force: &Settings) -> Option<Outcome> {
     let outcome = match Settings::load(args, std::env::vars_os()) {
@@ -77,7 +77,7 @@ pub fn settings(args: &Args, in_force: &Settings) -> Option<Outcome> {
     Some(outcome)
 }
 
-/// Names of the settings whose meaning differs. `in_force` covers the keys that [`Settings`] has no field for.
+/// The names of the settings that differ. The field `in_force` covers the keys that [`Settings`] has no field for.
 fn changed(before: &Settings, now: &Settings) -> Option<String> {
     let meaning = |settings: &Settings| Settings {
         named: Vec::new(),
@@ -98,7 +98,7 @@ fn changed(before: &Settings, now: &Settings) -> Option<String> {
         .map(|(name, _)| name.clone())
         .collect();
     if names.is_empty() {
-        // their values are not shown
+        // `named` omits the listener blocks and masks secrets, so one of those has changed
         return Some("mqtt.listeners or a secret".to_owned());
     }
     Some(names.into_iter().collect::<Vec<_>>().join(", "))

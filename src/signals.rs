@@ -8,11 +8,11 @@ use nix::sys::signal::{SigSet, Signal};
 
 use crate::logging;
 
-/// So long after the first signal SIGINT ends the process at once, as a crash would: somebody presses Ctrl-C once more.
+/// A SIGINT at least this long after the drain began exits at once, as a crash would. This is the second Ctrl-C.
 const INSIST: Duration = Duration::from_secs(1);
 
-/// The signals of the process. While the broker reads its store, which may take long, SIGTERM and SIGINT end the process at
-/// once: the store is as it was, or as after a crash.
+/// Receives the process's signals. While the broker reads its store, which may take long, SIGTERM and SIGINT end the process
+/// at once. That is safe: the store is unchanged, or in the same state as after a crash.
 #[derive(Debug)]
 pub struct Signals {
     came: mpsc::Receiver<Signal>,
@@ -20,7 +20,8 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// From now on they wait for the broker, which drains. Does not return if one has ended the process already.
+    /// From now on, SIGTERM and SIGINT start a drain instead of exiting. Never returns if a signal is already ending the
+    /// process.
     pub(crate) fn wait_for_broker(&self) {
         *self.wait.lock().unwrap_or_else(PoisonError::into_inner) = true;
     }
@@ -53,7 +54,7 @@ impl Signals {
                     }
                 };
                 if let Some(since) = draining {
-                    // whoever sends two at once means one, and a service manager may send SIGTERM as often as it likes
+                    // ignore repeated signals: two may arrive together, and a service manager may repeat SIGTERM
                     if signal == Signal::SIGINT && since.elapsed() >= INSIST {
                         log::warn!(signal = signal.as_str(); "server stopped before it had drained");
                         log.shutdown();
@@ -61,7 +62,7 @@ impl Signals {
                     }
                     continue;
                 }
-                // held to the end: no client gets in any more
+                // the lock is held through the exit, so that the broker cannot start to accept clients meanwhile
                 let waits = waits.lock().unwrap_or_else(PoisonError::into_inner);
                 if signal != Signal::SIGHUP && !*waits {
                     log::info!(signal = signal.as_str(); "server stopped before it had started");

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Certificates, keys and revocation lists: from files to what listeners show, at start and whenever they are read again.
+//! Builds TLS configurations from certificate, key and revocation list files, at start and on reload.
 
 mod diagnosis;
 pub(crate) mod expiry;
@@ -28,22 +28,22 @@ use rustls::{
 pub(crate) use self::shown::Shown;
 use crate::settings::{LinkTlsSettings, TlsSettings, TlsVersion};
 
-/// A shard serves nobody else while it signs, and no turn is to take longer.
+/// The time budget of a shard's turn. A shard serves no other client while it signs, so a slower key gets a warning.
 const SIGNATURE_MAX: Duration = Duration::from_millis(2);
 
-/// Tickets for 1.3 after a handshake: a client has one connection, and comes back with one of them.
+/// TLS 1.3 session tickets per handshake. An MQTT client has one connection, so it needs only one ticket to resume.
 const TICKETS: usize = 1;
 
-/// Records that one key of TLS 1.2 may encrypt, which has no way to take another. rustls allows 2^24 as RFC 9325 (section 4.4)
-/// recommends, on the assumption that each has 16 KiB: a client that gets 20,000 messages per second would be cut off after 14
-/// minutes. Ours are small; an attacker who saw 2^32 of the largest could tell them from noise with a probability of 2^-45
-/// (draft-irtf-cfrg-aead-limits).
+/// The most records that one TLS 1.2 key may encrypt; TLS 1.2 cannot update its keys. rustls allows 2^24, as RFC 9325
+/// (section 4.4) recommends for records of 16 KiB. That would disconnect a client that gets 20,000 messages per second after
+/// 14 minutes. MQTT records are small, and even 2^32 full-size records give an attacker only a 2^-45 chance of
+/// distinguishing them from random data (draft-irtf-cfrg-aead-limits).
 const TLS12_RECORDS_MAX: u64 = 1 << 32;
 
 static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     let mut provider = ring::default_provider();
-    // ring takes 1.3 ms for an exchange on P-384, ten times what the others take, and the client chooses: many that prefer it
-    // know the others too
+    // drop P-384: its key exchange takes 1.3 ms in ring, ten times as long as the others. The client chooses the group, and
+    // many clients that prefer P-384 also support the others.
     provider
         .kx_groups
         .retain(|group| group.name() != NamedGroup::secp384r1);
@@ -54,7 +54,7 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
                 hash_provider: of.common.hash_provider,
                 confidentiality_limit: of.common.confidentiality_limit.max(TLS12_RECORDS_MAX),
             };
-            // once in a process
+            // the leak happens once per process
             *suite = SupportedCipherSuite::Tls12(Box::leak(Box::new(Tls12CipherSuite {
                 common,
                 prf_provider: of.prf_provider,
@@ -67,15 +67,16 @@ static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
     Arc::new(provider)
 });
 
-/// Reads a listener's files. With `earlier`, clients that have a ticket of that time can still resume.
+/// Builds a listener's TLS configuration from its files. Session tickets issued under the `earlier` configuration stay
+/// valid.
 ///
 /// # Errors
-/// A file cannot be read, holds something else, or does not fit the others: the error names the file and the next step.
+/// When a file is unreadable or invalid, or does not match the others. The error names the file and the next step.
 pub fn terms(settings: &TlsSettings, earlier: Option<&Terms>) -> anyhow::Result<Terms> {
     limited_terms(settings, None, earlier)
 }
 
-/// As [`terms`], for a listener whose records have at most `record_bytes_max`.
+/// Like [`terms`], and limits the size of outgoing TLS records to `record_bytes_max`.
 fn limited_terms(
     settings: &TlsSettings,
     record_bytes_max: Option<usize>,
@@ -114,7 +115,7 @@ fn limited_terms(
     })
 }
 
-/// How long a handshake takes at least for the signature alone; `None` if the key cannot sign one.
+/// Measures how long the key takes to sign one handshake. `None` if it cannot sign one.
 fn signature(key: &PrivateKeyDer<'static>, provider: &CryptoProvider) -> Option<Duration> {
     let key = provider
         .key_provider
@@ -130,7 +131,7 @@ fn signature(key: &PrivateKeyDer<'static>, provider: &CryptoProvider) -> Option<
         let begun = Instant::now();
         signer.sign(b"handshake").ok().map(|_| begun.elapsed())
     };
-    // something else may have had the CPU meanwhile
+    // take the fastest of three, since the thread may be preempted
     (0..3).filter_map(|_| once()).min()
 }
 
@@ -143,7 +144,7 @@ fn clients(
     let mut builder = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone());
     if let Some(path) = revoked {
         let lists = pem::revocation_lists(path)?;
-        // the list is about clients; one for the authorities between would be another file
+        // the revocation list covers client certificates only; intermediate CAs would need a list of their own
         builder = builder.with_crls(lists).only_check_end_entity_revocation();
     }
     let inner = builder
@@ -152,12 +153,12 @@ fn clients(
     Ok(Arc::new(FewBetween(inner)))
 }
 
-/// Certificates between a client's own and its authority, and their bytes: every way through them is tried before the client
-/// has proved anything, and ten certificates can make that last for seconds.
+/// Limits on the number and total size of a client's intermediate certificates. The verifier tries every path through them
+/// before the client has proved anything, which can take seconds for ten certificates.
 const BETWEEN_MAX: usize = 3;
 const BETWEEN_BYTES_MAX: usize = 16 * 1024;
 
-/// Judges clients with few certificates between.
+/// A client certificate verifier that refuses long chains before it verifies them.
 #[derive(Debug)]
 struct FewBetween(Arc<dyn ClientCertVerifier>);
 
@@ -216,10 +217,10 @@ impl ClientCertVerifier for FewBetween {
     }
 }
 
-/// What links to other nodes show.
+/// Loads the certificates with which this node authenticates on links to other nodes.
 ///
 /// # Errors
-/// A file cannot be read, holds something else, or does not fit the others.
+/// When a file is unreadable or invalid, or does not match the others.
 pub fn identity(settings: &LinkTlsSettings) -> anyhow::Result<Identity> {
     let authorities = roots(&settings.ca_cert)?;
     let (chain, key) = chain_and_key(&settings.node_cert, &settings.node_key)?;
@@ -232,8 +233,8 @@ pub fn identity(settings: &LinkTlsSettings) -> anyhow::Result<Identity> {
     )?)
 }
 
-/// The client's side of TLS to a server that `authorities` signed, or one of the system's authorities. `identity` names
-/// the files with the client's own certificate and key.
+/// A TLS client configuration that trusts the CAs in `authorities`, or else the system's CAs. `identity` names the files
+/// with the client's own certificate and key.
 pub(crate) fn client(
     authorities: Option<&Path>,
     identity: Option<(&Path, &Path)>,

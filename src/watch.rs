@@ -9,7 +9,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// Time between two looks at the files.
+/// The interval between two checks of the files.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long all files of a set must stay as they are. A writer gets this much time between two writes, and between a
 /// certificate and its key. It also outlasts the coarsest timestamps of a file system.

@@ -15,7 +15,7 @@ fn corqtt(flags: &[&str]) -> Run {
     with_environment(flags, &[])
 }
 
-/// Runs the binary with these variables and no others that mean something to it.
+/// Runs the binary with these environment variables, and without inherited ones that it would read as settings.
 fn with_environment(flags: &[&str], variables: &[(&str, &str)]) -> Run {
     let mut command = Command::new(env!("CARGO_BIN_EXE_corqtt"));
     for (name, _) in std::env::vars_os() {

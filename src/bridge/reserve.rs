@@ -11,7 +11,7 @@ use corqtt_port::bridge::Backlog;
 
 use super::config::{Config, Full};
 
-/// The reserve is one part in so many of the buffer.
+/// The reserve is `1 / PARTS` of the buffer.
 const PARTS: u64 = 4;
 
 /// Written by the producers' thread, read by the shards.
@@ -43,7 +43,7 @@ impl Reserve {
         }
     }
 
-    /// Takes for each queue whether Kafka takes its records. While none works, all may use the whole buffer.
+    /// `are_up` says for each queue whether Kafka accepts its records. While none is up, all may use the whole buffer.
     pub(super) fn update(&self, are_up: impl Iterator<Item = bool> + Clone) {
         let is_any_up = are_up.clone().any(|is_up| is_up);
         for ((_, is_blocked), is_up) in self.topics.iter().zip(are_up) {

@@ -11,7 +11,7 @@ use super::http::{Login, LoginTask};
 use crate::settings::LoginSettings;
 use crate::tls::Shown;
 
-/// What the files hold. Clones share it.
+/// The HTTP interface's certificate and login state. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Guard {
     login: Arc<Login>,

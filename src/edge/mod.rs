@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The edge thread: what talks to the outside but not MQTT. Today HTTP, `$SYS`, the service manager's watchdog, and what
-//! other nodes ask of this one's statistics.
+//! The edge thread, which talks to the outside world in everything but MQTT: HTTP, the `$SYS` timer, systemd's watchdog, and
+//! other nodes' requests for statistics.
 //!
-//! It shares nothing with the shards but lanes, so however slow its callers are, no client feels it.
+//! It reaches the shards only through mailboxes, so a slow HTTP caller never delays an MQTT client.
 
 mod guard;
 pub(crate) mod http;
@@ -38,10 +38,10 @@ use crate::settings::{AuthWay, HttpSettings, Settings};
 use crate::store::StoreNumbers;
 use crate::tls::Shown;
 
-/// How long the end of the thread may take; what it still does then is dropped with the process.
+/// How long shutdown waits for the thread. After that, the process exits without it.
 const END_MAX: Duration = Duration::from_secs(2);
 
-/// What the thread is given.
+/// Everything that the edge thread needs to start.
 pub(crate) struct Parts {
     pub(crate) edges: Edges,
     pub(crate) inboxes: Vec<Sender<ToShard>>,
@@ -58,24 +58,24 @@ pub(crate) struct Parts {
     pub(crate) auth_admin: Option<Arc<crate::auth::Admin>>,
     pub(crate) notifier: Arc<Notifier>,
     pub(crate) log: LogHandle,
-    /// Where the process stands when the thread begins.
+    /// The broker's phase when the thread starts.
     pub(crate) phase: Phase,
-    /// `None`: a node by itself.
+    /// `None` on a single node.
     pub(crate) cluster: Option<Proposer>,
-    /// Of the store, if there is one that counts.
+    /// The store's metrics, if it has any.
     pub(crate) store: Option<Arc<StoreNumbers>>,
-    /// Of the Kafka bridge, if there is one.
+    /// The Kafka bridge's metrics, if there is a bridge.
     pub(crate) bridge: Option<Arc<bridge::Metrics>>,
-    /// What the store keeps of the node's counters.
+    /// The counters that the store persists across restarts.
     pub(crate) lasting: Option<Arc<Lasting>>,
-    /// They go on from there.
+    /// Whether `counters` continue from their stored values (`restore-sys-info-restart`).
     pub(crate) counters_go_on: bool,
-    /// The settings as they hold, secrets masked.
+    /// The effective settings, with secrets masked.
     pub(crate) settings: serde_json::Value,
     pub(crate) maxima: Maxima,
 }
 
-/// The HTTP interface with its addresses taken.
+/// The HTTP interface, bound to its addresses but not serving yet.
 pub(crate) struct Http {
     listeners: Vec<(TcpListener, SocketAddr)>,
     access: Access,
@@ -93,10 +93,10 @@ impl Http {
         Guard::open(&settings.login).map(drop)
     }
 
-    /// Takes the addresses, and reads the files of the `dashboard` block. `mqtt` are the listeners for MQTT clients.
+    /// Binds the addresses, and reads the files of the `dashboard` block. `mqtt` are the listeners for MQTT clients.
     ///
     /// # Errors
-    /// When an address cannot be had, or a file cannot be used.
+    /// When an address cannot be bound, or a file cannot be used.
     pub(crate) fn bind(
         http: &HttpSettings,
         settings: &Settings,
@@ -131,7 +131,7 @@ impl Http {
         })
     }
 
-    /// Answers from a thread of its own while the broker starts, which may take long after a crash.
+    /// Answers health checks on a thread of its own while the broker starts, which may take long after a crash.
     ///
     /// # Errors
     /// When the process has no thread or file descriptor left.
@@ -151,13 +151,13 @@ impl Http {
                 match listeners.into_iter().map(polled).collect() {
                     Ok(listeners) => {
                         tokio::spawn(http::serve(listeners, tls, app, Arc::default()));
-                        // the sender is dropped
+                        // returns when the `StartupServer` is dropped
                         let _ = over.await;
                     }
                     Err(error) => log::warn!(error:% = error; "HTTP does not answer before the broker has started"),
                 }
             });
-            // connections end where they are
+            // drop the open connections without waiting for them
             runtime.shutdown_background();
         };
         let thread = std::thread::Builder::new()
@@ -174,7 +174,7 @@ impl Http {
         self.guard.shown()
     }
 
-    /// Where it listens.
+    /// The bound addresses.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = SocketAddr> {
         self.listeners.iter().map(|(_, address)| *address)
     }
@@ -191,7 +191,7 @@ fn polled(listener: TcpListener) -> io::Result<tokio::net::TcpListener> {
     tokio::net::TcpListener::from_std(listener)
 }
 
-/// What answers until the edge thread does; it ends when this is dropped.
+/// The thread that answers HTTP until the edge thread does. Dropping this stops the thread.
 #[derive(Debug)]
 pub(crate) struct Meanwhile {
     started: Option<oneshot::Sender<()>>,
@@ -201,16 +201,16 @@ pub(crate) struct Meanwhile {
 impl Drop for Meanwhile {
     fn drop(&mut self) {
         drop(self.started.take());
-        // a panic of it has ended the process already
+        // a panic in the thread would have ended the process already
         let _ = self.thread.take().map(JoinHandle::join);
     }
 }
 
-/// The running thread.
+/// The main thread's handle to the edge thread.
 #[derive(Debug)]
 pub(crate) struct Edge {
     thread: JoinHandle<()>,
-    /// In a drain the shards were asked for their numbers a last time.
+    /// Signals that the thread has collected the shards' final metrics, at the start of a drain.
     counted: mpsc::Receiver<()>,
     ended: mpsc::Receiver<()>,
     phase: watch::Sender<Phase>,
@@ -219,7 +219,7 @@ pub(crate) struct Edge {
 }
 
 impl Edge {
-    /// Starts the thread; when it returns, HTTP answers and `$SYS` can be read.
+    /// Starts the thread. When this returns, HTTP is served and the `$SYS` topics are published.
     ///
     /// # Errors
     /// When the process has no thread or file descriptor left.
@@ -240,7 +240,7 @@ impl Edge {
             .name("edge".to_owned())
             .spawn(move || {
                 run(parts, phases, &ready, &counting);
-                // main may have given up on it
+                // the main thread may have stopped waiting
                 let _ = ending.send(());
             })
             .context("the edge thread cannot be started")?;
@@ -270,7 +270,8 @@ impl Edge {
         self.guard.as_ref().map(|guard| &**guard.login())
     }
 
-    /// Tells the thread that clients may come, on a thread of its own. False: the broker is on its way down already.
+    /// Returns a closure with which any thread can switch the phase from `Joining` to `Serving`. The closure returns false
+    /// if the phase was not `Joining`, for example because the shutdown has begun.
     pub(crate) fn serving(&self) -> impl FnOnce() -> bool + Send + 'static {
         let phase = self.phase.clone();
         move || {
@@ -284,15 +285,15 @@ impl Edge {
         }
     }
 
-    /// Clients may come.
+    /// Whether the broker accepts clients.
     pub(crate) fn is_serving(&self) -> bool {
         *self.phase.borrow() == Phase::Serving
     }
 
-    /// Clients will be told goodbye: `/readyz` says so. When it returns, the counters that outlive the process are known.
+    /// Enters the drain phase, in which `/readyz` fails. Waits until the persistent counters have their final values.
     pub(crate) fn drain(&self) {
         self.phase.send_replace(Phase::Draining);
-        // a shard that does not answer has been told of
+        // do not let a stuck shard delay the drain
         let _ = self.counted.recv_timeout(ANSWER_MAX);
     }
 
@@ -300,7 +301,7 @@ impl Edge {
     pub(crate) fn stop(self) {
         self.phase.send_replace(Phase::Over);
         if self.ended.recv_timeout(END_MAX).is_ok() {
-            // a panic of it has ended the process already
+            // a panic in the thread would have ended the process already
             let _ = self.thread.join();
         }
     }
@@ -324,21 +325,21 @@ fn run(
         Ok(queries) => queries,
         Err(error) => return drop(ready.send(Err(error))),
     };
-    // main waits for it
+    // `Edge::start` waits for this message
     drop(ready.send(Ok(())));
     runtime.block_on(async {
-        // the sender is only dropped with the broker
+        // `wait_for` fails only if the `Edge` was dropped, which also means shutdown
         let ends = |phase: &Phase| matches!(phase, Phase::Draining | Phase::Over);
         let _ = over.wait_for(ends).await;
         let _ = queries.count().await;
         let _ = counting.send(());
         let _ = over.wait_for(|phase| *phase == Phase::Over).await;
     });
-    // tasks end where they are
+    // drop the remaining tasks without waiting for them
     runtime.shutdown_background();
 }
 
-/// Spawns everything, once `$SYS` is there.
+/// Publishes `$SYS` for the first time, and then spawns the thread's tasks.
 async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<ShardQueries>> {
     let node = Node::start(parts.clients).with_lasting(parts.lasting, parts.counters_go_on);
     let queries = Arc::new(ShardQueries::new(parts.inboxes, parts.edges, node, phases)?);
@@ -397,15 +398,15 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
     Ok(queries)
 }
 
-/// Tells the service manager that all is well as long as every shard answers.
+/// Resets systemd's watchdog for as long as every shard answers.
 async fn watch_over(queries: Arc<ShardQueries>, notifier: Arc<Notifier>, within: Duration) {
-    // twice in the interval, as sd_watchdog_enabled(3) asks, and so that one late answer is no alarm
+    // at least twice per timeout, as sd_watchdog_enabled(3) recommends, with a margin for a slow answer from the shards
     let every = (within / 2).saturating_sub(ANSWER_MAX).max(within / 4);
     let mut ticks = interval(every);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        // shards end one by one in a drain, which has a deadline of its own
+        // do not check the shards in a drain: they stop one by one, and the drain has its own deadline
         match queries.phase() {
             Phase::Joining | Phase::Serving => match queries.snapshot().await {
                 Ok(_) => notifier.alive(),

@@ -1,9 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Asks the shards on behalf of everybody on the edge thread: HTTP, `$SYS`, the watchdog, other nodes.
+//! Collects the shards' metrics for HTTP, `$SYS`, the watchdog and other nodes, and passes `$SYS` messages to the shards.
 //!
-//! * One question of a kind is on its way to a shard at a time, so a shard that is stuck gathers no more of them.
-//! * Every wait has a deadline. Who asks within [`FRESH`] of the last answer gets that one, and so does who asks while
-//!   an answer is on its way; a shard that did not answer is remembered as long.
+//! A shard has at most one outstanding query of each kind, so queries do not pile up at a stuck shard. Every wait has a
+//! deadline. Concurrent callers share one result, which is cached for [`FRESH`], even if it is a timeout.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -25,21 +24,21 @@ use crate::numbers::{Node, Snapshot};
 use crate::polled::Polled;
 use crate::ports::Edges;
 
-/// How old numbers may be that somebody is told.
+/// How long collected metrics are cached.
 const FRESH: Duration = Duration::from_millis(100);
 /// How long a shard may take to answer. A turn takes 2 ms.
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(1);
 
-/// Where the process stands.
+/// The broker's lifecycle phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Phase {
-    /// The cluster is not there yet, or not this node in it.
+    /// The node waits for its cluster, and accepts no clients yet.
     Joining,
-    /// Clients are welcome.
+    /// The broker accepts clients.
     Serving,
-    /// Clients are told goodbye.
+    /// The broker disconnects its clients before it stops.
     Draining,
-    /// The edge thread ends.
+    /// The edge thread is stopping.
     Over,
 }
 
@@ -60,7 +59,7 @@ impl fmt::Display for Silent {
     }
 }
 
-/// What the edge thread knows of the broker.
+/// The edge thread's access to the shards and to the broker's phase.
 #[derive(Debug)]
 pub(crate) struct ShardQueries {
     node: Node,
@@ -76,7 +75,7 @@ struct Asking {
 }
 
 impl ShardQueries {
-    /// For use in the runtime that this is called in.
+    /// Must be called within the runtime that will use the result.
     pub(crate) fn new(
         inboxes: Vec<Sender<ToShard>>,
         edges: Edges,
@@ -104,7 +103,7 @@ impl ShardQueries {
         *self.phase.borrow()
     }
 
-    /// The numbers of all shards, none older than [`FRESH`].
+    /// The metrics of all shards, from the cache if that is younger than [`FRESH`].
     pub(crate) async fn snapshot(&self) -> Result<Arc<Snapshot>, Silent> {
         let mut asking = self.asking.lock().await;
         if let Some((at, outcome)) = &asking.last
@@ -115,7 +114,7 @@ impl ShardQueries {
         self.look(&mut asking).await
     }
 
-    /// comqtt's statistics as one of the nodes of a cluster tells them, or why they are missing.
+    /// This node's entry in the cluster-wide statistics: comqtt's fields, or `missing` with the reason.
     pub(crate) async fn statistics(&self) -> Value {
         match self.snapshot().await {
             Ok(snapshot) => json!(snapshot.overall),
@@ -123,16 +122,16 @@ impl ShardQueries {
         }
     }
 
-    /// Tells them to whichever node asks.
+    /// Answers other nodes' requests for [`Self::statistics`].
     pub(crate) async fn tell_nodes(self: Arc<Self>, mut asked: mpsc::Receiver<StatisticsAsked>) {
         while let Some(asking) = asked.recv().await {
             let statistics = self.statistics().await.to_string();
-            // it may be gone
+            // the requester may have stopped waiting
             let _ = asking.send(statistics.into_bytes());
         }
     }
 
-    /// The numbers as they are, however fresh the last ones were.
+    /// The metrics of all shards, bypassing the cache.
     pub(crate) async fn count(&self) -> Result<Arc<Snapshot>, Silent> {
         self.look(&mut *self.asking.lock().await).await
     }
@@ -144,17 +143,17 @@ impl ShardQueries {
         outcome
     }
 
-    /// Hands each shard its messages, to be published below `$SYS/`; returns how many shards are still at the last
-    /// ones and get none.
+    /// Gives each shard its `$SYS` messages. Returns how many shards were skipped because they have not finished the
+    /// previous ones.
     pub(crate) async fn publish(&self, messages: Vec<VecDeque<Arc<Message>>>) -> usize {
         self.asking.lock().await.shards.publish(messages)
     }
 
-    /// Returns once everything that shards were given before can be seen by every client.
+    /// Waits until the messages that the shards were given earlier are visible to every client.
     pub(crate) async fn settle(&self) -> Result<(), Silent> {
         let mut asking = self.asking.lock().await;
-        // the first answer says that a turn has handled what came before; the second comes from a later turn, so what
-        // that one had for other shards is in their inboxes
+        // The first answer proves that a turn has handled the earlier messages. The second comes from a later turn, so
+        // whatever the first turn sent to other shards has reached their mailboxes.
         for _ in 0..2 {
             asking.shards.numbers().await?;
         }
@@ -162,7 +161,7 @@ impl ShardQueries {
     }
 }
 
-/// Kinds of questions, for a shard each has one bit.
+/// The kinds of query. A query's id is `shard * KINDS + kind`.
 const NUMBERS: u64 = 0;
 const SYSTEM: u64 = 1;
 const KINDS: u64 = 2;
@@ -172,7 +171,7 @@ struct Shards {
     inboxes: Vec<Sender<ToShard>>,
     reply: Sender<Reply>,
     replies: Polled<Reply>,
-    /// By shard and kind: a question is on its way.
+    /// By shard and kind: whether a query is outstanding.
     asked: Vec<[bool; KINDS as usize]>,
 }
 
@@ -188,7 +187,7 @@ impl Shards {
         })
     }
 
-    /// Asks unless such a question is on its way already; false then.
+    /// Sends a query. Returns false, and sends nothing, if the shard has an outstanding query of this kind.
     fn ask(&mut self, shard: usize, kind: u64, ask: Ask) -> bool {
         let asked = &mut self.asked[shard][kind as usize];
         if std::mem::replace(asked, true) {
@@ -202,7 +201,7 @@ impl Shards {
         true
     }
 
-    /// Takes what has come. Numbers go to `answers`.
+    /// Handles the replies that have arrived, and stores each shard's metrics in `answers`.
     fn take(&mut self, answers: &mut [Option<Numbers>]) {
         let mut replies = Vec::new();
         self.replies.take(&mut replies);
@@ -217,7 +216,7 @@ impl Shards {
 
     async fn numbers(&mut self) -> Result<Vec<Numbers>, Silent> {
         let count = self.inboxes.len();
-        // what comes late from an earlier round is too old
+        // discard late replies to an earlier round, which are out of date
         self.take(&mut vec![None; count]);
         let mut answers = vec![None; count];
         for shard in 0..count {
@@ -229,7 +228,7 @@ impl Shards {
                 self.take(&mut answers);
             }
         };
-        // who did not answer is seen below
+        // after a timeout, the missing answers are found below
         let _ = timeout(ANSWER_MAX, all).await;
         let silent: Vec<_> = (0..count).filter(|at| answers[*at].is_none()).collect();
         if silent.is_empty() {
@@ -257,7 +256,7 @@ pub(crate) mod tests {
 
     use super::*;
 
-    /// A `ShardQueries` and what its shards get. It lives in a runtime whose clock is the test's.
+    /// A `ShardQueries` with the shards' ends of its mailboxes, for a runtime with a paused clock.
     pub(crate) struct Rig {
         pub(crate) queries: Arc<ShardQueries>,
         inboxes: Vec<Receiver<ToShard>>,
@@ -279,7 +278,7 @@ pub(crate) mod tests {
             }
         }
 
-        /// The questions that a shard has got since the last look.
+        /// The queries that a shard has received since the last call.
         fn questions(&self, shard: usize) -> Vec<Query> {
             let mut taken = Vec::new();
             self.inboxes[shard].drain(&mut taken);
@@ -292,7 +291,7 @@ pub(crate) mod tests {
                 .collect()
         }
 
-        /// Answers what a shard was asked; returns how many questions that were.
+        /// Answers a shard's outstanding queries, and returns their number.
         pub(crate) fn answer(&self, shard: usize, bytes_received: u64) -> usize {
             let questions = self.questions(shard);
             for query in &questions {
@@ -310,10 +309,10 @@ pub(crate) mod tests {
             questions.len()
         }
 
-        /// Asks, and lets these shards answer.
+        /// Takes a snapshot, to which only the shards in `answering` reply.
         async fn snapshot(&self, answering: &[usize]) -> Result<Arc<Snapshot>, Silent> {
             let answers = async {
-                // the question is asked in the first poll of the other
+                // again, because the query is sent only when the other future is first polled
                 for shard in answering {
                     self.answer(*shard, 7);
                 }
@@ -392,7 +391,7 @@ pub(crate) mod tests {
                 tokio::time::advance(FRESH).await;
                 assert!(rig.snapshot(&[0]).await.is_err());
             }
-            // it comes back: the one old answer is thrown away, and it is asked anew
+            // the shard recovers: its late answer is discarded, and it is asked again
             assert_eq!(rig.answer(1, 1), 1);
             tokio::time::advance(FRESH).await;
             let snapshot = rig.snapshot(&[0, 1]).await.expect("both answer");
@@ -406,7 +405,7 @@ pub(crate) mod tests {
             let rig = Rig::new(1);
             let impatient = timeout(ANSWER_MAX / 4, rig.queries.snapshot()).await;
             assert!(impatient.is_err());
-            // the question is still on its way, and its answer will do
+            // the query is still outstanding, and its answer is used
             let snapshot = rig.snapshot(&[0]).await.expect("it answers");
             assert_eq!(snapshot.overall.bytes_received, 7);
         });

@@ -14,7 +14,7 @@ use tokio::time::{MissedTickBehavior, interval};
 use crate::edge::shard_queries::{Phase, ShardQueries};
 use crate::numbers::{Snapshot, total_of};
 
-/// The messages of each shard: each tells of itself, and the first of the whole node too.
+/// The messages that each shard publishes: its own metrics, and for shard 0 also the node's.
 pub(crate) fn messages(snapshot: &Snapshot) -> Vec<VecDeque<Arc<Message>>> {
     let shards = snapshot.shards.iter().enumerate();
     let mut all: Vec<VecDeque<_>> = shards
@@ -65,7 +65,7 @@ fn of_node(snapshot: &Snapshot) -> Vec<(&'static str, String)> {
         .collect()
 }
 
-/// What a shard counts by itself.
+/// The topics below `shards/N/`, with their values.
 fn of_shard(shard: &Numbers) -> [(&'static str, u64); 12] {
     [
         ("load/bytes/received", shard.bytes_received),
@@ -83,11 +83,11 @@ fn of_shard(shard: &Numbers) -> [(&'static str, u64); 12] {
     ]
 }
 
-/// What this node knows of its cluster: by topic, so that those of a node that is no member any more can be cleared.
+/// The cluster's topics with their values. A map, so that the topics of a former member can be found and cleared.
 fn of_cluster(status: &CoreStatus, clients_connected: usize) -> BTreeMap<String, String> {
     let leader = status.leader_name().unwrap_or_default();
     let of_all = [
-        // without one the topic is empty
+        // an empty payload if there is no leader
         ("leader", leader.to_owned()),
         ("lease", u8::from(status.is_current()).to_string()),
         ("clients/connected", clients_connected.to_string()),
@@ -112,13 +112,13 @@ pub(crate) fn message(topic: &str, value: String) -> Message {
     }
 }
 
-/// Who publishes it.
+/// Publishes the `$SYS` topics.
 #[derive(Debug)]
 pub(crate) struct System {
     queries: Arc<ShardQueries>,
-    /// `None`: a node by itself.
+    /// `None` on a single node.
     cluster: Option<Proposer>,
-    /// Topics of the cluster that have a message.
+    /// The cluster topics that may have a retained message.
     told: BTreeSet<String>,
 }
 
@@ -164,9 +164,9 @@ impl System {
     /// Publishes at every interval, until the drain.
     pub(crate) async fn keep_publishing(mut self, every: Duration) {
         let mut ticks = interval(every);
-        // after a pause of the machine once is enough
+        // do not catch up on missed ticks after the machine was suspended
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        // the first comes at once, and that one was published at start
+        // skip the first tick, which is immediate: the start has already published once
         ticks.tick().await;
         loop {
             ticks.tick().await;
@@ -178,7 +178,7 @@ impl System {
     }
 }
 
-/// An empty message clears what was told before and is not said any more.
+/// Adds an empty payload, which clears the retained message, for each `published` topic that is no longer in `rows`.
 fn with_cleared(
     mut rows: BTreeMap<String, String>,
     told: &BTreeSet<String>,

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A log file that is rotated by size; older ones are numbered by time, compressed and removed.
+//! A log file that is rotated by size. Rotated files get a timestamp, and are compressed and eventually removed.
 //!
-//! `corqtt.log` becomes `corqtt-2026-11-22T10-00-00.000.log`, and `….log.gz` when compressed. Compressing runs on a
-//! thread of its own, one at a time, so that it never holds lines up; a half-written one has another ending and is
-//! removed by the next run.
+//! `corqtt.log` becomes `corqtt-2026-11-22T10-00-00.000.log`, and `….log.gz` when compressed. One background thread
+//! compresses, so that logging never waits for it. An unfinished archive ends in `.gz.part`, and the next cleanup removes
+//! it.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -17,12 +17,12 @@ use flate2::write::GzEncoder;
 use super::clock::{self, Moment};
 use crate::settings::Rotation;
 
-/// Log files may name clients and users: they are not for everybody.
+/// Not world-readable, because log lines name clients and users.
 const MODE: u32 = 0o640;
 
 const PARTIAL: &str = ".gz.part";
 
-/// Bytes that wait at most before they are written.
+/// Buffered lines are written as soon as they reach this size.
 const WAITING_BYTES_MAX: usize = 1 << 20;
 
 pub(super) struct RotatingFile {
@@ -35,7 +35,7 @@ pub(super) struct RotatingFile {
     waiting: Vec<u8>,
     failed: Option<io::Error>,
     tidying: Option<JoinHandle<()>>,
-    /// A rotation came while the last one was still being tidied.
+    /// A file was rotated, and no cleanup has started since.
     is_untidy: bool,
 }
 
@@ -64,13 +64,13 @@ impl RotatingFile {
         &self.path
     }
 
-    /// Takes a line, to be written soon.
+    /// Buffers a line. Rotates the file first if the line would not fit.
     pub(super) fn take(&mut self, line: &[u8]) {
         let held = self.size + self.waiting.len() as u64;
         if held > 0 && held + line.len() as u64 > self.rotation.size_bytes {
             self.write_waiting();
             if let Err(error) = self.rotate(clock::now()) {
-                // the file grows on: a long log is better than none
+                // keep writing to the same file: an oversized log is better than none
                 self.failed = Some(error);
             }
         }
@@ -80,7 +80,7 @@ impl RotatingFile {
         }
     }
 
-    /// Writes what waits, and says whether there was anything. An error may be of an earlier line, or of a rotation.
+    /// Writes the buffered lines, and returns whether there were any. An error may come from an earlier write or a rotation.
     pub(super) fn write(&mut self) -> io::Result<bool> {
         let any = !self.waiting.is_empty();
         self.write_waiting();
@@ -95,7 +95,7 @@ impl RotatingFile {
         self.waiting.clear();
     }
 
-    /// Opens the path again: someone moved the file away, or wants to.
+    /// Opens the path again, for tools such as logrotate that rename the file.
     pub(super) fn reopen(&mut self) -> io::Result<()> {
         self.write_waiting();
         (self.file, self.size) = open(&self.path)?;
@@ -104,7 +104,7 @@ impl RotatingFile {
 
     fn rotate(&mut self, now: Moment) -> io::Result<()> {
         if !self.file.metadata()?.is_file() {
-            // a device keeps nothing
+            // a device or a pipe cannot be rotated
             self.size = 0;
             return Ok(());
         }
@@ -116,7 +116,7 @@ impl RotatingFile {
             backup = backup_path(&self.path, moment);
         }
         match fs::rename(&self.path, &backup) {
-            // somebody moved it away, or an earlier rotation could not open a new one
+            // the file was moved away, or an earlier rotation could not open a new one
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             renamed => renamed?,
         }
@@ -133,12 +133,12 @@ impl RotatingFile {
         let tidying = std::thread::Builder::new()
             .name("log-tidy".to_owned())
             .spawn(move || tidy(&path, &rotation, now));
-        // without a thread now, the next rotation tries again
+        // if the thread cannot be started, the next rotation tries again
         self.tidying = tidying.ok();
         self.is_untidy = self.tidying.is_none();
     }
 
-    /// Waits until rotated files are tidied.
+    /// Writes the buffered lines, and waits until the rotated files are cleaned up.
     pub(super) fn finish(&mut self) {
         self.write_waiting();
         if let Some(tidying) = self.tidying.take() {
@@ -161,7 +161,7 @@ fn open(path: &Path) -> io::Result<(File, u64)> {
     Ok((file, size))
 }
 
-/// The part of a file's name before the moment, and the ending after it.
+/// The parts of a rotated file's name before and after the timestamp.
 fn name_parts(path: &Path) -> (String, String) {
     let stem = path.file_stem().unwrap_or_default().to_string_lossy();
     let ending = path
@@ -181,14 +181,14 @@ fn with_ending(path: &Path, ending: &str) -> PathBuf {
     PathBuf::from(name)
 }
 
-/// A rotated file: its moment as in the name, and whether it is compressed.
+/// A rotated file. `timestamp` is the text from its name.
 struct Backup {
     moment: String,
     path: PathBuf,
     is_compressed: bool,
 }
 
-/// Removes rotated files that are too many or too old and compresses the others. What fails is left for the next run.
+/// Removes surplus and expired rotated files, and compresses the others. The next cleanup retries whatever fails.
 fn tidy(path: &Path, rotation: &Rotation, now: Moment) {
     let mut backups = backups(path);
     // newest first
@@ -202,7 +202,7 @@ fn tidy(path: &Path, rotation: &Rotation, now: Moment) {
         if too_many || too_old {
             let _ = fs::remove_file(&backup.path);
         } else if rotation.compress && !backup.is_compressed && compress(&backup.path).is_err() {
-            // it may have taken the last room
+            // the partial archive may have filled the disk
             let _ = fs::remove_file(with_ending(&backup.path, PARTIAL));
         }
     }
@@ -252,7 +252,7 @@ fn strip<'a>(name: &'a str, ending: &str) -> (&'a str, bool) {
     }
 }
 
-/// Whether a part of a name has the shape that a rotation gave it; other files are not ours to remove.
+/// Whether `text` is a timestamp as rotation writes it. Other files in the directory must not be removed.
 fn is_moment(text: &str) -> bool {
     const SHAPE: &[u8] = b"0000-00-00T00-00-00.000";
     text.len() == SHAPE.len()
@@ -262,7 +262,7 @@ fn is_moment(text: &str) -> bool {
         })
 }
 
-/// Compresses a file to its name with `.gz`, and removes it once that is whole and on the disk.
+/// Compresses a file to `NAME.gz`, and removes the original once the archive is synced.
 fn compress(path: &Path) -> io::Result<()> {
     let partial = with_ending(path, PARTIAL);
     let target = OpenOptions::new()

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The two forms of a log line.
+//! Formats log lines as text or as JSON.
 //!
-//! Values come from strangers (client ids, topics, reasons): what could end a line, move a cursor or reorder text is
-//! escaped, and every text is cut at [`TEXT_CHARS_MAX`], so a line is one line and has a bounded length.
+//! Values such as client ids and topics are untrusted. Characters that could end a line, move the cursor or reorder text are
+//! escaped, and each text is truncated at [`TEXT_CHARS_MAX`].
 
 use std::fmt::{self, Write};
 
@@ -11,7 +11,7 @@ use log::kv::{self, Key, Value, VisitSource, VisitValue};
 
 use super::clock::Moment;
 
-/// Characters of a message or of a value that are logged.
+/// A message or value is truncated after this many characters.
 const TEXT_CHARS_MAX: usize = 2048;
 
 /// `2026-11-22T10:00:00.000Z INFO attached listener address=:1883 id=tcp`
@@ -60,7 +60,7 @@ fn each_pair(record: &Record<'_>, pair: impl FnMut(Key<'_>, Value<'_>)) {
     let _ = record.key_values().visit(&mut Pairs(pair));
 }
 
-/// An optional value that is absent: as text it could not be told from a client named `None`.
+/// Whether a value is an absent `Option`. Text lines omit it, because it would look like a client named `None`.
 fn is_none(value: &Value<'_>) -> bool {
     struct IsNone(bool);
     impl VisitValue<'_> for IsNone {
@@ -77,7 +77,7 @@ fn is_none(value: &Value<'_>) -> bool {
     value.visit(&mut is_none).is_ok() && is_none.0
 }
 
-/// A value without spaces and quotes stands bare, any other one in quotes.
+/// Appends a value. It is quoted if it is empty or contains a space, a quote, `=` or a backslash.
 fn push_text_value(line: &mut String, value: &Value<'_>) {
     let start = line.len();
     push(line, Escape::Text, value);
@@ -125,7 +125,7 @@ impl VisitValue<'_> for JsonValue<'_> {
         if value.is_finite() {
             push(self.0, Escape::Json, value);
         } else {
-            // JSON has no such numbers
+            // JSON has no NaN or infinity
             self.0.push_str("null");
         }
         Ok(())
@@ -143,7 +143,7 @@ enum Escape {
 }
 
 fn push(line: &mut String, escape: Escape, shown: impl fmt::Display) {
-    // an error of a Display that is not ours leaves what it wrote so far; ours (too long) is the cut
+    // an error means that the text was truncated or that its `Display` failed; either way, keep what was written
     let _ = write!(
         Escaped {
             line,
@@ -197,7 +197,7 @@ impl Escaped<'_> {
     }
 }
 
-/// Control characters, line and paragraph separators, and marks that hide text or turn its direction.
+/// Control characters, line and paragraph separators, and invisible or bidirectional formatting characters.
 fn is_unsafe_to_show(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}' | '\u{feff}')

@@ -1,8 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The bounded lane from every thread to the one that writes the log.
+//! The log's writer thread, and the bounded queue through which all other threads reach it.
 //!
-//! Pushing never waits: a full lane drops the line and counts it, and the writer puts a line with the count where the
-//! dropped lines would have been.
+//! Logging never blocks. If the queue is full, the line is dropped and counted, and the writer logs the count.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -17,33 +16,33 @@ use super::file::RotatingFile;
 use super::format;
 use crate::settings::LogFormat;
 
-/// Lines that may wait for the writer. A line is at most some ten KiB, most are a hundred bytes.
+/// The queue's capacity in lines. Most lines have about a hundred bytes, and the longest a few tens of KiB.
 pub(super) const LINES_MAX: usize = 4096;
 
-/// Lines that are taken before the sinks are written.
+/// The most lines that the writer collects before it writes them.
 const BATCH_LINES: usize = 256;
 
-/// Longest wait for the writer when the process ends: a console that nobody reads must not hold it up.
+/// How long shutdown waits for the writer. A console that nobody reads must not keep the process alive.
 const SHUTDOWN: Duration = Duration::from_secs(3);
 
-/// Text that may wait for a console that nobody reads (bytes).
+/// The most bytes that are buffered for a blocked console.
 const CONSOLE_BYTES_MAX: usize = 1 << 20;
 
-/// How soon a console that nobody read is tried again.
+/// The interval between attempts to write to a blocked console.
 const CONSOLE_RETRY: Duration = Duration::from_millis(50);
 
 /// The name of the writer's thread.
 const WRITER: &str = "log";
 
-/// From a logging thread, or from the handle, to the writer.
+/// A message to the writer thread.
 enum Entry {
-    /// A formatted line. Dropped and counted when the lane is full.
+    /// A formatted line. Dropped and counted when the queue is full.
     Line { level: Level, line: Vec<u8> },
-    /// Nothing but a wake-up. Not needed when the lane is full: the writer is awake then.
+    /// Wakes the writer. It may be dropped when the queue is full, because the writer is awake then.
     Wake,
-    /// Answer when everything before is written. Retried by the sender until its deadline.
+    /// Asks for a reply once all earlier lines are written. The sender retries until its deadline.
     Flush(SyncSender<()>),
-    /// As flush, then end. Retried by the sender until its deadline.
+    /// Like `Flush`, and then ends the writer.
     Stop(SyncSender<()>),
 }
 
@@ -54,7 +53,7 @@ struct Shared {
     reopen: AtomicBool,
 }
 
-/// Starts the writer; the lane is for the logger, the handle for `main`.
+/// Starts the writer thread. Returns the queue for the logger, and the handle for `main`.
 pub(super) fn start(sinks: Sinks, lines_max: usize) -> io::Result<(Lane, LogHandle)> {
     let (sender, receiver) = sync_channel(lines_max);
     let shared = Arc::new(Shared::default());
@@ -75,13 +74,13 @@ pub(super) fn start(sinks: Sinks, lines_max: usize) -> io::Result<(Lane, LogHand
     Ok((lane, LogHandle { sender, shared }))
 }
 
-/// What the logger writes to: one write is one framed line.
+/// The logger's output. Each `write` must be exactly one line from [`write_framed`].
 pub(super) struct Lane {
     sender: SyncSender<Entry>,
     shared: Arc<Shared>,
 }
 
-/// Frames a line for the lane: the level as one byte, then the text.
+/// Frames a line for the queue: the level as one byte, then the text.
 pub(super) fn write_framed(mut to: impl Write, level: Level, line: &str) -> io::Result<()> {
     to.write_all(&[level as u8])?;
     to.write_all(line.as_bytes())
@@ -109,7 +108,7 @@ impl Write for Lane {
     }
 }
 
-/// The process's hold on its log.
+/// A handle to flush, reopen or stop the log.
 #[derive(Clone)]
 pub struct LogHandle {
     sender: SyncSender<Entry>,
@@ -117,8 +116,7 @@ pub struct LogHandle {
 }
 
 impl LogHandle {
-    /// Closes the files and opens them by name again, after they were moved away; the log says what came of it. Does not
-    /// wait.
+    /// Asks the writer to reopen the log files by name, for example after logrotate. Does not wait; the result is logged.
     pub fn reopen(&self) {
         self.shared.reopen.store(true, Ordering::Release);
         let _ = self.sender.try_send(Entry::Wake);
@@ -130,13 +128,13 @@ impl LogHandle {
         self.shared.dropped.load(Ordering::Relaxed)
     }
 
-    /// Waits until every line that this thread has logged is written, but no longer than this. Says whether it is.
+    /// Waits up to `longest` until every line that this thread has logged is written. Returns whether they were.
     #[must_use]
     pub fn flush(&self, longest: Duration) -> bool {
         self.wait_for_writer(Entry::Flush, longest)
     }
 
-    /// Writes everything out and ends the writer. Lines that are logged later go nowhere.
+    /// Writes the remaining lines and stops the writer. Later lines are discarded.
     pub fn shutdown(&self) {
         self.wait_for_writer(Entry::Stop, SHUTDOWN);
     }
@@ -167,7 +165,7 @@ impl LogHandle {
     }
 }
 
-/// Which lines a file takes.
+/// The log levels that go to a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Levels {
     All,
@@ -185,11 +183,11 @@ impl Levels {
     }
 }
 
-/// A file and what it takes.
+/// A log file, and the levels that go to it.
 pub(super) struct FileSink {
     file: RotatingFile,
     levels: Levels,
-    /// The last write failed, and the operator was told.
+    /// The last write failed. Only the first failure in a row is reported.
     is_failing: bool,
 }
 
@@ -203,13 +201,13 @@ impl FileSink {
     }
 }
 
-/// Where lines go.
+/// The log's outputs: the console and the files.
 pub(super) struct Sinks {
-    /// It says [`io::ErrorKind::WouldBlock`] while nobody reads it: the files do not wait for it.
+    /// Must return [`io::ErrorKind::WouldBlock`] instead of blocking, so that a stalled console does not delay the files.
     console: Option<Box<dyn Write + Send>>,
     /// Lines for the console that were not written yet.
     waiting: Vec<u8>,
-    /// Lines that found no room there since it was last written.
+    /// Lines that the console lost because `buffer` was full, and that are not reported yet.
     unread: u64,
     files: Vec<FileSink>,
     format: LogFormat,
@@ -243,13 +241,13 @@ impl Sinks {
         }
     }
 
-    /// Writes what waits, with as few system calls as may be.
+    /// Writes the buffered lines to all outputs, and reports files that have begun to fail.
     fn write(&mut self) {
         let mut troubles = Vec::new();
         for sink in &mut self.files {
             match sink.file.write() {
                 Ok(true) => sink.is_failing = false,
-                // writing nothing works on a full disk too
+                // an empty write succeeds even on a full disk, so it does not end a failure
                 Ok(false) => {}
                 Err(error) if !sink.is_failing => {
                     sink.is_failing = true;
@@ -282,7 +280,7 @@ impl Sinks {
                 Ok(bytes) if bytes > 0 => written += bytes,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
-                // nobody is left to tell when the console is gone
+                // the console is gone, and there is nowhere to report that: discard the lines
                 Ok(_) | Err(_) => written = self.waiting.len(),
             }
         }
@@ -293,7 +291,7 @@ impl Sinks {
         !self.waiting.is_empty() || self.unread > 0
     }
 
-    /// Lines that the console is to miss since the last call. It is told once it has room.
+    /// Once the console's buffer has room, adds a line about the console's lost lines and returns their number. Otherwise 0.
     fn take_unread(&mut self) -> u64 {
         if self.unread == 0 || self.waiting.len() >= CONSOLE_BYTES_MAX {
             return 0;
@@ -306,7 +304,7 @@ impl Sinks {
         unread
     }
 
-    /// A line of the writer itself, which does not pass through the lane.
+    /// Formats a message of the writer itself, which does not pass through the queue.
     fn own_line(&self, level: Level, message: &str) -> String {
         let now = clock::now();
         let form = match self.format {
@@ -352,14 +350,14 @@ impl Sinks {
     }
 }
 
-/// The thread that writes.
+/// The state of the writer thread.
 struct Writer {
     receiver: Receiver<Entry>,
     shared: Arc<Shared>,
     sinks: Sinks,
-    /// Of the dropped lines, those that the log tells of.
+    /// How many of the dropped lines the log has already reported.
     dropped_told: u64,
-    /// Who waits until everything is written.
+    /// The callers of `flush` and `shutdown` that wait for a reply.
     answers: Vec<SyncSender<()>>,
 }
 
@@ -411,7 +409,8 @@ impl Writer {
         }
     }
 
-    /// What to do next; nothing but a look at the console while text waits for it. `None`: nobody logs any more.
+    /// Waits for the next entry. While the console is behind, a timeout yields `Wake` for a retry. `None`: all senders are
+    /// gone.
     fn next(&self) -> Option<Entry> {
         if !self.sinks.console_is_behind() {
             return self.receiver.recv().ok();

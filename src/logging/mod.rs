@@ -5,8 +5,8 @@
 //! log::info! ─> env_logger: level, format ─> lane (bounded, never waits) ─> writer thread ─> console, files
 //! ```
 //!
-//! A full lane drops the line; the writer says later how many were dropped. Threads of this module take over the
-//! signal mask of whoever calls [`start`], so signals are to be blocked before.
+//! A full queue drops the line, and the writer reports the number of dropped lines later. The threads of this module inherit
+//! the signal mask of the caller of [`start`], so block signals first.
 
 mod clock;
 mod file;
@@ -33,10 +33,10 @@ use file::RotatingFile;
 pub use lane::LogHandle;
 use lane::{FileSink, Levels, Sinks};
 
-/// What the names of our own modules begin with.
+/// The prefix of this workspace's module paths.
 const OWN: &str = "corqtt";
 
-/// Longest wait of a panicking thread for its line.
+/// How long a panicking thread waits for its log line to be written.
 const PANIC_FLUSH: Duration = Duration::from_secs(1);
 
 /// Why logging cannot start.
@@ -47,7 +47,7 @@ pub enum LogError {
     File { path: PathBuf, error: io::Error },
     /// The writer cannot be started.
     Thread(io::Error),
-    /// Another logger was there first.
+    /// Another logger is already installed.
     Taken,
 }
 
@@ -67,11 +67,11 @@ impl fmt::Display for LogError {
 
 impl std::error::Error for LogError {}
 
-/// Opens the files, starts the writer and takes over the `log` macros of the process.
+/// Opens the files, starts the writer thread and installs the process's logger.
 ///
 /// # Errors
 ///
-/// When a file cannot be opened, the writer not started, or logging was started before.
+/// When a file cannot be opened, the thread cannot be started, or a logger is already installed.
 pub fn start(settings: &LogSettings) -> Result<LogHandle, LogError> {
     let console = settings
         .console
@@ -110,12 +110,12 @@ fn logger(
     };
     let logger = Builder::new()
         .filter_level(settings.level.filter().min(LevelFilter::Warn))
-        // and what libraries tell of their inner life is not for an operator
+        // only our own modules log below warning level; the libraries' details are of no use to an operator
         .filter_module(OWN, settings.level.filter())
         // these log each failed heartbeat, without node names; the cluster logs each change once
         .filter_module("openraft", LevelFilter::Off)
         .filter_module("memberlist", LevelFilter::Off)
-        // any stranger can make rustls warn, at any rate; the shards log failed handshakes at a bounded one
+        // any remote host can make rustls warn at any rate; the shards log failed handshakes at a bounded rate
         .filter_module("rustls", LevelFilter::Off)
         .format(move |buffer, record| {
             let line = format(clock::now(), record);
@@ -126,13 +126,14 @@ fn logger(
     Ok((logger, handle))
 }
 
-/// Standard output, as [`lane`] wants its console: a write that would have to wait for a reader is none.
+/// Standard output that returns `WouldBlock` instead of blocking, as the [`writer`] requires of its console.
 struct Stdout {
-    /// A terminal takes a part of what it is given and waits with the rest, unless it was opened not to.
+    /// The terminal, reopened in non-blocking mode. Polling is not enough, because a terminal may block halfway through a
+    /// write.
     terminal: Option<File>,
 }
 
-/// A pipe that says it has room takes so many bytes at once (`PIPE_BUF`).
+/// A pipe that polls as writable accepts this many bytes without blocking (`PIPE_BUF`).
 const PIPE_BYTES: usize = 4096;
 
 impl Stdout {
@@ -146,7 +147,7 @@ impl Stdout {
                 .open("/proc/self/fd/1")
         };
         Self {
-            // somebody else's is written like a pipe
+            // a terminal that cannot be reopened, such as another user's, is treated like a pipe
             terminal: io::stdout()
                 .is_terminal()
                 .then(|| reopened().ok())
@@ -176,18 +177,16 @@ impl io::Write for Stdout {
     }
 }
 
-/// One line to stderr for what the log cannot say. `eprintln!` would panic where stderr is on a full disk, and end the
-/// broker for a line of its log.
+/// Writes a line to stderr, bypassing the log. Unlike `eprintln!`, it does not panic if stderr is on a full disk.
 pub(crate) fn tell_console(text: &str) {
     let _ = writeln!(io::stderr(), "corqtt: {text}");
 }
 
-/// What a thread panics with if nothing can go on, for a reason that it has logged and that is no bug.
+/// The panic payload for a fatal error that is not a bug. The thread must have logged the reason already.
 #[derive(Debug)]
 pub(crate) struct Ended(pub(crate) String);
 
-/// Logs every panic of the process as an error, and waits until it is written, before the process may end. `Ended` ends it
-/// with status 1.
+/// Installs a panic hook that logs the panic and flushes the log. A `FatalError` payload exits with status 1 instead.
 pub fn log_panics(handle: &LogHandle) {
     let handle = handle.clone();
     std::panic::set_hook(Box::new(move |panic| {

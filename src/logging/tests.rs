@@ -17,7 +17,7 @@ use crate::settings;
 
 const SOON: Duration = Duration::from_secs(20);
 
-/// A console that keeps what is written.
+/// A console that records its output.
 #[derive(Clone, Default)]
 struct Console(Arc<Mutex<Vec<u8>>>);
 
@@ -42,7 +42,7 @@ impl Write for Console {
     }
 }
 
-/// A folder of its own, removed at the end.
+/// A temporary folder, removed on drop.
 struct Folder(PathBuf);
 
 impl Folder {
@@ -240,7 +240,7 @@ fn lines_reach_the_console_in_order_and_by_level() {
     handle.shutdown();
 }
 
-/// A console that says when it is written to, and then waits to be let go.
+/// A console that signals `started` when it is written to, and then blocks until `go`.
 struct Stuck {
     started: Sender<()>,
     go: Receiver<()>,
@@ -299,7 +299,7 @@ fn a_full_lane_drops_lines_and_the_log_says_how_many() {
     handle.shutdown();
 }
 
-/// A console that nobody reads until it is open.
+/// A console that returns `WouldBlock` until `is_open` is set.
 struct Unread {
     is_open: Arc<AtomicBool>,
     console: Console,

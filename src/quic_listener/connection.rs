@@ -26,7 +26,7 @@ use super::unused::{Slot, Unused};
 /// File descriptors that streams leave to the store and the other listeners; at most a quarter of all.
 const SPARE_DESCRIPTORS: u64 = 256;
 
-/// A listener's way to the shards, which take its streams in turn.
+/// Passes a listener's streams to the shards, round-robin.
 pub(super) struct Shards {
     inboxes: Vec<Sender<ToShard>>,
     listener: u16,
@@ -36,7 +36,7 @@ pub(super) struct Shards {
 }
 
 impl Shards {
-    /// `listener` is the listener's place in the shards' configuration.
+    /// `listener` is the listener's index in the shards' configuration.
     pub(super) fn new(inboxes: Vec<Sender<ToShard>>, listener: u16) -> Self {
         let descriptors = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
         Self {

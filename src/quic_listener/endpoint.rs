@@ -17,7 +17,7 @@ use super::connection::{Connection, Shards};
 use super::stream::LINGER;
 use super::unused::Unused;
 
-/// What an idle connection takes, rounded up; `scripts/quic-bench.sh` measures it.
+/// The memory of an idle connection, rounded up. `scripts/quic-bench.sh` measures it.
 const CONNECTION_BYTES: u64 = 48 << 10;
 /// A `memory-max` that has room for fewer connections does not cover the process itself either.
 const CONNECTIONS_MIN: u64 = 256;
@@ -140,7 +140,7 @@ impl Endpoint {
     }
 }
 
-/// The shards count memory that they do not hold only up to half of `memory-max`, so connections stay within that half.
+/// The QUIC connections that fit into half of `memory-max`. The shards count memory outside themselves only up to that half.
 fn connections_max(memory_bytes_max: u64) -> usize {
     match memory_bytes_max {
         0 => usize::MAX,

@@ -77,7 +77,7 @@ async fn to_client(socket: &UnixStream, send: &mut SendStream) -> io::Result<()>
     Ok(send.finish()?)
 }
 
-/// Frees what the client has not taken.
+/// Resets the stream, which frees the bytes that the client has not acknowledged.
 fn abort(send: &mut SendStream) -> io::Result<()> {
     Ok(send.reset(0_u32.into())?)
 }

@@ -23,7 +23,7 @@ struct Counts {
     per_ip: HashMap<IpAddr, u32>,
 }
 
-/// One connection's place in the count, until it is dropped.
+/// Counts one connection until it is dropped.
 pub(super) struct Slot {
     unused: Arc<Unused>,
     ip: Option<IpAddr>,

@@ -25,7 +25,7 @@ impl AuthSource {
 }
 
 impl AuthSettings {
-    /// The key of logins on a listener without an `auth` of its own.
+    /// What identifies a client on a listener without an `auth` of its own. The source's `auth-mode` overrides `auth.way`.
     pub(super) fn effective_mode(&self) -> AuthWay {
         let Some(file) = self
             .source_file

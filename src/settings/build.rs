@@ -31,7 +31,7 @@ use super::{
 };
 
 impl Sources<'_> {
-    /// Builds the settings for a build with these parts.
+    /// Builds the settings. `problems` are those that were found while the sources were read.
     pub(super) fn settings(
         &self,
         parts: Parts,
@@ -262,19 +262,19 @@ impl Builder<'_> {
     }
 }
 
-/// A duration that has a default in the table.
+/// The value of a duration setting that has a default in the table.
 fn seconds(values: &Values, name: &str) -> Duration {
     values.duration(name).unwrap_or_default()
 }
 
-/// A number whose bounds in the table are those of its type.
+/// Converts a number whose bounds in the table guarantee that it fits into `T`.
 fn to<T: TryFrom<u64>>(number: u64) -> T {
     T::try_from(number)
         .ok()
         .expect("the table's bounds are within the type; a test reads each bound")
 }
 
-/// Letters, digits, dots, dashes and underscores: it is also the name of a directory.
+/// Allows letters, digits, dots, dashes and underscores, because the node name is also a directory name.
 pub(super) fn is_node_name(name: &str) -> bool {
     (1..=128).contains(&name.len())
         && !name.starts_with(['.', '-'])

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Settings whose value is one word (or comqtt's number for it) out of a few.
 
-/// One value of a choice: the words that select it, the name that is shown first.
+/// One value of a choice. Any of `words` selects it, and the first word is its name.
 #[derive(Debug)]
 pub(super) struct Choice {
     pub(super) words: &'static [&'static str],
@@ -32,12 +32,12 @@ macro_rules! choices {
             pub(super) const CHOICES: &'static [Choice] = &[$(Choice { words: &[$first $(, $also)*] }),+];
             const ALL: &'static [Self] = &[$(Self::$variant),+];
 
-            /// The variant at this place of `CHOICES`, which has the order of the enum.
+            /// The variant at this index of `CHOICES`, which has the order of the enum.
             pub(super) fn nth(place: usize) -> Self {
                 Self::ALL[place]
             }
 
-            /// The word for it in settings and in log lines.
+            /// The value's name in settings and log lines.
             #[must_use]
             $vis fn name(self) -> &'static str {
                 Self::CHOICES[self as usize].name()
@@ -53,7 +53,7 @@ macro_rules! choices {
 }
 
 choices! {
-    /// Where sessions, retained messages and what is kept for them are stored.
+    /// The store for sessions, their queued messages, and retained messages.
     pub StorageWay {
         Memory = "memory" | "0",
         Redb = "redb" | "1" | "bolt",
@@ -63,7 +63,7 @@ choices! {
 }
 
 choices! {
-    /// What a client is asked for at CONNECT.
+    /// What identifies a client at login.
     pub AuthWay {
         Anonymous = "anonymous" | "0",
         Username = "username" | "1",
@@ -103,7 +103,7 @@ choices! {
 }
 
 choices! {
-    /// What drives a shard.
+    /// The driver that runs a shard's event loop.
     pub Runtime {
         /// glommio, or epoll where the kernel denies io_uring.
         Auto = "auto",
@@ -115,9 +115,9 @@ choices! {
 choices! {
     /// What a node in a cluster does at SIGTERM.
     pub Leave {
-        /// Clients are moved on, the membership is kept.
+        /// Disconnects the clients so that they move to other nodes, and stays a member.
         Drain = "drain",
-        /// For good: sessions are handed over, the node leaves raft.
+        /// Leaves permanently: hands the sessions over, and leaves the Raft group.
         Leave = "leave",
         Now = "now",
     }
@@ -128,7 +128,7 @@ choices! {
     pub RaftBootstrap {
         No = "false" | "0" | "no" | "off",
         Yes = "true" | "1" | "yes" | "on",
-        /// Even where seeds of another cluster answer.
+        /// Founds a cluster even if seeds of another cluster answer.
         Force = "force",
     }
 }
@@ -148,11 +148,11 @@ choices! {
     pub GroupStrategy {
         RoundRobin = "round-robin",
         Random = "random",
-        /// The same member until it goes.
+        /// The same member for as long as it is available.
         Sticky = "sticky",
-        /// By the publisher.
+        /// By a hash of the publisher's client id.
         HashClient = "hash-client",
-        /// By the topic.
+        /// By a hash of the topic.
         HashTopic = "hash-topic",
         /// Members near the publisher first.
         LocalFirst = "local-first",
@@ -193,7 +193,7 @@ choices! {
 }
 
 choices! {
-    /// What a listener speaks.
+    /// A listener's protocol.
     pub(super) ListenerKind {
         Tcp = "tcp",
         Tls = "tls",

@@ -95,7 +95,7 @@ fn indent(path: &[&str]) -> String {
     " ".repeat(columns)
 }
 
-/// Whether keys below this path are commented together with their block, since the block itself means something.
+/// Whether the block's own line must be commented out too, because even an empty block has an effect.
 fn is_commented_block(path: &[&str]) -> bool {
     path.first() == Some(&"cluster") || path.iter().any(|block| block.ends_with("[]"))
 }
@@ -172,7 +172,7 @@ pub fn manual() -> String {
     );
     let mut open: Option<&str> = None;
     for row in ROWS {
-        // a row of the command line stands with those before it
+        // a row without a key stays in the table of the preceding row
         let block = match row.key {
             Some(key) => key.rsplit_once('.').map_or("", |(block, _)| block),
             None => open.unwrap_or(""),
@@ -259,7 +259,7 @@ fn quoted(row: &Row, default: &str) -> String {
 fn default_of(row: &Row) -> Option<String> {
     match row.default {
         Preset::Is(default) => {
-            // the file's number for a level is another one than the flag's; names are the same
+            // the default must also be valid for the flag: log levels have different numbers there, but the same names
             debug_assert!(
                 row.kind
                     .read(&Raw::Scalar(default.to_owned()), Dialect::CommandLine)

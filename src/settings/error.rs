@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! What is wrong with settings, all of it at once.
+//! The error that collects all problems of the settings.
 
 use std::fmt;
 
@@ -9,7 +9,7 @@ pub struct SettingsError {
     problems: Vec<Problem>,
 }
 
-/// One thing that is wrong, as a sentence that names where it was written.
+/// One problem, as a sentence that names the flag, variable or line at fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     text: String,
@@ -39,7 +39,7 @@ impl fmt::Display for Problem {
 }
 
 impl SettingsError {
-    /// None of no problems.
+    /// Returns `None` if `problems` is empty.
     pub(super) fn of(problems: Vec<Problem>) -> Option<Self> {
         (!problems.is_empty()).then_some(Self { problems })
     }

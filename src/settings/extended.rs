@@ -26,11 +26,11 @@ pub struct ExtendedSettings {
 }
 
 impl ExtendedSettings {
-    /// Reads every source for this build: these flags, these environment variables, the file that they name.
+    /// Loads the settings from the flags, the environment variables, and the file that either of them names.
     ///
     /// # Errors
     ///
-    /// Everything that is wrong, at once.
+    /// All problems of the settings together.
     pub fn load(
         args: &Args,
         environment: impl IntoIterator<Item = (OsString, OsString)>,

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The settings as they hold, for people: every row of the table in the shape of the YAML file, secrets masked. Saved as
-//! a settings file it means the same.
+//! The effective settings in the shape of the YAML file, with secrets masked. Apart from the secrets, the result can be
+//! saved as an equivalent settings file.
 
 use serde_json::{Map, Value as Json, json};
 
@@ -10,15 +10,15 @@ use super::table::{ROWS, Row};
 use super::value::{Kind, Value};
 use super::{ListenerSettings, Settings};
 
-/// What keys of one listener begin with.
+/// The prefix of the keys in a listener's block.
 const LISTENER: &str = "mqtt.listeners[].";
 
 const FORWARDED_FROM: &str = "mqtt.forwarded-from";
 
-/// Flags without a key that each open a listener.
+/// The flags that open a listener and have no key in the file, each with the listener's kind.
 const LISTENERS: [(&str, &str); 3] = [("--tls", "tls"), ("--wss", "wss"), ("--unix", "unix")];
 
-/// What a start works out and is not known yet, and what is not set, is null.
+/// Builds the document. An unset value is null, as is a value that is only computed later in the start.
 pub(super) fn document<'a>(
     settings: &Settings,
     values: &Values,
@@ -61,14 +61,14 @@ pub(super) fn document<'a>(
     Json::Object(document)
 }
 
-/// Rows that would switch something on, or give a warning or an error, if they were named with their default.
+/// Whether to omit a row, because listing it would switch cluster mode on or cause a warning.
 fn is_left_out(settings: &Settings, row: &Row) -> bool {
     let of_cluster = row.key.is_some_and(|key| key.starts_with("cluster."));
     let is_missing = || row.needs.iter().any(|part| !Parts::BUILT.has(*part));
     row.unused.is_some() || of_cluster && (settings.cluster.is_none() || is_missing())
 }
 
-/// Puts a value where its key says, below the blocks that are there or not.
+/// Inserts a value at a dotted key, and creates the enclosing blocks as needed.
 fn put(block: &mut Map<String, Json>, key: &str, value: Json) {
     match key.split_once('.') {
         None => {
@@ -85,14 +85,14 @@ fn put(block: &mut Map<String, Json>, key: &str, value: Json) {
     }
 }
 
-/// What was named, or the default.
+/// The explicit value of a row, or its default.
 fn of_row(values: &Values, row: &Row) -> Json {
     let (value, shown) = values.holds(row);
     match (value, row.kind) {
         (Value::Absent, _) => Json::Null,
         (Value::Bool(is_on), _) => json!(is_on),
         (Value::Number(number), _) => json!(number),
-        // its number depends on who writes it
+        // use the level's name, since flags and files number the levels differently
         (Value::Level(level), _) => json!(level.filter().as_str().to_lowercase()),
         (Value::Choice(place), Kind::Choice(choices)) => json!(choices[place].name()),
         (Value::Map(pairs), _) => pairs
@@ -105,7 +105,7 @@ fn of_row(values: &Values, row: &Row) -> Json {
     }
 }
 
-/// What holds where nothing was named and other settings decide.
+/// The effective value of an unset key whose default depends on other settings.
 fn worked_out(settings: &Settings, key: &str) -> Option<Json> {
     let cluster = settings.cluster.as_ref();
     let listener = |id: &str| {

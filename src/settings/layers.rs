@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The three sources laid over each other: one value per row of the table, with its origin.
+//! Merges the file, the environment and the flags into one value per row of the table, and records each value's origin.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -18,10 +18,10 @@ use super::yaml;
 use super::{NamedSetting, Notice, paths};
 use crate::command_line::Args;
 
-/// A settings file is small; something larger is another file.
+/// A larger file is almost certainly not a settings file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 const PREFIX: &str = "CORQTT_";
-/// Of the variables with which comqtt overrides keys of its file, such as `COMQTT_AUTH_WAY`.
+/// The prefix of the variables with which comqtt overrides keys of its file, such as `COMQTT_AUTH_WAY`.
 const COMQTT_PREFIX: &str = "COMQTT_";
 
 /// The text of a settings file and its name for messages.
@@ -57,7 +57,7 @@ pub(super) fn corqtt_variables(
     found
 }
 
-/// The file that the flag or the variable names.
+/// Reads the file that `--conf` or `CORQTT_CONF` names.
 pub(super) fn read_file(
     args: &Args,
     environment: &BTreeMap<String, String>,
@@ -97,7 +97,7 @@ fn read_text(path: &str) -> std::io::Result<String> {
     decode(&bytes, Comments::Yaml)
 }
 
-/// All sources, read but not understood.
+/// The raw flags, environment variables and file.
 #[derive(Debug)]
 pub(super) struct Sources<'a> {
     pub(super) flags: &'a [(&'static str, String)],
@@ -105,7 +105,7 @@ pub(super) struct Sources<'a> {
     pub(super) file: Option<&'a FileText>,
 }
 
-/// The sources laid over each other, and what was found on the way.
+/// The merged sources, with the problems and notices from merging them.
 pub(super) struct Layered {
     pub(super) values: Values,
     /// The blocks of `mqtt.listeners`.
@@ -116,7 +116,7 @@ pub(super) struct Layered {
 }
 
 impl Sources<'_> {
-    /// Lays the sources over each other.
+    /// Merges the sources. The environment overrides the file, and flags override both.
     pub(super) fn layered(&self, mut problems: Vec<Problem>) -> Layered {
         let mut notices = Vec::new();
         let mut values = Values::default();
@@ -235,13 +235,13 @@ impl Sources<'_> {
     }
 }
 
-/// So many edits from a known name a variable was meant to be that one; short names have many others near them.
+/// The largest edit distance at which an unknown variable counts as a typo. Short names get less, as many names are close.
 fn edits_of_a_variable(name: &str) -> usize {
     if name.len() <= PREFIX.len() + 4 { 1 } else { 2 }
 }
 
-/// Orchestrators tell a service of this name, or one whose name begins so, where it is: `CORQTT_SERVICE_HOST`,
-/// `CORQTT_WS_PORT_1882_TCP_ADDR`, and `CORQTT_RAFT_PORT` as a URL.
+/// Whether Kubernetes or Docker set this variable for a service whose name begins with `corqtt`. Examples are
+/// `CORQTT_SERVICE_HOST`, `CORQTT_WS_PORT_1882_TCP_ADDR`, and `CORQTT_RAFT_PORT` with a URL as its value.
 fn is_of_an_orchestrator(name: &str, text: &str) -> bool {
     const PROTOCOLS: [&str; 3] = ["TCP", "UDP", "SCTP"];
     let is_service = name.ends_with("_SERVICE_HOST") || name.contains("_SERVICE_PORT");
@@ -260,7 +260,7 @@ fn is_of_an_orchestrator(name: &str, text: &str) -> bool {
         || name.rsplit_once("_PORT_").is_some_and(is_part)
 }
 
-/// A URL without what stands before the host.
+/// Masks the user name and password in a URL.
 fn without_password(url: &str) -> String {
     match (url.find("://"), url.rfind('@')) {
         (Some(scheme), Some(host)) if scheme < host => {
@@ -314,7 +314,7 @@ impl fmt::Display for Origin {
     }
 }
 
-/// A value that was named.
+/// A value that was set explicitly. "Named" has this meaning throughout the settings.
 #[derive(Debug)]
 pub(super) struct Named {
     pub(super) value: Value,
@@ -322,7 +322,7 @@ pub(super) struct Named {
     pub(super) shown: String,
 }
 
-/// At most one named value per row of the table; the others have their default.
+/// The explicitly set values, by row index. All other rows have their default.
 #[derive(Debug, Default)]
 pub(super) struct Values(BTreeMap<usize, Named>);
 
@@ -336,7 +336,7 @@ const OLDER_LOG_KEYS: [&str; 6] = [
     "log.sampler.period",
 ];
 
-/// Those files number levels as the flag does. The name of a level means the same everywhere.
+/// comqtt's older files number the log levels as `--level` does. Replaces such a number with the level's unambiguous name.
 fn name_older_level(entries: &mut [yaml::Entry]) {
     let key = |entry: &yaml::Entry| ROWS[entry.place].key.unwrap_or_default();
     if !entries
@@ -371,7 +371,7 @@ impl Values {
         }
     }
 
-    /// Puts a value over the one of an earlier source. A wrong one is a problem even if a later source overrides it.
+    /// Sets a value, overriding earlier sources. An invalid value is a problem even if a later source overrides it.
     fn take(&mut self, place: usize, raw: &Raw, origin: Origin, problems: &mut Vec<Problem>) {
         let kind = ROWS[place].kind;
         let shown = match (kind, raw) {
@@ -407,7 +407,7 @@ impl Values {
         }
     }
 
-    /// Expands the paths that hold, and warns of a variable where none is expanded.
+    /// Expands `~` and variables in paths. Warns if another value looks like a variable, since it is not expanded.
     fn expand_paths(&mut self, notices: &mut Vec<Notice>, problems: &mut Vec<Problem>) {
         for (&place, Named { value, origin, .. }) in &mut self.0 {
             let warning = match value {
@@ -450,7 +450,7 @@ impl Values {
         self.0.get(&table::place(name))
     }
 
-    /// Whether a flag or a variable names it: then it beats whatever the file says of the same matter under another name.
+    /// Whether a flag or a variable sets `name`. Such a value also overrides related keys in the file.
     pub(super) fn overrides_file(&self, name: &str) -> bool {
         self.named(name)
             .is_some_and(|named| !matches!(named.origin, Origin::File { .. }))
@@ -471,7 +471,7 @@ impl Values {
             .collect()
     }
 
-    /// What holds of a row and how that is shown.
+    /// The effective value of a row, and its text for display.
     pub(super) fn holds(&self, row: &Row) -> (Value, String) {
         let name = row.name();
         let shown = match (self.named(&name), row.default) {

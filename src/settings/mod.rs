@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Settings: flags over environment over file over defaults, read once at start into plain typed structs.
+//! Reads the settings once at start into typed structs. Flags override the environment, which overrides the file.
 //!
 //! ```text
 //! argv ──────────┐
@@ -56,28 +56,28 @@ pub use value::{Address, Cidr, Host, Level, Secret};
 pub(crate) use nearest::{edits_of_a_slip, nearest};
 pub(crate) use value::read_bool;
 
-/// Everything that the broker was told, checked, with defaults filled in.
+/// The broker's validated settings, with defaults filled in.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Settings {
-    /// Unique in a cluster; the host name unless named.
+    /// Unique in a cluster. Defaults to the host name.
     pub node_name: String,
-    /// None: one per CPU of `cpus`; without these, one per CPU that the process may use, less one in cluster mode.
+    /// `None`: one shard per entry of `cpus`, or else one per usable CPU, less one in cluster mode.
     pub shards: Option<NonZeroUsize>,
-    /// CPUs to pin shards to, in this order and without repeats; None: as the affinity allows.
+    /// The CPUs to pin the shards to, in order and without repeats. `None`: the process's CPU affinity decides.
     pub cpus: Option<Vec<usize>>,
-    /// The routes of the HTTP API that differ from comqtt's answer as comqtt does.
+    /// Where the HTTP API differs from comqtt's, answer as comqtt does.
     pub comqtt_api: bool,
     pub runtime: Runtime,
     pub leave: Leave,
     pub listeners: Vec<ListenerSettings>,
-    /// None: off.
+    /// `None`: the HTTP listener is off.
     pub http: Option<HttpSettings>,
     pub shared: SharedSettings,
     pub limits: LimitSettings,
     pub capabilities: Capabilities,
     pub compatibilities: Compatibilities,
     pub sys_topic_interval: Duration,
-    /// Hints in bytes; None: as needed.
+    /// A size hint, like the next field. `None`: the buffer is sized as needed.
     pub client_read_buffer_bytes: Option<u64>,
     pub client_write_buffer_bytes: Option<u64>,
     pub storage: StorageSettings,
@@ -87,39 +87,39 @@ pub struct Settings {
     pub bridge: Option<BridgeSettings>,
     /// None: a single node.
     pub cluster: Option<ClusterSettings>,
-    /// What a node keeps of its cluster; with such a directory it does not start by itself.
+    /// The directory of the node's cluster state. If it holds such state, the node refuses to start outside cluster mode.
     pub raft_dir: PathBuf,
-    /// None: off.
+    /// `None`: the dashboard is off.
     pub dashboard: Option<DashboardSettings>,
     pub login: LoginSettings,
     pub log: LogSettings,
-    /// What an operator should read once logging is up.
+    /// Messages about the settings, to be logged once logging has started.
     pub notices: Vec<Notice>,
-    /// What is on by default but not in this build.
+    /// Always empty: every build has every feature.
     pub missing: Vec<Missing>,
-    /// What was named anywhere, in the order of the table, secrets masked.
+    /// The settings that were set explicitly, in the order of the table, with secrets masked.
     pub named: Vec<NamedSetting>,
-    /// Everything as it holds, in the shape of the YAML file, secrets masked.
+    /// The effective settings in the shape of the YAML file, with secrets masked.
     pub in_force: serde_json::Value,
 }
 
 /// One socket that clients connect to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListenerSettings {
-    /// Its kind, and a number from the second of a kind on: `tcp`, `tcp-2`.
+    /// The listener's kind, numbered from the second listener of that kind on: `tcp`, `tcp-2`.
     pub id: String,
     pub socket: ListenerSocket,
-    /// Whether the operator asked for it; the default one listens on loopback unless logins are checked.
+    /// Whether the listener was configured explicitly. A default listener binds to loopback unless logins are checked.
     pub is_named: bool,
-    /// Load balancers whose PROXY header is believed.
+    /// The load balancers whose PROXY header is trusted.
     pub proxy_protocol_from: Vec<Cidr>,
     pub connections_max: Option<u64>,
-    /// None: as everywhere.
+    /// `None`: `auth.way` applies.
     pub auth: Option<AuthWay>,
     pub allowed_origins: Vec<String>,
 }
 
-/// What a listener speaks, and where.
+/// A listener's protocol and address.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ListenerSocket {
     Tcp(Address),
@@ -130,10 +130,10 @@ pub enum ListenerSocket {
     Quic(Address, TlsSettings),
 }
 
-/// Each of these listeners that cannot have its address beside an earlier one, as a sentence.
+/// An error message for each listener whose address conflicts with that of an earlier listener.
 pub(crate) fn shared_addresses(listeners: &[(&str, Address)]) -> Vec<String> {
     let shared = listeners.iter().enumerate().filter_map(|(at, (id, address))| {
-        // of one listener, a name may stand for the addresses of both families
+        // one listener may appear several times, if its host name resolves to both IPv4 and IPv6
         let mut before = listeners[..at].iter();
         let (other, taken) =
             before.find(|(other, taken)| other != id && taken.overlaps(address))?;
@@ -145,7 +145,7 @@ pub(crate) fn shared_addresses(listeners: &[(&str, Address)]) -> Vec<String> {
 }
 
 impl ListenerSocket {
-    /// Where TCP is taken.
+    /// The address, if the listener uses TCP.
     #[must_use]
     pub fn tcp_address(&self) -> Option<&Address> {
         match self {
@@ -157,7 +157,7 @@ impl ListenerSocket {
         }
     }
 
-    /// Its certificates, if it is encrypted.
+    /// The TLS settings, if the listener is encrypted.
     pub(crate) const fn tls(&self) -> Option<&TlsSettings> {
         match self {
             Self::Tls(_, tls) | Self::Wss(_, tls) | Self::Quic(_, tls) => Some(tls),
@@ -165,7 +165,7 @@ impl ListenerSocket {
         }
     }
 
-    /// The word for it in settings and log lines.
+    /// The protocol's name in settings and log lines.
     #[must_use]
     pub fn protocol(&self) -> &'static str {
         match self {
@@ -178,7 +178,7 @@ impl ListenerSocket {
         }
     }
 
-    /// Where it binds, as it is written in settings.
+    /// The bind address or socket path, as written in the settings.
     #[must_use]
     pub fn address(&self) -> String {
         match self {
@@ -194,7 +194,7 @@ impl ListenerSocket {
 /// Certificates of a listener.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsSettings {
-    /// When there, clients must show a certificate of this CA.
+    /// If set, clients must present a certificate that this CA has signed.
     pub ca_cert: Option<PathBuf>,
     pub server_cert: PathBuf,
     pub server_key: PathBuf,
@@ -211,21 +211,21 @@ pub struct HttpSettings {
     pub is_named: bool,
 }
 
-/// A limit whose default is worked out from the machine.
+/// A limit whose default depends on the machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Limit {
-    /// From the machine, as the field says.
+    /// The default. Each field of this type documents how its default is computed.
     Derived,
     None,
     Max(u64),
 }
 
-/// How shared groups choose.
+/// How shared subscription groups pick the member that gets a message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SharedSettings {
-    /// Of those that are not named.
+    /// The strategy of every group that is not in `groups`.
     pub strategy: GroupStrategy,
-    /// By name.
+    /// The strategies of individual groups, by group name.
     pub groups: BTreeMap<String, GroupStrategy>,
 }
 
@@ -253,11 +253,11 @@ pub struct LimitSettings {
     pub drain_timeout: Duration,
 }
 
-/// What clients may use; MQTT 5 clients are told in CONNACK.
+/// The MQTT features and maxima that clients may use. CONNACK announces them to MQTT 5 clients.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Capabilities {
     pub message_expiry_max_secs: Option<u32>,
-    /// Whether that also holds for retained messages: only when it was named.
+    /// Whether `message_expiry_max_secs` also applies to retained messages. It does only if it was set explicitly.
     pub shortens_retained: bool,
     /// `u32::MAX`: sessions may last for ever.
     pub session_expiry_max_secs: u32,
@@ -276,7 +276,7 @@ pub struct Capabilities {
     pub keepalive_max_secs: Option<u16>,
 }
 
-/// Deviations that some clients need.
+/// Deviations from the MQTT standard that some clients need.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Compatibilities {
     pub obscure_not_authorized: bool,
@@ -286,11 +286,11 @@ pub struct Compatibilities {
     pub no_inherited_properties_on_ack: bool,
 }
 
-/// Where sessions and messages are kept.
+/// Where sessions and messages are stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StorageSettings {
     pub way: StorageWay,
-    /// Of an embedded store.
+    /// The location of an embedded store.
     pub path: PathBuf,
     pub sync: StorageSync,
 }
@@ -308,7 +308,7 @@ pub enum StorageSync {
 pub struct AuthSettings {
     pub way: AuthWay,
     pub source: AuthSource,
-    /// Settings of the source.
+    /// The file that configures the auth source.
     pub source_file: Option<PathBuf>,
     /// A users file that is missing counts as empty.
     pub users_optional: bool,
@@ -325,7 +325,7 @@ pub struct RedisSettings {
     pub password: Option<Secret>,
     pub database: u16,
     pub prefix: String,
-    /// So many replicas have something before it counts as kept.
+    /// How many Redis replicas must have a write before it counts as durable.
     pub replicas: u8,
     /// With Sentinel, host and port of `address` are not used.
     pub sentinel: Option<SentinelSettings>,
@@ -358,14 +358,14 @@ impl RedisTlsSettings {
     }
 }
 
-/// The bridge for events.
+/// The Kafka bridge. `file` is its configuration file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BridgeSettings {
     pub way: BridgeWay,
     pub file: PathBuf,
 }
 
-/// This node in its cluster.
+/// This node's cluster settings.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClusterSettings {
     pub bind_ip: IpAddr,
@@ -377,15 +377,15 @@ pub struct ClusterSettings {
     pub raft_bootstrap: RaftBootstrap,
     /// Founding needs an answer from more than half of `members`.
     pub bootstrap_majority: bool,
-    /// An empty node takes the place of a dead member of its name.
+    /// A node without cluster state may replace a dead member of the same name.
     pub replace_dead: bool,
-    /// None: links on loopback only.
+    /// The cluster's shared secret. `None` is allowed only if `bind_ip` is a loopback address.
     pub secret_file: Option<PathBuf>,
-    /// None: links show the secret.
+    /// `None`: links authenticate with the shared secret.
     pub tls: Option<LinkTlsSettings>,
     pub server_reference: Option<Address>,
     pub dead_node_timeout: Duration,
-    /// None: never.
+    /// `None`: a dead node is never removed.
     pub node_forget_timeout: Option<Duration>,
     pub lease: Duration,
     pub raft_timeout: Duration,
@@ -401,18 +401,18 @@ pub struct ClusterSettings {
     pub tags: BTreeMap<String, String>,
 }
 
-/// Certificates that links between nodes show.
+/// The certificates with which nodes authenticate their links.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LinkTlsSettings {
-    /// Of all nodes.
+    /// The CA that signs every node's certificate.
     pub ca_cert: PathBuf,
     pub node_cert: PathBuf,
     pub node_key: PathBuf,
-    /// In every node's certificate.
+    /// The name that every node's certificate must contain.
     pub name: String,
 }
 
-/// The dashboard.
+/// The files of the dashboard's login.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DashboardSettings {
     pub secret_file: Option<PathBuf>,
@@ -444,16 +444,16 @@ pub struct LogSettings {
     pub level: Level,
     pub format: LogFormat,
     pub console: bool,
-    /// Every line.
+    /// The file for lines of all levels.
     pub file: Option<PathBuf>,
-    /// Lines below error.
+    /// The file for lines below error level.
     pub info_file: Option<PathBuf>,
-    /// Errors.
+    /// The file for errors.
     pub error_file: Option<PathBuf>,
     pub rotation: Rotation,
 }
 
-/// When a log file is rotated, and what becomes of it then.
+/// When a log file is rotated, and how rotated files are compressed and removed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rotation {
     pub size_bytes: u64,
@@ -477,10 +477,10 @@ pub struct Missing {
     pub text: String,
 }
 
-/// A setting that was named, for showing.
+/// An explicitly set setting, for display.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedSetting {
-    /// Its key in the file, or the flag of what has none.
+    /// The setting's key in the file, or its flag if it has no key.
     pub name: String,
     pub value: String,
     /// Where it was written: `--tcp`, `CORQTT_TCP` or `corqtt.yml:12`.
@@ -497,7 +497,7 @@ impl Settings {
     ///
     /// # Errors
     ///
-    /// Everything that is wrong, at once.
+    /// All problems of the settings together.
     pub fn load(
         args: &Args,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
@@ -505,7 +505,7 @@ impl Settings {
         ExtendedSettings::load(args, environment).map(|settings| settings.base)
     }
 
-    /// What the listener of this name speaks.
+    /// The protocol of the listener with this id; `tcp` for an unknown id.
     #[must_use]
     pub fn protocol_of(&self, listener: &str) -> &'static str {
         let found = self.listeners.iter().find(|each| each.id == listener);
@@ -522,7 +522,7 @@ impl Settings {
         }
     }
 
-    /// Logs what an operator should read about these settings; to be called once, when logging is up.
+    /// Logs the warnings and notices about these settings. Call it once, after logging has started.
     pub fn log_notices(&self) {
         for obstacle in self.obstacles() {
             log::warn!("{obstacle}");
@@ -540,7 +540,7 @@ impl Settings {
     }
 }
 
-/// The kernel's host name, if a node can be called so.
+/// The host name if it is a valid node name, otherwise `corqtt`.
 fn host_name() -> String {
     let name = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let name = name.trim();
@@ -551,13 +551,13 @@ fn host_name() -> String {
     }
 }
 
-/// Every flag, the ones that act at once too.
+/// The names of all flags, including actions such as `--help`.
 pub(crate) fn flags() -> impl Iterator<Item = &'static str> {
     let settings = table::ROWS.iter().filter_map(|row| row.flag);
     settings.chain(table::ACTIONS.iter().map(|&(name, _)| name))
 }
 
-/// Whether this flag acts at once and is no setting.
+/// Whether this flag is an action such as `--help` or `--check`, rather than a setting.
 pub(crate) fn is_action(flag: &str) -> bool {
     table::ACTIONS.iter().any(|&(name, _)| name == flag)
 }
@@ -567,12 +567,12 @@ pub(crate) fn flag_is_switch(flag: &str) -> Option<bool> {
     table::place_of_flag(flag).map(|place| table::ROWS[place].is_switch())
 }
 
-/// Whether a word after a switch can only be its value.
+/// Whether a word that follows a boolean flag is that flag's value.
 pub(crate) fn is_switch_value(word: &str) -> bool {
     read_bool(word).is_some() || word == "force"
 }
 
-/// The flag of a field of the parser's struct.
+/// The flag name for a field of the parser's struct: `node-name` for `node_name`.
 pub(crate) fn flag_of_field(field: &str) -> &'static str {
     table::ROWS
         .iter()

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The known name that somebody who wrote an unknown one probably meant.
+//! Suggests the known name that was probably meant by an unknown one.
 
 use super::table;
 
-/// The nearest of these names, by the fewest edits; the first of equals.
+/// The known name with the smallest edit distance, and that distance. The first name wins a tie.
 pub(crate) fn nearest<'a>(
     written: &str,
     known: impl IntoIterator<Item = &'a str>,
@@ -14,13 +14,13 @@ pub(crate) fn nearest<'a>(
         .min_by_key(|&(_, distance)| distance)
 }
 
-/// With more edits than this between them a known name is not what was meant.
+/// The largest edit distance at which `written` counts as a typo of a known name.
 pub(crate) fn edits_of_a_slip(written: &str) -> usize {
     (written.chars().count() / 3).max(1)
 }
 
-/// The nearest path of the file: a mistyped name in its own block, else the right name in the wrong block,
-/// else what looks much alike.
+/// The key that was probably meant. Tries a similar name in the same block, the same name in another block, and then a
+/// similar full path.
 pub(super) fn nearest_key(written: &str) -> Option<&'static str> {
     let (block, name) = split(written);
     let siblings = table::paths().filter(|path| split(path).0 == block);
@@ -37,14 +37,14 @@ pub(super) fn nearest_key(written: &str) -> Option<&'static str> {
     })
 }
 
-/// The block and the name in it.
+/// Splits a dotted path into its block and its last name.
 fn split(path: &str) -> (&str, &str) {
     path.rsplit_once('.').unwrap_or(("", path))
 }
 
 /// Characters to insert, delete, replace or swap with their neighbour (optimal string alignment distance).
 fn edits(a: &str, b: &str) -> usize {
-    // longer texts than any name are far from all of them
+    // truncate to bound the cost; no known name is that long
     let a: String = a.chars().take(100).collect();
     strsim::osa_distance(&a.to_lowercase(), &b.to_lowercase())
 }

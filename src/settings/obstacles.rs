@@ -11,7 +11,7 @@ use super::{Address, ClusterSettings, Host, RaftBootstrap, Settings};
 const CONNECT_BYTES_MIN: u32 = 14;
 
 impl Settings {
-    /// Each obstacle as a sentence that says what to change.
+    /// One message for each problem that would keep the node from serving clients. Each says what to change.
     pub(crate) fn obstacles(&self) -> Vec<String> {
         let mut found = Vec::new();
         let bytes = self.capabilities.packet_bytes_max;
@@ -61,7 +61,7 @@ impl Settings {
 }
 
 impl ClusterSettings {
-    /// comqtt's files list a node among its own seeds.
+    /// Whether `seed` is this node itself. comqtt's files list a node among its own seeds.
     fn is_own_address(&self, seed: &Address) -> bool {
         let is_here = seed.host == Host::Ip(self.advertise_ip)
             || matches!(seed.host, Host::Name(_))

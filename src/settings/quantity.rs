@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-/// Longer input is no duration. With the next bound it keeps `humantime` away from an overflow.
+/// With the next limit, this keeps `humantime` from overflowing.
 const DURATION_CHARS_MAX: usize = 64;
 const DURATION_DIGITS_MAX: usize = 10;
 

@@ -204,7 +204,7 @@ impl<'a> Field<'a> {
         self.report.add(self.node.line, &self.path, text);
     }
 
-    /// Records a problem if it is absent.
+    /// Records a problem if the value is absent.
     #[must_use]
     pub fn required(self) -> Self {
         if !self.is_present() {

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The one table of settings: key, flag, kind, default and meaning of each.
 //!
-//! Defaults, the reading of every source, nearest matches, `--help` and `configs/corqtt.yml` all come from here.
-//! Rows stand in the order of the documentation; rows of one YAML block stand together.
+//! Defaults, parsing, suggestions for typos, `--help` and `configs/corqtt.yml` all come from this table. The rows are in the
+//! order of the documentation, and the rows of one YAML block must be adjacent.
 
 use super::choices::{
     AuthSource, AuthWay, BridgeWay, CertificateUser, DISCOVERY_WAYS, GroupStrategy, Leave,
@@ -18,7 +18,7 @@ use super::value::{Dialect, Kind, Raw, Unit, Value};
 pub(super) struct Row {
     /// Path in the YAML file; `[]` follows the name of a list of blocks. None: command line only.
     pub(super) key: Option<&'static str>,
-    /// Another path in the file that means the same.
+    /// An alias of `key` in the file.
     pub(super) also: Option<&'static str>,
     /// The long flag without dashes. None: YAML only.
     pub(super) flag: Option<&'static str>,
@@ -29,20 +29,20 @@ pub(super) struct Row {
     pub(super) needs: &'static [Part],
     /// Choosing this value asks for this part.
     pub(super) values_need: &'static [(&'static str, Part)],
-    /// Why the setting does nothing here, for the warning of who names it.
+    /// For a setting that is accepted but ignored: the reason, which the warning quotes.
     pub(super) unused: Option<&'static str>,
     /// 0 selects the default, as in comqtt.
     pub(super) zero_is_default: bool,
 }
 
-/// What holds when a setting is not named.
+/// A setting's default.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Preset {
     /// This text, read as if it was written in the file.
     Is(&'static str),
-    /// Worked out at start; this says how.
+    /// Computed at start. The text describes how, for the documentation.
     Derived(&'static str),
-    /// Nothing.
+    /// No default.
     None,
 }
 
@@ -85,14 +85,14 @@ impl Row {
         }
     }
 
-    /// It means something in cluster mode only.
+    /// Whether the setting has an effect only in cluster mode.
     pub(super) fn is_for_clusters(&self) -> bool {
         let counts = matches!(self.key, Some("cluster.node-name" | "cluster.raft-dir"));
         let is_of_cluster = self.key.is_some_and(|key| key.starts_with("cluster."));
         is_of_cluster && !counts || self.flag == Some("leave")
     }
 
-    /// What the table and the code call it: the key, or the flag with its dashes.
+    /// The name by which the code looks the row up: its key, or else its flag with the dashes.
     pub(super) fn name(&self) -> String {
         match (self.key, self.flag) {
             (Some(key), _) => key.to_owned(),
@@ -201,7 +201,7 @@ const ANY: u64 = u64::MAX;
 const PORT: Kind = number(1, 65_535);
 const COUNT: Kind = number(0, ANY);
 const SIZE: Kind = bytes(0, ANY);
-/// RFC 8449 allows no lower limit.
+/// A TLS record size. RFC 8449 allows no limit below 64 bytes.
 const RECORD: Kind = bytes(64, 16 << 10);
 const MIB: u64 = 1 << 20;
 const WITH_CREDENTIALS: &[(&str, Part)] = &[
@@ -209,7 +209,7 @@ const WITH_CREDENTIALS: &[(&str, Part)] = &[
     ("clientid", Part::AccessControl),
 ];
 
-/// Flags that act at once and are no settings: name, meaning.
+/// The flags that are actions rather than settings, each with its description.
 pub(super) const ACTIONS: &[(&str, &str)] = &[
     (
         "check",
@@ -511,25 +511,25 @@ pub(super) const ROWS: &[Row] = &[
     key("pprof-enable", Kind::Bool, Is("false"), "Go's profiler").unused("there is no Go runtime to profile; use perf"),
 ];
 
-/// The place of the setting with this name. The name is one of the table's; the tests read every one.
+/// The row index of the setting with this [`Row::name`]. Panics for an unknown name; the tests exercise every name.
 pub(super) fn place(name: &str) -> usize {
     ROWS.iter()
         .position(|row| row.is_called(name))
         .expect("settings are read by names that are in the table")
 }
 
-/// The place of the setting with this flag.
+/// The row index of the setting with this flag.
 pub(super) fn place_of_flag(flag: &str) -> Option<usize> {
     ROWS.iter().position(|row| row.flag == Some(flag))
 }
 
-/// The place of the setting with this path in the file.
+/// The row index of the setting with this path in the file.
 pub(super) fn place_of_key(path: &str) -> Option<usize> {
     ROWS.iter()
         .position(|row| row.key == Some(path) || row.also == Some(path))
 }
 
-/// The place of the setting whose path is spelled as in a variable: `CLUSTER_BIND_ADDR`.
+/// The row index of the setting whose path is spelled as in a variable: `CLUSTER_BIND_ADDR`.
 pub(super) fn place_of_variable_key(name: &str) -> Option<usize> {
     let is_meant = |key: &str| key.to_ascii_uppercase().replace(['.', '-'], "_") == name;
     ROWS.iter().position(|row| row.key.is_some_and(is_meant))

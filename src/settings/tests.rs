@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Settings as a whole: sources over each other, every row of the table, what this build lacks.
+//! Tests of the settings as a whole: the precedence of sources, every row of the table, and checks across settings.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -63,7 +63,7 @@ fn problems(flags: &[Flag<'_>], yaml: &str, parts: Parts) -> Vec<String> {
     }
 }
 
-/// What the settings mean, without where they came from.
+/// The settings without the fields that record their origins.
 fn meaning(mut settings: Settings) -> Settings {
     settings.named.clear();
     settings.notices.clear();
@@ -167,7 +167,7 @@ fn block(pairs: &[(Vec<&str>, &str)], depth: usize) -> String {
     text + "}"
 }
 
-/// Settings with which every other one has something to act on.
+/// A configuration that enables every feature, so that each setting has an effect.
 fn full() -> Tree {
     [
         ("auth.way", "username"),
@@ -241,7 +241,7 @@ fn other_value(row: &Row, now: Option<&str>) -> String {
         Kind::Cpus => "[1, 0]".into(),
         Kind::Cidrs => "10.0.0.0/8".into(),
         Kind::Texts => "https://a.example".into(),
-        // a strategy too
+        // the value must also be a valid strategy, for `mqtt.shared.groups`
         Kind::Map => "{zone: random}".into(),
     }
 }
@@ -289,7 +289,7 @@ redis: {options: {addr: \"rediss://u:geheim@h:6379\", password: geheim}}";
         ("/mqtt/listeners/0/kind", json!("tcp")),
         ("/mqtt/listeners/0/max-connections", json!(5)),
         ("/mqtt/listeners/1/kind", json!("ws")),
-        // beside a list of listeners only what is named
+        // with `mqtt.listeners`, the default tcp listener is off
         ("/mqtt/tcp", json!("off")),
         ("/mqtt/http", json!("127.0.0.1:8080")),
         ("/mqtt/options/capabilities/retain-available", json!(true)),
@@ -316,7 +316,7 @@ fn what_is_in_force_can_be_a_settings_file() {
     let tls = format!("{{mqtt: {{{tls}}}}}");
     let everything = |settings: Settings| {
         let mut settings = meaning(settings);
-        // all of them are named in the file
+        // the saved file lists every listener explicitly
         for listener in &mut settings.listeners {
             listener.is_named = true;
         }
@@ -453,7 +453,7 @@ fn settings_that_are_only_accepted_say_so() {
             .notices
             .iter()
             .filter(|notice| {
-                // a listener's own keys are told with the listener's number
+                // a listener's key is reported without the `[]`, so compare only its end
                 let leaf = key.rsplit("[]").next().unwrap_or(key);
                 notice
                     .text
@@ -464,7 +464,7 @@ fn settings_that_are_only_accepted_say_so() {
     }
 }
 
-/// comqtt's choices of implementation have one value here.
+/// Like `other_value`, but comqtt's choices of implementation have only one value here.
 fn other_value_or_same(row: &Row) -> String {
     match row.kind {
         Kind::Choice(choices) => choices[0].name().to_owned(),
@@ -536,7 +536,7 @@ fn the_documented_defaults_are_the_defaults() {
             match text.strip_prefix('#') {
                 None => format!("{line}\n"),
                 Some(rest) if rest.starts_with(' ') || rest.is_empty() => String::new(),
-                // another one than that of mqtt.tcp
+                // the listener needs a port that differs from that of `mqtt.tcp`
                 Some("address:") => format!("{indent}address: \":1884\"\n"),
                 Some(rest) => format!("{indent}{rest}\n"),
             }
@@ -544,7 +544,7 @@ fn the_documented_defaults_are_the_defaults() {
         .collect();
     let mut documented = from_yaml(&uncommented);
     let mut default = from_yaml("cluster:");
-    // naming a listener opens it to all
+    // a listener with an explicit address binds to all interfaces, unlike the default
     for settings in [&mut documented, &mut default] {
         settings.listeners.clear();
         settings.http = None;
@@ -634,7 +634,7 @@ fn levels_of_comqtts_older_files_are_numbered_as_those_of_the_flag() {
             ("4", Level::Error),
             ("7", Level::Off),
             ("warn", Level::Warn),
-            // of the newer ones
+            // the numbers of comqtt's newer files also work
             ("-4", Level::Debug),
             ("8", Level::Error),
         ] {
@@ -681,7 +681,7 @@ fn mistyped_variables_are_refused_and_strangers_told() {
             format!("unknown environment variable {mistyped}; the nearest known one is {meant}")
         );
     }
-    // of other software
+    // variables of other software are not mistaken for typos
     for other in ["CORQTT_TAG", "CORQTT_UID", "CORQTT_DB", "CORQTT_ENV_FILE"] {
         resolve(&[], &[(other, "1")], "", NOTHING).expect("a stranger is no error");
     }
@@ -710,7 +710,7 @@ fn environment_variables_are_sorted_out() {
     assert_eq!(found.len(), 1);
 }
 
-// --- what is wrong is named, with its place
+// --- problems name their origin
 
 #[test]
 fn problems_of_the_file_name_key_and_line() {
@@ -1021,7 +1021,7 @@ fn unnamed_parts_that_are_missing_are_listed() {
 fn a_certificate_that_no_listener_uses_is_an_error() {
     let certificate = "tls: {server-cert: a, server-key: b}";
     for yaml in [
-        // as comqtt's file has it: encrypted there
+        // comqtt would encrypt this tcp listener
         format!("{{mqtt: {{tcp: ':1883', {certificate}}}}}"),
         format!("{{mqtt: {{listeners: [{{address: ':8883', {certificate}}}]}}}}"),
     ] {
@@ -1050,7 +1050,7 @@ fn an_unnamed_listener_is_open_to_this_machine_only_while_clients_are_anonymous(
     assert_eq!(open_listeners(&with_auth), None);
 }
 
-/// Those that a warning names because everybody may use them.
+/// The listeners that the warning about anonymous clients names.
 fn open_listeners(settings: &Settings) -> Option<String> {
     let mut notices = settings.notices.iter();
     let found = notices.find_map(|notice| {
@@ -1269,7 +1269,7 @@ fn flags_for_another_store_are_warned_of() {
         ["--storage-sync does nothing with the redis store"]
     );
     assert!(idle(&[("redis", "h:1"), password], "").is_empty());
-    // comqtt's files name them all
+    // no warning for keys in the file: comqtt's files list the keys of all stores
     let file =
         "{storage-way: 0, storage-path: comqtt.db, redis: {options: {db: 0}, prefix: comqtt}}";
     assert!(idle(&[], file).is_empty());

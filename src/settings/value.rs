@@ -15,7 +15,7 @@ use rustix::net::{AddressFamily, SocketType, socket};
 use super::choices::Choice;
 use super::quantity;
 
-/// What is not on the disk for longer might as well be in memory.
+/// The longest `storage-sync` interval. With a longer one, the store would be little safer than memory.
 const SYNC_MAX: Duration = Duration::from_secs(3600);
 
 /// What a setting takes. Bounds are inclusive.
@@ -46,7 +46,7 @@ pub(super) enum Kind {
     Sync,
     Level,
     Text,
-    /// Text that is never shown again.
+    /// Text that is masked wherever settings are shown.
     Secret,
     Path,
     /// Where a listener binds: `:PORT`, `HOST:PORT`, or `off`.
@@ -98,21 +98,21 @@ pub(super) enum Raw {
     Map(Vec<(String, String)>),
 }
 
-/// Who wrote a value: levels are numbered differently on the command line and in the file.
+/// Where a value was written. The command line and the file number the log levels differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Dialect {
     CommandLine,
     File,
 }
 
-/// A setting that was read. Each [`Kind`] gives one of these.
+/// A parsed value. Its variant depends on the setting's [`Kind`].
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Value {
     /// An empty text: as if the setting was not named.
     Absent,
     Bool(bool),
     Number(u64),
-    /// The place in the kind's list of choices.
+    /// An index into the kind's list of choices.
     Choice(usize),
     Duration(Duration),
     Never,
@@ -142,7 +142,7 @@ pub enum Level {
 }
 
 impl Level {
-    /// The same for the `log` crate.
+    /// The equivalent filter of the `log` crate.
     #[must_use]
     pub fn filter(self) -> log::LevelFilter {
         match self {
@@ -159,7 +159,7 @@ impl Level {
             "debug" | "trace" => Some(Self::Debug),
             "info" => Some(Self::Info),
             "warn" | "warning" => Some(Self::Warn),
-            // fatal and panic are errors here: nothing is logged above them
+            // corqtt has no level above error
             "error" | "err" | "fatal" | "panic" => Some(Self::Error),
             "nolevel" | "off" => Some(Self::Off),
             _ => None,
@@ -184,7 +184,7 @@ impl Secret {
         Self(text)
     }
 
-    /// The secret itself, for the one place that needs it.
+    /// The secret in clear text.
     #[must_use]
     pub fn expose(&self) -> &str {
         &self.0
@@ -232,7 +232,7 @@ impl Address {
         }
     }
 
-    /// Whether both cannot be had at once, as far as their texts tell: port 0 is one that the kernel chooses.
+    /// Whether the two addresses cannot both be bound. Names are not resolved, and port 0 never conflicts.
     #[must_use]
     pub fn overlaps(&self, other: &Self) -> bool {
         let is_all = |host: &Host| match host {
@@ -245,7 +245,7 @@ impl Address {
             && (self.host == other.host || is_all(&self.host) || is_all(&other.host))
     }
 
-    /// Whether only this machine can reach it. A name other than `localhost` is taken for a wider one.
+    /// Whether only this machine can reach the address. Any name other than `localhost` counts as reachable from outside.
     #[must_use]
     pub fn is_loopback(&self) -> bool {
         match &self.host {
@@ -255,12 +255,12 @@ impl Address {
         }
     }
 
-    /// The socket addresses behind it; all interfaces are one dual-stack `[::]`, and `0.0.0.0` where the kernel has no
-    /// IPv6. Asks the resolver for a name.
+    /// Resolves the address, which may block on DNS. "All interfaces" becomes the dual-stack `[::]`, or `0.0.0.0` if the
+    /// kernel has no IPv6.
     ///
     /// # Errors
     ///
-    /// The resolver's, or not found when a name has no address.
+    /// The resolver's error, or `NotFound` if a name has no address.
     pub fn resolve(&self) -> std::io::Result<Vec<SocketAddr>> {
         match &self.host {
             Host::All => {
@@ -334,9 +334,9 @@ fn is_host_name(text: &str) -> bool {
 /// A range of addresses, `10.0.0.0/8`; a lone address is a range of one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Cidr {
-    /// Any address of it.
+    /// Any address in the range.
     pub network: IpAddr,
-    /// Bits that count: at most 32 or 128.
+    /// The prefix length: at most 32 for IPv4, and 128 for IPv6.
     pub prefix_bits: u8,
 }
 
@@ -355,7 +355,7 @@ impl Cidr {
         if prefix_bits > width {
             return None;
         }
-        // peers that are written so are IPv4, and so is a range of them
+        // IPv4-mapped peer addresses are compared as IPv4, so convert an IPv4-mapped range too
         if let IpAddr::V6(v6) = network
             && let Some(v4) = v6.to_ipv4_mapped()
             && prefix_bits >= 96
@@ -474,7 +474,7 @@ impl Kind {
         .expect("the table names parts for words of its choices only; a test reads every row")
     }
 
-    /// What this kind takes in the file, for a cell of a table, and the unit of a plain number.
+    /// For `configs/SETTINGS.md`: a short description of the accepted values, and the unit of a plain number.
     pub(super) fn in_short(self) -> (String, &'static str) {
         let range = |what: &str, min: u64, max: u64| match (min, max) {
             (0, u64::MAX) => what.to_owned(),
@@ -603,7 +603,7 @@ fn read_peer(text: &str) -> Option<Address> {
     Address::read(text).filter(|address| address.host != Host::All && address.port != 0)
 }
 
-/// Highest CPU number that is taken; the kernel's own limit is 8192.
+/// The highest CPU number that is accepted. The kernel supports at most 8192 CPUs.
 const CPU_MAX: usize = 8191;
 
 fn read_cpus(text: &str) -> Option<Vec<usize>> {

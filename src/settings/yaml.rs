@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Sorts the tree of a settings file into the rows of the table, with the line of each.
+//! Maps the YAML tree of a settings file to rows of the table, and records the line of each value.
 //!
 //! An unknown or repeated key is a problem, never skipped. An empty value counts as an absent one.
 
@@ -9,7 +9,7 @@ use super::syntax::{Content, Node, parse};
 use super::table;
 use super::value::Raw;
 
-/// A setting as the file has it.
+/// One setting from the file. `index` is its row in the table.
 #[derive(Debug)]
 pub(super) struct Entry {
     pub(super) place: usize,
@@ -124,7 +124,7 @@ impl Walk<'_> {
         };
         match raw {
             Some(raw) => {
-                // a key and its older path: the later line holds nothing of the earlier, so name both
+                // a key and its older alias are both set: report both lines instead of silently using one
                 if let Some(earlier) = entries.iter().find(|entry| entry.place == place) {
                     let first = earlier.line;
                     self.refuse(line, format!("{key} is there twice, first in line {first}"));
@@ -185,7 +185,7 @@ fn is_block(path: &str) -> bool {
     })
 }
 
-/// A key of the file for a terminal.
+/// Escapes a key from the file for printing.
 fn printable(key: &str) -> String {
     key.escape_debug().to_string()
 }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The certificates that one listener shows, with the files that they are read from.
+//! One listener's TLS certificates, and the files that they are reloaded from.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub(crate) struct Shown {
 
 impl Shown {
     /// # Errors
-    /// A file cannot be read, holds something else, or does not fit the others.
+    /// When a file is unreadable or invalid, or does not match the others.
     pub(crate) fn read(
         listener: &str,
         files: &TlsSettings,

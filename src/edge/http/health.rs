@@ -25,7 +25,7 @@ pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
 /// Whether every shard answers.
 #[utoipa::path(get, path = "/healthz", tag = "health", responses((status = OK, body = Object)))]
 async fn health(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failure> {
-    // shards end one by one in a drain, and that is as it should be
+    // do not check the shards in a drain, where they stop one by one
     if matches!(sources.queries.phase(), Phase::Joining | Phase::Serving) {
         sources.queries.snapshot().await?;
     }
@@ -65,13 +65,13 @@ async fn ready(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failu
     Ok(Json(body))
 }
 
-/// Why clients have to wait for this node's cluster.
+/// The `/readyz` message for a node that has not joined its cluster yet.
 pub(super) fn joining(obstacle: Option<&str>) -> String {
     let why = obstacle.map_or_else(String::new, |obstacle| format!(": {obstacle}"));
     format!("this node has no place in its cluster yet{why}; send clients elsewhere")
 }
 
-/// Whether this node may trust its copy of the cluster's table now, who leads, and how many voters it reaches.
+/// The `/readyz` answer of a cluster node: its lease, the leader, and the voters it reaches. Fails without a lease.
 pub(super) fn place(status: &CoreStatus) -> Result<Value, Failure> {
     let leader = status.leader_name();
     let (reached, voters) = status.voters_reached();
@@ -83,7 +83,7 @@ pub(super) fn place(status: &CoreStatus) -> Result<Value, Failure> {
             None => "this node knows of no leader; most of the cluster's voters have to be up and to reach each other".to_owned(),
         };
         let from_here = match voters {
-            // the tables are not there yet
+            // the node does not know the membership yet
             0 => String::new(),
             _ => format!("; from here {reached} of {voters} voters are reached"),
         };

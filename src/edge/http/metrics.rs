@@ -1,9 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Numbers as Prometheus reads them, text format 0.0.4: comqtt's names for the whole node, and `corqtt_` ones with
-//! labels for each shard and reason.
+//! Renders the metrics in Prometheus's text format 0.0.4: comqtt's metrics for the whole node, and `corqtt_` metrics with
+//! labels for shard and reason.
 //!
-//! Written by hand: comqtt's counters are called `bytes_received`, where client libraries insist on
-//! `bytes_received_total`.
+//! The format is written by hand, because client libraries would rename comqtt's `bytes_received` to `bytes_received_total`.
 
 use std::fmt::{Display, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,7 +18,7 @@ use crate::store::StoreNumbers;
 
 pub(super) const CONTENT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// What is counted outside the shards.
+/// The metrics that are counted outside the shards.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct OfProcess {
     pub(super) log_lines_dropped: u64,
@@ -27,14 +26,14 @@ pub(super) struct OfProcess {
     pub(super) maxima: Maxima,
 }
 
-/// Limits that a start works out where they are not named; 0: none.
+/// The effective limits, with derived defaults resolved. 0 means no limit.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Maxima {
     pub(crate) connections: u64,
     pub(crate) memory_bytes: u64,
 }
 
-/// The whole page.
+/// Renders the metrics of the process, the shards, the store and the cluster.
 pub(super) fn text(
     snapshot: &Snapshot,
     process: OfProcess,
@@ -68,7 +67,7 @@ enum Kind {
 
 use Kind::{Counter, Gauge};
 
-/// comqtt's 17, with its kinds.
+/// comqtt's 17 metrics, with the types that comqtt gives them.
 #[rustfmt::skip]
 fn comqtts(of: &Overall) -> [(&'static str, Kind, &'static str, u64); 17] {
     [
@@ -124,7 +123,7 @@ fn of_process(page: &mut Page, overall: &Overall, process: OfProcess) {
     }
 }
 
-/// The lines of authentication.
+/// Renders the authentication metrics.
 pub(super) fn of_auth(auth: &crate::auth::Metrics) -> String {
     let mut page = Page(String::new());
     let name = "corqtt_auth_logins_total";
@@ -258,7 +257,7 @@ fn of_shards(page: &mut Page, shards: &[Numbers]) {
     }
 }
 
-/// `gathered`: operations that shards have not handed over yet.
+/// `gathered` counts the operations that the shards have not sent to the store yet.
 fn of_store(page: &mut Page, store: &StoreNumbers, gathered: u64) {
     let load = |of: &AtomicU64| of.load(Ordering::Relaxed);
     #[rustfmt::skip]
@@ -299,7 +298,7 @@ fn of_store(page: &mut Page, store: &StoreNumbers, gathered: u64) {
     page.sample(name, &[], Seconds(load(&store.commit_max_ns)));
 }
 
-/// The lines of the Kafka bridge.
+/// Renders the Kafka bridge's metrics.
 pub(super) fn of_bridge(bridge: &bridge::Metrics) -> String {
     let mut page = Page(String::new());
     let name = "corqtt_bridge_records_total";
@@ -341,7 +340,7 @@ const OF_PEERS: [(&str, Kind, &str, OfPeer); 12] = [
     ("corqtt_outbox_age_seconds", Gauge, "age of the oldest of them", |of| of.streams.outbox.age_secs),
 ];
 
-/// The lines that tell whether a rolling upgrade is complete.
+/// Renders the cluster's protocol level, which shows whether a rolling upgrade is complete.
 pub(super) fn protocol_level(level: ProtocolLevel) -> String {
     let mut page = Page(String::new());
     let name = "corqtt_cluster_protocol_level";
@@ -394,7 +393,7 @@ fn of_cluster(page: &mut Page, cluster: &CoreNumbers) {
     }
 }
 
-/// What every node has: rows and digests are equal where the tables are.
+/// Renders the row count and digest of each replicated table. Nodes with equal tables report equal values.
 fn of_tables(page: &mut Page, cluster: &CoreNumbers, shards: &[Numbers]) {
     let digests = shards.iter().map(|of| of.retained_digest);
     let retained = TableNumbers {
@@ -415,7 +414,7 @@ fn of_tables(page: &mut Page, cluster: &CoreNumbers, shards: &[Numbers]) {
     let name = "corqtt_table_digest";
     page.family(name, Gauge, "equal on all nodes that have the same rows");
     for (table, of) in tables {
-        // as many bits as a float has
+        // Prometheus values are floats, which hold 53 bits exactly
         page.sample(name, &[("table", table)], of.digest >> 11);
     }
 }
@@ -440,7 +439,7 @@ impl Display for Seconds {
     }
 }
 
-/// The page, as far as it is written. Writing to a String cannot fail.
+/// The metrics text under construction. Write errors are ignored, since writing to a `String` cannot fail.
 struct Page(String);
 
 impl Page {
@@ -474,7 +473,8 @@ impl Page {
         let _ = writeln!(self.0, " {value}");
     }
 
-    /// `counts`: durations up to each bound of [`Histogram::BOUNDS_NS`], and above the last.
+    /// `counts` has one count per bucket of [`Histogram::BOUNDS_NS`], not cumulative, and one for durations above the last
+    /// bound.
     fn histogram(&mut self, name: &str, labels: &[(&str, &str)], counts: &[u64], sum_ns: u64) {
         let bucket = format!("{name}_bucket");
         let bounds = Histogram::BOUNDS_NS
@@ -606,7 +606,7 @@ mod tests {
         assert!(!without.contains("corqtt_store_"));
     }
 
-    /// The value behind a name and its labels.
+    /// The value of a series, given as its name and labels.
     fn value<'a>(page: &'a str, series: &str) -> &'a str {
         let line = page
             .lines()

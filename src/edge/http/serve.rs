@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Connections of the HTTP interface: how many, how large their requests, and how long each may last.
 //!
-//! Nobody can keep the interface from others: when there are too many connections, the oldest one goes. Requests take
-//! milliseconds, so that is one that only holds its place.
+//! Idle connections cannot lock others out: at the connection limit, the oldest connection is closed. Requests take
+//! milliseconds, so the oldest is almost certainly idle.
 
 use std::collections::VecDeque;
 use std::io;
@@ -27,15 +27,15 @@ use super::caller::Caller;
 
 /// Connections at once, over all listeners.
 const CONNECTIONS_MAX: usize = 256;
-/// From the first moment of a connection, or from the last answer, to the end of the next request's headers.
+/// The timeout for a request's headers, counted from the connection's start or the previous response.
 const HEADERS_TIME_MAX: Duration = Duration::from_secs(10);
 /// Request line and headers (bytes).
 const HEADERS_BYTES_MAX: usize = 16 * 1024;
-/// A connection is asked to end after this,
+/// A connection is shut down gracefully after this time.
 const LIFE: Duration = Duration::from_secs(60);
-/// and has this much longer to take the answer that it waits for.
+/// How long a connection may take to finish its current response after `LIFETIME_MAX`.
 const LAST_ANSWER: Duration = Duration::from_secs(5);
-/// How long to rest when the process has no file descriptor left.
+/// The pause after `accept` fails, usually because the process has no file descriptor left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 /// Accepts and serves until the task is dropped; counts connections that were closed to make room for newer ones.
@@ -60,7 +60,7 @@ pub(crate) async fn serve(
                     oldest.abort();
                     evicted.fetch_add(1, Ordering::Relaxed);
                 }
-                // only a hint: an answer is one write
+                // a failure is harmless, since a response is usually a single write
                 let _ = stream.set_nodelay(true);
                 let connection = match &tls {
                     Some(tls) => {
@@ -72,7 +72,7 @@ pub(crate) async fn serve(
                 open.push_back(connection.abort_handle());
             }
             Err(error) => {
-                // each connection that failed before it was accepted is an error of its own
+                // these errors concern one connection that failed before it was accepted, not the listener
                 if matches!(
                     error.kind(),
                     io::ErrorKind::ConnectionAborted | io::ErrorKind::ConnectionReset
@@ -119,7 +119,7 @@ where
         .max_buf_size(HEADERS_BYTES_MAX)
         .serve_connection(TokioIo::new(stream), service);
     let mut served = pin!(served);
-    // what is wrong with a connection is its caller's business, who was told if that was possible
+    // connection errors are not logged: hyper has already answered the client where possible
     if timeout(LIFE, served.as_mut()).await.is_err() {
         served.as_mut().graceful_shutdown();
         let _ = timeout(LAST_ANSWER, served).await;
@@ -144,7 +144,7 @@ mod tests {
         Router::new().route("/", get(async || "hello"))
     }
 
-    /// Our end of a served connection.
+    /// Serves a connection, and returns the client's end.
     fn connect(buffer_bytes: usize) -> DuplexStream {
         let (ours, theirs) = duplex(buffer_bytes);
         tokio::spawn(connection(theirs, CALLER, app()));
@@ -165,7 +165,7 @@ mod tests {
     /// How long until the other side has closed.
     async fn closed_after(stream: &mut DuplexStream) -> Duration {
         let begun = Instant::now();
-        // a reset ends it as well
+        // a connection reset also counts as closed
         let _ = stream.read_to_end(&mut Vec::new()).await;
         begun.elapsed()
     }
@@ -223,7 +223,7 @@ mod tests {
         run(async {
             let mut stream = connect(16);
             let begun = Instant::now();
-            // the other side can neither write its answer nor read on
+            // never read, so that the server can neither write its response nor read further
             while stream.write_all(REQUEST).await.is_ok() {}
             assert!(begun.elapsed() <= LIFE + LAST_ANSWER + Duration::from_secs(1));
         });
@@ -257,7 +257,7 @@ mod tests {
                 .await
                 .expect("open");
             let filler = vec![b'a'; 32 * 1024];
-            // it may be refused before all was taken
+            // the server may refuse the request before it has read all of it
             let _ = stream.write_all(&filler).await;
             let mut answer = Vec::new();
             let _ = stream.read_to_end(&mut answer).await;
@@ -291,7 +291,7 @@ mod tests {
             let mut first = [0; 15];
             asking.read_exact(&mut first).await.expect("an answer");
             assert_eq!(&first, b"HTTP/1.1 200 OK");
-            // that one was the first of those that only hold their place
+            // the oldest idle connection was evicted
             assert_eq!(idle[0].read(&mut first).await.unwrap_or(0), 0);
             assert_eq!(sources.evicted.load(Ordering::Relaxed), 1);
         });

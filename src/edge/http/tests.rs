@@ -44,7 +44,7 @@ fn access(host: Host) -> Access {
     Access::new(&http, &LoginSettings::default(), true).expect("no origins")
 }
 
-/// An interface and the shards behind it.
+/// The HTTP router, with fake shards behind it.
 struct Interface {
     rig: Rig,
     service: Router,
@@ -156,7 +156,7 @@ fn callers_from_elsewhere_get_only_the_health_checks() {
                 assert!(answer.detail().contains("needs a login"));
             }
         }
-        // an IPv4 caller of a listener for both families
+        // loopback callers of a dual-stack listener: IPv6, and IPv4-mapped
         for caller in ["[::1]:4000", "[::ffff:127.0.0.1]:4000"] {
             let answer = interface.get(caller, "127.0.0.1", "/mqtt/stats").await;
             assert_eq!(answer.status, 200, "{caller}");

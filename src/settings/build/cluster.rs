@@ -12,7 +12,7 @@ use crate::settings::parts::Part;
 use crate::settings::value::Value;
 use crate::settings::{ClusterSettings, LinkTlsSettings};
 
-/// What links have as their port when only gossip's is named.
+/// The default link port is this much above the gossip port.
 const PEER_PORT_ABOVE_GOSSIP: u16 = 10_000;
 
 impl Builder<'_> {
@@ -173,7 +173,7 @@ impl Builder<'_> {
         })
     }
 
-    /// The port of links: named, named by comqtt's name, or 10000 above gossip's.
+    /// The port for links: `peer-port`, else comqtt's `grpc-port`, else 10000 above the gossip port.
     fn peer_port(&mut self, gossip_port: u16) -> u16 {
         let values = self.values;
         let named = values.number("cluster.peer-port").map(to::<u16>);

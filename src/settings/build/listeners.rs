@@ -15,7 +15,7 @@ use crate::settings::{
 };
 
 impl Builder<'_> {
-    /// The listeners, and the block of each that has one. Those come first.
+    /// Returns all listeners, and the values of those from `mqtt.listeners`. These listeners come first, in the same order.
     pub(super) fn listeners<'b>(
         &mut self,
         blocks: &'b [(Origin, Values)],
@@ -151,7 +151,7 @@ impl Builder<'_> {
         listeners.iter().enumerate().filter_map(limit).collect()
     }
 
-    /// Where a listener is open: to this machine only, if nobody named it and it has no login.
+    /// The address to bind. A listener with a default address and without logins binds to loopback only.
     fn reachable(
         &mut self,
         flag: &str,
@@ -174,8 +174,8 @@ impl Builder<'_> {
         Address::loopback(port)
     }
 
-    /// comqtt encrypts its tcp and ws listeners where there is a certificate: what was encrypted there must not become
-    /// plain here without a word. A list says for each listener what it is.
+    /// Refuses a certificate that no listener uses. With a certificate, comqtt encrypts its tcp and ws listeners, and those
+    /// must not silently become plain here. Not needed with `mqtt.listeners`, where each listener states its kind.
     fn check_certificate_is_used(&mut self) {
         let mut encrypted = ["--tls", "--wss", "mqtt.quic"].into_iter();
         if let Some(named) = self.values.named("mqtt.tls.server-cert")
@@ -189,7 +189,7 @@ impl Builder<'_> {
         }
     }
 
-    /// Who may reach a listener may do everything there, unless clients are asked who they are.
+    /// Warns of listeners that other machines can reach without a login or a client certificate.
     fn warn_of_open(&mut self, listeners: &[ListenerSettings], mode: AuthWay) {
         let is_open = |listener: &&ListenerSettings| {
             let (address, tls) = match &listener.socket {
@@ -214,7 +214,7 @@ impl Builder<'_> {
         }
     }
 
-    /// One block of `mqtt.listeners`; None when it cannot be understood.
+    /// Builds the listener for one block of `mqtt.listeners`. Returns `None` and records a problem if that is impossible.
     fn listener(
         &mut self,
         origin: &Origin,
@@ -313,7 +313,8 @@ impl Builder<'_> {
         })
     }
 
-    /// The certificates of a listener: its own, else those of `mqtt.tls`. None, and a problem, without any.
+    /// A listener's TLS settings: its own, else those of `mqtt.tls`. Returns `None` and records a problem if they are
+    /// incomplete.
     fn tls(&mut self, origin: &Origin, own: Option<&Values>) -> Option<TlsSettings> {
         let path = |name: &str| {
             own.and_then(|own| own.path(&format!("mqtt.listeners[].tls.{name}")))
@@ -375,7 +376,7 @@ fn socket_with_tls(kind: ListenerKind, address: Address, tls: TlsSettings) -> Li
     }
 }
 
-/// The kind, and a number from the second of a kind on.
+/// Gives each listener its id: `tcp`, `tcp-2` and so on.
 fn name_listeners(listeners: &mut [ListenerSettings]) {
     let mut names: Vec<&'static str> = Vec::new();
     for listener in listeners {

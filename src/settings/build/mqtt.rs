@@ -10,7 +10,7 @@ use crate::settings::choices::{Choice, GroupStrategy, QueueFull};
 use crate::settings::layers::Values;
 use crate::settings::{Capabilities, Compatibilities, Limit, LimitSettings, SharedSettings};
 
-/// Below it there is not even room for a client that asks for nothing: somebody forgot the unit.
+/// A lower `memory-max` has no room for even one client, so its unit was probably forgotten.
 const MEMORY_BYTES_MIN: u64 = 1 << 20;
 
 impl Builder<'_> {

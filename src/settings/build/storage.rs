@@ -83,7 +83,8 @@ impl Builder<'_> {
         }
     }
 
-    /// Flags and variables for a store that is not in use. Files of comqtt name the keys of all stores.
+    /// Warns of flags and variables for a store that is not in use. Keys in the file are exempt: comqtt's files list all
+    /// stores.
     fn warn_of_other_stores(&mut self, way: StorageWay) {
         let embedded = ["storage-path", "storage-sync"];
         let redis = [

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The task that keeps the [`Accounts`] equal to the users file, the state file and the cluster's record.
+//! The task that keeps the [`Accounts`] in sync with the users file, the state file and the cluster's record.
 //!
 //! ```text
 //! users file ◄─ import, export ─► keeper ◄─ compare-and-set ─► record in raft
@@ -31,12 +31,12 @@ const STATE_FORMAT: u32 = 1;
 const PASSWORD_FILE: &str = "initial-password";
 /// The generated password has 128 random bits, so a slow hash would protect nothing.
 const INITIAL_COST: u32 = 4;
-/// Between attempts to bring a change of the users file into the cluster.
+/// The interval between attempts to replicate a change of the users file to the cluster.
 const RETRY: Duration = Duration::from_millis(250);
-/// Attempts of a change while other nodes change the accounts too.
+/// How often a change is attempted if other nodes change the accounts concurrently.
 const TRIES: usize = 8;
 
-/// What requests are judged by.
+/// The accounts against which requests are checked.
 #[derive(Default)]
 pub(super) struct View {
     pub(super) accounts: Accounts,
@@ -193,7 +193,7 @@ impl Keeper {
         Ok(was_bad || before != self.file)
     }
 
-    /// Takes over a newer record. Returns the record's version on this node, 0 if there is none.
+    /// Copies the cluster's record if it is newer. Returns the record's version on this node, 0 if there is none.
     fn follow_cluster(&mut self) -> anyhow::Result<u64> {
         let found = self
             .cluster
@@ -276,7 +276,8 @@ impl Keeper {
         anyhow::bail!("other nodes keep changing the users; try again")
     }
 
-    /// Makes `next`, which includes the users file, the accounts. Returns false if the record is no longer `version`.
+    /// Stores `next`, which must include the users file's changes, as the accounts. Returns false if the cluster's record is
+    /// no longer at `version`.
     async fn commit(&mut self, next: Accounts, version: u64) -> anyhow::Result<bool> {
         if let Some(cluster) = &self.cluster {
             let value = serde_json::to_vec(&next)?;
@@ -293,7 +294,7 @@ impl Keeper {
         Ok(true)
     }
 
-    /// Writes the files that are outdated. It fails if neither has the users.
+    /// Writes the users file and the state file if they are outdated. Fails only if the users end up in neither file.
     async fn save(&mut self, durability: Durability) -> anyhow::Result<()> {
         self.state.imported.clone_from(&self.file);
         if self.saved.as_ref() == Some(&self.state)
@@ -310,7 +311,7 @@ impl Keeper {
         let is_password_needed = self.state.accounts.has_initial_password();
         let written = blocking(move || {
             if !is_password_needed {
-                // it is missing on all but the first occasion
+                // the file has usually been removed already
                 let _ = std::fs::remove_file(password_file);
             }
             users::write_private(&path, &bytes, durability)
@@ -351,7 +352,7 @@ impl Keeper {
         true
     }
 
-    /// Returns the password, once it is in its file.
+    /// Adds the user `admin` with a random password. Returns the password, or `None` if its file cannot be written.
     async fn add_first_admin(&mut self, accounts: &mut Accounts) -> Option<String> {
         let (path, password) = (self.directory.join(PASSWORD_FILE), random::<16>());
         let created = blocking(move || {

@@ -38,7 +38,7 @@ use crate::settings::side_file::read_bytes;
 const COMQTT_USERS_FILE: &str = "config/dashboard-users.json";
 /// HS256 needs a key as long as its hash (RFC 7518, section 3.2).
 const KEY_BYTES_MIN: usize = 32;
-/// Changes that may wait for the keeper.
+/// The most changes that may wait for the [`AccountSync`] task.
 const CHANGES_MAX: usize = 64;
 /// How long a request waits for the cluster's latest accounts. Then this node's copy decides.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1);
@@ -171,9 +171,9 @@ impl Login {
         &self.users_file
     }
 
-    /// Reads the users file after it has changed. `None`: there is nothing new, as after the keeper's own write. It blocks.
+    /// Reads the users file after it has changed, and blocks. `None`: nothing is new, as after the broker's own write.
     pub(crate) fn reload_changed_users(&self) -> Option<Outcome> {
-        // the keeper would write a missing or empty file again, which the operator has removed for the next start
+        // skip a missing or empty file: the task would rewrite it, though the operator removed it to reset the users
         self.users_file
             .metadata()
             .ok()
@@ -182,14 +182,14 @@ impl Login {
         read.map(|read| outcome("users", read))
     }
 
-    /// Whether the users file has changed. `None`: the keeper has ended.
+    /// Whether the users file has changed. `None`: the [`AccountSync`] task has ended.
     fn read_users(&self) -> Option<anyhow::Result<bool>> {
         let (reply, read) = std::sync::mpsc::channel();
         self.commands.blocking_send(Command::Reload(reply)).ok()?;
         read.recv().ok()
     }
 
-    /// The files of the signing key and of the lasting tokens.
+    /// The files of the signing key and of the API tokens.
     pub(crate) fn secret_files(&self) -> Vec<PathBuf> {
         let files = [&self.settings.secret_file, &self.settings.tokens_file];
         files.into_iter().flatten().cloned().collect()
@@ -268,7 +268,7 @@ impl Login {
                     .ok()
                     .map(drop)
             };
-            // an operator needs the login most when the cluster is unwell
+            // after a timeout, use the local copy: an operator needs the login most when the cluster is failing
             let _ = timeout(CATCH_UP_MAX, catch_up).await;
         }
         self.view.borrow().clone()
