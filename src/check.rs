@@ -240,15 +240,6 @@ fn would_run(
             );
         }
     }
-    if !settings.missing.is_empty() {
-        text.push_str("not in this build:\n");
-        for missing in &settings.missing {
-            line(
-                &mut text,
-                format_args!("  {}: {}", missing.part.name(), missing.text),
-            );
-        }
-    }
     let notices = settings.notices.iter().map(|notice| &notice.text);
     let notices = notices.filter(|text| !settings.access_warnings.contains(text));
     let expiring = tls::expiry::warnings();

@@ -8,6 +8,7 @@ mod bridge;
 pub mod check;
 mod cluster;
 mod command_line;
+mod compat;
 mod edge;
 mod health;
 pub mod logging;

@@ -105,7 +105,7 @@ fn a_wrong_command_line_ends_with_code_2() {
 }
 
 #[test]
-fn check_says_what_would_run_and_what_is_missing() {
+fn check_says_what_would_run() {
     let run = corqtt(&["--check"]);
     assert_eq!(run.code, Some(0), "{}", run.stderr);
     assert!(

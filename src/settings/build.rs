@@ -23,10 +23,9 @@ use super::choices::{BridgeWay, Leave, Runtime};
 use super::error::Problem;
 use super::in_force;
 use super::layers::{Named, Origin, Sources, Values};
-use super::parts::{Part, Parts};
 use super::value::Value;
 use super::{
-    BridgeSettings, DashboardSettings, ExtendedSettings, Missing, Notice, Settings, SettingsError,
+    BridgeSettings, DashboardSettings, ExtendedSettings, Notice, Settings, SettingsError,
     shared_addresses,
 };
 
@@ -34,7 +33,6 @@ impl Sources<'_> {
     /// Builds the settings. `problems` are those that were found while the sources were read.
     pub(super) fn settings(
         &self,
-        parts: Parts,
         host_name: &str,
         problems: Vec<Problem>,
     ) -> Result<ExtendedSettings, SettingsError> {
@@ -42,8 +40,7 @@ impl Sources<'_> {
         Builder {
             values: &layered.values,
             listeners: layered.listeners,
-            cluster_block: layered.cluster_block,
-            parts,
+            has_cluster_block: layered.has_cluster_block,
             host_name,
             problems: layered.problems,
             notices: layered.notices,
@@ -56,8 +53,7 @@ pub(super) struct Builder<'a> {
     pub(super) values: &'a Values,
     /// The blocks of `mqtt.listeners`.
     pub(super) listeners: Vec<(Origin, Values)>,
-    pub(super) cluster_block: Option<Origin>,
-    pub(super) parts: Parts,
+    pub(super) has_cluster_block: bool,
     pub(super) host_name: &'a str,
     pub(super) problems: Vec<Problem>,
     pub(super) notices: Vec<Notice>,
@@ -65,17 +61,16 @@ pub(super) struct Builder<'a> {
 
 impl Builder<'_> {
     pub(super) fn settings(mut self) -> Result<ExtendedSettings, SettingsError> {
-        let mut missing = Vec::new();
-        self.check_parts_and_unused();
+        self.warn_of_unused();
         let node_name = self.node_name();
-        let storage = self.storage(&node_name, &mut missing);
+        let storage = self.storage(&node_name);
         let auth = self.auth();
         let blocks = std::mem::take(&mut self.listeners);
-        let (listeners, of_listeners) = self.listeners(&blocks, &auth, &mut missing);
+        let (listeners, of_listeners) = self.listeners(&blocks, &auth);
         let forwarded_from = self.forwarded_from(&listeners, &of_listeners);
         let record_bytes_max = self.record_bytes_max(&listeners, &of_listeners);
         let access_warnings = self.access_warnings(&auth, &listeners);
-        let http = self.http(&mut missing);
+        let http = self.http();
         let bridge = self.bridge();
         let cluster = self.cluster();
         let roster_file = self.values.path("cluster.roster-file");
@@ -85,20 +80,10 @@ impl Builder<'_> {
         let login = self.login(&storage.path);
         let log = self.log();
         let values = self.values;
-        let dashboard =
-            (values.bool("dashboard-enable") && self.parts.has(Part::Dashboard)).then(|| {
-                DashboardSettings {
-                    secret_file: values.path("dashboard.secret-file"),
-                    users_file: values.path("dashboard.users-file"),
-                }
-            });
-        let is_named = values.named("dashboard-enable").is_some();
-        if values.bool("dashboard-enable") && dashboard.is_none() && !is_named {
-            missing.push(Missing {
-                part: Part::Dashboard,
-                text: "the HTTP interface has no pages".to_owned(),
-            });
-        }
+        let dashboard = values.bool("dashboard-enable").then(|| DashboardSettings {
+            secret_file: values.path("dashboard.secret-file"),
+            users_file: values.path("dashboard.users-file"),
+        });
         let raft_dir = values.path("cluster.raft-dir");
         let mut settings = Settings {
             raft_dir: raft_dir
@@ -128,7 +113,7 @@ impl Builder<'_> {
             login,
             log,
             notices: self.notices,
-            missing,
+            missing: Vec::new(),
             named: values.shown(),
             in_force: serde_json::Value::Null,
             node_name,
@@ -176,38 +161,16 @@ impl Builder<'_> {
         });
     }
 
-    /// A setting names a part that is not there. The command line is right as such, so its exit code is not that of a
-    /// wrong one.
-    fn lacks(&mut self, origin: &Origin, part: Part) {
-        let text = format!(
-            "{origin}: asks for {}, which this build does not have; {}",
-            part.name(),
-            part.instead()
-        );
-        self.problems.push(Problem::new(text, false));
-    }
-
-    fn check_parts_and_unused(&mut self) {
+    /// Warns of each setting that is switched on but that corqtt ignores.
+    fn warn_of_unused(&mut self) {
         let blocks = self
             .listeners
             .iter()
             .flat_map(|(_, values)| values.all_named());
         let named: Vec<_> = self.values.all_named().chain(blocks).collect();
-        let mut lacking = Vec::new();
         let mut unused = Vec::new();
         for (row, named) in named {
             let is_off = matches!(named.value, Value::Bool(false) | Value::Off);
-            let by_value = row
-                .values_need
-                .iter()
-                .filter(|(word, _)| named.value == Value::Choice(row.kind.choice_named(word)))
-                .map(|&(_, part)| part);
-            // what a cluster needs is asked for where there is one
-            let is_asked = !is_off && !row.is_for_clusters();
-            let by_name = row.needs.iter().copied().filter(|_| is_asked);
-            if let Some(part) = by_name.chain(by_value).find(|&part| !self.parts.has(part)) {
-                lacking.push((named.origin.clone(), part));
-            }
             if let Some(why) = row.unused
                 && !is_off
             {
@@ -216,9 +179,6 @@ impl Builder<'_> {
                     named.origin
                 ));
             }
-        }
-        for (origin, part) in lacking {
-            self.lacks(&origin, part);
         }
         for text in unused {
             self.warn(text);
@@ -247,7 +207,7 @@ impl Builder<'_> {
         let values = self.values;
         let way = BridgeWay::nth(values.choice("bridge-way")?);
         let named = values.named("bridge-way")?;
-        if way == BridgeWay::Off || !self.parts.has(Part::Bridge) {
+        if way == BridgeWay::Off {
             return None;
         }
         let Some(file) = values.path("bridge-path") else {

@@ -3,7 +3,6 @@
 
 use std::fmt::Write as _;
 
-use super::parts::Parts;
 use super::table::{ACTIONS, Preset, ROWS, Row};
 use super::value::{Dialect, Kind, Raw};
 
@@ -40,7 +39,6 @@ pub fn help() -> String {
         if let Some(default) = default_of(row) {
             details.push(format!("default: {default}"));
         }
-        details.extend(lacks(row));
         if !details.is_empty() {
             wrap(&mut text, &details.join("; "), "        ");
         }
@@ -121,9 +119,6 @@ fn leaf(text: &mut String, row: &Row, path: &[&str], name: &str, is_first_of_ite
     let mut about = row.meaning.to_owned();
     if let Some(why) = row.unused {
         about = format!("accepted and unused ({why}): {about}");
-    }
-    if let Some(lacks) = lacks(row) {
-        let _ = write!(about, " ({lacks})");
     }
     wrap(text, &about, &format!("{here}# "));
     let mut takes = format!("takes {}", row.kind.expected(Dialect::File));
@@ -214,9 +209,6 @@ fn manual_row(text: &mut String, row: &Row) {
     if let Some(why) = row.unused {
         let _ = write!(meaning, "; accepted and unused: {why}");
     }
-    if let Some(lacks) = lacks(row) {
-        let _ = write!(meaning, " ({lacks})");
-    }
     let cells = [
         code(row.key.map(last)),
         code(row.flag.map(|flag| format!("--{flag}"))),
@@ -232,21 +224,6 @@ fn manual_row(text: &mut String, row: &Row) {
         text.push(' ');
     }
     text.push_str("|\n");
-}
-
-/// What of a setting this build does not have.
-fn lacks(row: &Row) -> Option<String> {
-    if row.needs.iter().any(|&part| !Parts::BUILT.has(part)) {
-        return Some("not in this build".to_owned());
-    }
-    let mut words: Vec<&str> = row
-        .values_need
-        .iter()
-        .filter(|(_, part)| !Parts::BUILT.has(*part))
-        .map(|&(word, _)| word)
-        .collect();
-    words.dedup();
-    (!words.is_empty()).then(|| format!("without {} in this build", words.join(", ")))
 }
 
 fn quoted(row: &Row, default: &str) -> String {

@@ -6,7 +6,6 @@ use std::ffi::OsString;
 use std::ops::Deref;
 use std::path::PathBuf;
 
-use super::parts::Parts;
 use super::{Cidr, Settings, SettingsError, host_name, layers};
 use crate::command_line::Args;
 
@@ -43,7 +42,7 @@ impl ExtendedSettings {
             environment: &environment,
             file: file.as_ref(),
         };
-        sources.settings(Parts::BUILT, &host_name(), problems)
+        sources.settings(&host_name(), problems)
     }
 }
 

@@ -5,7 +5,6 @@
 use serde_json::{Map, Value as Json, json};
 
 use super::layers::Values;
-use super::parts::Parts;
 use super::table::{ROWS, Row};
 use super::value::{Kind, Value};
 use super::{ListenerSettings, Settings};
@@ -64,8 +63,7 @@ pub(super) fn document<'a>(
 /// Whether to omit a row, because listing it would switch cluster mode on or cause a warning.
 fn is_left_out(settings: &Settings, row: &Row) -> bool {
     let of_cluster = row.key.is_some_and(|key| key.starts_with("cluster."));
-    let is_missing = || row.needs.iter().any(|part| !Parts::BUILT.has(*part));
-    row.unused.is_some() || of_cluster && (settings.cluster.is_none() || is_missing())
+    row.unused.is_some() || of_cluster && settings.cluster.is_none()
 }
 
 /// Inserts a value at a dotted key, and creates the enclosing blocks as needed.

@@ -110,7 +110,7 @@ pub(super) struct Layered {
     pub(super) values: Values,
     /// The blocks of `mqtt.listeners`.
     pub(super) listeners: Vec<(Origin, Values)>,
-    pub(super) cluster_block: Option<Origin>,
+    pub(super) has_cluster_block: bool,
     pub(super) problems: Vec<Problem>,
     pub(super) notices: Vec<Notice>,
 }
@@ -159,18 +159,10 @@ impl Sources<'_> {
                 )
             })
             .collect();
-        let cluster_block = self
-            .file
-            .zip(file_settings.cluster_line)
-            .map(|(file, line)| Origin::File {
-                file: file.name.clone(),
-                line,
-                key: "cluster",
-            });
         Layered {
             values,
             listeners,
-            cluster_block,
+            has_cluster_block: file_settings.has_cluster_block,
             problems,
             notices,
         }

@@ -22,7 +22,6 @@ mod in_force;
 mod layers;
 mod nearest;
 mod obstacles;
-mod parts;
 mod paths;
 mod quantity;
 pub mod side_file;
@@ -50,8 +49,10 @@ pub use choices::{
 pub use document::{help, manual, reference};
 pub use error::{Problem, SettingsError};
 pub use extended::ExtendedSettings;
-pub use parts::{Part, Parts};
 pub use value::{Address, Cidr, Host, Level, Secret};
+
+#[expect(deprecated, reason = "the paths of release 0.2.0")]
+pub use crate::compat::{Missing, Part, Parts};
 
 pub(crate) use nearest::{edits_of_a_slip, nearest};
 pub(crate) use value::read_bool;
@@ -96,6 +97,7 @@ pub struct Settings {
     /// Messages about the settings, to be logged once logging has started.
     pub notices: Vec<Notice>,
     /// Always empty: every build has every feature.
+    #[expect(deprecated, reason = "a public field cannot be removed")]
     pub missing: Vec<Missing>,
     /// The settings that were set explicitly, in the order of the table, with secrets masked.
     pub named: Vec<NamedSetting>,
@@ -469,14 +471,6 @@ pub struct Notice {
     pub text: String,
 }
 
-/// Something that would be on by default, if this build had the part.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Missing {
-    pub part: Part,
-    /// What is so instead, as a sentence.
-    pub text: String,
-}
-
 /// An explicitly set setting, for display.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NamedSetting {
@@ -526,13 +520,6 @@ impl Settings {
     pub fn log_notices(&self) {
         for obstacle in self.obstacles() {
             log::warn!("{obstacle}");
-        }
-        for missing in &self.missing {
-            log::info!(
-                "{}: {} is not in this build",
-                missing.text,
-                missing.part.name()
-            );
         }
         for notice in &self.notices {
             log::log!(notice.level, "{}", notice.text);

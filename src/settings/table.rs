@@ -9,7 +9,6 @@ use super::choices::{
     ListenerKind, LogFormat, LogOutput, MinorityPublish, OutboxFull, QueueFull, RAFT_IMPLS,
     RaftBootstrap, Runtime, StorageWay, TlsVersion,
 };
-use super::parts::Part;
 use super::quantity;
 use super::value::{Dialect, Kind, Raw, Unit, Value};
 
@@ -25,10 +24,6 @@ pub(super) struct Row {
     pub(super) kind: Kind,
     pub(super) default: Preset,
     pub(super) meaning: &'static str,
-    /// Naming the setting, and not as off, asks for these parts.
-    pub(super) needs: &'static [Part],
-    /// Choosing this value asks for this part.
-    pub(super) values_need: &'static [(&'static str, Part)],
     /// For a setting that is accepted but ignored: the reason, which the warning quotes.
     pub(super) unused: Option<&'static str>,
     /// 0 selects the default, as in comqtt.
@@ -129,16 +124,6 @@ impl Row {
         self
     }
 
-    const fn needs(mut self, parts: &'static [Part]) -> Self {
-        self.needs = parts;
-        self
-    }
-
-    const fn values_need(mut self, parts: &'static [(&'static str, Part)]) -> Self {
-        self.values_need = parts;
-        self
-    }
-
     const fn zero_is_default(mut self) -> Self {
         self.zero_is_default = true;
         self
@@ -158,8 +143,6 @@ const fn key(key: &'static str, kind: Kind, default: Preset, meaning: &'static s
         kind,
         default,
         meaning,
-        needs: &[],
-        values_need: &[],
         unused: None,
         zero_is_default: false,
     }
@@ -204,10 +187,6 @@ const SIZE: Kind = bytes(0, ANY);
 /// A TLS record size. RFC 8449 allows no limit below 64 bytes.
 const RECORD: Kind = bytes(64, 16 << 10);
 const MIB: u64 = 1 << 20;
-const WITH_CREDENTIALS: &[(&str, Part)] = &[
-    ("username", Part::AccessControl),
-    ("clientid", Part::AccessControl),
-];
 
 /// The flags that are actions rather than settings, each with its description.
 pub(super) const ACTIONS: &[(&str, &str)] = &[
@@ -236,78 +215,64 @@ pub(super) const ROWS: &[Row] = &[
         "what a cluster node does at SIGTERM: drain disconnects clients and stays a member, leave also hands over its sessions and leaves the cluster, now exits at once").flag("leave"),
 
     key("storage-way", Kind::Choice(StorageWay::CHOICES), Is("redb"),
-        "where sessions, retained messages and queues are kept").flag("storage-way")
-        .values_need(&[("redb", Part::Redb), ("fjall", Part::Fjall), ("redis", Part::Redis)]),
+        "where sessions, retained messages and queues are kept").flag("storage-way"),
     key("storage-path", Kind::Path, Derived("data/<node name>"), "directory of the embedded store").flag("storage-path"),
     key("storage-sync", Kind::Sync, Is("always"),
         "when an embedded store is flushed to disk: before each acknowledgement (always), at an interval, or never")
         .flag("storage-sync"),
 
-    key("bridge-way", Kind::Choice(BridgeWay::CHOICES), Is("none"), "where connects, subscriptions and publishes are sent as records")
-        .values_need(&[("kafka", Part::Bridge)]),
+    key("bridge-way", Kind::Choice(BridgeWay::CHOICES), Is("none"), "where connects, subscriptions and publishes are sent as records"),
     key("bridge-path", Kind::Path, Preset::None, "YAML file of the bridge"),
 
     key("auth.way", Kind::Choice(AuthWay::CHOICES), Is("anonymous"),
         "1 and 2 switch the data source on; auth-mode in its file chooses what identifies a client")
-        .also("auth-way").flag("auth-way").values_need(WITH_CREDENTIALS),
+        .also("auth-way").flag("auth-way"),
     key("auth.datasource", Kind::Choice(AuthSource::CHOICES), Is("free"), "where credentials and access rules are")
         .also("auth-datasource").flag("auth-ds"),
     key("auth.conf-path", Kind::Path, Preset::None, "YAML file of that data source").also("auth-path").flag("auth-path"),
     key("auth.users-optional", Kind::Bool, Is("false"),
         "with datasource file, a missing conf-path is a file without users, which refuses every client; for a first start"),
-    key("auth.blacklist-path", Kind::Path, Preset::None, "YAML file with the black and white list")
-        .needs(&[Part::AccessControl]),
+    key("auth.blacklist-path", Kind::Path, Preset::None, "YAML file with the black and white list"),
     key("auth.certificate-user", Kind::Choice(CertificateUser::CHOICES), Is("off"),
-        "a verified client certificate gives the user name and replaces the password: its common name, or its first DNS name")
-        .values_need(&[("cn", Part::AccessControl), ("san", Part::AccessControl)]),
+        "a verified client certificate gives the user name and replaces the password: its common name, or its first DNS name"),
 
     key("mqtt.tcp", Kind::Listen, Is(":1883"),
         "MQTT over TCP; :PORT is all interfaces; if not named, it is loopback only unless logins are checked").flag("tcp"),
     key("mqtt.ws", Kind::Listen, Is(":1882"),
         "MQTT over WebSocket; if not named, it is loopback only unless logins are checked")
-        .flag("ws").needs(&[Part::WebSocket]),
+        .flag("ws"),
     key("mqtt.http", Kind::Listen, Is(":8080"), "HTTP interface; if not named, it is loopback only")
-        .flag("http").needs(&[Part::Http]),
-    key("mqtt.quic", Kind::Listen, Preset::None, "MQTT over QUIC").flag("quic").needs(&[Part::Quic]),
-    flag("tls", Kind::Listen, Preset::None, "MQTT over TLS, with the certificate of mqtt.tls").needs(&[Part::Tls]),
-    flag("wss", Kind::Listen, Preset::None, "MQTT over WebSocket over TLS").needs(&[Part::WebSocket, Part::Tls]),
-    flag("unix", Kind::Path, Preset::None, "MQTT over a Unix socket at this path").needs(&[Part::Unix]),
+        .flag("http"),
+    key("mqtt.quic", Kind::Listen, Preset::None, "MQTT over QUIC").flag("quic"),
+    flag("tls", Kind::Listen, Preset::None, "MQTT over TLS, with the certificate of mqtt.tls"),
+    flag("wss", Kind::Listen, Preset::None, "MQTT over WebSocket over TLS"),
+    flag("unix", Kind::Path, Preset::None, "MQTT over a Unix socket at this path"),
     key("mqtt.forwarded-from", Kind::Cidrs, Preset::None,
         "reverse proxies whose X-Forwarded-For gives the client's address on mqtt.ws and --wss, as addresses or ranges")
-        .flag("forwarded-from").needs(&[Part::WebSocket]),
-    key("mqtt.tls.ca-cert", Kind::Path, Preset::None, "PEM file; when named, clients must show a certificate of this CA")
-        .needs(&[Part::Tls]),
-    key("mqtt.tls.server-cert", Kind::Path, Preset::None, "PEM file with the server's certificate chain").needs(&[Part::Tls]),
-    key("mqtt.tls.server-key", Kind::Path, Preset::None, "PEM file with the server's private key").needs(&[Part::Tls]),
+        .flag("forwarded-from"),
+    key("mqtt.tls.ca-cert", Kind::Path, Preset::None, "PEM file; when named, clients must show a certificate of this CA"),
+    key("mqtt.tls.server-cert", Kind::Path, Preset::None, "PEM file with the server's certificate chain"),
+    key("mqtt.tls.server-key", Kind::Path, Preset::None, "PEM file with the server's private key"),
     key("mqtt.tls.max-record-bytes", RECORD, Derived("full records, unless the client asks for smaller ones"),
-        "largest TLS record sent, with header and tag, also in the handshake; for devices with small buffers")
-        .needs(&[Part::Tls]).zero_is_default(),
-    key("mqtt.tls.zero-rtt", Kind::Bool, Is("false"), "whether QUIC clients may send early data").needs(&[Part::Quic]),
+        "largest TLS record sent, with header and tag, also in the handshake; for devices with small buffers").zero_is_default(),
+    key("mqtt.tls.zero-rtt", Kind::Bool, Is("false"), "whether QUIC clients may send early data"),
 
-    key("mqtt.listeners[].kind", Kind::Choice(ListenerKind::CHOICES), Is("tcp"), "transport of the listener")
-        .values_need(&[("tls", Part::Tls), ("ws", Part::WebSocket), ("wss", Part::WebSocket),
-            ("wss", Part::Tls), ("unix", Part::Unix), ("quic", Part::Quic)]),
+    key("mqtt.listeners[].kind", Kind::Choice(ListenerKind::CHOICES), Is("tcp"), "transport of the listener"),
     key("mqtt.listeners[].address", Kind::Text, Preset::None, "HOST:PORT, :PORT for all interfaces; a path for unix"),
-    key("mqtt.listeners[].tls.ca-cert", Kind::Path, Derived("mqtt.tls.ca-cert"), "as mqtt.tls.ca-cert").needs(&[Part::Tls]),
-    key("mqtt.listeners[].tls.server-cert", Kind::Path, Derived("mqtt.tls.server-cert"), "as mqtt.tls.server-cert")
-        .needs(&[Part::Tls]),
-    key("mqtt.listeners[].tls.server-key", Kind::Path, Derived("mqtt.tls.server-key"), "as mqtt.tls.server-key")
-        .needs(&[Part::Tls]),
-    key("mqtt.listeners[].tls.min-version", Kind::Choice(TlsVersion::CHOICES), Is("1.2"), "oldest TLS version accepted")
-        .needs(&[Part::Tls]),
-    key("mqtt.listeners[].tls.crl", Kind::Path, Preset::None, "PEM file with revoked client certificates").needs(&[Part::Tls]),
-    key("mqtt.listeners[].tls.max-record-bytes", RECORD, Derived("mqtt.tls.max-record-bytes"), "as mqtt.tls.max-record-bytes")
-        .needs(&[Part::Tls]).zero_is_default(),
+    key("mqtt.listeners[].tls.ca-cert", Kind::Path, Derived("mqtt.tls.ca-cert"), "as mqtt.tls.ca-cert"),
+    key("mqtt.listeners[].tls.server-cert", Kind::Path, Derived("mqtt.tls.server-cert"), "as mqtt.tls.server-cert"),
+    key("mqtt.listeners[].tls.server-key", Kind::Path, Derived("mqtt.tls.server-key"), "as mqtt.tls.server-key"),
+    key("mqtt.listeners[].tls.min-version", Kind::Choice(TlsVersion::CHOICES), Is("1.2"), "oldest TLS version accepted"),
+    key("mqtt.listeners[].tls.crl", Kind::Path, Preset::None, "PEM file with revoked client certificates"),
+    key("mqtt.listeners[].tls.max-record-bytes", RECORD, Derived("mqtt.tls.max-record-bytes"), "as mqtt.tls.max-record-bytes").zero_is_default(),
     key("mqtt.listeners[].proxy-protocol-from", Kind::Cidrs, Preset::None,
-        "load balancers that send a PROXY header, as address ranges").needs(&[Part::ProxyProtocol]),
+        "load balancers that send a PROXY header, as address ranges"),
     key("mqtt.listeners[].forwarded-from", Kind::Cidrs, Preset::None,
-        "reverse proxies whose X-Forwarded-For gives the address of a WebSocket client, as addresses or ranges")
-        .needs(&[Part::WebSocket]),
+        "reverse proxies whose X-Forwarded-For gives the address of a WebSocket client, as addresses or ranges"),
     key("mqtt.listeners[].max-connections", COUNT, Is("0"), "connections at once on this listener; 0 = only the global limit"),
     key("mqtt.listeners[].auth", Kind::Choice(AuthWay::CHOICES), Derived("auth-mode of the data source"),
-        "what identifies a client on this listener; 0 allows everything here").values_need(WITH_CREDENTIALS),
-    key("mqtt.listeners[].allowed-origins", Kind::Texts, Preset::None, "Origins of browsers that may use WebSocket here")
-        .needs(&[Part::WebSocket]),
+        "what identifies a client on this listener; 0 allows everything here"),
+    key("mqtt.listeners[].allowed-origins", Kind::Texts, Preset::None, "Origins of browsers that may use WebSocket here"),
 
     key("mqtt.shared.strategy", Kind::Choice(GroupStrategy::CHOICES), Is("round-robin"),
         "how a shared group chooses the member for a message"),
@@ -498,7 +463,7 @@ pub(super) const ROWS: &[Row] = &[
     key("log.sampler.burst", COUNT, Is("0"), "comqtt's sampling of lines").unused("lines are not sampled"),
     key("log.sampler.period", COUNT, Is("0"), "comqtt's sampling of lines").unused("lines are not sampled"),
 
-    key("dashboard-enable", Kind::Bool, Is("true"), "whether the HTTP interface has a dashboard").needs(&[Part::Dashboard]),
+    key("dashboard-enable", Kind::Bool, Is("true"), "whether the HTTP interface has a dashboard"),
     key("dashboard.secret-file", Kind::Path, Preset::None, "file with the key that signs logins; without it the key is random and kept"),
     key("dashboard.users-file", Kind::Path, Preset::None, 
         "JSON file with the users; if not named, config/dashboard-users.json if it exists, else one below storage-path"),

@@ -14,23 +14,18 @@ use super::*;
 /// A flag and its value.
 type Flag<'text> = (&'static str, &'text str);
 
-/// A build without optional parts, whatever the current one has.
-const NOTHING: Parts = Parts::NONE;
-
 fn resolve(
     flags: &[Flag<'_>],
     variables: &[(&str, &str)],
     yaml: &str,
-    parts: Parts,
 ) -> Result<Settings, SettingsError> {
-    resolve_extended(flags, variables, yaml, parts).map(|settings| settings.base)
+    resolve_extended(flags, variables, yaml).map(|settings| settings.base)
 }
 
 fn resolve_extended(
     flags: &[Flag<'_>],
     variables: &[(&str, &str)],
     yaml: &str,
-    parts: Parts,
 ) -> Result<ExtendedSettings, SettingsError> {
     let flags: Vec<_> = flags
         .iter()
@@ -49,15 +44,15 @@ fn resolve_extended(
         environment: &environment,
         file: Some(&file),
     }
-    .settings(parts, "host1", Vec::new())
+    .settings("host1", Vec::new())
 }
 
 fn from_yaml(yaml: &str) -> Settings {
-    resolve(&[], &[], yaml, Parts::ALL).unwrap_or_else(|error| panic!("{yaml}\n{error}"))
+    resolve(&[], &[], yaml).unwrap_or_else(|error| panic!("{yaml}\n{error}"))
 }
 
-fn problems(flags: &[Flag<'_>], yaml: &str, parts: Parts) -> Vec<String> {
-    match resolve(flags, &[], yaml, parts) {
+fn problems(flags: &[Flag<'_>], yaml: &str) -> Vec<String> {
+    match resolve(flags, &[], yaml) {
         Ok(_) => Vec::new(),
         Err(error) => error.problems().iter().map(ToString::to_string).collect(),
     }
@@ -96,19 +91,6 @@ fn every_default_is_a_value_of_its_kind() {
 }
 
 #[test]
-fn parts_are_asked_for_by_words_of_the_choice() {
-    for row in ROWS {
-        for (word, _) in row.values_need {
-            let place = row.kind.choice_named(word);
-            assert_eq!(
-                row.kind.read(&Raw::Scalar((*word).into()), Dialect::File),
-                Ok(Value::Choice(place))
-            );
-        }
-    }
-}
-
-#[test]
 fn every_bound_fits_its_type() {
     for row in ROWS {
         if let Kind::Number { min, max } = row.kind
@@ -118,7 +100,7 @@ fn every_bound_fits_its_type() {
             for bound in [min, max] {
                 let yaml = Tree::default().with(key, &bound.to_string()).yaml();
                 // problems are fine (a port twice), a panic is not
-                let _ = resolve(&[("members", "a.example:7946")], &[], &yaml, Parts::ALL);
+                let _ = resolve(&[("members", "a.example:7946")], &[], &yaml);
             }
         }
     }
@@ -248,7 +230,7 @@ fn other_value(row: &Row, now: Option<&str>) -> String {
 
 #[test]
 fn groups_choose_by_strategies_that_there_are() {
-    let shared = |yaml: &str| resolve(&[], &[], &format!("mqtt: {{shared: {yaml}}}"), Parts::ALL);
+    let shared = |yaml: &str| resolve(&[], &[], &format!("mqtt: {{shared: {yaml}}}"));
     let settings = shared("{strategy: random, groups: {a: sticky, b: hash-topic}}").expect("good");
     assert_eq!(settings.shared.strategy, GroupStrategy::Random);
     let of_groups: Vec<_> = settings.shared.groups.into_iter().collect();
@@ -274,7 +256,7 @@ fn what_is_in_force_is_told_without_secrets() {
   limits: {memory-max: 1GiB, queue-messages: 7}
   listeners: [{address: \":1884\", max-connections: 5}, {kind: ws, address: \"10.0.0.1:80\"}]
 redis: {options: {addr: \"rediss://u:geheim@h:6379\", password: geheim}}";
-    let settings = resolve(&[("raft-bootstrap", "true")], &[], yaml, Parts::ALL).expect("good");
+    let settings = resolve(&[("raft-bootstrap", "true")], &[], yaml).expect("good");
     let told = &settings.in_force;
     let at = |path: &str| {
         told.pointer(path)
@@ -355,7 +337,7 @@ fn what_is_in_force_can_be_a_settings_file() {
             "",
         ),
     ] {
-        let before = resolve(flags, &[], yaml, Parts::ALL).expect("good");
+        let before = resolve(flags, &[], yaml).expect("good");
         let file = before.in_force.to_string();
         let after = from_yaml(&file);
         let news = after.notices.iter().filter(|notice| {
@@ -371,7 +353,7 @@ fn a_revocation_list_needs_an_authority() {
     let listener =
         "{kind: tls, address: \":8883\", tls: {server-cert: s.pem, server-key: s.key, crl: r.pem}}";
     let yaml = format!("mqtt: {{listeners: [{listener}]}}");
-    let error = resolve(&[], &[], &yaml, Parts::ALL).expect_err("nobody is judged by it");
+    let error = resolve(&[], &[], &yaml).expect_err("nobody is judged by it");
     assert!(
         error.problems()[0]
             .to_string()
@@ -387,8 +369,8 @@ fn every_setting_works_through_the_file_and_through_its_flag_alike() {
         ..settings
     };
     let base_flags = [("tls", ":8883"), ("wss", ":8085")];
-    let base = resolve_extended(&base_flags, &[], &full().yaml(), Parts::ALL)
-        .expect("the full settings are good");
+    let base =
+        resolve_extended(&base_flags, &[], &full().yaml()).expect("the full settings are good");
     for row in ROWS
         .iter()
         .filter(|row| row.unused.is_none() && row.flag != Some("conf"))
@@ -400,7 +382,7 @@ fn every_setting_works_through_the_file_and_through_its_flag_alike() {
         let mut seen = Vec::new();
         for key in [row.key, row.also].into_iter().flatten() {
             let yaml = rest.clone().with(key, &value).yaml();
-            let settings = resolve_extended(&base_flags, &[], &yaml, Parts::ALL)
+            let settings = resolve_extended(&base_flags, &[], &yaml)
                 .unwrap_or_else(|error| panic!("{yaml}\n{error}"));
             let shown: Vec<_> = settings
                 .named
@@ -420,7 +402,7 @@ fn every_setting_works_through_the_file_and_through_its_flag_alike() {
             let mut flags = base_flags.to_vec();
             flags.retain(|&(other, _)| other != flag);
             flags.push((flag, text));
-            let settings = resolve_extended(&flags, &[], &rest.yaml(), Parts::ALL)
+            let settings = resolve_extended(&flags, &[], &rest.yaml())
                 .unwrap_or_else(|error| panic!("--{flag}={text}\n{error}"));
             seen.push(meaning(settings));
             let variable = row.variable().expect("a flag has a variable");
@@ -428,7 +410,6 @@ fn every_setting_works_through_the_file_and_through_its_flag_alike() {
                 &flags[..flags.len() - 1],
                 &[(&variable, text)],
                 &rest.yaml(),
-                Parts::ALL,
             );
             seen.push(meaning(settings.expect("a variable is as good as a flag")));
         }
@@ -582,19 +563,16 @@ fn flags_override_the_environment_which_overrides_the_file() {
     let port = |settings: Result<Settings, SettingsError>| {
         settings.expect("good").listeners[0].socket.address()
     };
-    assert_eq!(
-        port(resolve(&[("tcp", ":3")], &variable, yaml, NOTHING)),
-        ":3"
-    );
-    assert_eq!(port(resolve(&[], &variable, yaml, NOTHING)), ":2");
-    assert_eq!(port(resolve(&[], &[], yaml, NOTHING)), ":1");
-    assert_eq!(port(resolve(&[], &[], "", NOTHING)), "127.0.0.1:1883");
+    assert_eq!(port(resolve(&[("tcp", ":3")], &variable, yaml)), ":3");
+    assert_eq!(port(resolve(&[], &variable, yaml)), ":2");
+    assert_eq!(port(resolve(&[], &[], yaml)), ":1");
+    assert_eq!(port(resolve(&[], &[], "")), "127.0.0.1:1883");
 }
 
 #[test]
 fn flags_about_the_log_override_other_keys_of_the_file() {
     let log = |flag, yaml| {
-        let settings = resolve(&[flag], &[], yaml, NOTHING);
+        let settings = resolve(&[flag], &[], yaml);
         settings.expect("good").log
     };
     let format = log(("env", "1"), "{log: {format: text}}").format;
@@ -610,7 +588,7 @@ fn a_level_is_numbered_as_its_source_numbers_it() {
         ("4", Level::Error, Level::Warn),
         ("warn", Level::Warn, Level::Warn),
     ] {
-        let by_flag = resolve(&[("level", text)], &[], "", NOTHING).expect("a level");
+        let by_flag = resolve(&[("level", text)], &[], "").expect("a level");
         assert_eq!(by_flag.log.level, flag, "--level={text}");
         assert_eq!(
             from_yaml(&format!("{{log: {{level: {text}}}}}")).log.level,
@@ -642,11 +620,8 @@ fn levels_of_comqtts_older_files_are_numbered_as_those_of_the_flag() {
             assert_eq!(from_yaml(&yaml).log.level, level, "{yaml}");
         }
     }
-    assert_eq!(problems(&[], "{log: {level: 1}}", NOTHING).len(), 1);
-    assert_eq!(
-        problems(&[], "{log: {level: 9, info-file: a}}", NOTHING).len(),
-        1
-    );
+    assert_eq!(problems(&[], "{log: {level: 1}}").len(), 1);
+    assert_eq!(problems(&[], "{log: {level: 9, info-file: a}}").len(), 1);
 }
 
 #[test]
@@ -659,7 +634,7 @@ fn mistyped_variables_are_refused_and_strangers_told() {
         ("CORQTT_WS_SERVICE_PORT_WS", "1882"),
         ("CORQTT_RAFT_PORT", "tcp://10.0.0.1:8946"),
     ];
-    let settings = resolve(&[], &strangers, "", NOTHING).expect("strangers are no errors");
+    let settings = resolve(&[], &strangers, "").expect("strangers are no errors");
     let warnings: Vec<_> = settings
         .notices
         .iter()
@@ -675,7 +650,7 @@ fn mistyped_variables_are_refused_and_strangers_told() {
         ("CORQTT_RATF_PORT", "CORQTT_RAFT_PORT"),
         ("CORQTT_STORAGE_WYA", "CORQTT_STORAGE_WAY"),
     ] {
-        let error = resolve(&[], &[(mistyped, "1")], "", NOTHING).expect_err("it is mistyped");
+        let error = resolve(&[], &[(mistyped, "1")], "").expect_err("it is mistyped");
         assert_eq!(
             error.to_string(),
             format!("unknown environment variable {mistyped}; the nearest known one is {meant}")
@@ -683,7 +658,7 @@ fn mistyped_variables_are_refused_and_strangers_told() {
     }
     // variables of other software are not mistaken for typos
     for other in ["CORQTT_TAG", "CORQTT_UID", "CORQTT_DB", "CORQTT_ENV_FILE"] {
-        resolve(&[], &[(other, "1")], "", NOTHING).expect("a stranger is no error");
+        resolve(&[], &[(other, "1")], "").expect("a stranger is no error");
     }
 }
 
@@ -811,7 +786,7 @@ fn problems_of_the_file_name_key_and_line() {
         ),
     ];
     for (yaml, expected) in table {
-        let found = problems(&[], yaml, NOTHING);
+        let found = problems(&[], yaml);
         assert_eq!(found.first().map(String::as_str), Some(expected), "{yaml}");
     }
 }
@@ -819,14 +794,14 @@ fn problems_of_the_file_name_key_and_line() {
 #[test]
 fn what_is_not_yaml_is_told_with_its_line() {
     for yaml in ["a: [1", "mqtt:\n  tcp: '", "a: b: c", "\t- x", "*x", "%"] {
-        let found = problems(&[], yaml, NOTHING);
+        let found = problems(&[], yaml);
         assert!(
             found.len() == 1 && found[0].starts_with("c.yml:"),
             "{yaml:?}: {found:?}"
         );
     }
     let deep = "[".repeat(100_000);
-    assert!(!problems(&[], &deep, NOTHING).is_empty());
+    assert!(!problems(&[], &deep).is_empty());
 }
 
 #[test]
@@ -866,7 +841,7 @@ fn problems_of_flags_name_the_flag() {
         ("redis", "localhost", "--redis: \"localhost\" is not valid"),
     ];
     for (flag, text, expected) in table {
-        let found = problems(&[(flag, text)], "", Parts::ALL);
+        let found = problems(&[(flag, text)], "");
         assert!(
             found
                 .first()
@@ -878,141 +853,39 @@ fn problems_of_flags_name_the_flag() {
 
 #[test]
 fn every_problem_is_told_at_once() {
-    let found = problems(
-        &[("level", "9"), ("cpus", "x")],
-        "{shards: x, runtime: x}",
-        NOTHING,
-    );
+    let found = problems(&[("level", "9"), ("cpus", "x")], "{shards: x, runtime: x}");
     assert_eq!(found.len(), 4, "{found:?}");
 }
 
 #[test]
 fn a_wrong_command_line_has_its_own_exit_code() {
-    let code = |flags: &[Flag<'_>], yaml| {
-        resolve(flags, &[], yaml, NOTHING)
-            .expect_err("wrong")
-            .exit_code()
-    };
+    let code = |flags: &[Flag<'_>], yaml| resolve(flags, &[], yaml).expect_err("wrong").exit_code();
     assert_eq!(code(&[("level", "9")], ""), 2);
-    assert_eq!(code(&[("tls", ":1")], ""), 1);
+    assert_eq!(code(&[("tcp", "off"), ("ws", "off")], ""), 1);
     assert_eq!(code(&[], "shards: x"), 1);
 }
 
-// --- parts that are not in a build
+// --- features that are on or off
 
 #[test]
-fn asking_by_name_for_a_missing_part_is_an_error() {
-    let flags: &[(&[Flag<'_>], &str)] = &[
-        (&[("tls", ":8883")], "--tls: asks for TLS, "),
-        (&[("wss", ":8884")], "--wss: asks for WebSocket, "),
-        (&[("ws", ":1882")], "--ws: asks for WebSocket, "),
-        (
-            &[("http", ":8080")],
-            "--http: asks for the HTTP interface, ",
-        ),
-        (&[("unix", "/run/x")], "--unix: asks for Unix sockets, "),
-        (&[("quic", ":14567")], "--quic: asks for MQTT over QUIC, "),
-        (
-            &[("storage-way", "1")],
-            "--storage-way: asks for the redb store, ",
-        ),
-        (
-            &[("storage-way", "badger")],
-            "--storage-way: asks for the fjall store, ",
-        ),
-        (
-            &[("storage-way", "3")],
-            "--storage-way: asks for the redis store, ",
-        ),
-        (
-            &[("storage-path", "x")],
-            "--storage-path: asks for the redb store, ",
-        ),
-        (
-            &[("redis", "localhost:6379")],
-            "--redis: asks for the redis store, ",
-        ),
-        (
-            &[("auth-way", "1")],
-            "--auth-way: asks for access control, ",
-        ),
-        (
-            &[("raft-bootstrap", "true")],
-            "--raft-bootstrap: asks for cluster mode, ",
-        ),
-        (
-            &[("members", "localhost:7946")],
-            "--members: asks for cluster mode, ",
-        ),
-    ];
-    for (flags, expected) in flags {
-        let found = problems(flags, "", NOTHING);
-        assert!(
-            matches!(&found[..], [one] if one.starts_with(expected)),
-            "{flags:?}: {found:?}"
-        );
-    }
-    let files = [
-        ("cluster:\n", "c.yml:1: cluster: asks for cluster mode, "),
-        (
-            "bridge-way: 1\n",
-            "c.yml:1: bridge-way: asks for the Kafka bridge, ",
-        ),
-        (
-            "dashboard-enable: true\n",
-            "c.yml:1: dashboard-enable: asks for the dashboard, ",
-        ),
-        (
-            "auth:\n  blacklist-path: x\n",
-            "c.yml:2: auth.blacklist-path: asks for access control, ",
-        ),
-        (
-            "mqtt:\n  tls:\n    server-cert: x\n",
-            "c.yml:3: mqtt.tls.server-cert: asks for TLS, ",
-        ),
-        (
-            "mqtt:\n  listeners:\n  - {kind: tcp, address: ':1'}\n  - {kind: ws, address: ':2'}\n",
-            "c.yml:4: mqtt.listeners.kind: asks for WebSocket, ",
-        ),
-        (
-            "mqtt:\n  listeners:\n  - {kind: tcp, address: ':1', proxy-protocol-from: [10.0.0.0/8]}\n",
-            "c.yml:3: mqtt.listeners.proxy-protocol-from: asks for the PROXY protocol, ",
-        ),
-    ];
-    for (yaml, expected) in files {
-        let found = problems(&[], yaml, NOTHING);
-        assert!(
-            matches!(&found[..], [one] if one.starts_with(expected)),
-            "{yaml}: {found:?}"
-        );
-    }
-}
-
-#[test]
-fn naming_a_part_as_off_asks_for_nothing() {
+fn features_can_be_switched_off_explicitly() {
     let yaml = "{storage-way: 0, bridge-way: 0, bridge-path: x, dashboard-enable: false, mqtt: {ws: off, http: '', tls: {ca-cert: , zero-rtt: false}}, auth: {way: 0, datasource: 0}}";
     let flags = [("raft-bootstrap", "false"), ("grpc-enable", "false")];
-    let settings = resolve(&flags, &[], yaml, NOTHING).unwrap_or_else(|error| panic!("{error}"));
+    let settings = resolve(&flags, &[], yaml).unwrap_or_else(|error| panic!("{error}"));
     assert_eq!(settings.cluster, None);
-    assert!(settings.missing.is_empty() && settings.http.is_none());
+    assert_eq!(settings.http, None);
 }
 
 #[test]
-fn unnamed_parts_that_are_missing_are_listed() {
-    let settings = resolve(&[], &[], "", NOTHING).expect("the defaults run in any build");
-    let parts: Vec<Part> = settings
-        .missing
-        .iter()
-        .map(|missing| missing.part)
-        .collect();
-    let missing = [Part::Redb, Part::WebSocket, Part::Http, Part::Dashboard];
-    assert_eq!(parts, missing);
-    assert_eq!(settings.storage.way, StorageWay::Memory);
-    assert_eq!(settings.listeners.len(), 1);
-    let all = from_yaml("");
-    assert!(all.missing.is_empty());
-    assert_eq!(all.storage.way, StorageWay::Redb);
-    assert_eq!(all.listeners.len(), 2);
+fn an_empty_cluster_block_switches_cluster_mode_on() {
+    assert!(from_yaml("cluster:\n").cluster.is_some());
+}
+
+#[test]
+fn the_defaults_are_redb_and_two_listeners() {
+    let settings = from_yaml("");
+    assert_eq!(settings.storage.way, StorageWay::Redb);
+    assert_eq!(settings.listeners.len(), 2);
 }
 
 // --- what depends on several settings
@@ -1025,7 +898,7 @@ fn a_certificate_that_no_listener_uses_is_an_error() {
         format!("{{mqtt: {{tcp: ':1883', {certificate}}}}}"),
         format!("{{mqtt: {{listeners: [{{address: ':8883', {certificate}}}]}}}}"),
     ] {
-        let error = resolve(&[], &[], &yaml, Parts::ALL).expect_err("it would be plain");
+        let error = resolve(&[], &[], &yaml).expect_err("it would be plain");
         assert!(error.to_string().contains("tls"), "{error}");
         assert!(error.to_string().contains("encrypted"), "{error}");
     }
@@ -1039,7 +912,7 @@ fn an_unnamed_listener_is_open_to_this_machine_only_while_clients_are_anonymous(
         let is_of = |notice: &Notice| notice.text.contains(flag);
         assert!(settings.notices.iter().any(is_of), "{flag}");
     }
-    let named = resolve(&[("tcp", ":1883")], &[], "", NOTHING).expect("good");
+    let named = resolve(&[("tcp", ":1883")], &[], "").expect("good");
     assert_eq!(
         named.listeners[0].socket,
         ListenerSocket::Tcp(Address::read(":1883").expect("an address"))
@@ -1096,10 +969,10 @@ fn a_list_of_listeners_is_all_there_is_beside_named_ones() {
     let settings = from_yaml(yaml);
     assert_eq!(ids(&settings), ["tcp", "tcp-2", "unix"]);
     assert_eq!(settings.listeners[1].connections_max, Some(5));
-    let with_named = resolve(&[("tcp", ":3")], &[], yaml, Parts::ALL).expect("good");
+    let with_named = resolve(&[("tcp", ":3")], &[], yaml).expect("good");
     assert_eq!(ids(&with_named), ["tcp", "tcp-2", "unix", "tcp-3"]);
     assert_eq!(
-        problems(&[("tcp", "off")], "", NOTHING),
+        problems(&[("tcp", "off"), ("ws", "off")], ""),
         ["no listener for clients is on; name one with --tcp=:1883"]
     );
 }
@@ -1107,7 +980,7 @@ fn a_list_of_listeners_is_all_there_is_beside_named_ones() {
 #[test]
 fn a_tls_listener_needs_a_certificate() {
     assert_eq!(
-        problems(&[("tls", ":8883")], "", Parts::ALL),
+        problems(&[("tls", ":8883")], ""),
         ["--tls: needs a certificate; name mqtt.tls.server-cert and mqtt.tls.server-key"]
     );
     let yaml = "{mqtt: {tls: {server-cert: c, server-key: k}, listeners: [{kind: tls, address: ':1', tls: {server-cert: own, min-version: 1.3}}]}}";
@@ -1149,20 +1022,12 @@ fn comqtts_three_commands_are_understood() {
         ],
     ];
     for (flags, peer_port) in commands.into_iter().zip([17_946, 17_947, 17_948]) {
-        let settings =
-            resolve(flags, &[], "", Parts::ALL).unwrap_or_else(|error| panic!("{error}"));
+        let settings = resolve(flags, &[], "").unwrap_or_else(|error| panic!("{error}"));
         let cluster = settings.cluster.expect("cluster mode is on");
         assert_eq!(cluster.peer_port, peer_port);
         assert_eq!(
             settings.raft_dir,
             Path::new("data").join(&settings.node_name).join("raft")
-        );
-        let lacking = problems(flags, "", NOTHING);
-        assert!(
-            lacking
-                .iter()
-                .any(|problem| problem.contains("asks for cluster mode")),
-            "{lacking:?}"
         );
     }
 }
@@ -1214,19 +1079,14 @@ fn a_cluster_is_checked_as_a_whole() {
     for (flags, yaml, expected) in table {
         let mut flags = flags.to_vec();
         flags.push(("raft-bootstrap", "force"));
-        let found = problems(&flags, yaml, Parts::ALL);
+        let found = problems(&flags, yaml);
         assert!(
             matches!(&found[..], [one] if one.starts_with(expected)),
             "{found:?}"
         );
     }
-    let idle = resolve(
-        &[("gossip-port", "7000"), ("node-name", "a")],
-        &[],
-        "",
-        NOTHING,
-    )
-    .expect("a single node");
+    let idle =
+        resolve(&[("gossip-port", "7000"), ("node-name", "a")], &[], "").expect("a single node");
     let said: Vec<_> = idle
         .notices
         .iter()
@@ -1242,7 +1102,7 @@ fn a_cluster_is_checked_as_a_whole() {
 #[test]
 fn flags_for_another_store_are_warned_of() {
     let idle = |flags: &[Flag<'_>], yaml| {
-        let settings = resolve(flags, &[], yaml, Parts::ALL).expect("good");
+        let settings = resolve(flags, &[], yaml).expect("good");
         let notices = settings.notices.into_iter().map(|notice| notice.text);
         let idle = notices.filter(|text| text.contains(" does nothing with the "));
         idle.collect::<Vec<_>>()
@@ -1382,7 +1242,7 @@ fn connections_and_maximum_clients_are_one_limit() {
         )
     };
     assert_eq!(from_yaml(&both(5, 5)).limits.connections, Limit::Max(5));
-    assert_eq!(problems(&[], &both(5, 6), NOTHING).len(), 1);
+    assert_eq!(problems(&[], &both(5, 6)).len(), 1);
     assert_eq!(
         from_yaml("{mqtt: {options: {capabilities: {maximum-clients: 6}}}}")
             .limits
@@ -1413,11 +1273,8 @@ fn log_files_are_used_when_they_are_named() {
 
 #[test]
 fn more_shards_than_cpus_are_refused() {
-    assert_eq!(
-        problems(&[("shards", "3"), ("cpus", "0,1")], "", NOTHING).len(),
-        1
-    );
-    let settings = resolve(&[("shards", "2"), ("cpus", "2-3,0")], &[], "", NOTHING).expect("good");
+    assert_eq!(problems(&[("shards", "3"), ("cpus", "0,1")], "").len(), 1);
+    let settings = resolve(&[("shards", "2"), ("cpus", "2-3,0")], &[], "").expect("good");
     assert_eq!(settings.cpus, Some(vec![2, 3, 0]));
 }
 
@@ -1427,7 +1284,7 @@ fn secrets_are_not_shown() {
         ("redis", "redis://me:hidden@h:1/0"),
         ("redis-pass", "hidden"),
     ];
-    let settings = resolve(&flags, &[], "", Parts::ALL).expect("good");
+    let settings = resolve(&flags, &[], "").expect("good");
     assert!(!format!("{settings:?}").contains("hidden"));
     assert_eq!(settings.redis.password.expect("named").expose(), "hidden");
 }

@@ -465,15 +465,6 @@ impl Kind {
         value.ok_or_else(|| self.expected(Dialect::File))
     }
 
-    /// The place of a choice; the word is one of the table's.
-    pub(super) fn choice_named(self, word: &str) -> usize {
-        match self {
-            Self::Choice(choices) => choices.iter().position(|choice| choice.name() == word),
-            _ => None,
-        }
-        .expect("the table names parts for words of its choices only; a test reads every row")
-    }
-
     /// For `configs/SETTINGS.md`: a short description of the accepted values, and the unit of a plain number.
     pub(super) fn in_short(self) -> (String, &'static str) {
         let range = |what: &str, min: u64, max: u64| match (min, max) {

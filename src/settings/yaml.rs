@@ -29,8 +29,8 @@ pub(super) struct ListenerEntry {
 pub(super) struct FileSettings {
     pub(super) entries: Vec<Entry>,
     pub(super) listeners: Vec<ListenerEntry>,
-    /// The line of a `cluster` block, even an empty one.
-    pub(super) cluster_line: Option<usize>,
+    /// Whether the file has a `cluster` block, even an empty one.
+    pub(super) has_cluster_block: bool,
 }
 
 /// Reads the text of a settings file. `file` is its name in problems.
@@ -60,9 +60,7 @@ impl Walk<'_> {
     fn root(&mut self, root: Node) {
         match root.content {
             Content::Map(pairs) => {
-                if let Some((_, cluster)) = pairs.iter().find(|(key, _)| key == "cluster") {
-                    self.found.cluster_line = Some(cluster.line);
-                }
+                self.found.has_cluster_block = pairs.iter().any(|(key, _)| key == "cluster");
                 let mut entries = Vec::new();
                 self.block("", pairs, &mut entries);
                 self.found.entries = entries;

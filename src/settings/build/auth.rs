@@ -4,7 +4,6 @@
 use super::Builder;
 use crate::settings::AuthSettings;
 use crate::settings::choices::{AuthSource, AuthWay, CertificateUser};
-use crate::settings::parts::Part;
 
 impl Builder<'_> {
     pub(super) fn auth(&mut self) -> AuthSettings {
@@ -15,9 +14,7 @@ impl Builder<'_> {
         if let Some(named) = values.named("auth.way")
             && way != AuthWay::Anonymous
         {
-            if !self.parts.has(Part::AccessControl) {
-                // told with the other parts
-            } else if source == AuthSource::Free {
+            if source == AuthSource::Free {
                 self.problems.push(named.origin.problem(
                     "needs a source of credentials; name one with --auth-ds and --auth-path",
                 ));

@@ -8,7 +8,6 @@ use corqtt_cluster::{TAGS_BYTES_MAX, tags_bytes};
 use super::{Builder, seconds, to};
 use crate::settings::choices::{MinorityPublish, OutboxFull, RaftBootstrap};
 use crate::settings::error::Problem;
-use crate::settings::parts::Part;
 use crate::settings::value::Value;
 use crate::settings::{ClusterSettings, LinkTlsSettings};
 
@@ -22,17 +21,9 @@ impl Builder<'_> {
         let mut members = values.addresses("cluster.members");
         let raft_bootstrap =
             RaftBootstrap::nth(values.choice("cluster.raft-bootstrap").unwrap_or_default());
-        let by_members = values
-            .named("cluster.members")
-            .filter(|_| !members.is_empty());
-        let by_bootstrap = values
-            .named("cluster.raft-bootstrap")
-            .filter(|_| raft_bootstrap != RaftBootstrap::No);
-        let asked_by = by_bootstrap
-            .or(by_members)
-            .map(|named| named.origin.clone())
-            .or_else(|| self.cluster_block.clone());
-        let Some(asked_by) = asked_by else {
+        let is_on =
+            !members.is_empty() || raft_bootstrap != RaftBootstrap::No || self.has_cluster_block;
+        if !is_on {
             let idle: Vec<String> = values
                 .all_named()
                 .filter(|(row, _)| row.is_for_clusters() && row.unused.is_none())
@@ -43,17 +34,7 @@ impl Builder<'_> {
                 self.warn(text);
             }
             return None;
-        };
-        if !self.parts.has(Part::Cluster) {
-            self.lacks(&asked_by, Part::Cluster);
-        } else {
-            for (row, named) in values.all_named().filter(|(row, _)| row.is_for_clusters()) {
-                if let Some(part) = row.needs.iter().find(|part| !self.parts.has(**part)) {
-                    self.lacks(&named.origin, *part);
-                }
-            }
         }
-
         let port = |name: &str| values.number(name).map(to::<u16>);
         let bind_ip = values
             .ip("cluster.bind-addr")

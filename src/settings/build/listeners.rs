@@ -7,11 +7,10 @@ use super::{Builder, to};
 use crate::settings::choices::{AuthSource, AuthWay, ListenerKind, TlsVersion};
 use crate::settings::error::Problem;
 use crate::settings::layers::{Origin, Values};
-use crate::settings::parts::Part;
 use crate::settings::paths;
 use crate::settings::value::{Address, Cidr};
 use crate::settings::{
-    AuthSettings, HttpSettings, ListenerSettings, ListenerSocket, Missing, Notice, TlsSettings,
+    AuthSettings, HttpSettings, ListenerSettings, ListenerSocket, Notice, TlsSettings,
 };
 
 impl Builder<'_> {
@@ -20,7 +19,6 @@ impl Builder<'_> {
         &mut self,
         blocks: &'b [(Origin, Values)],
         auth: &AuthSettings,
-        missing: &mut Vec<Missing>,
     ) -> (Vec<ListenerSettings>, Vec<&'b Values>) {
         let (mut found, mut of_found) = (Vec::new(), Vec::new());
         for (origin, values) in blocks {
@@ -58,15 +56,8 @@ impl Builder<'_> {
         if let Some((address, is_named)) = ws
             && (is_named || !has_list)
         {
-            if self.parts.has(Part::WebSocket) {
-                let address = self.reachable("ws", address, is_named, mode);
-                found.push(plain(ListenerSocket::Ws(address), is_named));
-            } else if !is_named {
-                missing.push(Missing {
-                    part: Part::WebSocket,
-                    text: "the ws listener is off".to_owned(),
-                });
-            }
+            let address = self.reachable("ws", address, is_named, mode);
+            found.push(plain(ListenerSocket::Ws(address), is_named));
         }
 
         for (name, kind) in [
@@ -179,7 +170,6 @@ impl Builder<'_> {
     fn check_certificate_is_used(&mut self) {
         let mut encrypted = ["--tls", "--wss", "mqtt.quic"].into_iter();
         if let Some(named) = self.values.named("mqtt.tls.server-cert")
-            && self.parts.has(Part::Tls)
             && encrypted.all(|name| self.values.address(name).is_none())
         {
             self.problems.push(named.origin.problem(
@@ -277,7 +267,6 @@ impl Builder<'_> {
         let listener_auth = values.choice(&name("auth")).map(AuthWay::nth);
         if listener_auth.is_some_and(|way| way != AuthWay::Anonymous)
             && (auth.source == AuthSource::Free || auth.source_file.is_none())
-            && self.parts.has(Part::AccessControl)
         {
             self.problems.push(
                 origin.problem("auth needs a source of credentials; name it with auth.datasource and auth.conf-path"),
@@ -323,12 +312,11 @@ impl Builder<'_> {
         let (server_cert, server_key) = (path("server-cert"), path("server-key"));
         let ca_cert = path("ca-cert");
         let Some((server_cert, server_key)) = server_cert.zip(server_key) else {
-            // in a build without TLS, that it is missing says it all
-            if self.parts.has(Part::Tls) {
-                self.problems.push(origin.problem(
+            self.problems.push(
+                origin.problem(
                     "needs a certificate; name mqtt.tls.server-cert and mqtt.tls.server-key",
-                ));
-            }
+                ),
+            );
             return None;
         };
         let min_version = own.and_then(|own| own.choice("mqtt.listeners[].tls.min-version"));
@@ -349,18 +337,9 @@ impl Builder<'_> {
         })
     }
 
-    pub(super) fn http(&mut self, missing: &mut Vec<Missing>) -> Option<HttpSettings> {
+    pub(super) fn http(&mut self) -> Option<HttpSettings> {
         let address = self.values.address("mqtt.http")?;
         let is_named = self.values.named("mqtt.http").is_some();
-        if !self.parts.has(Part::Http) {
-            if !is_named {
-                missing.push(Missing {
-                    part: Part::Http,
-                    text: "the http listener is off".to_owned(),
-                });
-            }
-            return None;
-        }
         Some(HttpSettings {
             address: self.reachable("http", address, is_named, AuthWay::Anonymous),
             is_named,

@@ -6,26 +6,15 @@ use std::path::PathBuf;
 use super::{Builder, to};
 use crate::settings::choices::StorageWay;
 use crate::settings::layers::Values;
-use crate::settings::parts::Part;
 use crate::settings::value::Secret;
 use crate::settings::{
-    Missing, Notice, Problem, RedisSettings, RedisTlsSettings, SentinelSettings, StorageSettings,
+    Notice, Problem, RedisSettings, RedisTlsSettings, SentinelSettings, StorageSettings,
     StorageSync,
 };
 
 impl Builder<'_> {
-    pub(super) fn storage(
-        &mut self,
-        node_name: &str,
-        missing: &mut Vec<Missing>,
-    ) -> StorageSettings {
+    pub(super) fn storage(&mut self, node_name: &str) -> StorageSettings {
         let values = self.values;
-        let part_of = |way| match way {
-            StorageWay::Memory => None,
-            StorageWay::Redb => Some(Part::Redb),
-            StorageWay::Fjall => Some(Part::Fjall),
-            StorageWay::Redis => Some(Part::Redis),
-        };
         let has_sentinels = !values.addresses("redis.sentinel.addrs").is_empty();
         let sentinels = || {
             values
@@ -37,34 +26,15 @@ impl Builder<'_> {
             self.problems.push(Problem::new(text.to_owned(), false));
         }
         let mut way = StorageWay::nth(values.choice("storage-way").unwrap_or_default());
-        if values.named("storage-way").is_some() {
-            // if it is missing, that was told with the other parts
-        } else if let Some(named) = values.named("redis.options.addr").or_else(sentinels) {
+        if values.named("storage-way").is_none()
+            && let Some(named) = values.named("redis.options.addr").or_else(sentinels)
+        {
             way = StorageWay::Redis;
-            if self.parts.has(Part::Redis) {
-                let origin = &named.origin;
-                self.notices.push(Notice {
-                    level: log::Level::Info,
-                    text: format!(
-                        "{origin} selects the redis store, since storage-way is not named"
-                    ),
-                });
-            } else {
-                self.lacks(&named.origin, Part::Redis);
-            }
-        } else if let Some(part) = part_of(way).filter(|&part| !self.parts.has(part)) {
-            let of_embedded = values
-                .named("storage-path")
-                .or_else(|| values.named("storage-sync"));
-            if let Some(named) = of_embedded {
-                self.lacks(&named.origin, part);
-            }
-            missing.push(Missing {
-                part,
-                text: "sessions and retained messages are kept in memory and end with the process"
-                    .to_owned(),
+            let origin = &named.origin;
+            self.notices.push(Notice {
+                level: log::Level::Info,
+                text: format!("{origin} selects the redis store, since storage-way is not named"),
             });
-            way = StorageWay::Memory;
         }
         self.warn_of_other_stores(way);
         let sync = if values.is_always("storage-sync") {
