@@ -8,9 +8,10 @@ use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use argh::FromArgs;
+use corqtt_port::atomic_file::Durability;
 
 use super::tokens::{Lasting, random, read_text, sha256};
-use super::users::{self, Durability, Role, User};
+use super::users::{self, Role, User};
 use crate::auth::passwd::{read_password, split_flags};
 
 const HELP: &str = "\

@@ -15,13 +15,14 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use corqtt_cluster::Proposer;
+use corqtt_port::atomic_file::Durability;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep;
 
 use super::accounts::{Accounts, Change};
 use super::tokens::random;
-use super::users::{self, Durability, Role, User};
+use super::users::{self, Role, User};
 use crate::blocking::blocking;
 
 /// The key of the accounts among the cluster's records.

@@ -2,13 +2,14 @@
 //! The users file of the HTTP interface, in comqtt's format.
 
 use std::collections::BTreeSet;
-use std::fs::{self, DirBuilder, File};
-use std::io::{self, Write};
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, fchown};
+use std::fs::{self, DirBuilder};
+use std::io;
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, ensure};
+use corqtt_port::atomic_file::{self, Durability, Ownership};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -148,14 +149,6 @@ pub(super) fn is_missing(error: &io::Error) -> bool {
     matches!(error.kind(), NotFound | NotADirectory)
 }
 
-/// Whether a write waits for the disk.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Durability {
-    Synced,
-    /// For contents that the next start can make again.
-    Unsynced,
-}
-
 pub(super) fn write(path: &Path, users: &[User], durability: Durability) -> io::Result<()> {
     let text = serde_json::to_string_pretty(users)? + "\n";
     write_private(path, text.as_bytes(), durability)
@@ -172,18 +165,5 @@ pub(super) fn write_private(path: &Path, bytes: &[u8], durability: Durability) -
         .recursive(true)
         .mode(0o700)
         .create(directory)?;
-    let mut new = tempfile::NamedTempFile::new_in(directory)?;
-    if let Ok(old) = fs::metadata(&path) {
-        // only root may give a file away; for others it stays their own
-        let _ = fchown(&new, Some(old.uid()), Some(old.gid()));
-    }
-    new.write_all(bytes)?;
-    if durability == Durability::Synced {
-        new.as_file().sync_all()?;
-    }
-    new.persist(&path)?;
-    match durability {
-        Durability::Synced => File::open(directory)?.sync_all(),
-        Durability::Unsynced => Ok(()),
-    }
+    atomic_file::replace(&path, &[bytes], Ownership::Private, durability)
 }
