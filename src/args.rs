@@ -10,7 +10,7 @@ use std::fmt;
 use argh::FromArgs;
 
 pub use crate::command_line::{Args, ClusterCommand, StoreCommand};
-use crate::settings::{self, edits_of_a_slip, nearest};
+use crate::settings::{self, nearest, typo_distance_max};
 
 /// What `corqtt store --help` prints.
 pub const STORE_HELP: &str = "\
@@ -230,7 +230,7 @@ fn unknown_letter(word: &str) -> UsageError {
 fn unknown(name: &str) -> UsageError {
     let mut text = format!("unknown flag --{}", name.escape_debug());
     match nearest(name, settings::flags()) {
-        Some((near, distance)) if distance <= edits_of_a_slip(name) => {
+        Some((near, distance)) if distance <= typo_distance_max(name) => {
             text.push_str(&format!("; the nearest known flag is --{near}"));
         }
         _ => text.push_str("; corqtt --help lists the flags"),

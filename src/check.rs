@@ -27,28 +27,33 @@ pub fn report(read: &Result<Settings, SettingsError>) -> (String, u8) {
 pub fn report_extended(read: &Result<ExtendedSettings, SettingsError>) -> (String, u8) {
     let problems: Vec<String> = match read {
         Ok(settings) => {
-            let mut missing = wiring::missing_here(settings);
+            let mut errors = wiring::missing_here(settings);
             if settings.storage.way == StorageWay::Redis
                 && let Err(error) = Connector::new(&settings.redis)
             {
-                missing.push(anyhow!("redis: {error}"));
+                errors.push(anyhow!("redis: {error}"));
             }
-            missing.extend(
+            errors.extend(
                 settings
                     .http
                     .iter()
                     .filter_map(|http| Http::check(http, settings).err()),
             );
-            missing.extend(settings.obstacles().into_iter().map(anyhow::Error::msg));
-            missing.extend(start_errors(settings));
-            let auth = auth::Config::read(settings).map_err(|error| missing.push(error));
+            errors.extend(
+                settings
+                    .unusable_reasons()
+                    .into_iter()
+                    .map(anyhow::Error::msg),
+            );
+            errors.extend(start_errors(settings));
+            let auth = auth::Config::read(settings).map_err(|error| errors.push(error));
             let bridge = bridge::Config::of(settings).map_err(|error| {
-                missing.extend(error.problems().iter().cloned().map(anyhow::Error::msg));
+                errors.extend(error.problems().iter().cloned().map(anyhow::Error::msg));
             });
-            if let (Ok(auth), Ok(bridge), []) = (auth, bridge, missing.as_slice()) {
+            if let (Ok(auth), Ok(bridge), []) = (auth, bridge, errors.as_slice()) {
                 return (would_run(settings, auth.as_ref(), bridge.as_ref()), 0);
             }
-            missing.iter().map(|error| format!("{error:#}")).collect()
+            errors.iter().map(|error| format!("{error:#}")).collect()
         }
         Err(error) => error.problems().iter().map(ToString::to_string).collect(),
     };

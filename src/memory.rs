@@ -9,11 +9,11 @@ use std::sync::LazyLock;
 use crate::settings::Limit;
 
 /// Allocations of at least this size are mapped separately, so they return to the kernel as soon as they are freed.
-const RETURNED_BYTES_MIN: libc::c_int = 256 * 1024;
+const MMAP_THRESHOLD_BYTES: libc::c_int = 256 * 1024;
 
 /// Free memory at the end of a heap stays with the process up to this size. With glibc's default of 128 KiB, the memory of
 /// the batches between threads would constantly be returned and faulted in again.
-const KEPT_BYTES_MAX: libc::c_int = 2 << 20;
+const TRIM_THRESHOLD_BYTES: libc::c_int = 2 << 20;
 
 /// Makes glibc return large blocks to the kernel at once, and coalesce small blocks as they are freed.
 ///
@@ -26,8 +26,8 @@ pub(crate) fn set_up_allocator() {
     // only glibc has these options
     #[cfg(target_env = "gnu")]
     for (knob, value) in [
-        (libc::M_MMAP_THRESHOLD, RETURNED_BYTES_MIN),
-        (libc::M_TRIM_THRESHOLD, KEPT_BYTES_MAX),
+        (libc::M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES),
+        (libc::M_TRIM_THRESHOLD, TRIM_THRESHOLD_BYTES),
         (libc::M_MXFAST, 0),
     ] {
         // SAFETY: mallopt takes two integers and has no other preconditions; it only changes how malloc works from now on.

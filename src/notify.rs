@@ -24,8 +24,8 @@ const SEND_MAX: Duration = Duration::from_secs(1);
 /// The time that the process requests for exiting, on top of the drain timeout.
 const STOP_SLACK: Duration = Duration::from_secs(10);
 /// How often a slow start extends systemd's start timeout, each time by `START_EXTENSION`.
-const START_ASK_EVERY: Duration = Duration::from_secs(10);
-const START_MORE: Duration = Duration::from_secs(60);
+const START_EXTEND_INTERVAL: Duration = Duration::from_secs(10);
+const START_EXTENSION: Duration = Duration::from_secs(60);
 
 /// Sends notifications to systemd.
 #[derive(Debug)]
@@ -68,16 +68,16 @@ impl Notifier {
     /// # Errors
     /// If the thread cannot be started.
     pub(crate) fn starting(self: &Arc<Self>) -> io::Result<Sender<()>> {
-        self.starting_asks(START_ASK_EVERY)
+        self.extend_start_every(START_EXTEND_INTERVAL)
     }
 
-    fn starting_asks(self: &Arc<Self>, every: Duration) -> io::Result<Sender<()>> {
+    fn extend_start_every(self: &Arc<Self>, every: Duration) -> io::Result<Sender<()>> {
         let (starting, started) = mpsc::channel();
         if self.to.is_some() {
             let notifier = self.clone();
             let ask = move || {
                 while started.recv_timeout(every) == Err(RecvTimeoutError::Timeout) {
-                    let micros = START_MORE.as_micros();
+                    let micros = START_EXTENSION.as_micros();
                     notifier.send(&format!("EXTEND_TIMEOUT_USEC={micros}\nSTATUS=starting"));
                 }
             };
@@ -206,7 +206,7 @@ mod tests {
         let manager = UnixDatagram::bind_addr(&address).expect("a socket");
         let notifier = Arc::new(notifier(OsStr::new(&format!("@{name}"))));
         let starting = notifier
-            .starting_asks(Duration::from_millis(1))
+            .extend_start_every(Duration::from_millis(1))
             .expect("a thread");
         for _ in 0..2 {
             assert_eq!(

@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use corqtt_port::admin::{ByReason, Numbers};
+use corqtt_port::admin::{ByReason, ShardMetrics};
 use corqtt_shards::Clients;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 /// The row names of the counters that the store persists across restarts. The first is a maximum; the others are sums.
-pub(crate) const LASTING: [&str; 9] = [
+pub(crate) const PERSISTENT_COUNTERS: [&str; 9] = [
     "clients-maximum",
     "bytes-received",
     "bytes-sent",
@@ -25,23 +25,26 @@ pub(crate) const LASTING: [&str; 9] = [
 
 /// The latest values of [`PERSISTENT_COUNTERS`]. The edge thread writes them, and the store thread reads them.
 #[derive(Debug, Default)]
-pub(crate) struct Lasting([AtomicU64; LASTING.len()]);
+pub(crate) struct PersistentCounters([AtomicU64; PERSISTENT_COUNTERS.len()]);
 
-impl Lasting {
-    pub(crate) fn new(values: [u64; LASTING.len()]) -> Self {
+impl PersistentCounters {
+    pub(crate) fn new(values: [u64; PERSISTENT_COUNTERS.len()]) -> Self {
         Self(values.map(AtomicU64::new))
     }
 
-    pub(crate) fn values(&self) -> [u64; LASTING.len()] {
+    pub(crate) fn values(&self) -> [u64; PERSISTENT_COUNTERS.len()] {
         std::array::from_fn(|at| self.0[at].load(Ordering::Relaxed))
     }
 
-    pub(crate) fn set(&self, values: [u64; LASTING.len()]) {
-        for (kept, value) in self.0.iter().zip(values) {
-            kept.store(value, Ordering::Relaxed);
+    pub(crate) fn set(&self, values: [u64; PERSISTENT_COUNTERS.len()]) {
+        for (counter, value) in self.0.iter().zip(values) {
+            counter.store(value, Ordering::Relaxed);
         }
     }
 }
+
+// The former names, until src/store and the simulation use the new ones.
+pub(crate) use {PERSISTENT_COUNTERS as LASTING, PersistentCounters as Lasting};
 
 /// The inputs of a [`Snapshot`] that do not come from the shards.
 #[derive(Clone, Debug)]
@@ -51,8 +54,8 @@ pub(crate) struct Node {
     started: Instant,
     clients: Arc<Clients>,
     /// The values of [`PERSISTENT_COUNTERS`] that this run continues from; zeros if it does not continue them.
-    former: [u64; LASTING.len()],
-    lasting: Option<Arc<Lasting>>,
+    former: [u64; PERSISTENT_COUNTERS.len()],
+    counters: Option<Arc<PersistentCounters>>,
 }
 
 impl Node {
@@ -61,18 +64,22 @@ impl Node {
             started_secs: wall_secs(),
             started: Instant::now(),
             clients,
-            former: [0; LASTING.len()],
-            lasting: None,
+            former: [0; PERSISTENT_COUNTERS.len()],
+            counters: None,
         }
     }
 
     /// Reports the persistent counters to the store through `counters`. With `resumes`, they continue from their stored
     /// values.
-    pub(crate) fn with_lasting(self, lasting: Option<Arc<Lasting>>, goes_on: bool) -> Self {
-        let former = lasting.as_ref().filter(|_| goes_on);
+    pub(crate) fn with_counters(
+        self,
+        counters: Option<Arc<PersistentCounters>>,
+        resumes: bool,
+    ) -> Self {
+        let former = counters.as_ref().filter(|_| resumes);
         Self {
-            former: former.map_or(self.former, |lasting| lasting.values()),
-            lasting,
+            former: former.map_or(self.former, |counters| counters.values()),
+            counters,
             ..self
         }
     }
@@ -83,20 +90,20 @@ impl Node {
 pub(crate) struct Snapshot {
     pub(crate) overall: Overall,
     /// Indexed by shard.
-    pub(crate) shards: Vec<Numbers>,
+    pub(crate) shards: Vec<ShardMetrics>,
 }
 
 impl Snapshot {
-    pub(crate) fn new(node: &Node, shards: Vec<Numbers>) -> Self {
+    pub(crate) fn new(node: &Node, shards: Vec<ShardMetrics>) -> Self {
         let mut overall = Overall::new(node, &shards, Process::now());
-        let [maximum, counters @ ..] = overall.lasting();
+        let [maximum, sums @ ..] = overall.persistent();
         let [former_maximum, former @ ..] = node.former;
         *maximum = former_maximum.max(*maximum);
-        for (counter, former) in counters.into_iter().zip(former) {
+        for (counter, former) in sums.into_iter().zip(former) {
             *counter += former;
         }
-        if let Some(lasting) = &node.lasting {
-            lasting.set(overall.lasting().map(|value| *value));
+        if let Some(counters) = &node.counters {
+            counters.set(overall.persistent().map(|value| *value));
         }
         Self { overall, shards }
     }
@@ -132,8 +139,8 @@ pub(crate) struct Overall {
 }
 
 impl Overall {
-    fn new(node: &Node, shards: &[Numbers], process: Process) -> Self {
-        let sum = |of: fn(&Numbers) -> u64| shards.iter().map(of).sum::<u64>();
+    fn new(node: &Node, shards: &[ShardMetrics], process: Process) -> Self {
+        let sum = |of: fn(&ShardMetrics) -> u64| shards.iter().map(of).sum::<u64>();
         let connected = sum(|shard| shard.clients_connected);
         let total = sum(|shard| shard.clients_total);
         Self {
@@ -165,7 +172,7 @@ impl Overall {
 
 impl Overall {
     /// The fields that correspond to [`PERSISTENT_COUNTERS`], in the same order.
-    const fn lasting(&mut self) -> [&mut u64; LASTING.len()] {
+    const fn persistent(&mut self) -> [&mut u64; PERSISTENT_COUNTERS.len()] {
         [
             &mut self.clients_maximum,
             &mut self.bytes_received,
@@ -223,7 +230,7 @@ pub(crate) mod tests {
 
     /// A snapshot of two shards with different values.
     pub(crate) fn snapshot() -> Snapshot {
-        let shard = |n: u64| Numbers {
+        let shard = |n: u64| ShardMetrics {
             bytes_received: 10 * n,
             bytes_sent: 20 * n,
             packets_received: 30 * n,
@@ -246,7 +253,7 @@ pub(crate) mod tests {
             inflight: 90 * n,
             inflight_dropped: n,
             store_gathered: 10 * n,
-            ..Numbers::default()
+            ..ShardMetrics::default()
         };
         let node = Node::start(Arc::default());
         Snapshot::new(&node, vec![shard(1), shard(100)])
@@ -263,12 +270,12 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn counters_go_on_from_what_was_kept() {
-        let lasting = Arc::new(Lasting::new([7, 1000, 0, 0, 0, 0, 0, 0, 1]));
+    fn counters_resume_from_their_stored_values() {
+        let counters = Arc::new(PersistentCounters::new([7, 1000, 0, 0, 0, 0, 0, 0, 1]));
         let shards = || snapshot().shards;
-        let node = |goes_on| {
+        let node = |resumes| {
             let node = Node::start(Arc::default());
-            node.with_lasting(Some(lasting.clone()), goes_on)
+            node.with_counters(Some(counters.clone()), resumes)
         };
         let overall = Snapshot::new(&node(true), shards()).overall;
         assert_eq!((overall.clients_maximum, overall.bytes_received), (7, 2010));
@@ -278,12 +285,12 @@ pub(crate) mod tests {
         );
         assert_eq!(overall.clients_connected, 505, "they are those of now");
         assert_eq!(
-            lasting.values(),
+            counters.values(),
             [7, 2010, 2020, 3030, 4040, 303, 5050, 303, 102]
         );
         let overall = Snapshot::new(&node(false), shards()).overall;
         assert_eq!((overall.clients_maximum, overall.bytes_received), (0, 1010));
-        assert_eq!(lasting.values()[1], 1010);
+        assert_eq!(counters.values()[1], 1010);
     }
 
     #[test]

@@ -4,7 +4,7 @@
 use std::io;
 use std::os::fd::{AsRawFd, RawFd};
 
-use corqtt_port::lane::{self, Receiver, Sender};
+use corqtt_port::mailbox::{self, Receiver, Sender};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -26,9 +26,14 @@ impl<T> Polled<T> {
     ///
     /// # Errors
     /// When the process has no file descriptor left.
-    pub(crate) fn lane() -> io::Result<(Sender<T>, Self)> {
-        let (sender, receiver) = lane::polled()?;
+    pub(crate) fn mailbox() -> io::Result<(Sender<T>, Self)> {
+        let (sender, receiver) = mailbox::polled()?;
         Ok((sender, Self::new(receiver)?))
+    }
+
+    // The former name, until src/auth uses the new one.
+    pub(crate) fn lane() -> io::Result<(Sender<T>, Self)> {
+        Self::mailbox()
     }
 
     /// Registers a receiver from [`mailbox::polled`] with the current runtime.
@@ -69,13 +74,13 @@ impl<T> Polled<T> {
 /// # Errors
 /// When the runtime cannot register the mailbox's file descriptor.
 pub(crate) async fn each<T>(receiver: Receiver<T>, mut handle: impl FnMut(T)) -> io::Result<()> {
-    let lane = Polled::new(receiver)?;
+    let mailbox = Polled::new(receiver)?;
     let mut taken = Vec::new();
     loop {
-        lane.take(&mut taken);
+        mailbox.take(&mut taken);
         taken.drain(..).for_each(&mut handle);
         // let the thread's other tasks run, even if the mailbox is never empty
         tokio::task::yield_now().await;
-        lane.wait().await;
+        mailbox.wait().await;
     }
 }

@@ -3,7 +3,7 @@
 
 use corqtt_port::admin::Reply;
 use corqtt_port::auth::{Anonymous, Auth};
-use corqtt_port::lane::Sender;
+use corqtt_port::mailbox::Sender;
 use corqtt_port::store::{Memory, Store};
 use corqtt_shards::ToShard;
 
@@ -23,7 +23,7 @@ pub enum Edges {
     },
 }
 
-type Answering = (Box<dyn Auth>, Box<dyn Store>, Vec<Sender<ToShard>>);
+type ShardPorts = (Box<dyn Auth>, Box<dyn Store>, Vec<Sender<ToShard>>);
 
 impl Edges {
     /// Opens the store that the settings name. Returns `None` for the memory store and for doubles.
@@ -49,7 +49,7 @@ impl Edges {
         not(feature = "doubles"),
         expect(unused_variables, reason = "only doubles need to know the shard")
     )]
-    pub(crate) fn ports(self, shard: u8, inboxes: &[Sender<ToShard>]) -> Answering {
+    pub(crate) fn ports(self, shard: u8, inboxes: &[Sender<ToShard>]) -> ShardPorts {
         match self {
             Self::Real => (Box::new(Anonymous), Box::new(Memory), inboxes.to_vec()),
             #[cfg(feature = "doubles")]
@@ -59,11 +59,11 @@ impl Edges {
                 let own = &inboxes[usize::from(shard)];
                 let auth = LateAuth::new(delaying(own.clone(), seed, false), ToShard::Auth);
                 let store = LateStore::new(delaying(own.clone(), seed + 1, false), ToShard::Store);
-                let marks = (2..)
+                let acks = (2..)
                     .zip(inboxes)
                     .map(|(n, inbox)| delaying(inbox.clone(), seed + n, true))
                     .collect();
-                (Box::new(auth), Box::new(store), marks)
+                (Box::new(auth), Box::new(store), acks)
             }
         }
     }

@@ -91,16 +91,16 @@ pub fn main(edges: Edges) -> ExitCode {
     logging::log_panics(&log);
     restart::set_log(&log);
     // half a broker is worse than none: whichever thread panics, the process ends
-    let tell = std::panic::take_hook();
+    let log_panic = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
-        tell(panic);
+        log_panic(panic);
         std::process::abort();
     }));
     log::info!(version = env!("CARGO_PKG_VERSION"), node = settings.node_name; "server initializing");
     settings.log_notices();
     if !settings.log.console || settings.log.level < settings::Level::Warn {
         for warning in &settings.access_warnings {
-            logging::tell_console(&format!("WARNING: {warning}"));
+            logging::write_stderr(&format!("WARNING: {warning}"));
         }
     }
     let notifier = Arc::new(Notifier::from_environment());
@@ -115,19 +115,19 @@ pub fn main(edges: Edges) -> ExitCode {
     let started = SystemTime::now();
     let code = match Broker::start_extended(&settings, edges, &notifier, &signals, &log) {
         Ok(broker) => {
-            let around = Around {
+            let context = Context {
                 args: &args,
                 settings: &settings,
                 notifier: &notifier,
                 log: &log,
             };
-            run(broker, started, &signals, &around)
+            run(broker, started, &signals, &context)
         }
         Err(error) => {
             log::error!("{error:#}");
             // a failed start must show on the console, even if the log goes elsewhere or is off
             if !settings.log.console || settings.log.level == settings::Level::Off {
-                logging::tell_console(&format!("{error:#}"));
+                logging::write_stderr(&format!("{error:#}"));
             }
             ExitCode::FAILURE
         }
@@ -142,9 +142,9 @@ fn with_store(command: &args::StoreCommand, settings: &Settings) -> ExitCode {
     let warnings = env_logger::Builder::new()
         .filter_level(log::LevelFilter::Warn)
         .format(|out, record| {
-            let place = record.key_values().get("path".into());
-            let place = place.map_or_else(String::new, |path| format!("{path}: "));
-            writeln!(out, "corqtt: {place}{}", record.args())
+            let prefix = record.key_values().get("path".into());
+            let prefix = prefix.map_or_else(String::new, |path| format!("{path}: "));
+            writeln!(out, "corqtt: {prefix}{}", record.args())
         })
         .try_init();
     debug_assert!(warnings.is_ok(), "nobody logs yet");
@@ -161,14 +161,14 @@ fn with_store(command: &args::StoreCommand, settings: &Settings) -> ExitCode {
 }
 
 /// What the main loop needs besides the broker.
-struct Around<'a> {
+struct Context<'a> {
     args: &'a Args,
     settings: &'a Settings,
     notifier: &'a Notifier,
     log: &'a logging::LogHandle,
 }
 
-fn run(broker: Broker, started: SystemTime, signals: &Signals, around: &Around<'_>) -> ExitCode {
+fn run(broker: Broker, started: SystemTime, signals: &Signals, context: &Context<'_>) -> ExitCode {
     let mut watcher = Watcher::new(&broker, started);
     let mut warned_at = Instant::now();
     while let Some(signal) = signals.next(watch::POLL_INTERVAL, || {
@@ -186,10 +186,10 @@ fn run(broker: Broker, started: SystemTime, signals: &Signals, around: &Around<'
             }
             break;
         }
-        reload(&broker, &mut watcher, around);
+        reload(&broker, &mut watcher, context);
     }
-    let drain_max = around.settings.limits.drain_timeout;
-    around.notifier.stopping(drain_max);
+    let drain_max = context.settings.limits.drain_timeout;
+    context.notifier.stopping(drain_max);
     match broker.drain(drain_max) {
         Ok(()) => {
             log::info!("server stopped");
@@ -203,21 +203,21 @@ fn run(broker: Broker, started: SystemTime, signals: &Signals, around: &Around<'
 }
 
 /// Handles SIGHUP: reads every reloadable file again. If a file is invalid, its previous contents stay in force.
-fn reload(broker: &Broker, watcher: &mut Watcher<'_>, around: &Around<'_>) {
+fn reload(broker: &Broker, watcher: &mut Watcher<'_>, context: &Context<'_>) {
     // systemd considers a node that waits for its cluster to be starting, and must not get READY=1 from a reload
     let is_serving = broker.is_serving();
     if is_serving {
-        around.notifier.reloading();
+        context.notifier.reloading();
     }
     log::info!("reading files again (SIGHUP)");
-    around.log.reopen();
+    context.log.reopen();
     let outcomes = watcher.reload_all();
-    let of_settings = reload::settings(around.args, around.settings);
+    let of_settings = reload::settings(context.args, context.settings);
     for outcome in outcomes.iter().chain(&of_settings) {
         outcome.log();
     }
     if is_serving {
-        around.notifier.ready(SERVING);
+        context.notifier.ready(SERVING);
     }
 }
 

@@ -37,8 +37,8 @@ pub(crate) fn run(
     let of_cluster = settings.cluster.as_ref();
     let of_cluster =
         of_cluster.context("these are not the settings of a cluster; give the node's own flags")?;
-    let place = || format!("the raft directory {}", settings.raft_dir.display());
-    let recovery = Recovery::read(&settings.raft_dir).with_context(place)?;
+    let context = || format!("the raft directory {}", settings.raft_dir.display());
+    let recovery = Recovery::read(&settings.raft_dir).with_context(context)?;
     describe(&recovery, out)?;
     anyhow::ensure!(
         is_confirmed,
@@ -49,7 +49,7 @@ pub(crate) fn run(
         dead_node: of_cluster.dead_node_timeout,
         lease: of_cluster.lease,
     };
-    let cluster = recovery.carry_out(name, timeouts).with_context(place)?;
+    let cluster = recovery.carry_out(name, timeouts).with_context(context)?;
     // the recovery has succeeded, so a failure to print is not an error
     let _ = writeln!(
         out,

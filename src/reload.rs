@@ -14,7 +14,7 @@ pub struct Outcome {
     /// The item's owner, such as a listener id.
     of: String,
     /// The log level and the reason if the old version stays in force. `None`: the new version took effect.
-    kept_because: Option<(log::Level, String)>,
+    unchanged_because: Option<(log::Level, String)>,
 }
 
 impl Outcome {
@@ -24,7 +24,7 @@ impl Outcome {
         Self {
             what,
             of: of.to_owned(),
-            kept_because: None,
+            unchanged_because: None,
         }
     }
 
@@ -34,14 +34,14 @@ impl Outcome {
         Self {
             what,
             of: of.to_owned(),
-            kept_because: Some((log::Level::Error, why.into())),
+            unchanged_because: Some((log::Level::Error, why.into())),
         }
     }
 
     /// The old version stays in force until a restart.
     fn waits(what: &'static str, of: &str, why: String) -> Self {
         Self {
-            kept_because: Some((log::Level::Warn, why)),
+            unchanged_because: Some((log::Level::Warn, why)),
             ..Self::taken_over(what, of)
         }
     }
@@ -49,7 +49,7 @@ impl Outcome {
     /// Writes the result to the log.
     pub fn log(&self) {
         let Self { what, of, .. } = self;
-        match &self.kept_because {
+        match &self.unchanged_because {
             None => log::info!(of = of.as_str(); "{what} read again"),
             Some((level, why)) => {
                 log::log!(*level, of = of.as_str(); "{what} stay as they were: {why}");
@@ -151,7 +151,7 @@ mod tests {
         let (_, before) = with(&[]);
         let args = crate::args::parse(["--conf=/nowhere/corqtt.yml".into()]).expect("flags");
         let outcome = settings(&args, &before).expect("something to tell");
-        let (level, why) = outcome.kept_because.expect("a reason");
+        let (level, why) = outcome.unchanged_because.expect("a reason");
         assert_eq!(level, log::Level::Error);
         assert!(why.contains("would not start") && why.contains("/nowhere/corqtt.yml"));
     }

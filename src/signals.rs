@@ -9,28 +9,31 @@ use nix::sys::signal::{SigSet, Signal};
 use crate::logging;
 
 /// A SIGINT at least this long after the drain began exits at once, as a crash would. This is the second Ctrl-C.
-const INSIST: Duration = Duration::from_secs(1);
+const FORCE_EXIT_AFTER: Duration = Duration::from_secs(1);
 
 /// Receives the process's signals. While the broker reads its store, which may take long, SIGTERM and SIGINT end the process
 /// at once. That is safe: the store is unchanged, or in the same state as after a crash.
 #[derive(Debug)]
 pub struct Signals {
-    came: mpsc::Receiver<Signal>,
-    wait: Arc<Mutex<bool>>,
+    received: mpsc::Receiver<Signal>,
+    has_started: Arc<Mutex<bool>>,
 }
 
 impl Signals {
     /// From now on, SIGTERM and SIGINT start a drain instead of exiting. Never returns if a signal is already ending the
     /// process.
     pub(crate) fn wait_for_broker(&self) {
-        *self.wait.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        *self
+            .has_started
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = true;
     }
 
     /// Waits for the next signal, and calls `tick` each time that `interval` passes without one. `None`: the thread that
     /// receives them has ended.
     pub(crate) fn next(&self, interval: Duration, mut tick: impl FnMut()) -> Option<Signal> {
         loop {
-            match self.came.recv_timeout(interval) {
+            match self.received.recv_timeout(interval) {
                 Err(mpsc::RecvTimeoutError::Timeout) => tick(),
                 received => return received.ok(),
             }
@@ -39,9 +42,9 @@ impl Signals {
 
     /// Starts the thread. Every thread must have blocked `all`.
     pub(crate) fn take(all: SigSet, log: &logging::LogHandle) -> std::io::Result<Self> {
-        let (to, came) = mpsc::channel();
-        let wait = Arc::new(Mutex::new(false));
-        let (waits, log) = (wait.clone(), log.clone());
+        let (to, received) = mpsc::channel();
+        let has_started = Arc::new(Mutex::new(false));
+        let (is_started, log) = (has_started.clone(), log.clone());
         let take = move || {
             let mut draining: Option<Instant> = None;
             loop {
@@ -55,7 +58,7 @@ impl Signals {
                 };
                 if let Some(since) = draining {
                     // ignore repeated signals: two may arrive together, and a service manager may repeat SIGTERM
-                    if signal == Signal::SIGINT && since.elapsed() >= INSIST {
+                    if signal == Signal::SIGINT && since.elapsed() >= FORCE_EXIT_AFTER {
                         log::warn!(signal = signal.as_str(); "server stopped before it had drained");
                         log.shutdown();
                         std::process::exit(1);
@@ -63,13 +66,13 @@ impl Signals {
                     continue;
                 }
                 // the lock is held through the exit, so that the broker cannot start to accept clients meanwhile
-                let waits = waits.lock().unwrap_or_else(PoisonError::into_inner);
-                if signal != Signal::SIGHUP && !*waits {
+                let is_started = is_started.lock().unwrap_or_else(PoisonError::into_inner);
+                if signal != Signal::SIGHUP && !*is_started {
                     log::info!(signal = signal.as_str(); "server stopped before it had started");
                     log.shutdown();
                     std::process::exit(0);
                 }
-                drop(waits);
+                drop(is_started);
                 if to.send(signal).is_err() {
                     return;
                 }
@@ -79,7 +82,10 @@ impl Signals {
         std::thread::Builder::new()
             .name("signals".to_owned())
             .spawn(take)?;
-        Ok(Self { came, wait })
+        Ok(Self {
+            received,
+            has_started,
+        })
     }
 }
 

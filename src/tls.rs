@@ -150,19 +150,19 @@ fn clients(
     let inner = builder
         .build()
         .with_context(|| format!("clients cannot be judged by {}", authorities.display()))?;
-    Ok(Arc::new(FewBetween(inner)))
+    Ok(Arc::new(ShortChainVerifier(inner)))
 }
 
 /// Limits on the number and total size of a client's intermediate certificates. The verifier tries every path through them
 /// before the client has proved anything, which can take seconds for ten certificates.
-const BETWEEN_MAX: usize = 3;
-const BETWEEN_BYTES_MAX: usize = 16 * 1024;
+const INTERMEDIATES_MAX: usize = 3;
+const INTERMEDIATE_BYTES_MAX: usize = 16 * 1024;
 
 /// A client certificate verifier that refuses long chains before it verifies them.
 #[derive(Debug)]
-struct FewBetween(Arc<dyn ClientCertVerifier>);
+struct ShortChainVerifier(Arc<dyn ClientCertVerifier>);
 
-impl ClientCertVerifier for FewBetween {
+impl ClientCertVerifier for ShortChainVerifier {
     fn offer_client_auth(&self) -> bool {
         self.0.offer_client_auth()
     }
@@ -178,15 +178,15 @@ impl ClientCertVerifier for FewBetween {
     fn verify_client_cert(
         &self,
         own: &CertificateDer<'_>,
-        between: &[CertificateDer<'_>],
+        intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, rustls::Error> {
-        let bytes: usize = between.iter().map(|each| each.len()).sum();
-        if between.len() > BETWEEN_MAX || bytes > BETWEEN_BYTES_MAX {
+        let bytes: usize = intermediates.iter().map(|each| each.len()).sum();
+        if intermediates.len() > INTERMEDIATES_MAX || bytes > INTERMEDIATE_BYTES_MAX {
             return Err(CertificateError::UnknownIssuer.into());
         }
         self.0
-            .verify_client_cert(own, between, now)
+            .verify_client_cert(own, intermediates, now)
             .map_err(|error| diagnosis::explain_client(own, error))
     }
 
@@ -310,7 +310,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_has_few_certificates_between() {
+    fn a_client_has_few_intermediate_certificates() {
         let key = || KeyPair::generate().expect("a key");
         let mut params = CertificateParams::default();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -320,19 +320,20 @@ mod tests {
             .expect("a certificate");
         let mut roots = RootCertStore::empty();
         roots.add(authority.der().clone()).expect("a certificate");
-        let judge = WebPkiClientVerifier::builder_with_provider(roots.into(), PROVIDER.clone());
-        let judge = FewBetween(judge.build().expect("a verifier"));
-        let is_good = |between: &[CertificateDer<'_>]| {
-            let verified = judge.verify_client_cert(own.der(), between, UnixTime::now());
+        let verifier = WebPkiClientVerifier::builder_with_provider(roots.into(), PROVIDER.clone());
+        let verifier = ShortChainVerifier(verifier.build().expect("a verifier"));
+        let is_good = |intermediates: &[CertificateDer<'_>]| {
+            let verified = verifier.verify_client_cert(own.der(), intermediates, UnixTime::now());
             verified.is_ok()
         };
-        let between = vec![authority.der().clone(); BETWEEN_MAX + 1];
+        let intermediates = vec![authority.der().clone(); INTERMEDIATES_MAX + 1];
         assert!(is_good(&[]));
-        assert!(is_good(&between[1..]));
-        assert!(!is_good(&between));
+        assert!(is_good(&intermediates[1..]));
+        assert!(!is_good(&intermediates));
         assert!(!is_good(&[CertificateDer::from(vec![
             0;
-            BETWEEN_BYTES_MAX + 1
+            INTERMEDIATE_BYTES_MAX
+                + 1
         ])]));
     }
 }

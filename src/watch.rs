@@ -31,8 +31,9 @@ impl FileSet {
         for path in paths {
             if let Entry::Vacant(new) = self.stamps.entry(path) {
                 let stamp = Stamp::of(new.key());
-                let meanwhile = read_from..=SystemTime::now();
-                if stamp.is_some_and(|stamp| !stamp.is_pipe && meanwhile.contains(&stamp.changed)) {
+                let since_read = read_from..=SystemTime::now();
+                if stamp.is_some_and(|stamp| !stamp.is_pipe && since_read.contains(&stamp.changed))
+                {
                     self.changed_at = Some(Instant::now());
                 }
                 new.insert(stamp);

@@ -20,7 +20,7 @@ use super::config::{Config, Full};
 use super::disk::{self, Disk};
 use super::health::Throttle;
 use super::metrics::{Cause, Metrics};
-use super::queue::{Lease, Queue};
+use super::queue::{Loan, Queue};
 
 /// The queue of `kafka-options.topic`, whatever its name, so that correcting the name keeps the order of a backlog.
 const DEFAULT_QUEUE: &str = "";
@@ -28,13 +28,13 @@ const DEFAULT_QUEUE: &str = "";
 const CHUNK_BYTES_MAX: u64 = 60 << 10;
 /// A full buffer drops a chunk at a time, which must be a small part of it.
 const CHUNKS_MIN: u64 = 32;
-/// What a producer gets at once.
-const LEASE_BYTES: usize = 1 << 20;
+/// The approximate size of a [`Loan`].
+const LOAN_BYTES: usize = 1 << 20;
 /// Memory above its limit is written with up to this much more, so that the next commit is not due at once.
 const SPILL_AHEAD_BYTES: u64 = 4 << 20;
 /// Sent entries stay on disk this long unless a commit comes anyway. They are sent again after a crash.
 const DELETE_DELAY: Duration = Duration::from_millis(200);
-/// With `async: true`, the rest between two rounds; batches that arrive meanwhile cost no wake-up.
+/// With `async: true`, the pause between two rounds. Batches that arrive meanwhile cost no wake-up.
 const REST: Duration = Duration::from_millis(1);
 /// The time between two attempts to write to a failing disk.
 const DISK_RETRY: Duration = Duration::from_secs(2);
@@ -44,23 +44,23 @@ const DISK_RETRY: Duration = Duration::from_secs(2);
 pub(super) enum Input {
     /// From a shard. Bounded by [`corqtt_port::bridge::Backlog::has_room`].
     Batch { shard: usize, batch: Batch },
-    /// From the producer of a queue: it is done with its last lease and waits for the next.
+    /// From the producer of a queue: it is done with its last loan and waits for the next.
     Next {
         queue: usize,
-        reply: oneshot::Sender<Lease>,
+        reply: oneshot::Sender<Loan>,
     },
     /// From the producer of a queue: Kafka failed after the broker began to stop.
     Failed { queue: usize },
-    /// From main, after the last batch: send on until this deadline at most.
+    /// From the main thread, after the last batch: keep sending, at most until this deadline.
     Stop(Instant),
 }
 
-/// A queue and what waits for it.
+/// A queue, with the producer and the acknowledgements that wait for it.
 #[derive(Debug)]
 struct Slot {
     queue: Queue,
-    /// Its producer, if that waits for a lease.
-    producer: Option<oneshot::Sender<Lease>>,
+    /// The reply channel of the queue's producer, while the producer waits for a loan.
+    producer: Option<oneshot::Sender<Loan>>,
     /// Acknowledgements wait until the entries below this offset have left memory.
     awaited_end: u64,
     has_failed: bool,
@@ -184,7 +184,7 @@ impl Buffer {
             }
             Input::Next { queue, reply } => {
                 let slot = &mut self.slots[queue];
-                self.metrics.backlog.remove(slot.queue.end_lease());
+                self.metrics.backlog.remove(slot.queue.end_loan());
                 (slot.producer, slot.has_failed) = (Some(reply), false);
             }
             Input::Failed { queue } => self.slots[queue].has_failed = true,
@@ -238,7 +238,7 @@ impl Buffer {
         (in_memory - limits.memory_bytes + ahead).min(room)
     }
 
-    /// Makes the round's commit. One that would only delete is made if `deletes` says so.
+    /// Makes the round's commit. A commit that would only delete sent entries is made only if `deletes` is set.
     fn write(&mut self, deletes: bool) {
         let is_resting = self.disk_retry_at.is_some_and(|at| Instant::now() < at);
         if is_resting || self.disk.is_none() {
@@ -326,9 +326,9 @@ impl Buffer {
             let Some(producer) = slot.producer.take_if(|_| slot.queue.bytes() > 0) else {
                 continue;
             };
-            match slot.queue.lend(self.disk.as_ref(), LEASE_BYTES) {
+            match slot.queue.lend(self.disk.as_ref(), LOAN_BYTES) {
                 // a producer ends only with the process
-                Ok(lease) => drop(producer.send(lease)),
+                Ok(loan) => drop(producer.send(loan)),
                 Err(error) => {
                     slot.producer = Some(producer);
                     self.disk_failed(&error);

@@ -24,14 +24,14 @@ const BUFFER_BYTES_MAX: u64 = 1 << 50;
 /// Kafka's own limit.
 const TOPIC_CHARS_MAX: usize = 249;
 
-/// Everything that the bridge was told, checked, with defaults filled in.
+/// The bridge's validated configuration, with defaults filled in.
 #[derive(Debug)]
 pub(crate) struct Config {
     pub(super) node: String,
     pub(super) kafka: KafkaOptions,
     pub(super) balancer: Balancer,
     pub(super) keeps_order: bool,
-    /// `async: false`.
+    /// Whether a publish's acknowledgement waits until its record is durable (`async: false`).
     pub(super) acks_wait: bool,
     pub(super) has_extra_fields: bool,
     pub(super) topics: Rules,
@@ -63,7 +63,7 @@ pub(super) struct KafkaOptions {
 
 #[derive(Debug)]
 pub(super) struct Sasl {
-    /// As Kafka names it.
+    /// The mechanism's name in Kafka's protocol.
     pub(super) mechanism: &'static str,
     pub(super) username: String,
     pub(super) password: Secret,

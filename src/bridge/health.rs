@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Tells the operator how the producers fare: one line when a failure begins, and one when it is over.
+//! Logs the producers' health: one line when a failure begins, and one when it ends.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -10,7 +10,7 @@ use super::kafka::Failure;
 use super::metrics::{Cause, Metrics};
 use super::reserve::Reserve;
 
-/// The time between two lines about something that goes on happening.
+/// The interval between two log lines about a recurring problem.
 const REPEAT_AFTER: Duration = Duration::from_secs(60);
 
 /// Lets a recurring line through once a minute.
@@ -31,7 +31,7 @@ impl Throttle {
 enum State {
     Starting,
     Up,
-    /// With the advice that was logged.
+    /// The cause, and the advice that was logged for it.
     Failing(Cause, &'static str),
 }
 
@@ -41,7 +41,7 @@ pub(super) struct Health {
     config: Arc<Config>,
     metrics: Arc<Metrics>,
     reserve: Arc<Reserve>,
-    /// By queue.
+    /// Indexed by queue.
     states: Vec<State>,
     rejections: Throttle,
     restamps: Throttle,

@@ -96,7 +96,7 @@ impl<'a> Kafka<'a> {
         self.contact_turn += 1;
     }
 
-    /// What has silently ended one connection has often ended the others, and each would cost a timeout.
+    /// Drops all connections. Whatever silently ended one has often ended the others, and each would cost a timeout.
     pub(super) fn disconnect(&mut self) {
         self.contact = None;
         self.brokers.values_mut().for_each(Leader::disconnect);

@@ -2,7 +2,7 @@
 //! The Kafka bridge: turns what clients do into comqtt's records and delivers them at least once.
 //!
 //! ```text
-//!           batches            leases                    records
+//!           batches            loans                     records
 //! shards ────────────► buffer ────────► producer ─────────────────► Kafka
 //!        ◄────────────  │ ▲   ◄──────── (one per Kafka topic)
 //!          "durable"    ▼ │    "done"

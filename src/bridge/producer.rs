@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The producers: each takes leases from one queue of the buffer and delivers them to Kafka.
+//! The producers: each borrows entries from one queue of the buffer and delivers them to Kafka.
 //!
-//! A partition has one request on its way at a time, and the next lease is taken only when all of this one is
-//! delivered or rejected. That keeps the order within a partition through retries.
+//! A partition has one outstanding request at a time, and the next [`Loan`] is taken only when all of this one is delivered
+//! or rejected. That keeps the order within a partition through retries.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, HashMap};
@@ -23,11 +23,11 @@ use super::health::Health;
 use super::kafka::{Failure, Kafka, METADATA_AGE_MAX};
 use super::metrics::{Cause, Metrics};
 use super::partitioner::Partitioner;
-use super::queue::Lease;
+use super::queue::Loan;
 use super::reserve::Reserve;
 use super::sender::{Item, Partition, Sender};
 
-/// After a lease smaller than [`LINGER_BELOW_BYTES`] the producer waits this long, so that requests are not tiny.
+/// After a loan smaller than [`LINGER_BELOW_BYTES`] the producer waits this long, so that requests are not tiny.
 const LINGER: Duration = Duration::from_millis(10);
 const LINGER_BELOW_BYTES: usize = 256 << 10;
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -66,7 +66,7 @@ struct Producer<'a> {
     kafka: Kafka<'a>,
     /// By topic. A queue has entries for several topics only if the routes changed since they were stored.
     partitioners: HashMap<&'a str, Partitioner>,
-    /// Failures since a record last left.
+    /// Failures by cause since the last record was sent.
     failures: HashMap<Cause, u32>,
 }
 
@@ -88,9 +88,9 @@ impl<'a> Producer<'a> {
         loop {
             let (queue, (reply, mut next)) = (self.queue, oneshot::channel());
             self.parts.buffer.push(Input::Next { queue, reply });
-            let lease = loop {
+            let loan = loop {
                 match timeout_at(probe_at, &mut next).await {
-                    Ok(Ok(lease)) => break lease,
+                    Ok(Ok(loan)) => break loan,
                     Ok(Err(_)) => return,
                     Err(_) => {
                         let pause = self.probe().await;
@@ -98,9 +98,9 @@ impl<'a> Producer<'a> {
                     }
                 }
             };
-            self.deliver(&lease).await;
+            self.deliver(&loan).await;
             probe_at = Instant::now() + METADATA_AGE_MAX;
-            if lease.entries.len() < LINGER_BELOW_BYTES {
+            if loan.entries.len() < LINGER_BELOW_BYTES {
                 sleep(LINGER).await;
             }
         }
@@ -123,11 +123,11 @@ impl<'a> Producer<'a> {
     }
 
     /// Returns when each entry is in Kafka, rejected by it, or dropped by the buffer.
-    async fn deliver(&mut self, lease: &Lease) {
-        let items = self.items(lease);
+    async fn deliver(&mut self, loan: &Loan) {
+        let items = self.items(loan);
         let mut pending: Vec<_> = items.iter().collect();
         loop {
-            let head = lease.dropped_below();
+            let head = loan.dropped_below();
             let dropped = pending.drain(..pending.partition_point(|item| item.offset < head));
             let backlog = &self.parts.metrics.backlog;
             backlog.count_dropped(dropped.count() as u64);
@@ -155,10 +155,10 @@ impl<'a> Producer<'a> {
         }
     }
 
-    fn items<'lease>(&self, lease: &'lease Lease) -> Vec<Item<'a, 'lease>> {
+    fn items<'loan>(&self, loan: &'loan Loan) -> Vec<Item<'a, 'loan>> {
         let routes = &self.parts.config.routes;
-        let mut end = lease.offset;
-        let items = Entry::all(&lease.entries).map(|(entry, bytes)| {
+        let mut end = loan.offset;
+        let items = Entry::all(&loan.entries).map(|(entry, bytes)| {
             let (offset, route) = (end, routes.find(&entry));
             end += bytes.len() as u64;
             Item {
@@ -170,7 +170,7 @@ impl<'a> Producer<'a> {
             }
         });
         let items = items.collect();
-        let bytes = lease.offset + lease.entries.len() as u64 - end;
+        let bytes = loan.offset + loan.entries.len() as u64 - end;
         if bytes > 0 {
             self.parts.metrics.count_error(Cause::Disk);
             log::error!(bytes = bytes; "a part of the bridge's buffer is damaged and is skipped");

@@ -22,13 +22,13 @@ use super::disk::{Change, Chunk, Disk};
 
 /// A copy of the oldest entries of a queue, for its producer.
 #[derive(Debug)]
-pub(super) struct Lease {
+pub(super) struct Loan {
     pub(super) offset: u64,
     pub(super) entries: Vec<u8>,
     head: Arc<AtomicU64>,
 }
 
-impl Lease {
+impl Loan {
     /// Entries below this offset were dropped since they were lent. The producer counts those that it has not sent.
     pub(super) fn dropped_below(&self) -> u64 {
         self.head.load(Ordering::Relaxed)
@@ -38,7 +38,7 @@ impl Lease {
 #[derive(Debug)]
 pub(super) struct Queue {
     name: String,
-    /// Shared with leases.
+    /// The offset of the oldest entry. Each [`Loan`] shares it, so that its producer notices dropped entries.
     head: Arc<AtomicU64>,
     end: u64,
     lent_end: u64,
@@ -114,10 +114,10 @@ impl Queue {
     }
 
     /// Lends about `bytes` of the oldest entries. The queue must not be empty.
-    pub(super) fn lend(&mut self, disk: Option<&Disk>, bytes: usize) -> anyhow::Result<Lease> {
+    pub(super) fn lend(&mut self, disk: Option<&Disk>, bytes: usize) -> anyhow::Result<Loan> {
         let entries = self.read(disk, bytes)?;
         self.lent_end = self.head() + entries.len() as u64;
-        Ok(Lease {
+        Ok(Loan {
             offset: self.head(),
             entries,
             head: self.head.clone(),
@@ -125,7 +125,7 @@ impl Queue {
     }
 
     /// Removes what was lent; returns the bytes that this frees.
-    pub(super) fn end_lease(&mut self) -> u64 {
+    pub(super) fn end_loan(&mut self) -> u64 {
         self.remove_below(self.lent_end)
     }
 

@@ -14,11 +14,11 @@ use super::metrics::Metrics;
 use super::record::record;
 use super::routes::Route;
 
-/// An entry of a lease, and where the current settings send it.
+/// An entry of a loan, and where the current settings send it.
 #[derive(Debug)]
-pub(super) struct Item<'a, 'lease> {
+pub(super) struct Item<'a, 'loan> {
     pub(super) offset: u64,
-    pub(super) entry: Entry<'lease>,
+    pub(super) entry: Entry<'loan>,
     pub(super) route: Option<&'a Route>,
     pub(super) topic: &'a str,
     /// Kafka refused the entry's time, so its record gets the time of sending.
@@ -27,9 +27,9 @@ pub(super) struct Item<'a, 'lease> {
 
 /// The entries that wait for one partition, oldest first.
 #[derive(Debug)]
-pub(super) struct Partition<'items, 'a, 'lease> {
+pub(super) struct Partition<'items, 'a, 'loan> {
     pub(super) index: i32,
-    pub(super) items: Vec<&'items Item<'a, 'lease>>,
+    pub(super) items: Vec<&'items Item<'a, 'loan>>,
 }
 
 #[derive(Debug)]

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use anyhow::{Context, anyhow};
 use corqtt_cluster::Proposer;
-use corqtt_port::lane::Sender;
+use corqtt_port::mailbox::Sender;
 use corqtt_shards::{Clients, Listener, Place, ToShard, listen_alone, open_each};
 use tokio::sync::{oneshot, watch};
 use tokio::time::{MissedTickBehavior, interval};
@@ -32,10 +32,10 @@ use crate::edge::shard_queries::{ANSWER_MAX, Phase, ShardQueries};
 use crate::edge::sys_topics::System;
 use crate::logging::LogHandle;
 use crate::notify::Notifier;
-use crate::numbers::{Lasting, Node};
+use crate::numbers::{Node, PersistentCounters};
 use crate::ports::Edges;
 use crate::settings::{AuthWay, HttpSettings, Settings};
-use crate::store::StoreNumbers;
+use crate::store::StoreMetrics;
 use crate::tls::Shown;
 
 /// How long shutdown waits for the thread. After that, the process exits without it.
@@ -63,11 +63,11 @@ pub(crate) struct Parts {
     /// `None` on a single node.
     pub(crate) cluster: Option<Proposer>,
     /// The store's metrics, if it has any.
-    pub(crate) store: Option<Arc<StoreNumbers>>,
+    pub(crate) store: Option<Arc<StoreMetrics>>,
     /// The Kafka bridge's metrics, if there is a bridge.
     pub(crate) bridge: Option<Arc<bridge::Metrics>>,
     /// The counters that the store persists across restarts.
-    pub(crate) lasting: Option<Arc<Lasting>>,
+    pub(crate) lasting: Option<Arc<PersistentCounters>>,
     /// Whether `counters` continue from their stored values (`restore-sys-info-restart`).
     pub(crate) counters_go_on: bool,
     /// The effective settings, with secrets masked.
@@ -341,7 +341,7 @@ fn run(
 
 /// Publishes `$SYS` for the first time, and then spawns the thread's tasks.
 async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<ShardQueries>> {
-    let node = Node::start(parts.clients).with_lasting(parts.lasting, parts.counters_go_on);
+    let node = Node::start(parts.clients).with_counters(parts.lasting, parts.counters_go_on);
     let queries = Arc::new(ShardQueries::new(parts.inboxes, parts.edges, node, phases)?);
     let mut system = System::new(queries.clone(), parts.cluster.clone());
     if system.publish().await
@@ -354,7 +354,7 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
         tokio::spawn(watch_over(queries.clone(), parts.notifier, within));
     }
     if let Some(cluster) = &parts.cluster {
-        tokio::spawn(queries.clone().tell_nodes(cluster.statistics_asked()));
+        tokio::spawn(queries.clone().answer_peers(cluster.statistics_asked()));
     }
     if let Some((admin, cluster)) = parts.auth_admin.clone().zip(parts.cluster.clone()) {
         tokio::spawn(admin.follow(cluster));

@@ -12,8 +12,8 @@ use std::time::Duration;
 
 use corqtt_cluster::StatisticsAsked;
 use corqtt_codec::Message;
-use corqtt_port::admin::{Answer, Ask, Numbers, Query, Reply};
-use corqtt_port::lane::Sender;
+use corqtt_port::admin::{Answer, Ask, Query, Reply, ShardMetrics};
+use corqtt_port::mailbox::Sender;
 use corqtt_shards::ToShard;
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, mpsc, watch};
@@ -123,7 +123,7 @@ impl ShardQueries {
     }
 
     /// Answers other nodes' requests for [`Self::statistics`].
-    pub(crate) async fn tell_nodes(self: Arc<Self>, mut asked: mpsc::Receiver<StatisticsAsked>) {
+    pub(crate) async fn answer_peers(self: Arc<Self>, mut asked: mpsc::Receiver<StatisticsAsked>) {
         while let Some(asking) = asked.recv().await {
             let statistics = self.statistics().await.to_string();
             // the requester may have stopped waiting
@@ -137,8 +137,8 @@ impl ShardQueries {
     }
 
     async fn look(&self, asking: &mut Asking) -> Result<Arc<Snapshot>, Silent> {
-        let numbers = asking.shards.numbers().await;
-        let outcome = numbers.map(|numbers| Arc::new(Snapshot::new(&self.node, numbers)));
+        let metrics = asking.shards.metrics().await;
+        let outcome = metrics.map(|metrics| Arc::new(Snapshot::new(&self.node, metrics)));
         asking.last = Some((Instant::now(), outcome.clone()));
         outcome
     }
@@ -155,14 +155,14 @@ impl ShardQueries {
         // The first answer proves that a turn has handled the earlier messages. The second comes from a later turn, so
         // whatever the first turn sent to other shards has reached their mailboxes.
         for _ in 0..2 {
-            asking.shards.numbers().await?;
+            asking.shards.metrics().await?;
         }
         Ok(())
     }
 }
 
 /// The kinds of query. A query's id is `shard * KINDS + kind`.
-const NUMBERS: u64 = 0;
+const METRICS: u64 = 0;
 const SYSTEM: u64 = 1;
 const KINDS: u64 = 2;
 
@@ -177,7 +177,7 @@ struct Shards {
 
 impl Shards {
     fn new(inboxes: Vec<Sender<ToShard>>, edges: Edges) -> io::Result<Self> {
-        let (reply, replies) = Polled::lane()?;
+        let (reply, replies) = Polled::mailbox()?;
         let reply = edges.replies(reply);
         Ok(Self {
             asked: vec![[false; KINDS as usize]; inboxes.len()],
@@ -202,25 +202,25 @@ impl Shards {
     }
 
     /// Handles the replies that have arrived, and stores each shard's metrics in `answers`.
-    fn take(&mut self, answers: &mut [Option<Numbers>]) {
+    fn take(&mut self, answers: &mut [Option<ShardMetrics>]) {
         let mut replies = Vec::new();
         self.replies.take(&mut replies);
         for reply in replies {
             let shard = (reply.id / KINDS) as usize;
             self.asked[shard][(reply.id % KINDS) as usize] = false;
-            if let Answer::Numbers(numbers) = reply.answer {
-                answers[shard] = Some(*numbers);
+            if let Answer::Numbers(metrics) = reply.answer {
+                answers[shard] = Some(*metrics);
             }
         }
     }
 
-    async fn numbers(&mut self) -> Result<Vec<Numbers>, Silent> {
+    async fn metrics(&mut self) -> Result<Vec<ShardMetrics>, Silent> {
         let count = self.inboxes.len();
         // discard late replies to an earlier round, which are out of date
         self.take(&mut vec![None; count]);
         let mut answers = vec![None; count];
         for shard in 0..count {
-            self.ask(shard, NUMBERS, Ask::Numbers);
+            self.ask(shard, METRICS, Ask::Numbers);
         }
         let all = async {
             while answers.iter().any(Option::is_none) {
@@ -252,7 +252,7 @@ impl Shards {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use corqtt_port::lane::{self, Receiver};
+    use corqtt_port::mailbox::{self, Receiver};
 
     use super::*;
 
@@ -265,7 +265,7 @@ pub(crate) mod tests {
 
     impl Rig {
         pub(crate) fn new(shards: usize) -> Self {
-            let lanes = (0..shards).map(|_| lane::polled().expect("an eventfd"));
+            let lanes = (0..shards).map(|_| mailbox::polled().expect("an eventfd"));
             let (senders, inboxes) = lanes.unzip();
             let (tell, phase) = watch::channel(Phase::Serving);
             let node = Node::start(Arc::default());
@@ -295,12 +295,12 @@ pub(crate) mod tests {
         pub(crate) fn answer(&self, shard: usize, bytes_received: u64) -> usize {
             let questions = self.questions(shard);
             for query in &questions {
-                let numbers = Numbers {
+                let metrics = ShardMetrics {
                     bytes_received,
-                    ..Numbers::default()
+                    ..ShardMetrics::default()
                 };
                 let answer = match query.ask {
-                    Ask::Numbers => Answer::Numbers(Box::new(numbers)),
+                    Ask::Numbers => Answer::Numbers(Box::new(metrics)),
                     _ => Answer::Done,
                 };
                 let id = query.id;
@@ -359,7 +359,7 @@ pub(crate) mod tests {
         run(async {
             let rig = Rig::new(1);
             let (ask, asked) = mpsc::channel(1);
-            tokio::spawn(rig.queries.clone().tell_nodes(asked));
+            tokio::spawn(rig.queries.clone().answer_peers(asked));
             for is_stuck in [false, true] {
                 let (answer, answered) = tokio::sync::oneshot::channel();
                 ask.send(answer).await.expect("it listens");

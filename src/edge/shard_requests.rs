@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use corqtt_port::admin::{Answer, Ask, Query, Reply};
 use corqtt_port::inspect::{Request, Response};
-use corqtt_port::lane::Sender;
+use corqtt_port::mailbox::Sender;
 use corqtt_shards::ToShard;
 use futures_util::future::try_join_all;
 use tokio::sync::oneshot;
@@ -53,7 +53,7 @@ pub(crate) struct ShardRequests {
 impl ShardRequests {
     /// Spawns the task that takes the replies, in the runtime that this is called in.
     pub(crate) fn start(inboxes: Vec<Sender<ToShard>>) -> io::Result<Self> {
-        let (reply, replies) = Polled::lane()?;
+        let (reply, replies) = Polled::mailbox()?;
         let waiting = Arc::<Waiting>::default();
         tokio::spawn(dispatch(replies, waiting.clone()));
         Ok(Self {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use corqtt_cluster::{CoreStatus, Proposer};
 use corqtt_codec::{Message, QoS};
-use corqtt_port::admin::Numbers;
+use corqtt_port::admin::ShardMetrics;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::edge::shard_queries::{Phase, ShardQueries};
@@ -35,7 +35,7 @@ pub(crate) fn messages(snapshot: &Snapshot) -> Vec<VecDeque<Arc<Message>>> {
 /// comqtt's topics, in the order of its documentation.
 fn of_node(snapshot: &Snapshot) -> Vec<(&'static str, String)> {
     let overall = &snapshot.overall;
-    let numbers = [
+    let metrics = [
         ("time", overall.time),
         ("uptime", overall.uptime),
         ("started", overall.started),
@@ -56,17 +56,17 @@ fn of_node(snapshot: &Snapshot) -> Vec<(&'static str, String)> {
         ("system/memory", overall.memory_alloc),
         ("system/threads", overall.threads),
     ];
-    let numbers = numbers
+    let metrics = metrics
         .into_iter()
         .map(|(topic, value)| (topic, value.to_string()));
     [("version", overall.version.to_owned())]
         .into_iter()
-        .chain(numbers)
+        .chain(metrics)
         .collect()
 }
 
 /// The topics below `shards/N/`, with their values.
-fn of_shard(shard: &Numbers) -> [(&'static str, u64); 12] {
+fn of_shard(shard: &ShardMetrics) -> [(&'static str, u64); 12] {
     [
         ("load/bytes/received", shard.bytes_received),
         ("load/bytes/sent", shard.bytes_sent),
@@ -119,7 +119,7 @@ pub(crate) struct System {
     /// `None` on a single node.
     cluster: Option<Proposer>,
     /// The cluster topics that may have a retained message.
-    told: BTreeSet<String>,
+    published: BTreeSet<String>,
 }
 
 impl System {
@@ -127,7 +127,7 @@ impl System {
         Self {
             queries,
             cluster,
-            told: BTreeSet::new(),
+            published: BTreeSet::new(),
         }
     }
 
@@ -143,7 +143,7 @@ impl System {
         let mut all = messages(&snapshot);
         let cluster = self.cluster.as_ref().map(|cluster| {
             let rows = of_cluster(&cluster.status(), cluster.clients_connected());
-            with_cleared(rows, &self.told)
+            with_cleared(rows, &self.published)
         });
         let cluster = cluster.unwrap_or_default();
         if let Some(first) = all.first_mut() {
@@ -153,10 +153,10 @@ impl System {
         let passed_over = self.queries.publish(all).await;
         if passed_over > 0 {
             log::debug!(shards = passed_over; "$SYS is passed over where the last one is still on its way");
-            self.told.extend(cluster.into_keys());
+            self.published.extend(cluster.into_keys());
         } else {
-            let told = cluster.into_iter().filter(|(_, value)| !value.is_empty());
-            self.told = told.map(|(topic, _)| topic).collect();
+            let published = cluster.into_iter().filter(|(_, value)| !value.is_empty());
+            self.published = published.map(|(topic, _)| topic).collect();
         }
         true
     }
@@ -181,9 +181,9 @@ impl System {
 /// Adds an empty payload, which clears the retained message, for each `published` topic that is no longer in `rows`.
 fn with_cleared(
     mut rows: BTreeMap<String, String>,
-    told: &BTreeSet<String>,
+    published: &BTreeSet<String>,
 ) -> BTreeMap<String, String> {
-    for topic in told {
+    for topic in published {
         rows.entry(topic.clone()).or_default();
     }
     rows
@@ -250,9 +250,9 @@ mod tests {
         ] {
             assert_eq!(rows[&format!("cluster/{topic}")], value, "{topic}");
         }
-        let told = rows.into_keys().collect();
+        let published = rows.into_keys().collect();
         status.members.pop();
-        let rows = with_cleared(of_cluster(&status, 7), &told);
+        let rows = with_cleared(of_cluster(&status, 7), &published);
         let empty: Vec<_> = rows.iter().filter(|(_, value)| value.is_empty()).collect();
         let topics: Vec<_> = empty.into_iter().map(|(topic, _)| topic.as_str()).collect();
         assert_eq!(

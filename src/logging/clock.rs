@@ -9,17 +9,17 @@ const MILLIS_MAX: u64 = 253_402_300_799_999;
 
 /// A moment, in milliseconds since 1970.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Moment(u64);
+pub(super) struct Timestamp(u64);
 
 /// The wall clock; a clock before 1970 reads as 1970.
-pub(super) fn now() -> Moment {
+pub(super) fn now() -> Timestamp {
     let since = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
-    Moment(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
+    Timestamp(u64::try_from(since.as_millis()).unwrap_or(u64::MAX))
 }
 
-impl Moment {
+impl Timestamp {
     #[cfg(test)]
     pub(super) fn from_millis(millis: u64) -> Self {
         Self(millis)
@@ -43,7 +43,7 @@ impl Moment {
 }
 
 /// RFC 3339 with milliseconds.
-impl fmt::Display for Moment {
+impl fmt::Display for Timestamp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let time = UNIX_EPOCH + Duration::from_millis(self.0.min(MILLIS_MAX));
         humantime::format_rfc3339_millis(time).fmt(f)
@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn moments_are_gregorian_dates() {
+    fn timestamps_are_gregorian_dates() {
         for (millis, text) in [
             (0, "1970-01-01T00:00:00.000Z"),
             (951_782_399_999, "2000-02-28T23:59:59.999Z"),
@@ -66,14 +66,14 @@ mod tests {
             (4_107_542_400_000, "2100-03-01T00:00:00.000Z"),
             (13_574_563_200_000, "2400-02-29T00:00:00.000Z"),
         ] {
-            assert_eq!(Moment(millis).to_string(), text);
+            assert_eq!(Timestamp(millis).to_string(), text);
         }
     }
 
     #[test]
     fn file_names_have_no_colons() {
         assert_eq!(
-            Moment(1_795_341_600_001).for_file_name(),
+            Timestamp(1_795_341_600_001).for_file_name(),
             "2026-11-22T10-00-00.001"
         );
     }

@@ -14,7 +14,7 @@ use std::thread::JoinHandle;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 
-use super::clock::{self, Moment};
+use super::clock::{self, Timestamp};
 use crate::settings::Rotation;
 
 /// Not world-readable, because log lines name clients and users.
@@ -23,7 +23,7 @@ const MODE: u32 = 0o640;
 const PARTIAL: &str = ".gz.part";
 
 /// Buffered lines are written as soon as they reach this size.
-const WAITING_BYTES_MAX: usize = 1 << 20;
+const BUFFER_BYTES_MAX: usize = 1 << 20;
 
 pub(super) struct RotatingFile {
     path: PathBuf,
@@ -32,11 +32,11 @@ pub(super) struct RotatingFile {
     /// Bytes in the file.
     size: u64,
     /// Lines for the file that were not written yet.
-    waiting: Vec<u8>,
+    buffer: Vec<u8>,
     failed: Option<io::Error>,
-    tidying: Option<JoinHandle<()>>,
+    cleanup: Option<JoinHandle<()>>,
     /// A file was rotated, and no cleanup has started since.
-    is_untidy: bool,
+    needs_cleanup: bool,
 }
 
 impl RotatingFile {
@@ -53,10 +53,10 @@ impl RotatingFile {
             rotation,
             file,
             size,
-            waiting: Vec::new(),
+            buffer: Vec::new(),
             failed: None,
-            tidying: None,
-            is_untidy: false,
+            cleanup: None,
+            needs_cleanup: false,
         })
     }
 
@@ -66,54 +66,54 @@ impl RotatingFile {
 
     /// Buffers a line. Rotates the file first if the line would not fit.
     pub(super) fn take(&mut self, line: &[u8]) {
-        let held = self.size + self.waiting.len() as u64;
+        let held = self.size + self.buffer.len() as u64;
         if held > 0 && held + line.len() as u64 > self.rotation.size_bytes {
-            self.write_waiting();
+            self.write_buffer();
             if let Err(error) = self.rotate(clock::now()) {
                 // keep writing to the same file: an oversized log is better than none
                 self.failed = Some(error);
             }
         }
-        self.waiting.extend_from_slice(line);
-        if self.waiting.len() >= WAITING_BYTES_MAX {
-            self.write_waiting();
+        self.buffer.extend_from_slice(line);
+        if self.buffer.len() >= BUFFER_BYTES_MAX {
+            self.write_buffer();
         }
     }
 
     /// Writes the buffered lines, and returns whether there were any. An error may come from an earlier write or a rotation.
     pub(super) fn write(&mut self) -> io::Result<bool> {
-        let any = !self.waiting.is_empty();
-        self.write_waiting();
+        let any = !self.buffer.is_empty();
+        self.write_buffer();
         self.failed.take().map_or(Ok(any), Err)
     }
 
-    fn write_waiting(&mut self) {
-        match self.file.write_all(&self.waiting) {
-            Ok(()) => self.size += self.waiting.len() as u64,
+    fn write_buffer(&mut self) {
+        match self.file.write_all(&self.buffer) {
+            Ok(()) => self.size += self.buffer.len() as u64,
             Err(error) => self.failed = Some(error),
         }
-        self.waiting.clear();
+        self.buffer.clear();
     }
 
     /// Opens the path again, for tools such as logrotate that rename the file.
     pub(super) fn reopen(&mut self) -> io::Result<()> {
-        self.write_waiting();
+        self.write_buffer();
         (self.file, self.size) = open(&self.path)?;
         Ok(())
     }
 
-    fn rotate(&mut self, now: Moment) -> io::Result<()> {
+    fn rotate(&mut self, now: Timestamp) -> io::Result<()> {
         if !self.file.metadata()?.is_file() {
             // a device or a pipe cannot be rotated
             self.size = 0;
             return Ok(());
         }
-        let mut moment = now;
-        let mut backup = backup_path(&self.path, moment);
+        let mut timestamp = now;
+        let mut backup = backup_path(&self.path, timestamp);
         // two rotations in one millisecond
         while backup.try_exists()? || with_ending(&backup, ".gz").try_exists()? {
-            moment = moment.next_millisecond();
-            backup = backup_path(&self.path, moment);
+            timestamp = timestamp.next_millisecond();
+            backup = backup_path(&self.path, timestamp);
         }
         match fs::rename(&self.path, &backup) {
             // the file was moved away, or an earlier rotation could not open a new one
@@ -121,32 +121,32 @@ impl RotatingFile {
             renamed => renamed?,
         }
         (self.file, self.size) = open(&self.path)?;
-        self.is_untidy = true;
-        if self.tidying.as_ref().is_none_or(JoinHandle::is_finished) {
-            self.start_tidying(now);
+        self.needs_cleanup = true;
+        if self.cleanup.as_ref().is_none_or(JoinHandle::is_finished) {
+            self.start_cleanup(now);
         }
         Ok(())
     }
 
-    fn start_tidying(&mut self, now: Moment) {
+    fn start_cleanup(&mut self, now: Timestamp) {
         let (path, rotation) = (self.path.clone(), self.rotation.clone());
-        let tidying = std::thread::Builder::new()
+        let cleanup = std::thread::Builder::new()
             .name("log-tidy".to_owned())
-            .spawn(move || tidy(&path, &rotation, now));
+            .spawn(move || clean_up(&path, &rotation, now));
         // if the thread cannot be started, the next rotation tries again
-        self.tidying = tidying.ok();
-        self.is_untidy = self.tidying.is_none();
+        self.cleanup = cleanup.ok();
+        self.needs_cleanup = self.cleanup.is_none();
     }
 
     /// Writes the buffered lines, and waits until the rotated files are cleaned up.
     pub(super) fn finish(&mut self) {
-        self.write_waiting();
-        if let Some(tidying) = self.tidying.take() {
-            let _ = tidying.join();
+        self.write_buffer();
+        if let Some(cleanup) = self.cleanup.take() {
+            let _ = cleanup.join();
         }
-        if self.is_untidy {
-            self.is_untidy = false;
-            tidy(&self.path, &self.rotation, clock::now());
+        if self.needs_cleanup {
+            self.needs_cleanup = false;
+            clean_up(&self.path, &self.rotation, clock::now());
         }
     }
 }
@@ -170,9 +170,9 @@ fn name_parts(path: &Path) -> (String, String) {
     (format!("{stem}-"), ending.unwrap_or_default())
 }
 
-fn backup_path(path: &Path, moment: Moment) -> PathBuf {
+fn backup_path(path: &Path, timestamp: Timestamp) -> PathBuf {
     let (start, ending) = name_parts(path);
-    path.with_file_name(format!("{start}{}{ending}", moment.for_file_name()))
+    path.with_file_name(format!("{start}{}{ending}", timestamp.for_file_name()))
 }
 
 fn with_ending(path: &Path, ending: &str) -> PathBuf {
@@ -183,22 +183,22 @@ fn with_ending(path: &Path, ending: &str) -> PathBuf {
 
 /// A rotated file. `timestamp` is the text from its name.
 struct Backup {
-    moment: String,
+    timestamp: String,
     path: PathBuf,
     is_compressed: bool,
 }
 
 /// Removes surplus and expired rotated files, and compresses the others. The next cleanup retries whatever fails.
-fn tidy(path: &Path, rotation: &Rotation, now: Moment) {
+fn clean_up(path: &Path, rotation: &Rotation, now: Timestamp) {
     let mut backups = backups(path);
     // newest first
-    backups.sort_by(|a, b| b.moment.cmp(&a.moment));
+    backups.sort_by(|a, b| b.timestamp.cmp(&a.timestamp));
     let oldest = rotation.age_max.map(|age| now.before(age).for_file_name());
     for (count, backup) in backups.iter().enumerate() {
         let too_many = rotation.backups_max.is_some_and(|max| count >= max);
         let too_old = oldest
             .as_ref()
-            .is_some_and(|oldest| backup.moment < *oldest);
+            .is_some_and(|oldest| backup.timestamp < *oldest);
         if too_many || too_old {
             let _ = fs::remove_file(&backup.path);
         } else if rotation.compress && !backup.is_compressed && compress(&backup.path).is_err() {
@@ -226,9 +226,9 @@ fn backups(path: &Path) -> Vec<Backup> {
         };
         let (rest, is_partial) = strip(rest, PARTIAL);
         let (rest, is_compressed) = strip(rest, ".gz");
-        let Some(moment) = rest
+        let Some(timestamp) = rest
             .strip_suffix(&ending)
-            .filter(|moment| is_moment(moment))
+            .filter(|timestamp| is_timestamp(timestamp))
         else {
             continue;
         };
@@ -236,7 +236,7 @@ fn backups(path: &Path) -> Vec<Backup> {
             let _ = fs::remove_file(entry.path());
         } else {
             found.push(Backup {
-                moment: moment.to_owned(),
+                timestamp: timestamp.to_owned(),
                 path: entry.path(),
                 is_compressed,
             });
@@ -253,7 +253,7 @@ fn strip<'a>(name: &'a str, ending: &str) -> (&'a str, bool) {
 }
 
 /// Whether `text` is a timestamp as rotation writes it. Other files in the directory must not be removed.
-fn is_moment(text: &str) -> bool {
+fn is_timestamp(text: &str) -> bool {
     const SHAPE: &[u8] = b"0000-00-00T00-00-00.000";
     text.len() == SHAPE.len()
         && text.bytes().zip(SHAPE).all(|(byte, shape)| match shape {

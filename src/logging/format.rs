@@ -9,13 +9,13 @@ use std::fmt::{self, Write};
 use log::Record;
 use log::kv::{self, Key, Value, VisitSource, VisitValue};
 
-use super::clock::Moment;
+use super::clock::Timestamp;
 
 /// A message or value is truncated after this many characters.
 const TEXT_CHARS_MAX: usize = 2048;
 
 /// `2026-11-22T10:00:00.000Z INFO attached listener address=:1883 id=tcp`
-pub(super) fn text(now: Moment, record: &Record<'_>) -> String {
+pub(super) fn text(now: Timestamp, record: &Record<'_>) -> String {
     let mut line = format!("{now} {} ", record.level());
     push(&mut line, Escape::Text, record.args());
     each_pair(record, |key, value| {
@@ -32,7 +32,7 @@ pub(super) fn text(now: Moment, record: &Record<'_>) -> String {
 }
 
 /// `{"time":"2026-11-22T10:00:00.000Z","level":"INFO","msg":"attached listener","address":":1883","id":"tcp"}`
-pub(super) fn json(now: Moment, record: &Record<'_>) -> String {
+pub(super) fn json(now: Timestamp, record: &Record<'_>) -> String {
     let mut line = format!(r#"{{"time":"{now}","level":"{}","msg":""#, record.level());
     push(&mut line, Escape::Json, record.args());
     line.push('"');

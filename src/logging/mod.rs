@@ -2,7 +2,7 @@
 //! Logging: lines are formatted where they are logged and written by one thread.
 //!
 //! ```text
-//! log::info! ─> env_logger: level, format ─> lane (bounded, never waits) ─> writer thread ─> console, files
+//! log::info! ─> env_logger: level, format ─> queue (bounded, never waits) ─> writer thread ─> console, files
 //! ```
 //!
 //! A full queue drops the line, and the writer reports the number of dropped lines later. The threads of this module inherit
@@ -11,7 +11,7 @@
 mod clock;
 mod file;
 mod format;
-mod lane;
+mod writer;
 
 #[cfg(test)]
 mod tests;
@@ -30,8 +30,8 @@ use rustix::fs::OFlags;
 
 use crate::settings::{LogFormat, LogSettings};
 use file::RotatingFile;
-pub use lane::LogHandle;
-use lane::{FileSink, Levels, Sinks};
+pub use writer::LogHandle;
+use writer::{FileSink, Levels, Sinks};
 
 /// The prefix of this workspace's module paths.
 const OWN: &str = "corqtt";
@@ -103,7 +103,7 @@ fn logger(
         })
         .collect::<Result<Vec<_>, _>>()?;
     let sinks = Sinks::new(console, files, settings.format);
-    let (lane, handle) = lane::start(sinks, lane::LINES_MAX).map_err(LogError::Thread)?;
+    let (queue, handle) = writer::start(sinks, writer::LINES_MAX).map_err(LogError::Thread)?;
     let format = match settings.format {
         LogFormat::Text => format::text,
         LogFormat::Json => format::json,
@@ -119,9 +119,9 @@ fn logger(
         .filter_module("rustls", LevelFilter::Off)
         .format(move |buffer, record| {
             let line = format(clock::now(), record);
-            lane::write_framed(buffer, record.level(), &line)
+            writer::write_framed(buffer, record.level(), &line)
         })
-        .target(Target::Pipe(Box::new(lane)))
+        .target(Target::Pipe(Box::new(queue)))
         .build();
     Ok((logger, handle))
 }
@@ -178,13 +178,16 @@ impl io::Write for Stdout {
 }
 
 /// Writes a line to stderr, bypassing the log. Unlike `eprintln!`, it does not panic if stderr is on a full disk.
-pub(crate) fn tell_console(text: &str) {
+pub(crate) fn write_stderr(text: &str) {
     let _ = writeln!(io::stderr(), "corqtt: {text}");
 }
 
 /// The panic payload for a fatal error that is not a bug. The thread must have logged the reason already.
 #[derive(Debug)]
-pub(crate) struct Ended(pub(crate) String);
+pub(crate) struct FatalError(pub(crate) String);
+
+// The former name, until src/store uses the new one.
+pub(crate) use FatalError as Ended;
 
 /// Installs a panic hook that logs the panic and flushes the log. A `FatalError` payload exits with status 1 instead.
 pub fn log_panics(handle: &LogHandle) {
@@ -192,9 +195,9 @@ pub fn log_panics(handle: &LogHandle) {
     std::panic::set_hook(Box::new(move |panic| {
         let thread = std::thread::current();
         let payload = panic.payload();
-        if let Some(Ended(why)) = payload.downcast_ref() {
+        if let Some(FatalError(why)) = payload.downcast_ref() {
             if !handle.flush(PANIC_FLUSH) {
-                tell_console(why);
+                write_stderr(why);
             }
             std::process::exit(1);
         }
@@ -214,7 +217,7 @@ pub fn log_panics(handle: &LogHandle) {
             "a thread panicked, which is a bug in this program"
         );
         if !handle.flush(PANIC_FLUSH) {
-            tell_console(&format!("a thread panicked at {place}: {cause}"));
+            write_stderr(&format!("a thread panicked at {place}: {cause}"));
         }
     }));
 }

@@ -11,7 +11,7 @@ use std::time::Instant;
 
 use log::{Level, Log, Record};
 
-use super::clock::Moment;
+use super::clock::Timestamp;
 use super::*;
 use crate::settings;
 
@@ -109,7 +109,7 @@ fn settings() -> LogSettings {
     }
 }
 
-fn say(logger: &Logger, level: Level, message: &str) {
+fn log_line(logger: &Logger, level: Level, message: &str) {
     say_from(OWN, logger, level, message);
 }
 
@@ -123,13 +123,13 @@ fn say_from(module: &str, logger: &Logger, level: Level, message: &str) {
     );
 }
 
-type Form = fn(Moment, &Record<'_>) -> String;
+type Form = fn(Timestamp, &Record<'_>) -> String;
 
 fn line(form: Form, pairs: &[(&str, log::kv::Value<'_>)], message: &str) -> String {
-    let moment = Moment::from_millis(1_795_341_600_000);
+    let timestamp = Timestamp::from_millis(1_795_341_600_000);
     let pairs = &pairs;
     form(
-        moment,
+        timestamp,
         &Record::builder()
             .level(Level::Info)
             .args(format_args!("{message}"))
@@ -220,8 +220,8 @@ fn lines_reach_the_console_in_order_and_by_level() {
     let console = Console::default();
     let (logger, handle) = logger(&settings(), console.boxed()).expect("logging starts");
     for count in 0..1000 {
-        say(&logger, Level::Info, &format!("line {count}"));
-        say(&logger, Level::Debug, "hidden");
+        log_line(&logger, Level::Info, &format!("line {count}"));
+        log_line(&logger, Level::Debug, "hidden");
     }
     assert!(handle.flush(SOON));
     let text = console.text();
@@ -235,7 +235,7 @@ fn lines_reach_the_console_in_order_and_by_level() {
     );
     assert!(!text.contains("hidden"));
     handle.shutdown();
-    say(&logger, Level::Info, "too late");
+    log_line(&logger, Level::Info, "too late");
     assert!(!handle.flush(SOON));
     handle.shutdown();
 }
@@ -270,11 +270,11 @@ fn a_full_lane_drops_lines_and_the_log_says_how_many() {
         console: console.clone(),
     };
     let sinks = Sinks::new(Some(Box::new(stuck)), Vec::new(), LogFormat::Text);
-    let (mut lane, handle) = lane::start(sinks, 3).expect("the writer starts");
+    let (mut queue, handle) = writer::start(sinks, 3).expect("the writer starts");
     let mut push = |text: &str| {
         let mut framed = Vec::new();
-        lane::write_framed(&mut framed, Level::Info, text).expect("memory");
-        lane.write_all(&framed).expect("a lane takes all");
+        writer::write_framed(&mut framed, Level::Info, text).expect("memory");
+        queue.write_all(&framed).expect("the queue takes all");
     };
     push("first\n");
     has_started.recv_timeout(SOON).expect("the writer writes");
@@ -336,7 +336,7 @@ fn files_do_not_wait_for_a_console_that_nobody_reads() {
     let count = 1500;
     let long = "x".repeat(10_000);
     for number in 0..count {
-        say(&logger, Level::Info, &format!("line {number} {long}"));
+        log_line(&logger, Level::Info, &format!("line {number} {long}"));
     }
     let in_file = || read(&folder.path("all.log")).lines().count();
     let deadline = Instant::now() + SOON;
@@ -391,8 +391,8 @@ fn errors_and_other_lines_have_files_of_their_own() {
         ..settings()
     };
     let (logger, handle) = logger(&settings, None).expect("logging starts");
-    say(&logger, Level::Info, "good");
-    say(&logger, Level::Error, "bad");
+    log_line(&logger, Level::Info, "good");
+    log_line(&logger, Level::Error, "bad");
     handle.shutdown();
     let has = |name: &str| {
         let text = read(&folder.path(name));
@@ -412,12 +412,12 @@ fn a_file_that_was_moved_away_is_opened_again() {
         ..settings()
     };
     let (logger, handle) = logger(&settings, None).expect("logging starts");
-    say(&logger, Level::Info, "before");
+    log_line(&logger, Level::Info, "before");
     assert!(handle.flush(SOON));
     fs::rename(&now, &moved).expect("it is there");
     handle.reopen();
     assert!(handle.flush(SOON));
-    say(&logger, Level::Info, "after");
+    log_line(&logger, Level::Info, "after");
     handle.shutdown();
     assert!(read(&moved).contains("before") && !read(&moved).contains("after"));
     assert!(read(&now).contains("after") && !read(&now).contains("before"));
@@ -446,7 +446,7 @@ fn a_full_file_is_rotated_compressed_and_in_the_end_removed() {
     };
     let (logger, handle) = logger(&settings, None).expect("logging starts");
     for count in 0..6 {
-        say(
+        log_line(
             &logger,
             Level::Info,
             &format!("line {count} that fills more than half of a file"),
@@ -476,7 +476,7 @@ fn rotated_files_lose_no_line() {
     };
     let (logger, handle) = logger(&settings, None).expect("logging starts");
     for count in 0..200 {
-        say(&logger, Level::Info, &format!("line {count}."));
+        log_line(&logger, Level::Info, &format!("line {count}."));
     }
     handle.shutdown();
     let names = folder.names();
@@ -506,14 +506,14 @@ fn a_file_that_somebody_removed_is_rotated_all_the_same() {
         ..settings()
     };
     let (logger, handle) = logger(&settings, None).expect("logging starts");
-    say(
+    log_line(
         &logger,
         Level::Info,
         "gone with the file, which it fills by half",
     );
     assert!(handle.flush(SOON));
     fs::remove_file(&path).expect("it is there");
-    say(
+    log_line(
         &logger,
         Level::Info,
         "behind it there is no room for all of this",
@@ -543,7 +543,7 @@ fn a_full_disk_is_told_once_on_the_console() {
     };
     let (logger, handle) = logger(&settings, console.boxed()).expect("logging starts");
     for count in 0..3 {
-        say(&logger, Level::Info, &format!("line {count}"));
+        log_line(&logger, Level::Info, &format!("line {count}"));
         assert!(handle.flush(SOON));
     }
     let text = console.text();

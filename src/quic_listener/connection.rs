@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use corqtt_port::lane::Sender;
+use corqtt_port::mailbox::Sender;
 use corqtt_shards::{Limited, Relayed, ToShard};
 use corqtt_transport::TransportError;
 use quinn::{Connecting, ConnectionError, VarInt};

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::thread::JoinHandle;
 
 use anyhow::Context;
-use corqtt_port::lane::Sender;
+use corqtt_port::mailbox::Sender;
 use corqtt_shards::{Config, Listener, ToShard};
 use tokio::sync::watch;
 

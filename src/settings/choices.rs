@@ -33,8 +33,8 @@ macro_rules! choices {
             const ALL: &'static [Self] = &[$(Self::$variant),+];
 
             /// The variant at this index of `CHOICES`, which has the order of the enum.
-            pub(super) fn nth(place: usize) -> Self {
-                Self::ALL[place]
+            pub(super) fn nth(index: usize) -> Self {
+                Self::ALL[index]
             }
 
             /// The value's name in settings and log lines.

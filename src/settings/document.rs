@@ -103,12 +103,12 @@ fn open_block(text: &mut String, path: &[&str], depth: usize, block: &str) {
     if depth == 0 {
         text.push('\n');
     }
-    let mark = if is_commented_block(&path[..=depth]) {
+    let comment = if is_commented_block(&path[..=depth]) {
         "#"
     } else {
         ""
     };
-    let _ = writeln!(text, "{here}{mark}{}:", block.trim_end_matches("[]"));
+    let _ = writeln!(text, "{here}{comment}{}:", block.trim_end_matches("[]"));
 }
 
 fn leaf(text: &mut String, row: &Row, path: &[&str], name: &str, is_first_of_item: bool) {

@@ -56,7 +56,7 @@ pub(crate) fn decode(bytes: &[u8], comments: Comments) -> io::Result<String> {
         [0xFE, 0xFF, ..] | [0, 1..=255, 0, 1..=255, ..] => utf16(bytes, u16::from_be_bytes),
         _ => utf8(bytes, comments),
     }?;
-    Ok(without_marks(&text))
+    Ok(without_boms(&text))
 }
 
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> io::Result<String> {
@@ -69,7 +69,7 @@ fn utf8(bytes: &[u8], comments: Comments) -> io::Result<String> {
     if let Ok(text) = str::from_utf8(bytes) {
         return Ok(text.to_owned());
     }
-    match comments.first_stray_line(&without_marks(&replacing(bytes, |_| STRAY))) {
+    match comments.first_stray_line(&without_boms(&replacing(bytes, |_| STRAY))) {
         Some(line) => Err(io::Error::other(format!(
             "line {line} is not UTF-8; save the file as UTF-8"
         ))),
@@ -88,13 +88,13 @@ fn replacing(bytes: &[u8], stray: fn(u8) -> char) -> String {
 }
 
 fn latin1(byte: u8) -> char {
-    let place = usize::from(byte).checked_sub(0x80);
-    let of_windows = place.and_then(|place| WINDOWS_1252.chars().nth(place));
+    let index = usize::from(byte).checked_sub(0x80);
+    let of_windows = index.and_then(|index| WINDOWS_1252.chars().nth(index));
     of_windows.unwrap_or_else(|| char::from(byte))
 }
 
 /// Files that were joined have byte order marks in the middle, and `copy` on Windows ends them with Ctrl-Z.
-fn without_marks(text: &str) -> String {
+fn without_boms(text: &str) -> String {
     text.trim_start_matches('\u{feff}')
         .trim_end_matches('\u{1a}')
         .replace("\n\u{feff}", "\n")

@@ -32,9 +32,9 @@ pub(super) fn document<'a>(
             continue;
         }
         let named = values.named(key).is_some();
-        let worked_out = (!named).then(|| worked_out(settings, key)).flatten();
-        let holds = worked_out.unwrap_or_else(|| of_row(values, row));
-        put(&mut document, key, holds);
+        let derived = (!named).then(|| derived(settings, key)).flatten();
+        let value = derived.unwrap_or_else(|| of_row(values, row));
+        put(&mut document, key, value);
     }
     let of_listener = |values: &Values| {
         let mut listener = Map::new();
@@ -85,14 +85,14 @@ fn put(block: &mut Map<String, Json>, key: &str, value: Json) {
 
 /// The explicit value of a row, or its default.
 fn of_row(values: &Values, row: &Row) -> Json {
-    let (value, shown) = values.holds(row);
+    let (value, shown) = values.effective(row);
     match (value, row.kind) {
         (Value::Absent, _) => Json::Null,
         (Value::Bool(is_on), _) => json!(is_on),
         (Value::Number(number), _) => json!(number),
         // use the level's name, since flags and files number the levels differently
         (Value::Level(level), _) => json!(level.filter().as_str().to_lowercase()),
-        (Value::Choice(place), Kind::Choice(choices)) => json!(choices[place].name()),
+        (Value::Choice(index), Kind::Choice(choices)) => json!(choices[index].name()),
         (Value::Map(pairs), _) => pairs
             .into_iter()
             .map(|(key, text)| (key, json!(text)))
@@ -104,7 +104,7 @@ fn of_row(values: &Values, row: &Row) -> Json {
 }
 
 /// The effective value of an unset key whose default depends on other settings.
-fn worked_out(settings: &Settings, key: &str) -> Option<Json> {
+fn derived(settings: &Settings, key: &str) -> Option<Json> {
     let cluster = settings.cluster.as_ref();
     let listener = |id: &str| {
         let is_it = |listener: &&ListenerSettings| listener.id == id && !listener.is_named;

@@ -131,10 +131,10 @@ impl Sources<'_> {
         }
         self.take_environment(&mut values, &mut notices, &mut problems);
         for (flag, text) in self.flags {
-            let place =
-                table::place_of_flag(flag).expect("the parser takes flags of the table only");
+            let index =
+                table::index_of_flag(flag).expect("the parser takes flags of the table only");
             values.take(
-                place,
+                index,
                 &Raw::Scalar(text.clone()),
                 Origin::Flag(flag),
                 &mut problems,
@@ -181,24 +181,24 @@ impl Sources<'_> {
                 continue;
             }
             if let Some(key) = name.strip_prefix(COMQTT_PREFIX) {
-                if let Some(place) = table::place_of_variable_key(key) {
+                if let Some(index) = table::index_of_variable_key(key) {
                     let raw = Raw::Scalar(text.clone());
-                    values.take(place, &raw, Origin::Variable(name.clone()), problems);
+                    values.take(index, &raw, Origin::Variable(name.clone()), problems);
                 }
                 continue;
             }
-            let place = ROWS
+            let index = ROWS
                 .iter()
                 .position(|row| row.variable().as_deref() == Some(name));
-            match place {
-                Some(place) => values.take(
-                    place,
+            match index {
+                Some(index) => values.take(
+                    index,
                     &Raw::Scalar(text.clone()),
                     Origin::Variable(name.clone()),
                     problems,
                 ),
                 None => match nearest(name, known.iter().map(String::as_str)) {
-                    Some((near, distance)) if distance <= edits_of_a_variable(name) => {
+                    Some((near, distance)) if distance <= variable_typo_distance_max(name) => {
                         problems.push(Problem::new(
                             format!(
                                 "unknown environment variable {}; the nearest known one is {near}",
@@ -228,7 +228,7 @@ impl Sources<'_> {
 }
 
 /// The largest edit distance at which an unknown variable counts as a typo. Short names get less, as many names are close.
-fn edits_of_a_variable(name: &str) -> usize {
+fn variable_typo_distance_max(name: &str) -> usize {
     if name.len() <= PREFIX.len() + 4 { 1 } else { 2 }
 }
 
@@ -287,7 +287,7 @@ impl Origin {
         }
     }
 
-    fn place(&self) -> String {
+    fn location(&self) -> String {
         match self {
             Self::Flag(flag) => format!("--{flag}"),
             Self::Variable(name) => name.clone(),
@@ -298,7 +298,7 @@ impl Origin {
 
 impl fmt::Display for Origin {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.place())?;
+        f.write_str(&self.location())?;
         match self {
             Self::File { key, .. } => write!(f, ": {}", key.replace("[]", "")),
             Self::Flag(_) | Self::Variable(_) => Ok(()),
@@ -330,7 +330,7 @@ const OLDER_LOG_KEYS: [&str; 6] = [
 
 /// comqtt's older files number the log levels as `--level` does. Replaces such a number with the level's unambiguous name.
 fn name_older_level(entries: &mut [yaml::Entry]) {
-    let key = |entry: &yaml::Entry| ROWS[entry.place].key.unwrap_or_default();
+    let key = |entry: &yaml::Entry| ROWS[entry.index].key.unwrap_or_default();
     if !entries
         .iter()
         .any(|entry| OLDER_LOG_KEYS.contains(&key(entry)))
@@ -357,15 +357,15 @@ impl Values {
             let origin = Origin::File {
                 file: file.to_owned(),
                 line: entry.line,
-                key: ROWS[entry.place].key.unwrap_or_default(),
+                key: ROWS[entry.index].key.unwrap_or_default(),
             };
-            self.take(entry.place, &entry.raw, origin, problems);
+            self.take(entry.index, &entry.raw, origin, problems);
         }
     }
 
     /// Sets a value, overriding earlier sources. An invalid value is a problem even if a later source overrides it.
-    fn take(&mut self, place: usize, raw: &Raw, origin: Origin, problems: &mut Vec<Problem>) {
-        let kind = ROWS[place].kind;
+    fn take(&mut self, index: usize, raw: &Raw, origin: Origin, problems: &mut Vec<Problem>) {
+        let kind = ROWS[index].kind;
         let shown = match (kind, raw) {
             (Kind::Secret, _) => "***".to_owned(),
             (Kind::RedisAddress, Raw::Scalar(text)) => without_password(text),
@@ -377,13 +377,13 @@ impl Values {
                 .collect::<Vec<_>>()
                 .join(","),
         };
-        match ROWS[place].read(raw, origin.dialect()) {
+        match ROWS[index].read(raw, origin.dialect()) {
             Ok(Value::Absent) => {
-                self.0.remove(&place);
+                self.0.remove(&index);
             }
             Ok(value) => {
                 self.0.insert(
-                    place,
+                    index,
                     Named {
                         value,
                         origin,
@@ -401,12 +401,12 @@ impl Values {
 
     /// Expands `~` and variables in paths. Warns if another value looks like a variable, since it is not expanded.
     fn expand_paths(&mut self, notices: &mut Vec<Notice>, problems: &mut Vec<Problem>) {
-        for (&place, Named { value, origin, .. }) in &mut self.0 {
+        for (&index, Named { value, origin, .. }) in &mut self.0 {
             let warning = match value {
                 Value::Path(path) => {
                     let written = path.to_string_lossy().into_owned();
                     // an old log file is no reason to keep the literal name
-                    let is_log = ROWS[place].name().starts_with("log.");
+                    let is_log = ROWS[index].name().starts_with("log.");
                     let expanded = match paths::expand(&written) {
                         Ok(path) if is_log => Ok(paths::Expanded {
                             path,
@@ -439,7 +439,7 @@ impl Values {
     }
 
     pub(super) fn named(&self, name: &str) -> Option<&Named> {
-        self.0.get(&table::place(name))
+        self.0.get(&table::index(name))
     }
 
     /// Whether a flag or a variable sets `name`. Such a value also overrides related keys in the file.
@@ -450,7 +450,7 @@ impl Values {
 
     /// Every named value with its row, in the order of the table.
     pub(super) fn all_named(&self) -> impl Iterator<Item = (&'static Row, &Named)> {
-        self.0.iter().map(|(&place, named)| (&ROWS[place], named))
+        self.0.iter().map(|(&index, named)| (&ROWS[index], named))
     }
 
     pub(super) fn shown(&self) -> Vec<NamedSetting> {
@@ -458,13 +458,13 @@ impl Values {
             .map(|(row, named)| NamedSetting {
                 name: row.name(),
                 value: named.shown.clone(),
-                origin: named.origin.place(),
+                origin: named.origin.location(),
             })
             .collect()
     }
 
     /// The effective value of a row, and its text for display.
-    pub(super) fn holds(&self, row: &Row) -> (Value, String) {
+    pub(super) fn effective(&self, row: &Row) -> (Value, String) {
         let name = row.name();
         let shown = match (self.named(&name), row.default) {
             (Some(named), _) => named.shown.clone(),
@@ -476,12 +476,12 @@ impl Values {
 
     /// The named value, or the default as a value.
     fn value(&self, name: &str) -> Value {
-        let place = table::place(name);
-        if let Some(named) = self.0.get(&place) {
+        let index = table::index(name);
+        if let Some(named) = self.0.get(&index) {
             return named.value.clone();
         }
-        match ROWS[place].default {
-            Preset::Is(text) => ROWS[place]
+        match ROWS[index].default {
+            Preset::Is(text) => ROWS[index]
                 .kind
                 .read(&Raw::Scalar(text.to_owned()), Dialect::File)
                 .expect("a test reads every default"),
@@ -508,7 +508,7 @@ impl Values {
 
     pub(super) fn choice(&self, name: &str) -> Option<usize> {
         match self.value(name) {
-            Value::Choice(place) => Some(place),
+            Value::Choice(index) => Some(index),
             _ => None,
         }
     }

@@ -21,12 +21,12 @@ mod extended;
 mod in_force;
 mod layers;
 mod nearest;
-mod obstacles;
 mod paths;
 mod quantity;
 pub mod side_file;
 mod syntax;
 mod table;
+mod unusable;
 mod value;
 mod yaml;
 
@@ -54,7 +54,7 @@ pub use value::{Address, Cidr, Host, Level, Secret};
 #[expect(deprecated, reason = "the paths of release 0.2.0")]
 pub use crate::compat::{Missing, Part, Parts};
 
-pub(crate) use nearest::{edits_of_a_slip, nearest};
+pub(crate) use nearest::{nearest, typo_distance_max};
 pub(crate) use value::read_bool;
 
 /// The broker's validated settings, with defaults filled in.
@@ -518,8 +518,8 @@ impl Settings {
 
     /// Logs the warnings and notices about these settings. Call it once, after logging has started.
     pub fn log_notices(&self) {
-        for obstacle in self.obstacles() {
-            log::warn!("{obstacle}");
+        for reason in self.unusable_reasons() {
+            log::warn!("{reason}");
         }
         for notice in &self.notices {
             log::log!(notice.level, "{}", notice.text);
@@ -551,7 +551,7 @@ pub(crate) fn is_action(flag: &str) -> bool {
 
 /// Whether this flag may stand without a value; None for an unknown flag.
 pub(crate) fn flag_is_switch(flag: &str) -> Option<bool> {
-    table::place_of_flag(flag).map(|place| table::ROWS[place].is_switch())
+    table::index_of_flag(flag).map(|index| table::ROWS[index].is_switch())
 }
 
 /// Whether a word that follows a boolean flag is that flag's value.

@@ -15,7 +15,7 @@ pub(crate) fn nearest<'a>(
 }
 
 /// The largest edit distance at which `written` counts as a typo of a known name.
-pub(crate) fn edits_of_a_slip(written: &str) -> usize {
+pub(crate) fn typo_distance_max(written: &str) -> usize {
     (written.chars().count() / 3).max(1)
 }
 
@@ -33,7 +33,7 @@ pub(super) fn nearest_key(written: &str) -> Option<&'static str> {
     }
     table::keys().find(|key| split(key).1 == name).or_else(|| {
         let (path, distance) = nearest(written, table::paths())?;
-        (distance <= edits_of_a_slip(written)).then_some(path)
+        (distance <= typo_distance_max(written)).then_some(path)
     })
 }
 

@@ -17,7 +17,7 @@ pub(crate) use super::encoding::{Comments, decode};
 use super::error::{Problem, SettingsError};
 use super::syntax::{self, Content, Node};
 use super::value::{Dialect, Kind, Raw, Unit, Value};
-use super::{Secret, edits_of_a_slip, nearest, paths, quantity};
+use super::{Secret, nearest, paths, quantity, typo_distance_max};
 
 /// Room for a users file with 100,000 users.
 const FILE_BYTES_MAX: u64 = 64 << 20;
@@ -157,7 +157,7 @@ impl Drop for Block<'_> {
         for (key, node) in &self.pairs {
             let near = nearest(key, self.known.iter().copied());
             let text = match near {
-                Some((near, edits)) if edits <= edits_of_a_slip(key) => {
+                Some((near, edits)) if edits <= typo_distance_max(key) => {
                     format!("unknown key {key:?}; the nearest known key is {near}")
                 }
                 // in `{password: a,b}` and in `{password:a}` a part of the secret is read as a key

@@ -11,8 +11,8 @@ use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Span, StrInput, Tag};
 /// Blocks within blocks. The settings need five.
 const DEPTH_MAX: usize = 16;
 /// Nodes that anchors and aliases may copy: the minimum, plus one for each byte of the file, up to the maximum.
-const COPIES_MIN: usize = 100_000;
-const COPIES_MAX: usize = 4_000_000;
+const COPIED_NODES_MIN: usize = 100_000;
+const COPIED_NODES_MAX: usize = 4_000_000;
 /// Text of this length counts as one more node.
 const BYTES_PER_NODE: usize = 64;
 
@@ -87,7 +87,7 @@ pub(super) fn parse(text: &str) -> Result<Option<Node>, YamlError> {
         text,
         events: Parser::new_from_str(text),
         anchors: HashMap::new(),
-        copies_left: (COPIES_MIN + text.len()).min(COPIES_MAX),
+        copied_nodes_left: (COPIED_NODES_MIN + text.len()).min(COPIED_NODES_MAX),
     };
     let mut root = None;
     loop {
@@ -127,7 +127,7 @@ struct Reader<'text> {
     text: &'text str,
     events: Parser<'text, StrInput<'text>>,
     anchors: HashMap<usize, Content>,
-    copies_left: usize,
+    copied_nodes_left: usize,
 }
 
 impl<'text> Reader<'text> {
@@ -209,13 +209,13 @@ impl<'text> Reader<'text> {
     }
 
     fn count_copy(&mut self, size: usize, line: usize) -> Result<(), YamlError> {
-        let Some(left) = self.copies_left.checked_sub(size) else {
+        let Some(left) = self.copied_nodes_left.checked_sub(size) else {
             return refuse(
                 line,
                 "anchors and aliases expand to too many values; use fewer aliases",
             );
         };
-        self.copies_left = left;
+        self.copied_nodes_left = left;
         Ok(())
     }
 

@@ -477,25 +477,25 @@ pub(super) const ROWS: &[Row] = &[
 ];
 
 /// The row index of the setting with this [`Row::name`]. Panics for an unknown name; the tests exercise every name.
-pub(super) fn place(name: &str) -> usize {
+pub(super) fn index(name: &str) -> usize {
     ROWS.iter()
         .position(|row| row.is_called(name))
         .expect("settings are read by names that are in the table")
 }
 
 /// The row index of the setting with this flag.
-pub(super) fn place_of_flag(flag: &str) -> Option<usize> {
+pub(super) fn index_of_flag(flag: &str) -> Option<usize> {
     ROWS.iter().position(|row| row.flag == Some(flag))
 }
 
 /// The row index of the setting with this path in the file.
-pub(super) fn place_of_key(path: &str) -> Option<usize> {
+pub(super) fn index_of_key(path: &str) -> Option<usize> {
     ROWS.iter()
         .position(|row| row.key == Some(path) || row.also == Some(path))
 }
 
 /// The row index of the setting whose path is spelled as in a variable: `CLUSTER_BIND_ADDR`.
-pub(super) fn place_of_variable_key(name: &str) -> Option<usize> {
+pub(super) fn index_of_variable_key(name: &str) -> Option<usize> {
     let is_meant = |key: &str| key.to_ascii_uppercase().replace(['.', '-'], "_") == name;
     ROWS.iter().position(|row| row.key.is_some_and(is_meant))
 }

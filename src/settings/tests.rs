@@ -257,9 +257,10 @@ fn what_is_in_force_is_told_without_secrets() {
   listeners: [{address: \":1884\", max-connections: 5}, {kind: ws, address: \"10.0.0.1:80\"}]
 redis: {options: {addr: \"rediss://u:geheim@h:6379\", password: geheim}}";
     let settings = resolve(&[("raft-bootstrap", "true")], &[], yaml).expect("good");
-    let told = &settings.in_force;
+    let in_force = &settings.in_force;
     let at = |path: &str| {
-        told.pointer(path)
+        in_force
+            .pointer(path)
             .unwrap_or_else(|| panic!("{path} is told"))
     };
     for (path, expected) in [
@@ -286,7 +287,7 @@ redis: {options: {addr: \"rediss://u:geheim@h:6379\", password: geheim}}";
     ] {
         assert_eq!(at(path), &expected, "{path}");
     }
-    assert!(!told.to_string().contains("geheim"));
+    assert!(!in_force.to_string().contains("geheim"));
 }
 
 #[test]
@@ -430,7 +431,7 @@ fn settings_that_are_only_accepted_say_so() {
         let key = row.key.expect("these are keys of comqtt's file");
         let yaml = full().with(key, &other_value_or_same(row)).yaml();
         let settings = from_yaml(&yaml);
-        let said = settings
+        let texts = settings
             .notices
             .iter()
             .filter(|notice| {
@@ -441,7 +442,7 @@ fn settings_that_are_only_accepted_say_so() {
                     .contains(&format!("{leaf} is accepted and does nothing"))
             })
             .count();
-        assert_eq!(said, 1, "{key}");
+        assert_eq!(texts, 1, "{key}");
     }
 }
 
@@ -1087,14 +1088,14 @@ fn a_cluster_is_checked_as_a_whole() {
     }
     let idle =
         resolve(&[("gossip-port", "7000"), ("node-name", "a")], &[], "").expect("a single node");
-    let said: Vec<_> = idle
+    let texts: Vec<_> = idle
         .notices
         .iter()
         .map(|notice| notice.text.as_str())
         .collect();
     assert!(
-        said.contains(&"--gossip-port does nothing outside cluster mode"),
-        "{said:?}"
+        texts.contains(&"--gossip-port does nothing outside cluster mode"),
+        "{texts:?}"
     );
     assert_eq!(idle.node_name, "a");
 }

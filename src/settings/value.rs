@@ -560,8 +560,8 @@ pub(crate) fn read_bool(text: &str) -> Option<bool> {
 
 /// Helm renders `off` and `on` as `false` and `true`, so any spelling of a boolean selects those words.
 fn read_choice(choices: &[Choice], text: &str) -> Option<usize> {
-    let place = |word: &str| choices.iter().position(|choice| choice.matches(word));
-    place(text).or_else(|| place(if read_bool(text)? { "on" } else { "off" }))
+    let index = |word: &str| choices.iter().position(|choice| choice.matches(word));
+    index(text).or_else(|| index(if read_bool(text)? { "on" } else { "off" }))
 }
 
 /// Whether it switches a listener off. `0` does not: it could be meant as a port.

@@ -12,7 +12,7 @@ use super::value::Raw;
 /// One setting from the file. `index` is its row in the table.
 #[derive(Debug)]
 pub(super) struct Entry {
-    pub(super) place: usize,
+    pub(super) index: usize,
     pub(super) raw: Raw,
     pub(super) line: usize,
 }
@@ -76,8 +76,8 @@ impl Walk<'_> {
     fn block(&mut self, path: &str, pairs: Vec<(String, Node)>, entries: &mut Vec<Entry>) {
         for (name, node) in pairs {
             let key = format!("{path}{name}");
-            if let Some(place) = table::place_of_key(&key) {
-                self.entry(&key, place, node, entries);
+            if let Some(index) = table::index_of_key(&key) {
+                self.entry(&key, index, node, entries);
             } else if key == "mqtt.listeners" {
                 self.listeners(node);
             } else if is_block(&key) {
@@ -102,7 +102,7 @@ impl Walk<'_> {
         }
     }
 
-    fn entry(&mut self, key: &str, place: usize, node: Node, entries: &mut Vec<Entry>) {
+    fn entry(&mut self, key: &str, index: usize, node: Node, entries: &mut Vec<Entry>) {
         let line = node.line;
         let raw = match node.content {
             // comqtt's own files leave values out to mean the default
@@ -123,11 +123,11 @@ impl Walk<'_> {
         match raw {
             Some(raw) => {
                 // a key and its older alias are both set: report both lines instead of silently using one
-                if let Some(earlier) = entries.iter().find(|entry| entry.place == place) {
+                if let Some(earlier) = entries.iter().find(|entry| entry.index == index) {
                     let first = earlier.line;
                     self.refuse(line, format!("{key} is there twice, first in line {first}"));
                 } else {
-                    entries.push(Entry { place, raw, line });
+                    entries.push(Entry { index, raw, line });
                 }
             }
             None => self.refuse(line, format!("{key} takes texts, not blocks")),

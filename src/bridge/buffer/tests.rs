@@ -72,17 +72,17 @@ impl Rig {
         self.buffer.round([input].into_iter());
     }
 
-    fn lease(&mut self, queue: usize) -> Option<Lease> {
-        let (reply, mut lease) = oneshot::channel();
+    fn loan(&mut self, queue: usize) -> Option<Loan> {
+        let (reply, mut loan) = oneshot::channel();
         self.input(Input::Next { queue, reply });
         self.buffer.slots[queue].producer = None;
-        lease.try_recv().ok()
+        loan.try_recv().ok()
     }
 
     /// The numbers of all publishes in a queue, which is empty afterwards.
     fn drain(&mut self, queue: usize) -> Vec<u32> {
-        let leases = std::iter::from_fn(|| self.lease(queue));
-        leases.flat_map(|lease| numbers(&lease)).collect()
+        let loans = std::iter::from_fn(|| self.loan(queue));
+        loans.flat_map(|loan| numbers(&loan)).collect()
     }
 
     fn confirmed(&self) -> Vec<u64> {
@@ -102,12 +102,12 @@ impl Rig {
     }
 }
 
-fn numbers(lease: &Lease) -> Vec<u32> {
+fn numbers(loan: &Loan) -> Vec<u32> {
     let number = |(entry, _): (Entry<'_>, _)| match entry.action {
         Action::Publish(publish) => u32::from_be_bytes(publish.payload.try_into().expect("four")),
         other => panic!("unexpected {other:?}"),
     };
-    Entry::all(&lease.entries).map(number).collect()
+    Entry::all(&loan.entries).map(number).collect()
 }
 
 fn directory() -> TempDir {
@@ -136,7 +136,7 @@ fn a_confirmed_batch_survives_a_crash_even_while_it_is_lent() {
     let mut rig = Rig::open(&directory, false, "");
     rig.publish("a", 0..10);
     assert_eq!(rig.confirmed(), [1]);
-    assert!(rig.lease(0).is_some());
+    assert!(rig.loan(0).is_some());
     drop(rig);
     assert!(
         Rig::open(&directory, false, "")
@@ -163,11 +163,11 @@ fn a_stop_keeps_what_was_not_sent_and_nothing_else() {
 }
 
 #[test]
-fn entries_that_arrive_during_a_lease_are_not_removed_with_it() {
+fn entries_that_arrive_during_a_loan_are_not_removed_with_it() {
     let directory = directory();
     let mut rig = Rig::open(&directory, true, "");
     rig.publish("a", 0..3);
-    assert_eq!(numbers(&rig.lease(0).expect("a lease")), [0, 1, 2]);
+    assert_eq!(numbers(&rig.loan(0).expect("a loan")), [0, 1, 2]);
     rig.publish("a", 3..5);
     assert_eq!(rig.drain(0), [3, 4]);
 }
@@ -177,12 +177,12 @@ fn drop_oldest_drops_from_the_oldest_queue_and_leaves_lent_entries_to_their_prod
     let directory = directory();
     let mut rig = Rig::open(&directory, true, "memory-bytes: 640, disk-bytes: 1920");
     rig.publish("r", 0..8);
-    let lease = rig.lease(1).expect("a lease");
+    let loan = rig.loan(1).expect("a loan");
     for first in (8..200).step_by(8) {
         rig.publish("a", first..first + 8);
         assert!(rig.buffer.sum(Queue::disk_bytes) <= 1920);
     }
-    assert_eq!(lease.dropped_below(), 8 * ENTRY_BYTES);
+    assert_eq!(loan.dropped_below(), 8 * ENTRY_BYTES);
     assert_eq!(rig.buffer.metrics.backlog.dropped(), 64);
     assert!(rig.drain(0).into_iter().eq(72..200));
 }

@@ -24,7 +24,7 @@ const REQUEST_BYTES_MAX: usize = 1_000_000;
 const BATCH_BYTES_MAX: usize = 512 << 10;
 /// How long a size is kept after the broker has refused a larger one.
 const REFUSAL_HOLD: Duration = Duration::from_secs(300);
-/// The same after lost requests or a long throttle, which may have had nothing to do with their size.
+/// Like [`REFUSAL_HOLD`], after lost requests or a long throttle, which may have had nothing to do with the size.
 const SHORT_HOLD: Duration = Duration::from_secs(2);
 /// So many connections in a row must end at a request's size field before the size counts as refused.
 const PROBES: usize = 5;
@@ -70,7 +70,7 @@ pub(in crate::bridge) struct Leader<'a> {
     timeout: Timeout,
     /// The last request got no answer.
     is_unanswered: bool,
-    /// See [`CLOSES_MAX`].
+    /// Consecutive closes of the connection for one oversized record. See [`CLOSES_MAX`].
     closes: u32,
 }
 

@@ -25,7 +25,7 @@ use super::sources::Sources;
 use crate::settings::{Host, HttpSettings, LoginSettings};
 
 const BODY_BYTES_MAX: usize = 4 << 20;
-/// For the routes that take passwords.
+/// The body limit of the routes that take passwords.
 const ACCOUNT_BODY_BYTES_MAX: usize = 8 << 10;
 
 /// The settings that decide who needs a login.
@@ -134,7 +134,7 @@ impl Access {
     }
 }
 
-/// Without the port.
+/// The host part of `HOST:PORT`.
 fn host_of(host_and_port: &str) -> &str {
     match host_and_port.rsplit_once(':') {
         Some((host, port)) if port.bytes().all(|byte| byte.is_ascii_digit()) => host,
@@ -180,7 +180,7 @@ async fn pass(access: &Access, sources: &Sources, request: Request, next: Next) 
     let row = pattern
         .as_ref()
         .and_then(|pattern| permissions::of(parts.method.as_str(), pattern.as_str()));
-    // what does not exist is told to every caller who may ask for anything
+    // any caller who may use some route may also learn that a route does not exist
     let (need, kind) = row.unwrap_or((Need::Statistics, Kind::Released));
     let identity = match access.judge(sources, &parts, remote, (need, kind)).await {
         Ok(identity) => identity,

@@ -53,8 +53,8 @@ async fn ready(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failu
     }
     sources.queries.snapshot().await?;
     let status = sources.cluster.as_ref().map(Proposer::status);
-    let place = status.as_ref().map(place).transpose()?;
-    let mut body = place.unwrap_or_else(|| json!({"status": "ready"}));
+    let readiness = status.as_ref().map(cluster_readiness).transpose()?;
+    let mut body = readiness.unwrap_or_else(|| json!({"status": "ready"}));
     if let Some(store) = &sources.store {
         body["store"] = store.state().into();
     }
@@ -66,13 +66,13 @@ async fn ready(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failu
 }
 
 /// The `/readyz` message for a node that has not joined its cluster yet.
-pub(super) fn joining(obstacle: Option<&str>) -> String {
-    let why = obstacle.map_or_else(String::new, |obstacle| format!(": {obstacle}"));
+pub(super) fn joining(reason: Option<&str>) -> String {
+    let why = reason.map_or_else(String::new, |reason| format!(": {reason}"));
     format!("this node has no place in its cluster yet{why}; send clients elsewhere")
 }
 
 /// The `/readyz` answer of a cluster node: its lease, the leader, and the voters it reaches. Fails without a lease.
-pub(super) fn place(status: &CoreStatus) -> Result<Value, Failure> {
+pub(super) fn cluster_readiness(status: &CoreStatus) -> Result<Value, Failure> {
     let leader = status.leader_name();
     let (reached, voters) = status.voters_reached();
     if !status.is_current() {

@@ -9,14 +9,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use corqtt_port::admin::{ByReason, Numbers};
+use corqtt_port::admin::{ByReason, ShardMetrics};
 use corqtt_port::histogram::Histogram;
 use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::edge::shard_queries::ShardQueries;
 use crate::numbers::Snapshot;
-use crate::store::StoreNumbers;
+use crate::store::StoreMetrics;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 pub(super) const SPAN_SECS: u64 = 900;
@@ -103,11 +103,12 @@ impl Sample {
 }
 
 impl Load {
-    fn between(before: &[Numbers], after: &[Numbers]) -> Self {
-        let gauge = |of: fn(&Numbers) -> u64| after.iter().map(of).sum::<u64>();
-        let count = |of: fn(&Numbers) -> u64| gauge(of).saturating_sub(before.iter().map(of).sum());
+    fn between(before: &[ShardMetrics], after: &[ShardMetrics]) -> Self {
+        let gauge = |of: fn(&ShardMetrics) -> u64| after.iter().map(of).sum::<u64>();
+        let count =
+            |of: fn(&ShardMetrics) -> u64| gauge(of).saturating_sub(before.iter().map(of).sum());
         let p99 =
-            |of: fn(&Numbers) -> &Histogram| p99_us(&buckets(before, of), &buckets(after, of));
+            |of: fn(&ShardMetrics) -> &Histogram| p99_us(&buckets(before, of), &buckets(after, of));
         Self {
             clients: gauge(|of| of.clients_connected),
             sessions: gauge(|of| of.clients_total),
@@ -128,9 +129,9 @@ impl Load {
 
 /// The reasons whose counters rose, and by how much.
 fn increases(
-    before: &[Numbers],
-    after: &[Numbers],
-    of: fn(&Numbers) -> &ByReason,
+    before: &[ShardMetrics],
+    after: &[ShardMetrics],
+    of: fn(&ShardMetrics) -> &ByReason,
 ) -> BTreeMap<String, u64> {
     let mut increases = BTreeMap::new();
     for (before, after) in before.iter().zip(after) {
@@ -147,7 +148,7 @@ fn increases(
 
 type Buckets = [u64; Histogram::BOUNDS_NS.len() + 1];
 
-fn buckets(shards: &[Numbers], of: fn(&Numbers) -> &Histogram) -> Buckets {
+fn buckets(shards: &[ShardMetrics], of: fn(&ShardMetrics) -> &Histogram) -> Buckets {
     std::array::from_fn(|at| shards.iter().map(|shard| of(shard).counts()[at]).sum())
 }
 
@@ -186,7 +187,7 @@ struct StoreReading {
 }
 
 impl Reading {
-    pub(super) fn now(snapshot: Arc<Snapshot>, store: Option<&StoreNumbers>) -> Self {
+    pub(super) fn now(snapshot: Arc<Snapshot>, store: Option<&StoreMetrics>) -> Self {
         let load = |counter: &AtomicU64| counter.load(Ordering::Relaxed);
         Self {
             at: Instant::now(),
@@ -212,7 +213,7 @@ struct Samples {
 
 impl History {
     /// Starts to take samples, in the runtime that this is called in.
-    pub(crate) fn start(queries: Arc<ShardQueries>, store: Option<Arc<StoreNumbers>>) -> Arc<Self> {
+    pub(crate) fn start(queries: Arc<ShardQueries>, store: Option<Arc<StoreMetrics>>) -> Arc<Self> {
         let history = Arc::new(Self::default());
         let recording = history.clone();
         tokio::spawn(async move {

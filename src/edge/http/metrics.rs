@@ -9,12 +9,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use corqtt_cluster::{CoreNumbers, PeerNumbers, ProtocolLevel, TableNumbers};
-use corqtt_port::admin::{ByReason, Numbers};
+use corqtt_port::admin::{ByReason, ShardMetrics};
 use corqtt_port::histogram::Histogram;
 
 use crate::bridge;
 use crate::numbers::{Overall, Snapshot};
-use crate::store::StoreNumbers;
+use crate::store::StoreMetrics;
 
 pub(super) const CONTENT: &str = "text/plain; version=0.0.4; charset=utf-8";
 
@@ -37,7 +37,7 @@ pub(crate) struct Maxima {
 pub(super) fn text(
     snapshot: &Snapshot,
     process: OfProcess,
-    store: Option<&StoreNumbers>,
+    store: Option<&StoreMetrics>,
     cluster: Option<&CoreNumbers>,
 ) -> String {
     let mut page = Page(String::with_capacity(16 * 1024));
@@ -150,9 +150,9 @@ pub(super) fn of_auth(auth: &crate::auth::Metrics) -> String {
     page.0
 }
 
-type Value = fn(&Numbers) -> u64;
-type Reasons = fn(&Numbers) -> &ByReason;
-type Durations = fn(&Numbers) -> &Histogram;
+type Value = fn(&ShardMetrics) -> u64;
+type Reasons = fn(&ShardMetrics) -> &ByReason;
+type Durations = fn(&ShardMetrics) -> &Histogram;
 
 #[rustfmt::skip]
 const VALUES: [(&str, Kind, &str, Value); 14] = [
@@ -192,7 +192,7 @@ const DURATIONS: [(&str, &str, Durations); 4] = [
         |of| &of.waited_for_store),
 ];
 
-fn of_shards(page: &mut Page, shards: &[Numbers]) {
+fn of_shards(page: &mut Page, shards: &[ShardMetrics]) {
     let shards: Vec<_> = (0..).map(|n: usize| n.to_string()).zip(shards).collect();
     for (name, kind, help, value) in VALUES {
         page.family(name, kind, help);
@@ -258,7 +258,7 @@ fn of_shards(page: &mut Page, shards: &[Numbers]) {
 }
 
 /// `gathered` counts the operations that the shards have not sent to the store yet.
-fn of_store(page: &mut Page, store: &StoreNumbers, gathered: u64) {
+fn of_store(page: &mut Page, store: &StoreMetrics, gathered: u64) {
     let load = |of: &AtomicU64| of.load(Ordering::Relaxed);
     #[rustfmt::skip]
     let rows = [
@@ -394,7 +394,7 @@ fn of_cluster(page: &mut Page, cluster: &CoreNumbers) {
 }
 
 /// Renders the row count and digest of each replicated table. Nodes with equal tables report equal values.
-fn of_tables(page: &mut Page, cluster: &CoreNumbers, shards: &[Numbers]) {
+fn of_tables(page: &mut Page, cluster: &CoreNumbers, shards: &[ShardMetrics]) {
     let digests = shards.iter().map(|of| of.retained_digest);
     let retained = TableNumbers {
         rows: shards.iter().map(|of| of.retained as usize).sum(),
@@ -510,7 +510,7 @@ mod tests {
                 memory_bytes: 6,
             },
         };
-        let store = StoreNumbers::default();
+        let store = StoreMetrics::default();
         store.commits_by_ns[1].store(2, Ordering::Relaxed);
         store.commit_ns.store(200_000, Ordering::Relaxed);
         store.backlog.store(7, Ordering::Relaxed);

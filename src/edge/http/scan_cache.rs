@@ -40,7 +40,7 @@ impl ScanCache {
         Ok(result)
     }
 
-    /// After a change through the API, whose caller expects to see it.
+    /// Discards all cached results. Call it after a change through the API, whose caller expects to see the change.
     pub(super) fn clear(&self) {
         self.slots().clear();
     }

@@ -32,9 +32,9 @@ const HEADERS_TIME_MAX: Duration = Duration::from_secs(10);
 /// Request line and headers (bytes).
 const HEADERS_BYTES_MAX: usize = 16 * 1024;
 /// A connection is shut down gracefully after this time.
-const LIFE: Duration = Duration::from_secs(60);
+const LIFETIME_MAX: Duration = Duration::from_secs(60);
 /// How long a connection may take to finish its current response after `LIFETIME_MAX`.
-const LAST_ANSWER: Duration = Duration::from_secs(5);
+const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 /// The pause after `accept` fails, usually because the process has no file descriptor left.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -120,9 +120,9 @@ where
         .serve_connection(TokioIo::new(stream), service);
     let mut served = pin!(served);
     // connection errors are not logged: hyper has already answered the client where possible
-    if timeout(LIFE, served.as_mut()).await.is_err() {
+    if timeout(LIFETIME_MAX, served.as_mut()).await.is_err() {
         served.as_mut().graceful_shutdown();
-        let _ = timeout(LAST_ANSWER, served).await;
+        let _ = timeout(SHUTDOWN_GRACE, served).await;
     }
 }
 
@@ -225,7 +225,7 @@ mod tests {
             let begun = Instant::now();
             // never read, so that the server can neither write its response nor read further
             while stream.write_all(REQUEST).await.is_ok() {}
-            assert!(begun.elapsed() <= LIFE + LAST_ANSWER + Duration::from_secs(1));
+            assert!(begun.elapsed() <= LIFETIME_MAX + SHUTDOWN_GRACE + Duration::from_secs(1));
         });
     }
 
@@ -242,7 +242,8 @@ mod tests {
             }
             let life = begun.elapsed();
             assert!(
-                life >= LIFE && life <= LIFE + LAST_ANSWER + Duration::from_secs(6),
+                life >= LIFETIME_MAX
+                    && life <= LIFETIME_MAX + SHUTDOWN_GRACE + Duration::from_secs(6),
                 "{life:?}"
             );
         });

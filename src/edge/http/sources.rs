@@ -16,7 +16,7 @@ use super::login::Login;
 use super::login::routes::LoginState;
 use super::metrics::Maxima;
 use crate::edge::shard_queries::ShardQueries;
-use crate::store::StoreNumbers;
+use crate::store::StoreMetrics;
 
 /// Where handlers get their data.
 pub(crate) struct Sources {
@@ -27,7 +27,7 @@ pub(crate) struct Sources {
     /// Log lines that were dropped since start.
     pub(crate) log_lines_dropped: Box<dyn Fn() -> u64 + Send + Sync>,
     /// The store's metrics, if it has any.
-    pub(crate) store: Option<Arc<StoreNumbers>>,
+    pub(crate) store: Option<Arc<StoreMetrics>>,
     /// The Kafka bridge's metrics, if there is a bridge.
     pub(crate) bridge: Option<Arc<crate::bridge::Metrics>>,
     /// Connections that were closed to make room for newer ones.

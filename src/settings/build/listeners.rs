@@ -96,8 +96,8 @@ impl Builder<'_> {
     ) -> BTreeMap<String, Vec<Cidr>> {
         let mut found = BTreeMap::new();
         let mut unused = self.values.named("mqtt.forwarded-from");
-        for (place, listener) in listeners.iter().enumerate() {
-            let ranges = match (blocks.get(place), &listener.socket) {
+        for (index, listener) in listeners.iter().enumerate() {
+            let ranges = match (blocks.get(index), &listener.socket) {
                 (Some(block), _) => block.cidrs("mqtt.listeners[].forwarded-from"),
                 (None, ListenerSocket::Ws(_) | ListenerSocket::Wss(..)) => {
                     unused = None;
@@ -131,11 +131,11 @@ impl Builder<'_> {
         blocks: &[&Values],
     ) -> BTreeMap<String, usize> {
         let of_all = self.values.number("mqtt.tls.max-record-bytes");
-        let limit = |(place, listener): (usize, &ListenerSettings)| {
+        let limit = |(index, listener): (usize, &ListenerSettings)| {
             let (ListenerSocket::Tls(..) | ListenerSocket::Wss(..)) = listener.socket else {
                 return None;
             };
-            let block = blocks.get(place);
+            let block = blocks.get(index);
             let own = block.and_then(|own| own.number("mqtt.listeners[].tls.max-record-bytes"));
             Some((listener.id.clone(), to(own.or(of_all)?)))
         };

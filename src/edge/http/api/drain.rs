@@ -13,7 +13,7 @@ use utoipa_axum::routes;
 use super::nodes::no_member;
 use crate::edge::http::error::Failure;
 use crate::edge::http::extract::PathParts;
-use crate::edge::http::health::place;
+use crate::edge::http::health::cluster_readiness;
 use crate::edge::http::sources::Sources;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
@@ -45,8 +45,8 @@ async fn order(sources: &Sources, name: &str, is_drained: bool) -> Result<Json<V
     let status = proposer.status();
     let found = status.members.iter().find(|member| member.row.name == name);
     let Some(member) = found else {
-        // tables that are not current may lack it
-        place(&status)?;
+        // without a lease, this node's member list may be stale; report that instead of a 404
+        cluster_readiness(&status)?;
         return Err(no_member(&status, name));
     };
     match proposer.set_drained(member.row.node, is_drained).await {

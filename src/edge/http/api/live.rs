@@ -76,13 +76,13 @@ struct Tap {
     sources: Arc<Sources>,
     shard: usize,
     id: u64,
-    _place: OwnedSemaphorePermit,
+    _permit: OwnedSemaphorePermit,
 }
 
 impl Tap {
     async fn open(sources: Arc<Sources>, filter: &str) -> Result<Self, Failure> {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
-        let place = sources
+        let permit = sources
             .api
             .streams
             .clone()
@@ -98,7 +98,7 @@ impl Tap {
             sources,
             shard,
             id,
-            _place: place,
+            _permit: permit,
         };
         let request = Request::OpenTap {
             tap: id,

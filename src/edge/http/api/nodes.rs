@@ -21,12 +21,12 @@ use super::local::membership::Link;
 use super::peers::{self, NodeAnswer, ask_all, envelopes};
 use crate::edge::http::error::Failure;
 use crate::edge::http::extract::{Params, PathParts};
-use crate::edge::http::health::place;
+use crate::edge::http::health::cluster_readiness;
 use crate::edge::http::openapi::alias;
 use crate::edge::http::sources::Sources;
 use crate::edge::shard_queries::ANSWER_MAX;
 
-/// How long another node may take to tell its statistics: its shards have as long as here.
+/// How long another node may take to send its statistics. It includes the time that its shards may take.
 const NODE_ANSWER_MAX: Duration = ANSWER_MAX.saturating_mul(2);
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
@@ -123,28 +123,29 @@ async fn overall(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Fai
     for MemberStatus { row, .. } in proposer.status().members {
         let (proposer, queries) = (proposer.clone(), sources.queries.clone());
         asking.spawn(async move {
-            let told = if row.node == proposer.me() {
+            let statistics = if row.node == proposer.me() {
                 Ok(queries.statistics().await)
             } else {
-                let told = proposer.statistics_of(row.node, NODE_ANSWER_MAX).await;
-                let told = told.map_err(|error| error.to_string());
-                told.and_then(|told| read(&told))
+                let statistics = proposer.statistics_of(row.node, NODE_ANSWER_MAX).await;
+                let statistics = statistics.map_err(|error| error.to_string());
+                statistics.and_then(|statistics| read(&statistics))
             };
-            (row.name.clone(), of_node(&row.name, told))
+            (row.name.clone(), of_node(&row.name, statistics))
         });
     }
-    let told = BTreeMap::from_iter(asking.join_all().await);
-    Ok(Json(told.into_values().collect()))
+    let statistics = BTreeMap::from_iter(asking.join_all().await);
+    Ok(Json(statistics.into_values().collect()))
 }
 
-fn read(told: &[u8]) -> Result<Value, String> {
-    serde_json::from_slice(told).map_err(|error| format!("its answer cannot be read: {error}"))
+fn read(statistics: &[u8]) -> Result<Value, String> {
+    serde_json::from_slice(statistics)
+        .map_err(|error| format!("its answer cannot be read: {error}"))
 }
 
-/// An item of what all members tell.
-fn of_node(name: &str, told: Result<Value, String>) -> Value {
-    let mut item = match told {
-        Ok(Value::Object(told)) => told,
+/// One node's entry in the statistics of all members.
+fn of_node(name: &str, statistics: Result<Value, String>) -> Value {
+    let mut item = match statistics {
+        Ok(Value::Object(statistics)) => statistics,
         Ok(_) => Map::from_iter([("missing".to_owned(), "its answer has no fields".into())]),
         Err(why) => Map::from_iter([("missing".to_owned(), why.into())]),
     };
@@ -205,7 +206,7 @@ async fn order_leave(sources: &Arc<Sources>, name: &str) -> Result<bool, Failure
         return Ok(false);
     };
     // Without a majority the node would stop and stay a member.
-    place(&status)?;
+    cluster_readiness(&status)?;
     let left = peers::ask(sources, &member.row, &NodeRequest::Leave).await;
     left.map_err(|missing| missing.failure(name))
 }
@@ -240,9 +241,9 @@ async fn remove_dead(proposer: &Proposer, name: &str, force: bool) -> Result<Val
 
 /// The member of this name, if it can be removed.
 fn dead<'a>(status: &'a CoreStatus, name: &str) -> Result<&'a MemberStatus, Failure> {
-    // who is a member, and who is dead, most voters have to agree on
+    // only a node with a lease knows for certain who is a member and who is dead
     let agreed = || {
-        place(status).map_err(|failure| Failure {
+        cluster_readiness(status).map_err(|failure| Failure {
             detail: format!("{name} cannot be removed now: {}", failure.detail),
             ..failure
         })
@@ -253,7 +254,7 @@ fn dead<'a>(status: &'a CoreStatus, name: &str) -> Result<&'a MemberStatus, Fail
         return Err(no_member(status, name));
     };
     let row = &member.row;
-    // one that was gone before it said anything is never declared dead
+    // a node that vanished before it announced an incarnation is never declared dead
     let never_began = row.boot.is_none() && member.gossip.is_none() && !member.is_linked;
     if !row.is_dead && !never_began {
         agreed()?;
@@ -348,8 +349,8 @@ mod tests {
 
     #[test]
     fn who_does_not_tell_its_statistics_is_an_item_that_says_why() {
-        let told = read(br#"{"uptime": 7}"#);
-        assert_eq!(of_node("a", told), json!({"node": "a", "uptime": 7}));
+        let statistics = read(br#"{"uptime": 7}"#);
+        assert_eq!(of_node("a", statistics), json!({"node": "a", "uptime": 7}));
         let silent = Err("no answer within 2000 ms".to_owned());
         let missing = json!({"node": "a", "missing": "no answer within 2000 ms"});
         assert_eq!(of_node("a", silent), missing);

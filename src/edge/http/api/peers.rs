@@ -119,8 +119,8 @@ pub(super) async fn ask<T: DeserializeOwned>(
 
 /// Answers the requests of peers until the cluster's thread ends.
 pub(crate) async fn serve(sources: Arc<Sources>, mut requests: mpsc::Receiver<AdminRequest>) {
-    let places = Arc::new(Semaphore::new(ANSWERING_MAX));
-    while let Ok(place) = places.clone().acquire_owned().await
+    let permits = Arc::new(Semaphore::new(ANSWERING_MAX));
+    while let Ok(permit) = permits.clone().acquire_owned().await
         && let Some((request, respond)) = requests.recv().await
     {
         let sources = sources.clone();
@@ -133,7 +133,7 @@ pub(crate) async fn serve(sources: Arc<Sources>, mut requests: mpsc::Receiver<Ad
             };
             // The peer may have stopped waiting.
             let _ = respond.send(serde_json::to_vec(&result).expect("an answer has string keys"));
-            drop(place);
+            drop(permit);
         });
     }
 }

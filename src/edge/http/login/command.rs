@@ -10,7 +10,7 @@ use anyhow::{Context, ensure};
 use argh::FromArgs;
 use corqtt_port::atomic_file::Durability;
 
-use super::tokens::{Lasting, random, read_text, sha256};
+use super::tokens::{ApiTokens, random, read_text, sha256};
 use super::users::{self, Role, User};
 use crate::auth::passwd::{read_password, split_flags};
 
@@ -92,7 +92,7 @@ pub(crate) fn main(words: impl Iterator<Item = OsString>) -> ExitCode {
             2,
         ),
     };
-    // that nobody reads the output is no error
+    // ignore write errors, such as a closed pipe
     let _ = match code {
         0 => writeln!(io::stdout(), "{}", text.trim_end()),
         _ => writeln!(io::stderr(), "corqtt: {text}"),
@@ -124,13 +124,13 @@ impl Command {
             Some(users::hash(&password)?)
         };
         let mut all = users::read(&self.file)?.unwrap_or_default();
-        let place = all.iter().position(|user| user.username == *name);
+        let index = all.iter().position(|user| user.username == *name);
         ensure!(
-            place.is_some() || hash.is_some(),
+            index.is_some() || hash.is_some(),
             "{file} has no user {name:?}"
         );
         let mut user =
-            place.map_or_else(|| User::new(name, Role::Admin), |place| all.remove(place));
+            index.map_or_else(|| User::new(name, Role::Admin), |index| all.remove(index));
         if let Some(hash) = hash {
             user.set_password(hash, false);
         }
@@ -139,7 +139,7 @@ impl Command {
         }
         user.must_change |= self.must_change;
         if !self.delete {
-            all.insert(place.unwrap_or(all.len()), user);
+            all.insert(index.unwrap_or(all.len()), user);
         }
         users::write(&self.file, &all, Durability::Synced)
             .with_context(|| format!("cannot write {file}"))?;
@@ -157,7 +157,7 @@ impl Command {
         let mut old = String::new();
         if self.file.exists() {
             // refuses a file of another kind
-            Lasting::read(&self.file)?;
+            ApiTokens::read(&self.file)?;
             old = read_text(&self.file)?;
         }
         let is_other = |line: &&str| line.split(':').next().map(str::trim) != Some(name);

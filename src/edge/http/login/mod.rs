@@ -5,8 +5,8 @@
 
 mod accounts;
 pub(crate) mod command;
-mod keeper;
 pub(super) mod routes;
+mod sync;
 mod throttle;
 mod tokens;
 mod users;
@@ -24,8 +24,8 @@ use tokio::time::timeout;
 use utoipa::ToSchema;
 
 use self::accounts::{Account, Change};
-use self::keeper::{Command, Keeper, View};
-use self::tokens::{Claims, Lasting};
+use self::sync::{AccountSync, Command, View};
+use self::tokens::{ApiTokens, Claims};
 pub(super) use self::users::PASSWORD_CHARS_MIN;
 pub(crate) use self::users::Role;
 use self::verifier::Verifier;
@@ -57,20 +57,20 @@ pub(crate) struct Identity {
 #[derive(Default)]
 struct Secrets {
     key: Option<Vec<u8>>,
-    lasting: Lasting,
+    api_tokens: ApiTokens,
 }
 
 impl Secrets {
     fn read(settings: &LoginSettings) -> anyhow::Result<Self> {
         let key = settings.secret_file.as_deref().map_or(Ok(None), read_key);
-        let lasting = settings
+        let api_tokens = settings
             .tokens_file
             .as_deref()
-            .map(Lasting::read)
+            .map(ApiTokens::read)
             .transpose();
         Ok(Self {
             key: key.context("dashboard.secret-file")?,
-            lasting: lasting
+            api_tokens: api_tokens
                 .context("dashboard.tokens-file")?
                 .unwrap_or_default(),
         })
@@ -115,7 +115,7 @@ pub(crate) struct Login {
 }
 
 /// The task without which a [`Login`] can change nothing.
-pub(crate) struct LoginTask(Keeper, mpsc::Receiver<Command>);
+pub(crate) struct LoginTask(AccountSync, mpsc::Receiver<Command>);
 
 impl LoginTask {
     pub(crate) async fn run(self, cluster: Option<Proposer>) {
@@ -131,22 +131,22 @@ impl Login {
     pub(crate) fn open(settings: &LoginSettings) -> anyhow::Result<(Self, LoginTask)> {
         let of_comqtt = Some(Path::new(COMQTT_USERS_FILE)).filter(|path| path.exists());
         let users_file = settings.users_file.as_deref().or(of_comqtt);
-        let keeper = Keeper::open(
+        let account_sync = AccountSync::open(
             &settings.directory,
             users_file,
             settings.creates_first_admin,
         );
-        let keeper = keeper.context("dashboard.users-file")?;
+        let account_sync = account_sync.context("dashboard.users-file")?;
         let (commands, received) = mpsc::channel(CHANGES_MAX);
         let login = Self {
             settings: settings.clone(),
-            users_file: keeper.users_file().to_owned(),
+            users_file: account_sync.users_file().to_owned(),
             secrets: watch::Sender::new(Secrets::read(settings)?),
-            view: keeper.view(),
+            view: account_sync.view(),
             commands,
             verifier: Verifier::new(),
         };
-        Ok((login, LoginTask(keeper, received)))
+        Ok((login, LoginTask(account_sync, received)))
     }
 
     /// Admits nobody, and has no files. It is for a node without an HTTP listener.
@@ -212,7 +212,7 @@ impl Login {
         token: &str,
         cluster: Option<&Proposer>,
     ) -> Option<Identity> {
-        if let Some((name, role)) = self.secrets.borrow().lasting.find(token) {
+        if let Some((name, role)) = self.secrets.borrow().api_tokens.find(token) {
             return Some(Identity {
                 name: name.clone(),
                 role: *role,
@@ -260,7 +260,7 @@ impl Login {
         if let Some(cluster) = cluster {
             let catch_up = async {
                 cluster.catch_up().await.ok()?;
-                let version = cluster.record(keeper::RECORD)?.version;
+                let version = cluster.record(sync::RECORD)?.version;
                 self.view
                     .clone()
                     .wait_for(|view| view.version >= version)

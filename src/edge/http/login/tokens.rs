@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The two kinds of token: the JWT of a login, and the lasting tokens of `dashboard.tokens-file`.
+//! The two kinds of token: the JWT of a login, and the long-lived API tokens of `dashboard.tokens-file`.
 
 use std::collections::HashMap;
 use std::path::Path;
@@ -56,9 +56,9 @@ impl Claims {
 
 /// Name and role by a token's SHA-256. A lookup by digest tells nothing about a token through its timing.
 #[derive(Default)]
-pub(super) struct Lasting(HashMap<String, (String, Role)>);
+pub(super) struct ApiTokens(HashMap<String, (String, Role)>);
 
-impl Lasting {
+impl ApiTokens {
     pub(super) fn read(path: &Path) -> anyhow::Result<Self> {
         let shown = path.display();
         let text = read_text(path).with_context(|| format!("cannot read {shown}"))?;

@@ -19,7 +19,7 @@ use crate::settings::side_file::read_text;
 const BCRYPT_COST: u32 = 10;
 /// bcrypt ignores the rest of a longer password.
 const PASSWORD_BYTES_MAX: usize = 72;
-/// Of a new password; an existing one may be shorter.
+/// The minimum length of a new password. An existing password may be shorter.
 pub(crate) const PASSWORD_CHARS_MIN: usize = 8;
 /// The password of comqtt's sample file.
 pub(super) const SAMPLE_PASSWORD: &str = "admin";

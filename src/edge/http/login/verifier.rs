@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Checks passwords one at a time, off the edge thread. An attempt that is throttled or finds no place costs no hash.
+//! Checks passwords one at a time, off the edge thread. An attempt that is throttled or finds the queue full costs no hash.
 
 use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use super::throttle::{Attempt, Throttle};
 use crate::blocking::blocking;
 
-/// Attempts that may wait, of familiar addresses and of all others.
+/// The most attempts that may wait, counted separately for familiar addresses and for all others.
 const WAITING_MAX: usize = 32;
 /// Stands in for an unknown user's hash, so that the time of a refusal does not tell which users exist.
 pub(super) const DECOY: &str = "$2b$10$.....................................................";
@@ -20,7 +20,7 @@ pub(super) struct Throttled(pub(super) Duration);
 
 pub(super) struct Verifier {
     throttle: Arc<Mutex<Throttle>>,
-    /// Separate places, so that a flood from strangers leaves room for the operator.
+    /// Separate queues, so that a flood from strangers leaves room for the operator.
     familiar: Semaphore,
     strangers: Semaphore,
     turn: Arc<Semaphore>,
@@ -47,12 +47,12 @@ impl Verifier {
         let attempt = lock(&self.throttle).attempt(address, username);
         self.admit(attempt)?;
         let is_familiar = lock(&self.throttle).is_familiar(attempt);
-        let places = if is_familiar {
+        let permits = if is_familiar {
             &self.familiar
         } else {
             &self.strangers
         };
-        let _place = places
+        let _permit = permits
             .try_acquire()
             .map_err(|_| Throttled(Duration::from_secs(1)))?;
         let hash = stored.await;

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! This node's place in its cluster.
+//! This node's links, drain state and membership in its cluster.
 
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;

@@ -12,7 +12,7 @@ const CONNECT_BYTES_MIN: u32 = 14;
 
 impl Settings {
     /// One message for each problem that would keep the node from serving clients. Each says what to change.
-    pub(crate) fn obstacles(&self) -> Vec<String> {
+    pub(crate) fn unusable_reasons(&self) -> Vec<String> {
         let mut found = Vec::new();
         let bytes = self.capabilities.packet_bytes_max;
         if bytes < CONNECT_BYTES_MIN {

@@ -54,28 +54,28 @@ struct Shared {
 }
 
 /// Starts the writer thread. Returns the queue for the logger, and the handle for `main`.
-pub(super) fn start(sinks: Sinks, lines_max: usize) -> io::Result<(Lane, LogHandle)> {
+pub(super) fn start(sinks: Sinks, lines_max: usize) -> io::Result<(Queue, LogHandle)> {
     let (sender, receiver) = sync_channel(lines_max);
     let shared = Arc::new(Shared::default());
     let writer = Writer {
         receiver,
         shared: Arc::clone(&shared),
         sinks,
-        dropped_told: 0,
+        dropped_reported: 0,
         answers: Vec::new(),
     };
     std::thread::Builder::new()
         .name(WRITER.to_owned())
         .spawn(move || writer.run())?;
-    let lane = Lane {
+    let queue = Queue {
         sender: sender.clone(),
         shared: Arc::clone(&shared),
     };
-    Ok((lane, LogHandle { sender, shared }))
+    Ok((queue, LogHandle { sender, shared }))
 }
 
 /// The logger's output. Each `write` must be exactly one line from [`write_framed`].
-pub(super) struct Lane {
+pub(super) struct Queue {
     sender: SyncSender<Entry>,
     shared: Arc<Shared>,
 }
@@ -86,7 +86,7 @@ pub(super) fn write_framed(mut to: impl Write, level: Level, line: &str) -> io::
     to.write_all(line.as_bytes())
 }
 
-impl Write for Lane {
+impl Write for Queue {
     fn write(&mut self, framed: &[u8]) -> io::Result<usize> {
         if let Some((&level, line)) = framed.split_first() {
             let level = Level::iter()
@@ -206,9 +206,9 @@ pub(super) struct Sinks {
     /// Must return [`io::ErrorKind::WouldBlock`] instead of blocking, so that a stalled console does not delay the files.
     console: Option<Box<dyn Write + Send>>,
     /// Lines for the console that were not written yet.
-    waiting: Vec<u8>,
+    buffer: Vec<u8>,
     /// Lines that the console lost because `buffer` was full, and that are not reported yet.
-    unread: u64,
+    console_lost: u64,
     files: Vec<FileSink>,
     format: LogFormat,
 }
@@ -221,8 +221,8 @@ impl Sinks {
     ) -> Self {
         Self {
             console,
-            waiting: Vec::new(),
-            unread: 0,
+            buffer: Vec::new(),
+            console_lost: 0,
             files,
             format,
         }
@@ -230,10 +230,10 @@ impl Sinks {
 
     fn take(&mut self, level: Level, line: &[u8]) {
         if self.console.is_some() {
-            if self.waiting.len() < CONSOLE_BYTES_MAX {
-                self.waiting.extend_from_slice(line);
+            if self.buffer.len() < CONSOLE_BYTES_MAX {
+                self.buffer.extend_from_slice(line);
             } else {
-                self.unread += 1;
+                self.console_lost += 1;
             }
         }
         for sink in self.files.iter_mut().filter(|sink| sink.levels.take(level)) {
@@ -243,7 +243,7 @@ impl Sinks {
 
     /// Writes the buffered lines to all outputs, and reports files that have begun to fail.
     fn write(&mut self) {
-        let mut troubles = Vec::new();
+        let mut errors = Vec::new();
         for sink in &mut self.files {
             match sink.file.write() {
                 Ok(true) => sink.is_failing = false,
@@ -251,7 +251,7 @@ impl Sinks {
                 Ok(false) => {}
                 Err(error) if !sink.is_failing => {
                     sink.is_failing = true;
-                    troubles.push(format!(
+                    errors.push(format!(
                         "cannot write the log file {}: {error}",
                         sink.file.path().display()
                     ));
@@ -259,12 +259,12 @@ impl Sinks {
                 Err(_) => {}
             }
         }
-        for trouble in troubles {
+        for error in errors {
             if self.console.is_some() {
-                self.waiting
-                    .extend(self.own_line(Level::Error, &trouble).into_bytes());
+                self.buffer
+                    .extend(self.own_line(Level::Error, &error).into_bytes());
             } else {
-                super::tell_console(&trouble);
+                super::write_stderr(&error);
             }
         }
         self.write_console();
@@ -275,33 +275,33 @@ impl Sinks {
             return;
         };
         let mut written = 0;
-        while written < self.waiting.len() {
-            match console.write(&self.waiting[written..]) {
+        while written < self.buffer.len() {
+            match console.write(&self.buffer[written..]) {
                 Ok(bytes) if bytes > 0 => written += bytes,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
                 // the console is gone, and there is nowhere to report that: discard the lines
-                Ok(_) | Err(_) => written = self.waiting.len(),
+                Ok(_) | Err(_) => written = self.buffer.len(),
             }
         }
-        self.waiting.drain(..written);
+        self.buffer.drain(..written);
     }
 
     fn console_is_behind(&self) -> bool {
-        !self.waiting.is_empty() || self.unread > 0
+        !self.buffer.is_empty() || self.console_lost > 0
     }
 
     /// Once the console's buffer has room, adds a line about the console's lost lines and returns their number. Otherwise 0.
-    fn take_unread(&mut self) -> u64 {
-        if self.unread == 0 || self.waiting.len() >= CONSOLE_BYTES_MAX {
+    fn take_console_lost(&mut self) -> u64 {
+        if self.console_lost == 0 || self.buffer.len() >= CONSOLE_BYTES_MAX {
             return 0;
         }
-        let unread = std::mem::take(&mut self.unread);
+        let console_lost = std::mem::take(&mut self.console_lost);
         let message =
-            format!("{unread} log lines are missing here, because nobody read this console");
+            format!("{console_lost} log lines are missing here, because nobody read this console");
         let line = self.own_line(Level::Warn, &message);
-        self.waiting.extend_from_slice(line.as_bytes());
-        unread
+        self.buffer.extend_from_slice(line.as_bytes());
+        console_lost
     }
 
     /// Formats a message of the writer itself, which does not pass through the queue.
@@ -320,26 +320,26 @@ impl Sinks {
         )
     }
 
-    fn say(&mut self, level: Level, message: &str) {
+    fn log_own(&mut self, level: Level, message: &str) {
         let line = self.own_line(level, message);
         self.take(level, line.as_bytes());
     }
 
     fn reopen(&mut self) {
-        let mut troubles = Vec::new();
+        let mut errors = Vec::new();
         for sink in &mut self.files {
             if let Err(error) = sink.file.reopen() {
-                troubles.push(format!(
+                errors.push(format!(
                     "cannot reopen the log file {}, it stays as it is: {error}",
                     sink.file.path().display()
                 ));
             }
         }
-        if troubles.is_empty() && !self.files.is_empty() && log::max_level() >= Level::Info {
-            self.say(Level::Info, "log files reopened (SIGHUP)");
+        if errors.is_empty() && !self.files.is_empty() && log::max_level() >= Level::Info {
+            self.log_own(Level::Info, "log files reopened (SIGHUP)");
         }
-        for trouble in troubles {
-            self.say(Level::Error, &trouble);
+        for error in errors {
+            self.log_own(Level::Error, &error);
         }
     }
 
@@ -356,7 +356,7 @@ struct Writer {
     shared: Arc<Shared>,
     sinks: Sinks,
     /// How many of the dropped lines the log has already reported.
-    dropped_told: u64,
+    dropped_reported: u64,
     /// The callers of `flush` and `shutdown` that wait for a reply.
     answers: Vec<SyncSender<()>>,
 }
@@ -383,7 +383,7 @@ impl Writer {
                 let more = !stop && lines < BATCH_LINES;
                 entry = more.then(|| self.receiver.try_recv().ok()).flatten();
             }
-            self.tell_dropped();
+            self.report_dropped();
             self.sinks.write();
             if self.shared.reopen.swap(false, Ordering::AcqRel) {
                 self.sinks.reopen();
@@ -394,7 +394,7 @@ impl Writer {
                 let deadline = Instant::now() + SHUTDOWN;
                 while self.sinks.console_is_behind() && Instant::now() < deadline {
                     std::thread::park_timeout(CONSOLE_RETRY);
-                    self.tell_dropped();
+                    self.report_dropped();
                     self.sinks.write_console();
                 }
             }
@@ -422,16 +422,19 @@ impl Writer {
         }
     }
 
-    fn tell_dropped(&mut self) {
-        let unread = self.sinks.take_unread();
-        let total = self.shared.dropped.fetch_add(unread, Ordering::Relaxed);
-        let dropped = total - self.dropped_told;
-        self.dropped_told = total + unread;
+    fn report_dropped(&mut self) {
+        let console_lost = self.sinks.take_console_lost();
+        let total = self
+            .shared
+            .dropped
+            .fetch_add(console_lost, Ordering::Relaxed);
+        let dropped = total - self.dropped_reported;
+        self.dropped_reported = total + console_lost;
         if dropped > 0 {
             let message = format!(
                 "{dropped} log lines were dropped, because the log could not be written fast enough"
             );
-            self.sinks.say(Level::Warn, &message);
+            self.sinks.log_own(Level::Warn, &message);
         }
     }
 }

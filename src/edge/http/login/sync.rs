@@ -2,7 +2,7 @@
 //! The task that keeps the [`Accounts`] in sync with the users file, the state file and the cluster's record.
 //!
 //! ```text
-//! users file ◄─ import, export ─► keeper ◄─ compare-and-set ─► record in raft
+//! users file ◄─ import, export ─►  task  ◄─ compare-and-set ─► record in raft
 //!                                   ├─► state file: this node's copy, for a start without a leader
 //!                                   └─► view: what requests are judged by
 //! ```
@@ -63,7 +63,7 @@ struct State {
     imported: Option<Vec<User>>,
 }
 
-pub(super) struct Keeper {
+pub(super) struct AccountSync {
     directory: PathBuf,
     users_file: PathBuf,
     /// The users file as it was last read; `None` if it is missing.
@@ -78,7 +78,7 @@ pub(super) struct Keeper {
     view: watch::Sender<Arc<View>>,
 }
 
-impl Keeper {
+impl AccountSync {
     /// Reads the files, and writes nothing.
     ///
     /// # Errors
@@ -108,7 +108,7 @@ impl Keeper {
             copy_of: None,
             imported: None,
         });
-        let mut keeper = Self {
+        let mut account_sync = Self {
             directory: directory.to_owned(),
             users_file: users_file.map_or(own_file, Path::to_owned),
             file,
@@ -120,15 +120,15 @@ impl Keeper {
             view: watch::Sender::default(),
         };
         // on a single node, deleting the users file deletes the users
-        if keeper.file.is_none()
+        if account_sync.file.is_none()
             && !is_file_bad
-            && keeper.state.copy_of.is_none()
-            && keeper.state.imported.is_some()
+            && account_sync.state.copy_of.is_none()
+            && account_sync.state.imported.is_some()
         {
-            keeper.file = Some(Vec::new());
+            account_sync.file = Some(Vec::new());
         }
-        keeper.publish();
-        Ok(keeper)
+        account_sync.publish();
+        Ok(account_sync)
     }
 
     pub(super) fn users_file(&self) -> &Path {
