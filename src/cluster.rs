@@ -43,27 +43,27 @@ use crate::restart;
 use crate::settings::{ClusterSettings, LinkTlsSettings, RaftBootstrap};
 use crate::tls;
 
-/// Lanes to other nodes: to all that a cluster may have, and to some that come before others are quite gone.
+/// The number of streams to peers: enough for the largest cluster, and for nodes that join before others are fully removed.
 pub(crate) const NODES_MAX: u8 = 15;
 const _: () = assert!(NODES_MAX as usize >= MEMBERS_MAX + 2);
-/// The identity of nodes that were not given a secret; they link on loopback only.
+/// The secret of nodes that have no secret file. Such nodes link on loopback only.
 const NO_SECRET: &str = "corqtt: no secret, on loopback only";
 
-/// The ends of what shards send to the tables and to other nodes.
+/// The mailboxes from the shards to the cluster thread, and the lease that they share.
 #[derive(Debug)]
 pub(crate) struct Lanes {
-    /// As shards number them behind themselves: the tables, then the nodes.
+    /// One mailbox per stream, numbered after the shards: first the stream to the replicated tables, then those to peers.
     pub(crate) senders: Vec<Sender<ToShard>>,
     receivers: Vec<Receiver<ToShard>>,
-    /// Of what is asked and said of clients.
+    /// The mailbox for claims and other requests about clients. `requests` is its receiver.
     pub(crate) claims: Sender<ToCluster>,
     said: Receiver<ToCluster>,
-    /// How long the shards may trust the tables.
+    /// Until when the shards may trust the replicated tables.
     pub(crate) lease: Arc<Lease>,
 }
 
 impl Lanes {
-    /// Those of a node.
+    /// Creates the mailboxes of one node.
     ///
     /// # Errors
     /// When the process has no file descriptor left.
@@ -84,19 +84,19 @@ impl Lanes {
     }
 }
 
-/// A node of a cluster.
+/// The main thread's handle to the cluster thread.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     core: Core,
     hand_overs: Arc<HandOvers>,
     member: Arc<Member>,
     files: Files,
-    /// Those in force; their `Debug` shows no secret.
+    /// The credentials in force. Their `Debug` shows no secret.
     credentials: Mutex<Credentials>,
     roster_file: Option<RosterFile>,
 }
 
-/// Where what this node proves itself with comes from.
+/// The files with which this node authenticates to its peers.
 #[derive(Debug)]
 struct Files {
     secret: Option<PathBuf>,
@@ -105,25 +105,25 @@ struct Files {
 
 type Owner = Arc<dyn Fn(&str) -> usize + Send + Sync>;
 
-/// What a node's cluster needs to know of the node.
+/// What the cluster thread needs to know about this node.
 pub(crate) struct Node<'a> {
     pub(crate) name: &'a str,
-    /// What it keeps of its cluster.
+    /// The Raft directory.
     pub(crate) directory: &'a Path,
     pub(crate) inboxes: Vec<Sender<ToShard>>,
-    /// Which shard a client id belongs to.
+    /// Maps a client id to the index of its shard.
     pub(crate) owner: Owner,
     /// How long a client waits for its CONNACK.
     pub(crate) connect_timeout: Duration,
-    /// How long one that is sent away has to come back, before its will is sent.
+    /// How long a client that a drain disconnects has to reconnect before its will is published.
     pub(crate) drain_timeout: Duration,
-    /// What its shards know of retained messages.
+    /// The retained-message and link state that the shards share.
     pub(crate) copies: Arc<Copies>,
-    /// What expires here does so by it.
+    /// The clock by which sessions and messages expire.
     pub(crate) calendar: Calendar,
-    /// One that no shard has, for the cluster's thread.
+    /// A CPU without a shard, to pin the cluster thread to.
     pub(crate) cpu: Option<usize>,
-    /// The other nodes' stores, if it can open them.
+    /// Access to the stores of dead nodes, for adoption. `None` unless the store is Redis.
     pub(crate) estates: Option<Arc<dyn Estates>>,
 }
 
@@ -160,8 +160,9 @@ impl Mailboxes for Inboxes {
 }
 
 impl Cluster {
-    /// Begins; `tell` hears once when clients may come: this node is a member, its rows are in the tables, and it may
-    /// trust them; with `minority-start` also if it is cut off. It is dropped if that will never be: then the process is sent SIGTERM.
+    /// Starts the cluster thread. `ready` gets one message when clients may connect: the node is a member, has announced its
+    /// rows and holds a lease, or is cut off and has `minority-start`. If the node can never become ready, `ready` is
+    /// dropped and the process gets SIGTERM.
     ///
     /// # Errors
     /// When an address, a directory or the secret cannot be used.
@@ -257,32 +258,32 @@ impl Cluster {
         self.member.exclusion()
     }
 
-    /// Who knows the cluster, as this node sees it.
+    /// A handle through which other threads query and change the cluster.
     pub(crate) fn proposer(&self) -> Proposer {
         self.core.proposer()
     }
 
-    /// Has other nodes take this one's sessions and what its outboxes hold. False: not all of that happened `within` that time.
+    /// Hands this node's sessions and outboxes over to other nodes. Returns false if that did not finish in time.
     pub(crate) fn give_all(&self, within: Duration) -> bool {
         let hand_overs = self.hand_overs.clone();
         self.give(within, async move { hand_overs.give_all().await })
             .is_some()
     }
 
-    /// Has other nodes take the sessions of the connected clients, if they can. False: time ran out.
+    /// Hands the sessions of connected clients over to other nodes, where possible. Returns false if time ran out.
     pub(crate) fn give_connected(&self, within: Duration) -> bool {
         let hand_overs = self.hand_overs.clone();
         self.give(within, async move { hand_overs.give_connected().await })
             .is_some()
     }
 
-    /// With a roster, prepares this node never to come back: other nodes take what it keeps, and at its stop its vote. A
-    /// quarter of the time is left for what comes behind.
+    /// With a roster, prepares for this node never coming back: hands its sessions and messages over, and arranges to give
+    /// up its vote when it stops. Leaves a quarter of the remaining time for the later steps.
     pub(crate) fn vacate(&self, deadline: Instant) {
         let (Some(file), None) = (&self.roster_file, self.exclusion()) else {
             return;
         };
-        // it may have changed just before the signal; its errors are logged by the task that follows it
+        // the roster may have changed just before the signal; `RosterFile::follow` logs any error
         let _ = file.refresh();
         let left = || deadline.saturating_duration_since(Instant::now());
         let hand_overs = self.hand_overs.clone();
@@ -296,7 +297,7 @@ impl Cluster {
             .step_down_at_stop(is_empty == Some(true), left());
     }
 
-    /// `None`: time ran out.
+    /// Runs `giving` on the cluster thread and waits for it. Cancels it and returns `None` after `within`.
     fn give<T: Send + 'static>(
         &self,
         within: Duration,
@@ -304,7 +305,7 @@ impl Cluster {
     ) -> Option<T> {
         let (done, is_done) = mpsc::channel();
         let giving = self.proposer().spawn(async move {
-            // nobody listens any more if it took too long
+            // after a timeout the receiver is gone
             let _ = done.send(giving.await);
         });
         let outcome = is_done.recv_timeout(within).ok();
@@ -312,7 +313,8 @@ impl Cluster {
         outcome
     }
 
-    /// Tells the others that this node is gone, for good if it is to leave, and ends. False if it was none of them any more.
+    /// Tells the peers that this node stops or leaves, and ends the cluster thread. Returns false if the node was no longer
+    /// a member.
     pub(crate) fn stop(self, farewell: Farewell) -> bool {
         self.member.expect_stop();
         self.core.stop(farewell);
@@ -320,7 +322,7 @@ impl Cluster {
     }
 }
 
-/// The member of a node whose cluster thread has not started yet; `tell` as for [`Cluster::start`].
+/// Creates the [`Member`], before the cluster thread starts. `ready` is as for [`Cluster::start`].
 ///
 /// # Errors
 /// When there are no random numbers, or too many shards.
@@ -347,14 +349,14 @@ pub(crate) fn member(
         ready: tell,
         stop_broker,
     };
-    // what shards said before they were started is what their store had
+    // the requests that the shards have queued so far describe the sessions that they restored
     let mut restored = Vec::new();
     lanes.said.drain(&mut restored);
 
     Ok(Member::new(settings, Inboxes(node.inboxes), restored))
 }
 
-/// The cluster thread has started: from now on it passes what the `shards` send on their lanes to the member.
+/// Spawns the tasks that pass the shards' messages to `member` on the cluster thread. `shards` is the number of shards.
 pub(crate) fn attend(
     member: &Arc<Member>,
     proposer: &Proposer,
@@ -390,7 +392,7 @@ fn rejoining(mut ear: impl FnMut(CoreEvent)) -> impl FnMut(CoreEvent) {
 }
 
 fn stop_broker() {
-    // main takes it, as from anybody else
+    // the main thread handles this like any other SIGTERM
     if let Err(error) = kill(Pid::this(), Signal::SIGTERM) {
         panic!("the broker cannot stop itself: {error}");
     }
@@ -443,7 +445,7 @@ pub(crate) fn core_settings(
     })
 }
 
-/// The thread that this is called on stays on a CPU.
+/// Pins the calling thread to `cpu`.
 fn pin(cpu: usize) {
     let mut only = CpuSet::new();
     only.set(cpu);
@@ -452,7 +454,7 @@ fn pin(cpu: usize) {
     }
 }
 
-/// Handles what comes through a lane, on the thread that this is spawned on.
+/// Calls `handle` for each message of a mailbox, on the runtime that this is spawned on.
 async fn each<T>(receiver: Receiver<T>, handle: impl FnMut(T)) {
     if let Err(error) = polled::each(receiver, handle).await {
         panic!("the cluster's thread cannot wait for the shards: {error}");

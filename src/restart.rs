@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::logging;
 
-/// For whichever thread has the process begin anew.
+/// The log, so that any thread can flush it before a restart.
 static LOG: OnceLock<logging::LogHandle> = OnceLock::new();
 
 /// Names the log to flush before a restart.
@@ -15,14 +15,13 @@ pub(crate) fn set_log(log: &logging::LogHandle) {
     LOG.get_or_init(|| log.clone());
 }
 
-/// Runs this program again in this process, as after a crash: for a node whose memory is of no use any more. Returns only if
-/// that fails.
+/// Replaces this process with a fresh run of the program, which then recovers as after a crash. Returns only if that fails.
 pub(crate) fn begin_anew() -> std::io::Error {
     if let Some(log) = LOG.get() {
-        // a log that hangs holds nothing up
+        // restart even if the flush times out
         let _ = log.flush(Duration::from_secs(1));
     }
-    // the file may have been replaced since
+    // if the executable was replaced since the start, use the running image through `/proc/self/exe`
     let program = std::env::current_exe().ok().filter(|path| path.exists());
     let mut again = std::process::Command::new(program.unwrap_or_else(|| "/proc/self/exe".into()));
     let mut words = std::env::args_os();

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The file of `--cluster-secret-file`: one secret per line. A node proves the first and accepts all.
+//! The file of `--cluster-secret-file`: one secret per line. A node authenticates with the first, and accepts any of them.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use anyhow::{Context, ensure};
 
 use crate::settings::side_file::{Comments, read_commented};
 
-/// The secrets of a file, without blank lines and comments: a comment is no secret, and two clusters may have the same.
+/// Reads the secrets. Comments are skipped: two clusters may have the same comment, which must not act as a shared secret.
 pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<String>> {
     let shown = path.display();
     let text = read_commented(path, Comments::Lines(|line| !is_secret(line)))

@@ -11,7 +11,7 @@ use corqtt_port::{ConnectionKey, claims};
 use super::*;
 use crate::settings::Settings;
 
-/// What a node sees of a cluster of these, itself the first, where nobody leads.
+/// The status of a leaderless cluster with these members, as the first of them sees it.
 pub(crate) fn status_of(names: &[&str]) -> CoreStatus {
     let id = |id| NodeId::new(id).expect("it is not 0");
     let members = (1..).zip(names).map(|(number, name)| MemberStatus {
@@ -38,7 +38,7 @@ pub(crate) fn status_of(names: &[&str]) -> CoreStatus {
     }
 }
 
-/// A node without shards: what they would be told comes here.
+/// A node without shards. The messages for its shard arrive in `inbox`.
 struct Alone {
     cluster: Cluster,
     claims: Sender<ToCluster>,
@@ -82,7 +82,7 @@ impl Alone {
         }
     }
 
-    /// One of two could not go.
+    /// Waits until the cluster has `count` voters. With only two, losing one would lose the majority.
     fn has_voters(&self, count: usize) {
         let deadline = Instant::now() + Duration::from_secs(40);
         let votes = || {
@@ -96,7 +96,7 @@ impl Alone {
         }
     }
 
-    /// What becomes of a client whose session ends with it.
+    /// Claims `client_id` for a clean session, and returns the verdict.
     fn verdict(&self, client_id: &str) -> claims::Verdict {
         self.claims.push(ToCluster::Claim(claims::Claim {
             shard: ShardId(0),
@@ -123,7 +123,7 @@ impl Alone {
         }
     }
 
-    /// The last thing that its shard hears of a ban is this one.
+    /// Waits until the shard's latest news of a ban on `client_id` is `banned`.
     fn hears(&self, client_id: &str, banned: bool) {
         let deadline = Instant::now() + Duration::from_secs(40);
         let (mut told, mut last) = (Vec::new(), None);
@@ -147,7 +147,7 @@ impl Alone {
 
 const NODES: usize = 3;
 
-/// One of gossip for each node, and then one of links.
+/// Free ports for gossip and for links.
 fn free_ports() -> Vec<u16> {
     // below the ports that the kernel and the Python tests give out, so nobody takes one before its node starts
     const FIRST: u32 = 11_000;

@@ -18,25 +18,25 @@ use crate::tls::Shown;
 pub struct Broker {
     pub(super) shards: Vec<Driven>,
     pub(super) inboxes: Vec<Sender<ToShard>>,
-    /// Of the MQTT listeners and of HTTPS.
+    /// The certificates of the MQTT listeners and of HTTPS.
     pub(super) certificates: Vec<Shown>,
     pub(super) edge: Edge,
     /// Dropped after the shards have ended, so that their last packets reach the clients.
     pub(super) _quic: Option<QuicListeners>,
-    /// `None`: everybody may do everything.
+    /// `None`: authentication is off.
     pub(super) authority: Option<Authority>,
-    /// `None`: sessions end with the process.
+    /// `None`: the memory store, whose sessions end with the process.
     pub(super) keeper: Option<Keeper>,
-    /// `None`: a node by itself.
+    /// `None` on a single node.
     pub(super) cluster: Option<Cluster>,
     /// `None`: nothing is sent to Kafka.
     pub(super) bridge: Option<Bridge>,
-    /// How it takes leave of its cluster.
+    /// What this node does about its cluster at shutdown.
     pub(super) leave: Leave,
 }
 
 impl Broker {
-    /// Clients can connect: in a cluster not before this node is in it.
+    /// Whether clients can connect. In a cluster, that is only after this node has joined.
     #[must_use]
     pub fn is_serving(&self) -> bool {
         self.edge.is_serving()

@@ -18,14 +18,15 @@ use crate::settings::{
 use crate::tls::Shown;
 use crate::{cluster, memory, random};
 
-/// File descriptors that are not for connections.
+/// File descriptors that are reserved for uses other than client connections.
 const RESERVED_DESCRIPTORS: u64 = 512;
-/// What the QUIC thread may buffer before the shards next look at the size of the process.
+/// Memory that the QUIC thread may allocate between two of the shards' measurements of the process's size.
 const QUIC_HEADROOM_BYTES: u64 = 16 << 20;
-/// A limit of open files that leaves room for fewer connections was hardly meant.
+/// Warn if the limit of open files allows fewer connections than this.
 const CONNECTIONS_FEW: usize = 500;
 
-/// What holds without a store: each start has a seed of its own.
+/// Binds the listeners and builds the shards' configuration. The hash seed is random, until a store replaces it with its
+/// own.
 pub(crate) fn config(
     settings: &ExtendedSettings,
     certificates: &mut Vec<Shown>,
@@ -66,9 +67,9 @@ pub(crate) fn config(
     })
 }
 
-/// How the shards learn what the process takes.
+/// The function with which the shards measure the process's memory.
 fn taken_bytes(settings: &Settings) -> fn() -> u64 {
-    // In a small limit, the headroom would leave clients too little.
+    // under a small `memory-max`, the headroom would leave too little for clients
     let has_room = memory::limit(settings.limits.memory_bytes) >= 4 * QUIC_HEADROOM_BYTES;
     if settings.has_quic() && has_room {
         || memory::taken() + QUIC_HEADROOM_BYTES
@@ -88,7 +89,7 @@ const fn strategy(of: settings::GroupStrategy) -> Strategy {
     }
 }
 
-/// Raises the soft limit of file descriptors to the hard one; returns what holds then.
+/// Raises the soft limit of file descriptors to the hard limit, and returns the limit in force.
 fn raise_descriptors() -> u64 {
     let limit = getrlimit(Resource::Nofile);
     let raised = Rlimit {
@@ -104,13 +105,13 @@ fn raise_descriptors() -> u64 {
     }
 }
 
-/// What comes back to a shard that has no store.
+/// An empty restore channel, for a shard without a store.
 pub(crate) fn nothing() -> Restored {
     let (_, nothing) = mpsc::channel();
     nothing
 }
 
-/// Which shard a client id or topic belongs to.
+/// A function from a client id or topic to the index of the shard that owns it.
 pub(crate) fn owner(config: &Config) -> impl Fn(&str) -> usize + Send + Sync + 'static {
     let hasher = NameHasher::new(config.hash_seed);
     let shards = u64::from(config.shards);
@@ -136,7 +137,7 @@ fn capabilities(from: &settings::Capabilities) -> Capabilities {
     }
 }
 
-/// A limit that this machine cannot count to is none.
+/// Converts a limit to `usize`, saturating.
 fn size(limit: u64) -> usize {
     usize::try_from(limit).unwrap_or(usize::MAX)
 }

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Puts one request to every shard and waits for all answers.
+//! Sends one request to every shard and waits for all answers.
 
 use std::collections::BTreeSet;
 use std::time::Instant;
@@ -32,7 +32,7 @@ pub(super) fn ask_all(
     true
 }
 
-/// When every shard knows what the sessions of all others want, clients may come.
+/// Waits until every shard knows the subscriptions of all others, and then makes the shards accept clients.
 pub(super) fn open_to_clients(inboxes: &[Sender<ToShard>]) {
     ask_all(inboxes, None, ToShard::Restored);
     ask_all(inboxes, None, ToShard::Listen);

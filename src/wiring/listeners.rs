@@ -11,8 +11,8 @@ use crate::edge::Http;
 use crate::settings::{self, Address, Cidr, ListenerSettings, ListenerSocket};
 use crate::tls::Shown;
 
-/// The kernel lets one process bind an address twice, and would then deal out what connects to it. The settings were
-/// compared by their texts; here names are resolved.
+/// Fails if two listeners have the same address. The kernel allows one process to bind an address twice, and would spread
+/// the connections over both. The settings were checked only as text; here the names are resolved.
 pub(super) fn distinct(listeners: &[Listener], http: Option<&Http>) -> anyhow::Result<()> {
     let of_clients = listeners.iter();
     let of_clients = of_clients.filter_map(|of| Some((of.id.as_str(), of.bound.ip()?.into())));
@@ -25,7 +25,7 @@ pub(super) fn distinct(listeners: &[Listener], http: Option<&Http>) -> anyhow::R
     }
 }
 
-/// Opens a listener's addresses; a name may stand for several.
+/// Binds a listener's addresses, of which a host name may have several. Appends its certificates to `certificates`.
 pub(super) fn listen(
     listener: &ListenerSettings,
     record_bytes_max: Option<usize>,

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Builds the parts from the settings, connects them, and takes them down again.
+//! Builds the broker's components from the settings, connects them, and shuts them down.
 
 mod broker;
 mod config;

@@ -8,10 +8,10 @@ use rustix::thread::CpuSet;
 use crate::cluster;
 use crate::settings::{self, Settings};
 
-/// Shards that sets of shards have room for.
+/// A set of shards is a 64-bit mask. In a cluster, the streams to the tables and to peers take some of its bits.
 const SHARDS_MAX: usize = 64;
 
-/// How many shards, and a CPU for each (none: not pinned).
+/// The number of shards, and the CPU of each. An empty list means that the shards are not pinned.
 pub(super) fn placement(settings: &Settings) -> anyhow::Result<(u8, Vec<usize>)> {
     let available = std::thread::available_parallelism().map_or(1, usize::from);
     let (most, other_threads) = match settings.cluster {
@@ -69,14 +69,14 @@ fn allowed_cpus() -> anyhow::Result<Vec<usize>> {
     Ok(all.filter(|cpu| set.is_set(*cpu)).collect())
 }
 
-/// A CPU that no shard has, where each has its own.
+/// A CPU without a shard. `None` if there is none, or if the shards are not pinned.
 pub(super) fn spare_cpu(pinned: &[usize]) -> Option<usize> {
     let allowed = allowed_cpus().ok().filter(|_| !pinned.is_empty())?;
     allowed.into_iter().find(|cpu| !pinned.contains(cpu))
 }
 
-/// The first of them that this process cannot run on. Tried on a thread of its own: the CPUs that the process was started
-/// on are not all that it may have.
+/// The first of `cpus` that this process cannot run on. A temporary thread tries each, because a process may use more CPUs
+/// than its initial affinity mask has.
 fn unusable(cpus: &[usize]) -> Option<usize> {
     let may_run_on = |cpu: usize| {
         let mut set = CpuSet::new();
@@ -89,7 +89,7 @@ fn unusable(cpus: &[usize]) -> Option<usize> {
     std::thread::scope(|scope| scope.spawn(find).join()).unwrap_or_else(|_| cpus.first().copied())
 }
 
-/// What the settings ask of this machine that it does not have: CPUs, io_uring.
+/// An error for each thing that the settings need and this machine lacks: CPUs, io_uring, or the cluster's secret file.
 #[must_use]
 pub fn missing_here(settings: &Settings) -> Vec<anyhow::Error> {
     let placed = placement(settings);

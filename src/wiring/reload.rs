@@ -14,7 +14,7 @@ use crate::reload::Outcome;
 use crate::tls::Shown;
 use crate::watch::FileSet;
 
-/// What is reloaded as a whole.
+/// A component whose files are reloaded together.
 #[derive(Clone, Copy)]
 enum Part<'a> {
     Listener(&'a Shown),
@@ -47,8 +47,7 @@ impl Part<'_> {
 }
 
 impl Broker {
-    /// Reads every file again that may change under a running broker. What cannot be used changes nothing, and nobody is
-    /// disconnected.
+    /// Reads every reloadable file again. An invalid file changes nothing, and the listeners keep their connections.
     #[must_use]
     pub fn reload(&self) -> Vec<Outcome> {
         let certificates = self.certificates.iter().map(Shown::reload);
@@ -63,14 +62,14 @@ impl Broker {
     }
 }
 
-/// The files of a broker, by part. The main thread owns it.
+/// Watches a broker's reloadable files. The main thread owns it.
 pub(crate) struct Watcher<'a> {
     broker: &'a Broker,
     parts: Vec<(Part<'a>, FileSet)>,
 }
 
 impl<'a> Watcher<'a> {
-    /// `started`: before the broker read its first file.
+    /// `started` is a time before the broker read its first file.
     pub(crate) fn new(broker: &'a Broker, started: SystemTime) -> Self {
         let login = broker.edge.login();
         let parts = (broker.certificates.iter().map(Part::Listener))
@@ -107,7 +106,7 @@ impl<'a> Watcher<'a> {
         outcomes
     }
 
-    /// [`Broker::reload`]. What it reads is not read a second time.
+    /// Calls [`Broker::reload`], and forgets the pending changes so that the files are not read a second time.
     pub(crate) fn reload_all(&mut self) -> Vec<Outcome> {
         let began = SystemTime::now();
         for (_, files) in &mut self.parts {

@@ -13,16 +13,17 @@ use super::broker::Broker;
 use super::inboxes::ask_all;
 use crate::settings::Leave;
 
-/// What the store has to write what was acknowledged when the drain timeout has passed.
+/// How long the store may take to commit acknowledged data in an abrupt stop, such as after the drain timeout.
 const STORE_ENDS_WITHIN: Duration = Duration::from_secs(5);
-/// Why the broker did not end well.
+/// The error of [`Broker::drain`] for a node that is no longer a member.
 const NOT_IN_CLUSTER: &str = "because it is not in its cluster";
 
 impl Broker {
-    /// Takes the broker down: wills first, then goodbyes. With `--leave=now` neither: other nodes send the wills.
+    /// Shuts the broker down: publishes the wills, then disconnects the clients. With `--leave=now` in a cluster it does
+    /// neither, and other nodes publish the wills.
     ///
     /// # Errors
-    /// In words, what was wrong with its end: `timeout` passed before every connection was closed, say.
+    /// A phrase that completes "server stopped ...", for example when `timeout` passed with connections still open.
     pub fn drain(mut self, timeout: Duration) -> Result<(), &'static str> {
         let deadline = Instant::now() + timeout;
         if self
@@ -35,7 +36,7 @@ impl Broker {
         let is_abrupt = self.leave == Leave::Now && self.cluster.is_some();
         let bridge = self.bridge.take();
         let drained = self.drain_clients(timeout, deadline);
-        // last, since every goodbye is a record
+        // the bridge stops last, because every disconnect produces a record
         if let Some(bridge) = bridge {
             bridge.stop(if is_abrupt { Instant::now() } else { deadline });
         }
@@ -65,7 +66,7 @@ impl Broker {
                 }
             }
             if !self.step(step, deadline) {
-                // there is more to tell of than the cluster's
+                // report the timeout, which matters more than an error of the cluster
                 let _ = self.end_now();
                 return Err(
                     "at drain-timeout with connections left, or a store that had not answered",
@@ -94,7 +95,8 @@ impl Broker {
         }
     }
 
-    /// Whether other nodes have all that this one kept. A quarter of the time is left for what comes behind.
+    /// Hands all sessions and outboxes over to other nodes, and returns whether that succeeded. Leaves a quarter of the
+    /// remaining time for the later steps.
     fn give_all(&self, deadline: Instant) -> bool {
         let within = deadline.saturating_duration_since(Instant::now()) * 3 / 4;
         let is_given = self
@@ -109,7 +111,7 @@ impl Broker {
         is_given
     }
 
-    /// Lets the connected clients resume their sessions elsewhere. Half of the time is left for the goodbyes.
+    /// Hands the sessions of connected clients over to other nodes. Leaves half of the remaining time for the disconnects.
     fn give_connected(&self, deadline: Instant) {
         let within = deadline.saturating_duration_since(Instant::now()) / 2;
         if self
@@ -123,8 +125,8 @@ impl Broker {
         }
     }
 
-    /// What was acknowledged is written, and other nodes need not find out; clients see their connections end with the
-    /// process.
+    /// Stops without a drain: commits what was acknowledged, and tells the cluster that this node is gone. The clients'
+    /// connections close when the process exits.
     fn end_now(self) -> Result<(), &'static str> {
         if let Some(keeper) = self.keeper {
             keeper.stop_within(STORE_ENDS_WITHIN);

@@ -38,10 +38,10 @@ use crate::store::{self, Keeper, Opened};
 use crate::tls::Shown;
 
 impl Broker {
-    /// Starts everything; clients can connect when it returns, or, in a cluster, when this node is in it.
+    /// Starts the broker. Clients can connect when this returns or, in a cluster, once the node has joined.
     ///
     /// # Errors
-    /// When an address is taken, a CPU cannot be had, or the process runs out of something.
+    /// When an address is in use, a CPU or file cannot be used, or the process has no thread or file descriptor left.
     pub fn start(
         settings: &Settings,
         edges: Edges,
@@ -52,10 +52,10 @@ impl Broker {
         Self::start_extended(&settings.clone().into(), edges, notifier, signals, log)
     }
 
-    /// As [`Broker::start`], with all keys.
+    /// Like [`Broker::start`], and also applies the settings that only [`ExtendedSettings`] has.
     ///
     /// # Errors
-    /// When an address is taken, a CPU cannot be had, or the process runs out of something.
+    /// When an address is in use, a CPU or file cannot be used, or the process has no thread or file descriptor left.
     pub fn start_extended(
         settings: &ExtendedSettings,
         edges: Edges,
@@ -74,7 +74,7 @@ impl Broker {
         );
         let bridge = bridge::Config::of(settings)?;
         let auth = auth::Config::read(settings)?;
-        // a second broker is told of the address that is taken before it makes or opens anything
+        // bind first, so that a second broker fails on the address before it creates or opens any file
         let (config, certificates, http) = bind(settings)?;
         forget_if_removed(raft_dir, || {
             let sessions = store::clear(&settings.base)?;
@@ -82,7 +82,7 @@ impl Broker {
             anyhow::Ok(())
         })
         .context("the data of this removed node cannot be deleted")?;
-        // without a store it is there at once
+        // without a store the start is fast, and needs no startup server
         let has_store = settings.storage.way != StorageWay::Memory;
         let meanwhile = http.as_ref().filter(|_| has_store);
         let meanwhile = meanwhile.map(Http::answer_meanwhile).transpose();
@@ -97,7 +97,7 @@ impl Broker {
         let bridge = bridge
             .map(|config| Bridge::start(config, &inboxes))
             .transpose()?;
-        // late: it ends a broker that has the same redis
+        // open the store late, because opening it stops any other broker that uses the same Redis keys
         let (mut node, restored) = Node::with_store(settings, edges, config, inboxes)?;
         node.bridge = bridge;
         node.authority = auth
@@ -147,7 +147,7 @@ fn bind(settings: &ExtendedSettings) -> anyhow::Result<(Config, Vec<Shown>, Opti
     Ok((config, certificates, http))
 }
 
-/// What the earlier phases of a start leave for the later ones.
+/// The state that the earlier phases of a start pass to the later ones.
 struct Node<'a> {
     settings: &'a ExtendedSettings,
     edges: Edges,
@@ -187,7 +187,7 @@ impl<'a> Node<'a> {
             }
             None => (None, Vec::new()),
         };
-        // in a cluster nobody listens before this node is in it
+        // a shard with a restore channel waits to be told to listen, which every shard of a cluster node must do
         restored.resize_with(inboxes.len(), || settings.cluster.is_some().then(nothing));
         let node = Self {
             settings,
@@ -255,7 +255,7 @@ impl<'a> Node<'a> {
         Ok(shards.collect::<Result<_, _>>()?)
     }
 
-    /// Starts the cluster thread, in cluster mode. `joined` hears when clients may connect.
+    /// Starts the cluster thread, in cluster mode. `joined` gets a message when clients may connect.
     fn start_cluster(
         &self,
         lanes: Option<Lanes>,
@@ -362,9 +362,9 @@ impl<'a> Node<'a> {
             let (inboxes, notifier) = (inboxes.clone(), notifier.clone());
             let serving = edge.serving();
             let open = move || {
-                // until then more time is asked for
+                // while this guard lives, systemd's start timeout keeps being extended
                 let _asking = asking;
-                // else it never will be in it, or stops before
+                // an error means that the node will never join, or is stopping
                 if joining.recv().is_ok() {
                     open_to_clients(&inboxes);
                     if let Some(reference) = reference {
@@ -386,7 +386,7 @@ impl<'a> Node<'a> {
     }
 }
 
-/// Starts the store's thread; what each shard takes its sessions from.
+/// Starts the store thread. Also returns the channel from which each shard restores its sessions.
 fn keep(
     opened: Opened,
     config: &Config,
