@@ -159,6 +159,11 @@ const fn number(min: u64, max: u64) -> Kind {
     Kind::Number { min, max }
 }
 
+const LINK_STALL_MIN_SECS: u64 = 1;
+// A peer's commit delay alone must never make its link count as stalled.
+const _: () =
+    assert!(corqtt_shards::COMMIT_HOLD_MAX.as_millis() < LINK_STALL_MIN_SECS as u128 * 1000);
+
 const fn seconds(min: u64, max: u64) -> Kind {
     Kind::Duration {
         unit: Unit::Seconds,
@@ -390,7 +395,7 @@ pub(super) const ROWS: &[Row] = &[
          replaced after 4 to 7 times this; set it equally on every node"),
     key("cluster.fence-timeout", seconds(1, 3600), Is("10s"),
         "time after which a node that is cut off closes connections of persistent sessions"),
-    key("cluster.link-stall", seconds(1, 3600), Is("3s"),
+    key("cluster.link-stall", seconds(LINK_STALL_MIN_SECS, 3600), Is("3s"),
         "time after which a peer that acknowledges nothing counts as stalled; messages for its persistent sessions then go to its outbox"),
     key("cluster.holder-timeout", seconds(1, 86_400), Is("30s"),
         "time after which the client of an unreachable holder gets a new session; the leader's value applies, so set it equally on every node"),
