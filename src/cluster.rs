@@ -2,8 +2,8 @@
 //! Connects the cluster thread to this process: its settings, its CPU and the shards' mailboxes.
 //!
 //! ```text
-//!  shards ── lanes ──► cluster thread: Member ──► tables, peers
-//!  shards ◄─ inboxes ─ cluster thread: Member ◄── tables, peers
+//!  shards ─ mailboxes ─► cluster thread: Member ──► tables, peers
+//!  shards ◄─ inboxes ─── cluster thread: Member ◄── tables, peers
 //! ```
 
 mod roster;
@@ -22,13 +22,13 @@ use corqtt_cluster::{
     MEMBERS_MAX, Mailboxes, Member, MemberSettings, Proposer, RaftTiming, Shards, Timeouts,
 };
 use corqtt_port::calendar::Calendar;
-use corqtt_port::claims::{FromCluster, Lease, ToCluster};
-use corqtt_port::copies::{Copies, Difference};
+use corqtt_port::claims::{FromCluster, LeaseGrant, ToCluster};
 use corqtt_port::departure::Directions;
-use corqtt_port::estate::Estates;
-use corqtt_port::lane;
-use corqtt_port::lane::{Receiver, Sender};
-use corqtt_port::routes::{Batch, Mark};
+use corqtt_port::mailbox;
+use corqtt_port::mailbox::{Receiver, Sender};
+use corqtt_port::orphan::OrphanedStores;
+use corqtt_port::replica::{Difference, ReplicaState};
+use corqtt_port::routes::{Batch, CumulativeAck};
 use corqtt_shards::ToShard;
 use corqtt_topics::ShardId;
 use nix::sys::signal::{Signal, kill};
@@ -51,34 +51,38 @@ const NO_SECRET: &str = "corqtt: no secret, on loopback only";
 
 /// The mailboxes from the shards to the cluster thread, and the lease that they share.
 #[derive(Debug)]
-pub(crate) struct Lanes {
+pub(crate) struct ClusterMailboxes {
     /// One mailbox per stream, numbered after the shards: first the stream to the replicated tables, then those to peers.
     pub(crate) senders: Vec<Sender<ToShard>>,
     receivers: Vec<Receiver<ToShard>>,
     /// The mailbox for claims and other requests about clients. `requests` is its receiver.
     pub(crate) claims: Sender<ToCluster>,
-    said: Receiver<ToCluster>,
+    requests: Receiver<ToCluster>,
     /// Until when the shards may trust the replicated tables.
-    pub(crate) lease: Arc<Lease>,
+    pub(crate) lease: Arc<LeaseGrant>,
 }
 
-impl Lanes {
+// The former name, until the simulation uses the new one.
+#[cfg(feature = "doubles")]
+pub(crate) use ClusterMailboxes as Lanes;
+
+impl ClusterMailboxes {
     /// Creates the mailboxes of one node.
     ///
     /// # Errors
     /// When the process has no file descriptor left.
     pub(crate) fn new() -> anyhow::Result<Self> {
-        let lanes = (0..=NODES_MAX).map(|_| lane::polled());
-        let lanes = lanes.collect::<Result<Vec<_>, _>>();
-        let lanes = lanes.context("no file descriptor for the lanes to other nodes")?;
-        let (senders, receivers) = lanes.into_iter().unzip();
-        let (claims, said) =
-            lane::polled().context("no file descriptor for the lane to the cluster")?;
+        let mailboxes = (0..=NODES_MAX).map(|_| mailbox::polled());
+        let mailboxes = mailboxes.collect::<Result<Vec<_>, _>>();
+        let mailboxes = mailboxes.context("no file descriptor for the mailboxes to other nodes")?;
+        let (senders, receivers) = mailboxes.into_iter().unzip();
+        let (claims, requests) =
+            mailbox::polled().context("no file descriptor for the cluster thread's mailbox")?;
         Ok(Self {
             senders,
             receivers,
             claims,
-            said,
+            requests,
             lease: Arc::default(),
         })
     }
@@ -118,13 +122,13 @@ pub(crate) struct Node<'a> {
     /// How long a client that a drain disconnects has to reconnect before its will is published.
     pub(crate) drain_timeout: Duration,
     /// The retained-message and link state that the shards share.
-    pub(crate) copies: Arc<Copies>,
+    pub(crate) copies: Arc<ReplicaState>,
     /// The clock by which sessions and messages expire.
     pub(crate) calendar: Calendar,
     /// A CPU without a shard, to pin the cluster thread to.
     pub(crate) cpu: Option<usize>,
     /// Access to the stores of dead nodes, for adoption. `None` unless the store is Redis.
-    pub(crate) estates: Option<Arc<dyn Estates>>,
+    pub(crate) estates: Option<Arc<dyn OrphanedStores>>,
 }
 
 /// The shards' inboxes.
@@ -136,22 +140,22 @@ impl Shards for Inboxes {
         self.0[usize::from(shard.0)].push(ToShard::Batch(batch));
     }
 
-    fn mark(&self, shard: ShardId, mark: Mark) {
-        self.0[usize::from(shard.0)].push(ToShard::Mark(mark));
+    fn mark(&self, shard: ShardId, ack: CumulativeAck) {
+        self.0[usize::from(shard.0)].push(ToShard::Mark(ack));
     }
 
     fn difference(&self, shard: ShardId, difference: Difference) {
         self.0[usize::from(shard.0)].push(ToShard::Difference(difference));
     }
 
-    fn unlinked(&self, shard: ShardId, lane: ShardId) {
-        self.0[usize::from(shard.0)].push(ToShard::Unlinked(lane));
+    fn unlinked(&self, shard: ShardId, stream: ShardId) {
+        self.0[usize::from(shard.0)].push(ToShard::Unlinked(stream));
     }
 }
 
 impl Mailboxes for Inboxes {
-    fn tell(&self, shard: ShardId, told: FromCluster) {
-        self.0[usize::from(shard.0)].push(ToShard::Told(told));
+    fn tell(&self, shard: ShardId, message: FromCluster) {
+        self.0[usize::from(shard.0)].push(ToShard::Told(message));
     }
 
     fn direct(&self, shard: ShardId, directions: Directions) {
@@ -170,8 +174,8 @@ impl Cluster {
         settings: &ClusterSettings,
         roster_file: Option<&Path>,
         node: Node<'_>,
-        lanes: Lanes,
-        tell: mpsc::Sender<()>,
+        mailboxes: ClusterMailboxes,
+        ready: mpsc::Sender<()>,
     ) -> anyhow::Result<Self> {
         let files = Files {
             secret: settings.secret_file.clone(),
@@ -182,7 +186,7 @@ impl Cluster {
         let roster = roster_file.as_ref().map(RosterFile::roster);
         let (cpu, shards) = (node.cpu, node.inboxes.len());
         let core = core_settings(settings, node.name, node.directory, credentials.clone())?;
-        let member = member(node, &lanes, settings, tell)?;
+        let member = member(node, &mailboxes, settings, ready)?;
         let timing = RaftTiming::new(settings.raft_timeout);
         let policy = JoinPolicy {
             needs_majority: settings.bootstrap_majority,
@@ -197,7 +201,7 @@ impl Cluster {
         if let Some(cpu) = cpu {
             proposer.spawn(async move { pin(cpu) });
         }
-        let hand_overs = attend(&member, &proposer, lanes, shards);
+        let hand_overs = attend(&member, &proposer, mailboxes, shards);
         Ok(Self {
             core,
             hand_overs,
@@ -328,12 +332,12 @@ impl Cluster {
 /// When there are no random numbers, or too many shards.
 pub(crate) fn member(
     node: Node<'_>,
-    lanes: &Lanes,
+    mailboxes: &ClusterMailboxes,
     settings: &ClusterSettings,
-    tell: mpsc::Sender<()>,
+    ready: mpsc::Sender<()>,
 ) -> anyhow::Result<Arc<Member>> {
     let settings = MemberSettings {
-        shards: u8::try_from(node.inboxes.len()).context("more shards than lanes")?,
+        shards: u8::try_from(node.inboxes.len()).context("too many shards")?,
         nodes: NODES_MAX,
         process: random::draw()?,
         owner: node.owner,
@@ -342,16 +346,16 @@ pub(crate) fn member(
         link_stall: settings.link_stall,
         holder_timeout: settings.holder_timeout,
         minority_start: settings.minority_start,
-        lease: lanes.lease.clone(),
+        lease: mailboxes.lease.clone(),
         copies: node.copies,
         calendar: node.calendar,
         estates: node.estates,
-        ready: tell,
+        ready,
         stop_broker,
     };
     // the requests that the shards have queued so far describe the sessions that they restored
     let mut restored = Vec::new();
-    lanes.said.drain(&mut restored);
+    mailboxes.requests.drain(&mut restored);
 
     Ok(Member::new(settings, Inboxes(node.inboxes), restored))
 }
@@ -360,20 +364,22 @@ pub(crate) fn member(
 pub(crate) fn attend(
     member: &Arc<Member>,
     proposer: &Proposer,
-    lanes: Lanes,
+    mailboxes: ClusterMailboxes,
     shards: usize,
 ) -> Arc<HandOvers> {
     let hand_overs = member.attend(proposer);
-    for (lane, receiver) in (shards as u8..).zip(lanes.receivers) {
-        let (member, lane) = (member.clone(), ShardId(lane));
+    for (stream, receiver) in (shards as u8..).zip(mailboxes.receivers) {
+        let (member, stream) = (member.clone(), ShardId(stream));
         proposer.spawn(each(receiver, move |message| match message {
-            ToShard::Batch(batch) => member.handle_batch(lane, &batch),
-            ToShard::Mark(mark) => member.handle_mark(lane, &mark),
-            other => log::error!(lane = lane.0; "not for another node: {other:?}"),
+            ToShard::Batch(batch) => member.handle_batch(stream, &batch),
+            ToShard::Mark(ack) => member.handle_mark(stream, &ack),
+            other => log::error!(lane = stream.0; "not for another node: {other:?}"),
         }));
     }
     let member = member.clone();
-    proposer.spawn(each(lanes.said, move |said| member.handle_said(said)));
+    proposer.spawn(each(mailboxes.requests, move |request| {
+        member.handle_said(request)
+    }));
     hand_overs
 }
 

@@ -3,8 +3,8 @@
 
 mod diagnosis;
 pub(crate) mod expiry;
+mod listener;
 mod pem;
-mod shown;
 
 use std::path::Path;
 use std::sync::{Arc, LazyLock};
@@ -25,7 +25,7 @@ use rustls::{
     SignatureScheme, SupportedCipherSuite, Tls12CipherSuite,
 };
 
-pub(crate) use self::shown::Shown;
+pub(crate) use self::listener::ListenerCertificates;
 use crate::settings::{LinkTlsSettings, TlsSettings, TlsVersion};
 
 /// The time budget of a shard's turn. A shard serves no other client while it signs, so a slower key gets a warning.

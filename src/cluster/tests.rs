@@ -58,7 +58,7 @@ impl Alone {
         let args = crate::args::parse(flags.iter().map(Into::into)).expect("flags");
         let settings = Settings::load(&args, []).expect("settings");
         let settings = settings.cluster.expect("it is of a cluster");
-        let (sender, inbox) = lane::blocking();
+        let (sender, inbox) = mailbox::blocking();
         let node = Node {
             name,
             directory: &directory.join(name),
@@ -66,15 +66,15 @@ impl Alone {
             owner: Arc::new(|_| 0),
             connect_timeout: Duration::from_secs(20),
             drain_timeout: Duration::ZERO,
-            copies: Arc::new(Copies::shared(0, at as u64 + 1)),
+            copies: Arc::new(ReplicaState::shared(0, at as u64 + 1)),
             calendar: Calendar::begin(),
             cpu: None,
             estates: None,
         };
-        let lanes = Lanes::new().expect("lanes");
-        let claims = lanes.claims.clone();
-        let (tell, _) = mpsc::channel();
-        let cluster = Cluster::start(&settings, None, node, lanes, tell).expect("it starts");
+        let mailboxes = ClusterMailboxes::new().expect("mailboxes");
+        let claims = mailboxes.claims.clone();
+        let (ready, _) = mpsc::channel();
+        let cluster = Cluster::start(&settings, None, node, mailboxes, ready).expect("it starts");
         Self {
             cluster,
             claims,
@@ -109,11 +109,12 @@ impl Alone {
             clean_start: true,
             expiry_secs: 0,
         }));
-        let mut told = Vec::new();
+        let mut messages = Vec::new();
         loop {
-            self.inbox.wait(&mut told, Some(Duration::from_secs(40)));
-            assert!(!told.is_empty(), "it is answered");
-            let verdict = told.drain(..).find_map(|message| match message {
+            self.inbox
+                .wait(&mut messages, Some(Duration::from_secs(40)));
+            assert!(!messages.is_empty(), "it is answered");
+            let verdict = messages.drain(..).find_map(|message| match message {
                 ToShard::Told(FromCluster::Verdict { verdict, .. }) => Some(verdict),
                 _ => None,
             });
@@ -126,12 +127,12 @@ impl Alone {
     /// Waits until the shard's latest news of a ban on `client_id` is `banned`.
     fn hears(&self, client_id: &str, banned: bool) {
         let deadline = Instant::now() + Duration::from_secs(40);
-        let (mut told, mut last) = (Vec::new(), None);
+        let (mut messages, mut last) = (Vec::new(), None);
         while last != Some(banned) {
             let left = deadline.saturating_duration_since(Instant::now());
             assert!(!left.is_zero(), "it hears that {client_id} is {banned}");
-            self.inbox.wait(&mut told, Some(left));
-            for message in told.drain(..) {
+            self.inbox.wait(&mut messages, Some(left));
+            for message in messages.drain(..) {
                 if let ToShard::Told(FromCluster::Ban {
                     client_id: of,
                     banned,

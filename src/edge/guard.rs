@@ -9,13 +9,13 @@ use corqtt_shards::Certificates;
 
 use super::http::{Login, LoginTask};
 use crate::settings::LoginSettings;
-use crate::tls::Shown;
+use crate::tls::ListenerCertificates;
 
 /// The HTTP interface's certificate and login state. Clones share them.
 #[derive(Clone)]
 pub(crate) struct Guard {
     login: Arc<Login>,
-    tls: Option<Shown>,
+    tls: Option<ListenerCertificates>,
 }
 
 impl Guard {
@@ -24,7 +24,7 @@ impl Guard {
     /// # Errors
     /// A file that the settings name cannot be used.
     pub(super) fn open(settings: &LoginSettings) -> anyhow::Result<(Self, LoginTask)> {
-        let read = |files| Shown::read("http", files, None).context("dashboard.tls");
+        let read = |files| ListenerCertificates::read("http", files, None).context("dashboard.tls");
         let tls = settings.tls.as_ref().map(read).transpose()?;
         let (login, task) = Login::open(settings)?;
         Ok((
@@ -42,10 +42,10 @@ impl Guard {
 
     /// `None`: plain HTTP.
     pub(super) fn certificates(&self) -> Option<Arc<Certificates>> {
-        self.tls.as_ref().map(Shown::certificates)
+        self.tls.as_ref().map(ListenerCertificates::certificates)
     }
 
-    pub(super) const fn shown(&self) -> Option<&Shown> {
+    pub(super) const fn listener_certificates(&self) -> Option<&ListenerCertificates> {
         self.tls.as_ref()
     }
 }

@@ -36,7 +36,7 @@ use crate::numbers::{Node, PersistentCounters};
 use crate::ports::Edges;
 use crate::settings::{AuthWay, HttpSettings, Settings};
 use crate::store::StoreMetrics;
-use crate::tls::Shown;
+use crate::tls::ListenerCertificates;
 
 /// How long shutdown waits for the thread. After that, the process exits without it.
 const END_MAX: Duration = Duration::from_secs(2);
@@ -51,7 +51,7 @@ pub(crate) struct Parts {
     pub(crate) has_dashboard: bool,
     pub(crate) http: Option<Http>,
     /// Answers HTTP until this thread does.
-    pub(crate) meanwhile: Option<Meanwhile>,
+    pub(crate) startup_server: Option<StartupServer>,
     /// `None`: authentication is off.
     pub(crate) auth: Option<Arc<crate::auth::Metrics>>,
     /// `None`: authentication is off.
@@ -67,9 +67,9 @@ pub(crate) struct Parts {
     /// The Kafka bridge's metrics, if there is a bridge.
     pub(crate) bridge: Option<Arc<bridge::Metrics>>,
     /// The counters that the store persists across restarts.
-    pub(crate) lasting: Option<Arc<PersistentCounters>>,
+    pub(crate) counters: Option<Arc<PersistentCounters>>,
     /// Whether `counters` continue from their stored values (`restore-sys-info-restart`).
-    pub(crate) counters_go_on: bool,
+    pub(crate) resumes_counters: bool,
     /// The effective settings, with secrets masked.
     pub(crate) settings: serde_json::Value,
     pub(crate) maxima: Maxima,
@@ -135,7 +135,7 @@ impl Http {
     ///
     /// # Errors
     /// When the process has no thread or file descriptor left.
-    pub(crate) fn answer_meanwhile(&self) -> io::Result<Meanwhile> {
+    pub(crate) fn serve_during_start(&self) -> io::Result<StartupServer> {
         let listeners = self
             .listeners
             .iter()
@@ -163,15 +163,15 @@ impl Http {
         let thread = std::thread::Builder::new()
             .name("meanwhile".to_owned())
             .spawn(answer)?;
-        Ok(Meanwhile {
+        Ok(StartupServer {
             started: Some(started),
             thread: Some(thread),
         })
     }
 
     /// `None`: plain HTTP.
-    pub(crate) const fn certificates(&self) -> Option<&Shown> {
-        self.guard.shown()
+    pub(crate) const fn certificates(&self) -> Option<&ListenerCertificates> {
+        self.guard.listener_certificates()
     }
 
     /// The bound addresses.
@@ -193,12 +193,12 @@ fn polled(listener: TcpListener) -> io::Result<tokio::net::TcpListener> {
 
 /// The thread that answers HTTP until the edge thread does. Dropping this stops the thread.
 #[derive(Debug)]
-pub(crate) struct Meanwhile {
+pub(crate) struct StartupServer {
     started: Option<oneshot::Sender<()>>,
     thread: Option<JoinHandle<()>>,
 }
 
-impl Drop for Meanwhile {
+impl Drop for StartupServer {
     fn drop(&mut self) {
         drop(self.started.take());
         // a panic in the thread would have ended the process already
@@ -341,7 +341,7 @@ fn run(
 
 /// Publishes `$SYS` for the first time, and then spawns the thread's tasks.
 async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<ShardQueries>> {
-    let node = Node::start(parts.clients).with_counters(parts.lasting, parts.counters_go_on);
+    let node = Node::start(parts.clients).with_counters(parts.counters, parts.resumes_counters);
     let queries = Arc::new(ShardQueries::new(parts.inboxes, parts.edges, node, phases)?);
     let mut system = System::new(queries.clone(), parts.cluster.clone());
     if system.publish().await
@@ -392,7 +392,7 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
         let listeners = listeners.collect::<io::Result<_>>()?;
         let evicted = sources.evicted.clone();
         let app = http::router(sources, access);
-        drop(parts.meanwhile);
+        drop(parts.startup_server);
         tokio::spawn(http::serve(listeners, guard.certificates(), app, evicted));
     }
     Ok(queries)

@@ -265,8 +265,8 @@ pub(crate) mod tests {
 
     impl Rig {
         pub(crate) fn new(shards: usize) -> Self {
-            let lanes = (0..shards).map(|_| mailbox::polled().expect("an eventfd"));
-            let (senders, inboxes) = lanes.unzip();
+            let mailboxes = (0..shards).map(|_| mailbox::polled().expect("an eventfd"));
+            let (senders, inboxes) = mailboxes.unzip();
             let (tell, phase) = watch::channel(Phase::Serving);
             let node = Node::start(Arc::default());
             Self {

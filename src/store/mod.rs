@@ -780,16 +780,3 @@ pub(crate) fn channels(shards: u8) -> (Vec<ToShard>, Vec<Restored>) {
         .map(|_| mpsc::sync_channel(RESTORED_CHUNKS))
         .unzip()
 }
-
-// Former names, until src/wiring and src/edge use the new ones.
-pub(crate) use {StoreMetrics as StoreNumbers, StoreThread as Keeper, orphaned_stores as estates};
-
-impl StoreThread {
-    pub(crate) fn numbers(&self) -> Arc<StoreMetrics> {
-        self.metrics()
-    }
-
-    pub(crate) fn lasting(&self) -> Arc<Lasting> {
-        self.counters()
-    }
-}

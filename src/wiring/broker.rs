@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The running broker: the threads that it owns.
 
-use corqtt_port::lane::Sender;
+use corqtt_port::mailbox::Sender;
 use corqtt_shards::{Driven, ToShard};
 
 use crate::auth::Authority;
@@ -10,8 +10,8 @@ use crate::cluster::Cluster;
 use crate::edge::Edge;
 use crate::quic_listener::QuicListeners;
 use crate::settings::Leave;
-use crate::store::Keeper;
-use crate::tls::Shown;
+use crate::store::StoreThread;
+use crate::tls::ListenerCertificates;
 
 /// The running broker.
 #[derive(Debug)]
@@ -19,14 +19,14 @@ pub struct Broker {
     pub(super) shards: Vec<Driven>,
     pub(super) inboxes: Vec<Sender<ToShard>>,
     /// The certificates of the MQTT listeners and of HTTPS.
-    pub(super) certificates: Vec<Shown>,
+    pub(super) certificates: Vec<ListenerCertificates>,
     pub(super) edge: Edge,
     /// Dropped after the shards have ended, so that their last packets reach the clients.
     pub(super) _quic: Option<QuicListeners>,
     /// `None`: authentication is off.
     pub(super) authority: Option<Authority>,
     /// `None`: the memory store, whose sessions end with the process.
-    pub(super) keeper: Option<Keeper>,
+    pub(super) store_thread: Option<StoreThread>,
     /// `None` on a single node.
     pub(super) cluster: Option<Cluster>,
     /// `None`: nothing is sent to Kafka.

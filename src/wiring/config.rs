@@ -15,7 +15,7 @@ use super::placement::{placement, runtime};
 use crate::settings::{
     self, ExtendedSettings, Limit, MinorityPublish, OutboxFull, Settings, StorageSync, StorageWay,
 };
-use crate::tls::Shown;
+use crate::tls::ListenerCertificates;
 use crate::{cluster, memory, random};
 
 /// File descriptors that are reserved for uses other than client connections.
@@ -29,7 +29,7 @@ const CONNECTIONS_FEW: usize = 500;
 /// own.
 pub(crate) fn config(
     settings: &ExtendedSettings,
-    certificates: &mut Vec<Shown>,
+    certificates: &mut Vec<ListenerCertificates>,
 ) -> anyhow::Result<Config> {
     let descriptors = raise_descriptors();
     let (shards, cpus) = placement(settings)?;

@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::time::Instant;
 
-use corqtt_port::lane;
-use corqtt_port::lane::Sender;
+use corqtt_port::mailbox;
+use corqtt_port::mailbox::Sender;
 use corqtt_shards::ToShard;
 use corqtt_topics::ShardId;
 
@@ -15,7 +15,7 @@ pub(super) fn ask_all(
     deadline: Option<Instant>,
     ask: impl Fn(Sender<ShardId>) -> ToShard,
 ) -> bool {
-    let (reply, replies) = lane::blocking();
+    let (reply, replies) = mailbox::blocking();
     for inbox in inboxes {
         inbox.push(ask(reply.clone()));
     }

@@ -9,7 +9,7 @@ use corqtt_transport::websocket::Origins;
 
 use crate::edge::Http;
 use crate::settings::{self, Address, Cidr, ListenerSettings, ListenerSocket};
-use crate::tls::Shown;
+use crate::tls::ListenerCertificates;
 
 /// Fails if two listeners have the same address. The kernel allows one process to bind an address twice, and would spread
 /// the connections over both. The settings were checked only as text; here the names are resolved.
@@ -29,7 +29,7 @@ pub(super) fn distinct(listeners: &[Listener], http: Option<&Http>) -> anyhow::R
 pub(super) fn listen(
     listener: &ListenerSettings,
     record_bytes_max: Option<usize>,
-    certificates: &mut Vec<Shown>,
+    certificates: &mut Vec<ListenerCertificates>,
 ) -> anyhow::Result<Vec<Listener>> {
     let id = &listener.id;
     let resolve = |address: &Address| {
@@ -48,10 +48,10 @@ pub(super) fn listen(
             open_each(resolve(address)?, |address| bind_udp(id, address))?
         }
     };
-    let read = |files| Shown::read(id, files, record_bytes_max);
-    let shown = listener.socket.tls().map(read).transpose();
-    let shown = shown.with_context(|| format!("listener {id}"))?;
-    certificates.extend(shown.clone());
+    let read = |files| ListenerCertificates::read(id, files, record_bytes_max);
+    let tls = listener.socket.tls().map(read).transpose();
+    let tls = tls.with_context(|| format!("listener {id}"))?;
+    certificates.extend(tls.clone());
     let is_websocket = matches!(
         listener.socket,
         ListenerSocket::Ws(_) | ListenerSocket::Wss(..)
@@ -66,7 +66,7 @@ pub(super) fn listen(
             id: id.clone(),
             bound: Arc::new(bound),
             proxies: proxies.clone(),
-            certificates: shown.as_ref().map(Shown::certificates),
+            certificates: tls.as_ref().map(ListenerCertificates::certificates),
             origins: is_websocket.then(|| Arc::new(origins)),
             connections_max: listener
                 .connections_max

@@ -11,13 +11,13 @@ use crate::auth::Authority;
 use crate::cluster::Cluster;
 use crate::edge::http::Login;
 use crate::reload::Outcome;
-use crate::tls::Shown;
+use crate::tls::ListenerCertificates;
 use crate::watch::FileSet;
 
 /// A component whose files are reloaded together.
 #[derive(Clone, Copy)]
 enum Part<'a> {
-    Listener(&'a Shown),
+    Listener(&'a ListenerCertificates),
     Links(&'a Cluster),
     Auth(&'a Authority),
     DashboardUsers(&'a Login),
@@ -27,7 +27,7 @@ enum Part<'a> {
 impl Part<'_> {
     fn files(self) -> Vec<PathBuf> {
         match self {
-            Self::Listener(shown) => shown.files(),
+            Self::Listener(certificates) => certificates.files(),
             Self::Links(cluster) => cluster.certificate_files(),
             Self::Auth(authority) => authority.files(),
             Self::DashboardUsers(login) => vec![login.users_file().to_owned()],
@@ -37,7 +37,7 @@ impl Part<'_> {
 
     fn reload_changed(self) -> Vec<Outcome> {
         match self {
-            Self::Listener(shown) => vec![shown.reload()],
+            Self::Listener(certificates) => vec![certificates.reload()],
             Self::Links(cluster) => Vec::from_iter(cluster.reload_certificates()),
             Self::Auth(authority) => authority.reload(),
             Self::DashboardUsers(login) => Vec::from_iter(login.reload_changed_users()),
@@ -50,7 +50,7 @@ impl Broker {
     /// Reads every reloadable file again. An invalid file changes nothing, and the listeners keep their connections.
     #[must_use]
     pub fn reload(&self) -> Vec<Outcome> {
-        let certificates = self.certificates.iter().map(Shown::reload);
+        let certificates = self.certificates.iter().map(ListenerCertificates::reload);
         let of_cluster = self.cluster.as_ref().and_then(Cluster::reload);
         let of_auth = self.authority.iter().flat_map(Authority::reload);
         let of_dashboard = self.edge.login().into_iter().flat_map(Login::reload);

@@ -81,8 +81,8 @@ impl Broker {
             Farewell::Stays
         };
         let was_out = self.cluster.is_some_and(|cluster| !cluster.stop(farewell));
-        if let Some(keeper) = self.keeper {
-            keeper.stop();
+        if let Some(store_thread) = self.store_thread {
+            store_thread.stop();
         }
         if was_out {
             Err(NOT_IN_CLUSTER)
@@ -128,8 +128,8 @@ impl Broker {
     /// Stops without a drain: commits what was acknowledged, and tells the cluster that this node is gone. The clients'
     /// connections close when the process exits.
     fn end_now(self) -> Result<(), &'static str> {
-        if let Some(keeper) = self.keeper {
-            keeper.stop_within(STORE_ENDS_WITHIN);
+        if let Some(store_thread) = self.store_thread {
+            store_thread.stop_within(STORE_ENDS_WITHIN);
         }
         match self.cluster.map(|cluster| cluster.stop(Farewell::Stays)) {
             Some(false) => Err(NOT_IN_CLUSTER),

@@ -8,8 +8,8 @@ use std::sync::{Arc, mpsc};
 
 use anyhow::Context;
 use corqtt_cluster::{forget_if_removed, is_member_directory};
-use corqtt_port::copies::Copies;
-use corqtt_port::lane::{self, Receiver, Sender};
+use corqtt_port::mailbox::{self, Receiver, Sender};
+use corqtt_port::replica::ReplicaState;
 use corqtt_port::store::Answer;
 use corqtt_shards::{
     Admission, Clients, Config, Driven, Ports, Restored, Starting, ToShard, start,
@@ -23,10 +23,10 @@ use super::listeners::{distinct, networks};
 use super::placement::spare_cpu;
 use crate::auth::{self, Authority};
 use crate::bridge::{self, Bridge};
-use crate::cluster::{self, Cluster, Lanes};
+use crate::cluster::{self, Cluster, ClusterMailboxes};
 use crate::edge::http::Maxima;
 use crate::edge::shard_queries::Phase;
-use crate::edge::{self, Edge, Http, Meanwhile};
+use crate::edge::{self, Edge, Http, StartupServer};
 use crate::logging::LogHandle;
 use crate::notify::{Notifier, SERVING};
 use crate::ports::Edges;
@@ -34,8 +34,8 @@ use crate::quic_listener::QuicListeners;
 use crate::random;
 use crate::settings::{ExtendedSettings, Settings, StorageWay};
 use crate::signals::Signals;
-use crate::store::{self, Keeper, Opened};
-use crate::tls::Shown;
+use crate::store::{self, Opened, StoreThread};
+use crate::tls::ListenerCertificates;
 
 impl Broker {
     /// Starts the broker. Clients can connect when this returns or, in a cluster, once the node has joined.
@@ -63,7 +63,7 @@ impl Broker {
         signals: &Signals,
         log: &LogHandle,
     ) -> anyhow::Result<Self> {
-        let asking = notifier
+        let start_extension = notifier
             .starting()
             .context("no thread to ask the service manager for time")?;
         let raft_dir = &settings.raft_dir;
@@ -84,13 +84,14 @@ impl Broker {
         .context("the data of this removed node cannot be deleted")?;
         // without a store the start is fast, and needs no startup server
         let has_store = settings.storage.way != StorageWay::Memory;
-        let meanwhile = http.as_ref().filter(|_| has_store);
-        let meanwhile = meanwhile.map(Http::answer_meanwhile).transpose();
-        let meanwhile = meanwhile.context("nothing to answer HTTP while the broker starts")?;
+        let startup_server = http.as_ref().filter(|_| has_store);
+        let startup_server = startup_server.map(Http::serve_during_start).transpose();
+        let startup_server =
+            startup_server.context("nothing to answer HTTP while the broker starts")?;
         let (mut inboxes, mut receivers) = (Vec::new(), Vec::new());
         for _ in 0..config.shards {
             let (sender, receiver) =
-                lane::polled().context("no file descriptor for a shard's inbox")?;
+                mailbox::polled().context("no file descriptor for a shard's inbox")?;
             inboxes.push(sender);
             receivers.push(receiver);
         }
@@ -103,21 +104,25 @@ impl Broker {
         node.authority = auth
             .map(|auth| Authority::start(auth, settings, &node.config.listeners, &node.inboxes))
             .transpose()?;
-        let lanes = settings.cluster.is_some().then(Lanes::new).transpose()?;
-        if node.keeper.is_none() && settings.cluster.is_none() {
+        let mailboxes = settings
+            .cluster
+            .is_some()
+            .then(ClusterMailboxes::new)
+            .transpose()?;
+        if node.store_thread.is_none() && settings.cluster.is_none() {
             // clients get in as soon as a shard runs
             signals.wait_for_broker();
         }
-        let shards = node.start_shards(receivers, restored, lanes.as_ref())?;
+        let shards = node.start_shards(receivers, restored, mailboxes.as_ref())?;
         signals.wait_for_broker();
         let quic = QuicListeners::start(settings, &node.config, &node.inboxes)?;
         let (joined, joining) = mpsc::channel();
-        node.cluster = node.start_cluster(lanes, joined)?;
-        if node.cluster.is_none() && node.keeper.is_some() {
+        node.cluster = node.start_cluster(mailboxes, joined)?;
+        if node.cluster.is_none() && node.store_thread.is_some() {
             open_to_clients(&node.inboxes);
         }
-        let edge = node.start_edge(http, meanwhile, notifier, log)?;
-        node.announce_ready(&edge, notifier, joining, asking)?;
+        let edge = node.start_edge(http, startup_server, notifier, log)?;
+        node.announce_ready(&edge, notifier, joining, start_extension)?;
         Ok(Self {
             shards,
             inboxes: node.inboxes,
@@ -125,7 +130,7 @@ impl Broker {
             edge,
             _quic: quic,
             authority: node.authority,
-            keeper: node.keeper,
+            store_thread: node.store_thread,
             cluster: node.cluster,
             bridge: node.bridge,
             leave: settings.leave,
@@ -134,7 +139,9 @@ impl Broker {
 }
 
 /// Binds every address, and returns the shards' configuration with the listeners in it.
-fn bind(settings: &ExtendedSettings) -> anyhow::Result<(Config, Vec<Shown>, Option<Http>)> {
+fn bind(
+    settings: &ExtendedSettings,
+) -> anyhow::Result<(Config, Vec<ListenerCertificates>, Option<Http>)> {
     let mut certificates = Vec::new();
     let config = config(settings, &mut certificates)?;
     let http = settings
@@ -153,11 +160,11 @@ struct Node<'a> {
     edges: Edges,
     config: Arc<Config>,
     inboxes: Vec<Sender<ToShard>>,
-    copies: Arc<Copies>,
+    replica: Arc<ReplicaState>,
     clients: Arc<Clients>,
     cluster: Option<Cluster>,
     authority: Option<Authority>,
-    keeper: Option<Keeper>,
+    store_thread: Option<StoreThread>,
     bridge: Option<Bridge>,
 }
 
@@ -175,15 +182,15 @@ impl<'a> Node<'a> {
             opened.serve(&mut config);
             newest = opened.newest_stamp();
         }
-        let copies = Arc::new(match settings.cluster {
-            Some(_) => Copies::shared(newest, random::draw()?),
-            None => Copies::new(newest),
+        let replica = Arc::new(match settings.cluster {
+            Some(_) => ReplicaState::shared(newest, random::draw()?),
+            None => ReplicaState::new(newest),
         });
         let config = Arc::new(config);
-        let (keeper, mut restored) = match opened {
+        let (store_thread, mut restored) = match opened {
             Some(opened) => {
-                let (keeper, restored) = keep(opened, &config, &inboxes)?;
-                (Some(keeper), restored.into_iter().map(Some).collect())
+                let (store_thread, restored) = start_store(opened, &config, &inboxes)?;
+                (Some(store_thread), restored.into_iter().map(Some).collect())
             }
             None => (None, Vec::new()),
         };
@@ -194,11 +201,11 @@ impl<'a> Node<'a> {
             edges,
             config,
             inboxes,
-            copies,
+            replica,
             clients: Arc::default(),
             cluster: None,
             authority: None,
-            keeper,
+            store_thread,
             bridge: None,
         };
         Ok((node, restored))
@@ -209,7 +216,7 @@ impl<'a> Node<'a> {
         &self,
         receivers: Vec<Receiver<ToShard>>,
         restored: Vec<Option<Restored>>,
-        lanes: Option<&Lanes>,
+        mailboxes: Option<&ClusterMailboxes>,
     ) -> anyhow::Result<Vec<Driven>> {
         let Self {
             config, inboxes, ..
@@ -222,29 +229,29 @@ impl<'a> Node<'a> {
             }
         }
         let admission = Arc::new(admission);
-        let to_others = lanes.map_or(&[][..], |lanes| &lanes.senders);
+        let to_others = mailboxes.map_or(&[][..], |mailboxes| &mailboxes.senders);
         let mut starting = Vec::new();
         let parts = (0..config.shards).zip(receivers).zip(restored);
         for ((number, inbox), restored) in parts {
-            let (mut auth, mut store, mut marks) = self.edges.ports(number, inboxes);
-            marks.extend(to_others.iter().cloned());
-            if let Some(keeper) = &self.keeper {
-                store = keeper.store(number);
+            let (mut auth, mut store, mut acks) = self.edges.ports(number, inboxes);
+            acks.extend(to_others.iter().cloned());
+            if let Some(store_thread) = &self.store_thread {
+                store = store_thread.store(number);
             }
             if let Some(authority) = &self.authority {
                 auth = authority.port(number);
             }
-            let lanes_of = inboxes.iter().chain(to_others).cloned();
+            let streams = inboxes.iter().chain(to_others).cloned();
             let ports = Ports {
                 auth,
                 store,
-                claims: lanes.map(|lanes| lanes.claims.clone()),
-                lease: lanes.map(|lanes| lanes.lease.clone()),
-                copies: self.copies.clone(),
+                claims: mailboxes.map(|mailboxes| mailboxes.claims.clone()),
+                lease: mailboxes.map(|mailboxes| mailboxes.lease.clone()),
+                copies: self.replica.clone(),
                 events: None,
                 inbox,
-                shards: lanes_of.collect(),
-                marks,
+                shards: streams.collect(),
+                marks: acks,
                 admission: admission.clone(),
                 clients: self.clients.clone(),
                 restored,
@@ -258,13 +265,13 @@ impl<'a> Node<'a> {
     /// Starts the cluster thread, in cluster mode. `joined` gets a message when clients may connect.
     fn start_cluster(
         &self,
-        lanes: Option<Lanes>,
+        mailboxes: Option<ClusterMailboxes>,
         joined: mpsc::Sender<()>,
     ) -> anyhow::Result<Option<Cluster>> {
         let Self {
             settings, config, ..
         } = self;
-        let (Some(of), Some(lanes)) = (&settings.cluster, lanes) else {
+        let (Some(of), Some(mailboxes)) = (&settings.cluster, mailboxes) else {
             return Ok(None);
         };
         let node = cluster::Node {
@@ -274,19 +281,19 @@ impl<'a> Node<'a> {
             owner: Arc::new(owner(config)),
             connect_timeout: settings.limits.connect_timeout,
             drain_timeout: settings.limits.drain_timeout,
-            copies: self.copies.clone(),
+            copies: self.replica.clone(),
             calendar: config.calendar,
             cpu: spare_cpu(&config.cpus),
-            estates: store::estates(settings),
+            estates: store::orphaned_stores(settings),
         };
-        Cluster::start(of, settings.roster_file.as_deref(), node, lanes, joined).map(Some)
+        Cluster::start(of, settings.roster_file.as_deref(), node, mailboxes, joined).map(Some)
     }
 
     /// Starts the edge thread, which takes over HTTP from the startup server.
     fn start_edge(
         &self,
         http: Option<Http>,
-        meanwhile: Option<Meanwhile>,
+        startup_server: Option<StartupServer>,
         notifier: &Arc<Notifier>,
         log: &LogHandle,
     ) -> anyhow::Result<Edge> {
@@ -295,7 +302,7 @@ impl<'a> Node<'a> {
             config,
             cluster,
             authority,
-            keeper,
+            store_thread,
             bridge,
             ..
         } = self;
@@ -307,7 +314,7 @@ impl<'a> Node<'a> {
             comqtt_api: settings.comqtt_api,
             has_dashboard: settings.dashboard.is_some(),
             http,
-            meanwhile,
+            startup_server,
             auth: authority.as_ref().map(Authority::metrics),
             auth_admin: authority.as_ref().map(Authority::admin),
             notifier: notifier.clone(),
@@ -317,10 +324,10 @@ impl<'a> Node<'a> {
                 Some(_) => Phase::Joining,
                 None => Phase::Serving,
             },
-            store: keeper.as_ref().map(Keeper::numbers),
+            store: store_thread.as_ref().map(StoreThread::metrics),
             bridge: bridge.as_ref().map(Bridge::metrics),
-            lasting: keeper.as_ref().map(Keeper::lasting),
-            counters_go_on: settings.compatibilities.restore_sys_info_restart,
+            counters: store_thread.as_ref().map(StoreThread::counters),
+            resumes_counters: settings.compatibilities.restore_sys_info_restart,
             settings: settings.in_force.clone(),
             maxima: Maxima {
                 connections: config.limits.connections_max as u64,
@@ -335,7 +342,7 @@ impl<'a> Node<'a> {
         edge: &Edge,
         notifier: &Arc<Notifier>,
         joining: mpsc::Receiver<()>,
-        asking: mpsc::Sender<()>,
+        start_extension: mpsc::Sender<()>,
     ) -> anyhow::Result<()> {
         let Self {
             settings,
@@ -349,9 +356,9 @@ impl<'a> Node<'a> {
             (listener.id.clone(), listener.bound.place.clone(), protocol)
         });
         let attached: Vec<_> = attached.collect();
-        let tell = move |notifier: &Notifier| {
-            for (id, place, protocol) in &attached {
-                log::info!(address:% = place, id = id, protocol = *protocol; "attached listener");
+        let announce = move |notifier: &Notifier| {
+            for (id, address, protocol) in &attached {
+                log::info!(address:% = address, id = id, protocol = *protocol; "attached listener");
             }
             log::info!("server started");
             notifier.ready(SERVING);
@@ -363,7 +370,7 @@ impl<'a> Node<'a> {
             let serving = edge.serving();
             let open = move || {
                 // while this guard lives, systemd's start timeout keeps being extended
-                let _asking = asking;
+                let _start_extension = start_extension;
                 // an error means that the node will never join, or is stopping
                 if joining.recv().is_ok() {
                     open_to_clients(&inboxes);
@@ -371,7 +378,7 @@ impl<'a> Node<'a> {
                         proposer.welcome(reference.to_string());
                     }
                     if serving() {
-                        tell(&notifier);
+                        announce(&notifier);
                     }
                 }
             };
@@ -380,24 +387,24 @@ impl<'a> Node<'a> {
                 .spawn(open)
                 .context("no thread to wait for the cluster")?;
         } else {
-            tell(notifier);
+            announce(notifier);
         }
         Ok(())
     }
 }
 
 /// Starts the store thread. Also returns the channel from which each shard restores its sessions.
-fn keep(
+fn start_store(
     opened: Opened,
     config: &Config,
     inboxes: &[Sender<ToShard>],
-) -> anyhow::Result<(Keeper, Vec<Restored>)> {
+) -> anyhow::Result<(StoreThread, Vec<Restored>)> {
     let (to_shards, restored) = store::channels(config.shards);
     let owner = owner(config);
-    let tell = inboxes.iter().map(|inbox| {
+    let reply_to = inboxes.iter().map(|inbox| {
         let inbox = inbox.clone();
         Box::new(move |answer: Answer| inbox.push(ToShard::Store(answer))) as _
     });
-    let keeper = opened.start(to_shards, owner, tell.collect())?;
-    Ok((keeper, restored))
+    let store_thread = opened.start(to_shards, owner, reply_to.collect())?;
+    Ok((store_thread, restored))
 }

@@ -12,14 +12,14 @@ use crate::settings::TlsSettings;
 
 /// Clones share the certificates.
 #[derive(Clone, Debug)]
-pub(crate) struct Shown {
+pub(crate) struct ListenerCertificates {
     listener: String,
     files: TlsSettings,
     record_bytes_max: Option<usize>,
     certificates: Arc<Certificates>,
 }
 
-impl Shown {
+impl ListenerCertificates {
     /// # Errors
     /// When a file is unreadable or invalid, or does not match the others.
     pub(crate) fn read(
