@@ -8,16 +8,15 @@ use std::time::{Instant, SystemTime};
 
 use nix::sys::signal::Signal;
 
-use crate::args::Args;
-use crate::notify::{Notifier, SERVING};
-use crate::reload::Outcome;
+use crate::cli::args::{self, Args};
+use crate::cli::{check, health, recover};
+use crate::os::notify::{Notifier, SERVING};
+pub use crate::os::signals::Signals;
+use crate::os::{memory, restart, signals};
+use crate::reload::{Outcome, watch};
 use crate::settings::{ExtendedSettings, Settings};
-pub use crate::signals::Signals;
 use crate::wiring::{Broker, Edges, Watcher};
-use crate::{
-    args, auth, check, logging, memory, recover, reload, restart, settings, signals, store, tls,
-    watch,
-};
+use crate::{auth, logging, reload, settings, store, tls};
 
 /// Runs the broker until a signal stops it. The exit code is 0 after a drain or a signal during the start, 1 if the start or
 /// the drain failed, and 2 for an invalid command line.
@@ -25,7 +24,7 @@ pub fn main(edges: Edges) -> ExitCode {
     let mut words = std::env::args_os().skip(1);
     match words.next() {
         Some(word) if word == "passwd" => return auth::passwd::main(words),
-        Some(word) if word == "health" => return crate::health::main(words),
+        Some(word) if word == "health" => return health::main(words),
         Some(word) if word == "dashboard" => return crate::edge::http::dashboard_command(words),
         _ => {}
     }

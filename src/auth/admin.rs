@@ -18,8 +18,8 @@ use super::passwd::edit as file;
 use super::password::NewHash;
 use super::policy::{Explanation, Reply, Request};
 use super::service::Command;
-use crate::blocking::blocking;
 use crate::settings::{AuthSource, Settings};
+use crate::tasks::blocking::blocking;
 
 /// A handle to the source of users and rules.
 pub(crate) struct Admin {

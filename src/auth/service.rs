@@ -23,7 +23,7 @@ use super::metrics::Metrics;
 use super::policy::{Listeners, Policy, Request};
 use super::pool::Pool;
 use super::refusal::Refusal;
-use crate::polled::Polled;
+use crate::tasks::polled::Polled;
 
 /// How often expired cache entries and unused rules are freed.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);

@@ -7,8 +7,8 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use corqtt_cluster::Roster;
 
-use crate::blocking::blocking;
 use crate::settings::side_file::{Comments, read_commented};
+use crate::tasks::blocking::blocking;
 
 const READ_PERIOD: Duration = Duration::from_secs(1);
 

@@ -55,7 +55,7 @@ impl Alone {
             format!("--members={}", seeds.join(",")),
             format!("--raft-bootstrap={}", at == 0),
         ];
-        let args = crate::args::parse(flags.iter().map(Into::into)).expect("flags");
+        let args = crate::cli::args::parse(flags.iter().map(Into::into)).expect("flags");
         let settings = Settings::load(&args, []).expect("settings");
         let settings = settings.cluster.expect("it is of a cluster");
         let (sender, inbox) = mailbox::blocking();

@@ -20,9 +20,9 @@ use tokio::sync::{Mutex, mpsc, watch};
 use tokio::time::{Instant, timeout};
 
 use super::shard_requests::ShardRequests;
-use crate::numbers::{Node, Snapshot};
-use crate::polled::Polled;
+use crate::metrics::{Node, Snapshot};
 use crate::ports::Edges;
+use crate::tasks::polled::Polled;
 
 /// How long collected metrics are cached.
 const FRESH: Duration = Duration::from_millis(100);

@@ -15,7 +15,7 @@ use futures_util::future::try_join_all;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::polled::Polled;
+use crate::tasks::polled::Polled;
 
 /// How long a reply may take. A publish or a ban waits for the store and for other nodes.
 pub(crate) const REPLY_MAX: Duration = Duration::from_secs(15);

@@ -12,7 +12,7 @@ use corqtt_port::admin::ShardMetrics;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::edge::shard_queries::{Phase, ShardQueries};
-use crate::numbers::{Snapshot, total_of};
+use crate::metrics::{Snapshot, total_of};
 
 /// The messages that each shard publishes: its own metrics, and for shard 0 also the node's.
 pub(crate) fn messages(snapshot: &Snapshot) -> Vec<VecDeque<Arc<Message>>> {
@@ -195,7 +195,7 @@ mod tests {
 
     use super::*;
     use crate::cluster::tests::status_of;
-    use crate::numbers::tests::snapshot;
+    use crate::metrics::tests::snapshot;
 
     fn texts(messages: &VecDeque<Arc<Message>>) -> Vec<(String, String)> {
         let texts = messages.iter().map(|message| {

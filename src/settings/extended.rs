@@ -7,7 +7,7 @@ use std::ops::Deref;
 use std::path::PathBuf;
 
 use super::{Cidr, Settings, SettingsError, host_name, layers};
-use crate::command_line::Args;
+use crate::settings::command_line::Args;
 
 /// [`Settings`], and the keys that it has no field for. Its `named`, `notices` and `in_force` cover all keys.
 #[derive(Clone, Debug, PartialEq)]

@@ -16,7 +16,7 @@ use super::table::{self, Preset, ROWS, Row};
 use super::value::{Address, Cidr, Dialect, Kind, Level, Raw, Value};
 use super::yaml;
 use super::{NamedSetting, Notice, paths};
-use crate::command_line::Args;
+use crate::settings::command_line::Args;
 
 /// A larger file is almost certainly not a settings file.
 const FILE_BYTES_MAX: u64 = 1 << 20;

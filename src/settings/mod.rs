@@ -14,6 +14,7 @@
 mod auth_mode;
 mod build;
 mod choices;
+pub(crate) mod command_line;
 mod document;
 mod encoding;
 mod error;
@@ -40,7 +41,7 @@ use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::command_line::Args;
+use crate::settings::command_line::Args;
 
 pub use choices::{
     AuthSource, AuthWay, BridgeWay, CertificateUser, GroupStrategy, Leave, LogFormat,

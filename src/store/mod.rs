@@ -66,7 +66,7 @@ use restore::{IdleStore, OpSink, RestoreCounts};
 pub(crate) use writer::{AnswerSender, StoreMetrics};
 use writer::{Handle, Parts, ToWriter, Writer};
 
-use crate::numbers::{LASTING, Lasting};
+use crate::metrics::{LASTING, Lasting};
 use crate::redis_client::Cause;
 use crate::settings::{RedisSettings, Settings, StorageSettings, StorageSync, StorageWay};
 pub(crate) use orphan::orphaned_stores;
@@ -133,7 +133,7 @@ impl Location<'_> {
     }
 
     fn budget(&self) -> Budget {
-        let memory_max = |node: &Settings| crate::memory::limit(node.limits.memory_bytes);
+        let memory_max = |node: &Settings| crate::os::memory::limit(node.limits.memory_bytes);
         Budget::of(self.node.map_or(0, memory_max))
     }
 
@@ -440,7 +440,7 @@ fn begin(
     let start = stored_number(&*engine, STARTS)?.unwrap_or(0);
     let hash_seed = match stored_number(&*engine, SEED)? {
         Some(seed) => seed,
-        None => crate::random::draw()?,
+        None => crate::os::random::draw()?,
     };
     let calendar = calendar::of_store(&*engine)?;
     let alive_at_ms = stored_number(&*engine, ALIVE)?.unwrap_or_else(|| calendar.now_ms());
@@ -659,7 +659,7 @@ impl Opened {
         sessions.finish();
         retained.finish();
         // return the restore's freed buffers to the kernel, or they would count towards `memory-max`
-        crate::memory::trim();
+        crate::os::memory::trim();
         Ok(())
     }
 }

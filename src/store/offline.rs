@@ -32,8 +32,8 @@ use super::{
     EngineOptions, FORMAT, Location, UNFINISHED, check_format, directories, exists, lock, name,
     sync_names,
 };
-use crate::args::StoreCommand;
 use crate::settings::StorageWay;
+use crate::settings::command_line::StoreCommand;
 
 /// A load commits after this many rows, or after [`LOADED_BYTES`].
 const LOADED_ROWS: usize = 10_000;

@@ -80,7 +80,7 @@ impl AdoptedStore {
     ) -> anyhow::Result<Box<dyn OrphanedStore>> {
         Ok(Box::new(Self {
             store: begin(engine, node, PreviousRun::default())?,
-            stream: crate::random::draw().context("no random numbers")?,
+            stream: crate::os::random::draw().context("no random numbers")?,
             last_number: 0,
         }))
     }

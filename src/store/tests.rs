@@ -22,9 +22,9 @@ use corqtt_topics::ShardId;
 use super::engine::Each;
 use super::restore::{PreloadedBodies, stream_retained};
 use super::*;
-use crate::args::StoreCommand;
 use crate::logging::Ended;
 use crate::settings::Secret;
+use crate::settings::command_line::StoreCommand;
 
 mod invariants;
 #[cfg(feature = "doubles")]

@@ -30,7 +30,7 @@ use super::index::{StoreIndex, WriteBatch, keys_read_by, only_frees_space, prefi
 use super::lock::{HEARTBEAT_INTERVAL, Lock};
 use super::reserve::{HEADROOM_BYTES, RESERVE_BYTES, Reserve};
 use crate::logging::Ended;
-use crate::numbers::{LASTING, Lasting};
+use crate::metrics::{LASTING, Lasting};
 use crate::settings::StorageSync;
 
 /// The pause between attempts to commit on a full disk.
@@ -330,7 +330,7 @@ impl Writer {
                 if stops {
                     return true;
                 }
-                let error = crate::restart::begin_anew();
+                let error = crate::os::restart::begin_anew();
                 log::error!(error:% = error; "cannot restart this process: start it again");
             }
             log::error!(store = self.place, error:% = error; "the store failed, and nothing more can be made durable: check its disk or server and the logs there, then run corqtt store check before the next start");

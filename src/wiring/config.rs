@@ -12,11 +12,12 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use super::listeners::listen;
 use super::placement::{placement, runtime};
+use crate::cluster;
+use crate::os::{memory, random};
 use crate::settings::{
     self, ExtendedSettings, Limit, MinorityPublish, OutboxFull, Settings, StorageSync, StorageWay,
 };
 use crate::tls::ListenerCertificates;
-use crate::{cluster, memory, random};
 
 /// File descriptors that are reserved for uses other than client connections.
 const RESERVED_DESCRIPTORS: u64 = 512;

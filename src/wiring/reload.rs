@@ -11,8 +11,8 @@ use crate::auth::Authority;
 use crate::cluster::Cluster;
 use crate::edge::http::Login;
 use crate::reload::Outcome;
+use crate::reload::watch::FileSet;
 use crate::tls::ListenerCertificates;
-use crate::watch::FileSet;
 
 /// A component whose files are reloaded together.
 #[derive(Clone, Copy)]

@@ -28,12 +28,12 @@ use crate::edge::http::Maxima;
 use crate::edge::shard_queries::Phase;
 use crate::edge::{self, Edge, Http, StartupServer};
 use crate::logging::LogHandle;
-use crate::notify::{Notifier, SERVING};
+use crate::os::notify::{Notifier, SERVING};
+use crate::os::random;
+use crate::os::signals::Signals;
 use crate::ports::Edges;
 use crate::quic_listener::QuicListeners;
-use crate::random;
 use crate::settings::{ExtendedSettings, Settings, StorageWay};
-use crate::signals::Signals;
 use crate::store::{self, Opened, StoreThread};
 use crate::tls::ListenerCertificates;
 

@@ -21,7 +21,7 @@ use super::engine::{Each, Engine, EngineError, Result, Row, Table};
 use super::lock::PreviousRun;
 use super::orphan::AdoptedStore;
 use super::writer::{AnswerSender, Handle, Parts, ToWriter, Writer};
-use crate::numbers::Lasting;
+use crate::metrics::Lasting;
 use crate::simulation::lock;
 use crate::wiring;
 

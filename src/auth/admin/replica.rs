@@ -18,7 +18,7 @@ use super::Admin;
 use crate::auth::edit::{Edit, EditError};
 use crate::auth::passwd::edit as file;
 use crate::auth::shared_users::{CHANGE, Change, Proposal, SharedUsers, user_key};
-use crate::blocking::blocking;
+use crate::tasks::blocking::blocking;
 
 /// Records that name changed keys of a server. Keys share them, so that their number is bounded.
 const SLOTS: u64 = 4096;

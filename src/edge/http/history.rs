@@ -15,7 +15,7 @@ use serde::Serialize;
 use utoipa::ToSchema;
 
 use crate::edge::shard_queries::ShardQueries;
-use crate::numbers::Snapshot;
+use crate::metrics::Snapshot;
 use crate::store::StoreMetrics;
 
 const INTERVAL: Duration = Duration::from_secs(5);
@@ -267,7 +267,7 @@ impl History {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::numbers::tests::snapshot;
+    use crate::metrics::tests::snapshot;
 
     #[test]
     fn a_sample_has_only_what_was_counted_in_its_interval() {

@@ -13,7 +13,7 @@ use corqtt_port::admin::{ByReason, ShardMetrics};
 use corqtt_port::histogram::Histogram;
 
 use crate::bridge;
-use crate::numbers::{Overall, Snapshot};
+use crate::metrics::{Overall, Snapshot};
 use crate::store::StoreMetrics;
 
 pub(super) const CONTENT: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -499,7 +499,7 @@ mod tests {
     use corqtt_cluster::{GossipNumbers, LinkNumbers, RaftNumbers, StreamNumbers};
 
     use super::*;
-    use crate::numbers::tests::snapshot;
+    use crate::metrics::tests::snapshot;
 
     fn page() -> String {
         let process = OfProcess {

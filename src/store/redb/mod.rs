@@ -86,7 +86,7 @@ fn read_ahead(path: &Path) {
     let run = move || -> std::io::Result<()> {
         let file = File::open(path)?;
         let bytes = file.metadata()?.len();
-        if bytes > crate::memory::available() / 2 {
+        if bytes > crate::os::memory::available() / 2 {
             return Ok(());
         }
         let mut offset = 0;

@@ -17,7 +17,7 @@ use crate::edge::http::error::Failure;
 use crate::edge::http::metrics;
 use crate::edge::http::openapi::alias;
 use crate::edge::http::sources::Sources;
-use crate::numbers::Overall;
+use crate::metrics::Overall;
 
 pub(super) fn routes() -> OpenApiRouter<Arc<Sources>> {
     OpenApiRouter::new()

@@ -22,10 +22,10 @@ use super::tokens::LOGIN_SECS;
 use super::users::{self, Role, SAMPLE_PASSWORD};
 use super::verifier::{DECOY, Throttled};
 use super::{Identity, Login};
-use crate::blocking::blocking;
 use crate::edge::http::caller::{COOKIE_NAME, Credential, Remote};
 use crate::edge::http::error::Failure;
 use crate::edge::http::extract::JsonBody;
+use crate::tasks::blocking::blocking;
 
 /// What these routes need of the server's state.
 pub(crate) struct LoginState {

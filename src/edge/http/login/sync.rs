@@ -23,7 +23,7 @@ use tokio::time::sleep;
 use super::accounts::{Accounts, Change};
 use super::tokens::random;
 use super::users::{self, Role, User};
-use crate::blocking::blocking;
+use crate::tasks::blocking::blocking;
 
 /// The key of the accounts among the cluster's records.
 pub(super) const RECORD: &str = "dashboard";

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
 use super::throttle::{Attempt, Throttle};
-use crate::blocking::blocking;
+use crate::tasks::blocking::blocking;
 
 /// The most attempts that may wait, counted separately for familiar addresses and for all others.
 const WAITING_MAX: usize = 32;

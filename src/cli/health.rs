@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
-use crate::args;
+use crate::cli::args;
 use crate::settings::{Address, Host, Settings};
 
 const ANSWER_MAX: Duration = Duration::from_secs(4);

@@ -1,10 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The results of a reload: which files took effect, which did not, and why.
 
+pub(crate) mod watch;
+
 use std::collections::BTreeSet;
 
-use crate::args::Args;
 use crate::settings::Settings;
+use crate::settings::command_line::Args;
 
 /// The result of reloading one item, such as a listener's certificates.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -109,7 +111,7 @@ mod tests {
     use super::*;
 
     fn with(flags: &[&str]) -> (Args, Settings) {
-        let args = crate::args::parse(flags.iter().map(Into::into)).expect("flags");
+        let args = crate::cli::args::parse(flags.iter().map(Into::into)).expect("flags");
         let settings = Settings::load(&args, []).expect("settings");
         (args, settings)
     }
@@ -149,7 +151,7 @@ mod tests {
     #[test]
     fn settings_that_cannot_be_read_any_more_are_told_with_their_problems() {
         let (_, before) = with(&[]);
-        let args = crate::args::parse(["--conf=/nowhere/corqtt.yml".into()]).expect("flags");
+        let args = crate::cli::args::parse(["--conf=/nowhere/corqtt.yml".into()]).expect("flags");
         let outcome = settings(&args, &before).expect("something to tell");
         let (level, why) = outcome.unchanged_because.expect("a reason");
         assert_eq!(level, log::Level::Error);

@@ -6,8 +6,8 @@ use std::io::Write;
 use anyhow::Context;
 use corqtt_cluster::{Census, Recovery, Timeouts};
 
-use crate::args::ClusterCommand;
 use crate::settings::Settings;
+use crate::settings::command_line::ClusterCommand;
 
 /// What `corqtt cluster --help` prints.
 pub(crate) const HELP: &str = "\

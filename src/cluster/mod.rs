@@ -36,11 +36,11 @@ use nix::unistd::Pid;
 use rustix::thread::{CpuSet, sched_setaffinity};
 
 use self::roster::RosterFile;
-use crate::polled;
-use crate::random;
+use crate::os::random;
+use crate::os::restart;
 use crate::reload::Outcome;
-use crate::restart;
 use crate::settings::{ClusterSettings, LinkTlsSettings, RaftBootstrap};
+use crate::tasks::polled;
 use crate::tls;
 
 /// The number of streams to peers: enough for the largest cluster, and for nodes that join before others are fully removed.

@@ -9,7 +9,7 @@ use std::fmt;
 
 use argh::FromArgs;
 
-pub use crate::command_line::{Args, ClusterCommand, StoreCommand};
+pub use crate::settings::command_line::{Args, ClusterCommand, StoreCommand};
 use crate::settings::{self, nearest, typo_distance_max};
 
 /// What `corqtt store --help` prints.
