@@ -106,7 +106,7 @@ pub fn main(edges: Edges) -> ExitCode {
     let signals = match Signals::take(signals, &log) {
         Ok(signals) => signals,
         Err(error) => {
-            log::error!("no thread to take signals: {error}");
+            log::error!("cannot start the thread that receives signals: {error}");
             log.shutdown();
             return ExitCode::FAILURE;
         }

@@ -4,7 +4,7 @@
 use std::io::Write;
 
 use anyhow::Context;
-use corqtt_cluster::{Census, Recovery, Timeouts};
+use corqtt_cluster::{MemberRowCounts, Recovery, Timeouts};
 
 use crate::settings::Settings;
 use crate::settings::command_line::ClusterCommand;
@@ -68,7 +68,7 @@ fn describe(recovery: &Recovery, out: &mut impl Write) -> std::io::Result<()> {
     )?;
     let (mut own_sessions, mut own_wills) = (0, 0);
     for member in recovery.members() {
-        let Census {
+        let MemberRowCounts {
             node,
             name,
             sessions,

@@ -18,8 +18,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Context;
 use corqtt_cluster::{
-    Bootstrap, Core, CoreEvent, CoreSettings, Credentials, Farewell, HandOvers, JoinPolicy,
-    MEMBERS_MAX, Mailboxes, Member, MemberSettings, Proposer, RaftTiming, Shards, Timeouts,
+    Bootstrap, Core, CoreEvent, CoreSettings, Credentials, HandOvers, JoinPolicy, MEMBERS_MAX,
+    Mailboxes, Member, MemberSettings, Proposer, RaftTiming, Shards, StopMode, Timeouts,
 };
 use corqtt_port::calendar::Calendar;
 use corqtt_port::claims::{FromCluster, LeaseGrant, ToCluster};
@@ -319,9 +319,9 @@ impl Cluster {
 
     /// Tells the peers that this node stops or leaves, and ends the cluster thread. Returns false if the node was no longer
     /// a member.
-    pub(crate) fn stop(self, farewell: Farewell) -> bool {
+    pub(crate) fn stop(self, stop_mode: StopMode) -> bool {
         self.member.expect_stop();
-        self.core.stop(farewell);
+        self.core.stop(stop_mode);
         !self.member.is_out()
     }
 }
@@ -372,13 +372,13 @@ pub(crate) fn attend(
         let (member, stream) = (member.clone(), ShardId(stream));
         proposer.spawn(each(receiver, move |message| match message {
             ToShard::Batch(batch) => member.handle_batch(stream, &batch),
-            ToShard::Mark(ack) => member.handle_mark(stream, &ack),
-            other => log::error!(lane = stream.0; "not for another node: {other:?}"),
+            ToShard::Mark(ack) => member.handle_ack(stream, &ack),
+            other => log::error!(lane = stream.0; "unexpected message in the mailbox to a peer: {other:?}"),
         }));
     }
     let member = member.clone();
     proposer.spawn(each(mailboxes.requests, move |request| {
-        member.handle_said(request)
+        member.handle_request(request)
     }));
     hand_overs
 }
@@ -456,7 +456,7 @@ fn pin(cpu: usize) {
     let mut only = CpuSet::new();
     only.set(cpu);
     if let Err(error) = sched_setaffinity(None, &only) {
-        log::warn!(cpu = cpu, error:% = error; "the cluster's thread cannot have a CPU of its own");
+        log::warn!(cpu = cpu, error:% = error; "cannot pin the cluster thread to its CPU");
     }
 }
 

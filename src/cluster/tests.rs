@@ -5,7 +5,7 @@ use std::net::{TcpListener, UdpSocket};
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Instant;
 
-use corqtt_cluster::{Boot, CoreStatus, Delta, MemberStatus, NodeId, NodeRow, Tags, Will};
+use corqtt_cluster::{CoreStatus, Delta, Incarnation, MemberStatus, NodeId, NodeRow, Tags, Will};
 use corqtt_port::{ConnectionKey, claims};
 
 use super::*;
@@ -18,7 +18,7 @@ pub(crate) fn status_of(names: &[&str]) -> CoreStatus {
         row: NodeRow {
             node: id(number),
             name: (*name).into(),
-            boot: Some(Boot(1)),
+            boot: Some(Incarnation(1)),
             is_live: true,
             is_dead: false,
         },
@@ -188,7 +188,7 @@ fn a_ban_reaches_every_node_also_one_that_was_not_there() {
     let third = start(2);
     third.hears("bad", true);
     first.has_voters(NODES);
-    assert!(second.cluster.stop(Farewell::Stays));
+    assert!(second.cluster.stop(StopMode::Stays));
     ban(&third, false);
     for node in [&first, &third] {
         node.hears("bad", false);
@@ -196,7 +196,7 @@ fn a_ban_reaches_every_node_also_one_that_was_not_there() {
     let second = start(1);
     second.hears("bad", false);
     for node in [third, second, first] {
-        assert!(node.cluster.stop(Farewell::Stays));
+        assert!(node.cluster.stop(StopMode::Stays));
     }
     std::fs::remove_dir_all(&directory).expect("it is there");
 }
@@ -224,7 +224,7 @@ fn nobody_is_let_in_while_too_much_waits_for_the_cluster() {
         second.inbox.wait(&mut Vec::new(), Some(moment));
     }
     for node in [second, first] {
-        assert!(node.cluster.stop(Farewell::Stays));
+        assert!(node.cluster.stop(StopMode::Stays));
     }
     std::fs::remove_dir_all(&directory).expect("it is there");
 }

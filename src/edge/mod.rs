@@ -154,7 +154,9 @@ impl Http {
                         // returns when the `StartupServer` is dropped
                         let _ = over.await;
                     }
-                    Err(error) => log::warn!(error:% = error; "HTTP does not answer before the broker has started"),
+                    Err(error) => {
+                        log::warn!(error:% = error; "cannot serve health checks during the start")
+                    }
                 }
             });
             // drop the open connections without waiting for them
@@ -247,7 +249,7 @@ impl Edge {
         started
             .recv()
             .unwrap_or_else(|_| Err(io::Error::other("it ended")))
-            .context("the edge thread cannot work")?;
+            .context("the edge thread failed during its start")?;
         for address in attached {
             log::info!(address:% = address, id = "http", protocol = "http"; "attached listener");
         }
@@ -347,7 +349,7 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
     if system.publish().await
         && let Err(silent) = queries.settle().await
     {
-        log::warn!("$SYS may not be there at once: {silent}");
+        log::warn!("the $SYS topics may appear late: {silent}");
     }
     tokio::spawn(system.keep_publishing(parts.sys_topic_interval));
     if let Some(within) = parts.notifier.watchdog() {
@@ -411,7 +413,7 @@ async fn watch_over(queries: Arc<ShardQueries>, notifier: Arc<Notifier>, within:
             Phase::Joining | Phase::Serving => match queries.snapshot().await {
                 Ok(_) => notifier.alive(),
                 Err(silent) => {
-                    log::error!("the service manager is not told that all is well: {silent}")
+                    log::error!("not resetting the service manager's watchdog: {silent}")
                 }
             },
             Phase::Draining | Phase::Over => notifier.alive(),

@@ -152,7 +152,7 @@ impl System {
         }
         let passed_over = self.queries.publish(all).await;
         if passed_over > 0 {
-            log::debug!(shards = passed_over; "$SYS is passed over where the last one is still on its way");
+            log::debug!(shards = passed_over; "skipped a $SYS update on shards that have not finished the previous one");
             self.published.extend(cluster.into_keys());
         } else {
             let published = cluster.into_iter().filter(|(_, value)| !value.is_empty());

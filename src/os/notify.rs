@@ -43,7 +43,7 @@ impl Notifier {
         let to = to.and_then(|path| match connect(&path) {
             Ok(to) => Some(to),
             Err(error) => {
-                log::warn!(socket:% = path.display(), error:% = error; "the service manager cannot be told anything: NOTIFY_SOCKET is of no use");
+                log::warn!(socket:% = path.display(), error:% = error; "cannot notify the service manager: NOTIFY_SOCKET is not a usable socket");
                 None
             }
         });
@@ -132,7 +132,7 @@ fn connect(path: &OsStr) -> io::Result<(UnixDatagram, SocketAddr)> {
         _ => {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
-                "neither a path from / nor an abstract name from @",
+                "expected a path that begins with /, or an abstract name that begins with @",
             ));
         }
     };

@@ -66,7 +66,7 @@ pub fn settings(args: &Args, in_force: &Settings) -> Option<Outcome> {
     let outcome = match Settings::load(args, std::env::vars_os()) {
         Ok(now) => {
             let changed = changed(in_force, &now)?;
-            let why = format!("{changed} changed; restart the broker to take that over");
+            let why = format!("{changed} changed; restart the broker to apply that");
             Outcome::waits("settings", "broker", why)
         }
         Err(error) => {

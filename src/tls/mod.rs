@@ -147,9 +147,12 @@ fn clients(
         // the revocation list covers client certificates only; intermediate CAs would need a list of their own
         builder = builder.with_crls(lists).only_check_end_entity_revocation();
     }
-    let inner = builder
-        .build()
-        .with_context(|| format!("clients cannot be judged by {}", authorities.display()))?;
+    let inner = builder.build().with_context(|| {
+        format!(
+            "cannot verify client certificates with {}",
+            authorities.display()
+        )
+    })?;
     Ok(Arc::new(ShortChainVerifier(inner)))
 }
 

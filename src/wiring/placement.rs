@@ -64,7 +64,7 @@ fn default_cpus(shards: u8, available: usize, mut allowed: Vec<usize>) -> Vec<us
 
 fn allowed_cpus() -> anyhow::Result<Vec<usize>> {
     let set = rustix::thread::sched_getaffinity(None)
-        .context("the CPUs of this process are not known")?;
+        .context("cannot read the CPU affinity of this process")?;
     let all = 0..CpuSet::MAX_CPU;
     Ok(all.filter(|cpu| set.is_set(*cpu)).collect())
 }

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use corqtt_cluster::Farewell;
+use corqtt_cluster::StopMode;
 use corqtt_port::departure::Departure;
 use corqtt_shards::{DrainStep, ToShard};
 
@@ -75,12 +75,12 @@ impl Broker {
         }
         self.edge.stop();
         let ended = self.shards.into_iter().all(|shard| shard.join().is_ok());
-        let farewell = if leaves {
-            Farewell::Leaves(deadline.saturating_duration_since(Instant::now()))
+        let stop_mode = if leaves {
+            StopMode::Leaves(deadline.saturating_duration_since(Instant::now()))
         } else {
-            Farewell::Stays
+            StopMode::Stays
         };
-        let was_out = self.cluster.is_some_and(|cluster| !cluster.stop(farewell));
+        let was_out = self.cluster.is_some_and(|cluster| !cluster.stop(stop_mode));
         if let Some(store_thread) = self.store_thread {
             store_thread.stop();
         }
@@ -131,7 +131,7 @@ impl Broker {
         if let Some(store_thread) = self.store_thread {
             store_thread.stop_within(STORE_ENDS_WITHIN);
         }
-        match self.cluster.map(|cluster| cluster.stop(Farewell::Stays)) {
+        match self.cluster.map(|cluster| cluster.stop(StopMode::Stays)) {
             Some(false) => Err(NOT_IN_CLUSTER),
             Some(true) | None => Ok(()),
         }

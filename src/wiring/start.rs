@@ -65,7 +65,7 @@ impl Broker {
     ) -> anyhow::Result<Self> {
         let start_extension = notifier
             .starting()
-            .context("no thread to ask the service manager for time")?;
+            .context("cannot start the thread that extends systemd's start timeout")?;
         let raft_dir = &settings.raft_dir;
         anyhow::ensure!(
             settings.cluster.is_some() || !is_member_directory(raft_dir),
@@ -86,8 +86,8 @@ impl Broker {
         let has_store = settings.storage.way != StorageWay::Memory;
         let startup_server = http.as_ref().filter(|_| has_store);
         let startup_server = startup_server.map(Http::serve_during_start).transpose();
-        let startup_server =
-            startup_server.context("nothing to answer HTTP while the broker starts")?;
+        let startup_server = startup_server
+            .context("cannot start the thread that answers health checks during the start")?;
         let (mut inboxes, mut receivers) = (Vec::new(), Vec::new());
         for _ in 0..config.shards {
             let (sender, receiver) =

@@ -42,7 +42,7 @@ async fn ready(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failu
         Phase::Serving => None,
         Phase::Joining => {
             let cluster = sources.cluster.as_ref();
-            Some(joining(cluster.and_then(Proposer::obstacle)))
+            Some(joining(cluster.and_then(Proposer::not_ready_reason)))
         }
         Phase::Draining | Phase::Over => {
             Some("the broker is shutting down; send new clients elsewhere".to_owned())

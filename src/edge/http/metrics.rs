@@ -8,7 +8,7 @@ use std::fmt::{Display, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use corqtt_cluster::{CoreNumbers, PeerNumbers, ProtocolLevel, TableNumbers};
+use corqtt_cluster::{CoreMetrics, PeerMetrics, ProtocolLevel, TableMetrics};
 use corqtt_port::admin::{ByReason, ShardMetrics};
 use corqtt_port::histogram::Histogram;
 
@@ -38,7 +38,7 @@ pub(super) fn text(
     snapshot: &Snapshot,
     process: OfProcess,
     store: Option<&StoreMetrics>,
-    cluster: Option<&CoreNumbers>,
+    cluster: Option<&CoreMetrics>,
 ) -> String {
     let mut page = Page(String::with_capacity(16 * 1024));
     for (name, kind, help, value) in comqtts(&snapshot.overall) {
@@ -322,7 +322,7 @@ pub(super) fn of_bridge(bridge: &bridge::Metrics) -> String {
     page.0
 }
 
-type OfPeer = fn(&PeerNumbers) -> u64;
+type OfPeer = fn(&PeerMetrics) -> u64;
 
 #[rustfmt::skip]
 const OF_PEERS: [(&str, Kind, &str, OfPeer); 12] = [
@@ -350,7 +350,7 @@ pub(super) fn protocol_level(level: ProtocolLevel) -> String {
     page.0
 }
 
-fn of_cluster(page: &mut Page, cluster: &CoreNumbers) {
+fn of_cluster(page: &mut Page, cluster: &CoreMetrics) {
     let raft = &cluster.raft;
     #[rustfmt::skip]
     let rows = [
@@ -394,9 +394,9 @@ fn of_cluster(page: &mut Page, cluster: &CoreNumbers) {
 }
 
 /// Renders the row count and digest of each replicated table. Nodes with equal tables report equal values.
-fn of_tables(page: &mut Page, cluster: &CoreNumbers, shards: &[ShardMetrics]) {
+fn of_tables(page: &mut Page, cluster: &CoreMetrics, shards: &[ShardMetrics]) {
     let digests = shards.iter().map(|of| of.retained_digest);
-    let retained = TableNumbers {
+    let retained = TableMetrics {
         rows: shards.iter().map(|of| of.retained as usize).sum(),
         digest: digests.fold(0, u64::wrapping_add),
     };
@@ -496,7 +496,7 @@ impl Page {
 mod tests {
     use std::collections::BTreeSet;
 
-    use corqtt_cluster::{GossipNumbers, LinkNumbers, RaftNumbers, StreamNumbers};
+    use corqtt_cluster::{GossipMetrics, LinkMetrics, RaftMetrics, StreamMetrics};
 
     use super::*;
     use crate::metrics::tests::snapshot;
@@ -517,13 +517,13 @@ mod tests {
         text(&snapshot(), process, Some(&store), Some(&cluster()))
     }
 
-    fn cluster() -> CoreNumbers {
-        let table = |rows| TableNumbers {
+    fn cluster() -> CoreMetrics {
+        let table = |rows| TableMetrics {
             rows,
             digest: (rows as u64) << 11,
         };
-        CoreNumbers {
-            raft: RaftNumbers {
+        CoreMetrics {
+            raft: RaftMetrics {
                 term: 4,
                 last: 90,
                 applied: 80,
@@ -535,22 +535,22 @@ mod tests {
             routes: table(10),
             clients: table(20),
             wills: table(30),
-            gossip: GossipNumbers {
+            gossip: GossipMetrics {
                 alive: 2,
                 left: 0,
                 dead: 1,
             },
             peers: vec![
-                PeerNumbers {
+                PeerMetrics {
                     name: "b".into(),
                     is_linked: true,
                     reconnects: 3,
-                    link: LinkNumbers {
+                    link: LinkMetrics {
                         round_trip: Duration::from_micros(300),
                         sent_bytes: 1000,
-                        ..LinkNumbers::default()
+                        ..LinkMetrics::default()
                     },
-                    streams: StreamNumbers {
+                    streams: StreamMetrics {
                         entries: 100,
                         unhandled: 5,
                         unkept: 6,
@@ -558,9 +558,9 @@ mod tests {
                         outbox: Default::default(),
                     },
                 },
-                PeerNumbers {
+                PeerMetrics {
                     name: "c".into(),
-                    ..PeerNumbers::default()
+                    ..PeerMetrics::default()
                 },
             ],
         }

@@ -86,7 +86,7 @@ async fn links(State(sources): State<Arc<Sources>>) -> Result<Json<Vec<NodeLinks
 /// What this node stores for peers that are down or stall.
 #[utoipa::path(get, path = "/api/v1/cluster/held", tag = "nodes", responses((status = OK, body = Vec<Object>)))]
 async fn held(State(sources): State<Arc<Sources>>) -> Result<Json<Value>, Failure> {
-    let peers = sources.proposer()?.numbers().peers.into_iter();
+    let peers = sources.proposer()?.metrics().peers.into_iter();
     let held = peers
         .filter(|peer| peer.streams.outbox.messages > 0)
         .map(|peer| {

@@ -73,7 +73,7 @@ async fn prometheus(State(sources): State<Arc<Sources>>) -> Result<Response, Fai
         http_evicted: sources.evicted.load(Ordering::Relaxed),
         maxima: sources.maxima,
     };
-    let cluster = sources.cluster.as_ref().map(Proposer::numbers);
+    let cluster = sources.cluster.as_ref().map(Proposer::metrics);
     let store = sources.store.as_deref();
     let mut text = metrics::text(&snapshot, process, store, cluster.as_ref());
     text.extend(sources.auth.as_deref().map(metrics::of_auth));

@@ -21,7 +21,7 @@ pub(crate) struct Link {
 }
 
 pub(super) fn links(sources: &Sources) -> Result<Vec<Link>, Failure> {
-    let peers = sources.proposer()?.numbers().peers.into_iter();
+    let peers = sources.proposer()?.metrics().peers.into_iter();
     let links = peers.map(|peer| Link {
         peer: peer.name.into(),
         state: if peer.is_linked { "up" } else { "down" }.to_owned(),
