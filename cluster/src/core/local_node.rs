@@ -4,11 +4,12 @@
 //!
 //! An incarnation's number is written before it is used, so no two incarnations share a number.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
 
+use corqtt_port::atomic_file::{self, Durability, Ownership};
 use corqtt_port::kernel;
 
 use crate::entry::{Incarnation, NodeId};
@@ -73,17 +74,15 @@ impl LocalNode {
     }
 
     fn write(&self, incarnation: Incarnation, cluster: Option<NonZeroU64>) -> io::Result<()> {
-        let (path, new) = (self.directory.join("node"), self.directory.join("node.new"));
-        let mut file = File::create(&new)?;
         let cluster = cluster.map_or(0, NonZeroU64::get);
-        writeln!(
-            file,
-            "{:016x} {} {cluster:016x}",
-            self.node.0, incarnation.0
-        )?;
-        file.sync_all()?;
-        fs::rename(&new, &path)?;
-        File::open(&self.directory)?.sync_all()
+        let line = format!("{:016x} {} {cluster:016x}\n", self.node.0, incarnation.0);
+        let path = self.directory.join("node");
+        atomic_file::replace(
+            &path,
+            &[line.as_bytes()],
+            Ownership::Process,
+            Durability::Synced,
+        )
     }
 }
 

@@ -8,6 +8,8 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use corqtt_port::atomic_file::{self, Durability, Ownership};
+
 use crate::entry::NodeId;
 
 /// The gossip address of each member.
@@ -50,9 +52,12 @@ impl PeerCache {
         let text: String = lines
             .map(|(node, address)| format!("{:016x} {address}\n", node.0))
             .collect();
-        let new = self.path.with_extension("new");
-        fs::write(&new, text)?;
-        fs::rename(&new, &self.path)
+        atomic_file::replace(
+            &self.path,
+            &[text.as_bytes()],
+            Ownership::Process,
+            Durability::Unsynced,
+        )
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = (NodeId, SocketAddr)> {

@@ -1,11 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Adapts [`Machine`] to openraft, and stores its snapshots in the Raft directory.
 
-use std::fs::{self, File};
-use std::io::{self, Cursor, Write};
+use std::fs;
+use std::io::{self, Cursor};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
 
+use corqtt_port::atomic_file::{self, Durability, Ownership};
 use openraft::storage::{RaftSnapshotBuilder, RaftStateMachine, Snapshot, SnapshotMeta};
 use openraft::{
     EmptyNode, Entry, EntryPayload, LogId, OptionalSend, StorageError, StorageIOError,
@@ -162,17 +163,15 @@ impl Files {
         if meta.last_log_id < *written {
             return Ok(());
         }
-        let (path, new) = (self.path(), self.directory.join("snapshot.new"));
+        let path = self.path();
         let head = postcard::to_stdvec(meta).map_err(io::Error::other)?;
-        let write = || {
-            let mut file = File::create(&new)?;
-            file.write_all(&head)?;
-            file.write_all(bytes)?;
-            file.sync_all()?;
-            fs::rename(&new, &path)?;
-            File::open(&self.directory)?.sync_all()
-        };
-        write().map_err(|error| named(&path, error))?;
+        atomic_file::replace(
+            &path,
+            &[&head, bytes],
+            Ownership::Process,
+            Durability::Synced,
+        )
+        .map_err(|error| named(&path, error))?;
         *written = meta.last_log_id;
         Ok(())
     }
