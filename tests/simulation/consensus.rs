@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use corqtt_cluster::{
     Agreed, Answer, Applied, Consensus, Deciding, Delta, Entry, InvalidQuestion, Machine, NodeId,
-    OnApplied, RaftFailure, Rows, Standing, decode_entry,
+    OnApplied, RaftFailure, RaftStatus, Rows, decode_entry,
 };
 use corqtt_port::doubles::Dice;
 use corqtt_wire::decode_will;
@@ -593,13 +593,13 @@ impl Replica {
 }
 
 impl Consensus for Replica {
-    fn standing(&self) -> Standing {
+    fn standing(&self) -> RaftStatus {
         let shared = lock(&self.log.0);
         let view = lock(&self.view);
         let leads = view.leader == Some(self.me);
         let all = view.members.voters.iter().chain(&view.members.learners);
         let heard_ms = shared.now_ms.saturating_sub(view.heard_ms);
-        Standing {
+        RaftStatus {
             term: shared.term,
             last: view.applied,
             applied: view.applied,

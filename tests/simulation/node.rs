@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use anyhow::Context;
 use corqtt_cluster::{
-    Bootstrap, CoreError, CoreSettings, Credentials, Farewell, GossipSettings, Gossiping, Identity,
-    NodeId, OnApplied, Opened, Peers, Proposer, RaftNode, Surroundings,
+    Bootstrap, CoreError, CoreSettings, Credentials, GossipSettings, Gossiping, Identity, NodeId,
+    OnApplied, Opened, Peers, Proposer, RaftNode, StopMode, Surroundings,
 };
 use corqtt_port::auth::Anonymous;
 use corqtt_port::claims::LeaseGrant;
@@ -324,7 +324,7 @@ struct Process {
     proposer: Proposer,
     opening: Opening,
     /// The cluster task ends when this is dropped.
-    _stop: oneshot::Sender<Farewell>,
+    _stop: oneshot::Sender<StopMode>,
 }
 
 impl Process {

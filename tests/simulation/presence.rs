@@ -7,7 +7,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use corqtt_cluster::{
-    Card, Change, Event, GossipSettings, Identity, InvalidIdentity, NotJoined, Presence,
+    Change, Event, GossipSettings, Identity, InvalidIdentity, NodeMetadata, NotJoined, Presence,
 };
 use corqtt_port::doubles::Dice;
 use tokio::sync::mpsc;
@@ -34,7 +34,7 @@ struct Member {
 
 #[derive(Debug)]
 struct Known {
-    card: Card,
+    metadata: NodeMetadata,
     version: u64,
     is_alive: bool,
     /// When the pending change will be reported.
@@ -98,12 +98,22 @@ impl Gossip {
         let mut inner = self.inner();
         let Inner { dice, members } = &mut *inner;
         let advertised = members.iter().map(|(node, of)| {
-            let GossipSettings { name, card, .. } = &of.settings;
-            (*node, name.clone(), of.address, card.clone(), of.version)
+            let GossipSettings {
+                name,
+                card: metadata,
+                ..
+            } = &of.settings;
+            (
+                *node,
+                name.clone(),
+                of.address,
+                metadata.clone(),
+                of.version,
+            )
         });
         let advertised: Vec<_> = advertised.collect();
         for (me, member) in members {
-            for (node, name, address, card, version) in &advertised {
+            for (node, name, address, metadata, version) in &advertised {
                 if node == me {
                     continue;
                 }
@@ -116,7 +126,7 @@ impl Gossip {
                     None => is_there,
                 };
                 let known = member.known.entry(*node).or_insert_with(|| Known {
-                    card: card.clone(),
+                    metadata: metadata.clone(),
                     version: *version,
                     is_alive: false,
                     due_ms: None,
@@ -140,18 +150,18 @@ impl Gossip {
                     Event::Seen {
                         name: name.clone(),
                         address: *address,
-                        card: card.clone(),
+                        card: metadata.clone(),
                     }
                 } else {
                     Event::Gone {
                         name: name.clone(),
-                        card: known.card.clone(),
+                        card: known.metadata.clone(),
                     }
                 };
                 // if the queue is closed or full, a later step tries again
                 if member.events.try_send(event).is_ok() {
                     if is_there {
-                        (known.card, known.version) = (card.clone(), *version);
+                        (known.metadata, known.version) = (metadata.clone(), *version);
                     }
                     (known.is_alive, known.due_ms) = (is_there, None);
                 }
@@ -195,7 +205,7 @@ impl Presence for GossipHandle {
     }
 
     fn leave(&self) -> BoxFuture<'_, ()> {
-        self.change(Box::new(|card| card.leaves = true));
+        self.change(Box::new(|metadata| metadata.leaves = true));
         Box::pin(async {})
     }
 }

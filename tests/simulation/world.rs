@@ -302,12 +302,12 @@ impl World {
             if others.any(|of| of.row.node != node.id && !of.is_linked) {
                 return Some(format!("n{number} has no link to another node"));
             }
-            let numbers = proposer.numbers();
+            let metrics = proposer.metrics();
             let connected = proposer.clients_connected();
             if connected != live {
                 return Some(format!("n{number} knows {connected} clients of {live}"));
             }
-            let tables = (numbers.routes, numbers.clients, numbers.wills, retained);
+            let tables = (metrics.routes, metrics.clients, metrics.wills, retained);
             let (of, known) = first.get_or_insert_with(|| (number, tables.clone()));
             if *known != tables {
                 let what = if known.0 != tables.0 {
@@ -329,8 +329,8 @@ impl World {
     pub(super) fn rows(&self) -> usize {
         let proposers = self.nodes.iter().filter_map(Node::proposer);
         let rows = proposers.map(|proposer| {
-            let numbers = proposer.numbers();
-            numbers.routes.rows + numbers.clients.rows + numbers.wills.rows
+            let metrics = proposer.metrics();
+            metrics.routes.rows + metrics.clients.rows + metrics.wills.rows
         });
         rows.sum()
     }
