@@ -43,9 +43,6 @@ impl PersistentCounters {
     }
 }
 
-// The former names, until src/store and the simulation use the new ones.
-pub(crate) use {PERSISTENT_COUNTERS as LASTING, PersistentCounters as Lasting};
-
 /// The inputs of a [`Snapshot`] that do not come from the shards.
 #[derive(Clone, Debug)]
 pub(crate) struct Node {

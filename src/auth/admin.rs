@@ -8,7 +8,7 @@ use std::sync::{Arc, OnceLock};
 
 use corqtt_cluster::Proposer;
 use corqtt_port::auth::Identity;
-use corqtt_port::lane::Sender;
+use corqtt_port::mailbox::Sender;
 use corqtt_topics::acl::Action;
 use tokio::sync::{Mutex, oneshot};
 

@@ -27,7 +27,7 @@ pub(super) enum Purpose {
     Login,
     /// The password did not match the cached account, which may have changed.
     WrongPassword,
-    /// The new lease must be worth having.
+    /// The renewed permissions must last for a while.
     Renewal,
     /// As a login; while the source fails, the last value counts until its rules lapse.
     Will,

@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError, mpsc};
 
-use corqtt_port::lane::Sender;
+use corqtt_port::mailbox::Sender;
 use tokio::sync::{Notify, watch};
 
 use super::config::SourceFile;

@@ -40,7 +40,7 @@ use std::sync::{Arc, OnceLock};
 
 use anyhow::Context;
 use corqtt_port::auth::Auth;
-use corqtt_port::lane::Sender;
+use corqtt_port::mailbox::Sender;
 use corqtt_shards::{Listener, ToShard};
 use tokio::sync::watch;
 

@@ -8,12 +8,12 @@ mod ownership;
 use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, BufRead, IsTerminal, Read, Write};
-use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use anyhow::{Context, ensure};
 use argh::FromArgs;
+use corqtt_port::atomic_file::{self, Durability, Ownership};
 use corqtt_topics::acl::Permission;
 
 use super::fingerprint;
@@ -268,16 +268,12 @@ fn lock(path: &Path) -> io::Result<File> {
 
 /// Replaces the file in one step. It keeps its owner and mode; a new one is for its owner only. A link keeps pointing at it.
 pub(super) fn replace(path: &Path, text: &str) -> io::Result<()> {
-    let path = &behind_links(path);
-    let mut new = tempfile::NamedTempFile::new_in(directory_of(path))?;
-    if let Ok(old) = fs::metadata(path) {
-        fchown(&new, Some(old.uid()), Some(old.gid()))?;
-        new.as_file().set_permissions(old.permissions())?;
-    }
-    new.write_all(text.as_bytes())?;
-    new.as_file().sync_all()?;
-    new.persist(path)?;
-    File::open(directory_of(path))?.sync_all()
+    atomic_file::replace(
+        &behind_links(path),
+        &[text.as_bytes()],
+        Ownership::Inherited,
+        Durability::Synced,
+    )
 }
 
 fn behind_links(path: &Path) -> PathBuf {

@@ -3,18 +3,18 @@
 
 mod admin;
 mod enhanced;
-mod lease;
 mod listeners;
 mod login;
 mod owner;
 mod password;
+mod permissions;
 
 use std::cell::RefCell;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corqtt_port::auth::{Identity, LoginKey, Question, Verdict, Wish};
+use corqtt_port::auth::{Action, Identity, LoginKey, Question, Verdict};
 use corqtt_topics::acl::{Acl, Names, Rules};
 
 use super::config::{Config, SourceFile};
@@ -103,7 +103,7 @@ impl Policy {
         let client = &question.identity;
         let connection = (shard, question.connection);
         let decided = match &question.wish {
-            Wish::Connect {
+            Action::Connect {
                 password,
                 method,
                 data,
@@ -116,16 +116,16 @@ impl Policy {
                 Ok(Some(verdict)) => Ok(verdict),
                 Err(refusal) => Err(refusal),
             },
-            Wish::Continue { data } => {
+            Action::Continue { data } => {
                 self.continue_scram(connection, client, data.as_deref().unwrap_or_default())
                     .await
             }
-            Wish::Renew { acl } => self.renew(client, acl.as_deref()).await.map(Verdict::Renew),
-            Wish::Publish(topic) => self
+            Action::Renew { acl } => self.renew(client, acl.as_deref()).await.map(Verdict::Renew),
+            Action::Publish(topic) => self
                 .judge_will(client, topic)
                 .await
                 .map(|()| Verdict::Allow),
-            Wish::Subscribe(_) => Err(Refusal::revoked("subscriptions are judged by the shard")),
+            Action::Subscribe(_) => Err(Refusal::revoked("subscriptions are judged by the shard")),
         };
         decided.unwrap_or_else(Verdict::from)
     }

@@ -5,8 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use corqtt_port::ConnectionKey;
-use corqtt_port::auth::{Auth, Grant, Identity, Lease, LoginKey, Proof, Question, Verdict, Wish};
-use corqtt_port::lane::Sender;
+use corqtt_port::auth::{
+    Action, Auth, Grant, Identity, LoginKey, Permissions, Proof, Question, Verdict,
+};
+use corqtt_port::mailbox::Sender;
 
 use super::metrics::Metrics;
 use super::policy::Listeners;
@@ -79,7 +81,7 @@ impl Port {
                 username: None,
                 key: LoginKey::None,
                 proof: Proof::OpenListener,
-                lease: Lease::default(),
+                lease: Permissions::default(),
                 expires_in: None,
                 data: Box::default(),
             })));
@@ -90,30 +92,36 @@ impl Port {
 }
 
 /// What a question counts against [`PENDING_MAX`]; 0 if it is no login.
-fn weight(Question { identity, wish, .. }: &Question) -> usize {
+fn weight(
+    Question {
+        identity,
+        wish: action,
+        ..
+    }: &Question,
+) -> usize {
     let bytes = |data: &Option<Box<[u8]>>| data.as_deref().map_or(0, <[u8]>::len);
-    let of_wish = match wish {
-        Wish::Connect {
+    let of_action = match action {
+        Action::Connect {
             password,
             data,
             will_topic,
             ..
         } => bytes(password) + bytes(data) + will_topic.as_deref().map_or(0, str::len),
-        Wish::Continue { data } => bytes(data),
-        Wish::Subscribe(_) | Wish::Publish(_) | Wish::Renew { .. } => return 0,
+        Action::Continue { data } => bytes(data),
+        Action::Subscribe(_) | Action::Publish(_) | Action::Renew { .. } => return 0,
     };
     let names = identity.client_id.len() + identity.username.as_deref().map_or(0, str::len);
-    1 + (of_wish + names + bytes(&identity.certificate)) / BYTES_PER_WEIGHT
+    1 + (of_action + names + bytes(&identity.certificate)) / BYTES_PER_WEIGHT
 }
 
 #[cfg(test)]
 mod tests {
     use corqtt_codec::ReasonCode;
-    use corqtt_port::lane;
+    use corqtt_port::mailbox;
 
     use super::*;
 
-    fn question(wish: Wish) -> Question {
+    fn question(action: Action) -> Question {
         Question {
             connection: ConnectionKey {
                 slot: 0,
@@ -127,7 +135,7 @@ mod tests {
                 certificate: None,
                 login: None,
             },
-            wish,
+            wish: action,
         }
     }
 
@@ -137,10 +145,10 @@ mod tests {
             let mut port = Port {
                 shard: 0,
                 listeners: Listeners::default(),
-                commands: lane::blocking().0,
+                commands: mailbox::blocking().0,
                 metrics: Arc::default(),
             };
-            let login = question(Wish::Continue {
+            let login = question(Action::Continue {
                 data: Some(vec![0; bytes].into()),
             });
             assert!((0..waiting).all(|_| port.ask(login.clone()).is_none()));
@@ -151,8 +159,8 @@ mod tests {
                     ..
                 })
             ));
-            assert_eq!(port.ask(question(Wish::Renew { acl: None })), None);
-            assert_eq!(port.ask(question(Wish::Publish("will".into()))), None);
+            assert_eq!(port.ask(question(Action::Renew { acl: None })), None);
+            assert_eq!(port.ask(question(Action::Publish("will".into()))), None);
         }
     }
 }

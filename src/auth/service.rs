@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use corqtt_cluster::Proposer;
 use corqtt_port::ConnectionKey;
-use corqtt_port::auth::{Answer, Identity, Question, Verdict, Wish};
-use corqtt_port::lane::Sender;
+use corqtt_port::auth::{Action, Answer, Identity, Question, Verdict};
+use corqtt_port::mailbox::Sender;
 use corqtt_shards::ToShard;
 use tokio::runtime::Runtime;
 use tokio::sync::{Notify, Semaphore, oneshot, watch};
@@ -90,7 +90,7 @@ impl Thread {
             .build()?;
         let (sender, commands) = {
             let _context = runtime.enter();
-            Polled::lane()?
+            Polled::mailbox()?
         };
         Ok((Self { runtime, commands }, sender))
     }
@@ -222,7 +222,7 @@ impl Service {
 
     async fn answer(self: Rc<Self>, shard: u8, weight: usize, question: Question) {
         let _turn = match question.wish {
-            Wish::Publish(_) => self.wills.acquire().await.ok(),
+            Action::Publish(_) => self.wills.acquire().await.ok(),
             _ => None,
         };
         let may_decide = weight == 0 || self.await_users().await;
@@ -285,7 +285,7 @@ impl Service {
 fn renew_at_once(verdict: &mut Verdict) {
     match verdict {
         Verdict::Grant(grant) => grant.lease.renew_in = Some(Duration::ZERO),
-        Verdict::Renew(lease) => lease.renew_in = Some(Duration::ZERO),
+        Verdict::Renew(permissions) => permissions.renew_in = Some(Duration::ZERO),
         _ => {}
     }
 }

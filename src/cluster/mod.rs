@@ -62,10 +62,6 @@ pub(crate) struct ClusterMailboxes {
     pub(crate) lease: Arc<LeaseGrant>,
 }
 
-// The former name, until the simulation uses the new one.
-#[cfg(feature = "doubles")]
-pub(crate) use ClusterMailboxes as Lanes;
-
 impl ClusterMailboxes {
     /// Creates the mailboxes of one node.
     ///
@@ -122,13 +118,13 @@ pub(crate) struct Node<'a> {
     /// How long a client that a drain disconnects has to reconnect before its will is published.
     pub(crate) drain_timeout: Duration,
     /// The retained-message and link state that the shards share.
-    pub(crate) copies: Arc<ReplicaState>,
+    pub(crate) replica: Arc<ReplicaState>,
     /// The clock by which sessions and messages expire.
     pub(crate) calendar: Calendar,
     /// A CPU without a shard, to pin the cluster thread to.
     pub(crate) cpu: Option<usize>,
     /// Access to the stores of dead nodes, for adoption. `None` unless the store is Redis.
-    pub(crate) estates: Option<Arc<dyn OrphanedStores>>,
+    pub(crate) orphaned_stores: Option<Arc<dyn OrphanedStores>>,
 }
 
 /// The shards' inboxes.
@@ -347,9 +343,9 @@ pub(crate) fn member(
         holder_timeout: settings.holder_timeout,
         minority_start: settings.minority_start,
         lease: mailboxes.lease.clone(),
-        copies: node.copies,
+        copies: node.replica,
         calendar: node.calendar,
-        estates: node.estates,
+        estates: node.orphaned_stores,
         ready,
         stop_broker,
     };

@@ -66,10 +66,10 @@ impl Alone {
             owner: Arc::new(|_| 0),
             connect_timeout: Duration::from_secs(20),
             drain_timeout: Duration::ZERO,
-            copies: Arc::new(ReplicaState::shared(0, at as u64 + 1)),
+            replica: Arc::new(ReplicaState::shared(0, at as u64 + 1)),
             calendar: Calendar::begin(),
             cpu: None,
-            estates: None,
+            orphaned_stores: None,
         };
         let mailboxes = ClusterMailboxes::new().expect("mailboxes");
         let claims = mailboxes.claims.clone();

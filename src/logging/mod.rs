@@ -186,9 +186,6 @@ pub(crate) fn write_stderr(text: &str) {
 #[derive(Debug)]
 pub(crate) struct FatalError(pub(crate) String);
 
-// The former name, until src/store uses the new one.
-pub(crate) use FatalError as Ended;
-
 /// Installs a panic hook that logs the panic and flushes the log. A `FatalError` payload exits with status 1 instead.
 pub fn log_panics(handle: &LogHandle) {
     let handle = handle.clone();

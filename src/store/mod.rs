@@ -66,7 +66,7 @@ use restore::{IdleStore, OpSink, RestoreCounts};
 pub(crate) use writer::{AnswerSender, StoreMetrics};
 use writer::{Handle, Parts, ToWriter, Writer};
 
-use crate::metrics::{LASTING, Lasting};
+use crate::metrics::{PERSISTENT_COUNTERS, PersistentCounters};
 use crate::redis_client::Cause;
 use crate::settings::{RedisSettings, Settings, StorageSettings, StorageSync, StorageWay};
 pub(crate) use orphan::orphaned_stores;
@@ -353,7 +353,7 @@ pub(crate) struct Opened {
     /// The previous process's last heartbeat (calendar time in ms).
     alive_at_ms: u64,
     /// The node's counters as the previous process left them.
-    counters: [u64; LASTING.len()],
+    counters: [u64; PERSISTENT_COUNTERS.len()],
     /// What the restore removed or replayed.
     counts: RestoreCounts,
     /// A cluster node leaves expired sessions for its shards to end: if the client had begun a new session elsewhere
@@ -447,8 +447,8 @@ fn begin(
     // the process may have lived for up to one interval after its last heartbeat, and no session may expire early
     let heartbeat_ms = HEARTBEAT_INTERVAL.as_millis() as u64;
     let alive_at_ms = alive_at_ms.max(calendar.now_ms().min(previous.alive_at_ms + heartbeat_ms));
-    let mut counters = [0; LASTING.len()];
-    for (value, name) in counters.iter_mut().zip(LASTING) {
+    let mut counters = [0; PERSISTENT_COUNTERS.len()];
+    for (value, name) in counters.iter_mut().zip(PERSISTENT_COUNTERS) {
         *value = stored_number(&*engine, name.as_bytes())?.unwrap_or(0);
     }
     let meta = [
@@ -580,7 +580,7 @@ impl Opened {
         let metrics = Arc::new(StoreMetrics::default());
         let shown = metrics.clone();
         let stored_counters = self.counters;
-        let counters = Arc::new(Lasting::new(stored_counters));
+        let counters = Arc::new(PersistentCounters::new(stored_counters));
         let counted = counters.clone();
         let (ends, ended) = mpsc::channel();
         let run = move || {
@@ -729,7 +729,7 @@ pub(crate) struct StoreThread {
     /// Carries nothing, and disconnects when the thread ends.
     ended: mpsc::Receiver<()>,
     metrics: Arc<StoreMetrics>,
-    counters: Arc<Lasting>,
+    counters: Arc<PersistentCounters>,
 }
 
 impl StoreThread {
@@ -749,7 +749,7 @@ impl StoreThread {
 
     /// The node's counters that survive restarts. They begin with their stored values, and each commit stores their changes.
     #[must_use]
-    pub(crate) fn counters(&self) -> Arc<Lasting> {
+    pub(crate) fn counters(&self) -> Arc<PersistentCounters> {
         self.counters.clone()
     }
 

@@ -22,7 +22,7 @@ use corqtt_topics::ShardId;
 use super::engine::Each;
 use super::restore::{PreloadedBodies, stream_retained};
 use super::*;
-use crate::logging::Ended;
+use crate::logging::FatalError;
 use crate::settings::Secret;
 use crate::settings::command_line::StoreCommand;
 
@@ -1377,7 +1377,7 @@ impl RunningWriter {
             reserve,
             metrics: metrics.clone(),
             counters: Arc::default(),
-            stored_counters: [0; LASTING.len()],
+            stored_counters: [0; PERSISTENT_COUNTERS.len()],
             place: "double".to_owned(),
             lock: None,
         };
@@ -1736,7 +1736,7 @@ fn a_store_that_breaks_ends_its_thread_with_a_panic() {
     writer.put(0, 1, vec![session("a", u32::MAX)]);
     let ended = writer.thread.join();
     let cause = ended.expect_err("it panics");
-    let Ended(cause) = cause.downcast_ref().expect("it says why");
+    let FatalError(cause) = cause.downcast_ref().expect("it says why");
     assert_eq!(cause, "the store in double failed: broken");
     let mut answers = Vec::new();
     writer.answers[0].drain(&mut answers);

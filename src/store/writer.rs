@@ -29,8 +29,8 @@ use super::engine::{Engine, EngineError, Result, Table};
 use super::index::{StoreIndex, WriteBatch, keys_read_by, only_frees_space, prefixes_scanned_by};
 use super::lock::{HEARTBEAT_INTERVAL, Lock};
 use super::reserve::{HEADROOM_BYTES, RESERVE_BYTES, Reserve};
-use crate::logging::Ended;
-use crate::metrics::{LASTING, Lasting};
+use crate::logging::FatalError;
+use crate::metrics::{PERSISTENT_COUNTERS, PersistentCounters};
 use crate::settings::StorageSync;
 
 /// The pause between attempts to commit on a full disk.
@@ -211,9 +211,9 @@ pub(crate) struct Writer {
     bytes_max: u64,
     calendar: Calendar,
     metrics: Arc<StoreMetrics>,
-    counters: Arc<Lasting>,
+    counters: Arc<PersistentCounters>,
     /// The values of `counters` that the store has.
-    stored_counters: [u64; LASTING.len()],
+    stored_counters: [u64; PERSISTENT_COUNTERS.len()],
     /// The store's directory or Redis address, for logs and errors.
     place: String,
     /// In order of arrival.
@@ -254,9 +254,9 @@ pub(crate) struct Parts {
     pub(crate) calendar: Calendar,
     pub(crate) reserve: Option<Reserve>,
     pub(crate) metrics: Arc<StoreMetrics>,
-    pub(crate) counters: Arc<Lasting>,
+    pub(crate) counters: Arc<PersistentCounters>,
     /// The values of `counters` that the store has.
-    pub(crate) stored_counters: [u64; LASTING.len()],
+    pub(crate) stored_counters: [u64; PERSISTENT_COUNTERS.len()],
     pub(crate) place: String,
     /// `None` for Redis.
     pub(crate) lock: Option<Lock>,
@@ -335,7 +335,7 @@ impl Writer {
             }
             log::error!(store = self.place, error:% = error; "the store failed, and nothing more can be made durable: check its disk or server and the logs there, then run corqtt store check before the next start");
             let why = format!("the store in {} failed: {error}", self.place);
-            std::panic::panic_any(Ended(why));
+            std::panic::panic_any(FatalError(why));
         }
         stops
     }
@@ -618,7 +618,11 @@ impl Writer {
             writes.set(Table::Meta, name, now_ms.to_be_bytes().into());
         }
         let counters = self.counters.values();
-        for ((name, value), stored) in LASTING.iter().zip(counters).zip(self.stored_counters) {
+        for ((name, value), stored) in PERSISTENT_COUNTERS
+            .iter()
+            .zip(counters)
+            .zip(self.stored_counters)
+        {
             if value != stored {
                 let value = value.to_be_bytes().into();
                 writes.set(Table::Meta, name.as_bytes(), value);

@@ -31,11 +31,6 @@ impl<T> Polled<T> {
         Ok((sender, Self::new(receiver)?))
     }
 
-    // The former name, until src/auth uses the new one.
-    pub(crate) fn lane() -> io::Result<(Sender<T>, Self)> {
-        Self::mailbox()
-    }
-
     /// Registers a receiver from [`mailbox::polled`] with the current runtime.
     ///
     /// # Errors

@@ -281,10 +281,10 @@ impl<'a> Node<'a> {
             owner: Arc::new(owner(config)),
             connect_timeout: settings.limits.connect_timeout,
             drain_timeout: settings.limits.drain_timeout,
-            copies: self.replica.clone(),
+            replica: self.replica.clone(),
             calendar: config.calendar,
             cpu: spare_cpu(&config.cpus),
-            estates: store::orphaned_stores(settings),
+            orphaned_stores: store::orphaned_stores(settings),
         };
         Cluster::start(of, settings.roster_file.as_deref(), node, mailboxes, joined).map(Some)
     }

@@ -32,7 +32,7 @@ use super::consensus::{Log, Reach, Replica};
 use super::network::SendQueue;
 use super::presence::Gossip;
 use super::{BoxFuture, lock};
-use crate::cluster::{self, Lanes};
+use crate::cluster::{self, ClusterMailboxes};
 use crate::settings::{ListenerSettings, ListenerSocket, Settings};
 use crate::store::simulated::{Disk, Disks, SimulatedWriter};
 use crate::wiring;
@@ -343,8 +343,8 @@ impl Process {
         }
         let config = Arc::new(config);
         let copies = Arc::new(ReplicaState::shared(newest, node.dice.roll()));
-        let lanes = Lanes::new()?;
-        let lease = lanes.lease.clone();
+        let mailboxes = ClusterMailboxes::new()?;
+        let lease = mailboxes.lease.clone();
         let (inboxes, receivers): (Vec<_>, Vec<_>) = (0..config.shards)
             .map(|_| mailbox::polled())
             .collect::<Result<Vec<_>, _>>()?
@@ -364,7 +364,7 @@ impl Process {
         let mut shards = Vec::new();
         for (number, inbox) in (0..).zip(receivers) {
             let store = stores[usize::from(number)].clone();
-            let to_all = inboxes.iter().chain(&lanes.senders);
+            let to_all = inboxes.iter().chain(&mailboxes.senders);
             let ports = Ports {
                 auth: Box::new(Anonymous),
                 store: match &writer {
@@ -372,8 +372,8 @@ impl Process {
                     None if is_slow => Box::new(SlowStore(store)),
                     None => Box::new(Memory),
                 },
-                claims: Some(lanes.claims.clone()),
-                lease: Some(lanes.lease.clone()),
+                claims: Some(mailboxes.claims.clone()),
+                lease: Some(mailboxes.lease.clone()),
                 copies: copies.clone(),
                 events: None,
                 inbox,
@@ -400,7 +400,7 @@ impl Process {
                 founds,
                 &config,
                 &inboxes,
-                lanes,
+                mailboxes,
                 &copies,
                 &surroundings,
                 joined,
@@ -507,7 +507,7 @@ async fn join(
     founds: bool,
     config: &Config,
     inboxes: &[Sender<ToShard>],
-    lanes: Lanes,
+    mailboxes: ClusterMailboxes,
     copies: &Arc<ReplicaState>,
     surroundings: &SimulatedSurroundings,
     joined: mpsc::Sender<()>,
@@ -538,16 +538,16 @@ async fn join(
         owner: Arc::new(wiring::owner(config)),
         connect_timeout: settings.limits.connect_timeout,
         drain_timeout: settings.limits.drain_timeout,
-        copies: copies.clone(),
+        replica: copies.clone(),
         calendar: config.calendar,
         cpu: None,
-        estates: node.disks.clone().map(|disks| disks as _),
+        orphaned_stores: node.disks.clone().map(|disks| disks as _),
     };
-    let member = cluster::member(of_node, &lanes, of_cluster, joined)?;
+    let member = cluster::member(of_node, &mailboxes, of_cluster, joined)?;
     let (rows, ear, carrier) = (member.rows(), member.ear(), member.carrier());
     let opened = corqtt_cluster::begin(core, rows, ear, carrier, surroundings).await?;
     let proposer = opened.proposer();
-    cluster::attend(&member, &proposer, lanes, config.shards.into());
+    cluster::attend(&member, &proposer, mailboxes, config.shards.into());
     Ok((opened, proposer))
 }
 

@@ -21,7 +21,7 @@ use super::engine::{Each, Engine, EngineError, Result, Row, Table};
 use super::lock::PreviousRun;
 use super::orphan::AdoptedStore;
 use super::writer::{AnswerSender, Handle, Parts, ToWriter, Writer};
-use crate::metrics::Lasting;
+use crate::metrics::PersistentCounters;
 use crate::simulation::lock;
 use crate::wiring;
 
@@ -204,7 +204,7 @@ impl SimulatedWriter {
             calendar: opened.calendar,
             reserve: None,
             metrics: Arc::default(),
-            counters: Arc::new(Lasting::new(opened.counters)),
+            counters: Arc::new(PersistentCounters::new(opened.counters)),
             stored_counters: opened.counters,
             place: opened.place,
             lock: None,

@@ -145,7 +145,7 @@ impl Policy {
             return Ok(Explanation::without_rule(false, refusal.cause()));
         }
         let Some(acl) = self
-            .lease(client, proof, None, Purpose::Login)
+            .permissions(client, proof, None, Purpose::Login)
             .await
             .map_err(failed)?
             .acl

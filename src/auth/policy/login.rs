@@ -132,7 +132,7 @@ impl Policy {
             username: None,
             key,
             proof: Proof::Token,
-            lease: self.token_lease(client, rules),
+            lease: self.token_permissions(client, rules),
             expires_in: Some(token.expires_in),
             data: Box::default(),
         }))
@@ -169,7 +169,7 @@ impl Policy {
             key,
             proof,
             lease: self
-                .lease(client, proof, account_age, Purpose::Login)
+                .permissions(client, proof, account_age, Purpose::Login)
                 .await?,
             expires_in: None,
             data: Box::default(),

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use corqtt_cluster::Proposer;
-use corqtt_port::auth::{Grant, Identity, Lease, LoginKey, Proof, Verdict};
+use corqtt_port::auth::{Grant, Identity, LoginKey, Permissions, Proof, Verdict};
 
 use super::Policy;
 use crate::auth::directory::Purpose;
@@ -36,7 +36,7 @@ impl Policy {
             username: Some(key),
             key: LoginKey::Username,
             proof: Proof::Password,
-            lease: Lease::default(),
+            lease: Permissions::default(),
             expires_in: None,
             data: Box::default(),
         })))

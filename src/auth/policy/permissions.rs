@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use corqtt_port::auth::{Identity, Lease, LoginKey, Proof};
+use corqtt_port::auth::{Identity, LoginKey, Permissions, Proof};
 use corqtt_topics::acl::{Acl, Action, Rules};
 
 use super::{Policy, key_of, name, names};
@@ -16,7 +16,7 @@ use crate::auth::source::{Account, Logins, no_rules};
 use crate::settings::AuthWay;
 
 /// With a shorter `cache.ttl`, clients are still renewed only this often.
-const LEASE_MIN: Duration = Duration::from_secs(1);
+const RENEWAL_INTERVAL_MIN: Duration = Duration::from_secs(1);
 
 impl Policy {
     /// `held`: the rules that the client has now.
@@ -24,16 +24,17 @@ impl Policy {
         &self,
         client: &Identity,
         held: Option<&Acl>,
-    ) -> Result<Lease, Refusal> {
+    ) -> Result<Permissions, Refusal> {
         let of_token = || held.map_or_else(no_rules, |acl| acl.source().clone());
-        self.current_lease(client, Purpose::Renewal, of_token).await
+        self.current_permissions(client, Purpose::Renewal, of_token)
+            .await
     }
 
     pub(super) async fn judge_will(&self, client: &Identity, topic: &str) -> Result<(), Refusal> {
         // the token is gone, and allowed this topic at CONNECT
         let of_token = || Arc::new(Rules::allow_all());
         let Some(acl) = self
-            .current_lease(client, Purpose::Will, of_token)
+            .current_permissions(client, Purpose::Will, of_token)
             .await?
             .acl
         else {
@@ -49,23 +50,23 @@ impl Policy {
         Err(Refusal::revoked(cause))
     }
 
-    async fn current_lease(
+    async fn current_permissions(
         &self,
         client: &Identity,
         purpose: Purpose,
         of_token: impl FnOnce() -> Arc<Rules>,
-    ) -> Result<Lease, Refusal> {
+    ) -> Result<Permissions, Refusal> {
         let login = client.login.map(|login| (login.key, login.proof));
         let (key, proof) = login.unwrap_or((LoginKey::None, Proof::Unchecked));
         if proof == Proof::OpenListener {
-            return Ok(Lease::default());
+            return Ok(Permissions::default());
         }
         let (client, age) = self
             .standing(client, key, proof, purpose, Refusal::revoked)
             .await?;
         match proof {
-            Proof::Token => Ok(self.token_lease(&client, of_token())),
-            _ => self.lease(&client, proof, age, purpose).await,
+            Proof::Token => Ok(self.token_permissions(&client, of_token())),
+            _ => self.permissions(&client, proof, age, purpose).await,
         }
     }
 
@@ -111,13 +112,13 @@ impl Policy {
     }
 
     /// The client's rules from the list and the source.
-    pub(super) async fn lease(
+    pub(super) async fn permissions(
         &self,
         client: &Identity,
         proof: Proof,
         account_age: Option<Duration>,
         purpose: Purpose,
-    ) -> Result<Lease, Refusal> {
+    ) -> Result<Permissions, Refusal> {
         // the list's rules for a client id are for the client that proves that id
         let is_unproved =
             self.login_key(client) == LoginKey::ClientId && is_anonymous(client, proof);
@@ -142,12 +143,12 @@ impl Policy {
         };
         // files change at a reload only, and then the shards are told to recheck
         let is_remote = self.file.source.is_remote();
-        let ttl = self.file.cache.ttl.max(LEASE_MIN);
+        let ttl = self.file.cache.ttl.max(RENEWAL_INTERVAL_MIN);
         let left = |span: Duration, age: Option<Duration>| {
             age.filter(|_| is_remote)
                 .map(|age| span.saturating_sub(age))
         };
-        Ok(Lease {
+        Ok(Permissions {
             acl,
             // a tenth is left for the renewal itself
             renew_in: left(ttl - ttl / 10, account_age.max(rules_age)),
@@ -178,17 +179,17 @@ impl Policy {
     }
 
     /// The list, then the rules of a token. They are kept even while the list overrides them, since they are nowhere else.
-    pub(super) fn token_lease(&self, client: &Identity, rules: Arc<Rules>) -> Lease {
+    pub(super) fn token_permissions(&self, client: &Identity, rules: Arc<Rules>) -> Permissions {
         let layers = match self.layers(client) {
             Layers::AllowAll if self.file.acl_mode == AuthWay::Anonymous => {
-                return Lease::default();
+                return Permissions::default();
             }
             Layers::AllowAll => vec![Arc::new(Rules::allow_all())],
             Layers::Complete(layers) | Layers::Partial(layers) => layers,
         };
-        Lease {
+        Permissions {
             acl: Some(self.acl(layers, rules)),
-            ..Lease::default()
+            ..Permissions::default()
         }
     }
 
