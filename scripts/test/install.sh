@@ -87,6 +87,13 @@ install_cargo_deb() {
   fi
 }
 
+install_semver_checks() {
+  if [ ! -x "$TARGET/tools/bin/cargo-semver-checks" ]; then
+    CARGO_TARGET_DIR=$TARGET/tools/build CARGO_PROFILE_DEV_DEBUG=false \
+      cargo install --debug --locked --root "$TARGET/tools" cargo-semver-checks@0.51.0
+  fi
+}
+
 install_fuzzers() {
   cargo +nightly --version
   if ! command -v cargo-fuzz >/dev/null; then

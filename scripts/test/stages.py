@@ -21,7 +21,7 @@ from tools import CARGO_FLAGS
 Stage = Callable[[bool], Iterator[Job]]
 STAGES: dict[str, Stage] = {}
 # Stages that run only with --full, or by name.
-FULL_ONLY = ("release", "package", "fuzz", "mutants")
+FULL_ONLY = ("release", "package", "rust-api", "fuzz", "mutants")
 
 DOUBLES = Variant(build="doubles")
 MATRIX = [*(Variant(shards, driver) for driver in ("epoll", "glommio") for shards in (1, 2, 4)), DOUBLES]
@@ -30,7 +30,7 @@ NAMESPACES = (tools.IPROUTE, tools.NFTABLES)
 
 
 def stage(function: Stage) -> Stage:
-    STAGES[function.__name__] = function
+    STAGES[function.__name__.replace("_", "-")] = function
     return function
 
 
@@ -266,6 +266,12 @@ def release(_full: bool) -> Iterator[Job]:
         yield pytest(folder, variant, needs=[tools.IPROUTE, tools.REDIS])
     for folder in ("cluster", "compatibility"):
         yield pytest(folder, variant, needs=[tools.REDIS, *NAMESPACES], load=Load.EXCLUSIVE, without=["full"])
+
+
+@stage
+def rust_api(_full: bool) -> Iterator[Job]:
+    """the public Rust API against the latest release, with cargo-semver-checks"""
+    yield Job("rust-api", ["scripts/test/rust-api.sh"], Load.COMPILER, [tools.SEMVER_CHECKS])
 
 
 @stage

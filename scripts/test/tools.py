@@ -73,6 +73,7 @@ HELM_AND_COMPOSE = Job(
     optional="Helm and Docker Compose come from conda-forge and need micromamba",
 )
 CARGO_DEB = Job("cargo-deb", [INSTALL, "cargo_deb"], Load.COMPILER)
+SEMVER_CHECKS = Job("cargo-semver-checks", [INSTALL, "semver_checks"], Load.COMPILER)
 PACKAGES = Job("build-packages", ["scripts/package.sh"], Load.COMPILER, [CARGO_DEB, DPKG_DEV])
 # By version, the newest first.
 KAFKA_JARS = {
