@@ -58,8 +58,8 @@ MUTANTS = {
     ),
     "MQTT-4.6.0-2": (
         SESSION + "inbound.rs",
-        "if owed == 0 && self.acks.publishes.is_empty() {",
-        "if owed == 0 {",
+        "if pending == 0 && self.acks.publishes.is_empty() {",
+        "if pending == 0 {",
         f"{SESSION}tests/publishes.rs::acknowledgements_leave_in_the_order_of_their_packets",
     ),
     "MQTT-4.7.3-3": (
@@ -76,7 +76,7 @@ MUTANTS = {
         f"{SESSION}tests/lifetime.rs::a_will_without_delay_is_published_when_the_connection_ends",
     ),
     "MQTT5-3.1.2-25": (
-        SESSION + "deliver.rs",
+        SESSION + "deliver/inflight.rs",
         "        } else {\n            self.outbound.remove(id);\n            self.note_dequeued(seq);\n        }\n        Some(false)",
         "        }\n        Some(false)",
         f"{SESSION}tests/resume.rs::a_message_too_large_for_the_new_connection_is_as_if_completed",
@@ -96,8 +96,8 @@ MUTANTS = {
     ),
     "MQTT5-3.3.1-3": (
         SESSION + "outgoing.rs",
-        "what is sent again is not encoded here\n            dup: false,",
-        "what is sent again is not encoded here\n            dup: true,",
+        "redeliveries do not use this shared encoding\n            dup: false,",
+        "redeliveries do not use this shared encoding\n            dup: true,",
         "tests/wire/test_delivery.py::test_dup_of_the_publisher_is_not_passed_on",
     ),
     "MQTT5-3.3.4-5": (
@@ -137,7 +137,7 @@ MUTANTS = {
         "tests/wire/test_answers.py::test_publish_answers",
     ),
     "MQTT5-4.4.0-2": (
-        SESSION + "deliver.rs",
+        SESSION + "deliver/inflight.rs",
         "                    drops.count(DropReason::RefusedByClient);\n                    self.finish(id);",
         "                    drops.count(DropReason::RefusedByClient);",
         f"{SESSION}tests/delivery.rs::an_error_of_the_client_ends_the_message",

@@ -25,13 +25,13 @@ MUTANTS = {
         "        if self.fence.is_current() || slot != ConnectionSlot::NONE {\n            return true;\n        }\n",
     ),
     "delta-repeated": (
-        "cluster/src/machine/mod.rs",
+        "cluster/src/machine/announcements.rs",
         "let known = (row.delta - first).min(deltas.len() as u64);",
         "let known = 0;",
     ),
     "mark-lost": (
         "quic/src/link.rs",
-        "next: Mutex::new(Some(incoming.mark())),",
+        "next: Mutex::new(Some(incoming.ack())),",
         "next: Mutex::new(None),",
     ),
     "wills-unordered": (
@@ -41,8 +41,8 @@ MUTANTS = {
     ),
     "late-will-delivered": (
         "shards/port/src/superseded.rs",
-        "names.all.contains(&name)",
-        "names.all.contains(&name) && name == 0",
+        "ids.all.contains(&id)",
+        "ids.all.contains(&id) && id == 0",
     ),
 }
 # these need sessions that are kept: corqtt-simulation --keeping
@@ -54,8 +54,8 @@ KEEPING = {
     ),
     "relay-doubled": (
         "shards/src/cluster/relay.rs",
-        "self.relay(&client_id, until, &outgoing.keep());",
-        "(0..2).for_each(|_| self.relay(&client_id, until, &outgoing.keep()));",
+        "self.relay(&client_id, until, &outgoing.share());",
+        "(0..2).for_each(|_| self.relay(&client_id, until, &outgoing.share()));",
     ),
     "mark-not-committed": (
         "shards/src/persist/persistence.rs",
@@ -63,12 +63,12 @@ KEEPING = {
         "",
     ),
     "claim-granted-while-moving": (
-        "cluster/src/machine/mod.rs",
+        "cluster/src/machine/clients.rs",
         "|| self.move_of(&claim.client_id).is_some())",
         "&& self.move_of(&claim.client_id).is_none())",
     ),
     "death-drops-persistent-rows": (
-        "cluster/src/machine/mod.rs",
+        "cluster/src/machine/routes.rs",
         "Self::Plain { persistent: true } => Some(self),",
         "Self::Plain { persistent: true } => None,",
     ),
@@ -86,7 +86,7 @@ ABSENCE = {
         "let _ = body;",
     ),
     "tombstone-not-stored": (
-        "src/store/book.rs",
+        "src/store/index.rs",
         "        self.add_tombstone(topic, stamp);\n",
         "",
     ),
