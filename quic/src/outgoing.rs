@@ -309,7 +309,7 @@ impl Outgoing {
 
     /// Records that the link has accepted `bytes` of the frames that were polled last.
     pub const fn handle_written(&mut self, bytes: usize) {
-        // only the oldest frame counts, because a peer that commits nothing still accepts later frames
+        // only the oldest frame's bytes count as progress: a stalled peer that commits nothing still accepts later frames
         if self.written == 1 {
             self.oldest_written_bytes += bytes as u64;
         }

@@ -22,8 +22,8 @@ use crate::level::ProtocolLevel;
 use crate::machine::{Answer, Machine};
 use crate::threads::lock;
 
-/// Each admitted client adds about one will and one route. With batches of this size, announcing those rows keeps pace with
-/// the claims.
+/// The most entries in one batch. Each claim adds about two rows, a will and a route, and a node announces at most 1,000 rows
+/// at a time. Larger batches would admit clients faster than their rows are announced.
 const BATCH_ENTRIES_MAX: usize = 512;
 const BATCH_BYTES_MAX: usize = 64 << 10;
 /// Entries in flight while the cluster's protocol level has no batches. Each costs the leader a sync of its log.

@@ -261,7 +261,7 @@ pub enum FromCluster {
         /// Only the wills of connections with a number up to this one are dropped.
         number: u64,
     },
-    /// An adoption dropped superseded wills instead of giving them to a dead node's sessions. The shard only counts the
-    /// drops.
+    /// While it filled the queues of a dead node's sessions, this node dropped `count` superseded wills. The shard only adds
+    /// them to its metric of drops.
     WillsDropped { count: usize },
 }

@@ -15,7 +15,7 @@ use crate::shard::poller::Ready;
 /// Units of work that connected clients get in every turn, however busy. Held publishers and retained pages each get as
 /// many.
 const SERVED_WORK: i64 = 500;
-/// Units of work for what TLS handshakes yield at once: a CONNECT and the packets in the same record.
+/// The least units of work that a turn has for packets that arrive as a TLS handshake ends: CONNECT, and others in its record.
 const HANDSHAKES_WORK: i64 = 500;
 
 /// Reads the clocks, once per turn. Also returns the monotonic time in nanoseconds.

@@ -3,7 +3,7 @@
 
 use compact_str::CompactString;
 
-/// A shard of this process, or the stream to another node; 0 to 63.
+/// A shard of this process, the stream to the cluster's tables, or the stream to another node; 0 to 63.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct ShardId(pub u8);
 
