@@ -55,7 +55,9 @@ pub fn replace(
     if durability == Durability::Synced {
         new.as_file().sync_all()?;
     }
-    new.persist(path)?;
+    // `persist` would bypass libc, where the power-cut tests observe renames
+    std::fs::rename(new.path(), path)?;
+    new.disable_cleanup(true);
     match durability {
         Durability::Synced => File::open(directory)?.sync_all(),
         Durability::Unsynced => Ok(()),
