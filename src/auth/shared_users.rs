@@ -9,7 +9,7 @@ mod baseline;
 mod merge;
 mod records;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::{Path, PathBuf};
 
 use corqtt_cluster::Proposer;
@@ -23,6 +23,9 @@ use records::{PasswordDigest, Recorded, Retired};
 
 pub(super) use records::{CHANGE, Change, Proposal, user_key};
 
+/// Edits of one user that are remembered while the cluster has yet to learn of them.
+const EDITS_MAX: usize = 16;
+
 /// One node's part in sharing the users.
 pub(super) struct SharedUsers {
     cluster: Proposer,
@@ -31,8 +34,9 @@ pub(super) struct SharedUsers {
     baseline: Option<Baseline>,
     /// The highest version that this node had put in force before this start.
     progress: u64,
-    /// Edits that were proposed: the file's entry, and the record's.
-    proposed: BTreeMap<String, (Entry, Entry)>,
+    /// Each user's edits since the baseline, the latest last: the file's entry, and the entry to record. A record that equals one
+    /// of them is older than the file, whichever node has set it.
+    edits: BTreeMap<String, VecDeque<(Entry, Entry)>>,
     /// Passwords that the cluster has yet to retire.
     retiring: BTreeMap<String, BTreeSet<PasswordDigest>>,
     has_warned_of_file: bool,
@@ -43,17 +47,17 @@ pub(super) struct SharedUsers {
 pub(super) struct Merged {
     /// The users for which another entry counts than the file's.
     pub(super) overrides: Entries,
-    /// Each with the file's entry, the entry to record, and the version that it replaces.
-    edits: Vec<(String, Entry, Entry, u64)>,
+    outstanding: Outstanding,
     ignored: Vec<(String, Ignored)>,
     recorded: BTreeMap<String, Recorded>,
 }
 
-/// Records that are to be set. Passwords are retired first, so that none is replaced without being retired.
+/// Records that are to be set.
 #[derive(Default)]
 pub(super) struct Outstanding {
-    pub(super) retirements: Vec<Proposal>,
-    pub(super) edits: Vec<Proposal>,
+    retirements: Vec<Proposal>,
+    changes: Vec<Proposal>,
+    additions: Vec<Proposal>,
 }
 
 impl SharedUsers {
@@ -66,7 +70,7 @@ impl SharedUsers {
             baseline_path,
             cluster,
             progress,
-            proposed: BTreeMap::new(),
+            edits: BTreeMap::new(),
             retiring: BTreeMap::new(),
             has_warned_of_file: false,
         })
@@ -85,9 +89,11 @@ impl SharedUsers {
         for name in names {
             let (in_file, record) = (file.user(&name).cloned(), recorded.get(&name));
             let (seen, version) = (baseline.seen(&name), record.map_or(0, |it| it.version));
-            if let Some((edited, proposed)) = self.proposed.get(&name)
-                && version != seen.version
-                && record.is_some_and(|record| record.entry == *proposed)
+            if let Some(record) = record.filter(|_| version != seen.version)
+                && let Some(edits) = self.edits.get(&name)
+                && let Some((edited, _)) = edits
+                    .iter()
+                    .rfind(|(_, to)| merge::is_same(to, &record.entry))
             {
                 let entry = edited.clone();
                 *seen = Seen { entry, version };
@@ -120,29 +126,44 @@ impl SharedUsers {
                 .ignored
                 .extend(outcome.ignored.map(|why| (name.clone(), why)));
             if outcome.is_new {
-                merged.edits.push((name, in_file, outcome.entry, version));
+                let (key, value) = (
+                    user_key(&name),
+                    Change::File(name.clone(), outcome.entry.clone()).encode(),
+                );
+                let proposals = match merge::is_same(&seen.entry, &None) {
+                    true => &mut merged.outstanding.additions,
+                    false => &mut merged.outstanding.changes,
+                };
+                proposals.push(Proposal {
+                    key,
+                    value,
+                    replaces: version,
+                });
+            }
+            if outcome.is_edited && outcome.ignored != Some(Ignored::Conflict) {
+                let (edits, edit) = (
+                    self.edits.entry(name).or_default(),
+                    (in_file, outcome.entry),
+                );
+                edits.retain(|earlier| *earlier != edit);
+                if edits.len() == EDITS_MAX {
+                    edits.pop_front();
+                }
+                edits.push_back(edit);
             }
         }
         Ok(Merged { recorded, ..merged })
     }
 
-    /// The records that `merged` calls for. The caller proposes them before it asks again.
+    /// The records that `merged` calls for.
     pub(super) fn outstanding(&mut self, merged: &mut Merged) -> Outstanding {
-        let mut outstanding = Outstanding::default();
+        let mut outstanding = std::mem::take(&mut merged.outstanding);
         self.retiring.retain(|name, passwords| {
             let proposal = Retired::of(&self.cluster, name).with(passwords);
             let is_missing = proposal.is_some();
             outstanding.retirements.extend(proposal);
             is_missing
         });
-        for (name, in_file, entry, replaces) in merged.edits.drain(..) {
-            outstanding.edits.push(Proposal {
-                key: user_key(&name),
-                value: Change::File(name.clone(), entry.clone()).encode(),
-                replaces,
-            });
-            self.proposed.insert(name, (in_file, entry));
-        }
         outstanding
     }
 
@@ -156,7 +177,7 @@ impl SharedUsers {
         if let Some((first, why)) = merged.ignored.first() {
             log::warn!(user = first.as_str(), users = merged.ignored.len(); "an edit of the users file is ignored: {why}");
         }
-        self.proposed.clear();
+        self.edits.clear();
         let baseline = Baseline::of(&parse(path, text)?, &merged.recorded);
         self.baseline.insert(baseline).write(&self.baseline_path)
     }
@@ -170,7 +191,13 @@ impl SharedUsers {
 
 impl Outstanding {
     pub(super) const fn is_empty(&self) -> bool {
-        self.retirements.is_empty() && self.edits.is_empty()
+        self.retirements.is_empty() && self.changes.is_empty() && self.additions.is_empty()
+    }
+
+    /// In the order in which they must be set. No password is replaced before it is retired, and a node that admits an edit's
+    /// new users also has that edit's deletions and changed rules.
+    pub(super) fn into_steps(self) -> [Vec<Proposal>; 3] {
+        [self.retirements, self.changes, self.additions]
     }
 }
 

@@ -107,6 +107,19 @@ def test_edits_in_quick_succession_all_count(nodes):
     assert nodes.api(1).get(f"{USERS}/carol/acl") == []
 
 
+def test_the_same_edits_in_quick_succession_on_all_nodes_all_count(nodes):
+    users = yaml.safe_load(nodes.first_text)["users"]
+    for number in range(30):
+        users["ann"]["acl"] = {f"topic{number}": 3}
+        for place in range(3):
+            nodes.file(place).write_text(yaml.safe_dump({"users": users}))
+            nodes[place].reload()
+        for place in range(3):
+            nodes.reload(place)
+            decision = nodes.api(place).get("/api/v1/auth/check", username="ann", topic=f"topic{number}", action="publish")
+            assert decision["allowed"], (number, place)
+
+
 @pytest.mark.full
 def test_ten_thousand_new_users_reach_all_nodes(nodes):
     users = yaml.safe_load(nodes.first_text)["users"]

@@ -214,8 +214,9 @@ impl Admin {
             if outstanding.is_empty() {
                 break;
             }
-            propose(cluster, outstanding.retirements).await?;
-            propose(cluster, outstanding.edits).await?;
+            for step in outstanding.into_steps() {
+                propose(cluster, step).await?;
+            }
         }
         if let Some(latest) = latest {
             let own = progress_key(cluster.me());
