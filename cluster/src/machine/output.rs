@@ -53,7 +53,7 @@ pub enum Refusal {
     },
     /// Another member has that name.
     NameTaken(NodeId),
-    /// There are [`MEMBERS_MAX`] members.
+    /// There are [`super::MEMBERS_MAX`] members.
     Full,
     /// The cluster is founded already.
     Founded,
@@ -86,7 +86,7 @@ pub enum Output {
         /// The number that this node gave the connection.
         connection: u64,
     },
-    /// This node must delete a session from its store. Repeated after each start until the node announces [`Delta::Ended`]
+    /// This node must delete a session from its store. Repeated after each start until the node announces `Delta::Ended`
     /// with this epoch.
     Ended {
         client_id: CompactString,
@@ -102,7 +102,7 @@ pub enum Output {
         epoch: u64,
     },
     /// This node must publish a will after its delay, unless [`Self::WillVoid`] comes first, and then announce
-    /// [`Delta::WillSent`]. Repeated when the delay changes. Act on it only with a lease: a node that lags may have been
+    /// `Delta::WillSent`. Repeated when the delay changes. Act on it only with a lease: a node that lags may have been
     /// declared dead, and the will reassigned.
     WillDue {
         /// The incarnation of this node that has the task. A later incarnation gets its own output.
