@@ -56,7 +56,7 @@ pub fn replace(
         new.as_file().sync_all()?;
     }
     // `persist` would bypass libc, where the power-cut tests observe renames
-    std::fs::rename(new.path(), path)?;
+    fs::rename(new.path(), path)?;
     new.disable_cleanup(true);
     match durability {
         Durability::Synced => File::open(directory)?.sync_all(),
