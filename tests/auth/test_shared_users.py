@@ -7,7 +7,7 @@ import json
 import pytest
 import yaml
 
-from auth.deployment import NOT_AUTHORIZED, eventually
+from auth.deployment import NOT_AUTHORIZED, SOURCE, eventually
 from auth.nodes import USERS, Nodes
 
 
@@ -111,11 +111,13 @@ def test_the_same_edits_in_quick_succession_on_all_nodes_all_count(nodes):
     users = yaml.safe_load(nodes.first_text)["users"]
     for number in range(30):
         users["ann"]["acl"] = {f"topic{number}": 3}
+        marks = [nodes[place].log_mark() for place in range(3)]
         for place in range(3):
             nodes.file(place).write_text(yaml.safe_dump({"users": users}))
+        for place in range(3):
             nodes[place].reload()
         for place in range(3):
-            nodes.reload(place)
+            nodes[place].await_line(SOURCE, "read again", since=marks[place])
             decision = nodes.api(place).get("/api/v1/auth/check", username="ann", topic=f"topic{number}", action="publish")
             assert decision["allowed"], (number, place)
 
