@@ -44,7 +44,9 @@ impl fmt::Display for Ignored {
 pub(super) fn merge(sides: &Sides<'_>, is_retired: impl FnOnce(&str) -> bool) -> Outcome {
     let Sides { file, seen, record } = *sides;
     let current = record.map_or(&seen.entry, |record| &record.entry);
-    let has_news = record.is_some_and(|record| record.version != seen.version);
+    // nodes that propose the same edit each give its record a new version
+    let has_news = record.is_some_and(|record| record.version != seen.version)
+        && !is_same(current, &seen.entry);
     let is_edited = !is_same(file, &seen.entry);
     let (entry, ignored) = match present(file) {
         _ if !is_edited || is_same(file, current) => (current.clone(), None),
@@ -122,6 +124,7 @@ mod tests {
             ("a", "a", Some(("", 2)), "", false, "a", None),
             ("b", "a", Some(("b", 2)), "b", false, "a", None),
             ("c", "a", Some(("b", 2)), "b", false, "a", Some(Conflict)),
+            ("c", "a", Some(("a", 2)), "c", true, "a", None),
             ("c", "a", Some(("", 2)), "", false, "a", Some(Conflict)),
             ("", "a", Some(("b", 2)), "", true, "a b", None),
             ("a", "a", Some(("b", 1)), "b", false, "", None),
