@@ -61,6 +61,11 @@ def test_claims_are_read_as_issuers_write_them(jwt_site):
         assert (login(nbf=now), login(nbf=int(now)), login(exp=now - 0.001)) == (ACCEPTED, ACCEPTED, BAD_LOGIN)
     assert login(exp=now + 60.5, iat=now, aud=["web", "mqtt"]) == ACCEPTED
     assert [login(name, sub=42) for name in ("42", "042", "42.0")] == [ACCEPTED, BAD_LOGIN, BAD_LOGIN]
+
+
+# On a broker of its own, since only ten refusals a second get a line in the log.
+def test_a_claim_of_the_wrong_type_is_named_in_the_log(jwt_site):
+    site = jwt_site({"audience": "mqtt"})
     for claim, value in [("nbf", "soon"), ("exp", "9999999999"), ("sub", True), ("aud", 5)]:
         reason, line = site.cause(("ann", token(**{"aud": "mqtt", claim: value})))
         assert reason == BAD_LOGIN and f"no valid claim {claim}" in line
