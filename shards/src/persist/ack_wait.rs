@@ -33,7 +33,7 @@ pub(crate) enum ReceiptState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AckWait {
     Nothing,
-    /// The last session of the receipt, or the commit if that comes first. The commit delay may hold the batch.
+    /// The PUBACK of the receipt's last session, or the commit if that comes first. The commit delay may hold the batch.
     Receipt(Receipt),
     /// The commit of all operations so far, without a delay.
     Commit,

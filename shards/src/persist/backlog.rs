@@ -18,7 +18,7 @@ pub(crate) const BROADCAST_SUBSCRIBERS_MIN: usize = 64;
 /// Operations that all shards together take from their backlogs for one commit. Each may touch a different page of the
 /// store.
 const SLICE_OPERATIONS: usize = 8192;
-/// The smallest slice of one shard, in operations.
+/// A shard may take at least this many operations from its backlog for one commit, however many shards there are.
 const SLICE_OPERATIONS_MIN: usize = 1024;
 
 #[derive(Clone, Copy, Debug)]
@@ -71,8 +71,8 @@ impl StoreBacklog {
         self.written
     }
 
-    /// A session got a copy of a broadcast, and the open batch has `operations`. Returns false if the batch is still small,
-    /// so that the copy goes straight into it.
+    /// A session got a copy of a broadcast, and the open batch has `operations`. Returns false if the batch is still small
+    /// and the session is not in the backlog. The copy then goes straight into the batch.
     pub(crate) fn defer(&mut self, session: SessionSlot, operations: usize) -> bool {
         let at = session.index();
         if self.by_session.get(at).is_none_or(|copies| *copies == 0) {

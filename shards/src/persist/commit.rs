@@ -14,7 +14,7 @@ use crate::shard::Shard;
 use crate::shard::budget::SMALL_STEPS_PER_LOOK;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// Operations that a turn takes from the backlog.
+/// A turn stops moving sessions from the backlog into the open batch after this many operations.
 const BACKLOG_STEP: usize = 1024;
 
 impl Shard {
@@ -102,7 +102,7 @@ impl Shard {
         durable.is_some()
     }
 
-    /// Hands the store a batch that had to wait for the bridge.
+    /// Hands the store a batch that had to wait for the Kafka bridge.
     pub(crate) fn put_commit(&mut self, batch: store::Batch) {
         if let Some(token) = self.persistence.store_mut().put(batch) {
             self.handle_durable(token);
@@ -147,7 +147,7 @@ impl Shard {
                 }
                 is_last = resolved.len() < SMALL_STEPS_PER_LOOK;
             });
-            // a resolved CONNECT sends the client its whole queue, which takes time
+            // checks the clock too: a resolved CONNECT sends the client its queue, which takes time
             if is_last || self.budget.is_late() {
                 break;
             }

@@ -7,7 +7,7 @@
 //!    ├───────── interval ──────────┤──► a message from before the first poll is still there: it is late, so flush
 //! ```
 //!
-//! A message is held for one to two intervals, or longer if so many are late that the broker itself must be behind. A client
+//! A message is held for up to two intervals, or longer if so many are late that the broker itself must be behind. A client
 //! with a late message counts as slow for a while, and its messages are not held. The acknowledgement of a message that is
 //! stored already has no waiter. It is held longer, and then flushed without the messages in flight.
 
@@ -18,7 +18,8 @@ use hashbrown::{HashMap, HashSet};
 use crate::persist::in_flight::InFlight;
 use crate::slot::SessionSlot;
 
-/// The shortest interval (ms). Nearby clients acknowledge sooner, and a commit on an ordinary disk takes up to as long.
+/// The shortest interval between two checks for late messages (ms). Nearby clients acknowledge sooner, and a commit on an
+/// ordinary disk takes up to as long.
 const INTERVAL_MS: u64 = 16;
 /// The interval is 1 ms for this many messages in flight. Writing them takes about half of that time, so a busy shard that
 /// shares its core with the store still catches up.
@@ -26,7 +27,7 @@ const IN_FLIGHT_PER_MS: usize = 100;
 const INTERVAL_MAX_MS: u64 = 250;
 /// How long a client counts as slow after a late message (ms).
 const SLOW_MS: u64 = 1000;
-/// With more late messages than this, and `LATE_PER_CLIENT` of each client on average, the broker is behind and not its
+/// With more late messages than this, and at least `LATE_PER_CLIENT` per client on average, the broker is behind and not its
 /// clients. Writing all those messages would keep the broker from catching up, so the batch is held longer.
 const LATE_MAX: usize = 64;
 const LATE_PER_CLIENT: usize = 4;
@@ -81,7 +82,7 @@ impl CommitDelay {
         (self.old_positions, self.old_in_flight) = (0, 0);
     }
 
-    /// Ends the hold: something waits for the commit, or the batch has an operation that no acknowledgement cancels.
+    /// Ends the hold, for example because something waits for the commit or a message is late.
     pub(super) const fn end(&mut self) {
         self.is_over = true;
     }
@@ -116,7 +117,7 @@ impl CommitDelay {
         (!self.is_over && self.interval_ends_ms > 0).then_some(at_ms)
     }
 
-    /// Decides about a batch that has used so many `positions`, and holds the messages `in_flight`.
+    /// Decides whether to hold or flush the open batch. `positions` counts its operations, including cancelled ones.
     pub(super) fn poll(&mut self, now_ms: u64, positions: usize, in_flight: &InFlight) -> Decision {
         if self.is_over {
             return Decision::Flush;

@@ -21,7 +21,7 @@ pub(crate) struct Forward {
     pub(crate) recorded: bool,
     /// The message's timestamp, if it is retained.
     pub(crate) retained: Option<Stamp>,
-    /// The serial and relay target that travel with the message.
+    /// Attributes that travel with the message, such as its dedup serial.
     pub(crate) label: Option<Arc<Label>>,
 }
 

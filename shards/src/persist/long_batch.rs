@@ -5,7 +5,7 @@
 
 /// A batch is long from this many operations on. Its commit takes a few tens of milliseconds.
 const OPERATIONS_MIN: usize = 1 << 14;
-/// How long sessions are paused at most, in case the store hangs (ms). Their clients get no PINGRESP meanwhile.
+/// How long a long batch pauses sessions at most, in case the store hangs (ms). Their clients get no PINGRESP meanwhile.
 const PAUSE_MAX_MS: u64 = 1000;
 
 #[derive(Debug, Default)]

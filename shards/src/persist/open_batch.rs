@@ -2,8 +2,8 @@
 //! The batch that collects operations for the next commit.
 //!
 //! A QoS 1 message that its subscriber acknowledges while the batch is open is taken out again, and never written.
-//! [`CommitDelay`] holds a batch for that purpose. Every other operation ends the hold, and so does every wait for the
-//! commit.
+//! [`CommitDelay`] holds a batch for that purpose. Any operation other than such a message or an acknowledgement ends the
+//! hold. So does any wait for the commit, except that of a receipt.
 
 use std::sync::Arc;
 
@@ -19,13 +19,13 @@ use crate::slot::SessionSlot;
 const OPERATIONS_MAX: usize = 1 << 18;
 /// With this many bytes of retained messages and wills in the batch, the store counts as far behind.
 const MESSAGE_BYTES_MAX: usize = 256 << 20;
-/// Retained messages in one batch. No publisher waits for those of QoS 0, so nothing else bounds them.
+/// The most retained messages in one batch. No publisher waits for those of QoS 0, so nothing else bounds them.
 const RETAINED_MAX: usize = 100_000;
 
 /// The token of a commit that something waits for.
 ///
-/// The queues of waiters take only this type, and only [`OpenBatch::awaited`] makes one. No wait can therefore leave the
-/// commit delay running.
+/// Every wait except a receipt's needs this type, and only [`OpenBatch::awaited`] makes one. No such wait can therefore
+/// leave the commit delay running.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Awaited(Token);
 
@@ -102,7 +102,7 @@ impl OpenBatch {
         self.positions() == 0
     }
 
-    /// Whether the batch has grown so large that the shard refuses persistent clients, which would add more.
+    /// Whether the batch has grown so large that the shard refuses what would add more, such as persistent clients.
     pub(crate) fn is_overfull(&self) -> bool {
         self.ops.len() >= OPERATIONS_MAX || self.message_bytes >= MESSAGE_BYTES_MAX
     }

@@ -58,7 +58,7 @@ pub(super) enum NextBatch {
     Cancelled(Token),
 }
 
-/// The parts.
+/// Construction, and access to the parts.
 impl Persistence {
     pub(crate) fn new(store: Box<dyn Store>, config: &Config) -> Self {
         let streams = usize::from(config.stream_count());
@@ -145,7 +145,7 @@ impl Persistence {
         self.store.has_store()
     }
 
-    /// Whether the store has no room. Callers then refuse whatever would make it grow.
+    /// Whether the store has no room. Callers then refuse most of what would make it grow.
     #[inline]
     pub(crate) const fn is_full(&self) -> bool {
         self.store.is_full()
@@ -260,7 +260,7 @@ impl Persistence {
     }
 
     /// Resolves `waiter` once a peer's batch is durable, apart from its copies in the backlog. Returns false, and drops
-    /// `waiter`, if the batch is durable already.
+    /// `waiter`, if the batch and the peer's earlier ones need no wait.
     pub(crate) fn wait_for_peer_batch(
         &mut self,
         from: ShardId,

@@ -166,7 +166,7 @@ impl Shard {
                 packet_id,
             } => {
                 restoring.packet_id = packet_id;
-                // the message has another reference as long as a further session is still to be restored with it
+                // a small message with no other reference is needed by no further session, so it need not stay in `bodies`
                 let is_small = message.payload.len() < SHARED_PAYLOAD_BYTES_MIN;
                 let held = if is_small && Arc::strong_count(&message) == 1 {
                     Held::shared(self.restored_message(message))

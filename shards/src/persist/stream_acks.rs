@@ -44,8 +44,8 @@ impl StreamAcks {
 
     /// Queues the ack of a shard's items up to `upto`. `token` covers all operations so far.
     ///
-    /// Returns the wait that the caller has to register. That is `Nothing` if the ack joins the previous one, which keeps
-    /// the queue short while the store is unreachable.
+    /// Returns the wait that the caller has to register. That is `Nothing` if the ack need not wait or joins the previous
+    /// one. Joining keeps the queue short while the store is unreachable.
     pub(super) fn push(
         &mut self,
         from: ShardId,

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Registers what an acknowledgement waits for, and completes it. No other file resolves a [`Waiter`].
+//! Registers what an acknowledgement waits for, and resolves each [`Waiter`] whose wait is over.
 
 use corqtt_codec::{MessageId, ReasonCode};
 use corqtt_port::routes::CumulativeAck;
@@ -14,14 +14,14 @@ use crate::route::waiter::Waiter;
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// Why a client before 5.0 is disconnected instead of getting an acknowledgement.
+/// The logged reason for closing a client before 5.0 whose message is refused. Its acknowledgements have no reason code.
 pub(crate) const REFUSED: &str =
     "a message that a full queue (queue-full: reject) or a limit on retained messages refused";
-/// Resolved waiters per unit of work.
+/// Resolving this many waiters costs one unit of the turn's work budget.
 const RESOLVED_PER_WORK: usize = 4;
 
 impl Shard {
-    /// Registers an acknowledgement with everything that it waits for.
+    /// Makes a publisher's acknowledgement wait for the streams, outboxes and store writes that `routed` lists.
     pub(crate) fn await_answers(&mut self, routed: &Routed, waiter: Waiter) {
         let mut copies = routed.retained_copies;
         for (shard, item) in &routed.awaited {
@@ -33,7 +33,7 @@ impl Shard {
             self.metrics.waits_for_stream(shard, *item);
         }
         self.await_outboxes(routed.outboxes, waiter);
-        // the caller has counted one answer for `routed.stored`, so the wait is registered even if the store has caught up
+        // `true`: the caller expects one answer for `routed.stored`, so wait even if the store has caught up
         let wait = ack_wait(Writes::of(routed), true);
         if let AckWait::Receipt(receipt) = wait {
             if !self.persistence.batch().is_held() {
@@ -107,7 +107,7 @@ impl Shard {
         }
     }
 
-    /// Resolves the waiters that `collect` lists, without an allocation.
+    /// Resolves the waiters that `collect` puts into a reused list.
     #[inline]
     pub(crate) fn resolve_with(
         &mut self,
@@ -125,7 +125,7 @@ impl Shard {
             let waiter = match waiter {
                 Waiter::Receipt(receipt) => match self.persistence.receipts_mut().close(receipt) {
                     Some(waiter) => waiter,
-                    // the receipt is closed: all its sessions acknowledged before the commit
+                    // the receipt has closed earlier, usually because all its sessions acknowledged before the commit
                     None => continue,
                 },
                 waiter => waiter,

@@ -11,9 +11,10 @@ use crate::route::routed::{Routed, Source};
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// Deliveries of one message in one step. The rest follow in later turns.
+/// The most deliveries of one message in one step of a fan-out. The rest follow in later turns.
 const FAN_OUT_INLINE: usize = 4096;
-/// Bytes that one step delivers, because the kernel copies them and TLS encrypts them. A step makes at least two deliveries.
+/// The most bytes that one step of a fan-out delivers, which bounds the time for copying and TLS. A step still makes at
+/// least two deliveries.
 const FAN_OUT_BYTES: usize = 2 << 20;
 // the receiving shard handles all groups of a stream item in one step
 const _: () = assert!(GROUPS_AT_ONCE <= FAN_OUT_INLINE);
@@ -86,8 +87,9 @@ impl Shard {
         });
     }
 
-    /// Does one step of the oldest fan-out, and resumes the sources of finished ones. A source stays paused while another
-    /// atomic fan-out holds the batch. Each source thus has at most one per commit, and commits happen under any load.
+    /// Does one step of the oldest fan-out, and resumes the sources of finished ones. After an atomic fan-out, whose copies
+    /// must share one commit, the source stays paused while another atomic change holds the open batch. Otherwise
+    /// overlapping fan-outs could put off the commit for ever.
     pub(crate) fn continue_fan_outs(&mut self) {
         if let Some(job) = self.fan_outs.pop() {
             self.continue_fan_out(job);
@@ -158,7 +160,7 @@ impl Shard {
         }
     }
 
-    /// Resumes the source of a finished fan-out.
+    /// Resumes the source of a finished fan-out, and continues the acknowledgement that waits for it.
     fn end_fan_out(&mut self, job: &FanOut) {
         if let Source::Client(key) = job.source
             && let Some(slot) = self.connections.find(key)

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The fan-outs that are under way.
 //!
-//! They are served one after the other, oldest first. A source has at most one, so its messages keep their order.
+//! They are served one after the other, oldest first. A connection or stream has at most one, so its messages keep their
+//! order.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use corqtt_topics::{Matches, Publisher, ShardId};
 use crate::route::routed::{Routed, Source};
 use crate::route::waiter::Waiter;
 
-/// Fan-outs that may run at once. At this limit no more connections are read.
+/// While this many fan-outs are running, the shard reads no connections.
 const FAN_OUTS_MAX: usize = 16;
 
 #[derive(Debug, Default)]
@@ -70,7 +71,7 @@ impl FanOuts {
         self.running.len() >= FAN_OUTS_MAX
     }
 
-    /// The broker's own messages, such as wills, have used up their half of the limit. The other half is for clients.
+    /// Whether the broker's own messages, such as wills, have used up their half of `FAN_OUTS_MAX`.
     pub(crate) fn is_full_for_broker(&self) -> bool {
         let is_own = |fan_out: &&FanOut| fan_out.source == Source::Broker;
         self.running.iter().filter(is_own).count() >= FAN_OUTS_MAX / 2
@@ -103,8 +104,8 @@ impl FanOuts {
     }
 }
 
-/// A message that is still being delivered to many local subscribers or groups. Its source is paused, so nothing overtakes
-/// it.
+/// A message that is still being delivered to many local subscribers or groups. The connection or stream that it came from
+/// is paused, so that no later message from there overtakes it.
 #[derive(Debug)]
 pub(crate) struct FanOut {
     pub(crate) message: Arc<Message>,

@@ -15,14 +15,14 @@ use crate::shard::Shard;
 use crate::shard::job::{FormerOwner, Job};
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// Members of a group that are skipped for one message at most, because their sessions have ended or their queues are full.
+/// The most group members that one message skips because they are unfit, for example ended or with a full queue.
 const PASSED_OVER_MAX: usize = 64;
-/// Leftover messages that one step redistributes or drops.
+/// The most messages of a departed session that one call of `redispatch` gives to other members or drops.
 const REDISPATCHED_MAX: usize = 256;
 
 impl Shard {
-    /// Delivers a shared group's message for which the shard or peer `from` has chosen this shard. A peer's message stays on
-    /// this node if a member here can take it.
+    /// Delivers a shared group's message for which the shard or peer `from` has chosen this shard. A peer's message prefers
+    /// members on this node, unless only other nodes have members online.
     pub(super) fn deliver_from(
         &mut self,
         from: ShardId,
@@ -79,8 +79,8 @@ impl Shard {
         session.has_room(outgoing.message(), self.limits.session())
     }
 
-    /// Gives the message to one member of a shared group. Prefers members on this shard, then the streams in `among`, and of
-    /// those the reachable ones. Returns false if there is no member.
+    /// Gives the message to one member of a shared group. The member is on this shard or behind a stream in `among`,
+    /// reachable streams first. Returns false if no member fits.
     pub(crate) fn deliver_to_group(
         &mut self,
         full_filter: &str,
@@ -297,7 +297,8 @@ impl Shard {
             if !is_taken {
                 self.metrics.count_drop(DropReason::SessionEnded);
             } else if routed.refused {
-                // without its receipt the message stays stored where it came from, and returns at the next start
+                // closing the receipt cancels the removal, so the message stays stored where it came from until the next
+                // start
                 self.persistence.receipts_mut().close(move_receipt);
             }
             match routed.awaited.first() {

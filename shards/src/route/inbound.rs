@@ -109,7 +109,7 @@ impl Shard {
         }
         let first = batch.first;
         let upto = first + batch.items.len() as u64 - 1;
-        // the cluster thread sees an ack only if it is woken, unlike a shard, which looks in every turn
+        // an ack for a peer must wake the cluster thread; a shard finds its acks in its next turn anyway
         let is_awaited = batch.is_awaited || is_node || self.lifecycle.is_draining();
         if has_new_interest {
             // messages that were matched without the new interest must leave before the ack that confirms the interest
@@ -279,7 +279,7 @@ impl Shard {
             self.record_item(from, item, &mut routed);
         } else {
             self.forward_with_own_intent(&mut routed);
-            // a full store has written no intent record for the shards that it went on to
+            // a full store cannot write the intent record for a message that went on to another shard, so refuse it
             routed.refused |= self.persistence.is_full() && !routed.awaited.is_empty();
         }
         self.deliver_all(
@@ -290,8 +290,8 @@ impl Shard {
             || Next::Batches { from, item },
             &mut routed,
         );
-        // a refused message stays in the intent record until its publisher knows, or a repeat after a crash would count as
-        // delivered; that does not concern the broker's own messages, nor a peer's, whose packet id is not stored here
+        // A refused message stays in the intent record until its publisher knows, or a repeat after a crash would count as
+        // delivered. Exempt are a peer's message (it has a label), and the broker's own unless the store is full.
         let is_over = !routed.refused
             || label.is_some()
             || publish.publisher == 0 && !self.persistence.is_full();
@@ -307,8 +307,8 @@ impl Shard {
         routed
     }
 
-    /// Forwards a peer's item to other shards after the commit that holds its watermark. The item is durable once they
-    /// confirm it.
+    /// Forwards a peer's item to the shards in `routed.intent` after the next commit. The item is durable once they confirm
+    /// it.
     fn record_item(&mut self, from: ShardId, item: u64, routed: &mut Routed) {
         let Some(intent) = routed.intent.take() else {
             return;

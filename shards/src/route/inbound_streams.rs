@@ -16,7 +16,7 @@ use crate::shard::message::ToShard;
 /// Why a stream stops in the middle of a batch.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Pause {
-    /// The turn's budget is spent. The stream continues in the next turn.
+    /// The streams have used their part of the turn's budget. The stream continues in the next turn.
     Budget,
     /// The next message's subscribers are looked up in steps, which the waiting streams take in turn.
     LookUp,
@@ -43,7 +43,7 @@ struct Stream {
     /// The items up to which the last ack said that the stream is handled and durable; `durable <= handled`.
     handled: u64,
     durable: u64,
-    /// Items that a full queue or a limit refused and that no ack has reported yet, ascending.
+    /// Refused items that no ack has reported yet, ascending.
     refused: Vec<u64>,
     /// The writes of the batch that is being handled.
     writes: BatchWrites,

@@ -16,9 +16,9 @@ use crate::route::outbound::add_to_intent;
 use crate::route::routed::{NamedWill, Routed, Source, bits};
 use crate::shard::Shard;
 
-/// Filters, groups and trie nodes that can be examined for one unit of work.
+/// Examining this many filters, groups or trie nodes costs one unit of the turn's work budget.
 pub(super) const LOOKED_AT_PER_WORK: usize = 4;
-/// Units of work for setting a message aside until its look-up is complete.
+/// Units of the turn's work budget for setting a message aside while its look-up in the trie takes several turns.
 const LOOK_UP_WORK: i64 = 8;
 
 impl Shard {
@@ -261,7 +261,7 @@ impl Shard {
             let plain = matches.shards & bit != 0;
             let is_copy = copies & bit != 0;
             if is_copy && !waits {
-                // the flag describes the stream's first awaited item, which may be a group's message instead
+                // `retained_copies` describes a stream's first awaited item, so leave it if a group's message came first
                 if routed.awaited.iter().all(|(stream, _)| *stream != shard) {
                     routed.retained_copies |= bit;
                 }
@@ -279,7 +279,8 @@ impl Shard {
                 );
                 continue;
             }
-            // a shard needs the timestamp to skip older copies in the retained pages that its subscribers still get
+            // a peer retains the message under this timestamp; a shard uses it to skip older retained messages that it is
+            // still sending to new subscribers
             let stamp = retained.filter(|_| plain || self.config.is_node(ShardId(shard)));
             self.send_to_stream(
                 shard,
@@ -311,7 +312,8 @@ impl Shard {
         }
     }
 
-    /// Routes a message to the next part of its thousands of groups. Returns the groups that are left after that.
+    /// Routes a message that matches too many shared groups for one step to the next part of them. Returns the groups that
+    /// are left after that.
     pub(crate) fn route_to_more(
         &mut self,
         left: GroupsLeft,

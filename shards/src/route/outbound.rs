@@ -60,8 +60,8 @@ impl Shard {
     }
 
     /// Whether the message goes to `shard` only after a commit. That holds if the message [needs an intent
-    /// record](Self::needs_intent). It also holds for a QoS 2 message that would otherwise overtake earlier ones that wait
-    /// for their records.
+    /// record](Self::needs_intent). It also holds for a QoS 2 message from a peer or a stored session that would overtake
+    /// earlier ones that wait for their records. It never holds for a peer's stream or without a store.
     #[inline]
     pub(super) fn waits_for_intent(
         &self,
@@ -81,7 +81,8 @@ impl Shard {
     }
 
     /// Whether other shards' copies need an intent record, because nobody would deliver them after a crash. That holds for
-    /// QoS 2 from a stored session, for a message with a dedup watermark, and for a move.
+    /// QoS 2 from a stored session, for a message with a dedup watermark, and for a QoS 1 or 2 move ([`Routed::is_move`])
+    /// unless the store is full.
     pub(crate) fn needs_intent(&self, qos: QoS, publisher: Publisher, routed: &Routed) -> bool {
         qos == QoS::ExactlyOnce && self.has_stored_session(publisher)
             || routed.has_watermark
@@ -138,7 +139,7 @@ impl Shard {
             // backpressure bounds what clients add for a live peer
             (routed.is_move || routed.passed_on > 0) && stream.is_overfull()
         } else {
-            // messages for the clean sessions of a peer that is down use half of the stream at most, which leaves room for
+            // messages that nobody waits for use at most half of the stream to a peer that is down, which leaves room for
             // those of persistent sessions
             stream.is_full() || !is_linked && !waits && stream.is_half_full()
         };
@@ -159,7 +160,7 @@ impl Shard {
         let name = id.map(|id| (id, false));
         let item = stream.push_publish(self.me, message, publisher, plain, groups, waits, name);
         let label = match routed.will_serial(true) {
-            // a serial is valid only between its sender and this node, so it is not passed to another peer
+            // a serial (dedup number) is valid only between its sender and this node, so it is not passed to another peer
             None => routed
                 .label
                 .clone()
@@ -198,7 +199,7 @@ impl Shard {
     }
 
     /// Forwards `routed.intent` under a new message id, with an intent record of its own. The receiving shards treat it as
-    /// the broker's own message, which cannot be refused.
+    /// the broker's own message, which has no publisher to repeat it.
     pub(super) fn forward_with_own_intent(&mut self, routed: &mut Routed) {
         if let Some(mut intent) = routed.intent.take() {
             intent.id = self

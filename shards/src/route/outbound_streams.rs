@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The shard's streams to every shard, to the cluster's routes and to every peer.
 //!
-//! They are numbered in that order. A shard's stream to itself carries the wills whose delivery takes several turns.
+//! They are numbered in that order. A shard's stream to itself carries messages such as wills, whose delivery takes several
+//! turns and needs an intent record.
 
 use std::ops::{Index, IndexMut};
 

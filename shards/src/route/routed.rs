@@ -11,14 +11,14 @@ use corqtt_session::Receipt;
 use corqtt_topics::{Asker, ShardId, Stamp};
 use smallvec::SmallVec;
 
-/// Where a message comes from. The source is paused during a large fan-out, and resumed after it.
+/// Where a message comes from. A connection or stream is paused while its message is in a fan-out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source {
     /// A client's PUBLISH.
     Client(ConnectionKey),
-    /// Another shard's batch.
+    /// A batch from another shard or a peer.
     Shard(ShardId),
-    /// The broker itself: wills and `$SYS`.
+    /// The broker itself, for example a will or a `$SYS` message.
     Broker,
     /// An operator, who can be refused as a client can.
     Operator,
@@ -78,10 +78,10 @@ pub(crate) struct Routed {
     /// The message has no publisher to repeat it, and the open batch removes its former place in the store. Examples are a
     /// will and a message that a group member leaves behind.
     pub(crate) is_move: bool,
-    /// Another shard's intent record lists this shard. The removal from that record must be in one commit with all copies.
+    /// An intent record lists this shard. The removal from that record must be in one commit with all copies.
     pub(crate) has_intent: bool,
-    /// A full store takes the message anyway, because others have it already. Before 5.0 a refused publisher would send it
-    /// again, and those others would get it twice.
+    /// A full store takes the message anyway, for example because other sessions have it already. Before 5.0 a refused
+    /// publisher would send it again, and those sessions would get it twice.
     pub(crate) ignores_full_store: bool,
     /// Some subscription matched.
     pub(crate) matched: bool,
@@ -102,14 +102,14 @@ pub(crate) struct Routed {
     pub(crate) has_watermark: bool,
     /// The will's cluster-wide id, if the message is a will that this shard publishes; otherwise 0.
     pub(crate) will: u64,
-    /// Its copies for offline sessions may wait in the store's backlog.
+    /// The message has so many subscribers that its copies for offline sessions may wait in the store's backlog.
     pub(crate) is_broadcast: bool,
-    /// Some copies are in that backlog, so the publisher waits behind it.
+    /// Some copies wait in the store's backlog, so the publisher waits behind them.
     pub(crate) is_deferred: bool,
 }
 
 impl Routed {
-    /// The will's serial, if the message is a will with an id and `is_included` is set.
+    /// The will's serial (dedup number), if the message is a will with an id and `is_included` is set.
     pub(crate) fn will_serial(&self, is_included: bool) -> Option<Serial> {
         (is_included && self.will != 0).then(|| Serial::of_will(self.will))
     }

@@ -45,7 +45,7 @@ impl Router {
         &mut self.topics
     }
 
-    /// Whether the subscription is new.
+    /// Adds or replaces a subscription. Returns whether it is new.
     pub(crate) fn subscribe(
         &mut self,
         session: SessionSlot,
@@ -56,7 +56,7 @@ impl Router {
             .subscribe(session.key(), filter, subscription, &mut self.changes)
     }
 
-    /// Whether there was such a subscription.
+    /// Removes a subscription. Returns whether there was one.
     pub(crate) fn unsubscribe(&mut self, session: SessionSlot, filter: TopicFilter<'_>) -> bool {
         self.topics
             .unsubscribe(session.key(), filter, &mut self.changes)
@@ -75,7 +75,7 @@ impl Router {
             .leave_groups_step(session.key(), count_max, &mut self.changes);
     }
 
-    /// Ends up to `count_max` subscriptions of a session. True: it has none left.
+    /// Ends up to `count_max` subscriptions of a session. Returns true if none is left.
     pub(crate) fn unsubscribe_some(&mut self, session: SessionSlot, count_max: usize) -> bool {
         self.topics
             .remove_client_step(session.key(), count_max, &mut self.changes)
@@ -85,7 +85,7 @@ impl Router {
         self.changes.drain(..)
     }
 
-    /// Routing one message may route another, such as a will. The inner one gets a new buffer.
+    /// Takes the reused buffer for matches. Routing one message may route another, such as a will, which gets a new buffer.
     #[inline]
     pub(crate) fn take_matches(&mut self) -> Box<Matches> {
         self.matches.take().unwrap_or_default()

@@ -13,10 +13,10 @@ use corqtt_topics::{Interest, ShardId, Stamp};
 use crate::route::waiter::Waiter;
 use crate::shard::message::ToShard;
 
-/// Items that a shard has not handled, or a peer has not made durable. Above this limit the stream is full: QoS 0 messages
-/// are dropped, and a stream to a shard also stops the reading of connections.
+/// The most items that a shard has not handled, or a peer has not made durable. Above this limit the stream is full: QoS 0
+/// messages are dropped, and so are all for a peer that is down. A full stream to a shard stops the reading of connections.
 const OUTSTANDING_ITEMS_MAX: u64 = 64 * 1024;
-/// The same limit in bytes.
+/// The stream is also full above this many outstanding bytes.
 const OUTSTANDING_BYTES_MAX: usize = 32 << 20;
 /// The stream to a live peer takes this multiple of its limits for QoS 1 and 2 messages whose source cannot be slowed, such
 /// as wills.
@@ -27,7 +27,7 @@ const BATCH_ITEMS_MAX: usize = 512;
 const BATCH_TEXT_BYTES_MAX: usize = 64 * 1024;
 /// Entries of `awaiting` without a waiter are swept out only when there are more than this many.
 const AWAITED_SWEPT_MIN: usize = 1024;
-/// Emptied batches that a shard keeps for all its streams together, but at least one per stream.
+/// The most empty batches that a shard keeps for reuse, divided among its streams. Each stream may keep at least one.
 const EMPTIED_MAX: usize = 8;
 
 /// An item whose durability somebody waits for.
@@ -59,7 +59,7 @@ pub(crate) struct Stream {
     durable: u64,
     /// The last item that is a change of interest.
     last_interest: u64,
-    /// The last item that is a will.
+    /// The last item that is a will with a cluster-wide id, or an outbox entry without a publisher.
     last_will: u64,
     /// The unsent batch has a retained message.
     retains: bool,
@@ -154,7 +154,7 @@ impl Stream {
             || self.held_bytes > OUTSTANDING_BYTES_MAX
     }
 
-    /// Whether the unreleased items exceed a limit [`OVERFULL_TIMES`] times.
+    /// Whether the unreleased items exceed [`OVERFULL_TIMES`] times a limit.
     pub(crate) fn is_overfull(&self) -> bool {
         self.next - self.released() > OVERFULL_TIMES * OUTSTANDING_ITEMS_MAX
             || self.held_bytes as u64 > OVERFULL_TIMES * OUTSTANDING_BYTES_MAX as u64
@@ -168,7 +168,7 @@ impl Stream {
         }
     }
 
-    /// What was released since the start.
+    /// The items and bytes that were [released](Self::released) since the start.
     pub(crate) const fn delivered(&self) -> Volume {
         Volume {
             items: self.released(),
