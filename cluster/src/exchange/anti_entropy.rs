@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Repairs what a peer lacks of the retained messages, from the result of comparing digests.
+//! Sends a peer the retained messages that it may lack: those in the hash buckets whose digests differ between the two nodes.
 //!
-//! One repair runs for each peer at a time.
+//! At most one such repair runs for a peer at a time.
 
 use std::sync::{Arc, Weak};
 
@@ -11,7 +11,7 @@ use corqtt_topics::{Parts, ShardId};
 use super::state::Exchange;
 use crate::entry::NodeId;
 
-/// An upper bound on the time from stamping a retained message until its digest is counted (ns).
+/// The longest assumed delay between giving a retained message its timestamp and adding it to the digests (ns).
 const UNCOUNTED_MAX: u64 = 10 * 1_000_000_000;
 
 impl Exchange {
@@ -33,7 +33,7 @@ impl Exchange {
             state.equal_at.insert(peer, equal_at);
             let equal_at = |node| state.equal_at.get(node).copied().unwrap_or(0);
             let passed = members.iter().map(equal_at).min();
-            // `members` is empty while the tables have no members yet
+            // all members know of the deletions up to this time; 0 if the tables list no other member yet
             self.replica.set_passed(passed.unwrap_or(0));
             self.compared.notify_waiters();
         }

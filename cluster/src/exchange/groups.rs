@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Which nodes have members of each shared group, and how far the messages for a lost peer have been searched.
+//! What `reroute.rs` needs to know: which nodes have members of each shared group, and how far it has searched the streams
+//! to a peer whose link is down.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -47,7 +48,7 @@ pub(super) const fn is_online(want: Want) -> bool {
 #[derive(Debug, Default)]
 pub(super) enum LinkState {
     Up,
-    /// The link is down, and no search has begun yet.
+    /// The link is down, and the search for group messages to reroute has not begun yet.
     #[default]
     Lost,
     Down(Search),

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Keeps a peer's acks from a shard until the messages that were rerouted from its stream are durable elsewhere.
+//! Withholds a peer's acks from a shard until the group messages that were rerouted away from that peer are durable.
 //!
-//! A peer that returns also acknowledges the entries whose groups were erased. The shard then deletes their outbox entries,
-//! which are the only stored copies until the new members' shards have committed.
+//! A peer that returns also acknowledges the entries whose messages were rerouted. The shard would then delete their outbox
+//! entries, which are the only stored copies until the new members' shards have committed.
 
 use corqtt_port::routes::CumulativeAck;
 

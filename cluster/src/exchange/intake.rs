@@ -12,7 +12,7 @@ use corqtt_port::routes::{Batch, Item, PASSED_ON_MAX, Serial, WILL_WATERMARKS_MA
 
 use crate::threads::lock;
 
-/// The checks that the streams of all peers pass before they reach a shard.
+/// The checks that the messages of all peers pass before they reach a shard.
 #[derive(Debug, Default)]
 pub struct Intake {
     watermarks: Mutex<Watermarks>,
@@ -52,8 +52,8 @@ impl Watermarks {
 }
 
 impl Intake {
-    /// From now on, a batch for persistent sessions waits while this node has no lease and has applied less of the log than
-    /// the batch's sender.
+    /// Enables holding back batches with QoS 1 or 2 messages for persistent sessions. Such a batch waits while this node has
+    /// no lease and has applied less of the log than the sender, and while [`Self::set_informed`] is false.
     pub fn guard(&self, lease: Arc<LeaseGrant>) {
         let _ = self.lease.set(lease);
     }
@@ -63,7 +63,7 @@ impl Intake {
         self.is_informed.store(is_informed, Ordering::Release);
     }
 
-    /// Notes that this node has caught up to `index` and is about to announce its rows.
+    /// Notes that this node has applied the log up to `index` and begins an incarnation.
     pub fn handle_begun(&self, index: u64) {
         // only the first call counts: later incarnations belong to the same process
         let _ = self.began_at.set(index);
@@ -108,7 +108,7 @@ impl Intake {
         (newest > 0 && !self.admits(newest)).then_some(newest)
     }
 
-    /// Whether the shards may receive messages that were matched at `index`.
+    /// Whether the shards may receive messages that the sender matched against its routes at the log index `index`.
     pub(crate) fn admits(&self, index: u64) -> bool {
         self.lease.get().is_none_or(|lease| {
             self.is_informed.load(Ordering::Acquire)
@@ -116,7 +116,8 @@ impl Intake {
         })
     }
 
-    /// Removes the recipients of repeated messages. The items stay in the batch, so that they are acknowledged in order.
+    /// Removes the recipients of repeated messages, except for a will's shared groups. The items stay in the batch, so that
+    /// they are acknowledged in order.
     pub(crate) fn blank_repeats(&self, batch: &mut Batch) {
         let mut watermarks = lock(&self.watermarks);
         for item in &mut batch.items {

@@ -13,16 +13,16 @@ impl Exchange {
         let _ = self.tables.set(tables);
     }
 
-    /// Drops the superseded wills from a batch that goes into an orphaned store, where no shard checks them. Returns how
-    /// many were dropped.
+    /// Drops the superseded wills (their clients have connected again) from a batch that goes into a dead node's store,
+    /// where no shard checks them. Returns how many were dropped.
     pub(crate) fn drop_superseded_wills(&self, batch: &mut Batch) -> usize {
         let superseded = self.replica.superseded_wills();
         let is_late = |item: &mut Item| matches!(item, Item::Publish(publish) if publish.will().is_some_and(|name| superseded.contains(name)));
         batch.items.extract_if(.., is_late).count()
     }
 
-    /// Withholds the invalid copy of a fenced will (`machine/bypass.rs`) from plain subscribers. That copy then does not
-    /// make the will's next copy count as a repeat.
+    /// Withholds from plain subscribers the copies of wills that `peer` routed before a hand-over bypassed it, if the wills
+    /// will be sent again (see `machine/bypass.rs`). A withheld copy does not make the next copy count as a repeat.
     pub(crate) fn blank_fenced_wills(&self, peer: NodeId, batch: &mut Batch) {
         let copy_of = |item: &Item| match item {
             Item::Publish(publish) => fenceable(publish).map(|name| (name, publish.index)),
@@ -43,7 +43,7 @@ impl Exchange {
     }
 }
 
-/// The id of a will with a QoS above 0 that is for plain subscribers.
+/// The will's id, if `publish` is a will with QoS 1 or 2 for plain subscribers. Only such copies can be withheld.
 fn fenceable(publish: &Publish) -> Option<u64> {
     publish
         .will()

@@ -7,7 +7,7 @@
 //! * An entry keeps its number, but no longer names the group. A peer that returns does not deliver it again.
 //! * An entry stays while the peer has members of the group and no other member is connected. Once the peer's members are
 //!   gone, the shard queues it for an offline member or counts it as dropped.
-//! * QoS 2 stays, because the peer may have delivered it `[MQTT5-4.8.2-5]`.
+//! * QoS 0 stays. So does QoS 2, because the peer may have delivered it `[MQTT5-4.8.2-5]`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -26,10 +26,10 @@ use super::state::{Exchange, Origin, State, applied};
 use super::streams::OUTSTANDING_MAX;
 use crate::entry::NodeId;
 
-/// A link that is back within this time resumes its streams, and causes no duplicate.
+/// How long a link must be down before its messages are rerouted. A link that is back earlier causes no duplicate.
 const DOWN_MIN: Duration = Duration::from_millis(500);
 const SEARCH_PERIOD: Duration = Duration::from_millis(200);
-/// How many bytes of one stream a search decodes at most, so that Raft on the same thread is not held up.
+/// A search stops decoding a stream once it has read this many bytes, so that Raft on the same thread is not held up.
 const SEARCH_BYTES_MAX: usize = 2 << 20;
 
 impl Exchange {
@@ -122,7 +122,7 @@ impl Exchange {
 }
 
 /// Takes the groups for which `goes` holds out of the unacknowledged QoS 1 entries after `position`, and advances
-/// `position`. Returns the messages for those groups, as matched at `index`.
+/// `position`. Returns the messages for those groups, with `index` as the log index at which they were matched.
 fn take_groups(
     stream: &mut Outgoing,
     position: &mut u64,

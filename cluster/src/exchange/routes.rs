@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Turns the shards' subscriptions into this node's routes, and other nodes' routes into interest for the shards.
 //!
-//! A shard's interest is acknowledged only when the change is settled in the cluster.
+//! A shard's interest is acknowledged only when the change is *settled*: every node that holds a lease has applied it.
 
 use std::collections::BTreeMap;
 

@@ -42,7 +42,7 @@ pub(super) struct Arriving {
 pub(super) enum NotReceived {
     Gap(OutOfOrder),
     Unreadable(InvalidWire),
-    /// The frame must wait until this node knows which of its sessions have ended up to this log index.
+    /// The frame must wait until [`Intake::admits`] this log index: the sessions that it is for may have moved away.
     Early(u64),
 }
 

@@ -88,7 +88,7 @@ pub(super) struct State {
     pub(super) sources: Vec<Arc<Source>>,
     pub(super) own: OwnRoutes,
     pub(super) groups: GroupRoutes,
-    /// For each shard, its batches of interest that are not settled: (last item, ticket), ascending.
+    /// For each shard, its batches of interest that are not settled yet: (last item, ticket of the last delta), ascending.
     pub(super) settling: Vec<VecDeque<(u64, u64)>>,
     pub(super) ticket: u64,
     /// The deltas up to this ticket are settled.
@@ -102,11 +102,11 @@ pub(super) struct State {
     /// For each peer that is not in sync: the newest timestamp before the first differing comparison, and the buckets that
     /// have differed in every comparison since. Messages in transit make some bucket differ at any moment.
     pub(super) differing: BTreeMap<NodeId, (u64, Parts)>,
-    /// The buckets that the shards are sending to each peer. The reference dies when all shards have finished.
+    /// The buckets of retained messages that the shards are sending to each peer. The reference dies when all have finished.
     pub(super) lacking: BTreeMap<NodeId, Weak<Parts>>,
-    /// The peers that have been sent the tombstones on their current link.
+    /// The peers that have been sent the tombstones (deletions of retained messages) on their current link.
     pub(super) sent_tombstones: BTreeSet<NodeId>,
-    /// For each peer: how far it has acknowledged its streams, and since when.
+    /// For each peer: a number that changes whenever its streams advance, and when they last advanced or were empty.
     pub(super) progress: BTreeMap<NodeId, (u64, Instant)>,
 }
 
@@ -128,14 +128,14 @@ pub struct Exchange {
     pub(super) store: u64,
     pub(super) replica: Arc<ReplicaState>,
     pub(super) calendar: Calendar,
-    /// A peer whose acks make no progress for this long counts as stalled, and is not waited for.
+    /// A peer whose streams hold entries and do not advance for this long counts as stalled, and is not waited for.
     pub(super) link_stall: Duration,
     pub(super) to: Box<dyn Shards>,
     pub(super) state: Mutex<State>,
     pub(super) intake: Intake,
     /// Unset until the cluster thread has started.
     pub(super) tables: OnceLock<Proposer>,
-    /// Notified when a shard has acknowledged items from a peer.
+    /// Notified when a shard has acknowledged items from a peer, and when a peer's stream is accepted on a link.
     pub(super) acked: Notify,
     /// Notified when a peer is found in sync, or is no longer linked.
     pub(super) compared: Notify,

@@ -92,7 +92,7 @@ impl Exchange {
         applied(&state)
     }
 
-    /// Returns when each of a peer's streams is durable on this node up to the entry that `sent` gives for it.
+    /// Returns when each of a peer's streams is durable on this node up to the entry number that `sent` gives for it.
     pub(super) async fn has_received(self: Arc<Self>, peer: NodeId, sent: Vec<u64>) {
         let is_durable = |(of_shard, last): (u8, &u64)| {
             let state = self.state();

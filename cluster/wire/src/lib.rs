@@ -8,8 +8,8 @@
 //!
 //! Each publish of a shard's batch is one entry of the stream, in the same order, so acks need no numbering of their own.
 //!
-//! Expiry times are in the sender's clock, whose current time is in each header. A remaining duration would stop counting
-//! while a frame waits for a link. A `MessageId` is not sent, because it has a meaning only in one node's store. The
+//! A publish's expiry time is in the sender's clock, whose current time is in each header. A remaining duration would stop
+//! counting while a frame waits for a link. A `MessageId` is not sent, because it has a meaning only in one node's store. The
 //! timestamp of a retained message is sent unchanged, because only the order of timestamps matters.
 #![forbid(unsafe_code)]
 
@@ -28,9 +28,9 @@ pub use compat::KEPT_IN_PLACE_BYTES_MIN;
 pub use publishes::{Body, ZERO_COPY_BYTES_MIN, decode_publishes, encode_publishes};
 pub use sessions::{decode_filters, decode_session, encode_filters, encode_session};
 
-/// The format version of stream headers, digests and sessions.
+/// The format version of everything in this crate except wills. A stream's header gives the version of its publishes.
 const VERSION: u8 = 4;
-/// The format version of the wills in the cluster's tables.
+/// The format version of encoded wills, which the cluster's tables store.
 const WILL_VERSION: u8 = 2;
 
 const QOS: u8 = 0b0000_0011;
@@ -64,11 +64,11 @@ pub enum InvalidWire {
     Header,
     /// The entry at this position of a frame's body, counted from 0, is malformed.
     Entry(u32),
-    /// More or fewer entries than the frame says.
+    /// A frame has more or fewer entries than it says or an invalid first byte, or a list of digests is cut short.
     Count,
     /// A will is malformed.
     Will,
-    /// A session in a hand-over is malformed.
+    /// A session or its list of subscriptions in a hand-over is malformed.
     Session,
 }
 

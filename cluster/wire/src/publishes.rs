@@ -3,7 +3,7 @@
 //!
 //! ```text
 //!  body     awaited u8 | entry ...          one frame; the frame gives the number of entries, at least one
-//!  entry    flags u16                       QoS, retain, and which of the following fields are present
+//!  entry    flags u16                       QoS, retain, delivery flags, and which of the following fields are present
 //!           publisher u64                   a hash; if absent, that of the previous entry, as for the topic
 //!           expiry u64                      ms by the sender's wall clock
 //!           stamp: time u64, origin u64     the timestamp of a retained message
@@ -40,7 +40,8 @@ const ENTRY_BYTES_MIN: usize = 6;
 const ENTRY_BYTES_USUAL: usize = 32;
 /// Timestamps must be below this value, so that a later timestamp always exists.
 const STAMP_TIME_MAX: u64 = 1 << 63;
-/// The size of the largest MQTT packet. The topic does not count towards it, because the publisher may have used an alias.
+/// The limit on a message's properties plus payload: MQTT's largest Remaining Length. The topic does not count towards it,
+/// because the publisher may have used an alias.
 const MESSAGE_BYTES_MAX: usize = 268_435_455;
 
 const QOS: u16 = 0b11;
