@@ -2,7 +2,8 @@
 //! Access control lists: which topics a client may publish to, subscribe to and receive.
 //!
 //! * An [`Acl`] holds no client's name. `%u` and `%c` are compared when a topic is judged, so clients with the same rules share
-//!   one value, and a name can never act as a wildcard.
+//!   one value, and a name can never act as a wildcard. The exception is [`Rules::for_names`], which builds rules for one
+//!   client.
 //! * Judging neither allocates nor locks.
 
 mod rule;
@@ -24,7 +25,7 @@ pub enum Action {
     Write,
 }
 
-/// The rules of one client: the entries of the black and white list that apply to it, then those of its source.
+/// The rules of one client: the entries of the black and white list that apply to it, then those of its auth source.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Acl {
     list: Box<[Arc<Rules>]>,
@@ -58,13 +59,13 @@ impl Acl {
         &self.list
     }
 
-    /// The rules of the source.
+    /// The rules that the auth source has for the client.
     #[must_use]
     pub const fn source(&self) -> &Arc<Rules> {
         &self.source
     }
 
-    /// The total number of rules. Judging a subscription looks at each rule.
+    /// The total number of rules. Judging a subscription may look at each rule.
     #[must_use]
     pub fn rule_count(&self) -> usize {
         self.layers().map(|rules| rules.rules().len()).sum()
@@ -82,7 +83,8 @@ impl Acl {
         }
     }
 
-    /// Judges a topic filter, given without `$share/GROUP/`, by the rule that covers all of it.
+    /// Judges a topic filter, given without `$share/GROUP/`, by the rule that covers all of it. With [`Matching::Mosquitto`], a
+    /// rule of the source that lets the client read a part of the filter can grant it too.
     #[must_use]
     pub fn judge_subscription(&self, filter: &str, names: Names<'_>) -> Decision<'_> {
         let decision = self.judge(Action::Read, filter, names);
@@ -97,7 +99,7 @@ impl Acl {
         }
     }
 
-    /// True if the client may read every topic that `filter` matches, so that its deliveries need not be judged.
+    /// True only if the client may read every topic that `filter` matches, so that its deliveries need not be judged.
     #[must_use]
     pub fn reads_all_of(&self, filter: &str, names: Names<'_>) -> bool {
         for rules in self.layers() {

@@ -133,7 +133,7 @@ impl Filters {
     }
 
     /// Removes the entry if it has no subscribers, remote interest or groups left, and returns its filter. The slot is not
-    /// reused until [`Self::release_before`] passes `moment`.
+    /// reused until [`Self::release_before`] is called with a later `moment` (a logical time).
     pub(crate) fn remove_if_unwanted(&mut self, at: u32, moment: u64) -> Option<CompactString> {
         let entry = &self.entries[at];
         let unwanted = matches!(entry.subscribers, Subscribers::None)
@@ -148,7 +148,7 @@ impl Filters {
         Some(self.entries.remove_at(at, moment).filter)
     }
 
-    /// Allows the reuse of slots that were freed before `moment`.
+    /// Allows the reuse of the slots of entries that were removed before the logical time `moment`.
     pub(crate) fn release_before(&mut self, moment: u64) {
         self.entries.release_before(moment);
     }

@@ -28,7 +28,7 @@ pub enum Strategy {
     RoundRobin,
     /// A random member, drawn by [`Publisher::rng`].
     Random,
-    /// The same member until it leaves or disconnects.
+    /// The same member until it leaves or disconnects, for the messages of one publishing shard.
     Sticky,
     /// The same member for the same publisher.
     HashClient,
@@ -225,7 +225,7 @@ impl Groups {
         &mut self.groups[at]
     }
 
-    /// Chooses the local member or the other shard that gets a message published on this shard.
+    /// Chooses the local member, or the other shard or node, that gets a message published on this shard.
     pub(crate) fn choose(&mut self, at: u32, publisher: Publisher, topic: &str) -> Option<Choice> {
         let group = &self.groups[at];
         let online = group.is_online();
@@ -240,7 +240,7 @@ impl Groups {
     }
 
     /// Chooses a shard from the bit set `among` for a message that was not published here. `None` if the choice is this
-    /// shard, or no shard in `among` has a member that counts.
+    /// shard, or no shard in `among` has a member to choose. Disconnected members count only if none is connected anywhere.
     pub(crate) fn choose_shard(
         &mut self,
         at: u32,
@@ -253,7 +253,7 @@ impl Groups {
         self.groups[at].remote(shard, online)
     }
 
-    /// Chooses for a message that another shard sent here, or that a member did not take. In order of preference: a
+    /// Chooses for a message that another shard or node sent here, or that a member did not take. In order of preference: a
     /// connected local member, a connected remote member, a disconnected local member, a disconnected remote member.
     pub(crate) fn choose_again(
         &mut self,
@@ -274,7 +274,7 @@ impl Groups {
     }
 
     /// Chooses a shard from the bit set `among` by the group's strategy, weighted by members. `is_again`: the message was
-    /// not published here.
+    /// received from elsewhere or is re-dispatched, and uses the second of the group's `turns`.
     fn shard(
         &mut self,
         at: u32,

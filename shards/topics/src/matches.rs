@@ -46,7 +46,7 @@ const _: () = assert!(size_of::<Hit>() == 16);
 /// A shared group whose filter matches: one member gets the message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupHit {
-    /// The chosen member, or the shard that will choose one.
+    /// The chosen member, or the shard or node that will choose one.
     pub choice: Choice,
     /// The whole filter, `$share/GROUP/` included.
     pub filter: Arc<str>,
@@ -63,7 +63,7 @@ pub enum Choice {
         /// Whether the member is connected. Otherwise the message waits in its session.
         online: bool,
     },
-    /// To another shard, which chooses the member.
+    /// To another shard or node, which chooses the member.
     Shard {
         shard: ShardId,
         /// A member on that shard is a persistent session with QoS above 0, so the publisher waits.

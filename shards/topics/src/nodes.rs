@@ -10,7 +10,7 @@ use crate::interest::ShardId;
 #[derive(Debug)]
 pub struct Nodes {
     own: AtomicU64,
-    /// Indexed by stream; 0 for a stream to a shard of this node.
+    /// Indexed by stream; 0 if no node is assigned, as for a stream to a shard of this node.
     others: [AtomicU64; 64],
 }
 
@@ -35,7 +35,7 @@ impl Nodes {
         self.own.store(id, Ordering::Relaxed);
     }
 
-    /// The id of the node behind a stream; `None` for a stream to a shard of this node.
+    /// The id of the node behind a stream; `None` if no node is assigned, as for a stream to a shard of this node.
     #[must_use]
     pub fn behind(&self, stream: ShardId) -> Option<u64> {
         let id = self.others[usize::from(stream.0)].load(Ordering::Relaxed);

@@ -544,7 +544,7 @@ impl Partition {
     }
 
     /// Finds all receivers of a message published to `topic` on this shard: those with a matching filter `[MQTT-3.3.2-3]
-    /// [MQTT5-3.3.2-3] [MQTT-4.5.0-1] [MQTT5-4.5.0-1]`. With thousands of shared groups, some are left for
+    /// [MQTT5-3.3.2-3] [MQTT-4.5.0-1] [MQTT5-4.5.0-1]`. Shared groups beyond the limits of one step are left for
     /// [`Self::choose_more`].
     pub fn matches(&mut self, topic: TopicName<'_>, publisher: Publisher, out: &mut Matches) {
         out.clear();
@@ -574,9 +574,8 @@ impl Partition {
         }
     }
 
-    /// Finds only the non-shared subscribers, for a message whose sender has already chosen among the shared groups. Other
-    /// shards are limited to the bit set `among`: empty for a message from a shard, this node's shards for a message from a
-    /// peer.
+    /// Finds only the non-shared subscribers, as for a message whose sender has already chosen among the shared groups.
+    /// Other shards and nodes are limited to the bit set `among`, such as this node's shards for a message from a peer.
     pub fn matches_plain(
         &mut self,
         topic: TopicName<'_>,
@@ -596,9 +595,9 @@ impl Partition {
         self.hit_local(publisher, out);
     }
 
-    /// Chooses a member of a shared group for a message that another shard sent here, or that a member did not take. Prefers
-    /// connected members, and among those local ones. `except` lists local members that were already tried, and `among` is
-    /// the bit set of other shards that may get the message. `None` if no member is left.
+    /// Chooses a member of a shared group for a message that another shard or node sent here, or that a member did not take.
+    /// Prefers connected members, and among those local ones. `except` lists local members that were already tried, and
+    /// `among` is the bit set of other shards and nodes that may get the message. `None` if no member is left.
     pub fn choose_member(
         &mut self,
         full_filter: &str,
@@ -613,8 +612,8 @@ impl Partition {
     }
 
     /// Chooses a shard from the bit set `among`, weighted by members, for a group's message that was not published here.
-    /// `None` if the choice is this shard, or no shard in `among` has a member that counts; call [`Self::choose_member`]
-    /// then.
+    /// `None` if the choice is this shard, or no shard in `among` has a member to choose; call [`Self::choose_member`] then.
+    /// Disconnected members count only if none is connected anywhere.
     pub fn choose_shard(
         &mut self,
         full_filter: &str,
@@ -701,7 +700,7 @@ impl Partition {
         out.arrange_ids();
     }
 
-    /// Removes subscription `slot` of a client, everywhere.
+    /// Removes subscription `slot` of a client, from the client's list and from its filter or group.
     fn end(&mut self, client: ClientKey, slot: u32, changes: &mut Vec<Interest>) {
         let Slot { target, position } = self.clients[client.0 as usize].slots[slot as usize];
         // Update the filter or group first: rearranging its subscribers needs all clients' slots unchanged.

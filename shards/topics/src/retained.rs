@@ -20,17 +20,17 @@ mod removed;
 
 pub use digests::{Digests, Parts};
 
-/// When and where a retained message was published. The message with the newest stamp wins. No two messages share a stamp.
+/// When and where a retained message was published. Of two messages of a topic, the one with the newer stamp wins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Stamp {
-    /// Nanoseconds since 1970, but later than every stamp that the publishing node had seen.
+    /// Nanoseconds since 1970. A live publish gets a later time than every stamp that its node has seen.
     pub time: u64,
     /// Identifies the publishing node, and breaks ties between equal times.
     pub origin: u64,
 }
 
 impl Stamp {
-    /// The next higher stamp, which no message has.
+    /// The next higher stamp, for a tombstone that must win against the message with this stamp.
     const fn next(self) -> Self {
         Self {
             time: self.time,
@@ -58,7 +58,7 @@ pub struct Retained {
     removed: Removed,
     /// The node's digests, for comparison with peers; `None` outside a cluster.
     digests: Option<Arc<Digests>>,
-    /// This shard's contribution to the sum of `digests`.
+    /// The sum of the digests that this shard has added to `digests`.
     digest: u64,
 }
 
@@ -95,7 +95,7 @@ const fn large_bytes(message: &Message) -> usize {
     }
 }
 
-/// Whether only the broker itself may publish to this topic.
+/// Whether the topic is `$SYS` or below it, where the broker publishes its own messages.
 #[inline]
 #[must_use]
 pub fn is_system(topic: &str) -> bool {
@@ -184,8 +184,9 @@ impl Retained {
     /// `[MQTT-3.3.1-7]`. An empty payload only deletes the topic's message `[MQTT-3.3.1-10] [MQTT-3.3.1-11] [MQTT5-3.3.1-6]
     /// [MQTT5-3.3.1-7]`.
     ///
-    /// Returns false if the topic already has this message, a newer one or a newer deletion. A deletion with the message's
-    /// own stamp is accepted, which is how an expired message is deleted.
+    /// Returns false if the topic already has this message, a newer one or a deletion that is no older, or if the stamp is
+    /// so old that the message must have been deleted and its tombstone evicted. A deletion with the message's own stamp is
+    /// accepted, which is how an expired message is deleted.
     pub fn set(&mut self, message: Arc<Message>, stamp: Stamp) -> bool {
         if let Some(entry) = self.messages.get_mut(&message.topic) {
             if stamp < entry.stamp || stamp == entry.stamp && !message.payload.is_empty() {
@@ -241,8 +242,8 @@ impl Retained {
         }
     }
 
-    /// What [`Retained::set`] would add to [`Retained::len`] and [`Retained::bytes`]. A deletion, or a replacement that is
-    /// no larger, adds nothing.
+    /// What [`Retained::set`] would add to [`Retained::len`] and [`Retained::bytes`]. A deletion, a refused message, or a
+    /// replacement that is no larger adds nothing.
     #[must_use]
     pub fn growth(&self, message: &Message, stamp: Stamp) -> (usize, usize) {
         match self.messages.get(&message.topic) {
@@ -378,9 +379,9 @@ impl Retained {
         }
     }
 
-    /// Appends the tombstones and messages in the hash buckets `parts` to `found`, from where the last call ended. Skips
-    /// expired and `$SYS` messages. Each topic and each KiB counts one towards `work_max`. Returns whether the survey is
-    /// complete.
+    /// Appends the tombstones and messages in the hash buckets `parts` to `found`, from where the last call ended; see
+    /// [`Survey::new`] for further tombstones. Skips expired and `$SYS` messages. Each topic examined and each KiB appended
+    /// counts one towards `work_max`. Returns whether the survey is complete.
     pub fn survey(
         &self,
         parts: &Parts,
@@ -596,7 +597,7 @@ fn seek(parent: &str, rest: &str, level: &str, literal: bool) -> Look {
     }
 }
 
-/// Past everything below `parent`, which ends with a slash.
+/// Seeks past all topics that start with `parent`, which ends with a slash.
 fn beyond(parent: &str) -> Look {
     let level = parent.strip_suffix('/').unwrap_or(parent);
     let mut past = CompactString::new(level);

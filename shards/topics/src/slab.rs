@@ -86,7 +86,7 @@ impl<T: Default> Slab<T> {
         self.take(at)
     }
 
-    /// Allows the reuse of slots that were freed before `moment`.
+    /// Allows the reuse of slots that [`Self::remove_at`] freed before the logical time `moment`.
     pub(crate) fn release_before(&mut self, moment: u64) {
         while let Some((_, at)) = self.held.pop_front_if(|(freed, _)| *freed < moment) {
             self.release(at);
@@ -116,7 +116,7 @@ impl<T: Default> Slab<T> {
         self.len
     }
 
-    /// The slots from `from` on with their numbers, including free ones, which hold the default value.
+    /// The slots from `from` on with their numbers. Free slots hold the default value; a wholly free chunk is skipped.
     pub(crate) fn slots_from(&self, from: u32) -> impl Iterator<Item = (u32, &T)> {
         let (first, offset) = split(from);
         let chunks = self.chunks.iter().enumerate().skip(first);
@@ -127,7 +127,7 @@ impl<T: Default> Slab<T> {
         })
     }
 
-    /// All slots, including free ones, which hold the default value.
+    /// The allocated slots, including free ones, which hold the default value.
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut T> {
         self.chunks.iter_mut().flatten()
     }

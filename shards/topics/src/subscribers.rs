@@ -9,7 +9,7 @@ use hashbrown::HashTable;
 use crate::hash::mix;
 use crate::subscription::{ClientKey, Packed};
 
-/// Longer lists get a hash index; shorter ones are searched linearly.
+/// A list of more subscribers than this gets a hash index. Without one it is searched linearly.
 const SCAN_MAX: usize = 32;
 
 #[derive(Clone, Copy, Debug)]
@@ -43,7 +43,8 @@ impl SubscriberList {
         &self.subs[position as usize]
     }
 
-    /// For changing the options and the slot. The client must not be changed, because the index depends on it.
+    /// The subscriber at `position`, to change its options or its slot. The client must not be changed, because the index
+    /// depends on it.
     #[inline]
     pub(crate) fn at_mut(&mut self, position: u32) -> &mut Subscriber {
         &mut self.subs[position as usize]

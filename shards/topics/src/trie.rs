@@ -101,12 +101,12 @@ impl Trie {
         self.nodes.len()
     }
 
-    /// Adds a filter whose entry is `entry`.
+    /// Adds a filter. `entry` is its index in the table of filters, which a walk reports for a matching topic.
     pub(crate) fn insert(&mut self, filter: &str, entry: u32) {
         let mut node = ROOT;
         for level in filter.split('/') {
             node = match level {
-                // [MQTT-4.7.1-2] [MQTT5-4.7.1-1] It is the last level.
+                // [MQTT-4.7.1-2] [MQTT5-4.7.1-1] `#` is always the last level.
                 "#" => {
                     self.nodes[node].hash = entry;
                     return;
@@ -153,7 +153,7 @@ impl Trie {
     }
 
     /// Removes a filter, and the nodes that only this filter needed. Their slots are not reused until
-    /// [`Self::release_before`] passes `moment`.
+    /// [`Self::release_before`] is called with a later `moment` (a logical time).
     pub(crate) fn remove(&mut self, filter: &str, moment: u64) {
         let mut node = ROOT;
         let mut ends_here = true;
@@ -177,7 +177,7 @@ impl Trie {
         self.prune(node, moment);
     }
 
-    /// Allows the reuse of slots that were freed before `moment`.
+    /// Allows the reuse of the slots of nodes that were removed before the logical time `moment`.
     pub(crate) fn release_before(&mut self, moment: u64) {
         self.nodes.release_before(moment);
     }

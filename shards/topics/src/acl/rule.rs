@@ -66,8 +66,8 @@ pub(super) fn fits_a_level(name: &str) -> bool {
 
 /// A topic filter and a permission.
 ///
-/// A malformed rule, whose text is no topic filter, grants nothing. It refuses the most that it could mean: all topics below its
-/// well-formed leading levels.
+/// A malformed rule, whose text is no topic filter, grants nothing. What it refuses, it refuses for the most that it could mean:
+/// all topics below its well-formed leading levels.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Rule {
     filter: Box<str>,
@@ -173,7 +173,8 @@ impl Rule {
         &self.filter.as_bytes()[..self.prefix_bytes]
     }
 
-    /// Compares level by level. With `covers_below` the rule ends in an implied `/#`.
+    /// Whether the rule has this `relation` to `subject`, a topic name or filter. With `covers_below` the rule ends in an
+    /// implied `/#`.
     pub(super) fn is(
         &self,
         relation: Relation,

@@ -111,7 +111,8 @@ impl Rules {
         })
     }
 
-    /// With mosquitto's meaning: a rule that outranks `covering`, and lets the client read some topic of `filter`.
+    /// A rule that outranks `covering`, and lets the client read some topic of `filter`. `None` unless the matching is
+    /// [`Matching::Mosquitto`].
     pub(super) fn grant_of_a_part(
         &self,
         filter: &str,

@@ -121,7 +121,7 @@ impl Partition {
         self.reuse_slots();
     }
 
-    /// Takes a step of a long look-up.
+    /// Takes the next step of the multi-step look-up at index `at` of `LookUp::long`.
     fn go_on(&mut self, at: usize) -> Step {
         let state = &mut self.look_up;
         let Long {

@@ -7,7 +7,7 @@ use super::Partition;
 use crate::matches::{GroupHit, Matches, Publisher};
 use crate::slab::NONE;
 
-/// How many groups choose a member in one step: 100 to 500 microseconds if none of them is in the CPU cache.
+/// The most groups that choose a member in one step: 100 to 500 microseconds if none of them is in the CPU cache.
 pub const GROUPS_AT_ONCE: usize = 4096;
 /// A step also ends once its groups' filters add up to this many bytes.
 pub(crate) const GROUP_BYTES_AT_ONCE: usize = 128 * 1024;
@@ -31,7 +31,8 @@ pub(super) struct Walk {
     next: u32,
     /// The remaining filter entries, whose groups follow.
     entries: Vec<u32>,
-    /// The look-up's change counter when the walk began. Entries that were removed since are not reused until the walk ends.
+    /// How many filters had been added or removed when the walk began. Entries that were removed since are not reused until
+    /// the walk ends.
     pub(super) since: u64,
 }
 

@@ -10,9 +10,11 @@ use hashbrown::HashMap;
 
 use super::Stamp;
 
-/// How many tombstones a node outside a cluster keeps: what a busy shard makes in about thirty turns, at 100 bytes each.
+/// The most tombstones that a shard keeps outside a cluster, at about 100 bytes each. A busy shard makes as many in about
+/// thirty passes of its event loop.
 const REMOVED_MAX: usize = 16 * 1024;
-/// How many tombstones a cluster node keeps, since absent members need them too, and the limit on their topics' bytes.
+/// The most tombstones that a shard keeps in a cluster, where absent members need them too, and the limit on their topics'
+/// bytes.
 const SHARED_MAX: usize = 64 * 1024;
 const SHARED_BYTES_MAX: usize = 8 << 20;
 /// The longest time that a message is assumed to be in transit (ns, like the time of a [`Stamp`]).
