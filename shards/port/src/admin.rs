@@ -31,8 +31,8 @@ pub enum Ask {
     /// Close a client's connection (0x98).
     Disconnect(Box<str>),
     /// Refuse a client id from now on (0x8A; MQTT 3: return code 5), and close its connection (0x98), on every node of a
-    /// cluster. The shard that owns the client id answers when the ban is durable. No answer comes if the cluster does not
-    /// agree.
+    /// cluster. The shard that owns the client id answers when the ban is durable, and not at all if the cluster does not
+    /// agree. Other shards answer [`Answer::NotHere`].
     Ban(Box<str>),
     /// Lift the ban of a client id. Answered when the change is durable.
     Unban(Box<str>),
@@ -64,7 +64,7 @@ pub enum Answer {
     Done,
     /// Answers [`Ask::Bans`]. The client ids are not sorted.
     Bans(Vec<Box<str>>),
-    /// There is no such client, or ban, on this shard.
+    /// There is no such client or ban on this shard, or this shard does not own the client id.
     NotHere,
     /// The ban was refused because the list of bans is full.
     NoRoom,
@@ -128,7 +128,7 @@ pub struct ShardMetrics {
     pub inflight: u64,
     /// In-flight messages that were dropped because their session ended.
     pub inflight_dropped: u64,
-    /// Operations collected for the next store batch.
+    /// Operations collected for the next store batch, plus the message copies that wait to be added to a batch.
     pub store_gathered: u64,
     /// CPU time of the shard's thread per turn. A value may be up to 250 µs too high.
     pub turn_cpu: Histogram,

@@ -25,13 +25,13 @@ pub struct Identity {
     pub client_id: Arc<str>,
     /// The user name of CONNECT, unless a [`Grant`] has replaced it.
     pub username: Option<Arc<str>>,
-    /// The client's `ip:port`. For a will, the address of the connection that set the will.
+    /// The client's `ip:port`. For a will, the address of the connection that set the will, or empty if that is unknown.
     pub remote: Arc<str>,
-    /// Index of the connection's listener in the configuration; `None` for a will.
+    /// Index of the connection's listener in the configuration; `None` without a connection, as for a will.
     pub listener: Option<u16>,
     /// The certificate that the client showed and the listener verified (DER); only with [`Action::Connect`].
     pub certificate: Option<Box<[u8]>>,
-    /// How the client was admitted; `None` before CONNACK, and for a will that was set while authentication was off.
+    /// How the client was admitted; `None` if the client has no session yet, or connected while authentication was off.
     pub login: Option<Login>,
 }
 
@@ -119,8 +119,8 @@ pub enum Action {
     /// To publish to a topic. Also asked for a will, if the shard no longer has the rules of the will's connection.
     Publish(Box<str>),
     /// To stay connected when the client's [`Permissions`] are due for renewal. [`Verdict::Renew`] accepts. After a refusal
-    /// with 0x88 (Server unavailable) the shard asks again soon; any other refusal ends the connection. The connection is
-    /// served while the question is open.
+    /// with 0x88 (Server unavailable) or 0x89 (Server busy) the shard asks again soon; any other refusal ends the
+    /// connection. The connection is served while the question is open.
     Renew {
         /// The client's current rules. The rules of a token are stored nowhere else.
         acl: Option<Arc<Acl>>,

@@ -27,7 +27,7 @@ pub enum FromBridge {
 /// What a shard needs to feed the bridge.
 #[derive(Debug)]
 pub struct Port {
-    /// Which publishes are sent.
+    /// Selects, by topic, the publishes that go to Kafka.
     pub topics: Rules,
     /// Which filters appear in subscribe and unsubscribe entries.
     pub filters: Rules,
@@ -44,8 +44,8 @@ pub trait Sink: Debug + Send {
     /// Hands over a batch without waiting.
     fn push(&self, batch: Batch);
 
-    /// Whether the bridge takes `bytes` more, for which the [`Backlog`] has room, at the destination of a publish to
-    /// `topic`. `None`: at the destination of the other entries.
+    /// Whether the Kafka destination of an entry takes `bytes` more. Asked after the [`Backlog`] has found room. `topic` is
+    /// the topic of a publish, or `None` for any other entry.
     fn admits(&self, _topic: Option<&str>, _bytes: usize) -> bool {
         true
     }

@@ -76,7 +76,7 @@ pub struct Claim {
     pub connection: ConnectionKey,
     /// The client id of CONNECT, or the id that the broker assigned.
     pub client_id: Arc<str>,
-    /// The client's login key, if it has one.
+    /// The name that the client logged in with ([`LoginKey`](crate::auth::LoginKey)), if any.
     pub username: Option<Arc<str>>,
     /// Clean Start: an existing session of the client id ends.
     pub clean_start: bool,
@@ -97,10 +97,10 @@ pub enum ToCluster {
         /// The number of the connection that ended.
         number: u64,
     },
-    /// This node holds a session that it has restored from its store at start.
+    /// This node holds a session that it has restored from its store at start, or taken over from another node.
     Held {
         client_id: Arc<str>,
-        /// The client's login key, if it has one.
+        /// The name that the client logged in with ([`LoginKey`](crate::auth::LoginKey)), if any.
         username: Option<Arc<str>>,
         /// Session Expiry Interval; 0: the session ends with its connection.
         expiry_secs: u32,
@@ -110,7 +110,8 @@ pub enum ToCluster {
     Marked(Serial),
     /// Answers the [`FromCluster::Ask`] with the same ticket.
     Reply(u64, Reply),
-    /// A persistent session has expired, or its client has ended it.
+    /// A session has ended on this node, for example by expiry or with its connection. Also sent when a granted claim leaves
+    /// no session.
     Ended {
         client_id: Arc<str>,
         /// The number of the session's last connection; 0 if there was none since the node started.
@@ -137,7 +138,7 @@ pub enum ToCluster {
         /// The number of the connection that ended.
         number: u64,
     },
-    /// The results of publishing a will are durable, and the preceding message withdraws the will's row.
+    /// The results of publishing a will are durable, and the preceding message withdraws the will from the cluster state.
     WillKept {
         /// The Raft log index at which the will was matched.
         index: u64,
@@ -157,7 +158,8 @@ pub enum ToCluster {
         /// The wills' ids.
         names: Vec<u64>,
     },
-    /// A will is published and its results are durable. Comes before any message that withdraws the will's row.
+    /// A will is published and its results are durable. Comes before any message that withdraws the will from the cluster
+    /// state.
     WillPublished {
         client_id: Arc<str>,
         /// The will's id.
@@ -183,7 +185,7 @@ pub enum Verdict {
     Again,
     /// The client id belongs to another user.
     OtherUser,
-    /// The cluster did not agree in time.
+    /// The cluster has not granted the claim, for example because it did not agree in time or has no leader.
     Unknown,
     /// The claim was refused because too many of this node's changes wait to be proposed to Raft.
     Behind,
@@ -215,8 +217,8 @@ pub enum FromCluster {
         epoch: u64,
         fate: Fate,
     },
-    /// A session starts anew on this node because its holder is down. When the holder returns, it forwards the messages that
-    /// were matched below `epoch`.
+    /// A session starts anew on this node because the node that stores it is down. When that node returns, it forwards the
+    /// messages that were matched below `epoch`.
     Fresh {
         client_id: Arc<str>,
         /// The Raft log index of the client's claim.

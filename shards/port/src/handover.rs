@@ -83,7 +83,8 @@ pub enum Step {
         /// Whether all messages matched below the cut have arrived. If not, the rest is forwarded when it arrives.
         is_whole: bool,
     },
-    /// The new holder joins the copy with its shadow session. Answer: [`Reply::Done`], when the session is durable.
+    /// The new holder merges the copy with its shadow session, which has queued the messages since [`Step::Shadow`]. Answer:
+    /// [`Reply::Done`], when the session is durable.
     Adopt {
         /// The shadow session contributes the messages that were matched from this Raft log index on.
         cut: u64,
@@ -103,7 +104,8 @@ pub enum Reply {
     NotYet,
     /// There is no such session, or the session is not part of this hand-over.
     Missing,
-    /// The store or the memory has no room for another session, or the broker is shutting down.
+    /// The shard cannot take the session: the store or memory is full, the broker is shutting down, the client id is too
+    /// long to store, or the client already has a session here.
     Refused,
     /// The session's subscriptions.
     Filters(Vec<Filter>),
@@ -122,7 +124,7 @@ pub enum Reply {
 pub struct Left {
     /// The highest [`ForwardingRecord::until`]; 0 if there is no forwarding record.
     pub until: u64,
-    /// An outbox is not empty, or clients may still publish.
+    /// Whether messages may still go to other nodes: an outbox is not empty, or clients may still publish.
     pub may_send: bool,
     /// The node's store is full.
     pub is_full: bool,
@@ -156,7 +158,7 @@ pub struct SessionCopy {
 /// Why a node's copy of a session has ended, which decides what becomes of the session's messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// A Clean Start ended the session. The messages are dropped.
+    /// The session is over, for example after a Clean Start on another node. Its messages are not forwarded to the client.
     Ended,
     /// Another node has a copy of the messages and the will.
     Copied {

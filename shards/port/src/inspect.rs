@@ -8,7 +8,8 @@ use std::sync::Arc;
 
 use corqtt_codec::{Message, QoS};
 
-/// A request. The variants that name a client id or a topic go to all shards, and only the owner acts.
+/// A request. The variants that name a client id or a topic may go to all shards; only the shard that owns the id or topic
+/// acts.
 #[derive(Clone, Debug)]
 pub enum Request {
     /// Scans this shard's sessions by client id and user name. Response: [`Response::Clients`].
@@ -36,14 +37,14 @@ pub enum Request {
     Publish(Arc<Message>),
     /// As [`Request::Publish`] of an empty retained message, which no subscriber gets.
     RemoveRetained(Arc<Message>),
-    /// Subscribes to a filter without a client, and responds when all shards and nodes know the subscription.
+    /// Opens a *tap*, a subscription without a client, and responds when all shards and nodes know the subscription.
     OpenTap {
         /// The tap's id, chosen by the caller.
         tap: u64,
         /// A valid filter that is not shared.
         filter: Box<str>,
     },
-    /// Takes the messages that a tap has collected. Response: [`Response::Tapped`].
+    /// Takes the messages that the tap with this id ([`Request::OpenTap`]) has collected. Response: [`Response::Tapped`].
     ReadTap(u64),
     /// Ends a tap.
     CloseTap(u64),
@@ -56,7 +57,7 @@ pub enum Request {
 pub enum Response {
     /// The request was carried out.
     Done,
-    /// Another shard owns the client id or topic, or there is no such client or tap.
+    /// Another shard owns the client id or topic, or there is no such client, tap or ban.
     NotHere,
     /// The request was not carried out, or not completely.
     Refused(Refusal),
@@ -76,13 +77,14 @@ pub enum Response {
     },
     /// A slice of the topic tree.
     Tree(TreeSlice),
-    /// Newest first.
+    /// Recent disconnects and refusals, newest first.
     Disconnects(Vec<Arc<Disconnect>>),
-    /// A tap's messages, each with the Unix time of its arrival in milliseconds, and how many it dropped.
+    /// Answers [`Request::ReadTap`]: the messages, each with the Unix time of its arrival in milliseconds, and the number of
+    /// messages that the tap dropped.
     Tapped(Vec<(Arc<Message>, u64)>, u64),
 }
 
-/// Why a shard did not publish.
+/// Why a shard refused a [`Request`], such as a publish.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Refusal {
     /// A full queue, outbox or store, or a limit on retained messages.
@@ -91,7 +93,7 @@ pub enum Refusal {
     BridgeFull,
     /// The node has no lease, so it may not know all subscribers.
     NoLease,
-    /// Too many requests wait already.
+    /// Too many requests wait already, or the session to end is connecting, closing or moving to another node.
     Busy,
     /// The settings rule out the message's QoS, its retain flag or its number of topic levels.
     NotSupported,
@@ -134,7 +136,8 @@ impl Search {
     }
 }
 
-/// One step through a table of slots. A row keeps its slot, so the order is stable.
+/// One step of a listing, through the slots of a shard's session table or filter table. A row keeps its slot, so the order
+/// is stable.
 #[derive(Clone, Debug)]
 pub struct Scan {
     /// The first slot to look at.
@@ -224,9 +227,9 @@ pub struct TreeWindow {
     pub root: Option<Box<str>>,
     /// Levels below the root. A deeper path is counted at its ancestor.
     pub depth: usize,
-    /// Only keys above this one.
+    /// Only paths whose key ([`TreeSlice::entries`]) sorts after this key are returned.
     pub after: Option<Box<str>>,
-    /// Only keys up to this one.
+    /// Only paths whose key is at most this key are returned.
     pub until: Option<Box<str>>,
 }
 
@@ -242,11 +245,11 @@ pub enum TreeCursor {
 /// What is known of one path of the topic tree.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct TreeEntry {
-    /// Subscriptions to the path, and to those paths below it that the depth cuts off.
+    /// Subscriptions to the path, and to those paths below it that are deeper than [`TreeWindow::depth`].
     pub subscribers: u64,
     /// The path has a retained message.
     pub has_retained: bool,
-    /// The depth cuts off paths below it.
+    /// There are paths below this path that are deeper than [`TreeWindow::depth`].
     pub is_cut: bool,
 }
 

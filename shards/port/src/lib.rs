@@ -13,7 +13,8 @@
 //!
 //! * Messages travel between threads in batches through a [`mailbox`], with one wake-up per batch. Closures never do.
 //! * An answer comes either at once, as a return value, or later, through the shard's mailbox. Nothing here blocks a shard.
-//! * Each message's comment names its sender and receiver, what is lost if the message is dropped, and who retries.
+//! * A message type's comment names its sender and receiver and, where it matters, what bounds the messages and what a drop
+//!   would cost.
 #![forbid(unsafe_code)]
 
 pub mod admin;
@@ -49,6 +50,6 @@ pub use compat::{copies, estate, lane};
 pub struct ConnectionKey {
     /// Index in the shard's connection table.
     pub slot: u32,
-    /// How many connections have used the slot before this connection.
+    /// Changes each time the slot is reused.
     pub generation: u32,
 }

@@ -2,8 +2,8 @@
 //! The mailbox of one thread. Many senders push messages, and the one receiver takes all of them at once. A batch costs one
 //! wake-up, and none while the receiver is awake.
 //!
-//! The lock is held for one push, or for one swap of a batch. A mailbox never refuses a message. Instead each sender bounds
-//! what it has outstanding: a shard by cumulative acks, any other thread by sending only answers to requests.
+//! The lock is held for one push, or for one swap of a batch. A mailbox never refuses a message. Instead each sender has to
+//! bound what it has outstanding, for example by waiting for cumulative acks or by sending only answers.
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -66,7 +66,7 @@ pub struct Receiver<T>(Arc<Shared<T>>);
 /// Creates a mailbox whose receiver waits in epoll for [`Receiver::fd`].
 ///
 /// # Errors
-/// When the process has no file descriptor left.
+/// When no eventfd can be created, for example because the process has no file descriptor left.
 pub fn polled<T>() -> rustix::io::Result<(Sender<T>, Receiver<T>)> {
     let fd = eventfd(0, EventfdFlags::NONBLOCK | EventfdFlags::CLOEXEC)?;
     Ok(with(Waker::Eventfd(fd)))

@@ -85,8 +85,8 @@ pub struct Backlog {
     pub age_secs: u64,
 }
 
-/// The backlogs of all shards of a node, by peer and shard. A shard takes the lock at most once per turn, and only while it
-/// has a backlog.
+/// The backlogs of all shards of a node, by peer and shard. A shard takes the lock when its backlog changes, and when it
+/// begins an outbox for a peer that is down.
 #[derive(Debug, Default)]
 pub struct Backlogs(Mutex<BTreeMap<(u64, u8), Backlog>>);
 

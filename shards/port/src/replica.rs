@@ -162,10 +162,10 @@ impl ReplicaState {
 pub struct Difference {
     /// The stream to the peer.
     pub lane: ShardId,
-    /// The buckets that differ. The shard holds this `Arc` until it has sent everything; the cluster thread watches the
-    /// count.
+    /// The hash buckets that differ. The shard holds this `Arc` until it has sent everything, so the reference count tells
+    /// the cluster thread when the shard is done.
     pub parts: Arc<Parts>,
-    /// Whether to also send the tombstones that not every member has.
+    /// Whether to also send the tombstones (records of deleted retained messages) that not every member has.
     pub tells_removals: bool,
 }
 

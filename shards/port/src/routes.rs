@@ -41,7 +41,7 @@ pub struct Batch {
 /// One numbered item of a stream.
 #[derive(Debug)]
 pub enum Item {
-    /// A change in what the sender's subscribers want. Acknowledged when the receiver's partition has the change.
+    /// A change in what the sender's subscribers want. Acknowledged when the receiver has applied the change.
     Interest(Interest),
     /// A message for the receiver's subscribers. Acknowledged when it is durable for the persistent sessions among them.
     Publish(Publish),
@@ -81,7 +81,7 @@ pub struct Publish {
     /// How many nodes have passed the message on because its shared group had no member left there; at most
     /// [`PASSED_ON_MAX`].
     pub passed_on: u8,
-    /// The stamp of a retained message. A peer that receives the item retains the message too, or deletes the topic's
+    /// The timestamp of a retained message. A peer that receives the item retains the message too, or deletes the topic's
     /// message if the payload is empty. A shard is told that by a separate [`Item::Retain`]. Boxed because few messages have
     /// a stamp.
     pub retained: Option<Box<Stamp>>,
@@ -99,7 +99,7 @@ pub struct Label {
     pub serial: Option<Serial>,
     /// Set on a forwarded late message: only the session of this client id gets the message.
     pub only: Option<Arc<str>>,
-    /// The publisher already has its acknowledgement, so a refusal can no longer be reported.
+    /// A refusal can no longer be reported, because the publisher has its acknowledgement or no publisher waits.
     pub is_accepted: bool,
 }
 

@@ -16,7 +16,7 @@ use crate::handover::ForwardingRecord;
 use crate::outbox::OutboxEntry;
 use crate::routes::Serial;
 
-/// The limit on a client id and one of its filters together (bytes). The two form the key of a subscription's row.
+/// The limit on the length of a client id plus one of its filters (bytes). The two form the key of a subscription's row.
 pub const NAMES_BYTES_MAX: usize = 65_534;
 
 /// The longest client id of a stored session (bytes). The key of a message's row is the client id plus a sequence number.
@@ -71,9 +71,8 @@ pub enum Op {
     Changed { client_id: Arc<str>, change: Change },
     /// Writes an intent record: a message has yet to reach some shards, and nobody would send it again after a crash.
     Owed {
-        /// The publisher of a QoS 2 message, and its packet id ([`Change::Received`] of the same batch). `None` if the
-        /// broker itself publishes a will or a session's leftover message, of which the record is the only stored copy from
-        /// this batch on.
+        /// The publisher of a QoS 2 message, and its packet id ([`Change::Received`] of the same batch). `None` for any
+        /// other message, such as a will, a session's leftover message, or a message from another node.
         publisher: Option<(Arc<str>, PacketId)>,
         owed: Box<IntentRecord>,
     },

@@ -29,7 +29,7 @@ impl Shard {
         admitted: Admitted,
     ) {
         let client_id = admitted.client_id(connect);
-        // a claim for a deleted user only ends that user's session, and leaves none
+        // a claim in the name of a deleted user only ends that user's session, so it has no will and no expiry interval
         let is_own = !matches!(admitted.replacing, Replacing::ClaimingAs(_));
         let request = if is_own && connect.will.is_some() {
             ToCluster::ClaimWithWill
@@ -261,7 +261,7 @@ impl Shard {
         let admitted = Admitted { number, ..admitted };
         let lives = self.admit_client(slot, &connect, admitted);
         if self.connections[slot].stage != Stage::Lingering {
-            // for the packets that came after CONNECT
+            // decodes the packets that came after CONNECT
             self.connections.make_ready(slot);
         }
         lives

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The node's lease as this shard sees it, and the connections that wait until it is back.
+//! The node's lease (the time for which it may trust its copy of the cluster state) as this shard sees it, and the
+//! connections that wait until the lease is back.
 //!
 //! Without a cluster there is no lease: the shard is always current, and nothing waits here.
 
@@ -13,7 +14,7 @@ use corqtt_port::claims::LeaseGrant;
 
 /// Within this time after the lease returns, a shard has heard which of its sessions were replaced elsewhere (ms).
 const INFORMED_MS: u64 = 1000;
-/// Connection slots that one lease check searches for persistent sessions, after `fence-timeout`.
+/// The most connection slots that one lease check searches for persistent sessions to close, after `fence-timeout`.
 const SWEPT_MAX: usize = 4096;
 
 #[derive(Default)]
@@ -29,7 +30,7 @@ pub(crate) struct Fence {
     held_answers: Vec<Answer>,
     /// Connections of persistent sessions that are neither read nor written.
     fenced: HashSet<ConnectionKey>,
-    /// Connection slots that were searched for silent persistent sessions since the node was cut off.
+    /// How many connection slots were searched for idle persistent sessions since the node lost its lease.
     swept: usize,
     /// A `Timer::Lease` is pending.
     has_timer: bool,
@@ -54,7 +55,7 @@ impl Fence {
         self.lease.as_ref().is_none_or(|lease| lease.is_current())
     }
 
-    /// This shard has applied the Raft log at least up to here; 0: there is no cluster.
+    /// The index up to which this shard has at least applied the Raft log; 0 without a cluster.
     #[inline]
     pub(crate) fn applied(&self) -> u64 {
         self.lease.as_ref().map_or(0, |lease| lease.applied())
@@ -64,7 +65,7 @@ impl Fence {
         self.lease.as_ref().map(|lease| lease.until_ns())
     }
 
-    /// Decides for the whole turn whether the node is cut off.
+    /// Decides for the whole turn whether the node is cut off, which means that it has no lease.
     pub(crate) fn begin_turn(&mut self, now_ms: u64) {
         if self.is_current() {
             self.cut_off_since_ms = None;
@@ -117,7 +118,7 @@ impl Fence {
         std::mem::take(&mut self.fenced)
     }
 
-    /// The next connection slots to search, of `slot_count` in all.
+    /// The next connection slots to search for persistent sessions, of `slot_count` in all.
     pub(crate) fn next_to_sweep(&mut self, slot_count: usize) -> Range<usize> {
         let end = slot_count.min(self.swept + SWEPT_MAX);
         std::mem::replace(&mut self.swept, end)..end

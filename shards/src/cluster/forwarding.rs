@@ -10,7 +10,7 @@ use corqtt_port::handover::ForwardingRecord;
 
 use crate::slot::SessionSlot;
 
-/// Finished records that one call removes at most.
+/// One [`ForwardingRecords::remove_finished`] removes at most this many records whose messages have all arrived.
 const ENDED_MAX: usize = 1024;
 
 /// Client id and [`ForwardingRecord::until`].
@@ -24,7 +24,8 @@ pub(crate) struct ForwardingRecords {
     stand_ins: BTreeMap<SessionSlot, Key>,
     /// The highest `until` of all records; 0: there is none.
     until: u64,
-    /// (Raft id, index) of peers whose messages from below that index may have lost their forwarding records.
+    /// Dead peers, as (Raft id, Raft index of the death). The forwarding records for messages that such a peer matched
+    /// before its death may be gone.
     expired_peers: Vec<(u64, u64)>,
 }
 
@@ -56,7 +57,7 @@ impl ForwardingRecords {
         self.all.insert(key, (record, stand_in));
     }
 
-    /// The record that a session slot stands in for.
+    /// The record whose filters are subscribed under this session slot, if any.
     pub(super) fn of_stand_in(&self, slot: SessionSlot) -> Option<&ForwardingRecord> {
         self.stand_ins.get(&slot).map(|key| &self.all[key].0)
     }
@@ -65,7 +66,7 @@ impl ForwardingRecords {
         self.expired_peers = expired_peers;
     }
 
-    /// The peers whose messages of this Raft index are too old for the forwarding records.
+    /// The dead peers whose messages, if matched at the Raft index `index`, may have no forwarding record any more.
     #[inline]
     pub(super) fn peers_expired_at(&self, index: u64) -> impl Iterator<Item = u64> {
         let later = self

@@ -73,7 +73,7 @@ impl Shard {
         let is_in_it = |session: &SessionSlot| self.hand_overs.takes_part(*session, began);
         let session = self.sessions.find(&client_id).filter(is_in_it);
         let tells_routes = matches!(step, Step::Shadow(_) | Step::Adopt { .. });
-        // the cluster thread waits for the routes of an adopted session's groups
+        // the reply to `Adopt` need not wait for the cluster's routes, because the cluster thread waits for them itself
         let skipped = self
             .routes_stream()
             .filter(|_| matches!(step, Step::Adopt { .. }));
@@ -102,7 +102,7 @@ impl Shard {
             self.persistence.wait(waiter);
             answers += 1;
         }
-        // the will that the freeze has published arrives before the client has its CONNACK
+        // a will that `Step::Freeze` published must reach its subscribers before the new node sends CONNACK
         if matches!(reply, Reply::Copy(_)) && self.wills.await_arrival(&client_id, waiter) {
             answers += 1;
         }
@@ -187,7 +187,7 @@ impl Shard {
             return Reply::Refused;
         }
         let session = self.add_absent(Session::new(client_id, None));
-        // no shared subscriptions yet: a group's message goes to one node only, and a shadow is not stored
+        // no shared subscriptions yet: a group's message goes to one node only, and this placeholder session is not stored
         for (filter, of) in parsed(&filters).filter(|(filter, _)| !filter.is_shared()) {
             self.router.subscribe(session, filter, of.subscription);
         }
@@ -204,7 +204,8 @@ impl Shard {
             generation,
         };
 
-        // once its packet id has moved, a repeated PUBLISH counts as delivered, so the original has to be durable first
+        // the new node takes a repeated PUBLISH with a copied packet id for delivered, so the original has to be durable
+        // first
         let publishes = self.persistence.has_store() && state.acks_waiting() > 0;
         let has_earlier_fan_out = self
             .fan_outs
@@ -239,7 +240,7 @@ impl Shard {
         Reply::Copy(Box::new(copy))
     }
 
-    /// Replaces the shadow by the copied session, in one commit.
+    /// Replaces the placeholder session of [`Step::Shadow`] by the copied session, in one commit.
     fn adopt_copy(&mut self, session: SessionSlot, cut: u64, copy: SessionCopy) -> Reply {
         let SessionCopy {
             terms,
@@ -248,7 +249,7 @@ impl Shard {
             messages,
             received,
         } = copy;
-        // a will without an id comes from an orphaned store; if it was replicated, the cluster publishes it
+        // a will without an id comes from a dead node's store; if the cluster state had that will, the cluster publishes it
         let will = will.map(|will| Box::new(will_of(&will)));
         let will = will.filter(|will| will.name != 0 || !self.is_will_replicated(will));
         let slot = &mut self.sessions[session];

@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Holds back publishes and persistent sessions while the node has no lease.
 //!
-//! No QoS 1 or 2 message is matched, and a clean session's SUBACK does not wait for the cluster. Persistent sessions are
-//! *fenced*, neither read nor written, because their clients may have begun new sessions elsewhere.
+//! No client's QoS 1 or 2 message is matched, unless `publishes_without_lease` is set. A clean session's SUBACK does not
+//! wait for the cluster. Persistent sessions are *fenced*, neither read nor written, because their clients may have begun
+//! new sessions elsewhere.
 
 use corqtt_codec::ReasonCode;
 use corqtt_session::Deadline;
@@ -30,8 +31,8 @@ impl Shard {
         self.fence.begin_turn(self.now.mono_ms);
     }
 
-    /// Postpones a session's expiry around a loss of the lease, and returns whether it did. If the client reached another
-    /// node in time, the session still has messages to hand on.
+    /// Postpones a session's expiry while the node has no lease and shortly after, and returns whether it did. If the client
+    /// reached another node in time, the session still has messages to hand on.
     pub(crate) fn puts_off_expiry(&mut self, session: SessionSlot) -> bool {
         let slot = &self.sessions[session];
         let is_put_off = self.now.mono_ms < self.fence.expires_from_ms()

@@ -15,18 +15,19 @@ pub(crate) struct HandOvers {
     replies: BTreeMap<u64, (usize, Reply)>,
 }
 
-/// A frozen session on the old holder, or its shadow on the new one.
+/// A session that moves: the disconnected original on the old node, or its placeholder (*shadow*) on the new node.
 #[derive(Debug, Default)]
 struct Moving {
     began: u64,
-    /// (sequence number, Raft index) of each message that its non-shared subscriptions have queued since `began`, ascending.
+    /// (sequence number, Raft index) of each message that the session's non-shared subscriptions have queued since `began`,
+    /// ascending.
     taken: Vec<(u64, u64)>,
     /// For a shadow: all subscriptions of the session.
     filters: Vec<Filter>,
 }
 
 impl Moving {
-    /// Whether a message was matched at or after the cut, and so belongs to the new holder.
+    /// Whether a message was matched at or after the Raft index `cut`, and so belongs to the new holder.
     fn is_from(&self, cut: u64, message: &TransferredMessage) -> bool {
         let found = self
             .taken
@@ -41,7 +42,8 @@ impl HandOvers {
         self.moving.contains_key(&session)
     }
 
-    /// A non-shared subscription has queued a message that was matched at that Raft index.
+    /// Records, for a session that moves, that a non-shared subscription has queued message `seq`, which was matched at the
+    /// Raft index `index`.
     pub(crate) fn note_queued(&mut self, session: SessionSlot, seq: u64, index: u64) {
         if let Some(moving) = self.moving.get_mut(&session) {
             moving.taken.push((seq, index));
@@ -53,7 +55,8 @@ impl HandOvers {
         self.moving.remove(&session);
     }
 
-    /// A session takes part in the hand-over that `began` at that index. A shadow brings all `filters` of its session.
+    /// Adds a session to the hand-over that began at the Raft index `began`. `filters` are the session's subscriptions on
+    /// the new node, and empty on the old node.
     pub(super) fn begin(&mut self, session: SessionSlot, began: u64, filters: Vec<Filter>) {
         self.moving.insert(
             session,
@@ -75,7 +78,7 @@ impl HandOvers {
         std::mem::take(&mut self.moving.entry(session).or_default().filters)
     }
 
-    /// Whether a queued message was matched at or after the cut, and so belongs to the new holder.
+    /// Whether a queued message was matched at or after the Raft index `cut`, and so belongs to the new holder.
     pub(super) fn is_from(
         &self,
         session: SessionSlot,

@@ -27,10 +27,11 @@ use crate::route::routed::bits;
 use crate::route::stream::Stream;
 use crate::route::waiter::Waiter;
 
-/// Entries, and bytes, that may be on their way to a peer. A backlog thus leaves most of the stream to other messages.
+/// The most entries, and bytes, of one outbox that may be sent and unacknowledged. A backlog thus leaves most of the stream
+/// to other messages.
 const WINDOW_ENTRIES: usize = 16 * 1024;
 const WINDOW_BYTES: u64 = 8 << 20;
-/// Entries of one outbox that a turn sends, spills or drops.
+/// The limit per outbox and turn on each of: entries sent, entries written to the store, and entries dropped.
 const STEP_ENTRIES: usize = 1024;
 /// An entry's memory beside its topic, properties and payload (bytes).
 const ENTRY_BYTES: usize = 320;
@@ -56,7 +57,7 @@ pub(super) struct OutboxContext<'a> {
     pub(super) drops: &'a mut Drops,
 }
 
-/// `sent <= entries.len()`, `spilled <= entries.len()`.
+/// The messages for one peer, oldest first. Neither `sent` nor `spilled` exceeds `entries.len()`.
 #[derive(Debug, Default)]
 struct Outbox {
     entries: VecDeque<Entry>,
@@ -66,7 +67,7 @@ struct Outbox {
     spilled: usize,
     bytes: u64,
     sent_bytes: u64,
-    /// The publishers of the entries that are not sent.
+    /// The client id hashes of the publishers of the unsent entries.
     unsent: Tally,
     /// The Raft indexes at which the entries were matched.
     indexes: Tally,
@@ -137,7 +138,7 @@ impl Outboxes {
         outbox.map_or(0, |outbox| outbox.bytes - outbox.sent_bytes)
     }
 
-    /// Whether some entry is neither sent nor spilled.
+    /// Whether some entry is neither sent nor spilled to the store.
     pub(crate) fn holds_back(&self) -> bool {
         let mut all = self.peers.values();
         all.any(|outbox| outbox.sent.max(outbox.spilled) < outbox.entries.len())
@@ -194,8 +195,9 @@ impl Outboxes {
             .is_some_and(|outbox| outbox.unsent.0.contains_key(&publisher))
     }
 
-    /// Makes room for one more entry, which may then exceed the limit. A message that can no longer be refused
-    /// (`is_accepted`) has twice the limit.
+    /// Makes room for one more entry, which may then exceed `outbox-bytes`, or returns why there is none. A message that can
+    /// no longer be refused (`is_accepted`) has twice that limit. Other messages have no limit while the peer is linked and
+    /// its store is not full.
     pub(super) fn make_room(
         &mut self,
         peer: u64,
@@ -333,8 +335,8 @@ impl Outboxes {
         .collect()
     }
 
-    /// Called once per turn. Sends the entries that may go, and spills those that have waited for `link-stall` or whose peer
-    /// is down.
+    /// Called once per turn. Sends the entries that may go, and spills those that have waited for `link-stall`, or whose
+    /// peer is down or full, to the store. Also drops expired entries of such a peer, and the entries for removed peers.
     pub(super) fn advance(
         &mut self,
         me: ShardId,
@@ -471,8 +473,8 @@ impl Outbox {
         true
     }
 
-    /// Stores the next entry, so that its publisher waits for the store instead of the peer. Returns false if no entry was
-    /// posted up to `upto_ms`, or the store is full.
+    /// Stores the next entry, so that its publisher waits for the store instead of the peer. Returns false if there is no
+    /// next entry, it was added after `upto_ms`, or the store is full.
     fn spill_next(&mut self, upto_ms: u64, persistence: &mut Persistence) -> bool {
         let next = self.entries.get_mut(self.spilled);
         let Some(entry) =
@@ -489,7 +491,7 @@ impl Outbox {
         true
     }
 
-    /// Drops the oldest entry if it is spilled and has expired `[MQTT5-3.3.2-5]`.
+    /// Drops the oldest entry if it is spilled to the store and has expired `[MQTT5-3.3.2-5]`.
     fn expire_next(
         &mut self,
         now_ms: u64,

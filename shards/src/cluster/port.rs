@@ -14,7 +14,8 @@ pub(crate) struct ClusterPort {
     /// `None`: there is no cluster.
     mailbox: Option<Sender<ToCluster>>,
     replica: Arc<ReplicaState>,
-    /// Sessions that were ended elsewhere and that the store may still have, each with the epoch of the claim that ended it.
+    /// Sessions that were ended elsewhere and that the store may still have, each with the index of the Raft entry that
+    /// ended it.
     dropping: VecDeque<(Arc<str>, u64)>,
 }
 

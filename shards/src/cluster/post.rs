@@ -52,7 +52,7 @@ impl Shard {
         };
         let is_linked = self.cluster.replica().linked() & stream.bit() != 0;
         let is_exactly_once = message.qos == QoS::ExactlyOnce;
-        // a moved or passed-on message has no publisher here that could be refused
+        // no publisher could be refused for a message that the broker itself sends, or that another node has passed on
         let is_accepted = routed.is_move || routed.passed_on > 0;
         let is_stored_at_once =
             is_accepted || is_exactly_once && self.has_stored_session(publisher);
@@ -62,7 +62,7 @@ impl Shard {
             return false;
         }
         routed.retained_copies &= !stream.bit();
-        // a relayed message needs no new room: it had room in a queue or in another node's outbox
+        // a late message for a moved session needs no new room: it had room in a queue or in another node's outbox
         let is_relayed = routed.only().is_some();
         if !is_relayed && let Err(reason) = self.make_outbox_room(peer, is_linked, is_accepted) {
             self.metrics.count_drop(reason);

@@ -17,9 +17,10 @@ const LEAVING: &str = "this node leaves its cluster";
 const DRAINED: &str = "this node is drained";
 /// Clients per second that a drained node disconnects, over all shards. The other nodes have to admit them.
 const SENT_AWAY_PER_SEC: u64 = 1000;
-/// Connection slots that one tick examines.
+/// The most connection slots that one timer tick searches for clients to disconnect.
 const LOOKED_AT_MAX: usize = 4096;
-/// For this long after the order to drain, a client stays if it still gets messages that no store has (ms).
+/// For this long after the order to drain, a client stays connected while it has undelivered messages that no store holds
+/// (ms).
 const GRACE_MS: u64 = 10_000;
 
 /// Whether the reason code says that the server goes away, rather than that the client did something.
@@ -73,7 +74,8 @@ impl Shard {
 
     /// How a connection ends because this node departs; [`Shard::close`] adds the Server Reference.
     ///
-    /// A delayed will stays with its persistent session. Any other replicated will is left to the cluster.
+    /// A delayed will stays with its persistent session. Any other will that the cluster state has is left to the cluster to
+    /// publish.
     pub(crate) fn departure_close(&mut self, slot: ConnectionSlot) -> Close {
         let connection = &self.connections[slot];
         let session = self.sessions.get(connection.session);

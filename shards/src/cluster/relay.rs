@@ -43,7 +43,7 @@ impl Shard {
         self.spread_interest();
     }
 
-    /// Adds a new or restored record, and subscribes its stand-in.
+    /// Adds a new or restored record, and subscribes to its filters under a spare session slot, the record's *stand-in*.
     pub(crate) fn add_forwarding_record(&mut self, record: ForwardingRecord) {
         let stand_in = (!record.filters.is_empty()).then(|| self.sessions.add_retired());
         if let Some(slot) = stand_in {
@@ -65,7 +65,8 @@ impl Shard {
         self.forwarding.insert(record, stand_in);
     }
 
-    /// Whether a peer's message of that Raft index is so old that the records of which sessions had it are gone.
+    /// Whether a message from `stream` was matched (at the Raft index `index`) before its sender was declared dead, and is
+    /// too old for the forwarding records.
     #[inline]
     pub(crate) fn is_stale(&self, stream: ShardId, index: u64) -> bool {
         self.forwarding
@@ -73,8 +74,8 @@ impl Shard {
             .any(|peer| self.cluster.replica().nodes().behind(stream) == Some(peer))
     }
 
-    /// Whether the session in `slot` takes a message through a non-shared subscription. A forwarding record's stand-in
-    /// relays the message instead.
+    /// Whether the session in `slot` takes a message through a non-shared subscription. If `slot` only holds the filters of
+    /// a forwarding record, returns false and relays the message if the record covers it.
     #[cold]
     pub(crate) fn takes(
         &mut self,

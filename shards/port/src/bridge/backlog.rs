@@ -4,8 +4,8 @@
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
-/// The limit on bytes between the shards and the bridge's buffer. It is reached only if the disk is slower than the
-/// publishers.
+/// The limit on bytes in transit: handed over by the shards, and not yet in the bridge's buffer. It is reached only if the
+/// disk is slower than the publishers.
 const IN_TRANSIT_BYTES_MAX: u64 = 64 << 20;
 
 /// Counters that the bridge and all shards share. A shard adds to them once per turn, so a limit may be exceeded by

@@ -77,7 +77,7 @@ pub struct Publish<'a> {
     pub payload: &'a [u8],
 }
 
-/// serde would write a slice byte by byte.
+/// Serializes a byte slice in one piece; by default serde would write it byte by byte.
 fn as_bytes<S: Serializer>(bytes: &&[u8], serializer: S) -> Result<S::Ok, S::Error> {
     serializer.serialize_bytes(bytes)
 }
