@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The engines' share of `memory-max`.
 
-/// An engine's caches and buffers get `memory-max` divided by this.
+/// An engine's caches and buffers are sized from `memory-max` divided by this, each within its own bounds.
 const MEMORY_PART: u64 = 8;
 const MIB: u64 = 1 << 20;
 
@@ -36,7 +36,8 @@ impl Budget {
         (self.bytes / 6).clamp(MIB, 128 * MIB)
     }
 
-    /// The buffer of commits that can be replayed to Redis. With `appendfsync everysec`, Redis may lose a second or two.
+    /// The size of the buffer of commits that can be replayed to Redis. With `appendfsync everysec`, a crash of Redis may
+    /// lose a second or two of commits.
     pub(crate) fn replay_bytes(self) -> usize {
         self.bytes.clamp(MIB, 16 * MIB) as usize
     }

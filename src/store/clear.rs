@@ -6,13 +6,14 @@ use std::ops::ControlFlow;
 use super::engine::Table;
 use super::{Location, open};
 
-/// Rows that one commit deletes.
+/// The most rows that one commit deletes.
 const ROWS_AT_ONCE: usize = 10_000;
 
-/// Deletes every row but those of [`Table::Meta`], whose counters have to go on. Returns the number of sessions.
+/// Deletes every row but those of [`Table::Meta`], whose counters must keep their values. Returns the number of deleted
+/// sessions.
 ///
 /// # Errors
-/// When the store cannot be opened or written. Only another call can then make it whole.
+/// When the store cannot be opened or written. The store may then be partly deleted, until another call succeeds.
 pub(crate) fn clear<'a>(location: impl Into<Location<'a>>) -> anyhow::Result<usize> {
     let Some(mut opened) = open(location, 0)? else {
         return Ok(0);

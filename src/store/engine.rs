@@ -12,13 +12,13 @@ use rustix::fs::{Advice, fadvise};
 /// One kind of row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum Table {
-    /// By name: format version, start count, hash seed, newest stamp, heartbeat, counters and tombstones.
+    /// By name: single numbers, such as the format version, start count, hash seed, heartbeat, counters and tombstones.
     Meta,
-    /// By client id: the session's terms, and when the client disconnected.
+    /// By client id: the session's user name, MQTT version and expiry interval, and when the client disconnected.
     Sessions,
-    /// By client id.
+    /// By client id: the session's will.
     Wills,
-    /// By client id and filter.
+    /// By client id and filter: a subscription's options.
     Subscriptions,
     /// By client id and sequence number: a queued message's id and delivery options.
     Queue,
@@ -30,7 +30,7 @@ pub(crate) enum Table {
     Received,
     /// By message id: intent records, for messages that some shards have yet to receive.
     Intents,
-    /// By topic.
+    /// By topic: the retained message and its stamp.
     Retained,
     /// By client id: banned clients.
     Bans,
@@ -95,10 +95,11 @@ pub(crate) type Row<'a> = (Table, &'a [u8], Option<&'a [u8]>);
 /// Why an engine call failed.
 #[derive(Debug)]
 pub(crate) enum EngineError {
-    /// The disk is full or a quota is reached; the call may be retried. Nothing has changed, unless only the sync
-    /// failed: then the rows may be on disk.
+    /// A resource has run out, such as disk space, file descriptors or the memory of Redis; the call may be retried. Nothing
+    /// has changed, unless only the sync failed: then the rows may be on disk.
     Full(String),
-    /// The server cannot be reached. A commit has an unknown outcome, and must be repeated with the same rows.
+    /// The server cannot be reached, or cannot serve the store now, as during a failover. A commit has an unknown outcome,
+    /// and must be repeated with the same rows.
     Unreachable(String),
     /// A failure that no retry can mend.
     Broken(String),
@@ -167,7 +168,7 @@ pub(crate) trait Engine: Send {
     /// Reopens or reconnects after an error, which may read the whole store. Returns true if the rows may have changed.
     fn ready(&mut self) -> Result<bool>;
 
-    /// Makes this process the only writer; called before the first commit. An engine without a lock file fences the
+    /// Makes this process the only writer. An engine without a lock file needs this before its first commit: it fences the
     /// previous writer, whose next commit fails.
     fn take_over(&mut self) -> Result<()> {
         Ok(())
@@ -184,16 +185,18 @@ pub(crate) trait Engine: Send {
         false
     }
 
-    /// Writes all rows atomically. If `durable`, they are synced on return; otherwise the kernel has them.
+    /// Writes all rows atomically. With an embedded engine, they are synced on return if `durable`; otherwise at least the
+    /// kernel has them. Redis ignores `durable`.
     fn commit(&mut self, rows: &mut dyn Iterator<Item = Row<'_>>, durable: bool) -> Result<()>;
 
-    /// Makes all earlier commits durable.
+    /// Makes all earlier commits durable. Does nothing for Redis, which syncs as its `appendfsync` says.
     fn sync(&mut self) -> Result<()>;
 
     /// Whether every commit syncs, whatever its `durable` says. Fewer syncs then need fewer commits.
     fn always_syncs(&self) -> bool;
 
-    /// Whether the rows are on a server, where they can change between two calls: by a failover, or through an adopter.
+    /// Whether the rows are on a server, where they can change between two calls: by a failover, or through a node that
+    /// adopts the store.
     fn is_remote(&self) -> bool {
         false
     }
@@ -223,7 +226,7 @@ pub(crate) trait Engine: Send {
         Ok(None)
     }
 
-    /// The store's size on disk.
+    /// The store's size on disk; for Redis, the size of all keys and values.
     fn bytes(&self) -> u64;
 
     /// An estimate of the part of [`Engine::bytes`] that live rows take.
@@ -234,7 +237,7 @@ pub(crate) trait Engine: Send {
         0
     }
 
-    /// Takes one step towards freeing the space of deleted rows, for an engine that needs a push. Does not wait.
+    /// Takes one step towards freeing the space of deleted rows, for an engine that would not do so unasked. Does not wait.
     fn reclaim_space(&mut self) -> Result<()>;
 
     /// A value that changes with each commit, for an engine without a lock file. Offline tools detect a running broker

@@ -22,7 +22,8 @@ pub(crate) const DIRECTORY: &str = "fjall";
 const FLUSH_PATIENCE: Duration = Duration::from_secs(1);
 /// fjall flushes journals beyond this size into tables. A start has to read all journals.
 const JOURNALS_BYTES_MAX: u64 = 128 << 20;
-/// How often fjall's background threads may fail on a disk with free space, without a successful commit in between.
+/// How many times fjall's background threads may fail on a disk with free space, without a successful commit in between. One
+/// more failure is fatal.
 const POISONINGS_MAX: u32 = 5;
 /// The most files that fjall keeps open. The process reserves 512 descriptors for everything but clients.
 const FILES_MAX: usize = 256;
@@ -69,9 +70,9 @@ impl Open {
 
 pub(crate) struct Fjall {
     directory: PathBuf,
-    /// `None` after an error, until [`Engine::ready`] reopens the database.
+    /// `None` after a failed commit or sync, until [`Engine::ready`] reopens the database.
     open: Option<Open>,
-    /// Failures of fjall's background threads since the last successful commit.
+    /// Failures of fjall's background threads on a disk with free space, since the last successful commit.
     poisonings: u32,
     reclaiming: Reclaiming,
     budget: Budget,
@@ -79,7 +80,7 @@ pub(crate) struct Fjall {
 
 /// The progress of reclaiming the space of deleted rows, by a major compaction of one table after another.
 struct Reclaiming {
-    /// Rows have changed since the current round of compactions began.
+    /// Rows may have changed since the current round of compactions began.
     is_behind: bool,
     /// The tables that this round has yet to compact, the largest last.
     left: Vec<Table>,
@@ -111,7 +112,8 @@ impl From<fjall::Error> for EngineError {
 }
 
 impl Fjall {
-    /// `synced` says that the previous process synced each commit before it wrote the next one.
+    /// Opens the database below `directory`. `synced` says that the previous process synced each commit before it wrote the next
+    /// one.
     pub(crate) fn open(directory: &Path, synced: bool, budget: Budget) -> Result<Self> {
         Ok(Self {
             directory: directory.to_owned(),
@@ -159,8 +161,8 @@ impl Fjall {
 
     /// Closes the database, whose journal may be torn now, and classifies the error.
     ///
-    /// `Poisoned` does not say why a background thread failed. The disk may have been full for a moment, so the error
-    /// counts as `Full` until it has recurred [`POISONINGS_MAX`] times on a disk with free space.
+    /// `Poisoned` does not say why a background thread failed. The disk may have been full for a moment, so the error counts as
+    /// `Full` for the first [`POISONINGS_MAX`] times in a row on a disk with free space.
     fn failed(&mut self, error: fjall::Error) -> EngineError {
         self.open = None;
         if !matches!(error, fjall::Error::Poisoned) {
@@ -251,7 +253,7 @@ impl Engine for Fjall {
         let mut batch = database.batch().durability(Some(mode));
         let mut changes = false;
         for (table, key, value) in rows {
-            // every commit has a heartbeat in the meta table, which is no reason to compact
+            // the store thread adds a heartbeat in the meta table to its commits, which is no reason to compact
             changes |= table != Table::Meta;
             let keyspace = &keyspaces[table as usize];
             match value {

@@ -73,13 +73,13 @@ impl WriteBatch {
         self.tables.iter().map(BTreeMap::len).sum()
     }
 
-    /// The size of all keys and values.
+    /// The size in bytes of the batch's keys and values.
     pub(crate) fn bytes(&self) -> u64 {
         let bytes = |(_, key, value): Row<'_>| (key.len() + value.map_or(0, <[u8]>::len)) as u64;
         self.rows().map(bytes).sum()
     }
 
-    /// Table by table, in the order of their keys.
+    /// The batch's rows: table by table, in the order of their keys.
     pub(crate) fn rows(&self) -> impl Iterator<Item = Row<'_>> {
         Table::ALL.into_iter().flat_map(move |table| {
             let rows = self.tables[table as usize].iter();
@@ -121,7 +121,7 @@ impl WriteBatch {
         self.take(table, key);
     }
 
-    /// Removes a row. Returns true if the row existed only in this batch.
+    /// Removes a row. Returns true if the row is known to have existed only in this batch, see [`Self::set_new`].
     fn take(&mut self, table: Table, key: &[u8]) -> bool {
         let gone = PendingRow {
             value: None,
@@ -147,7 +147,7 @@ pub(crate) struct StoreIndex {
     hasher: RandomState,
     retain_intents: RetainIntents,
     removals: RecentRemovals,
-    /// `None` without a cluster, where no peer can undo a removal.
+    /// `None` until [`Self::keep_tombstones`]. Only a cluster node calls that, because only a peer can undo a removal.
     tombstones: Option<Tombstones>,
 }
 
@@ -189,7 +189,7 @@ fn intents_between(
         .map(|(.., id)| *id)
 }
 
-/// At least this many removals are remembered, and at most twice as many.
+/// The removals of retained messages are remembered for at least this many latest topics, and at most twice as many.
 const REMOVALS_MIN: usize = 1 << 16;
 
 /// The stamps of recent removals of retained messages, by topic hash.
@@ -272,7 +272,7 @@ impl StoreIndex {
         Ok(())
     }
 
-    /// The removals that have a tombstone, oldest first.
+    /// The removals of retained messages that have a tombstone, oldest first.
     pub(crate) fn tombstones(&self) -> impl Iterator<Item = Op> {
         self.tombstones.iter().flat_map(Tombstones::removals)
     }
@@ -380,7 +380,7 @@ pub(crate) fn only_frees_space(op: &Op) -> bool {
         | Op::Unposted { .. }
         | Op::Unmarked(_)
         | Op::TenureOver { .. } => true,
-        // one small row for each stream
+        // a deduplication watermark: one small row for each stream from a peer
         Op::Marked { .. } => true,
         Op::Changed { change, .. } => match change {
             // a packet id is small, and a message cannot leave its queue without one
@@ -404,7 +404,7 @@ pub(crate) fn only_frees_space(op: &Op) -> bool {
 
 type Keys = SmallVec<[(Table, Vec<u8>); 2]>;
 
-/// The rows that applying `op` reads, so that a remote engine can prefetch them.
+/// The keys that applying `op` is known to read, so that a remote engine can prefetch them.
 pub(crate) fn keys_read_by(op: &Op) -> Option<Keys> {
     let client = |client_id: &str| client_id.as_bytes().to_vec();
     if let Some(client_id) = ended_by(op) {
@@ -517,7 +517,7 @@ impl Edit<'_> {
                 owed: intent,
             } => {
                 if let Some((client_id, packet_id)) = publisher
-                    // the same limit as in `change`, which could not remove this row otherwise
+                    // skip a client id that is too long, as `Self::change` does: that could never remove the row
                     && rows::fits(client_id, size_of::<u64>())
                 {
                     let key = client_key(client_id, &packet_id.value().to_be_bytes());
@@ -682,7 +682,7 @@ impl Edit<'_> {
         }
     }
 
-    /// The stamp of the newest remembered removal for a topic hash.
+    /// The stamp of the newest remembered removal of a retained message, for the topic with this hash.
     fn last_removal(&self, topic: u64) -> Option<Stamp> {
         let here = self.writes.removals.get(&topic).copied();
         here.max(self.index.removals.last(topic))
@@ -806,7 +806,7 @@ impl Edit<'_> {
         }
     }
 
-    /// Handles PUBREC: the queue row gives up its message body and keeps only the packet id.
+    /// Handles PUBREC: the queue row gives up its message body, and the row with the packet id is marked as released.
     fn release(&mut self, key: &[u8]) -> Result<()> {
         let mut flight: FlightRow = match self.get(Table::Flights, key)? {
             Some(row) => decode(&row)?,
@@ -882,7 +882,8 @@ impl Edit<'_> {
         Ok(found)
     }
 
-    /// Removes a session with its will, subscriptions, queue and packet ids.
+    /// Removes a session with its will, subscriptions, queue and packet ids, and the intent records of its inbound QoS 2
+    /// messages.
     pub(crate) fn end_session(&mut self, client_id: &str) -> Result<()> {
         let prefix = client_key(client_id, &[]);
         for table in SESSION_TABLES {

@@ -26,7 +26,8 @@ const START: u8 = 1;
 const ITEM: u8 = 2;
 const END: u8 = 3;
 const CLEAR: u8 = 4;
-/// A journal has 64 MiB or more, which is too much to hold at once under a small `memory-max` (bytes).
+/// How many bytes of a journal are read at a time. A whole journal, often 64 MiB or more, would strain a small
+/// `memory-max`.
 const READ_BYTES: usize = 1 << 20;
 const MAGIC: &[u8] = b"FJL\x03";
 

@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The key of a row in a write batch. One message changes up to ten rows, so short keys need no allocation and are
-//! compared without a call of `memcmp`.
+//! The key of a row in a write batch. One message changes many rows, so short keys need no allocation and are compared
+//! without a call of `memcmp`.
 
 use std::cmp::Ordering;
 use std::ops::Deref;
@@ -10,7 +10,7 @@ use super::rows::client_key;
 /// The longest inline key. A UUID as client id, with a sequence number, fits.
 const HEAD_BYTES: usize = 47;
 
-/// Sorts in the order of its bytes.
+/// A row's key, which sorts in the order of its bytes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Key {
     /// The first bytes, padded with zeros, then the length or [`u8::MAX`] for a long key. A prefix thus sorts first.
@@ -31,7 +31,7 @@ impl Key {
         Self { head, long }
     }
 
-    /// As [`client_key`].
+    /// The key that [`client_key`] builds, without an allocation if it is short.
     #[inline]
     pub(crate) fn of_client(client_id: &str, rest: &[u8]) -> Self {
         let (from, length) = (client_id.len() + 1, client_id.len() + 1 + rest.len());

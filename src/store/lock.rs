@@ -118,7 +118,7 @@ impl Lock {
         self.file.sync_all()
     }
 
-    /// `alive_at_ms` is calendar time.
+    /// Records that the process was alive at `alive_at_ms` (calendar time, the broker's clock for expiry).
     pub(super) fn write_heartbeat(&self, synced: bool, alive_at_ms: u64) {
         // the next heartbeat makes up for a failed one
         let _ = self.write(PreviousRun {

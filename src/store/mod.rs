@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The store: commits the shards' state changes to disk or to Redis before they are acknowledged.
+//! The store: commits the shards' state changes to disk or to Redis. With `storage-sync: always`, that happens before they
+//! are acknowledged.
 //!
 //! ```text
 //!   shards ──batches──► store thread ──► index (operations -> rows) ──► engine (redb, fjall, Redis): one commit
@@ -82,7 +83,7 @@ const SEED: &[u8] = b"seed";
 /// The format number of a store into which a dump has been loaded only in part.
 const UNFINISHED: u64 = 0;
 
-/// Operations in one chunk that a restore sends to a shard.
+/// The most operations in one chunk that a restore sends to a shard.
 const RESTORED_OPS: usize = 1024;
 /// Chunks that may wait for one shard before the restore blocks.
 const RESTORED_CHUNKS: usize = 4;
@@ -93,7 +94,7 @@ pub(crate) struct Location<'a> {
     storage: &'a StorageSettings,
     /// The Redis settings and this node's name.
     redis: Option<(&'a RedisSettings, &'a str)>,
-    /// All settings of the node; `None` in unit tests.
+    /// All settings of the node; `None` only in tests.
     node: Option<&'a Settings>,
 }
 
@@ -127,7 +128,7 @@ impl Location<'_> {
         }
     }
 
-    /// The directory of an embedded store; `None` for Redis.
+    /// The `storage-path` directory; `None` for Redis.
     fn directory(&self) -> Option<&Path> {
         (self.storage.way != StorageWay::Redis).then_some(&*self.storage.path)
     }
@@ -180,7 +181,7 @@ struct EngineOptions {
     synced: bool,
     /// Verify all pages while opening (redb only).
     checks: bool,
-    /// A broker opens it, not an offline tool.
+    /// The store is opened by a starting broker, not by a `corqtt store` command.
     serves: bool,
     budget: Budget,
 }
@@ -342,7 +343,7 @@ fn lock(way: StorageWay, path: &Path) -> anyhow::Result<Lock> {
 pub(crate) struct Opened {
     engine: Box<dyn Engine>,
     index: StoreIndex,
-    /// `None` for Redis.
+    /// The lock on the store's directory; `None` for Redis.
     lock: Option<Lock>,
     reserve: Option<Reserve>,
     place: String,
@@ -350,7 +351,7 @@ pub(crate) struct Opened {
     bytes_max: u64,
     /// The clock for expiry times, which continues across restarts.
     pub(crate) calendar: Calendar,
-    /// The previous process's last heartbeat (calendar time in ms).
+    /// Until when the previous process counts as alive, judged by its last heartbeats (calendar time in ms).
     alive_at_ms: u64,
     /// The node's counters as the previous process left them.
     counters: [u64; PERSISTENT_COUNTERS.len()],

@@ -35,7 +35,7 @@ use super::{
 use crate::settings::StorageWay;
 use crate::settings::command_line::StoreCommand;
 
-/// A load commits after this many rows, or after [`LOADED_BYTES`].
+/// `corqtt store load` commits after this many rows, or after [`LOADED_BYTES`].
 const LOADED_ROWS: usize = 10_000;
 const LOADED_BYTES: usize = 16 << 20;
 /// The file name that stands for standard input.
@@ -45,7 +45,7 @@ const STANDARD: &str = "-";
 /// load left rows out.
 ///
 /// # Errors
-/// When the store is missing, in use or of another format, or the disk fails.
+/// When the store is missing, in use or of another format, the dump to load is invalid, or the disk fails.
 pub(crate) fn run(
     command: &StoreCommand,
     location: Location<'_>,
@@ -172,7 +172,7 @@ fn become_owner(way: StorageWay, directories: &[PathBuf], loads: bool) -> anyhow
         .with_context(|| format!("run this as the store's owner, user {}", owner.uid()))
 }
 
-/// A key in readable form.
+/// A row's key in a form that people can read, for reports and dumps.
 fn about(table: Table, key: &[u8]) -> String {
     let plain = || String::from_utf8_lossy(key).into_owned();
     let of_client = |rest: fn(&[u8]) -> Option<String>| {
@@ -377,7 +377,7 @@ fn ensure_empty(engine: &dyn Engine) -> anyhow::Result<()> {
     for table in Table::ALL {
         let mut is_empty = true;
         engine.scan(table, &[], &mut |key, _| {
-            // a newly created store has only this row
+            // a newly created embedded store has only the format row
             is_empty = table == Table::Meta && key == FORMAT;
             if is_empty {
                 ControlFlow::Continue(())
@@ -393,7 +393,8 @@ fn ensure_empty(engine: &dyn Engine) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Loads a dump into an empty store. Returns the numbers of rows written and of rows left out as unreadable.
+/// Loads a dump into an empty store. Returns the numbers of rows written and of rows left out: unreadable rows, and the
+/// rows of an unreadable session.
 fn load(
     engine: &mut dyn Engine,
     from: &mut dyn BufRead,
@@ -412,7 +413,7 @@ fn load(
     );
     engine.take_over()?;
     let mut writes = WriteBatch::default();
-    // the format row is committed last, so that no broker opens a half-loaded store
+    // the real format number is committed last, so that no broker opens a half-loaded store
     let mut meta = vec![(FORMAT.to_vec(), rows::FORMAT.to_be_bytes().to_vec())];
     let (mut count, mut left_out, mut bytes) = (0, 0, 0);
     let mut end = None;

@@ -67,7 +67,8 @@ impl OrphanedStores for RedisStores {
 /// An orphaned store that this node has taken over.
 pub(super) struct AdoptedStore {
     store: Opened,
-    /// The stream of the serials that this adoption assigns; chosen at random.
+    /// The random stream id under which this adoption numbers the QoS 2 messages that it forwards, so that their
+    /// receivers can drop duplicates.
     stream: u64,
     last_number: u64,
 }
@@ -114,7 +115,7 @@ impl AdoptedStore {
         }
     }
 
-    /// An outbox entry for the adopter, without receivers yet.
+    /// An outbox entry addressed to the adopting node, without subscribers or groups yet.
     fn outbox_entry(&mut self, message: Arc<Message>, targets: &ForwardTargets) -> OutboxEntry {
         let (id, stream) = (self.next_message_id(), self.stream);
         OutboxEntry {
@@ -352,7 +353,7 @@ impl OrphanedStore for AdoptedStore {
                 ops.push(self.pass_on(message.clone(), group, targets));
             }
             if publish.plain {
-                // the record treats the dead node as having a single shard
+                // the intent record treats the dead node as having a single shard
                 let intent = Box::new(IntentRecord {
                     id: self.next_message_id(),
                     message,

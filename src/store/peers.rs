@@ -42,20 +42,20 @@ pub(crate) struct WatermarkRow {
 struct OutboxRow<'a> {
     #[serde(borrow)]
     message: MessageRow<'a>,
-    /// Stream and number.
+    /// The stream id and the number in that stream, by which the peer drops duplicates.
     serial: Option<(u64, u64)>,
     publisher: u64,
     plain: bool,
     groups: Vec<&'a str>,
     passed_on: u8,
-    /// Time and origin of the stamp.
+    /// For a retained message, the time and origin of its stamp.
     retained: Option<(u64, u64)>,
     index: u64,
     only: Option<&'a str>,
     at_ms: u64,
 }
 
-/// A peer's entries sort in the order in which they are sent.
+/// The key of an outbox entry. A peer's entries are adjacent, and sorted by message id.
 pub(crate) fn outbox_key(peer: u64, id: MessageId) -> Vec<u8> {
     [&peer.to_be_bytes()[..], &id.to_bytes()].concat()
 }

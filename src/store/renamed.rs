@@ -27,7 +27,8 @@ pub(super) fn warn_of_directories(settings: &Settings, is_store: Option<fn(&Path
     }
 }
 
-/// Warns of other nodes' stores. A cluster's nodes share a prefix, so there only sessions that no running node serves count.
+/// Warns of other nodes' stores. A cluster's nodes share a prefix, so there a store counts only if it has sessions, and
+/// either its heartbeat is old or this node may found a new cluster.
 pub(super) fn warn_of_redis_stores(settings: &Settings, place: &str, others: &[OtherStore]) {
     let is_hidden = |other: &&OtherStore| match &settings.cluster {
         None => true,

@@ -12,7 +12,7 @@ use super::engine::EngineError;
 
 const FILE: &str = "RESERVE";
 
-/// More than all shards have in flight, unless their messages are very large.
+/// The size of the reserve: more than the uncommitted batches of all shards, unless their messages are very large.
 pub(crate) const RESERVE_BYTES: u64 = 32 << 20;
 
 /// The least free space that must remain on the disk after the reserve is allocated.
@@ -77,7 +77,7 @@ impl Reserve {
         statvfs(directory).is_ok_and(is_less)
     }
 
-    /// Deletes the reserve file. Returns false if there was none.
+    /// Deletes the reserve file. Returns false if there was none, or it could not be deleted.
     pub(crate) fn release(&self) -> bool {
         std::fs::remove_file(&self.path).is_ok()
     }

@@ -21,7 +21,7 @@ use super::rows::{
     SubscriptionRow, Unreadable, WillRow, body_of, client_key, decode, has_expired,
 };
 
-/// A sweep collects at most this many rows per scan, and changes about as many per commit.
+/// [`IdleStore::sweep`] collects at most this many rows per scan, and changes about as many per commit.
 const STEP_ROWS: usize = 10_000;
 
 /// Message bodies up to this total size are read in key order before the queues, which saves random reads. The shards
@@ -31,7 +31,8 @@ const PRELOAD_BYTES_MAX: usize = 512 << 20;
 /// The most entries that [`PreloadedBodies`] allocates up front.
 const PRELOAD_CAPACITY_MAX: usize = 1 << 20;
 
-/// The most streams whose watermarks survive a restore. Each shard of each peer begins a stream at each start.
+/// The most streams whose deduplication watermarks survive a restore, not counting those of wills. Each shard of each
+/// peer begins a stream at each start.
 const WATERMARKS_MAX: usize = 1 << 14;
 
 /// Decoded message bodies, each with the number of queue rows that have yet to be restored with it.
@@ -106,8 +107,9 @@ impl IdleStore<'_> {
 
     /// Removes sessions and queued messages that have expired by `now_ms`, and returns the bodies that it preloaded.
     ///
-    /// Sessions that were connected count as disconnected since `alive_at_ms`, the previous process's last heartbeat.
-    /// Without `ends_sessions`, expired sessions stay for their shards to end.
+    /// Sessions that were connected count as disconnected since `alive_at_ms`, the previous process's last heartbeat. An
+    /// expired session stays for its shard to end if it has a will or messages of a shared subscription, or if
+    /// `ends_sessions` is false.
     pub(crate) fn remove_expired(
         &mut self,
         alive_at_ms: u64,
@@ -198,7 +200,7 @@ impl IdleStore<'_> {
         Ok(preloaded)
     }
 
-    /// Removes the watermarks of the longest silent streams, beyond the newest [`WATERMARKS_MAX`].
+    /// Removes the deduplication watermarks of the longest silent streams, beyond the newest [`WATERMARKS_MAX`].
     fn trim_watermarks(&mut self) -> Result<()> {
         let mut watermarks = Vec::new();
         read_all(&*self.engine, Table::Watermarks, &[], |key, value| {
@@ -503,7 +505,7 @@ pub(crate) fn stream_retained(
 
 /// An intent record, and the sessions that its message goes to.
 struct Replay {
-    /// The publisher's client id; `None` for the broker itself.
+    /// The publisher's client id; `None` unless a client of this node published the message with QoS 2.
     publisher: Option<String>,
     /// The key of the publisher's packet id in [`Table::Received`].
     received: Option<Vec<u8>>,

@@ -50,9 +50,9 @@ pub(crate) fn encode(row: &impl Serialize) -> Vec<u8> {
     encode_sized(row, 0)
 }
 
-/// Encodes a row that contains a message of `message_bytes`, with one allocation.
+/// Encodes a row that contains a message of `message_bytes`, normally with one allocation.
 pub(crate) fn encode_sized(row: &impl Serialize, message_bytes: usize) -> Vec<u8> {
-    // fails for sequences of unknown length only, and no row has any
+    // postcard fails only for sequences of unknown length, and no row has any
     postcard::to_extend(row, Vec::with_capacity(ROW_BYTES_USUAL + message_bytes))
         .expect("rows are plain structs")
 }
@@ -334,7 +334,8 @@ impl FlightRow {
     }
 }
 
-/// The packet id of an inbound QoS 2 message that awaits PUBREL. Its value links to the message's intent record, if any.
+/// The row of an inbound QoS 2 message that awaits PUBREL. The key has the packet id; the value links to the message's
+/// intent record, if any.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) struct ReceivedRow {
     intent: Option<MessageKey>,
@@ -356,7 +357,7 @@ impl ReceivedRow {
 pub(crate) struct IntentRow<'a> {
     #[serde(borrow)]
     message: MessageRow<'a>,
-    /// The publisher's client id and packet id, for a QoS 2 message.
+    /// The publisher's client id and packet id, if a client of this node published the message with QoS 2.
     #[serde(borrow)]
     publisher: Option<(&'a str, NonZeroU16)>,
     publisher_hash: u64,
@@ -365,7 +366,7 @@ pub(crate) struct IntentRow<'a> {
     of: u8,
     #[serde(borrow)]
     groups: Vec<(&'a str, u8)>,
-    /// Time and origin of the stamp.
+    /// For a message that is yet to be retained, the time and origin of its stamp.
     retained: Option<(u64, u64)>,
     index: u64,
     #[serde(borrow)]
@@ -405,7 +406,7 @@ impl<'a> IntentRow<'a> {
         }
     }
 
-    /// The publisher's client id and packet id; `None` if the broker itself published the message.
+    /// The publisher's client id and packet id; `None` unless a client of this node published the message with QoS 2.
     pub(crate) fn publisher(&self) -> Option<(&'a str, PacketId)> {
         self.publisher
             .map(|(client_id, id)| (client_id, PacketId(id)))

@@ -136,7 +136,7 @@ impl Drop for Server {
 const ALIVE_AT_MS: u64 = 5;
 const NOW_MS: u64 = 10;
 const HASH_SEED: u64 = 7;
-/// A store with more messages is not checked against its index after every commit.
+/// A store with more message bodies than this is not checked against its index after every commit.
 const CHECKED_BODIES_MAX: usize = 1024;
 
 /// A store that is closed and reopened for every restore.
@@ -212,7 +212,8 @@ fn rows(engine: &dyn Engine, table: Table) -> Vec<(Vec<u8>, Vec<u8>)> {
     all
 }
 
-/// Restores the store. Returns the operations in the model's order: sessions, retained messages, bans.
+/// Restores the store. Returns the operations in the model's order, which has the retained messages just before the
+/// bans.
 fn restore_all(
     idle: &mut IdleStore<'_>,
     alive_at_ms: u64,
@@ -1194,10 +1195,10 @@ struct EngineState {
     begun: usize,
     /// Calls of `ready` while the engine was unreachable.
     tries: usize,
-    /// With `is_full` no row can be added. With `is_stuck` none can be removed either.
+    /// With `is_full` no row can be added outside the meta table. With `is_stuck` every commit fails.
     is_full: bool,
     is_stuck: bool,
-    /// While this file exists, a full disk stays full.
+    /// The reserve file. If it is set, a full disk has room again once the file is gone.
     reserve: Option<PathBuf>,
     is_broken: bool,
     is_unreachable: bool,

@@ -4,8 +4,9 @@
 //! A tombstone is a row of [`Table::Meta`]: the key is [`PREFIX`] and the topic, the value the time of the removal's
 //! stamp. Like every row of that table it is a name with a number, so releases without tombstones read the store too.
 //!
-//! * A tombstone is committed together with its removal, and goes when its topic gets a new message.
-//! * The oldest tombstones go when there are too many. The limits can be exceeded by one commit's removals.
+//! * A tombstone is committed together with its removal, and is deleted when its topic gets a new retained message.
+//! * The oldest tombstones are deleted when there are too many, or their keys are too large in total. The limits can be
+//!   exceeded by one commit's removals.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use super::engine::Table;
 /// What the key of each tombstone begins with.
 pub(super) const PREFIX: &[u8] = b"removed/";
 const TOMBSTONES_MAX: usize = 1 << 17;
-/// The limit for all their keys together.
+/// The limit for the keys of all tombstones together.
 const BYTES_MAX: usize = 16 << 20;
 
 /// The key of a topic's tombstone. `None`: the topic is too long to have one.

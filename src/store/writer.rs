@@ -37,19 +37,20 @@ use crate::settings::StorageSync;
 const FULL_RETRY: Duration = Duration::from_millis(200);
 /// The pause between attempts to commit only deletions, once even those have failed. Each attempt reopens the engine.
 const DELETIONS_RETRY: Duration = Duration::from_secs(5);
-/// How often an idle store commits a heartbeat.
+/// How often an idle store commits a heartbeat, if it has sessions or retained messages.
 pub(super) const ALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// How often the store's size is measured. Writes that may reach `store-bytes` cause an earlier check.
 const SIZE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// A store above `store-bytes` is asked to reclaim space at every so many size checks.
+/// While a store is above `store-bytes`, it is asked to reclaim space once per this many size checks.
 const CHECKS_PER_RECLAIM: u32 = 5;
 /// A store that has reached `store-bytes` counts as full until it is below this percentage of the limit.
 const ROOM_PERCENT: u64 = 95;
 /// With `storage-sync: never`, the interval between commits to an engine that syncs every commit.
 const NEVER_INTERVAL: Duration = Duration::from_secs(1);
-/// An engine may write one page for each changed row, in addition to the row.
+/// For estimating a commit's disk space: an engine may write one page of this size for each changed row, in addition to
+/// the row.
 const PAGE_BYTES: u64 = 4096;
-/// Caps that estimate for a whole commit, because the rows of one queue share pages.
+/// Caps the sum of [`PAGE_BYTES`] over a whole commit, because the rows of one queue share pages.
 const PAGES_BYTES_MAX: u64 = RESERVE_BYTES / 2;
 /// With more answered but uncommitted operations than this, the commit does not wait for the sync interval.
 const DEFERRED_OPS_MAX: usize = 100_000;
@@ -60,9 +61,10 @@ const OUTAGE_RETRY_MAX: Duration = Duration::from_secs(1);
 /// After an outage of this length, the shards refuse what needs the store.
 const OUTAGE_PATIENCE: Duration = Duration::from_secs(10);
 
-/// With debug assertions, the index is checked against whole tables after every so many commits.
+/// With debug assertions, the index is checked against whole tables once per this many commits.
 const COMMITS_PER_INVARIANT_CHECK: u64 = 16;
-/// Those checks end once the store's size and all writes since start add up to this, or they would slow down large tests.
+/// The checks against whole tables are skipped when the store's size and all writes since start add up to more than this,
+/// or they would slow down large tests.
 const INVARIANT_CHECK_BYTES_MAX: u64 = 1 << 20;
 
 /// A message to the store thread.
@@ -99,13 +101,13 @@ pub(crate) type AnswerSender = Box<dyn Fn(Answer) + Send>;
 #[derive(Debug, Default)]
 pub(crate) struct StoreMetrics {
     pub(crate) commits: AtomicU64,
-    /// Batches of shards in those commits.
+    /// The shards' batches in all commits.
     pub(crate) batches: AtomicU64,
     /// Operations in those batches.
     pub(crate) operations: AtomicU64,
     /// Rows written and removed.
     pub(crate) rows: AtomicU64,
-    /// Keys and values of those rows.
+    /// The size of the keys and values in all commits.
     pub(crate) written_bytes: AtomicU64,
     /// Total duration of the commits, including their syncs.
     pub(crate) commit_ns: AtomicU64,
@@ -114,7 +116,7 @@ pub(crate) struct StoreMetrics {
     pub(crate) commit_max_ns: AtomicU64,
     /// Operations that wait for the next commit.
     pub(crate) backlog: AtomicU64,
-    /// The store's size on disk, at most about a second old.
+    /// The store's size on disk. It is measured about once a second while commits succeed.
     pub(crate) bytes: AtomicU64,
     /// The part of `bytes` that live rows take.
     pub(crate) used_bytes: AtomicU64,
@@ -216,7 +218,7 @@ pub(crate) struct Writer {
     stored_counters: [u64; PERSISTENT_COUNTERS.len()],
     /// The store's directory or Redis address, for logs and errors.
     place: String,
-    /// In order of arrival.
+    /// The batches for the next commit. Each shard's batches are in order of arrival.
     waiting: Vec<Waiting>,
     /// Since when an answered batch has been waiting for a sync.
     unsynced_since: Option<Instant>,
@@ -224,19 +226,20 @@ pub(crate) struct Writer {
     /// When the last attempt to commit began.
     begun: Instant,
     full: Option<Full>,
-    /// Released while the disk is full.
+    /// The disk space that is set aside, and released while the disk is full. `None` for Redis.
     reserve: Option<Reserve>,
     /// The free space that must remain beside the reserve when it is allocated again.
     headroom_bytes: u64,
     outage: Option<Outage>,
-    /// Size checks since the store reached `store-bytes`; `None` while it is below.
+    /// Size checks since the store reached `store-bytes`; `None` before that, and once it is below [`ROOM_PERCENT`] of the
+    /// limit.
     checks_above: Option<u32>,
     /// `None` before the first size check.
     size_checked_at: Option<Instant>,
     is_size_current: bool,
     /// The value of `written_bytes` that forces a size check, because the store may have reached its limit by then.
     size_check_at_bytes: u64,
-    /// The last [`Answer::Full`] that the shards got.
+    /// The value of the last [`Answer::Full`] that was sent to the shards.
     reported_full: bool,
     /// The lock file, which takes the heartbeats. `None` for Redis.
     lock: Option<Lock>,
@@ -258,7 +261,7 @@ pub(crate) struct Parts {
     /// The values of `counters` that the store has.
     pub(crate) stored_counters: [u64; PERSISTENT_COUNTERS.len()],
     pub(crate) place: String,
-    /// `None` for Redis.
+    /// The lock file; `None` for Redis.
     pub(crate) lock: Option<Lock>,
 }
 
@@ -294,7 +297,8 @@ impl Writer {
         }
     }
 
-    /// Runs until [`ToWriter::Stop`]. A broken engine ends the process, since nothing could be made durable any more.
+    /// Runs until [`ToWriter::Stop`]. A broken engine ends the process, since nothing could be made durable any more. If
+    /// another node has adopted the store, the process restarts.
     pub(crate) fn run(mut self) {
         self.engine.serve();
         if self.engine.is_overdrawn() {
@@ -683,7 +687,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Commits a heartbeat, unless the store has no session or retained message that could expire.
+    /// Commits a heartbeat, unless the store has no session and no retained message, so that nothing can expire.
     fn commit_heartbeat(&mut self) -> Result<()> {
         self.begun = Instant::now();
         let mut can_expire = false;
@@ -716,7 +720,7 @@ impl Writer {
         log::error!(store = self.place, error = why; "the store cannot be reached: acknowledgements wait, and requests that need the store are refused if the outage lasts");
         let now = Instant::now();
         self.outage = Some(Outage {
-            // clients have waited since then
+            // clients have waited since the failed commit began
             since: self.begun,
             retry_at: now + OUTAGE_RETRY,
             pause: OUTAGE_RETRY,
@@ -838,7 +842,7 @@ impl Writer {
 
     fn commit_deletions(&mut self, now: Instant) -> Result<()> {
         // Batches of different shards may be reordered, because a shard that depends on another's batch waits for its
-        // answer. So no batch may overtake one of its own shard, or one that has been answered.
+        // answer. But no batch may overtake one of its own shard, or one that has been answered.
         let mut held_up = 0;
         let all = std::mem::take(&mut self.waiting);
         let (deletions, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|waiting| {

@@ -10,7 +10,7 @@ use redb::CursorError;
 
 use crate::store::engine::{EngineError, Result, Table};
 
-/// A shorter run is written key by key, which is then no slower.
+/// The fewest consecutive rows that are written in bulk. A shorter run is written key by key, which is then no slower.
 const RUN_MIN: usize = 4;
 
 type WriteTable<'t> = redb::Table<'t, &'static [u8], &'static [u8]>;

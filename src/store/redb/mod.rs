@@ -40,7 +40,7 @@ pub(crate) struct Redb {
     /// A snapshot of all tables, opened by the first read after a commit. It is dropped before the next commit, so that
     /// redb can reuse the pages that this commit frees.
     reader: OnceCell<Vec<ReadTable>>,
-    /// `None` after an error, until [`Engine::ready`] reopens the database.
+    /// `None` after a failed commit, until [`Engine::ready`] reopens the database.
     database: Option<Database>,
     used_bytes: u64,
     /// The restore is over.
@@ -268,7 +268,7 @@ impl Engine for Redb {
     }
 
     fn used_bytes(&self) -> u64 {
-        // B-tree pages are between half full and full
+        // the rows take about 1.5 times their size, because B-tree pages are between half full and full
         self.bytes().min(self.used_bytes / 2 * 3)
     }
 

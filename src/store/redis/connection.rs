@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The store's connection, always to the master that owns the store's keys.
+//! The store's connection to the Redis master that owns the store's keys. A reader may also use a replica.
 
 use std::cell::{Cell, RefCell};
 use std::sync::LazyLock;
@@ -11,7 +11,8 @@ use crate::redis_client::{Cause, Connector, Error, MasterWatch, REDIRECTIONS_MAX
 use crate::settings::RedisSettings;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// Long enough for a large commit while Redis rewrites its file, and over before clients are refused.
+/// The read and write timeout: long enough for a large commit while Redis rewrites its file, and shorter than the
+/// outage after which clients are refused.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(8);
 /// The most nodes of a Redis Cluster to remember, in case the configured node is down.
 const KNOWN_MAX: usize = 16;
@@ -43,13 +44,13 @@ pub(super) struct MasterConnection {
     prefix: String,
     /// Two of the store's keys, with which a probe makes a Redis Cluster redirect to their owner.
     keys: [String; 2],
-    /// A replica will not do.
+    /// Only a master is accepted as the server, not a replica.
     needs_master: bool,
-    /// `None` after an error.
+    /// `None` before the first connect, and after the connection was given up.
     connection: RefCell<Option<Connection>>,
     /// The server of the last connection; `None`: the configured address.
     server: Option<Server>,
-    /// Other nodes of a Redis Cluster.
+    /// The known nodes of a Redis Cluster, which are tried if the configured address fails.
     known: Vec<Server>,
     learned_at: Instant,
     watch: Option<MasterWatch>,
@@ -184,7 +185,7 @@ impl MasterConnection {
             self.ask(|connection| cmd("CLUSTER").arg("SLOTS").query::<Vec<Value>>(connection));
         let slots = slots.unwrap_or_default();
         let ranges = slots.iter().filter_map(Value::as_sequence);
-        // a range is its first and last slot, then its nodes
+        // each entry of CLUSTER SLOTS has the first and the last slot of a range, then its nodes
         let nodes = ranges.flat_map(|range| range.iter().skip(2));
         let mut known = Vec::new();
         for node in nodes.filter_map(Value::as_sequence) {

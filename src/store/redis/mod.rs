@@ -39,7 +39,7 @@ use super::reserve::RESERVE_BYTES;
 use crate::redis_client::{Cause, Connector, Error};
 use crate::settings::RedisSettings;
 
-/// How long a start waits for a failover to end, and the pause between its attempts.
+/// How long the broker's start waits for a failover of Redis to end, and the pause between its attempts to connect.
 const START_PATIENCE: Duration = Duration::from_secs(15);
 const START_RETRY: Duration = Duration::from_millis(250);
 /// How long replicas may take to confirm a commit (ms).
@@ -51,9 +51,9 @@ const FIRST_PAGE_ROWS: usize = 16;
 /// The most prefixes that one round trip fetches, and the most rows that it fetches of each.
 const PREFIXES_MAX: usize = 4096;
 const PREFIX_ROWS: usize = 64;
-/// A page ends with the row that takes it to this size.
+/// The size limit of one page of a scan, or of one prefetch of prefixes. The last row or prefix may exceed it.
 const PAGE_BYTES: usize = 1 << 20;
-/// A commit's argument ends with the row that takes it to this size. Redis accepts at most 512 MiB per argument.
+/// A commit's rows are split into script arguments of about this size. Redis accepts at most 512 MiB per argument.
 const PART_BYTES: usize = 64 << 20;
 
 /// Rows that were prefetched for the next commit, by table and key or prefix.
@@ -100,20 +100,21 @@ pub(crate) struct Redis {
     budget: Budget,
     /// This writer's epoch; 0 for a reader.
     epoch: u64,
-    /// The last commit number that is used up: confirmed, or refused because Redis was full.
+    /// The last commit number that is used up in this epoch: confirmed, or refused because Redis was full.
     commits: u64,
     /// The number of the last confirmed commit.
     answered: u64,
     recent: ReplayBuffer,
     /// Lost commits were replayed, so earlier reads may have missed their rows.
     has_stale_reads: Cell<bool>,
-    /// Set while Redis is full: the size of all rows up to which commits exceed `maxmemory` (bytes). Like the reserve of an
-    /// embedded store, this lets clients connect and empty their queues.
+    /// The size of all rows (bytes) up to which commits may exceed `maxmemory`. Set at a broker's start and when Redis is
+    /// found full, until a probe finds room. Like the reserve of an embedded store, this lets clients connect and empty
+    /// their queues.
     overdraft: Cell<Option<u64>>,
     used_bytes: Cell<u64>,
     fetched: Fetched<Option<Vec<u8>>>,
     fetched_prefixes: Fetched<Arc<[Entry]>>,
-    /// A read cache for the restore; `None` afterwards.
+    /// A read cache for the restore and for offline commands; `None` after the restore, and in another node's store.
     pages: RefCell<Option<PageCache>>,
     /// How many replicas must have a commit before it counts as durable.
     replicas: u8,
@@ -295,8 +296,8 @@ impl Redis {
         }
     }
 
-    /// Replays the confirmed commits that Redis has lost, after a restart with `appendfsync everysec` or a failover.
-    /// Fails with `Broken` if the buffer does not reach back far enough.
+    /// Replays the confirmed commits that Redis has lost, after a restart with `appendfsync everysec` or a failover. Fails
+    /// with `Broken` if the buffer does not reach back far enough, or Redis has lost this writer's epoch.
     fn replay_lost_commits(&self) -> Result<()> {
         let (start, held) = self.position()?;
         // a newer epoch has its own commit numbers, and the next commit will find this writer fenced
@@ -446,7 +447,7 @@ fn entries(flat: Vec<Vec<u8>>) -> Vec<Entry> {
     std::iter::from_fn(|| flat.next().zip(flat.next())).collect()
 }
 
-/// The upper bound of all keys with that prefix, in the form of ZRANGEBYLEX.
+/// The upper bound of all keys that begin with `prefix`, in the form of ZRANGEBYLEX.
 fn bound_above(prefix: &[u8]) -> Vec<u8> {
     match prefix.iter().rposition(|byte| *byte < u8::MAX) {
         Some(at) => [b"(", &prefix[..at], &[prefix[at] + 1]].concat(),
@@ -667,7 +668,7 @@ impl Engine for Redis {
 #[derive(Default)]
 struct Packed {
     parts: Vec<Vec<u8>>,
-    /// The rows in the last part, whose length is written when the part ends.
+    /// The number of rows in the last part, whose array length is written when the part ends.
     rows: u32,
 }
 

@@ -14,10 +14,10 @@ const ROW_OVERHEAD_BYTES: usize = 96;
 
 /// Consecutive rows of a table.
 pub(super) struct Page {
-    /// The lowest key that the page would hold.
+    /// The key at which the page's range begins. There need not be a row with this key.
     pub(super) from: Vec<u8>,
     pub(super) rows: Vec<Entry>,
-    /// The table has no more rows.
+    /// The table has no rows after this page.
     pub(super) is_last: bool,
 }
 
@@ -43,7 +43,7 @@ impl Page {
     }
 }
 
-/// Holds pages up to a limit, and the newest page of each table in any case.
+/// Holds pages up to `bytes_max`, and the newest page of each table in any case.
 pub(super) struct PageCache {
     /// The pages of each table with their sizes, oldest first.
     tables: [Vec<(Arc<Page>, usize)>; Table::ALL.len()],

@@ -11,11 +11,11 @@ use crate::store::calendar::ALIVE_WALL;
 use crate::store::engine::Table;
 use crate::store::rows;
 
-/// The search for other stores looks at a million keys at most.
+/// The search for other nodes' stores sends at most this many SCAN commands, each for about [`SCAN_KEYS`] keys.
 const SCANS_MAX: usize = 100;
 const SCAN_KEYS: usize = 10_000;
 const OTHERS_MAX: usize = 64;
-/// A store without a heartbeat for this long has no running broker, which would write one every 10 s if it has sessions.
+/// A store with sessions and without a heartbeat for this long has no running broker, which would write one every 10 s.
 const SILENCE_MS: u64 = 30_000;
 
 /// The settings of Redis that can lose data; `None` where Redis does not tell.
