@@ -44,8 +44,8 @@ impl Shard {
         session.map_or(ConnectionSlot::NONE, |at| self.sessions[at].connection)
     }
 
-    /// Whether the client has closed its old connection with input still unread. That input may end with DISCONNECT, which
-    /// discards the will.
+    /// When the unread input of the client's old, hung-up connection will be read; `None` if there is nothing to wait for.
+    /// That input may end with DISCONNECT, which discards the will.
     pub(crate) fn unread_input(&mut self, client_id: &str) -> Option<UnreadInput> {
         let old = self.connection_of(client_id);
         let connection = self.connections.get(old)?;
@@ -214,8 +214,8 @@ impl Shard {
         if let Some(existing) = existing
             && connect.clean_start
         {
-            // [MQTT-3.1.2-6] [MQTT-3.1.4-3] [MQTT5-3.1.2-4] [MQTT5-3.1.4-4] the cluster needs no report: the claim has ended
-            // it
+            // [MQTT-3.1.2-6] [MQTT-3.1.4-3] [MQTT5-3.1.2-4] [MQTT5-3.1.4-4] the cluster needs no report: claiming the client
+            // id with Clean Start has ended the session there
             self.drop_session(existing);
         }
         // whether a former session's end is not durable yet, whatever has ended it
@@ -255,9 +255,9 @@ impl Shard {
         terms.earlier_wills = admitted.earlier_wills;
         let persistent = terms.opening.session_expiry_secs > 0;
         let of_session = &mut self.sessions[session];
-        // a resumed session stays held, even if it now ends with this connection
+        // this node stays the holder of a resumed session, even if the session now ends with this connection
         of_session.is_held = claimed && (persistent || of_session.is_held);
-        // the claim may have ended a stored session before this shard got the verdict
+        // claiming the client id may have ended a stored session before this shard got the cluster's answer
         ended |= claimed && connect.clean_start && self.persistence.lags();
         let state = &mut self.sessions[session].session;
         let is_stored = self.persistence.has_store() && (persistent || ended || state.is_durable());

@@ -10,7 +10,7 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 
 /// The first byte of a PUBACK.
 pub(crate) const PUBACK_FIRST: u8 = PUBACK << 4;
-/// PUBACKs in one run, before the budget is checked again.
+/// The most PUBACKs that the fast path handles at once, before the turn's budget is checked again.
 const PUBACKS_MAX: usize = 64;
 
 impl Shard {
@@ -48,7 +48,7 @@ impl Shard {
         4 * count
     }
 
-    /// Handles one PUBACK, and counts it for the message's receipt.
+    /// Handles one PUBACK. The message's publisher may be waiting for it, through a receipt, instead of for a commit.
     #[inline]
     fn handle_puback(
         &mut self,

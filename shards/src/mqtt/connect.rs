@@ -20,7 +20,7 @@ use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
 use crate::slot::ConnectionSlot;
 
-/// Units of work for a CONNECT.
+/// Units of the turn's work budget that any CONNECT costs.
 const CONNECT_WORK: i64 = 32;
 /// Bytes of a CONNECT per further unit of work, because each property is parsed.
 const CONNECT_BYTES_PER_WORK: usize = 64;
@@ -247,7 +247,8 @@ impl Shard {
             // [MQTT-3.1.3-6] [MQTT5-3.1.3-6]
             return Ok(Some(self.assign_client_id()));
         }
-        // [MQTT-3.1.3-5] [MQTT5-3.1.3-5] only ids that cannot be stored are refused; 3.1 clients exceed their 23 characters
+        // [MQTT-3.1.3-5] [MQTT5-3.1.3-5] a long id is refused only if it cannot be stored; even 3.1 clients exceed the 23
+        // characters of their specification
         if self.persistence.has_store()
             && connect.client_id.len() > CLIENT_ID_BYTES_MAX
             && self.expiry_secs(connect).0 > 0

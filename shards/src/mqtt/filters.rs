@@ -10,11 +10,12 @@ use smallvec::SmallVec;
 
 use crate::limits::memory::Memory;
 
-/// Filters in one part. A turn handles one part of a packet, and the auth provider is asked about one part at a time.
+/// The most filters in one part of a packet. Each step handles one part, and the auth provider is asked about one part at a
+/// time.
 const PART_FILTERS: usize = 256;
 /// A part ends with the filter that brings it to so many bytes.
 const PART_BYTES: usize = 16 << 10;
-/// Units of work for a filter.
+/// Units of the turn's work budget that any filter costs.
 const FILTER_WORK: i64 = 16;
 /// Bytes of a filter per further unit of work.
 const FILTER_BYTES_PER_WORK: usize = 16;
@@ -48,7 +49,7 @@ pub(crate) struct Wanted {
     /// The filter's byte offset among the packet's filters.
     pub(super) at: u32,
     pub(crate) sub: Subscription,
-    /// The store has noted that retained messages are due, and has to be told when the client has them all.
+    /// The stored subscription says that retained messages are due, and has to be rewritten when the client has them all.
     pub(crate) is_noted: bool,
 }
 

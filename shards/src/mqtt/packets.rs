@@ -103,8 +103,8 @@ impl Shard {
         }
     }
 
-    /// The client broke a rule: DISCONNECT with the reason in 5.0, then the connection closes
-    /// `[MQTT-4.8.0-1] [MQTT5-4.13.1-1]`.
+    /// Closes the connection because of a protocol error or a limit, with DISCONNECT and the reason for a connected 5.0
+    /// client `[MQTT-4.8.0-1] [MQTT5-4.13.1-1]`.
     pub(crate) fn violation(
         &mut self,
         slot: ConnectionSlot,
@@ -123,7 +123,7 @@ impl Shard {
 
     fn handle_disconnect(&mut self, slot: ConnectionSlot, disconnect: &Disconnect<'_>) {
         let session = self.connections[slot].session;
-        // sections 3.14.2.1 and 3.14.2.2.5 say who sends what
+        // some reason codes (section 3.14.2.1) and the Server Reference (3.14.2.2.5) are for servers only
         if !disconnect.reason.is_of_client_disconnect() || disconnect.server_reference.is_some() {
             let text = "a DISCONNECT that only servers send";
             return self.violation(slot, ReasonCode::PROTOCOL_ERROR, text);

@@ -107,7 +107,7 @@ impl Admitted {
         self.assigned.as_deref().unwrap_or(connect.client_id)
     }
 
-    /// The login key under which its client id is claimed.
+    /// The key that identifies the client's user when the client id is claimed.
     pub(crate) fn claim_key<'a>(&'a self, connect: &Connect<'a>) -> Option<&'a str> {
         match &self.replacing {
             Replacing::ClaimingAs(key) => Some(key),
@@ -128,7 +128,7 @@ impl Admitted {
     }
 }
 
-/// A CONNECT that waits for its client id.
+/// A CONNECT that waits until it may take its client id: for the cluster, or for the check of the session's owner.
 #[derive(Debug)]
 pub(crate) struct Claiming {
     pub(crate) packet: Box<[u8]>,

@@ -25,7 +25,7 @@ pub(crate) struct Wills {
     next: u32,
     /// (client id, Raft index of the match) of the published wills that wait for a commit, oldest first.
     undurable: VecDeque<(Arc<str>, u64)>,
-    /// By client id, for each client with a pending will that has a row.
+    /// By client id, for each client with a pending will that has a row in the cluster state.
     withheld: BTreeMap<Arc<str>, Withheld>,
     /// By client id: the Raft index of a durable will whose row still waits for a later will of that client.
     durable: BTreeMap<Arc<str>, u64>,
@@ -46,7 +46,7 @@ impl Wills {
         self.waiting.is_empty()
     }
 
-    /// A will with a row is about to be matched at the Raft index `index`.
+    /// A replicated will is about to be matched at the Raft index `index`. Queues the report of that for the cluster.
     pub(super) fn note_published(&mut self, client_id: &Arc<str>, will: &Will, index: u64) {
         if let Some(withheld) = self.withheld.get_mut(client_id) {
             withheld.published.push(ToCluster::WillPublished {
@@ -61,7 +61,7 @@ impl Wills {
         }
     }
 
-    /// The lowest Raft index at which a will was matched whose row this shard has not given up.
+    /// The lowest Raft index at which a will was matched that went into the store and is not reported as durable yet.
     pub(crate) fn floor(&self) -> Option<u64> {
         let undurable = self.undurable.front().map(|(_, index)| index);
         self.durable.values().chain(undurable).min().copied()
@@ -71,7 +71,7 @@ impl Wills {
         ConnectionSlot::of(key) == ConnectionSlot::NONE
     }
 
-    /// A will with a row is pending until [`Wills::finish`].
+    /// Counts a replicated will of the client as pending, until [`Wills::finish`].
     pub(super) fn begin(&mut self, client_id: Arc<str>) {
         self.withheld.entry(client_id).or_default().pending += 1;
     }
@@ -127,7 +127,8 @@ impl Wills {
         messages
     }
 
-    /// Withholds a message that would replace a row which a pending will needs. Otherwise returns it.
+    /// Withholds a message for the cluster while the client has a pending will, whose row in the cluster state the message
+    /// would replace. Otherwise returns the message.
     pub(super) fn withhold(&mut self, client_id: &str, message: ToCluster) -> Option<ToCluster> {
         let Some(Withheld { messages, .. }) = self.withheld.get_mut(client_id) else {
             return Some(message);

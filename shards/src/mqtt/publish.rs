@@ -280,8 +280,8 @@ impl Shard {
         self.acknowledge_later(slot, qos, id, routed, 0);
     }
 
-    /// Acknowledges QoS 1 or 2 once everything in `routed` has answered. The caller gives `more` further answers to the
-    /// returned waiter.
+    /// Acknowledges QoS 1 or 2 once everything in `routed` has answered. The acknowledgement also waits until the caller has
+    /// resolved the returned waiter `more` times.
     pub(crate) fn acknowledge_later(
         &mut self,
         slot: ConnectionSlot,

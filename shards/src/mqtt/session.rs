@@ -9,11 +9,11 @@ use crate::shard::Shard;
 use crate::shard::job::{FormerOwner, Job};
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// Bytes of removed filters per unit of work, for finding, announcing and freeing them.
+/// Removing this many bytes of filters costs one unit of the turn's work budget.
 const FILTER_BYTES_PER_WORK: usize = 256;
 /// Shared groups that an ending session leaves at once. It leaves any further groups in later turns.
 const MEMBERSHIPS_MAX: usize = 512;
-/// Subscriptions of an ended session that one step removes.
+/// The most subscriptions of an ended session that one step removes.
 const SUBSCRIPTIONS_ENDED_MAX: usize = 512;
 /// Units of work for ending a session, and for each of its subscriptions.
 const END_WORK: i64 = 16;
@@ -68,7 +68,7 @@ impl Shard {
         let will = closed.will.map(|will| (will, self.will_owner(session)));
         self.access.disconnect(session);
         let slot = &mut self.sessions[session];
-        // the will's row is withdrawn after the will is published, not with the session
+        // the will's replicated copy in the cluster state is withdrawn after the will is published, not with the session
         let announced = (will.is_some() && std::mem::take(&mut slot.will_is_announced))
             .then(|| slot.client_id());
         if closed.ended {
@@ -115,7 +115,8 @@ impl Shard {
         }
     }
 
-    /// Ends a session with its subscriptions, queue and will. Retained messages are no part of it `[MQTT-3.1.2-7]`.
+    /// Ends a session with its subscriptions and queue, and publishes a will that it still has. Retained messages are no
+    /// part of it `[MQTT-3.1.2-7]`.
     pub(crate) fn end_session(&mut self, session: SessionSlot) {
         let slot = &mut self.sessions[session];
         if slot.is_held || slot.number > 0 {

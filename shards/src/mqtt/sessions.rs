@@ -27,7 +27,7 @@ pub(crate) struct SessionEntry {
     pub(crate) number: u64,
     /// The cluster knows this node as the session's holder.
     pub(crate) is_held: bool,
-    /// The cluster has a row for its will.
+    /// The session's will has been sent to the cluster, which replicates it.
     pub(crate) will_is_announced: bool,
     /// The slot's earliest entry in the timer wheel. It outlives the session.
     pub(crate) timer: Earliest,
@@ -35,7 +35,7 @@ pub(crate) struct SessionEntry {
     pub(crate) hash: u64,
     /// [`Publisher::hash`] of its client id.
     pub(crate) publisher: u64,
-    /// How many of its effects wait for a commit.
+    /// How many of its QoS 2 steps (effects) wait for a commit.
     pub(crate) effects: u32,
     /// A shared copy of the client id, made on first use.
     name: Option<Arc<str>>,
@@ -226,7 +226,7 @@ impl Sessions {
         self.slots.len() - self.free.len() - self.retired
     }
 
-    /// Slots that exist, whether in use or free.
+    /// Slots that exist, whether in use, retired or free.
     pub(crate) const fn slot_count(&self) -> usize {
         self.slots.len()
     }

@@ -24,9 +24,9 @@ use crate::shard::Shard;
 use crate::shard::job::Job;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// Filters whose syntax is checked for one unit of work.
+/// Checking the syntax of this many filters costs one unit of the turn's work budget.
 const CHECKED_PER_WORK: usize = 4;
-/// With more filters than this that get retained messages, SUBACK does not wait for their first pages.
+/// If more filters than this get retained messages, SUBACK does not wait until the first ones are fetched from other shards.
 const LOOK_FIRST_MAX: usize = 16;
 /// The bytes before and after each filter on the wire.
 const FILTER_LENGTH_BYTES: usize = 2;
@@ -424,7 +424,8 @@ impl Shard {
             );
             return Err(ReasonCode::QUOTA_EXCEEDED);
         }
-        // without a lease, changes of interest pile up in the stream to the cluster state
+        // while this node is cut off from the cluster (no lease), its route changes pile up in the stream to the cluster
+        // thread
         if let Some(tables) = self.routes_stream()
             && self.outbound[tables].is_full()
             && !self.fence.is_current()
@@ -486,8 +487,9 @@ impl Shard {
         is_due
     }
 
-    /// Sends SUBACK or UNSUBACK once every shard knows the change, and a stored session's change is durable. With
-    /// `awaits_first_pages`, it also waits for the first retained pages.
+    /// Sends SUBACK or UNSUBACK once the other shards and the cluster's routes have the change, and a stored session's
+    /// change is durable. Without a lease, a clean session does not wait for the routes. With `awaits_first_pages`, SUBACK
+    /// also waits for the first retained pages.
     fn acknowledge_subscription(
         &mut self,
         slot: ConnectionSlot,

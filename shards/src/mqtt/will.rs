@@ -231,7 +231,8 @@ impl Shard {
         )
     }
 
-    /// Sends the cluster a message that would replace the client's will row, once no pending will needs that row.
+    /// Sends the cluster a message that would replace the client's will row, once no pending will needs that row in the
+    /// cluster state.
     pub(crate) fn announce_behind_wills(&mut self, client_id: &str, message: ToCluster) {
         if let Some(message) = self.wills.withhold(client_id, message) {
             self.cluster.send(message);
@@ -274,7 +275,7 @@ impl Shard {
         }
     }
 
-    /// Removes the row of a client's will. The session may have ended already.
+    /// Removes a client's replicated will from the cluster state. The session may have ended already.
     pub(crate) fn withdraw_will(&mut self, client_id: Arc<str>) {
         let (username, will) = (None, None);
         self.announce_behind_wills(
@@ -306,7 +307,8 @@ impl Shard {
         }
     }
 
-    /// Drops a session's will because another node publishes it, unless the row belongs to an earlier, pending will.
+    /// Drops a session's will because another node publishes it. Does nothing if the cluster's copy is that of an earlier
+    /// will, which is still pending here.
     pub(crate) fn forget_will(&mut self, client_id: &str) {
         if let Some(session) = self.sessions.find(client_id)
             && self.sessions[session].will_is_announced

@@ -13,13 +13,13 @@ use crate::shard::Shard;
 use crate::shard::budget::CLOSE_WORK;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// Connections that each half of a turn closes even if its time is used up.
+/// Each call of `close_connections` closes this many connections even if its time is used up.
 const CLOSES_MIN: usize = 2;
-/// The time for closing connections in each half of a turn (ns). While thousands end at once, each close(2) is slow.
+/// The most time for one call of `close_connections` (ns). While thousands end at once, each close(2) is slow.
 const CLOSES_NS: u64 = 200_000;
 /// How long a connection lingers after its last packet, so that the client can close first (ms).
 const LINGER_MS: u64 = 2000;
-/// Freed bytes that cost one unit of work: 4 KiB take the kernel some 200 ns.
+/// Freeing this many bytes costs one unit of the turn's work budget: 4 KiB take the kernel some 200 ns.
 const FREED_BYTES_PER_WORK: usize = 1024;
 
 impl Shard {

@@ -22,7 +22,7 @@ pub(crate) enum Stage {
     Free,
     /// CONNECT has not come.
     Opening,
-    /// CONNECT has come; CONNACK waits for the auth provider, the cluster or the store.
+    /// CONNECT has come; CONNACK waits, for example for the auth provider, the cluster or the store.
     Connecting,
     /// CONNACK was sent.
     Live,
@@ -56,11 +56,12 @@ pub(crate) struct Connection {
     pub(crate) fanning_out: bool,
     /// Decoding waits for `publish-rate`, or for the node's lease.
     pub(crate) throttled: bool,
-    /// Reading waits until fewer acknowledgements are pending or less output is buffered.
+    /// Reading waits until fewer acknowledgements are pending, less output is buffered, or a long batch has left for the
+    /// store.
     pub(crate) paused: bool,
     /// On the list of connections to close.
     pub(crate) closing: bool,
-    /// PUBACK and PUBCOMP packets in this read.
+    /// How many PUBACK and PUBCOMP packets the current read has brought.
     pub(crate) acked: u8,
     /// Some of its subscriptions still get retained messages.
     pub(crate) paging: bool,

@@ -26,13 +26,13 @@ use crate::net::reason::{Close, Why};
 use crate::observe::activity::Traffic;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// Bytes of one read, behind the room for what an earlier read left over.
+/// The most bytes of one read from a socket.
 pub(crate) const READ_BYTES: usize = 64 * 1024;
-/// Room in front of a read for what an earlier one left over.
+/// Bytes of room in the read buffer for the carry, which is the undecoded rest of an earlier read.
 pub(crate) const CARRY_BYTES: usize = 16 * 1024;
-/// Output buffers kept for the next busy connections.
+/// The most idle output buffers that the shard keeps for reuse.
 const POOLED_MAX: usize = 1024;
-/// The capacity that a pooled buffer keeps (bytes).
+/// The largest capacity that a pooled output buffer keeps (bytes).
 const POOLED_BYTES_MAX: usize = 16 * 1024;
 /// Output of this size is offered to the kernel at once, not at the end of the turn (bytes).
 const EARLY_FLUSH_BYTES: usize = 128 * 1024;
@@ -88,7 +88,7 @@ pub(crate) struct Connections {
     stalled: BTreeSet<(u64, ConnectionSlot)>,
     /// Slots with something to read or decode, by [`Queue`].
     ready: [VecDeque<ConnectionSlot>; 3],
-    /// Connections that end with this turn, and why.
+    /// Connections that are queued for closing, and why.
     closing: VecDeque<(ConnectionKey, Close)>,
     /// The buffer of [`Connections::take_dirty`].
     flushing: Vec<ConnectionSlot>,
@@ -285,7 +285,8 @@ impl Connections {
         self.partial_reads.pop_last()
     }
 
-    /// Counts the output that the kernel did not take against `memory-max`, and tracks stalls. `is_moving`: it took a part.
+    /// Counts the output that the kernel did not take against `memory-max`, and tracks stalls. `is_moving`: the kernel took
+    /// a part.
     pub(crate) fn count_output(&mut self, slot: ConnectionSlot, is_moving: bool, mono_ms: u64) {
         let Some(out) = &mut self.slots[slot.index()].out else {
             return;
@@ -603,7 +604,7 @@ impl Connections {
         Some(slot)
     }
 
-    /// The buffer for a read, until [`Connections::put_scratch`].
+    /// Takes the shard's read buffer. The caller returns it with [`Connections::put_scratch`].
     #[inline]
     pub(crate) fn take_scratch(&mut self) -> Vec<u8> {
         std::mem::take(&mut self.scratch)
@@ -661,7 +662,8 @@ impl Connections {
         !self.dirty.is_empty()
     }
 
-    /// The first `count_max` connections with output, until [`Connections::put_back_dirty`].
+    /// Takes the first `count_max` connections with output. The caller returns the list with
+    /// [`Connections::put_back_dirty`].
     #[inline]
     pub(crate) fn take_dirty(&mut self, count_max: usize) -> Vec<ConnectionSlot> {
         let mut list = std::mem::take(&mut self.flushing);
@@ -669,7 +671,8 @@ impl Connections {
         list
     }
 
-    /// The first `flushed` of the list were written. The others are the first of the next turn.
+    /// Takes back the list of [`Connections::take_dirty`], whose first `flushed` were written. The others go first next
+    /// time.
     #[inline]
     pub(crate) fn put_back_dirty(&mut self, mut list: Vec<ConnectionSlot>, flushed: usize) {
         self.dirty.splice(..0, list.drain(..).skip(flushed));

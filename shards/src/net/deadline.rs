@@ -84,7 +84,7 @@ impl Shard {
                 let why = Why::Broker("its login was not checked in time");
                 self.refuse_why(slot, None, ReasonCode::SERVER_UNAVAILABLE, why);
             }
-            // its bytes wait for the broker, which may be busy with thousands of new connections
+            // the client's bytes are not read yet, because the broker may be busy with thousands of new connections
             Stage::Opening if connection.ready && now < at_ms + OPENING_GRACE_MS => {
                 self.connection_deadline(slot, now + UNREAD_LOOK_MS);
             }
@@ -98,7 +98,7 @@ impl Shard {
                 };
                 self.connections.close_soon(slot, close);
             }
-            // its input waits for the broker, and may well have the packet that restarts the keep-alive
+            // the client's input is not decoded yet, and may well have the packet that restarts the keep-alive
             Stage::Live
                 if connection.decoding_waits()
                     || connection.ready

@@ -14,7 +14,7 @@ use crate::shard::Shard;
 use crate::shard::budget::WORK_PER_LOOK;
 use crate::slot::ConnectionSlot;
 
-/// The first bytes of a TLS handshake. As a CONNECT, the packet would be too short.
+/// The first bytes of a TLS handshake. They also have the type bits of a CONNECT, but no CONNECT is 3 bytes long.
 const TLS_HANDSHAKE: &[u8] = &[0x16, 0x03];
 const SPEAKS_TLS: &str = "it speaks TLS, and this listener does not: is this the right port?";
 const SPEAKS_PROXY: &str =
@@ -147,7 +147,7 @@ impl Shard {
                 }
             };
             if packet.packet_type() == PUBLISH && !self.takes_publishes() {
-                // skipped, not closed: acknowledgements may follow
+                // during shutdown the PUBLISH is skipped and the connection stays open, because acknowledgements may follow
                 let reason = ReasonCode::SERVER_SHUTTING_DOWN.name();
                 self.metrics.publish_refused(reason);
                 self.budget.spend(1);

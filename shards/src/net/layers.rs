@@ -12,14 +12,15 @@ use corqtt_transport::{Transport, TransportError, Workspace};
 /// Bytes of one read from the socket. Together with a partial TLS record from an earlier read, the result fits one MQTT
 /// read.
 pub(crate) const RAW_BYTES: usize = 46 * 1024;
-/// The size of a read after one that gave few MQTT bytes. Empty records cost over a hundred times as much as others, so a
-/// full read of them would take milliseconds.
+/// The size of the first read, and of a read after one that gave few MQTT bytes. Empty records cost over a hundred times as
+/// much as others, so a full read of them would take milliseconds.
 const THIN_RAW_BYTES: usize = 4 * 1024;
-/// The limit on wrapped output: one wrapped part, and the pongs for a WebSocket client that reads slowly.
+/// A connection with more unsent bytes in its layers is closed. There is room for one wrapped part of its output, and for
+/// the pongs to a WebSocket client that reads slowly.
 pub(crate) const ANSWERS_BYTES_MAX: usize = 4 * WRAP_BYTES_MAX;
-/// MQTT bytes wrapped at once: four full TLS records.
+/// The most MQTT bytes that are wrapped in TLS records or WebSocket frames at once: four full TLS records.
 const WRAP_BYTES_MAX: usize = 64 * 1024;
-/// The time that handshakes get even in a turn that has none left. The step that exceeds it is the last.
+/// The time that TLS handshakes get in a turn, even if the turn's own time is used up.
 pub(crate) const HANDSHAKES_PART: Duration = Duration::from_micros(200);
 
 /// The state of the layers' closing messages: TLS close_notify and the WebSocket Close frame.

@@ -19,7 +19,7 @@ use rustix::net::{
     getsockname, ipproto, listen, socket_with,
 };
 
-/// Connections that wait to be accepted, per shard and listener.
+/// The backlog of listen(2): the most connections that wait to be accepted on one listening socket.
 const BACKLOG: i32 = 4096;
 /// All clients of a UDP listener share one receive buffer. The kernel cuts this to `net.core.rmem_max`.
 const UDP_BUFFER_BYTES: usize = 4 << 20;
@@ -165,7 +165,7 @@ fn socket(address: SocketAddr, reuses: bool, share: bool) -> rustix::io::Result<
 pub struct Bound {
     /// The bound address.
     pub place: Place,
-    /// TCP: bound but not listening, so it gets no connections. Unix: the listening socket.
+    /// TCP: bound but not listening, so it gets no connections. Unix: the listening socket. UDP: the only socket.
     holder: OwnedFd,
     /// A second socket, without SO_REUSEADDR. Until the shards listen, another process could otherwise bind the address
     /// beside `holder`.

@@ -21,15 +21,16 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 /// Acknowledgements that may wait in a session before its connection is no longer read; clients of 5.0 are held to
 /// Receive Maximum anyway.
 const ACKS_WAITING_MAX: usize = 16 * 1024;
-/// Bytes of a large packet per unit of work. They are copied twice, mostly into pages that the kernel has to map first.
+/// Reading this many bytes of a large packet costs one unit of the turn's work budget. They are copied twice, mostly into
+/// pages that the kernel has to map first.
 pub(super) const BYTES_PER_WORK: usize = 64;
 /// Bytes of small packets per unit of work, in addition to the work per packet.
 const SMALL_BYTES_PER_WORK: usize = 256;
 /// Bytes through the layers per unit of work. The smallest WebSocket frame has six.
 const LAYERED_BYTES_PER_WORK: usize = 64;
-/// Reads per turn of a lingering connection, whose bytes are discarded.
+/// The most reads per turn of a lingering connection, whose bytes are discarded.
 const DISCARD_READS_MAX: usize = 4;
-/// Units of work for each such read, beside its bytes.
+/// Units of work for each read of a lingering connection, beside those for its bytes.
 const DISCARD_WORK: i64 = 8;
 /// This many further bytes of an incomplete packet restart the keep-alive. A large message on a slow line would otherwise
 /// end its own connection, since its client measures the time between packets `[MQTT-3.1.2-23]` `[MQTT5-3.1.2-20]`.
@@ -102,7 +103,7 @@ impl Shard {
         connection.stage == Stage::Live && self.has_enough_waiting(connection.session)
     }
 
-    /// Whether the session has too many pending acknowledgements, or a long batch has paused it.
+    /// Whether the session has too many pending acknowledgements, or waits for the commit of a long batch.
     #[inline]
     pub(super) fn has_enough_waiting(&self, session: SessionSlot) -> bool {
         let slot = &self.sessions[session];

@@ -12,9 +12,10 @@ use crate::net::connections::{CARRY_BYTES, READ_BYTES};
 use crate::shard::Shard;
 use crate::slot::ConnectionSlot;
 
-/// Bytes that are buffered behind a held PUBLISH. The rest stays in the socket, where TCP slows the client down.
+/// The most bytes that are buffered behind a PUBLISH that backpressure holds. The rest stays in the socket, where TCP slows
+/// the client down.
 const READ_AHEAD_BYTES_MAX: usize = CARRY_BYTES + READ_BYTES;
-/// Skipped packets per unit of work.
+/// Skipping this many packets costs one unit of the turn's work budget.
 const SKIPPED_PER_WORK: i64 = 8;
 const PUBACK: u8 = 4;
 const PUBREC: u8 = 5;

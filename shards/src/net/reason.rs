@@ -12,7 +12,7 @@ use crate::limits::limited::Limited;
 /// Why and how a connection ends.
 #[derive(Clone, Debug)]
 pub(crate) struct Close {
-    /// Sent in DISCONNECT to clients of 5.0.
+    /// Sent in DISCONNECT to a 5.0 client that has had a successful CONNACK.
     pub(crate) reason: Option<ReasonCode>,
     /// The cause, for the log and the Reason String.
     pub(crate) why: Why,

@@ -43,7 +43,7 @@ impl Shard {
     pub(crate) fn serve_bulk(&mut self) {
         let before = self.budget.left();
         if self.connections.ready_count(Queue::Bulk) == 0 || before < -BULK_WORK {
-            // the last ordinary packet has overdrawn the budget by more than that share
+            // nothing to serve, or the turn's budget is overdrawn by more than `BULK_WORK` already
             return;
         }
         self.budget.lend(BULK_WORK - before);

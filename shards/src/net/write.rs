@@ -12,11 +12,11 @@ use crate::shard::Shard;
 use crate::shard::budget::STEPS_PER_LOOK;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// Sockets written to in a turn; at one to two microseconds each this is well below a millisecond.
+/// The most sockets that the end of a turn writes to; at one to two microseconds each this is well below a millisecond.
 const FLUSHES_MAX: usize = 512;
 /// A write of this size takes so long that the clock is read after it.
 const LARGE_FLUSH_BYTES: u64 = 256 * 1024;
-/// Messages sent from a session's queue at once.
+/// The most messages that one call of `send_queued` takes from a session's queue.
 const PUMP_MAX: usize = 256;
 
 impl Shard {

@@ -14,7 +14,7 @@ use crate::mqtt::filters::Wanting;
 use crate::route::waiter::Waiter;
 use crate::slot::SessionSlot;
 
-/// Bytes of waiting SUBSCRIBE packets that are allowed for each subscription that may wait. The last packet does not count.
+/// The filter bytes that may wait in [`Pages::rest`], per subscription that may wait there. The last packet does not count.
 const WAITING_BYTES: usize = 64;
 
 /// The subscriptions of one connection that still get retained messages.
@@ -29,8 +29,8 @@ pub(crate) struct Pages {
     pub(super) waiting: usize,
     /// Bytes of the filters in `rest`.
     pub(super) waiting_bytes: usize,
-    /// The pagings that are still valid, by filter. A repeated subscription gets everything again, and an ended one nothing
-    /// more.
+    /// The valid entries of `queue`, by filter. A repeated subscription gets its retained messages again, and an ended one
+    /// no more.
     pub(super) counting: HashMap<Arc<str>, Counting>,
     /// Retained messages that came live meanwhile, by the hash of the topic, since a topic can have 64 KiB.
     pub(super) seen: HashMap<u64, Seen>,
@@ -50,7 +50,7 @@ pub(super) struct Seen {
     pub(super) upto: u64,
 }
 
-/// Numbers of the first and last paging of a filter since it was subscribed to.
+/// The numbers of the first and last [`Paging`] of a filter since it was subscribed to.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Counting {
     first: u64,
@@ -76,7 +76,7 @@ pub(super) struct Paging {
     /// The filter, without `$share/GROUP/`.
     pub(super) filter: Arc<str>,
     pub(super) sub: Subscription,
-    /// The store has to be told when the client has all of them.
+    /// The stored subscription says that retained messages are due, and has to be rewritten when the client has them all.
     pub(super) is_noted: bool,
     /// The SUBACK that has to be sent first; `None` if it was sent at once.
     pub(super) after: Option<AckKey>,
@@ -94,7 +94,8 @@ pub(super) struct Paging {
     pub(super) bytes: Counted,
 }
 
-/// A request or page that waits for deferred stream items. `behind` has the last such item of each stream.
+/// A request for retained messages, or a page of them, that waits until earlier items from other shards and peers are
+/// handled. `behind` has the last such item of each stream.
 #[derive(Debug)]
 pub(crate) struct Late {
     pub(super) what: AskOrPage,
@@ -117,7 +118,7 @@ pub(super) struct Rest {
     pub(super) wanted_filters: Wanting,
     /// How many of `wanted_filters` have left for the queue.
     pub(super) done: usize,
-    /// Number of the first paging.
+    /// The number of the [`Paging`] for the first of `wanted_filters`. The others follow consecutively.
     pub(super) number: u64,
     pub(super) after: Option<AckKey>,
 }

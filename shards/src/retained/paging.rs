@@ -23,22 +23,23 @@ use crate::shard::budget::SMALL_STEPS_PER_LOOK;
 use crate::shard::message::ToShard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// Topics that one page examines.
+/// The most topics that the search for one page of retained messages examines.
 pub(super) const PAGE_ENTRIES: usize = 256;
 /// Units of work for a page of a filter with wildcards.
 const PAGE_WORK: i64 = PAGE_ENTRIES as i64 * 4;
 /// Further units of work for delivering a retained message, which is not in the CPU's cache.
 const RETAINED_WORK: i64 = 6;
-/// Topics whose live retained messages a connection remembers. Beyond that, the client may get a message twice.
+/// The most topics whose live retained messages a connection remembers, to skip them in its pages. Beyond that, the client
+/// may get a message twice.
 const SEEN_MAX: usize = 65_536;
 /// The memory of each remembered topic, including the hash table's free room (bytes).
 const SEEN_BYTES: usize = 2 * size_of::<(u64, Seen)>();
-/// While memory is full, a client with more remembered topics than this is closed.
+/// While memory is full, a client is closed if its connection remembers more topics than this (see `SEEN_MAX`).
 const SEEN_FEW: usize = 1024;
-/// Subscriptions in a connection's queue, beside one more part of a SUBSCRIBE. Others join the queue when it is empty.
+/// While a connection's queue has this many subscriptions, further ones wait in [`Pages::rest`] until the queue is empty.
 const QUEUE_MAX: usize = 256;
-/// Subscriptions that may wait behind the queue, beyond four times the client's count. More mean that the client keeps
-/// subscribing again without reading its retained messages.
+/// A client is closed if more subscriptions wait for retained messages than this, plus four times the number that it has. It
+/// then keeps subscribing again without reading its retained messages.
 const WAITING_MAX: usize = 65_536;
 
 /// Units of work for one page: a scan for a filter with wildcards, or else a look-up of one topic.

@@ -11,7 +11,7 @@ use corqtt_topics::{ShardId, Stamped, Survey};
 use crate::shard::Shard;
 use crate::shard::job::{Job, Repair};
 
-/// Topics that one step examines.
+/// The most topics that one step of a repair examines.
 const LOOKED_AT_MAX: usize = 1024;
 /// Units of work for one step, and for each message that it sends.
 const LOOK_WORK: i64 = 512;

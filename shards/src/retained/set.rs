@@ -32,8 +32,8 @@ impl Shard {
         (self.sessions.hash(topic) % u64::from(self.config.shards)) as usize
     }
 
-    /// Retains a message on this node, and returns the timestamp for the peers' copies. Returns `None` if a limit of this
-    /// shard refuses it. Another shard's refusal comes later, with its ack.
+    /// Retains a message on this node, and returns the timestamp for the peers' copies. Returns `None` if this shard keeps
+    /// the topic and has no room. Another shard's refusal comes later, with its ack.
     pub(crate) fn retain(
         &mut self,
         outgoing: &mut Outgoing<'_>,
@@ -50,7 +50,7 @@ impl Shard {
         }
         let shard = self.retained_shard(&message.topic);
         let is_system = corqtt_topics::is_system(&message.topic);
-        // subscribers do not wait for `$SYS` messages
+        // notes that the topic's shard will have retained messages, so that SUBACKs wait for its pages; not for `$SYS`
         if !is_system {
             self.limits.shares().will_retain(shard);
         }

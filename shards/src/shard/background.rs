@@ -12,12 +12,12 @@ use crate::route::routed::Source;
 use crate::shard::Shard;
 use crate::shard::job::Job;
 
-/// Units of work, and time, that a turn spends on jobs.
+/// A turn starts no further step of a job once its jobs have used this many units of its work budget, or `JOBS_NS`.
 const JOBS_WORK: i64 = 2_000;
 const JOBS_NS: u64 = 200_000;
 
 impl Shard {
-    /// Does one step of each job while the turn's share lasts, and at least one step.
+    /// Does one step of each job until `JOBS_WORK` or `JOBS_NS` is used up. The first job always gets its step.
     pub(crate) fn continue_jobs(&mut self) {
         if self.jobs.is_empty() {
             return;

@@ -5,11 +5,11 @@
 
 use corqtt_port::kernel::boottime_ns;
 
-/// Units of work in a turn. At 50 to 100 ns each, a turn stays below a millisecond.
+/// Units of work for the reading half of a turn. At 50 to 100 ns each, a turn stays below a millisecond.
 pub(crate) const WORK_MAX: i64 = 8_000;
 /// Units of work in a turn for connections in the middle of a large packet.
 pub(crate) const BULK_WORK: i64 = 2_000;
-/// The time in a turn for those connections. The packet that exceeds it is still finished.
+/// The time in a turn for connections in the middle of a large packet. The step that exceeds it is still finished.
 pub(crate) const BULK_NS: u64 = 100_000;
 /// The longest time for each half of a turn, reading and writing. A unit of work takes several times as long on a slow
 /// machine, or when the kernel has to wake the receiver.
@@ -40,7 +40,8 @@ impl Budget {
         self.half_ends_ns = now_ns + HALF_TURN_NS;
     }
 
-    /// Begins the half that writes. It has its own budget, or a busy shard would never refill its output from the queues.
+    /// Begins the half of a turn that writes. It has its own budget, or a busy shard would never refill its output from the
+    /// queues.
     #[inline]
     pub(crate) fn begin_output(&mut self, has_output: bool) {
         self.work = WORK_MAX / 2;
@@ -70,7 +71,8 @@ impl Budget {
         self.work <= 0
     }
 
-    /// Whether the mailbox has used its half of the work. The rest is for the shard's own clients.
+    /// Whether half of the turn's work is spent. Messages from other threads stop there, to leave the rest to this shard's
+    /// clients.
     #[inline]
     pub(crate) const fn is_half_spent(&self) -> bool {
         self.work <= WORK_MAX / 2
@@ -86,7 +88,7 @@ impl Budget {
         boottime_ns() >= self.half_ends_ns
     }
 
-    /// Whether the mailbox has used its share of the time.
+    /// Whether three quarters of the time for reading have passed. Batches from other shards and peers stop there.
     #[inline]
     pub(crate) fn is_late_for_shards(&self) -> bool {
         boottime_ns() + HALF_TURN_NS / 4 >= self.half_ends_ns

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Hands each message of another thread to the flow that it is for.
+//! Hands each message of another thread to its handler.
 
 use crate::shard::Shard;
 use crate::shard::message::ToShard;

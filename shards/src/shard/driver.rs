@@ -25,7 +25,7 @@ const NO_WAIT: Duration = Duration::ZERO;
 /// A wait begins in `epoll_wait`, and only after this time in the executor. Parking and waking the executor costs as much
 /// CPU as ten such waits, and under load an event comes sooner.
 const FIRST_WAIT: Duration = Duration::from_millis(1);
-/// An executor looks at its timers at least this often while it has nothing else to do.
+/// An idle executor wakes up at least this often, in case it has parked although the shard's task is runnable.
 const TICK: Duration = Duration::from_millis(250);
 
 /// A shard could not be started.
@@ -56,8 +56,7 @@ pub struct Starting {
 impl Starting {
     /// Waits until the shard listens, or has restored its state from the store.
     ///
-    /// # Errors
-    /// When its executor or its file descriptors cannot be created.
+    /// When the shard cannot start, for example because its executor or its file descriptors cannot be created.
     pub fn wait(self) -> Result<Driven, StartError> {
         let cause = match self.started.recv() {
             Ok(Ok(())) => {
@@ -89,7 +88,8 @@ impl Driven {
     }
 }
 
-/// Locked memory that `shards` executors may take (KiB): each has three rings, and glommio asks for 512 KiB at least.
+/// Locked memory that `shards` executors may take (KiB): each has three io_uring rings, and glommio asks for 512 KiB at
+/// least.
 #[must_use]
 pub fn locked_memory_kib(shards: u8) -> u64 {
     LOCKED_KIB_PER_SHARD * (u64::from(shards) + 1)

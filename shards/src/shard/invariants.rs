@@ -7,11 +7,12 @@ use crate::slot::ConnectionSlot;
 
 /// The checks read whole tables, so they run only after every so many turns, and after a turn in which a timer fired.
 const TURNS_PER_CHECK: u64 = 64;
-/// A shard with more slots is not checked: its turns would take too long for tests at that size.
+/// A shard with more connection or session slots than this is not checked: its turns would take too long for tests at that
+/// size.
 const SLOTS_MAX: usize = 1024;
 
 impl Shard {
-    /// Called between turns, when no flow is under way.
+    /// Called at the end of a turn. `has_fired`: a timer fired in that turn.
     pub(super) fn assert_invariants(&self, has_fired: bool) {
         let is_due = has_fired || self.metrics.turn_count().is_multiple_of(TURNS_PER_CHECK);
         if !is_due

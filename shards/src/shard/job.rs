@@ -33,7 +33,7 @@ impl FormerOwner {
     }
 }
 
-/// Work that takes several turns. Each step takes 100 to 200 microseconds at most.
+/// Work that takes several turns. Each step is sized to take 100 to 200 microseconds.
 #[derive(Debug)]
 pub(crate) enum Job {
     /// A long SUBSCRIBE or UNSUBSCRIBE, a PUBLISH that thousands of filters match, or a CONNECT that waits until its

@@ -20,7 +20,8 @@ const STALL_MS: u64 = 10_000;
 
 #[derive(Debug, Default)]
 pub(crate) struct Lifecycle {
-    /// Main's reply address. It is answered once the other shards know this shard's interest.
+    /// The main thread's reply address. It is answered once the other shards know which filters this shard has subscribers
+    /// for.
     restored_reply: Option<Sender<ShardId>>,
     /// The shards know each other's interest: clients may connect, and timers fire.
     is_open: bool,
@@ -97,14 +98,15 @@ impl Lifecycle {
         self.is_finished
     }
 
-    /// Clients that never stop publishing would keep a drain from ending.
+    /// Whether PUBLISH packets are still accepted. They stop soon after a drain begins, or busy publishers would keep it
+    /// from ending.
     #[inline]
     pub(crate) const fn takes_publishes(&self, now_ms: u64) -> bool {
         !self.is_draining() || now_ms < self.drain_began_ms + LAST_PUBLISHES_MS
     }
 
-    /// The connections that are still open for their queued messages, until [`Lifecycle::set_flushing`]. `None` the first
-    /// time.
+    /// Takes the connections that the drain keeps open for their queued messages, until [`Lifecycle::set_flushing`]; `None`
+    /// the first time. A grown `bytes_sent` restarts the stall timeout.
     pub(crate) const fn take_flushing(
         &mut self,
         bytes_sent: u64,

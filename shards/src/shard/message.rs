@@ -23,7 +23,7 @@ use crate::net::listener::Peer;
 /// Everything that arrives at a shard from other threads.
 #[derive(Debug)]
 pub enum ToShard {
-    /// From a shard; see [`Batch`].
+    /// From a shard, or from a peer through the cluster thread; see [`Batch`].
     Batch(Batch),
     /// From a shard or the cluster: a cumulative ack; see [`CumulativeAck`].
     Mark(CumulativeAck),
@@ -59,7 +59,7 @@ pub enum ToShard {
     Admin(Query),
     /// From the cluster; see [`Directions`].
     Directions(Directions),
-    /// From main, at SIGTERM: once per step; main waits for the answer, up to the drain timeout.
+    /// From main, at shutdown: once per step; main waits for the answer, up to the drain timeout.
     Drain(DrainStep, Sender<ShardId>),
     /// From a QUIC listener: a client's address, and what became of it; see [`Relayed`].
     Relayed(Box<(SocketAddr, Relayed)>),
@@ -68,7 +68,8 @@ pub enum ToShard {
 /// The two steps of a shutdown. Every shard finishes one step before any shard begins the next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DrainStep {
-    /// Stop listening, and publish all clients' wills to the subscribers that are still connected.
+    /// Stop listening, and publish the wills that neither the store nor the cluster keeps, while subscribers are still
+    /// connected.
     Wills,
     /// Deliver the messages on their way, send DISCONNECT, and close.
     Close,
@@ -91,7 +92,7 @@ pub struct HandOff {
     pub(crate) deadline_ms: u64,
 }
 
-/// What became of a client on the thread that terminates its transport.
+/// What became of a QUIC client on the listener's thread, which terminates the transport.
 #[derive(Debug)]
 pub enum Relayed {
     /// It opened a stream, which is an MQTT connection of its own.

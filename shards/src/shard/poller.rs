@@ -20,11 +20,11 @@ use rustix::time::{
 use crate::net::listener::Peer;
 use crate::shard::wheel::TICK_MS;
 
-/// Events taken from the kernel in a turn.
+/// The most epoll events that one turn takes from the kernel.
 const EVENTS_MAX: usize = 512;
-/// Sockets accepted in a turn; at some ten microseconds each this is below a millisecond.
+/// The most sockets that one turn accepts; at some ten microseconds each this is below a millisecond.
 const ACCEPTS_MAX: usize = 64;
-/// How long a listener pauses when the process has no file descriptor left (ms).
+/// How long a listener pauses when accept(2) fails, usually for lack of file descriptors (ms).
 const ACCEPT_PAUSE_MS: u64 = 100;
 const _: () = assert!(TICK_MS <= ACCEPT_PAUSE_MS);
 const KEY_INBOX: u64 = u64::MAX;
@@ -36,7 +36,7 @@ const KEY_LISTENER: u64 = u64::MAX - 1024;
 pub(crate) enum Ready {
     /// The mailbox or the timer. Every turn looks at both anyway.
     Wakeup,
-    /// The index for [`Poller::accept`].
+    /// A listener has connections waiting. The number is its index for [`Poller::accept`].
     Listener(usize),
     Connection(ConnectionKey),
 }
@@ -54,7 +54,8 @@ pub(crate) enum Accepted {
     Aborted,
     /// No connection is pending, or this turn has accepted enough.
     Nothing,
-    /// Descriptors or memory have run out. [`Poller::resume_listeners`] is due at that time (monotonic ms).
+    /// The listener is paused, usually because descriptors or memory have run out. [`Poller::resume_listeners`] is due at
+    /// `until_ms` (monotonic).
     Paused { until_ms: u64 },
 }
 
@@ -149,7 +150,8 @@ impl Poller {
         self.events.len()
     }
 
-    /// Returns when this turn was due: at the timer after a wait, otherwise right after the turn at `last_ms`.
+    /// Begins a turn, and returns when it was due (monotonic ms): at the kernel's timer if the shard has waited, otherwise
+    /// at `last_ms`, the start of the previous turn.
     pub(crate) const fn begin_turn(&mut self, last_ms: u64) -> u64 {
         self.accepts_left = ACCEPTS_MAX;
         if self.is_waiting {

@@ -10,7 +10,7 @@ use crate::shard::job::Job;
 use crate::shard::message::DrainStep;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// Session slots that one step searches for wills.
+/// The most session slots that one step of `publish_wills` searches.
 const WILLS_LOOKED_AT: usize = 1024;
 
 impl Shard {
@@ -112,8 +112,8 @@ impl Shard {
         }
     }
 
-    /// Publishes the wills of the sessions from the slot `from` on. A delayed will is published now too, unless the store or
-    /// the cluster keeps it beyond this process.
+    /// Publishes the wills of the sessions from the slot `from` on. Skips a will that the cluster will publish, and a
+    /// delayed will that the store keeps. Other delayed wills are published now.
     pub(crate) fn publish_wills(&mut self, from: usize) {
         let (has_cluster, leaves) = (
             self.fence.is_current() && self.cluster.replica().linked() != 0,

@@ -8,7 +8,8 @@ use crate::shard::wheel::{TICK_MS, Timer};
 pub(super) const SWEEP_MS: u64 = 1000;
 /// Expired messages that one sweep removes from queues at most.
 const EXPIRED_MAX: usize = 1000;
-/// Retained messages or sessions that one sweep examines, and bytes of retained messages that it removes.
+/// The most retained messages, and the most sessions, that one sweep examines. `SWEEP_BYTES` bounds the retained bytes that
+/// it removes.
 const SWEEP_ENTRIES: usize = 2000;
 const SWEEP_BYTES: usize = 4 << 20;
 
@@ -19,7 +20,7 @@ impl Shard {
         let expired = self
             .retained
             .expire_step(SWEEP_ENTRIES, SWEEP_BYTES, now_ms);
-        // a sweep is short, so the next one follows soon if this one found anything
+        // a sweep is short, so the next one follows soon if this one found expired retained messages
         let pause_ms = if expired.is_empty() {
             SWEEP_MS
         } else {

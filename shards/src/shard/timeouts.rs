@@ -6,7 +6,7 @@ use crate::shard::budget::STEPS_PER_LOOK;
 use crate::shard::wheel::{Timer, Wheel};
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// Timers that fire in a turn even if it has no work or time left.
+/// This many due timers fire in a turn even if the turn has no work budget or time left.
 const TIMERS_MIN: usize = 64;
 /// A session's timer that a busy turn postpones fires again after this long (ms).
 const SESSION_PAUSE_MS: u64 = 50;

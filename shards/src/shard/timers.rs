@@ -7,8 +7,8 @@ use crate::shard::wheel::{Earliest, Timer, Wheel};
 
 /// A turn that begins this late was not delayed by work: the process or the machine was stopped (ms).
 const STOPPED_MS: u64 = 1000;
-/// A connection's or session's entry lies at most this far ahead (ms). A new entry does not remove a later one, so this
-/// bounds the entries that a reused slot collects.
+/// A connection's or session's entry in the timer wheel lies at most this far ahead (ms). Entries are never cancelled, so
+/// this bounds the stale entries that a reused slot collects.
 const LOOK_AGAIN_MS: u64 = 10 * 60 * 1000;
 
 #[derive(Debug)]
@@ -47,7 +47,7 @@ impl Timers {
         }
     }
 
-    /// A turn that was due at `due_ms` begins.
+    /// Begins a turn that was due at `due_ms`. If it is over `STOPPED_MS` late, notes that the process has just resumed.
     #[inline]
     pub(crate) const fn begin_turn(&mut self, now_ms: u64, due_ms: u64) {
         if now_ms > due_ms.saturating_add(STOPPED_MS) {
@@ -70,14 +70,14 @@ impl Timers {
         self.wheel.next_ms()
     }
 
-    /// The entries that are due, until [`Timers::put_back`].
+    /// Takes the entries that are due. The caller returns them with [`Timers::put_back`].
     #[inline]
     pub(crate) fn take_due(&mut self, now_ms: u64) -> Vec<Timer> {
         self.wheel.advance(now_ms, &mut self.due);
         std::mem::take(&mut self.due)
     }
 
-    /// The first `fired` of the entries that were taken have fired.
+    /// Takes back the list of [`Timers::take_due`], without its first `fired` entries. The rest stay due.
     #[inline]
     pub(crate) fn put_back(&mut self, mut due: Vec<Timer>, fired: usize) {
         due.drain(..fired);

@@ -35,7 +35,7 @@ pub(crate) enum Timer {
     Sweep,
 }
 
-/// The earliest entry of an owner, by its tick; 0: none.
+/// The tick of a connection's or session's earliest entry in the wheel; 0: none.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Earliest(u64);
 
@@ -237,7 +237,7 @@ mod tests {
         assert_eq!(fired, expected);
     }
 
-    /// Each owner has an early deadline and then a late one, like a connection's CONNECT timeout and keep-alive.
+    /// Each owner of the slot has an early deadline and then a late one, like a connection's CONNECT timeout and keep-alive.
     #[test]
     fn entries_for_former_owners_of_a_slot_come_to_an_end() {
         let (mut wheel, mut earliest) = (Wheel::new(0), Earliest::default());
