@@ -177,7 +177,8 @@ pub struct Compatibilities {
     pub obscure_not_authorized: bool,
 }
 
-/// Bounds of the node and of its connections; 0 is no limit.
+/// Bounds of the node and of its connections. In the fields from `connections_max` to `topic_levels_max`, except
+/// `connect_timeout`, 0 means no limit.
 #[derive(Clone, Debug)]
 pub struct Limits {
     /// Connections at once over all shards.
@@ -186,7 +187,7 @@ pub struct Limits {
     pub connections_per_ip_max: u32,
     /// CONNECT packets per second over all shards, with a burst of one second's worth.
     pub connects_per_sec: u64,
-    /// Time from accept to a whole CONNECT.
+    /// The time from accept to CONNACK. A connection gets a little more if the broker itself is late.
     pub connect_timeout: Duration,
     /// PUBLISH packets per client and second, with a burst of one second's worth.
     pub publishes_per_sec: u64,
@@ -265,7 +266,8 @@ pub struct Config {
     pub runtime: Runtime,
     /// A CPU per shard; empty: not pinned.
     pub cpus: Vec<usize>,
-    /// Every shard listens on every listener.
+    /// Every shard listens on each TCP listener. Only shard 0 listens on a Unix socket, and a QUIC listener has its own
+    /// thread.
     pub listeners: Vec<Listener>,
     /// The MQTT features that clients may use.
     pub capabilities: Capabilities,
@@ -286,8 +288,8 @@ pub struct Config {
     pub start: u32,
     /// The clock by which sessions and messages expire.
     pub calendar: Calendar,
-    /// Returns the process's memory in bytes, all of which counts against `memory-max`. With `None`, only what clients hold
-    /// counts.
+    /// Returns the process's memory in bytes. Its excess over what the shards count also counts against `memory-max`, up to
+    /// a cap. With `None`, only what clients hold counts.
     pub taken_bytes: Option<fn() -> u64>,
 }
 

@@ -10,7 +10,7 @@
 //!
 //! * A connection is a slot in a table, not a task: no channel, timer or allocation of its own while it is idle.
 //! * [`Shard::turn`] is plain synchronous code; a driver only waits for the shard's one epoll descriptor.
-//! * Shards share nothing. What another shard must know travels as batches through its inbox.
+//! * Shards share no connections or sessions. What another shard must know of them travels as batches through its inbox.
 //! * Work is counted, so that a turn ends soon however much there is to do. The rest continues in the next turn.
 #![forbid(unsafe_code)]
 

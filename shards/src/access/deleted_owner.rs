@@ -13,7 +13,8 @@ use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
 impl Shard {
-    /// The client id of `connect` belongs to another user, on this shard or on another node.
+    /// Handles a CONNECT whose client id belongs to another user, here or on another node. With Clean Start, asks the auth
+    /// provider whether that user was deleted; otherwise refuses.
     pub(crate) fn meet_other_user(
         &mut self,
         slot: ConnectionSlot,

@@ -11,7 +11,7 @@ use crate::access::table::{Judged, Reading, Rules};
 use crate::shard::Shard;
 use crate::slot::SessionSlot;
 
-/// Rules that are checked for one unit of work.
+/// Checking this many ACL rules costs one unit of the turn's work budget.
 const RULES_PER_WORK: usize = 4;
 /// The most comparisons of subscriptions with rules when a session's rules change. Beyond that, each delivery is judged
 /// instead.

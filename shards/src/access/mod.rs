@@ -3,7 +3,7 @@
 //!
 //! * Rules are judged here, by the shard: a publish or a delivery costs no allocation, lock or message.
 //! * A session has rules only while it has a connection. What is queued meanwhile is judged when it is sent.
-//! * Without authentication no table here has an entry.
+//! * Without authentication no session has a login or rules.
 
 pub(crate) mod auth_exchange;
 pub(crate) mod ban;

@@ -12,7 +12,7 @@ use crate::shard::Shard;
 use crate::shard::wheel::{Timer, Wheel};
 use crate::slot::SessionSlot;
 
-/// Sessions that a turn examines for renewals.
+/// The most sessions that one turn examines for a renewal of their rules.
 const RENEWALS_PER_TURN: usize = 128;
 /// Units of work for a renewal's question, and again for its answer.
 const RENEWAL_WORK: i64 = 8;

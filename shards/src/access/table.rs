@@ -14,7 +14,7 @@ use crate::access::ban_list::Bans;
 use crate::shard::wheel::Earliest;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// Renewals that a shard has asked for and that are not answered yet.
+/// The most renewals of rules that a shard has asked the auth provider for and that are not answered yet.
 const RENEWALS_MAX: usize = 256;
 /// The connection slot in the question of a renewal. No connection and no will has it.
 const RENEWAL_SLOT: u32 = u32::MAX - 1;
@@ -34,7 +34,7 @@ pub(crate) enum Judged {
 /// The rules that currently apply to a session.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Rules {
-    /// The session has no connection, or the auth provider is asked about each packet.
+    /// The session has no connection, authentication is off, or the auth provider has given no rules.
     #[default]
     Unknown,
     /// The session may do everything.
@@ -196,7 +196,7 @@ impl Access {
         self.clients.get(session.index())?.login
     }
 
-    /// Sets a session's login. `None` also clears it when the session ends.
+    /// Sets a session's login. Called with `None` when the session ends. Does nothing without authentication.
     pub(crate) fn set_login(&mut self, session: SessionSlot, login: Option<Login>) {
         if !self.checks_connect {
             return;
@@ -416,7 +416,7 @@ pub(crate) struct Granted {
     pub(crate) login: Login,
     /// Replaces the user name of CONNECT.
     pub(crate) username: Option<Arc<str>>,
-    /// `None`: the auth provider is asked about each packet.
+    /// `None`: the auth provider has given no rules, and may want to be asked about each packet instead.
     pub(crate) terms: Option<Terms>,
     /// When the credentials expire (monotonic ms).
     pub(crate) expires_at_ms: u64,

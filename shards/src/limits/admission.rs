@@ -33,7 +33,7 @@ pub struct Admission {
     listeners: Vec<Arc<ConnectionLimit>>,
     addresses: Option<Addresses>,
     connects: Option<Rate>,
-    /// The state of the rate `connects`; see [`Rate::take`].
+    /// When the next CONNECT would be due at an even `connect-rate` (monotonic ns); see [`Rate::take`].
     connect_due_ns: AtomicU64,
     /// The sequence number for the next CONNECT.
     connect_number: AtomicU32,

@@ -34,9 +34,10 @@ const PEER_BYTES_MAX: u64 = 12 << 20;
 /// Operations that all shards together collect for a commit before they hold publishers: a few tenths of a second of
 /// writing.
 const STORE_OPERATIONS_MAX: u64 = 1 << 16;
-/// The same for copies of broadcasts that wait to be written. Several copies for one session are written at the cost of one.
+/// Copies of broadcasts that all shards together leave unwritten before they hold publishers. Several copies for one session
+/// are written at the cost of one.
 const BROADCAST_COPIES_MAX: u64 = 1 << 19;
-/// The two limits above are divided among at most this many shards.
+/// `STORE_OPERATIONS_MAX` and `BROADCAST_COPIES_MAX` are divided among at most this many shards.
 const SHARING_SHARDS_MAX: u8 = 8;
 
 /// Whether that connection is still there, with a held PUBLISH.
@@ -116,7 +117,7 @@ impl Shard {
         let peers = linked & if is_retained { u64::MAX } else { reach.lanes };
         let peers = bits(peers).map(|stream| (Destination::Peer(ShardId(stream)), weight));
         let mut needs: Needs = peers.collect();
-        // the store gets what is retained, for a persistent session here, or for the outbox of a peer that is down
+        // the store gets a retained message, and one for a persistent session here or on a peer that is down (its outbox)
         if is_retained || reach.persistent & !linked != 0 {
             let weight = weight + reach.subscriptions.saturating_sub(1) as u64 * MESSAGE_BYTES;
             needs.push((Destination::Store, weight));
@@ -203,7 +204,8 @@ impl Shard {
         self.limits.paths().is_active() && self.limits.paths().has_due() && self.may_release()
     }
 
-    /// Without a lease, no QoS 1 or 2 message is matched unless `minority-publish` allows it.
+    /// Whether held messages may be routed. A node that is cut off from its cluster routes none, unless `minority-publish`
+    /// allows it.
     fn may_release(&self) -> bool {
         self.fence.is_current() || self.config.limits.publishes_without_lease
     }

@@ -11,11 +11,11 @@ pub enum Limited {
     ListenerConnections,
     /// A connection was refused: its address has too many.
     ConnectionsPerIp,
-    /// A CONNECT was refused by `connect-rate`.
+    /// A CONNECT was refused by `connect-rate`, or a QUIC connection because too many have not opened a stream yet.
     ConnectRate,
-    /// A connection was closed: its CONNECT did not come in time.
+    /// A connection was closed: it did not complete its handshake and CONNECT within `connect-timeout`.
     ConnectTimeout,
-    /// A listener paused: the process has no file descriptors left, or the kernel no memory.
+    /// A listener paused, or a QUIC stream was refused, usually because the process has no file descriptors left.
     Descriptors,
     /// The node has reached `memory-max`.
     MemoryMax,
@@ -47,7 +47,7 @@ pub enum Limited {
     RetainedBytes,
     /// A connection was closed because of `memory-max`: it had many QoS 2 messages without PUBREL.
     MemoryReceived,
-    /// A PUBLISH or a filter had too many levels.
+    /// The topic of a PUBLISH or a will, or a filter, had too many levels.
     TopicLevels,
     /// A connection was closed: its topic aliases take too much.
     AliasBytes,
@@ -62,7 +62,7 @@ pub enum Limited {
 }
 
 impl Limited {
-    /// All reasons with their names in metrics and in the log. A limit with a setting has the setting's name.
+    /// All reasons with their names in metrics and in the log. Most limits with a setting have the setting's name.
     pub const REASONS: [(Self, &'static str); 27] = [
         (Self::Connections, "connections"),
         (Self::ListenerConnections, "max-connections"),

@@ -19,8 +19,8 @@ const MARGIN_PART: u64 = 16;
 /// The memory of the process without clients (bytes). At most 1/`PROCESS_PART` of `memory-max` is set aside for it.
 pub(super) const PROCESS_BYTES: u64 = 16 << 20;
 const PROCESS_PART: u64 = 6;
-/// The program's own pages are resident too (bytes). They get a sixth of what memory-max has above `SMALL_BYTES`: a smaller
-/// limit cannot cover the process anyway.
+/// The most that is set aside for the program's own resident pages (bytes). They get 1/`CODE_PART` of what `memory-max` has
+/// above `SMALL_BYTES`: a smaller limit cannot cover the process anyway.
 const CODE_BYTES: u64 = 16 << 20;
 const SMALL_BYTES: u64 = 32 << 20;
 const CODE_PART: u64 = 6;
@@ -92,7 +92,7 @@ impl Memory {
         self.count(bytes, counted)
     }
 
-    /// As [`Self::large`], for a shared payload that is not counted yet: from the store, a will, or a peer.
+    /// As [`Self::large`], for a shared payload that is not counted yet, such as one from the store, a will, or a peer.
     pub(crate) fn uncounted(&self, bytes: Bytes) -> Bytes {
         let counted = bytes.len();
         self.count(bytes, counted)

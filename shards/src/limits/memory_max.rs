@@ -17,23 +17,25 @@ use crate::net::reason::{Close, Why};
 use crate::shard::Shard;
 use crate::slot::{ConnectionSlot, SessionSlot};
 
-/// A CONNECT of this size (bytes) is read only below this part of memory-max, in per cent: clients that have not logged in
-/// must not fill memory for all others.
+/// A CONNECT of this size or more (bytes) is read only while memory is below `LARGE_CONNECT_PERCENT` of its limit: clients
+/// that have not logged in must not fill memory for all others.
 const LARGE_CONNECT_BYTES: usize = 128 * 1024;
 const LARGE_CONNECT_PERCENT: u64 = 75;
-/// The process's excess over the counted memory counts as at most 1/`UNCOUNTED_PART` of `memory-max`, and three quarters of
-/// what retained messages leave. Neither shrinks by itself, and clients need the rest.
+/// Memory that the process has beyond what the shards count is capped at 1/`UNCOUNTED_PART` of `memory-max`, and at three
+/// quarters of what retained messages leave. Neither that excess nor retained messages shrink by themselves, and clients
+/// need the rest.
 const UNCOUNTED_PART: u64 = 2;
 /// Connections count as the cause of full memory only if their buffers take at least 1/`BUFFERED_PART` of it.
 const BUFFERED_PART: usize = 16;
-/// Connections that a turn closes at most, for partial packets or unread output.
+/// The most connections that one call of `make_room` closes, for partial packets or unread output.
 const CLOSED_MAX: usize = 64;
 /// A client that reads nothing for this long counts as stalled rather than slow (ms).
 const STALLED_MS: u64 = 10_000;
-/// Above this percentage of `memory-max`, new connections are closed before their CONNECT is read.
+/// From this percentage of the usable `memory-max` on, new connections are closed before their CONNECT is read, if
+/// connections' buffers are a cause (see `BUFFERED_PART`).
 const ACCEPT_PERCENT: u64 = 110;
-/// The percentages of `memory-max` up to which large and small messages are retained. They stay until somebody clears them,
-/// and clients need the rest.
+/// The percentage of the usable `memory-max` that retained messages may fill before a large one is refused;
+/// `RETAINED_PERCENT` is for a small one. They stay until somebody clears them, and clients need the rest.
 const LARGE_RETAINED_PERCENT: u64 = 50;
 const RETAINED_PERCENT: u64 = 75;
 /// While memory is full, a client may still have this many subscriptions, with filters of up to `SHORT_FILTER_BYTES`.

@@ -15,13 +15,14 @@ use smallvec::SmallVec;
 
 /// The memory and work that a message costs beside its topic, properties and payload (bytes).
 pub(crate) const MESSAGE_BYTES: u64 = 320;
-/// A publisher whose recent usage of congested paths is no larger may use their reserves (bytes).
+/// A publisher that has recently offered at most this many bytes to congested paths is *light*. It may use their reserves,
+/// and so pass the publishers that wait.
 const LIGHT_BYTES_MAX: u64 = 128 << 10;
 /// A publisher's usage is halved after each such period (ms).
 const HALF_LIFE_MS: u64 = 1000;
 /// The waiting publishers get 1/`SHARE_DIVISOR` of what a congested path drains, and so does the reserve.
 const SHARE_DIVISOR: u64 = 4;
-/// The reserve holds at most 1/`RESERVE_DIVISOR` of the path's limit.
+/// A congested path's reserve for light publishers holds at most 1/`RESERVE_DIVISOR` of the path's limit.
 const RESERVE_DIVISOR: u64 = 4;
 
 /// Something that messages queue for.
@@ -65,7 +66,7 @@ pub(crate) struct Paths {
     usage: HashMap<u64, u64, foldhash::fast::RandomState>,
     /// When `usage` is halved next (monotonic ms).
     halves_at_ms: u64,
-    /// Connections whose waiting message is paid for and has not been offered again yet.
+    /// Connections whose waiting message has got its room, and has not been offered again yet.
     released: HashSet<ConnectionKey, foldhash::fast::RandomState>,
     /// The connection that was released last: its further messages may use credit too.
     has_turn: Option<ConnectionKey>,
@@ -91,7 +92,7 @@ struct Waiting {
     connection: ConnectionKey,
     /// What its message adds to the path that it waits for (bytes).
     bytes: u64,
-    /// The message's further destinations, which it has not paid yet.
+    /// The message's further destinations, where it has not taken room yet.
     others: Needs,
 }
 
@@ -162,8 +163,8 @@ impl Paths {
         self.pass(connection, needs, is_light)
     }
 
-    /// Pays each destination in turn, and queues for the first that has no room. What is paid stays paid, so a message for
-    /// two congested paths is not sent back and forth between them.
+    /// Takes room at each destination in turn, and queues for the first that has none. Room that is taken stays taken, so a
+    /// message for two congested paths is not sent back and forth between them.
     fn pass(
         &mut self,
         connection: ConnectionKey,

@@ -15,7 +15,7 @@ const LEFT_MIN: usize = 1024;
 #[derive(Debug, Default)]
 pub(crate) struct PublishRates {
     rate: Option<Rate>,
-    /// By session slot; see [`Rate::take`]. Empty without a limit.
+    /// By session slot: when its next PUBLISH would be due at an even rate (see [`Rate::take`]). Empty without a limit.
     due_ns: Vec<u64>,
     /// `due_ns` of ended sessions, by the hash of the client id, so that reconnecting gives no new burst.
     left: HashMap<u64, u64>,

@@ -89,7 +89,7 @@ impl Shard {
         (slot.session.client_id(), slot.session.username(), peer)
     }
 
-    /// A will was not published; `rule` says why.
+    /// Logs a refused will at a bounded rate; `rule` says why it was refused.
     #[cold]
     pub(crate) fn will_refused(&self, owner: &Identity, topic: &str, rule: &dyn Display) {
         self.limits.admission().lines.wills.count();
@@ -99,7 +99,8 @@ impl Shard {
         }
     }
 
-    /// Logs the end of a client's connection: at info level, and at a bounded rate, if the broker ended it.
+    /// Logs the end of a client's connection. The level is info, at a bounded rate, if the broker ended it outside a
+    /// shutdown; otherwise debug.
     pub(crate) fn log_disconnect(&self, client: Option<&str>, peer: Peer, close: &Close) {
         let by_broker = !matches!(
             close.why,

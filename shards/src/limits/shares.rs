@@ -4,8 +4,8 @@
 //! Each shard writes its own share, and reads all shares only when it is about to hold more. A limit thus costs nothing
 //! while nothing grows, and may be exceeded by what other shards take in at the same moment.
 //!
-//! A share also says whether its shard has ever retained anything, so that subscribers skip the shards that have not. The
-//! flag is set before the message's publisher is acknowledged.
+//! A share also says whether its shard has ever retained anything outside `$SYS`, so that subscribers skip the shards that
+//! have not. The flag is set before the message's publisher is acknowledged.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -64,7 +64,7 @@ impl Shares {
         }
     }
 
-    /// Whether a shard was ever given something to retain.
+    /// Whether a shard was ever given a message outside `$SYS` to retain.
     pub(crate) fn retains(&self, shard: usize) -> bool {
         self.shares[shard].retains.load(Ordering::Relaxed)
     }

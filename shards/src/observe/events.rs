@@ -24,7 +24,7 @@ const INLINE: Client<'static> = Client {
     id: "inline",
     username: "",
 };
-/// Bytes of an entry that are encoded for one unit of work.
+/// Encoding this many bytes of a bridge entry costs one unit of the turn's work budget.
 const BYTES_PER_WORK: usize = 1024;
 
 fn publish_action<'a>(
@@ -144,7 +144,7 @@ impl Shard {
         }
     }
 
-    /// An operator's message was published.
+    /// Gives the Kafka bridge an operator's published message, if the bridge wants its topic and has room.
     pub(crate) fn report_inline(&mut self, message: &Message) {
         if let Some(feed) = self.observers.bridge()
             && feed.takes_topic(&message.topic)
@@ -166,7 +166,7 @@ impl Shard {
         }
     }
 
-    /// Gives the bridge an operator's message that it has admitted.
+    /// Gives the Kafka bridge an operator's message for which there is room already.
     pub(crate) fn bridge_inline(&mut self, message: &Message, waiter: Option<Waiter>) {
         let now_ms = self.now.wall_ms;
         if let Some(feed) = self.observers.bridge() {
@@ -179,7 +179,7 @@ impl Shard {
         }
     }
 
-    /// CONNACK with success was written to the connection in `slot`.
+    /// Reports to the observers that the connection in `slot` has got a successful CONNACK.
     pub(crate) fn report_connected(&mut self, slot: ConnectionSlot, clean: bool) {
         if self.observers.is_empty() {
             return;
@@ -206,7 +206,7 @@ impl Shard {
         self.push_bridge_entry(session, remote.len() + listener.len(), action);
     }
 
-    /// The connection of a connected client ends.
+    /// Reports to the observers that a connected client's connection ends.
     pub(crate) fn report_disconnected(&mut self, session: SessionSlot, close: &Close) {
         if self.observers.is_empty() {
             return;
@@ -227,7 +227,7 @@ impl Shard {
         self.push_bridge_entry(session, cause.len(), Action::Disconnect { cause: &cause });
     }
 
-    /// These filters of a SUBSCRIBE were granted.
+    /// Reports the granted filters of a SUBSCRIBE to the observers.
     pub(crate) fn report_subscribed(
         &mut self,
         session: SessionSlot,
@@ -251,7 +251,7 @@ impl Shard {
         });
     }
 
-    /// An UNSUBSCRIBE named these filters.
+    /// Reports the filters of an UNSUBSCRIBE to the observers.
     pub(crate) fn report_unsubscribed(
         &mut self,
         session: SessionSlot,
@@ -272,7 +272,8 @@ impl Shard {
         });
     }
 
-    /// A session ends, and its subscriptions with it. Many filters make several entries, as in a long UNSUBSCRIBE.
+    /// Reports an ending session's subscriptions to the Kafka bridge as unsubscribed. Many filters make several entries, as
+    /// in a long UNSUBSCRIBE.
     pub(crate) fn report_session_ended(&mut self, session: SessionSlot) {
         let Some(feed) = self.observers.bridge() else {
             return;

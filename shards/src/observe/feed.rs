@@ -17,7 +17,8 @@ use foldhash::HashMap;
 use crate::route::waiter::Waiter;
 use crate::slot::SessionSlot;
 
-/// Bytes of undecided entries. Above this, entries no longer wait for a node that does not answer.
+/// The most bytes of entries that wait to hear whether their publishes are refused. Above this, a session that adds one has
+/// its entries accepted without waiting.
 const UNDECIDED_BYTES_MAX: usize = 8 << 20;
 /// The most that an entry takes beside its texts and payload.
 const ENTRY_OVERHEAD_BYTES: usize = 32;
@@ -65,7 +66,7 @@ pub(super) struct Feed {
     entries: Vec<u8>,
     /// The open batch's number.
     number: u64,
-    /// The time of this turn's entries, read for the first of them.
+    /// The timestamp of this turn's entries (Unix ms). The clock is read for the first of them.
     at_ms: Option<u64>,
     /// Batches up to this number are durable.
     durable: u64,
@@ -73,7 +74,7 @@ pub(super) struct Feed {
     waiters: VecDeque<(u64, Waiter)>,
     /// Acknowledgements that the feed no longer holds up.
     released: Vec<(Waiter, bool)>,
-    /// By session slot; no queue is empty.
+    /// By session slot: the entries that wait outside the batch, because a publish may still be refused. No queue is empty.
     undecided: HashMap<SessionSlot, VecDeque<Undecided>>,
     undecided_bytes: usize,
     /// The store's next commit waits until this batch is durable.

@@ -21,7 +21,7 @@ use crate::slot::{ConnectionSlot, SessionSlot};
 /// The most subscriptions, and bytes of their filters, in the description of one client.
 const SUBSCRIPTIONS_MAX: usize = 1000;
 const FILTER_BYTES_MAX: usize = 256 << 10;
-/// Disconnects in one response.
+/// The most disconnects in one response.
 const DISCONNECTS_MAX: usize = 200;
 /// The cost of describing a client without its subscriptions, in the unit of [`Cost`].
 const CLIENT_COST: usize = 64;
@@ -172,7 +172,7 @@ impl Shard {
         }
     }
 
-    /// The connection in `slot` has got its CONNACK.
+    /// Records for operators that the connection in `slot` has got its CONNACK.
     pub(crate) fn record_connect(&mut self, slot: ConnectionSlot, is_clean: bool) {
         let connection = &self.connections[slot];
         let activity = &mut self.sessions[connection.session].activity;
@@ -181,7 +181,7 @@ impl Shard {
         activity.is_clean = is_clean;
     }
 
-    /// The connection in `slot` ends. One that has not named its client, such as a port check, is not recorded.
+    /// Records for operators that the connection in `slot` ends, unless it has not named its client, such as a port check.
     pub(crate) fn record_disconnect(&mut self, slot: ConnectionSlot, why: &Why) {
         let Some(id) = self.client_of(slot).map(shortened) else {
             return;

@@ -24,11 +24,11 @@ use crate::net::reason::{Close, Why};
 /// How old the last reading of the thread's CPU clock may be when a turn begins (ns). CPU time since then counts for the
 /// turn.
 const CPU_SLACK_NS: u64 = 250_000;
-/// The broker ended the connection, for a reason that has no MQTT reason code.
+/// The metric label for a connection that the broker ended without an MQTT reason code.
 const BY_BROKER: &str = "broker";
-/// The client ended the connection.
+/// The metric label for a connection that the client ended.
 const BY_CLIENT: &str = "client";
-/// A network error ended the connection.
+/// The metric label for a connection that a network error ended.
 const BY_TRANSPORT: &str = "transport";
 /// The common reasons for refusing a connection, which are reported even while their counts are 0.
 const REFUSALS: [&str; 10] = [
@@ -86,7 +86,7 @@ impl Tally {
     }
 }
 
-/// What no other part of the shard counts.
+/// The shard's counters and histograms, apart from those that its tables keep themselves.
 #[derive(Debug)]
 pub(crate) struct Metrics {
     turns: Turns,

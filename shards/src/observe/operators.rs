@@ -13,9 +13,10 @@ use crate::observe::activity::Disconnects;
 use crate::route::waiter::Waiter;
 use crate::slot::SessionSlot;
 
-/// Requests that may wait at a time.
+/// While this many operators' requests wait for confirmations, further ones that would wait are refused as busy.
 const WAITING_MAX: usize = 1024;
-/// Messages and bytes that a tap holds between two reads. It takes one message of any size.
+/// The most messages, and bytes, that an operator's subscription ([`Tap`]) holds between two reads. The last message may
+/// exceed the bytes.
 const TAP_MESSAGES_MAX: usize = 256;
 const TAP_BYTES_MAX: usize = 1 << 20;
 
@@ -44,7 +45,7 @@ pub(crate) struct Waiting {
     pub(crate) for_bridge: Option<Arc<Message>>,
 }
 
-/// A subscription without a client. It has a retired session slot, which stands for it in the partition.
+/// An operator's subscription, which has no client. A retired session slot stands for it in the subscription trie.
 #[derive(Debug)]
 pub(crate) struct Tap {
     id: u64,
@@ -142,7 +143,7 @@ impl Operators {
         )
     }
 
-    /// Returns the tap's session slot.
+    /// Removes a tap, and returns its session slot.
     pub(crate) fn close_tap(&mut self, id: u64) -> Option<SessionSlot> {
         let at = self.taps.iter().position(|tap| tap.id == id)?;
         Some(self.taps.swap_remove(at).slot)
