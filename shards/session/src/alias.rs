@@ -20,7 +20,7 @@ pub(crate) const ALIAS_BYTES: usize = 64;
 /// Aliases that the client set. They end with the connection `[MQTT5-3.3.2-7]`.
 #[derive(Debug, Default)]
 pub(crate) struct InboundAliases {
-    /// Index: alias - 1, below [`LOW_ALIASES`].
+    /// The topics of the aliases up to [`LOW_ALIASES`], at index `alias - 1`.
     low: Vec<Option<Arc<str>>>,
     high: HashMap<u16, Arc<str>, foldhash::fast::RandomState>,
     /// The memory of all aliases, limited by the `bytes_max` of [`Self::set`].
@@ -96,7 +96,7 @@ impl OutboundAliases {
         let used = u16::try_from(self.topics.len()).unwrap_or(u16::MAX);
         let bytes = self.held.bytes() + ALIAS_BYTES + topic.len();
         let room = used < maximum && bytes <= bytes_max;
-        // [MQTT5-3.3.2-8] never 0
+        // [MQTT5-3.3.2-8] an alias is never 0
         (room && topic.len() >= Self::TOPIC_BYTES_MIN).then(|| used + 1)
     }
 

@@ -152,8 +152,8 @@ impl Session {
             );
         }
         let is_written = out.is_some();
-        // A message that could be sent now enters the queue only to get its packet id. It therefore passes even if memory is
-        // full or its expiry interval is 0.
+        // A message that could be sent now enters the queue only to get its packet id. It is therefore accepted even if
+        // memory is full or its expiry interval is 0.
         let is_instant = expiry_secs == Some(0);
         let passes = (limits.memory_full || is_instant)
             && self.queue.is_empty()
@@ -391,7 +391,8 @@ impl Session {
             let sent = if self.resend > 0 {
                 let sent = self.resend_next(&may_read, out, frame, limits, drops, now);
                 match sent {
-                    // the next PUBLISH must wait, so give more messages their packet ids for the same commit
+                    // the next PUBLISH must wait, so give more queued messages their packet ids, which the store then
+                    // commits together
                     None if self.may_commit(limits) => {
                         self.commit_unless_expired(drops, now);
                         Some(false)

@@ -13,7 +13,7 @@ pub enum DropReason {
     OutBuffer,
     /// A QoS 0 message for a client with too many messages waiting for its socket.
     WritesPending,
-    /// QoS 0 for a client that is not connected.
+    /// A QoS 0 message for a client that is not connected, or whose connection takes no messages now.
     Offline,
     /// The session's queue was full, and its oldest message was dropped.
     QueueFullOldest,
@@ -24,7 +24,7 @@ pub enum DropReason {
     /// The node had reached `memory-max`: a QoS 0 message for a slow reader, or a message for a queue, which then counts as
     /// full.
     MemoryMax,
-    /// The session ended with the message in its queue or in flight.
+    /// The session ended with the message in its queue or in flight, or before the message reached it.
     SessionEnded,
     /// The client answered PUBACK or PUBREC with an error.
     RefusedByClient,
@@ -37,10 +37,10 @@ pub enum DropReason {
     OutboxRefused,
     /// The message was in the outbox for a node that is no longer a member.
     NodeRemoved,
-    /// The session started anew on another node while this node was down, and the message was in flight with QoS 2 or has no
-    /// subscriber now. Also a message from a paused node whose store has been adopted; its publisher is refused.
+    /// The message could not follow its session to another node: it was in flight with QoS 2, or has no subscriber now. Also
+    /// a late message from a dead node whose sessions another node has adopted; its publisher is refused.
     Stranded,
-    /// The client's rules forbid it to read the topic.
+    /// The client's ACL rules forbid it to read the topic.
     NotAuthorized,
     /// A will came after its client had connected again.
     WillSuperseded,

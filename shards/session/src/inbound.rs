@@ -17,7 +17,7 @@ use crate::{Limits, Output, Session};
 const PUBACK: u8 = 4;
 const PUBREC: u8 = 5;
 const PUBCOMP: u8 = 7;
-/// Stands for UNSUBACK too.
+/// The packet type that [`Session::awaited`] reports for both SUBACK and UNSUBACK.
 const SUBACK: u8 = 9;
 
 /// A protocol violation by the client. The connection is closed, with a reason code in MQTT 5.
@@ -108,7 +108,7 @@ impl Empty for AckRing {
     };
 }
 
-/// The index of PUBRECs is rebuilt at this offset, before its offsets can wrap.
+/// The [`PubRecs`] index is discarded once an entry's offset reaches this value, so that its `u32` offsets never wrap.
 const OFFSET_MAX: u32 = 1 << 31;
 
 /// The waiting PUBRECs by packet id. Thousands may be refused at once, and each refusal looks up the later PUBRECs with its
@@ -130,7 +130,7 @@ struct SubscriptionAcks {
 
 #[derive(Debug)]
 struct Waiting<T> {
-    /// How many answers the acknowledgement still waits for.
+    /// How many confirmations from the store, shards or peers the acknowledgement still waits for.
     pending: u16,
     /// The acknowledgement is never sent: its connection is gone, or is being closed because an MQTT 3 message was refused.
     muted: bool,
@@ -396,7 +396,8 @@ impl Session {
     }
 
     /// PUBREL: frees the client's packet id and sends PUBCOMP, also for an unknown id `[MQTT-4.3.3-2] [MQTT5-4.3.3-11]
-    /// [MQTT5-4.3.3-12]`. In a durable session PUBCOMP waits for the commit: the returned key then needs one answer.
+    /// [MQTT5-4.3.3-12]`. In a durable session the PUBCOMP for a known id waits for the commit: the returned key then needs
+    /// one answer.
     #[inline]
     pub fn handle_pubrel(&mut self, id: PacketId, out: &mut Output) -> Option<AckKey> {
         let mut pending = 0;
@@ -499,7 +500,7 @@ impl Session {
         })
     }
 
-    /// Packet type of an acknowledgement that waits.
+    /// The packet type of a waiting acknowledgement. An UNSUBACK is reported as SUBACK.
     #[must_use]
     pub fn awaited(&self, key: AckKey) -> Option<u8> {
         if key.subscription {
@@ -510,7 +511,8 @@ impl Session {
         Some(waiting.ack.packet_type)
     }
 
-    /// The number of answers that a PUBACK or PUBREC still waits for, and its reason code so far.
+    /// The number of answers (from the store, shards or peers) that a PUBACK or PUBREC still waits for, and its reason code
+    /// so far.
     #[must_use]
     pub fn waiting_ack(&self, key: AckKey) -> Option<(u16, ReasonCode)> {
         let index = key.sequence.wrapping_sub(self.acks.first) as usize;
@@ -518,8 +520,9 @@ impl Session {
         waiting.map(|waiting| (waiting.pending, waiting.ack.reason))
     }
 
-    /// Whether the client will never see this acknowledgement: its connection is gone, and the client has not repeated the
-    /// message on a newer connection.
+    /// Whether the client will never see this acknowledgement: its connection is gone or an MQTT 3 message was refused, and
+    /// the client has not repeated the message on a newer connection. True for a key that no longer waits, and always false
+    /// for SUBACK and UNSUBACK.
     #[must_use]
     pub fn is_muted(&mut self, key: AckKey) -> bool {
         if key.subscription {
@@ -550,7 +553,7 @@ impl Session {
         (key.sequence.wrapping_sub(first) as i32) < 0
     }
 
-    /// The number of answers that a SUBACK or UNSUBACK still waits for.
+    /// The number of answers (from the store, shards or peers) that a SUBACK or UNSUBACK still waits for.
     #[must_use]
     pub fn answers_pending(&self, key: AckKey) -> u16 {
         let waiting = self.acks.subscriptions.as_ref().and_then(|acks| {

@@ -36,14 +36,14 @@ pub enum Change {
     },
     /// PUBREC came, so only the message's packet id is still needed.
     Released { seq: u64 },
-    /// The message has left the session: acknowledged, expired, or dropped.
+    /// The message has left the session: acknowledged, expired, dropped, or given to another member of its shared group.
     Dequeued { seq: u64 },
     /// A QoS 2 message of the client waits for PUBREL.
     Received {
         /// Chosen by the client.
         packet_id: PacketId,
     },
-    /// PUBREL came: the client's packet id is free.
+    /// The packet id of a client's QoS 2 message is free again, for example because PUBREL came or the message was refused.
     Freed {
         /// Chosen by the client.
         packet_id: PacketId,
@@ -53,7 +53,7 @@ pub enum Change {
 /// The options with which a message is delivered to one session.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Delivery {
-    /// 1 or 2.
+    /// The QoS for this session, 1 or 2.
     pub qos: QoS,
     /// The RETAIN flag.
     pub retain: bool,

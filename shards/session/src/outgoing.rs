@@ -24,7 +24,7 @@ pub struct Outgoing<'a> {
     /// The id under which durable sessions store the message.
     pub(crate) id: Option<MessageId>,
     pub(crate) receipt: Receipt,
-    /// The publisher already has its acknowledgement, so a refusal can no longer be reported.
+    /// A refusal can no longer be reported: the publisher has its acknowledgement, or the broker itself sends the message.
     pub(crate) accepted: bool,
 }
 
@@ -91,8 +91,8 @@ impl<'a> Outgoing<'a> {
         self.id = id;
     }
 
-    /// Declares that the publisher already has its acknowledgement. A refusal could not be reported, so a queue with
-    /// [`crate::QueueFull::Reject`] takes the message up to twice its limit.
+    /// Declares that no publisher waits for an acknowledgement of the message. A refusal could not be reported, so a queue
+    /// with [`crate::QueueFull::Reject`] takes the message up to twice its limit.
     #[inline]
     pub const fn set_accepted(&mut self, accepted: bool) {
         self.accepted = accepted;

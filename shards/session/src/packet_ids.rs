@@ -79,7 +79,7 @@ impl<T> PacketIds<T> {
         self.live
     }
 
-    /// Live entries and holes.
+    /// The number of slots: live entries, and the holes that removed entries left.
     #[inline]
     pub(crate) fn slots(&self) -> usize {
         self.slots.len()
@@ -152,7 +152,7 @@ impl<T> PacketIds<T> {
         }
     }
 
-    /// Drops the holes.
+    /// Drops the slots of removed entries, and rebuilds the index.
     fn compact(&mut self) {
         self.slots.retain(|(_, entry)| entry.is_some());
         self.index.get_or_insert_default().number(&self.slots);

@@ -62,7 +62,7 @@ pub struct Session {
     pub(crate) unacked: u16,
     /// How many slots at the end of `outbound` have not been sent on this connection. The queue waits until this is 0.
     pub(crate) resend: usize,
-    /// The `resend` slots may include PUBRELs, which do not wait behind a PUBLISH that Receive Maximum blocks.
+    /// Whether the `resend` slots may include PUBRELs, which do not wait behind a PUBLISH that Receive Maximum blocks.
     pub(crate) releases_due: bool,
     pub(crate) outbound: Lazy<PacketIds<Flight>>,
     /// How many of the `resend` slots got their packet id on this connection and were never sent. When this equals `resend`,
@@ -386,7 +386,7 @@ impl Session {
         self.connected = true;
     }
 
-    /// The connection is over. `keep_will` is false after a normal DISCONNECT.
+    /// Ends the connection. Without `keep_will` the will is discarded, as after a normal DISCONNECT.
     pub fn close(&mut self, keep_will: bool, now: Now) -> Closed {
         self.connected = false;
         // [MQTT5-3.3.2-7]

@@ -34,7 +34,8 @@ pub fn share(message: &MessageRef<'_>) -> Arc<Message> {
     shared
 }
 
-/// Only a buffer of the same length is reused: a message may be held for long, and only its length is counted as memory.
+/// Copies `bytes` into `buffer`, if nobody else has the buffer. Only a buffer of the same length is reused: a message may be
+/// held for long, and only its length is counted as memory.
 fn refill(buffer: Bytes, bytes: &[u8]) -> Option<Bytes> {
     let mut buffer = buffer.try_into_mut().ok()?;
     if (buffer.len(), buffer.capacity()) != (bytes.len(), bytes.len()) {

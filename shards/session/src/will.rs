@@ -48,7 +48,7 @@ impl Will {
         )
     }
 
-    /// A will that was read from a store.
+    /// A will from a store or from another node.
     #[must_use]
     pub fn restored(message: Message, delay_secs: u32, expiry_secs: Option<u32>) -> Self {
         Self::of(message, delay_secs, expiry_secs)

@@ -128,7 +128,7 @@ impl Flight {
     }
 
     pub(crate) fn into_unsent(self) -> Option<Unsent> {
-        // [MQTT5-4.8.2-5] a started QoS 2 message stays with its member
+        // [MQTT5-4.8.2-5] a QoS 2 message whose PUBLISH was sent must not go to another member of its shared group
         let begun = !matches!(self.step, Step::Committing | Step::FirstDue);
         let group = self.extra.group;
         Some(Unsent {
@@ -242,7 +242,7 @@ impl Session {
                 let version = self.version;
                 encode_ack(PUBREL, id, ReasonCode::SUCCESS, version, out.bytes_mut());
             }
-            // the exchange has moved on since the effect was recorded
+            // the message is in another step by now, so the effect no longer applies
             _ => {}
         }
     }
@@ -403,9 +403,9 @@ impl Session {
         Some(false)
     }
 
-    /// PUBACK: the client has accepted or refused the message, which is not sent again to anybody `[MQTT5-4.4.0-2]
-    /// [MQTT5-4.8.2-6]`. Returns the message's receipt, or `None` for an unknown packet id. An unknown id is ignored,
-    /// because PUBACK has no response that could carry 0x92.
+    /// PUBACK: the client has accepted or refused the message, which is not sent again to anybody
+    /// `[MQTT5-4.4.0-2] [MQTT5-4.8.2-6]`. Returns the message's receipt, or `None` if no PUBLISH with this packet id is
+    /// outstanding. An unknown id is ignored, because PUBACK has no response that could carry 0x92.
     ///
     /// # Errors
     /// [`Violation`] if the message with this id is of QoS 2.

@@ -138,7 +138,7 @@ impl Session {
         {
             self.filled = Filled::Unreported(by);
         }
-        // the publisher already has its acknowledgement, so `Reject` takes the message up to twice the limit
+        // no publisher can be told of a refusal any more, so `Reject` takes the message up to twice the queue's limit
         let is_taken = outgoing.accepted
             && limits.queue_full == QueueFull::Reject
             && !self.queue_holds(size, limits, 2);

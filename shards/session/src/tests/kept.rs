@@ -1,6 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A durable session: which packets are sent before and after each commit. Each test fails if a packet and its commit are
-//! swapped.
+//! A durable session: which packets are sent before and after each commit.
 
 use std::sync::Arc;
 

@@ -173,7 +173,7 @@ fn a_pubcomp_for_an_earlier_connection_may_be_taken_for_a_place() {
     bench.pubrel(1);
     bench.routed(ExactlyOnce, 2, 0);
     bench.routed(ExactlyOnce, 3, 0);
-    // never more than twice our Receive Maximum
+    // further PUBCOMPs never raise the quota above twice our Receive Maximum
     bench.pubrel(7);
     let violation = bench.take(&publish_v5(0x34, 4, b'x')).unwrap_err();
     assert_eq!(violation.reason, ReasonCode::RECEIVE_MAXIMUM_EXCEEDED);

@@ -7,7 +7,7 @@ use super::*;
 use crate::{DropReason, QueueFull};
 use QoS::{AtLeastOnce, AtMostOnce, ExactlyOnce};
 
-/// A session without a connection; each message of one byte is two bytes in its queue.
+/// A session without a connection; a one-byte message on the topic `t` counts two bytes in its queue.
 fn offline(queue_full: QueueFull, messages_max: usize, bytes_max: usize) -> Bench {
     let mut bench = Bench::persistent(Version::V311);
     bench.limits.queue_full = queue_full;
@@ -220,7 +220,7 @@ fn messages_of_groups_leave_the_queue_for_another_member() {
 #[test]
 fn messages_of_groups_that_nobody_takes_return_in_their_order() {
     let group: Arc<str> = "$share/g/t".into();
-    // once more messages are taken out than stay in the queue, and once fewer
+    // `take_back` has two paths: more messages return than stayed in the queue, or fewer
     for (shared, expected) in [(&b"12346"[..], &b"23465"[..]), (b"246", b"46135")] {
         let mut bench = offline(QueueFull::DropNew, 0, 0);
         let grant = Grant {
