@@ -231,14 +231,14 @@ fn connect(mut reader: Reader<'_>) -> Result<Connect<'_>, DecodeError> {
     let (version, bridge) = protocol(&mut reader)?;
     let flags = reader.u8()?;
     let has = |bit: u8| flags & (1 << bit) != 0;
-    // [MQTT-3.1.2-3] [MQTT5-3.1.2-3]; 3.1 does not use it
+    // [MQTT-3.1.2-3] [MQTT5-3.1.2-3]; 3.1 does not use the reserved flag
     if has(0) && version != Version::V31 {
         return Err(ErrorKind::ReservedBits.into());
     }
     // [MQTT-3.1.2-14] [MQTT5-3.1.2-12]
     let will_qos = QoS::from_bits(flags >> 3 & 0b11).ok_or(ErrorKind::QosReserved)?;
     let (has_will, will_retain) = (has(2), has(5));
-    // [MQTT-3.1.2-11] [MQTT-3.1.2-13] [MQTT-3.1.2-15] [MQTT5-3.1.2-11] [MQTT5-3.1.2-13]; 3.1 disregards them
+    // [MQTT-3.1.2-11] [MQTT-3.1.2-13] [MQTT-3.1.2-15] [MQTT5-3.1.2-11] [MQTT5-3.1.2-13]; 3.1 ignores the will's flags
     if !has_will && version != Version::V31 && (will_retain || will_qos != QoS::AtMostOnce) {
         return Err(ErrorKind::WillFlags.into());
     }
@@ -761,7 +761,7 @@ fn reason_properties<'a>(
     Ok((reason_string, user_properties))
 }
 
-/// Both strings are UTF-8 [MQTT5-1.5.7-1].
+/// Skips a User Property, and checks that its name and value are UTF-8 [MQTT5-1.5.7-1].
 fn user_property(reader: &mut Reader<'_>) -> Result<(), DecodeError> {
     reader.skip_string()?;
     reader.skip_string()?;

@@ -88,8 +88,7 @@ impl PublishHeader<'_> {
             | u8::from(self.retain);
         let [topic_high, topic_low] = (topic.len() as u16).to_be_bytes();
 
-        // Reserve once, so that the fixed-size pieces below compile to plain stores. A fixed header has at most five bytes,
-        // and a property length four.
+        // Reserve once, so that the fixed-size pieces below compile to plain stores. A fixed header has at most five bytes.
         let header_bytes = remaining.saturating_sub(self.payload_bytes) + 5;
         out.reserve(header_bytes);
         if remaining < 0x80 {
@@ -162,7 +161,7 @@ impl PublishHeader<'_> {
     }
 }
 
-/// Appends a PUBACK, PUBREC, PUBREL or PUBCOMP without properties; the reason is left out before 5.0.
+/// Appends a PUBACK, PUBREC, PUBREL or PUBCOMP without properties; the reason code is left out for Success, and before 5.0.
 #[inline]
 pub fn encode_ack(
     packet_type: u8,
@@ -624,7 +623,7 @@ fn put_u32(out: &mut Vec<u8>, id: u8, value: u32) {
     out.extend_from_slice(&[id, a, b, c, d]);
 }
 
-/// Two bytes of length, then the bytes.
+/// Appends Binary Data or a string: two bytes of length, then the bytes.
 pub(crate) fn put_binary(out: &mut Vec<u8>, bytes: &[u8]) {
     debug_assert!(bytes.len() <= usize::from(u16::MAX));
     let bytes = bytes.get(..usize::from(u16::MAX)).unwrap_or(bytes);
@@ -649,7 +648,7 @@ fn length_prefixed(out: &mut Vec<u8>, body: impl FnOnce(&mut Vec<u8>)) {
     out.splice(start..=start, bytes.into_iter().take(count));
 }
 
-/// Appends the shortest form `[MQTT5-1.5.5-1]`.
+/// Appends a Variable Byte Integer in its shortest form `[MQTT5-1.5.5-1]`.
 #[inline]
 pub(crate) fn put_varint(out: &mut Vec<u8>, value: usize) {
     if value < 0x80 {

@@ -40,7 +40,7 @@ pub enum ErrorKind {
     PropertyNotAllowed,
     /// A Topic Filter is empty or has a wildcard out of place.
     TopicFilter,
-    /// A Topic Name is empty or has wildcards; 0x90 is for one that is correctly formed.
+    /// A Topic Name is empty or has wildcards. Not 0x90 Topic Name invalid, which is for a well-formed name.
     TopicName,
 
     // The bytes are a packet, but one that the peer must not send, answered with 0x82.

@@ -24,7 +24,7 @@ pub const fn expires_at_ms(expiry_secs: u32, now_ms: u64) -> u64 {
 #[derive(Clone, Copy, Debug)]
 pub struct Payload<'a> {
     pub bytes: &'a [u8],
-    /// A reference-counted buffer with exactly these bytes, if there is one. Large payloads have one.
+    /// A reference-counted buffer with exactly these bytes, if there is one. The payload of an owned [`Message`] has one.
     pub shared: Option<&'a Bytes>,
 }
 

@@ -72,13 +72,14 @@ pub enum Packet<'a> {
 pub struct Connect<'a> {
     /// From protocol name and level.
     pub version: Version,
-    /// Bit 0x80 of the protocol level was set: the peer is a bridge, and its subscriptions are No Local.
+    /// Bit 0x80 of the protocol level was set: the peer is a bridge. The broker gives its subscriptions Retain As Published,
+    /// and the non-shared ones No Local.
     pub bridge: bool,
     /// Clean Start of 5.0, Clean Session before.
     pub clean_start: bool,
     /// Keep Alive; 0 turns it off.
     pub keep_alive_secs: u16,
-    /// May be empty.
+    /// The Client Identifier, which may be empty.
     pub client_id: &'a str,
     /// The will message.
     pub will: Option<Will<'a>>,
@@ -87,15 +88,15 @@ pub struct Connect<'a> {
     pub password: Option<&'a [u8]>,
     /// Session Expiry Interval; `None` if absent, which means 0. `u32::MAX` never expires.
     pub session_expiry_secs: Option<u32>,
-    /// Default 65,535.
+    /// The most unacknowledged QoS 1 and 2 messages that the client accepts; default 65,535.
     pub receive_maximum: NonZeroU16,
-    /// Bytes; `None`: no limit beyond the protocol's.
+    /// The largest packet that the client accepts (bytes); `None`: no limit beyond the protocol's.
     pub maximum_packet_size: Option<u32>,
     /// The highest topic alias that the client accepts; 0: no aliases.
     pub topic_alias_maximum: u16,
-    /// Default false.
+    /// Whether the client asks for Response Information in CONNACK; default false.
     pub request_response_information: bool,
-    /// Default true.
+    /// Whether the client accepts reason strings and user properties on all packets; default true.
     pub request_problem_information: bool,
     /// Name of the extended authentication method.
     pub authentication_method: Option<&'a str>,
@@ -112,7 +113,7 @@ pub struct Will<'a> {
     pub qos: QoS,
     /// Whether the will is published as a retained message.
     pub retain: bool,
-    /// Checked: no wildcards, not empty.
+    /// The Will Topic. Decoding has checked that it is not empty and has no wildcards.
     pub topic: TopicName<'a>,
     pub payload: &'a [u8],
     /// Seconds between the end of the connection and publication; default 0.
@@ -170,7 +171,7 @@ pub struct Publish<'a> {
     pub topic: Option<TopicName<'a>>,
     /// Present exactly when the QoS is above 0.
     pub packet_id: Option<PacketId>,
-    /// Empty before 5.0.
+    /// The properties; empty before 5.0.
     pub properties: PublishProperties<'a>,
     pub payload: &'a [u8],
 }
@@ -184,7 +185,7 @@ pub struct Ack<'a> {
     pub reason: ReasonCode,
     /// A diagnostic text for people.
     pub reason_string: Option<&'a str>,
-    /// In wire order.
+    /// The User Properties, in wire order.
     pub user_properties: UserProperties<'a>,
 }
 
@@ -207,9 +208,9 @@ impl Ack<'_> {
 pub struct Subscribe<'a> {
     /// SUBACK repeats this packet id.
     pub packet_id: PacketId,
-    /// 1 to 268,435,455.
+    /// The Subscription Identifier for all filters of the packet, 1 to 268,435,455.
     pub subscription_id: Option<u32>,
-    /// In wire order.
+    /// The User Properties, in wire order.
     pub user_properties: UserProperties<'a>,
     /// At least one filter.
     pub filters: SubscribeFilters<'a>,
@@ -250,9 +251,9 @@ pub struct Checked {
     pub filters: usize,
 }
 
-/// The filters of a SUBSCRIBE with their options, in wire order, borrowed. Iterates over
-/// `(&str, SubscribeOptions)`: UTF-8 and free of NUL is checked, being a valid filter is not
-/// (see [`crate::TopicFilter::parse`]), since that is done part by part.
+/// The filters of a SUBSCRIBE with their options, in wire order, borrowed. Iterates over `(&str, SubscribeOptions)`.
+/// [`crate::decode()`] checks the filters; after [`crate::decode_unchecked`] the caller must, with
+/// [`SubscribeFilters::check`].
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct SubscribeFilters<'a> {
     pub(crate) raw: &'a [u8],
@@ -351,7 +352,7 @@ pub struct SubAck<'a> {
     pub packet_id: PacketId,
     /// A diagnostic text for people.
     pub reason_string: Option<&'a str>,
-    /// In wire order.
+    /// The User Properties, in wire order.
     pub user_properties: UserProperties<'a>,
     /// A reason code byte per filter; before 5.0 SUBACK errors are sent as 0x80 and UNSUBACK has none.
     pub codes: &'a [u8],
@@ -362,7 +363,7 @@ pub struct SubAck<'a> {
 pub struct Unsubscribe<'a> {
     /// UNSUBACK repeats this packet id.
     pub packet_id: PacketId,
-    /// In wire order.
+    /// The User Properties, in wire order.
     pub user_properties: UserProperties<'a>,
     /// At least one filter.
     pub filters: UnsubscribeFilters<'a>,
@@ -444,7 +445,7 @@ pub struct Disconnect<'a> {
     pub session_expiry_secs: Option<u32>,
     /// A diagnostic text for people.
     pub reason_string: Option<&'a str>,
-    /// In wire order.
+    /// The User Properties, in wire order.
     pub user_properties: UserProperties<'a>,
     /// Only the server sends this property.
     pub server_reference: Option<&'a str>,
@@ -467,13 +468,13 @@ impl Disconnect<'_> {
 /// AUTH (section 3.15 of 5.0).
 #[derive(Clone, Debug, PartialEq)]
 pub struct Auth<'a> {
-    /// Success, continue or re-authenticate.
+    /// 0x00 Success, 0x18 Continue authentication or 0x19 Re-authenticate.
     pub reason: ReasonCode,
     /// Authentication Method; required unless the packet's body is empty.
     pub method: Option<&'a str>,
     pub data: Option<&'a [u8]>,
     /// A diagnostic text for people.
     pub reason_string: Option<&'a str>,
-    /// In wire order.
+    /// The User Properties, in wire order.
     pub user_properties: UserProperties<'a>,
 }

@@ -221,8 +221,9 @@ pub struct PublishProperties<'a> {
     pub(crate) own: Own,
 }
 
-/// Where a block has the properties that are not forwarded: topic alias, message expiry, subscription identifiers and will
-/// delay. Recorded during decoding, because a block may have 100,000 properties and should be scanned only once.
+/// The positions in a property block of the properties that are not forwarded unchanged: topic alias, message expiry,
+/// subscription identifiers and will delay. Recorded during decoding, because a block may have 100,000 properties and should
+/// be scanned only once.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Own {
     count: u32,

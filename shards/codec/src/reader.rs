@@ -129,7 +129,7 @@ impl<'a> Reader<'a> {
         self.string().map(|_| ())
     }
 
-    /// Never 0: [MQTT-2.3.1-1] [MQTT5-2.2.1-3]
+    /// Reads a packet id, which must not be 0: [MQTT-2.3.1-1] [MQTT5-2.2.1-3]
     #[inline]
     pub(crate) fn packet_id(&mut self) -> Result<PacketId, DecodeError> {
         let id = self.u16()?;

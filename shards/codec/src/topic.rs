@@ -24,8 +24,8 @@ impl fmt::Display for InvalidTopic {
 
 impl std::error::Error for InvalidTopic {}
 
-/// A topic name that exists is valid: not empty `[MQTT-4.7.3-1]`, no NUL `[MQTT-4.7.3-2]`, no wildcards
-/// `[MQTT-3.3.2-2]`, at most 65,535 bytes `[MQTT-4.7.3-3]`.
+/// A validated topic name: not empty `[MQTT-4.7.3-1]`, no NUL `[MQTT-4.7.3-2]`, no wildcards `[MQTT-3.3.2-2]`, at most
+/// 65,535 bytes `[MQTT-4.7.3-3]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct TopicName<'a>(&'a str);
 
@@ -52,7 +52,8 @@ impl<'a> TopicName<'a> {
         Self(name)
     }
 
-    /// Parses a name from the wire. A NUL gets another error than the other faults.
+    /// Parses a name from the wire. A NUL is [`ErrorKind::NulInString`]; a wildcard or an empty name is
+    /// [`ErrorKind::TopicName`].
     #[inline]
     pub(crate) fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
         // [MQTT-1.5.3-1] [MQTT-1.5.3-3] [MQTT-3.3.2-1] [MQTT5-1.5.4-1] [MQTT5-1.5.4-3] [MQTT5-3.3.2-1]
@@ -129,9 +130,8 @@ fn level_count(text: &str) -> usize {
     1 + text.bytes().filter(|&b| b == b'/').count()
 }
 
-/// A topic filter that exists is valid: wildcards stand alone in their level, `#` is last
-/// `[MQTT-4.7.1-1] [MQTT-4.7.1-2] [MQTT-4.7.1-3]`, and a shared one has a group name and a filter
-/// `[MQTT5-4.8.2-1] [MQTT5-4.8.2-2]`.
+/// A validated topic filter: wildcards stand alone in their level, `#` is last `[MQTT-4.7.1-1] [MQTT-4.7.1-2]
+/// [MQTT-4.7.1-3]`, and a shared one has a group name and a filter `[MQTT5-4.8.2-1] [MQTT5-4.8.2-2]`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct TopicFilter<'a> {
     full: &'a str,

@@ -16,7 +16,8 @@ pub(crate) struct Valid {
     pub(crate) version: Version,
     pub(crate) bytes: &'static [u8],
     pub(crate) packet: Packet<'static>,
-    /// Encoding the packet gives exactly these bytes. False for rows that spell out a default.
+    /// Encoding the packet gives exactly these bytes. False for rows in another valid form, such as one that spells out a
+    /// default.
     pub(crate) encoded_so: bool,
 }
 
@@ -462,7 +463,7 @@ pub(crate) fn valid() -> Vec<Valid> {
         }),
     );
 
-    // equivalent packets with a longer encoding, or with properties in another order
+    // other valid forms: a longer encoding, properties in another order, or flags that 3.1 ignores
     let mut row = |name, version, bytes: &'static [u8], packet| {
         rows.push(Valid { name, version, bytes, packet, encoded_so: false });
     };

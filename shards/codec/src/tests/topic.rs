@@ -174,7 +174,7 @@ fn filters_match_names() {
         ("a/b", "a"),
         ("a", "a/b"),
         ("a/b/#", "a"),
-        // [MQTT-4.7.3-4] [MQTT5-4.7.3-4]: nothing is made equal
+        // [MQTT-4.7.3-4] [MQTT5-4.7.3-4]: matching normalizes neither case nor slashes
         ("Accounts", "accounts"),
         ("a/", "a"),
         ("/a", "a"),
