@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Holds the start of an incomplete packet between two reads.
+//! Holds the bytes that one read leaves for the next: an incomplete packet, or whole packets that have to wait.
 //!
-//! An idle connection holds nothing, and neither does one whose packets arrive whole.
+//! An idle connection holds nothing, and neither does one whose packets arrive whole and are handled at once.
 
 /// From this size on a packet is collected in a buffer of its own, which then becomes the shared payload (bytes).
 pub const LARGE_PACKET_BYTES_MIN: usize = 16 * 1024;

@@ -33,7 +33,7 @@ enum Subject {
     Request,
     /// WebSocket frames after a valid upgrade request.
     Frames,
-    /// Commands to a client that keeps to the rules.
+    /// A valid WebSocket client, whose frames the input's bytes select.
     Client,
     /// A connection to a TLS listener.
     Hello,

@@ -9,7 +9,7 @@
 //! ```
 //!
 //! * Each layer takes bytes in pieces of any size and returns bytes. No layer waits, reads a clock or owns a descriptor.
-//! * A length that a peer announces allocates nothing: memory follows the received bytes, and an idle connection holds none.
+//! * The memory in use follows the received bytes, not the length that a peer announces. An idle connection holds no buffer.
 //! * Plain TCP carries MQTT unchanged, so such a connection has no [`Transport`] at all.
 //! * Nothing here knows sockets, so another source of bytes, such as a QUIC stream, can use the same layers.
 #![forbid(unsafe_code)]

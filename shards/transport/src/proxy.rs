@@ -62,7 +62,7 @@ pub enum ProxyError {
     Address,
     /// Version 1: a port that is no decimal number up to 65,535, or is written with zeros in front.
     Port,
-    /// A version other than 1 and 2.
+    /// A binary header whose version is not 2.
     Version,
     /// Version 2: neither LOCAL nor PROXY.
     Command,
@@ -318,7 +318,7 @@ fn v2_source<const N: usize, A: From<[u8; N]> + Into<IpAddr>>(
     Some(SocketAddr::new(source, u16::from_be_bytes(*port)))
 }
 
-/// PP2_TYPE_CRC32C
+/// The type of the extension that holds the header's checksum (`PP2_TYPE_CRC32C`).
 const EXTENSION_CRC32C: u8 = 3;
 
 /// Checks that each extension's type, length and value fit the header. Extensions are ignored, except that a checksum is

@@ -107,7 +107,7 @@ impl Transport {
     /// Creates the layers for a new connection; `None` if there is no layer.
     ///
     /// # Errors
-    /// If the TLS configuration cannot serve any version.
+    /// If rustls refuses the TLS configuration.
     pub fn new(layers: &Layers) -> Result<Option<Self>, TransportError> {
         if !layers.proxy && layers.tls.is_none() && layers.websocket.is_none() {
             return Ok(None);
@@ -347,7 +347,7 @@ impl Transport {
     }
 }
 
-/// RFC 6455, section 7.4.1.
+/// Status codes of a WebSocket Close frame (RFC 6455, section 7.4.1).
 const NORMAL_CLOSURE: u16 = 1000;
 const GOING_AWAY: u16 = 1001;
 

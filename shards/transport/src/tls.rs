@@ -2,8 +2,8 @@
 //! The server's side of TLS 1.2 and 1.3, over rustls' unbuffered connection.
 //!
 //! In that form rustls has no buffers of its own. Bytes are decrypted where they were read, and this module holds only the
-//! records of an incomplete record or handshake message. After an error rustls is not called again: it would expect the
-//! failed bytes once more, and panics without them.
+//! bytes of an incomplete record or handshake message. After an error rustls is only asked for its alert, and gets no more
+//! input: it would expect the failed bytes once more, and panics without them.
 
 use std::fmt;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ mod record_size;
 pub struct Terms {
     /// Certificate, versions and ticketer.
     pub config: Arc<ServerConfig>,
-    /// The verifier of client certificates, if clients must present one. The same verifier as in `config`.
+    /// The verifier of client certificates, if the listener asks for them. The same verifier as in `config`.
     pub clients: Option<Arc<dyn ClientCertVerifier>>,
 }
 
@@ -61,7 +61,8 @@ impl From<Error> for TlsError {
     }
 }
 
-/// A record's header, its tag, and what 1.2 or 1.3 add to a fragment (bytes).
+/// The room reserved in each record beside its plaintext: for the header, the tag, and what else TLS 1.2 or 1.3 adds
+/// (bytes).
 const RECORD_OVERHEAD_BYTES: usize = 64;
 /// The initial buffer size for a handshake message. For a longer one, such as a certificate, rustls reports the size it
 /// needs.
@@ -110,7 +111,7 @@ impl Tls {
     /// The TLS state of a new connection.
     ///
     /// # Errors
-    /// If the configuration cannot serve any version.
+    /// If rustls refuses the configuration, for example its `max_fragment_size`.
     pub fn new(terms: &Terms) -> Result<Self, TlsError> {
         Ok(Self {
             connection: UnbufferedServerConnection::new(terms.config.clone())?,
@@ -127,7 +128,7 @@ impl Tls {
     /// tickets and alerts to `answer`. A resumed client's certificate must be valid at the time `wall_ms`.
     ///
     /// # Errors
-    /// The connection is over; `answer` ends with the alert that says so.
+    /// The connection is over. If there is an alert for the peer, `answer` ends with it.
     pub fn handle_bytes(
         &mut self,
         socket: &mut [u8],

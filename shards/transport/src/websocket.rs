@@ -69,7 +69,8 @@ impl WebSocket {
     ///
     /// # Errors
     /// When the peer broke a rule. `mqtt` and `answer` hold the results up to the error, and `answer` ends with an HTTP
-    /// error or a Close frame. Send it and close the connection; further calls return the same error.
+    /// error or a Close frame, unless Close was sent before. Send it and close the connection; further calls return the same
+    /// error.
     pub fn handle_bytes(
         &mut self,
         socket: &mut [u8],

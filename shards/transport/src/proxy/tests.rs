@@ -328,7 +328,7 @@ fn v2_takes_a_header_whose_checksum_is_right() {
 #[test]
 fn v2_refuses_a_header_that_is_damaged() {
     let whole = with_checksum(&extension(2, b"a"), &extension(1, b"mqtt"));
-    // its addresses, then the values of the extensions
+    // damages each byte of the header's addresses, then of the extensions' values
     for at in (16..28).chain([31]).chain(35..39).chain(42..46) {
         let mut bytes = whole.clone();
         bytes[at] ^= 1;

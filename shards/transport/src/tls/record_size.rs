@@ -12,8 +12,8 @@ const HEADER_BYTES: usize = 5;
 const RECORD_BYTES_MIN: usize = 64;
 /// A requested limit of this size or more has no effect.
 const FULL_RECORD_BYTES: usize = 16 * 1024;
-/// At most this much of a ClientHello is awaited. It is copied at each read, so this bounds the work for a client that sends
-/// it byte by byte.
+/// No further record of a ClientHello is awaited once it has this many bytes. The ClientHello is copied at each read, so
+/// this bounds the work for a client that sends it byte by byte.
 const HELLO_BYTES_MAX: usize = 4096;
 const HELLO_RECORDS_MAX: usize = 16;
 
@@ -33,7 +33,7 @@ pub fn max_fragment_size(record_bytes: usize) -> usize {
 pub(super) enum Request {
     /// More of the ClientHello has to come.
     Incomplete,
-    /// The client requests no limit, or sent no valid ClientHello, which rustls will then reject.
+    /// No usable limit was found in the part of the ClientHello that was read, or the bytes are no ClientHello.
     None,
     Bytes(usize),
 }
@@ -65,9 +65,9 @@ pub(super) fn request(mut socket: &[u8]) -> Request {
 
 /// The type and data of each extension, as far as `hello` goes.
 fn extensions(hello: &[u8]) -> Option<impl Iterator<Item = (usize, &[u8])>> {
-    // length, version and random
+    // skips the length, version and random
     let mut rest = hello.strip_prefix(&[CLIENT_HELLO])?.get(3 + 2 + 32..)?;
-    // session id, cipher suites and compression methods
+    // skips the session id, cipher suites and compression methods
     for width in [1, 2, 1] {
         take_vector(&mut rest, width)?;
     }

@@ -13,7 +13,7 @@ use rustls::{
 
 use super::*;
 
-/// An authority, and what it signs.
+/// A certificate authority for tests.
 pub(crate) struct Authority(CertifiedIssuer<'static, KeyPair>);
 
 impl Authority {
@@ -39,7 +39,8 @@ impl Authority {
     }
 }
 
-/// Terms with a certificate for `localhost`; with `clients`, theirs must be of that authority.
+/// Terms with a certificate for `localhost`; with `clients`, each client must present a certificate signed by that
+/// authority.
 pub(crate) fn terms(authority: &Authority, clients: Option<&Authority>) -> Terms {
     let provider = Arc::new(ring::default_provider());
     let (certificate, key) = authority.sign("localhost");
@@ -85,7 +86,7 @@ pub(crate) fn client_config(
     })
 }
 
-/// Both ends, and the bytes that the server got out of it.
+/// A TLS client and server, with the plaintext that the server (`plain`) and the client (`heard`) have received.
 struct Pair {
     client: ClientConnection,
     server: Tls,

@@ -28,7 +28,7 @@ pub enum WebSocketError {
     Key,
     /// The page is of an origin that may not connect.
     Origin,
-    /// `mqtt` is not among the subprotocols.
+    /// Neither `mqtt` nor `mqttv3.1` is among the offered subprotocols.
     Subprotocol,
 
     // Errors in frames, answered with Close.
@@ -53,7 +53,8 @@ pub enum WebSocketError {
     /// The reason in a Close frame is not UTF-8.
     CloseReason,
 
-    /// The request comes from a trusted reverse proxy, and its X-Forwarded-For is not a list of addresses.
+    /// The request comes from a trusted reverse proxy, and its X-Forwarded-For is not a list of addresses. Answered with
+    /// HTTP 400, like the errors in the upgrade request above.
     ForwardedFor,
 }
 

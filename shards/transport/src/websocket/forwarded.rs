@@ -45,7 +45,8 @@ impl Forwarding {
         self.client
     }
 
-    /// The client is the rightmost of `entries` that is no proxy. If all are, it is the leftmost; without any, the peer.
+    /// Determines the client's address: the rightmost of the `X-Forwarded-For` `entries` that is no trusted proxy. If all
+    /// are, it is the leftmost; without any, the peer.
     pub(super) fn follow<'a>(
         &mut self,
         entries: impl DoubleEndedIterator<Item = &'a [u8]>,
@@ -68,7 +69,8 @@ impl Forwarding {
     }
 }
 
-/// `192.0.2.7`, `2001:db8::7` or `[2001:db8::7]`, which get port 0; `192.0.2.7:4711` or `[2001:db8::7]:4711`.
+/// Parses one entry of `X-Forwarded-For`: `192.0.2.7`, `2001:db8::7` or `[2001:db8::7]`, which get port 0; `192.0.2.7:4711`
+/// or `[2001:db8::7]:4711`.
 fn address(entry: &[u8]) -> Option<SocketAddr> {
     let text = str::from_utf8(entry).ok()?;
     let bracketed = || {

@@ -11,7 +11,7 @@ use super::WebSocketError;
 /// Bytes that [`super::WebSocket::header`] appends at most.
 pub const HEADER_BYTES_MAX: usize = 10;
 
-/// A client's header has a mask too.
+/// The longest frame header of a client, which also has a four-byte mask.
 const CLIENT_HEADER_BYTES_MAX: usize = HEADER_BYTES_MAX + 4;
 const CONTROL_BYTES_MAX: u8 = 125;
 /// At most this many pings of one read are answered.
@@ -50,7 +50,7 @@ enum Part {
         missing: u64,
         mask: [u8; 4],
     },
-    /// `payload.len() + missing <= 125`; `payload` stays empty when all comes at once.
+    /// The payload of a control frame; `payload.len() + missing <= 125`. `payload` stays empty if one read has all of it.
     Control {
         opcode: Opcode,
         missing: u8,
@@ -195,7 +195,7 @@ impl Frames {
     }
 }
 
-/// Section 5.2.
+/// The parsed header of a client's frame (RFC 6455 section 5.2).
 struct ClientHeader {
     opcode: Opcode,
     is_final: bool,
@@ -206,7 +206,7 @@ struct ClientHeader {
 }
 
 impl ClientHeader {
-    /// `None`: more bytes are needed; never with [`CLIENT_HEADER_BYTES_MAX`] of them.
+    /// Parses a header. `None`: more bytes are needed, which never happens with [`CLIENT_HEADER_BYTES_MAX`] bytes.
     fn parse(bytes: &[u8], in_message: bool) -> Result<Option<Self>, WebSocketError> {
         let Some((&first, rest)) = bytes.split_first() else {
             return Ok(None);

@@ -12,10 +12,10 @@ use tungstenite::handshake::derive_accept_key;
 
 use super::{Forwarding, Origins, WebSocketError};
 
-/// Bytes of the request head, from its method to its empty line. Browsers send all cookies of a site.
+/// The largest request head, from its method to its empty line (bytes). Browsers send all cookies of a site.
 pub const HEAD_BYTES_MAX: usize = 32 * 1024;
 
-/// A browser sends about 15, a proxy adds a few.
+/// The most headers that a request may have. A browser sends about 15, and a proxy adds a few.
 const HEADERS_MAX: usize = 64;
 
 /// The subprotocol names of MQTT, the preferred one first.
@@ -85,7 +85,7 @@ impl Handshake {
         Ok(None)
     }
 
-    /// The buffer doubles, but not beyond what a head may have.
+    /// Appends to the buffered head. The buffer doubles, up to [`HEAD_BYTES_MAX`].
     fn keep(&mut self, bytes: &[u8]) {
         let needed = self.head.len() + bytes.len();
         if needed > self.head.capacity() {
@@ -211,7 +211,7 @@ impl<'a> Headers<'a> {
         }
     }
 
-    /// A list may go on in further headers of its name (RFC 9110 5.6.1).
+    /// The comma-separated elements of all headers with this name (RFC 9110 5.6.1).
     fn elements(&self, name: &'static str) -> impl DoubleEndedIterator<Item = &'a [u8]> {
         self.all(name)
             .flat_map(|value| value.split(|&byte| byte == b','))

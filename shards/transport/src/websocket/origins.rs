@@ -8,7 +8,7 @@
 use std::fmt;
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-/// The rule of a listener.
+/// The origins from which a listener accepts WebSocket requests.
 #[derive(Clone, Debug, Default)]
 pub struct Origins(Rule);
 
@@ -43,8 +43,8 @@ impl fmt::Display for InvalidOrigin {
 impl std::error::Error for InvalidOrigin {}
 
 impl Origins {
-    /// Accepts those of `allowed`; `*` stands for all of them, `null` for pages that have none. If `allowed` is empty
-    /// all are accepted, or with `loopback_only` those whose host is this machine.
+    /// A rule that accepts the origins in `allowed`. `*` stands for every origin, and `null` for pages without one. If
+    /// `allowed` is empty, every origin is accepted, or with `loopback_only` those whose host is this machine.
     ///
     /// # Errors
     /// When an entry is not an origin.

@@ -266,7 +266,7 @@ fn another_method_is_told_which_there_is() {
 
 #[test]
 fn other_protocols_are_refused_at_their_first_byte() {
-    // TLS, MQTT, an empty line, a frame
+    // the first bytes of TLS, MQTT, an empty line and a WebSocket frame
     for first in [b"\x16", b"\x10", b"\n", b"\x82"] {
         let mut client = Client::new();
         assert_eq!(client.send(first), Err(WebSocketError::Request));
@@ -409,7 +409,7 @@ fn the_ping_of_the_rfc_is_answered_with_its_payload() {
     assert_eq!(client.answer, b"\x8a\x05\x48\x65\x6c\x6c\x6f");
 }
 
-// all of them are of binary frames: [MQTT-6.0.0-1] [MQTT5-6.0.0-1]
+// the server sends only binary frames: [MQTT-6.0.0-1] [MQTT5-6.0.0-1]
 #[test]
 fn the_headers_of_256_bytes_and_64_kib_are_those_of_the_rfc() {
     let client = Client::open();
