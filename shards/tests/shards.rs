@@ -43,7 +43,7 @@ const fn setup(shards: u8, runtime: Runtime, doubles: bool) -> Setup {
 }
 
 impl Setup {
-    /// Scales a count down with the doubles, where each packet waits for a late verdict.
+    /// Scales a count down if `doubles` is set, because each packet then waits for the auth provider's late answer.
     const fn count(self, count: u32) -> u32 {
         if self.doubles { count / 256 + 5 } else { count }
     }
@@ -156,7 +156,7 @@ impl Broker {
         Self::on(setup, change, |_| {})
     }
 
-    /// `equip` changes each shard's ports.
+    /// Starts a broker. `change` edits its configuration, and `equip` each shard's [`Ports`].
     fn on(setup: Setup, change: impl FnOnce(&mut Config), equip: impl Fn(&mut Ports)) -> Self {
         let config = config(setup, change);
         let mailboxes = (0..setup.shards).map(|_| mailbox::polled().expect("an eventfd"));
@@ -218,7 +218,7 @@ impl Broker {
             .collect()
     }
 
-    /// Orders the first shard to publish these below `$SYS/`, and waits until it has.
+    /// Orders the first shard to publish these (topic, payload) pairs as retained `$SYS/` messages, and waits until it has.
     fn system(&self, messages: impl Iterator<Item = (String, Vec<u8>)>) {
         let messages = messages.map(|(topic, payload)| {
             Arc::new(Message {
@@ -693,7 +693,7 @@ fn a_drain_publishes_wills_and_says_goodbye() {
         opening.send(&[0x10]);
         broker.step(DrainStep::Wills);
         for will_subscriber in &mut will_subscribers {
-            // no properties
+            // the will, as a 5.0 PUBLISH without properties
             assert_eq!(
                 will_subscriber.packet(),
                 (0x30, b"\x00\x03end\x00it".to_vec())
@@ -767,7 +767,7 @@ fn a_shard_waits_when_only_its_clients_can_act() {
     settle(&mut shard);
 }
 
-/// In a process of its own, since the limit of file descriptors is the whole process's.
+/// Runs in a child process, because the limit on file descriptors applies to the whole process.
 #[test]
 fn a_listener_pauses_without_descriptors_and_goes_on() {
     const NAME: &str = "a_listener_pauses_without_descriptors_and_goes_on";
@@ -805,7 +805,7 @@ fn a_listener_pauses_without_descriptors_and_goes_on() {
     let next = std::fs::File::open("/dev/null")
         .expect("a file")
         .as_raw_fd();
-    // room for the client's socket, none for the broker's
+    // the limit leaves a file descriptor for the client's socket, and none for the broker to accept it
     let tight = Rlimit {
         current: Some(next as u64 + 1),
         ..limit
@@ -951,9 +951,10 @@ fn every_gauge_comes_back_to_nothing() {
         assert_eq!(sum(|n| n.inflight), u64::from(messages / 2), "{setup:?}");
         assert_eq!(sum(|n| n.clients_connected), 2);
         assert_eq!(sum(|n| n.connections_opening), 0);
-        // CONNACK, SUBACK, PUBLISH and PINGRESP; CONNACK and PUBACK
+        // the subscriber got CONNACK, SUBACK, the PUBLISHes and PINGRESP; the publisher got CONNACK and the PUBACKs
         assert_eq!(sum(|n| n.packets_sent), 4 + 2 * u64::from(messages));
-        // CONNECT, SUBSCRIBE, PUBACK and PINGREQ; CONNECT and PUBLISH. Each counts once, whichever shard accepted it
+        // the subscriber sent CONNECT, SUBSCRIBE, the PUBACKs and PINGREQ; the publisher sent CONNECT and the PUBLISHes. A
+        // CONNECT counts once, whichever shard accepted its connection
         assert_eq!(
             sum(|n| n.packets_received),
             4 + u64::from(messages / 2) + u64::from(messages),

@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Broadcasts to offline sessions reach the store in slices, and are acknowledged behind the last one.
+//! A broadcast is a message for many offline sessions. Its copies reach the store over several commits (*slices*), and its
+//! publisher is acknowledged after the last.
 
 use corqtt_port::store::Op;
 use corqtt_session::Change;
@@ -66,7 +67,7 @@ fn broadcast(broker: &Broker, store: &Recording, shard: u64, payload: &[u8]) -> 
     publisher
 }
 
-/// Answers the batch that is on its way, and waits for the next one.
+/// Reports the store's pending batch as durable, and waits for the shard's next batch.
 pub(super) fn commit(store: &Recording, broker: &Broker) {
     let before = store.batches().len();
     store.answer(broker);
@@ -152,7 +153,7 @@ fn a_publisher_that_outruns_the_store_waits_and_a_small_one_does_not() {
     const SENT: usize = 2400;
     let store = Recording::default();
     let broker = store.broker(1, |_| {});
-    // too few for a broadcast
+    // too few sessions for a message to count as a broadcast, whose copies would be stored over several commits
     for number in 0..60 {
         broker.sleeper(&format!("s{number}"), "many", 1);
     }

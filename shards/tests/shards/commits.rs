@@ -13,7 +13,8 @@ use super::client::{connect_bytes, packet, publish_bytes, subscribe_bytes};
 use super::frozen::Frozen;
 use super::*;
 
-/// The commit delay holds a few messages in flight for this long, and acknowledgements for `ACKS_HOLD`.
+/// How long a shard delays the commit of a few in-flight messages, in case their clients acknowledge them first. `ACKS_HOLD`
+/// is the same delay for the commit of clients' acknowledgements.
 const INTERVAL: Duration = Duration::from_millis(16);
 const ACKS_HOLD: Duration = Duration::from_millis(200);
 
@@ -405,7 +406,7 @@ fn a_message_of_a_group_is_never_without_a_member_or_a_record() {
     }
 }
 
-/// A member of the same group whose session ends with its connection.
+/// A member of the shared group `g` of `t` whose session ends with its connection.
 fn guest(broker: &Broker, id: &str) -> Client {
     let mut client = Client::open(broker.address);
     client.send(&persistent_connect(id, true, 0, 9));
@@ -655,7 +656,8 @@ fn a_will_leaves_the_store_with_a_record_of_who_is_still_to_get_it() {
     assert_eq!(count(settled.expect("somebody has it"), is_enqueued), 1);
 }
 
-/// Otherwise the will `dead` could be the last message that subscribers get from a connected client.
+/// The old connection's will must come before the new connection's messages. Otherwise the will `dead` could be the last
+/// message that subscribers get from a connected client.
 #[test]
 fn who_takes_its_own_connection_over_goes_on_behind_its_will() {
     let store = Recording::default();
@@ -883,7 +885,7 @@ fn an_acknowledgement_is_written_without_the_messages_in_flight() {
         assert_eq!(here.packet().0, 0x90);
         let before = broker.store.batches().len();
 
-        // the second message starts the delay and is acknowledged in time; the third is in flight, but not late
+        // the second message starts the commit delay and is acknowledged within it; the third stays in flight
         publish(broker, 2);
         let cancelled = puback_for_next(&mut here);
         publish(broker, 3);
@@ -906,7 +908,8 @@ fn an_acknowledgement_is_written_without_the_messages_in_flight() {
     });
 }
 
-/// The messages move over several turns, and only the first turn's batch has the member's departure, which is never held.
+/// The messages move to the other member over several turns. Only the first turn's batch has the disconnect of `first`,
+/// which is committed at once; the commits of the later turns may be delayed.
 #[test]
 fn a_group_message_does_not_leave_its_member_while_the_new_copy_is_held_back() {
     const MOVED: usize = 700;
@@ -1357,7 +1360,8 @@ fn persistent_with_will(id: &str) -> Vec<u8> {
 /// QoS 2 messages in flight to each client of [`flights`].
 const FLIGHT: u16 = 1 << 12;
 
-/// Connects so many clients and fills their flights. Also returns the packets that acknowledge one client's whole flight.
+/// Connects `clients` subscribers, each with [`FLIGHT`] QoS 2 messages in flight. Also returns the PUBRECs for all messages
+/// of one client.
 fn flights(broker: &Broker, clients: usize) -> (Vec<Client>, Vec<u8>) {
     let mut clients: Vec<Client> = (0..clients)
         .map(|number| {
@@ -1392,7 +1396,8 @@ fn hang(store: &Recording, broker: &Broker) {
     store.await_that(|batches| batches.len() > before);
 }
 
-/// Connects so many clients, which acknowledge their whole flights and then send `last`, while the store does not answer.
+/// Connects `clients` subscribers, which send PUBREC for their [`FLIGHT`] messages and then `last`, while the store does not
+/// answer.
 fn long_flights(store: &Recording, broker: &Broker, clients: usize, last: &[u8]) -> Vec<Client> {
     let (mut clients, acks) = flights(broker, clients);
     hang(store, broker);
@@ -1493,7 +1498,7 @@ fn who_comes_back_during_a_long_commit_gets_its_pubrels_in_order() {
     let mut again = Client::open(broker.address);
     again.send(&persistent_connect("c", false, 600, 9));
     assert_eq!(client.packet().0, 0xE0);
-    // a long batch collects while the store commits the previous one
+    // a batch of many operations collects while the store commits the previous batch
     let before = store.batches().len();
     store.answer(&broker);
     store.await_that(|batches| batches.len() > before);

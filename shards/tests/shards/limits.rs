@@ -18,7 +18,7 @@ impl Broker {
         found.iter().map(|(_, n)| n).sum()
     }
 
-    /// Waits until a limit has been reached so many times.
+    /// Waits until the limit named `reason` has been reached `times` times.
     fn until_limited(&self, reason: &str, times: u64) {
         let deadline = Instant::now() + DEADLINE;
         while self.limited(reason) < times {
@@ -66,7 +66,7 @@ fn publish_v5(first: u8, topic: &str, id: u16, payload: &[u8]) -> Vec<u8> {
     packet(first, &body)
 }
 
-/// The reason code of PUBACK for one retained message.
+/// Publishes one retained QoS 1 message, and returns the reason code of its PUBACK.
 fn retain(client: &mut Client, topic: &str, payload: &[u8]) -> u8 {
     client.send(&publish_v5(0x33, topic, 1, payload));
     let (kind, body) = client.packet();
@@ -182,7 +182,7 @@ fn who_publishes_too_fast_is_read_no_faster_than_that() {
             assert_eq!(client.packet(), (0x40, id.to_be_bytes().to_vec()));
         }
         assert_eq!(client.packet().0, 0xD0, "the ping waited behind them");
-        // the burst, and then ten a second
+        // the first `RATE` messages pass at once, and the others at `RATE` per second
         let least = Duration::from_millis((u64::from(MESSAGES) - RATE) * 1000 / RATE - 100);
         assert!(began.elapsed() >= least, "{setup:?} {:?}", began.elapsed());
         assert!(broker.limited("publish-rate") > 0);
@@ -327,7 +327,7 @@ fn what_the_process_takes_beside_is_memory_that_clients_do_not_have() {
         waiting += 1;
         assert!(waiting * PAYLOAD <= 4 << 20);
     }
-    // the waiting messages fill at least half of the limit, less the room for the process and the margin
+    // however much the process takes for itself, queued messages may fill over a quarter of the 8 MiB limit
     assert!(waiting * PAYLOAD > 2 << 20, "{waiting}");
     broker.drain(publisher);
 }
@@ -526,7 +526,7 @@ fn what_is_half_sent_below_mqtt_is_closed_too() {
     broker.drain(clients);
 }
 
-/// A client that connects while memory may be full.
+/// Connects a client of 5.0, and retries while the broker refuses it because memory is full.
 fn client_v5_when_let_in(broker: &Broker, n: usize) -> Client {
     let deadline = Instant::now() + DEADLINE;
     loop {
@@ -635,7 +635,7 @@ fn full_memory_leaves_each_client_a_few_short_filters() {
     let mut eager = broker.client("eager");
     let mut modest = broker.client("modest");
     let granted = subscribe_until_full(&mut eager);
-    // what fits into 1 MiB less the reserves
+    // how many filters of 10,000 bytes fit into 1 MiB, less the broker's reserves
     assert!((75..=90).contains(&granted), "{granted}");
     assert!(broker.limited("memory-max") > 0);
     assert_eq!(broker.limited("memory-max-subscription"), 1);
@@ -670,7 +670,7 @@ fn small_messages_are_retained_up_to_their_part_of_memory() {
     let retained_count = (0..1000)
         .take_while(|number| retains(*number, 1000))
         .count();
-    // 1,200 bytes each, in three quarters of 1 MiB less the reserves
+    // each message takes about 1,200 bytes, and they may fill three quarters of 1 MiB less the broker's reserves
     assert!((480..=560).contains(&retained_count), "{retained_count}");
     assert!(retains(0, 1000), "in the place of the last one");
     assert!(!retains(0, 2020));
@@ -696,7 +696,7 @@ fn a_large_message_for_many_slow_readers_counts_once() {
         .map(|n| broker.subscriber(&format!("r{n}"), "image", 0))
         .collect();
     let mut publisher = broker.client("publisher");
-    // more than the kernel buffers for each of them, and together ten times memory-max
+    // more than the kernel buffers for each reader; counted once per reader, it would be 16 times memory-max
     for _ in 0..4 {
         publisher.send(&publish_bytes(0x30, "image", 0, &vec![b'x'; 1 << 20]));
     }
@@ -791,7 +791,7 @@ fn the_payload_of_a_will_counts_once_it_is_published() {
     will.extend(PAYLOAD.to_be_bytes());
     will.resize(will.len() + usize::from(PAYLOAD), b'x');
     let mut with_will_client = Client::open(broker.address);
-    // with a will that is retained
+    // 0x26: a clean session with a retained will
     with_will_client.send(&connect_bytes(4, "testator", 0x26, &will));
     assert_eq!(with_will_client.packet().0, 0x20);
     drop(with_will_client);
@@ -873,7 +873,7 @@ fn levels_aliases_and_sizes_are_counted_where_they_close_a_connection() {
         TOO_MUCH,
         "alias-bytes",
     );
-    // type and length, topic with its length, properties
+    // the payload that fills 100 bytes beside the fixed header (2), the topic (3) and the property length (1)
     let full = 100 - 2 - 3 - 1;
     edge(
         &publish_v5(0x30, "t", 0, &vec![0; full]),

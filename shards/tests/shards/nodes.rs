@@ -73,7 +73,7 @@ impl End {
         }
     }
 
-    /// The next change of interest, with its shard and item number.
+    /// The next change in the filters that a shard has subscribers for, with its shard and item number.
     fn interest(&self) -> (ShardId, u64, Interest) {
         self.take(|message| match message {
             ToShard::Batch(batch) => match &batch.items[..] {
@@ -135,7 +135,7 @@ impl End {
         })
     }
 
-    /// Whether nothing has been sent on the stream.
+    /// Whether the stream has no batch that the test has not taken yet.
     fn is_quiet(&self) -> bool {
         let mut more = Vec::new();
         self.from.drain(&mut more);
@@ -171,7 +171,7 @@ impl Member {
         Self::equipped(setup, change, |ports| ports.lease.clone_from(&lease))
     }
 
-    /// `equip` changes each shard's ports.
+    /// Starts a node. `change` edits its configuration, and `equip` each shard's [`Ports`].
     fn equipped(
         setup: Setup,
         change: impl FnOnce(&mut Config),
@@ -217,7 +217,7 @@ impl Member {
         }));
     }
 
-    /// Subscribes a new client, and confirms its interest as the cluster state.
+    /// Subscribes a new client, and acknowledges its filter in place of the cluster state, so that SUBACK is sent.
     fn subscriber(&self, id: &str, filter: &str, qos: u8) -> Client {
         let mut client = self.broker.client(id);
         client.send(&subscribe_bytes(1, filter, qos));
@@ -228,7 +228,7 @@ impl Member {
         client
     }
 
-    /// Tells all shards a peer's interest.
+    /// Tells all shards that the peer `node` has subscribers for `filter`. `first` is the item's number on the stream.
     fn wants(&self, node: usize, first: u64, filter: &str, want: Want) {
         for shard in 0..self.broker.inboxes.len() {
             let interest = Interest {
@@ -534,7 +534,7 @@ fn a_groups_message_does_not_go_to_a_node_that_is_not_there() {
 
 #[test]
 fn what_clean_sessions_of_a_node_that_is_gone_want_leaves_room_for_the_others() {
-    // with the doubles, each publish would wait for a late verdict
+    // with `doubles`, each of the 33,000 publishes would wait for the auth provider's late answer
     let prompt = SOME.into_iter().filter(|setup| !setup.doubles);
     each(&prompt.collect::<Vec<_>>(), |setup| {
         let member = Member::start(setup);
@@ -759,7 +759,8 @@ fn a_copy_is_retained_when_it_is_marked_unless_there_is_a_newer_one() {
     });
 }
 
-/// The first node knows of the subscription already, the second one does not.
+/// The first peer knows of the subscription and sends its message live. The second peer does not, and sends a newer message
+/// only to be retained. The client must get both.
 #[test]
 fn what_is_retained_behind_a_live_message_is_not_taken_for_that_one() {
     each(&SOME, |setup| {

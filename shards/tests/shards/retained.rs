@@ -282,7 +282,7 @@ fn a_session_gets_what_its_last_connection_had_no_room_for() {
         client.send(&subscribe_to(&[0, 1, 0], filters.into_iter(), 1));
         assert_eq!(client.packet(), (0x90, vec![0, 1, 0, 1, 1]));
         let mut got = HashSet::new();
-        // some messages come twice
+        // a message that was in flight at a reconnect comes twice, so count distinct topics
         while got.len() < topics as usize {
             let (_, body) = client.packet();
             let end = 2 + usize::from(body[1]);

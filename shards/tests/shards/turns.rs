@@ -8,7 +8,7 @@ use super::*;
 const STEP_MAX: u64 = 1100;
 /// Bytes of one read.
 const READ: usize = 64 * 1024;
-/// The length of a long job.
+/// The filters, groups or messages in a job that must take many turns.
 const MANY: u64 = 20_000;
 
 /// One shard whose turns the test runs.
@@ -50,7 +50,7 @@ impl ManualShard {
         }
     }
 
-    /// Opens a client, sends `bytes`, and runs turns until so many packets have come.
+    /// Opens a client, sends `bytes`, and runs turns until `answers` packets have come.
     fn client(&mut self, bytes: &[u8], answers: usize) -> Client {
         let mut client = Client::open(address(&self.config));
         self.exchange(&mut client, bytes, answers);
@@ -108,7 +108,7 @@ fn many_filters(first: u8, options: bool) -> Vec<u8> {
     packet(first, &body)
 }
 
-/// SUBSCRIBE to everything in so many shared groups.
+/// SUBSCRIBE to `#` in `count` shared groups.
 fn many_groups(count: u64) -> Vec<u8> {
     let mut body = vec![0, 9];
     for n in 0..count {
@@ -141,7 +141,7 @@ fn a_long_subscribe_takes_many_turns_and_is_answered_once() {
     for (first, options, end, answer) in [(0x82, true, MANY, 0x90), (0xA2, false, 0, 0xB0)] {
         let mut writer = client.same();
         let mut bytes = many_filters(first, options);
-        // a ping behind the SUBSCRIBE, which has to be handled after it
+        // a ping behind the SUBSCRIBE or UNSUBSCRIBE, which has to be handled after it
         bytes.extend([0xC0, 0]);
         let sent = std::thread::spawn(move || writer.send(&bytes));
         let mut served = 0;
@@ -325,7 +325,7 @@ fn messages_that_take_long_to_match_are_few_in_a_turn() {
     }
 }
 
-/// CONNECT of 5.0 with so many bytes of user properties.
+/// CONNECT of 5.0 with about `bytes` of user properties.
 fn large_connect(id: &str, bytes: usize) -> Vec<u8> {
     let pair = [&[0x26][..], &text("name"), &text(&"v".repeat(60_000))].concat();
     let pairs = pair.repeat(bytes / pair.len());

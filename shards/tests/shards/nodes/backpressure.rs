@@ -10,7 +10,8 @@ const CLEAN: Want = Want::Plain {
     any: true,
     persistent: false,
 };
-/// A message of this size fills the path of a [`Sending::narrow`] node, and is too large for its reserve.
+/// One message of this size fills a [`Sending::narrow`] node's path to its peer, and is too large for the room that is
+/// reserved for small messages.
 const FILLING_BYTES: usize = 1 << 20;
 
 /// One shard whose first peer is linked and wants `t/#`.
@@ -43,7 +44,7 @@ impl Sending {
         Self::start(CLEAN, settings, equip)
     }
 
-    /// Fills the path with the message 0, and holds the client's message 1.
+    /// Fills the path to the peer with message 0, and waits until the shard holds back the client's message 1.
     fn hold(&self, client: &mut Client) {
         for number in [0, 1] {
             client.send(&numbered(number, FILLING_BYTES));

@@ -19,7 +19,7 @@ const WILL: u8 = 0x0C;
 /// The raft id of the first peer.
 const PEER: u64 = 7;
 const SHARD: ShardId = ShardId(0);
-/// The cuts at which the session of `c` comes to this node, and leaves it.
+/// The Raft log indexes at which the session of `c` moves to this node, and away from it.
 const CAME: u64 = 10;
 const GOES: u64 = 20;
 
@@ -64,7 +64,7 @@ impl StoringNode {
         }
     }
 
-    /// A node with a shadow of the session of `c`, which subscribes to `t/#`.
+    /// A node to which the session of `c` is moving: its placeholder session (*shadow*) subscribes to `t/#`.
     fn shadowing() -> Self {
         let storing = Self::start(true);
         let subscription = Subscription {
@@ -131,7 +131,7 @@ impl StoringNode {
         })
     }
 
-    /// Asks for the shard's floor, and checks that no will's row is withdrawn before the reply.
+    /// Returns the answer to [`Ask::Floor`], and checks that no will is withdrawn from the cluster state before the reply.
     fn floor(&self, peer: Option<u64>) -> u64 {
         self.send(FromCluster::Ask(1, Ask::Floor { peer }));
         self.receive(|sent| {
@@ -173,7 +173,8 @@ impl StoringNode {
         client
     }
 
-    /// A fenced subscriber, for which messages of QoS 0, 2 and 1 have come since the lease ended.
+    /// A subscriber that is not served because the node's lease has ended. Messages of QoS 0, 2 and 1 have come for it
+    /// since.
     fn fenced(&self) -> Client {
         let (client, member) = (self.subscriber("t/#"), &self.member);
         self.lease.revoke();
@@ -195,7 +196,8 @@ impl StoringNode {
         });
     }
 
-    /// Checks that the will which `publish` causes keeps its row, and holds the floor, exactly until it is committed.
+    /// Checks that the will which `publish` causes stays in the cluster state, and keeps the answer to [`Ask::Floor`] at its
+    /// Raft index, exactly until it is committed.
     fn expect_row_until_commit(&self, publish: impl FnOnce()) {
         self.lease.set_applied(CAME);
         self.store.hold_from(is_posted);
