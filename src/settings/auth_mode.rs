@@ -1,11 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
-//! `auth-mode` and `acl-mode` in the file of an auth source. The default addresses of the listeners depend on the first.
+//! `auth-mode` and `acl-mode` in the file of an auth source. The default addresses of the listeners depend on `auth-mode`.
 
 use super::side_file::{self, Block};
 use super::{AuthSettings, AuthSource, AuthWay};
 
 impl AuthSource {
-    /// Reads `auth-mode` or `acl-mode`. If it is absent, comqtt's sources check nothing, and the others the user name.
+    /// Reads `auth-mode` or `acl-mode`. If the key is absent, the `file` and `jwt` sources go by the user name. The other
+    /// sources then check nothing, as in comqtt.
     pub(crate) fn mode(self, root: &mut Block<'_>, key: &'static str) -> AuthWay {
         let named = root
             .take(key)
@@ -25,7 +26,8 @@ impl AuthSource {
 }
 
 impl AuthSettings {
-    /// What identifies a client on a listener without an `auth` of its own. The source's `auth-mode` overrides `auth.way`.
+    /// What identifies a client on a listener without an `auth` of its own. Unless `auth.way` is anonymous, the source's
+    /// `auth-mode` overrides it.
     pub(super) fn effective_mode(&self) -> AuthWay {
         let Some(file) = self
             .source_file

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Builds [`ExtendedSettings`] from the values that were read, with the checks that span several values.
 //!
-//! A value that could not be read has left a problem and counts as unset here. Building therefore always finishes, and
-//! one run reports every problem.
+//! A value that could not be read has left a problem and is ignored here. Building therefore always finishes, and one
+//! run reports every problem.
 
 mod access;
 mod auth;
@@ -161,7 +161,7 @@ impl Builder<'_> {
         });
     }
 
-    /// Warns of each setting that is switched on but that corqtt ignores.
+    /// Warns of each setting that corqtt ignores, if it is set to anything but false or off.
     fn warn_of_unused(&mut self) {
         let blocks = self
             .listeners
@@ -222,7 +222,7 @@ impl Builder<'_> {
     }
 }
 
-/// The value of a duration setting that has a default in the table.
+/// The value of a duration setting that has a default in the table of settings.
 fn seconds(values: &Values, name: &str) -> Duration {
     values.duration(name).unwrap_or_default()
 }
@@ -234,7 +234,8 @@ fn to<T: TryFrom<u64>>(number: u64) -> T {
         .expect("the table's bounds are within the type; a test reads each bound")
 }
 
-/// Allows letters, digits, dots, dashes and underscores, because the node name is also a directory name.
+/// Allows 1 to 128 letters, digits, dots, dashes and underscores, with no dot or dash first, because the node name is
+/// also a directory name.
 pub(super) fn is_node_name(name: &str) -> bool {
     (1..=128).contains(&name.len())
         && !name.starts_with(['.', '-'])

@@ -12,7 +12,7 @@ impl Choice {
         self.words[0]
     }
 
-    /// Whether `text` is one of its words, in any case.
+    /// Whether `text` is one of the choice's words, ignoring upper and lower case.
     pub(super) fn matches(&self, text: &str) -> bool {
         self.words
             .iter()
@@ -154,7 +154,7 @@ choices! {
         HashClient = "hash-client",
         /// By a hash of the topic.
         HashTopic = "hash-topic",
-        /// Members near the publisher first.
+        /// Members on the publisher's shard first.
         LocalFirst = "local-first",
     }
 }
@@ -168,7 +168,7 @@ choices! {
 }
 
 choices! {
-    /// What a node that is cut off does with QoS 1 and 2 publishes.
+    /// What a node that is cut off from the cluster's majority does with QoS 1 and 2 publishes.
     pub MinorityPublish {
         Hold = "hold",
         Accept = "accept",

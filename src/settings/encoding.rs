@@ -17,7 +17,7 @@ const WINDOWS_1252: &str = "€?‚ƒ„…†‡ˆ‰Š‹Œ?Ž??‘’“”�
 /// Where a kind of file has its comments.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Comments {
-    /// It has none.
+    /// The file has no comments.
     None,
     /// As in YAML, so also behind a value.
     Yaml,
@@ -77,7 +77,7 @@ fn utf8(bytes: &[u8], comments: Comments) -> io::Result<String> {
     }
 }
 
-/// The text, with `stray` of each byte that is not UTF-8.
+/// The text, in which each byte that is not UTF-8 is replaced by `stray(byte)`.
 fn replacing(bytes: &[u8], stray: fn(u8) -> char) -> String {
     let mut text = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
@@ -93,7 +93,8 @@ fn latin1(byte: u8) -> char {
     of_windows.unwrap_or_else(|| char::from(byte))
 }
 
-/// Files that were joined have byte order marks in the middle, and `copy` on Windows ends them with Ctrl-Z.
+/// Removes byte order marks at the start of lines, and a final Ctrl-Z. Files that were joined have such marks in the
+/// middle, and `copy` on Windows ends them with Ctrl-Z.
 fn without_boms(text: &str) -> String {
     text.trim_start_matches('\u{feff}')
         .trim_end_matches('\u{1a}')

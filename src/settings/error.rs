@@ -9,7 +9,7 @@ pub struct SettingsError {
     problems: Vec<Problem>,
 }
 
-/// One problem, as a sentence that names the flag, variable or line at fault.
+/// One problem, as a sentence that names the flag, variable or line at fault, if there is a single one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Problem {
     text: String,
@@ -44,13 +44,13 @@ impl SettingsError {
         (!problems.is_empty()).then_some(Self { problems })
     }
 
-    /// Each problem, in the order in which the sources are read.
+    /// Each problem, in the order in which they were found.
     #[must_use]
     pub fn problems(&self) -> &[Problem] {
         &self.problems
     }
 
-    /// 2 when the command line itself is wrong, 1 otherwise.
+    /// The process's exit code: 2 if a flag is at fault in any problem, 1 otherwise.
     #[must_use]
     pub fn exit_code(&self) -> u8 {
         if self

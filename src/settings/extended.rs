@@ -18,7 +18,8 @@ pub struct ExtendedSettings {
     pub forwarded_from: BTreeMap<String, Vec<Cidr>>,
     /// By the id of a TLS listener: the largest record that it sends, with header and tag.
     pub record_bytes_max: BTreeMap<String, usize>,
-    /// The names of the nodes that the cluster is meant to have. `None` outside cluster mode.
+    /// The file with the names of the nodes that the cluster is meant to have. `None` if it is not set, or outside
+    /// cluster mode.
     pub roster_file: Option<PathBuf>,
     /// The texts of those `notices` that say that clients get more access than a named setting suggests.
     pub access_warnings: Vec<String>,
@@ -46,7 +47,7 @@ impl ExtendedSettings {
     }
 }
 
-/// The other keys have their defaults.
+/// The keys that [`Settings`] has no field for get their defaults.
 impl From<Settings> for ExtendedSettings {
     fn from(base: Settings) -> Self {
         Self {

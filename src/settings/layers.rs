@@ -18,7 +18,7 @@ use super::yaml;
 use super::{NamedSetting, Notice, paths};
 use crate::settings::command_line::Args;
 
-/// A larger file is almost certainly not a settings file.
+/// The largest settings file that is read. A larger file is almost certainly something else.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 const PREFIX: &str = "CORQTT_";
 /// The prefix of the variables with which comqtt overrides keys of its file, such as `COMQTT_AUTH_WAY`.
@@ -31,7 +31,8 @@ pub(super) struct FileText {
     pub(super) text: String,
 }
 
-/// The `CORQTT_*` and `COMQTT_*` variables. An empty `CORQTT_*` counts as not set; an empty `COMQTT_*` clears its key.
+/// The `CORQTT_*` and `COMQTT_*` variables. An empty `CORQTT_*` counts as not set; an empty `COMQTT_*` is read like `""`
+/// in the file.
 pub(super) fn corqtt_variables(
     environment: impl IntoIterator<Item = (OsString, OsString)>,
     problems: &mut Vec<Problem>,
@@ -405,7 +406,8 @@ impl Values {
             let warning = match value {
                 Value::Path(path) => {
                     let written = path.to_string_lossy().into_owned();
-                    // an old log file is no reason to keep the literal name
+                    // log paths are expanded even if a file has the literal name, because an old log holds no data to go
+                    // on with
                     let is_log = ROWS[index].name().starts_with("log.");
                     let expanded = match paths::expand(&written) {
                         Ok(path) if is_log => Ok(paths::Expanded {
@@ -474,7 +476,7 @@ impl Values {
         (self.value(&name), shown)
     }
 
-    /// The named value, or the default as a value.
+    /// The explicitly set value, else the table's default. `Absent` if the default is derived or there is none.
     fn value(&self, name: &str) -> Value {
         let index = table::index(name);
         if let Some(named) = self.0.get(&index) {
@@ -493,7 +495,7 @@ impl Values {
         matches!(self.value(name), Value::Bool(true))
     }
 
-    /// A number or bytes; None when there is neither value nor default.
+    /// The value of a number or size setting; None when there is neither value nor default.
     pub(super) fn number(&self, name: &str) -> Option<u64> {
         match self.value(name) {
             Value::Number(number) | Value::Bytes(number) => Some(number),
@@ -501,7 +503,7 @@ impl Values {
         }
     }
 
-    /// As `number`, where 0 means no limit.
+    /// As `number`, but None for 0 too, which means no limit.
     pub(super) fn above_zero(&self, name: &str) -> Option<u64> {
         self.number(name).filter(|&number| number > 0)
     }

@@ -8,8 +8,8 @@
 //!                                  └──> every problem, with its origin ┴─> SettingsError
 //! ```
 //!
-//! `table` is the only place where keys, flags, kinds and defaults are written down. A new key gets its field in
-//! [`ExtendedSettings`], which wraps the exhaustive [`Settings`].
+//! `table` defines the keys, flags, kinds and defaults. A new key gets its field in [`ExtendedSettings`], which wraps the
+//! exhaustive [`Settings`].
 
 mod auth_mode;
 mod build;
@@ -63,7 +63,8 @@ pub(crate) use value::read_bool;
 pub struct Settings {
     /// Unique in a cluster. Defaults to the host name.
     pub node_name: String,
-    /// `None`: one shard per entry of `cpus`, or else one per usable CPU, less one in cluster mode.
+    /// `None`: one shard per entry of `cpus`, or else one per usable CPU, less one in cluster mode; within the limits of
+    /// `--shards`.
     pub shards: Option<NonZeroUsize>,
     /// The CPUs to pin the shards to, in order and without repeats. `None`: the process's CPU affinity decides.
     pub cpus: Option<Vec<usize>>,
@@ -79,7 +80,7 @@ pub struct Settings {
     pub capabilities: Capabilities,
     pub compatibilities: Compatibilities,
     pub sys_topic_interval: Duration,
-    /// A size hint, like the next field. `None`: the buffer is sized as needed.
+    /// Accepted for comqtt's files and not used, like the next field: buffers are sized as needed.
     pub client_read_buffer_bytes: Option<u64>,
     pub client_write_buffer_bytes: Option<u64>,
     pub storage: StorageSettings,
@@ -117,7 +118,7 @@ pub struct ListenerSettings {
     /// The load balancers whose PROXY header is trusted.
     pub proxy_protocol_from: Vec<Cidr>,
     pub connections_max: Option<u64>,
-    /// `None`: `auth.way` applies.
+    /// What identifies a client on this listener. `None`: `auth.way` and the source's `auth-mode` apply.
     pub auth: Option<AuthWay>,
     pub allowed_origins: Vec<String>,
 }
@@ -203,7 +204,7 @@ pub struct TlsSettings {
     pub server_key: PathBuf,
     pub min_version: TlsVersion,
     pub crl: Option<PathBuf>,
-    /// QUIC only.
+    /// Whether clients may send early data (0-RTT). Only QUIC listeners use it.
     pub zero_rtt: bool,
 }
 
@@ -256,7 +257,8 @@ pub struct LimitSettings {
     pub drain_timeout: Duration,
 }
 
-/// The MQTT features and maxima that clients may use. CONNACK announces them to MQTT 5 clients.
+/// The MQTT features and maxima that clients may use. CONNACK announces to MQTT 5 clients those that it has a property
+/// for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Capabilities {
     pub message_expiry_max_secs: Option<u32>,
@@ -298,7 +300,7 @@ pub struct StorageSettings {
     pub sync: StorageSync,
 }
 
-/// When an embedded store is flushed.
+/// When an embedded store is flushed to disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StorageSync {
     Always,
@@ -332,7 +334,7 @@ pub struct RedisSettings {
     pub replicas: u8,
     /// With Sentinel, host and port of `address` are not used.
     pub sentinel: Option<SentinelSettings>,
-    /// None: TLS only with a `rediss://` address.
+    /// The TLS settings. `None`: TLS is used only with a `rediss://` address.
     pub tls: Option<RedisTlsSettings>,
 }
 
@@ -348,14 +350,14 @@ pub struct SentinelSettings {
 /// TLS to Redis and its Sentinels.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RedisTlsSettings {
-    /// None: the system's authorities.
+    /// The CAs that the server's certificate is checked against. `None`: those of the system.
     pub ca_cert: Option<PathBuf>,
     pub client_cert: Option<PathBuf>,
     pub client_key: Option<PathBuf>,
 }
 
 impl RedisTlsSettings {
-    /// Naming a file turns TLS on, as `enable` does.
+    /// These settings if TLS is on, else `None`. Naming a file turns TLS on, as `enable` does.
     pub(crate) fn if_used(self, is_enabled: bool) -> Option<Self> {
         (is_enabled || self != Self::default()).then_some(self)
     }
@@ -378,17 +380,18 @@ pub struct ClusterSettings {
     pub peer_port: u16,
     pub members: Vec<Address>,
     pub raft_bootstrap: RaftBootstrap,
-    /// Founding needs an answer from more than half of `members`.
+    /// With `raft-bootstrap: true`, the node founds a cluster only if more than half of `members` answer that they have
+    /// none.
     pub bootstrap_majority: bool,
     /// A node without cluster state may replace a dead member of the same name.
     pub replace_dead: bool,
-    /// The cluster's shared secret. `None` is allowed only if `bind_ip` is a loopback address.
+    /// The file with the cluster's shared secret. `None` is allowed only if `bind_ip` is a loopback address.
     pub secret_file: Option<PathBuf>,
     /// `None`: links authenticate with the shared secret.
     pub tls: Option<LinkTlsSettings>,
     pub server_reference: Option<Address>,
     pub dead_node_timeout: Duration,
-    /// `None`: a dead node is never removed.
+    /// The time after which a dead node is removed from the cluster. `None`: no timeout removes it.
     pub node_forget_timeout: Option<Duration>,
     pub lease: Duration,
     pub raft_timeout: Duration,
@@ -437,7 +440,7 @@ pub struct LoginSettings {
     pub requires_login: bool,
     pub has_public_metrics: bool,
     pub allowed_origins: Vec<String>,
-    /// None: plain HTTP.
+    /// The certificate for HTTPS. `None`: plain HTTP.
     pub tls: Option<TlsSettings>,
 }
 
@@ -488,7 +491,8 @@ impl Settings {
         sockets.any(|socket| matches!(socket, ListenerSocket::Quic(..)))
     }
 
-    /// The `base` of [`ExtendedSettings::load`]. The other keys are checked, and their values are dropped.
+    /// Loads the settings as [`ExtendedSettings::load`] does, and returns their `base`. The other keys are checked, and
+    /// their values are dropped.
     ///
     /// # Errors
     ///

@@ -42,7 +42,8 @@ fn split(path: &str) -> (&str, &str) {
     path.rsplit_once('.').unwrap_or(("", path))
 }
 
-/// Characters to insert, delete, replace or swap with their neighbour (optimal string alignment distance).
+/// How many characters must be inserted, deleted, replaced or swapped with their neighbour to turn `a` into `b`,
+/// ignoring case (optimal string alignment distance).
 fn edits(a: &str, b: &str) -> usize {
     // truncate to bound the cost; no known name is that long
     let a: String = a.chars().take(100).collect();

@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 /// The path to use.
 pub(super) struct Expanded {
     pub(super) path: PathBuf,
-    /// Set if the path is used as it is written.
+    /// Set if the path was not expanded, because it exists under its literal name.
     pub(super) warning: Option<String>,
 }
 
-/// Expands a path, unless it exists as it is written: release 0.1.0 expanded nothing, and may have stored data there.
+/// Expands a path, unless a file or a non-empty directory has the literal name: release 0.1.0 expanded nothing, and may
+/// have stored data there.
 pub(super) fn unless_existing(written: &str) -> Result<Expanded, String> {
     let literal = Path::new(written);
     let has_entries = || {
@@ -51,7 +52,7 @@ pub(super) fn expand(written: &str) -> Result<PathBuf, String> {
     {
         return Err("the path has a ${ without its }".to_owned());
     }
-    // with an empty variable, `${DATA}/store` would lie in the root directory
+    // an empty variable counts as unset, or `${DATA}/store` would lie in the root directory
     let variable = |name: &str| {
         std::env::var(name)
             .ok()

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-/// With the next limit, this keeps `humantime` from overflowing.
+/// The longest text of a duration, and the most digits of one number in it. Both keep `humantime` from overflowing.
 const DURATION_CHARS_MAX: usize = 64;
 const DURATION_DIGITS_MAX: usize = 10;
 
@@ -33,7 +33,7 @@ pub(super) fn number(text: &str) -> Option<u64> {
     integer(text)?.try_into().ok()
 }
 
-/// Whether it may be a number with a thousands separator, such as `100.000`.
+/// Whether `text` may be a number with a thousands separator, such as `100.000`.
 fn is_grouped(text: &str) -> bool {
     let last = text
         .rsplit_once(['.', ',', '\'', ' '])
@@ -97,12 +97,13 @@ pub(super) fn bytes(text: &str) -> Option<u64> {
         .ok()
 }
 
-/// Kubernetes does not have these units, or reads `m` as a thousandth; Docker reads them as powers of 1024.
+/// Whether tools disagree on a size unit. Kubernetes does not have these units, or reads `m` as a thousandth; Docker
+/// reads them as powers of 1024.
 fn is_ambiguous_size_unit(unit: &str) -> bool {
     matches!(unit, "K" | "m" | "g" | "t")
 }
 
-/// The letters at the end.
+/// The unit of a quantity: the letters at the end of `text`.
 fn unit(text: &str) -> &str {
     &text[text
         .trim_end_matches(|c: char| c.is_ascii_alphabetic())

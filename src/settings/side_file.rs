@@ -4,7 +4,7 @@
 //! * A problem names file, line and key. It never quotes a value, which may be a secret.
 //! * An empty value is an absent one, and a text keeps its spelling (`0123`).
 //! * A key that the caller does not ask for is a problem.
-//! * A getter that finds a problem records it and returns `None`, so that one run reports all problems.
+//! * A getter that finds a problem records it and returns `None`, so that one run reports all problems, up to a limit.
 
 use std::cell::RefCell;
 use std::fmt::Display;
@@ -19,9 +19,9 @@ use super::syntax::{self, Content, Node};
 use super::value::{Dialect, Kind, Raw, Unit, Value};
 use super::{Secret, nearest, paths, quantity, typo_distance_max};
 
-/// Room for a users file with 100,000 users.
+/// The largest file that is read. It has room for a users file with 100,000 users.
 const FILE_BYTES_MAX: u64 = 64 << 20;
-/// A long file with the same mistake in every entry does not flood the log.
+/// The most problems reported for one file, so that the same mistake in every entry does not flood the log.
 const PROBLEMS_MAX: usize = 20;
 
 /// Reads the file at `path`; `build` takes what it knows from the top-level block.
@@ -187,13 +187,13 @@ impl<'a> Field<'a> {
         Self { report, path, node }
     }
 
-    /// Whether it has a value.
+    /// Whether the field has a value.
     #[must_use]
     pub const fn is_present(&self) -> bool {
         !matches!(self.node.content, Content::Null)
     }
 
-    /// The line of its key; if the key is missing, that of its block.
+    /// The line of the field's key or list item; if the key is missing, that of its block.
     #[must_use]
     pub const fn line(&self) -> usize {
         self.node.line
@@ -213,7 +213,8 @@ impl<'a> Field<'a> {
         self
     }
 
-    /// A single value that `read` understands; otherwise the problem is "expected `expected`".
+    /// Parses a single value with `read`. `None` if the value is absent, or invalid, which records the problem "expected
+    /// `expected`".
     pub fn parse<T>(&self, expected: &str, read: impl FnOnce(&str) -> Option<T>) -> Option<T> {
         let value = match &self.node.content {
             Content::Null => return None,

@@ -8,12 +8,12 @@ use std::collections::{HashMap, HashSet};
 
 use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Span, StrInput, Tag};
 
-/// Blocks within blocks. The settings need five.
+/// The deepest nesting of blocks and lists that is accepted. The settings need five levels.
 const DEPTH_MAX: usize = 16;
 /// Nodes that anchors and aliases may copy: the minimum, plus one for each byte of the file, up to the maximum.
 const COPIED_NODES_MIN: usize = 100_000;
 const COPIED_NODES_MAX: usize = 4_000_000;
-/// Text of this length counts as one more node.
+/// Towards the limit on copied nodes, each this many bytes of text count as one more node.
 const BYTES_PER_NODE: usize = 64;
 
 #[derive(Clone, Debug)]
@@ -31,7 +31,7 @@ pub(super) enum Content {
 }
 
 impl Content {
-    /// Whether it is one of the forms in which templates render an unset value.
+    /// Whether the content is null, `""`, `[]` or `{}`, the forms in which templates render an unset value.
     pub(super) fn is_empty(&self) -> bool {
         match self {
             Self::Null => true,
@@ -41,7 +41,7 @@ impl Content {
         }
     }
 
-    /// Its size in nodes, and the levels of blocks below it.
+    /// The content's size in nodes, and the levels of nesting below it.
     fn measure(&self) -> (usize, usize) {
         let add = |(size, height): (usize, usize), key: &str, child: &Node| {
             let (more, below) = child.content.measure();
@@ -141,7 +141,7 @@ impl<'text> Reader<'text> {
     /// The parser's error, with the usual causes in plain words.
     fn explain(&self, error: &ScanError) -> YamlError {
         let line = error.marker().line();
-        // the parser notices this one only in a later line
+        // the parser notices a non-breaking space after a colon only in a later line
         let mut earlier = self.text.lines().take(line);
         if let Some(at) = earlier.position(|source| source.contains(":\u{a0}")) {
             let text =
@@ -261,7 +261,7 @@ impl<'text> Reader<'text> {
             }
             let (event, span) = self.next()?;
             let mut value = self.node(event, span, depth + 1)?;
-            // an empty value starts where the next token does; a block starts below its key
+            // use the key's line: an empty value starts where the next token does, and a block below its key
             value.line = line;
             if key == "<<" && style == ScalarStyle::Plain {
                 merged = merged_pairs(value)?;

@@ -15,11 +15,11 @@ use super::value::{Dialect, Kind, Raw, Unit, Value};
 /// One setting.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Row {
-    /// Path in the YAML file; `[]` follows the name of a list of blocks. None: command line only.
+    /// Path in the YAML file; `[]` follows the name of a list of blocks. None: the setting has only a flag and its variable.
     pub(super) key: Option<&'static str>,
     /// An alias of `key` in the file.
     pub(super) also: Option<&'static str>,
-    /// The long flag without dashes. None: YAML only.
+    /// The long flag without dashes. None: the setting has no flag and no `CORQTT_*` variable.
     pub(super) flag: Option<&'static str>,
     pub(super) kind: Kind,
     pub(super) default: Preset,
@@ -103,7 +103,7 @@ impl Row {
         }
     }
 
-    /// The environment variable that stands for the flag.
+    /// The `CORQTT_*` variable that stands for the flag; `None` without a flag.
     pub(super) fn variable(&self) -> Option<String> {
         self.flag
             .map(|flag| format!("CORQTT_{}", flag.to_ascii_uppercase().replace('-', "_")))

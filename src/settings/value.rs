@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The kinds of value that a setting can have, and the one way in which each is read from text.
 //!
-//! Flags, environment variables, the file and the defaults of the table all pass through [`Kind::read`],
-//! so a value means the same wherever it is written.
+//! Flags, environment variables, the file and the defaults of the table all pass through [`Kind::read`], so a value means
+//! the same wherever it is written, except for the numbers of log levels.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
@@ -108,7 +108,7 @@ pub(super) enum Dialect {
 /// A parsed value. Its variant depends on the setting's [`Kind`].
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum Value {
-    /// An empty text: as if the setting was not named.
+    /// No value, as if the setting was not set. It results from an empty text, or from a 0 that selects the default.
     Absent,
     Bool(bool),
     Number(u64),
@@ -232,7 +232,8 @@ impl Address {
         }
     }
 
-    /// Whether the two addresses cannot both be bound. Names are not resolved, and port 0 never conflicts.
+    /// Whether the two addresses conflict: they have the same port, and the same host or a wildcard host. Names are not
+    /// resolved, and port 0 never conflicts.
     #[must_use]
     pub fn overlaps(&self, other: &Self) -> bool {
         let is_all = |host: &Host| match host {
@@ -297,7 +298,7 @@ impl Address {
         } else if let Some(inner) = host.strip_prefix('[') {
             Host::Ip(IpAddr::V6(inner.strip_suffix(']')?.parse().ok()?))
         } else if let Ok(ip) = host.parse::<IpAddr>() {
-            // an IPv6 address without brackets would swallow its last group as the port
+            // refuse an IPv6 address without brackets, whose last group would be taken for the port
             if ip.is_ipv6() {
                 return None;
             }
@@ -322,7 +323,8 @@ impl fmt::Display for Address {
     }
 }
 
-/// Letters, digits, `-`, `_` and `.`, and not only digits and dots (that is a mistyped IPv4 address).
+/// Whether `text` is a host name: up to 253 letters, digits, `-`, `_` and `.`, with no `-` or `.` first. It needs a
+/// letter, or it would be a mistyped IPv4 address.
 fn is_host_name(text: &str) -> bool {
     let plain = text
         .bytes()
@@ -564,7 +566,7 @@ fn read_choice(choices: &[Choice], text: &str) -> Option<usize> {
     index(text).or_else(|| index(if read_bool(text)? { "on" } else { "off" }))
 }
 
-/// Whether it switches a listener off. `0` does not: it could be meant as a port.
+/// Whether `text` switches a listener off. `0` does not: it could be meant as a port.
 fn is_off(text: &str) -> bool {
     matches!(
         text.to_ascii_lowercase().as_str(),

@@ -7,7 +7,7 @@ use crate::settings::layers::Origin;
 use crate::settings::value::Value;
 use crate::settings::{AuthSettings, ListenerSettings};
 
-/// The settings that need a listener which checks logins.
+/// Settings that have an effect only if some listener checks logins.
 const OF_LOGINS: [&str; 4] = [
     "auth.datasource",
     "auth.conf-path",
@@ -16,7 +16,8 @@ const OF_LOGINS: [&str; 4] = [
 ];
 
 impl Builder<'_> {
-    /// Adds a notice for each finding, and returns their texts.
+    /// Warns of access settings without an effect. Returns the texts of the warnings that mean more access than was
+    /// meant.
     pub(super) fn access_warnings(
         &mut self,
         auth: &AuthSettings,
@@ -46,7 +47,7 @@ impl Builder<'_> {
         found
     }
 
-    /// Where a setting is named, unless its value is "none", which is the first of its choices.
+    /// Where a setting is named, unless its value is false or the first of its choices, which means "none".
     fn switched_on(&self, name: &str) -> Option<&Origin> {
         let named = self.values.named(name)?;
         (!matches!(named.value, Value::Choice(0) | Value::Bool(false))).then_some(&named.origin)
@@ -77,7 +78,8 @@ impl Builder<'_> {
         })
     }
 
-    /// Some listeners have an `auth` of their own, and nobody has chosen one for the others.
+    /// The warning for listeners without an `auth` of their own, if `auth.way` is not set. Called when other listeners
+    /// check logins.
     fn listeners_left_open(&self, listeners: &[ListenerSettings]) -> Option<String> {
         let open = listeners.iter().filter(|listener| listener.auth.is_none());
         let open: Vec<_> = open.map(|listener| listener.id.as_str()).collect();

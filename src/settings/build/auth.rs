@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Settings of authentication: the mode, the source of credentials and the list.
+//! Settings of authentication: the mode, the source of credentials, and the black and white list.
 
 use super::Builder;
 use crate::settings::AuthSettings;

@@ -15,7 +15,8 @@ use crate::settings::{ClusterSettings, LinkTlsSettings};
 const PEER_PORT_ABOVE_GOSSIP: u16 = 10_000;
 
 impl Builder<'_> {
-    /// Cluster mode is on when members, bootstrap or a cluster block are there.
+    /// `None` outside cluster mode. Seeds in `members`, a `raft-bootstrap` other than false, or a `cluster` block in
+    /// the file switch that mode on.
     pub(super) fn cluster(&mut self) -> Option<ClusterSettings> {
         let values = self.values;
         let mut members = values.addresses("cluster.members");

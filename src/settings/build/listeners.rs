@@ -14,7 +14,8 @@ use crate::settings::{
 };
 
 impl Builder<'_> {
-    /// Returns all listeners, and the values of those from `mqtt.listeners`. These listeners come first, in the same order.
+    /// Returns all MQTT listeners, and the values of each valid block of `mqtt.listeners`. The listeners of these blocks
+    /// come first, in the same order.
     pub(super) fn listeners<'b>(
         &mut self,
         blocks: &'b [(Origin, Values)],
@@ -88,7 +89,8 @@ impl Builder<'_> {
         (found, of_found)
     }
 
-    /// `forwarded-from` by listener. Trust is not inherited: `mqtt.forwarded-from` is for those without a block.
+    /// `forwarded-from` by listener id. A block of `mqtt.listeners` does not inherit `mqtt.forwarded-from`, which is only
+    /// for the WebSocket listeners of `--ws` and `--wss`.
     pub(super) fn forwarded_from(
         &mut self,
         listeners: &[ListenerSettings],
@@ -124,7 +126,7 @@ impl Builder<'_> {
         found
     }
 
-    /// `max-record-bytes` by listener: its own, else that of `mqtt.tls`. QUIC has no records.
+    /// `max-record-bytes` by the id of each tls or wss listener: its own, else that of `mqtt.tls`. QUIC has no TLS records.
     pub(super) fn record_bytes_max(
         &self,
         listeners: &[ListenerSettings],
@@ -142,7 +144,8 @@ impl Builder<'_> {
         listeners.iter().enumerate().filter_map(limit).collect()
     }
 
-    /// The address to bind. A listener with a default address and without logins binds to loopback only.
+    /// The address to bind. A listener with a default address binds to loopback only if `mode` is anonymous, which the
+    /// caller always passes for HTTP.
     fn reachable(
         &mut self,
         flag: &str,
@@ -302,8 +305,8 @@ impl Builder<'_> {
         })
     }
 
-    /// A listener's TLS settings: its own, else those of `mqtt.tls`. Returns `None` and records a problem if they are
-    /// incomplete.
+    /// A listener's TLS settings. Certificate, key and CA are its own, else those of `mqtt.tls`. Returns `None` and records
+    /// a problem if they are incomplete.
     fn tls(&mut self, origin: &Origin, own: Option<&Values>) -> Option<TlsSettings> {
         let path = |name: &str| {
             own.and_then(|own| own.path(&format!("mqtt.listeners[].tls.{name}")))
