@@ -85,7 +85,7 @@ flags! {
 ///
 /// # Errors
 ///
-/// For an unknown flag, a missing value or a word that is no flag.
+/// For an invalid command line, such as one with an unknown flag or subcommand, a missing value or a word that is no flag.
 pub fn parse(words: impl IntoIterator<Item = OsString>) -> Result<Args, UsageError> {
     let mut words = words
         .into_iter()

@@ -64,7 +64,7 @@ pub fn report_extended(read: &Result<ExtendedSettings, SettingsError>) -> (Strin
     (text, 1)
 }
 
-/// The errors in certificates, allowed origins and directories that would stop a start.
+/// The errors in certificates, allowed origins, cluster secrets and directories that would stop a start.
 fn start_errors(settings: &Settings) -> Vec<anyhow::Error> {
     let mut errors = Vec::new();
     for listener in &settings.listeners {

@@ -61,7 +61,7 @@ fn check(settings: &Settings, path: &str) -> anyhow::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()?;
-    // the check sends nothing secret, and a certificate rarely names loopback
+    // the server's certificate is not verified: the check sends nothing secret, and a certificate rarely names loopback
     let _ = rustls::crypto::ring::default_provider().install_default();
     let client = reqwest::Client::builder()
         .tls_danger_accept_invalid_certs(true)
@@ -83,7 +83,7 @@ fn check(settings: &Settings, path: &str) -> anyhow::Result<()> {
     })
 }
 
-/// A listener on all interfaces is reached on loopback.
+/// The address to connect to. A listener on all interfaces is reached on loopback.
 fn dialled(listener: &Address) -> Address {
     let host = match &listener.host {
         Host::All | Host::Ip(IpAddr::V4(Ipv4Addr::UNSPECIFIED)) => {

@@ -113,7 +113,7 @@ pub(crate) struct Node<'a> {
     pub(crate) inboxes: Vec<Sender<ToShard>>,
     /// Maps a client id to the index of its shard.
     pub(crate) owner: Owner,
-    /// How long a client waits for its CONNACK.
+    /// `connect-timeout`: the longest that a client waits for its CONNACK.
     pub(crate) connect_timeout: Duration,
     /// How long a client that a drain disconnects has to reconnect before its will is published.
     pub(crate) drain_timeout: Duration,
@@ -161,11 +161,12 @@ impl Mailboxes for Inboxes {
 
 impl Cluster {
     /// Starts the cluster thread. `ready` gets one message when clients may connect: the node is a member, has announced its
-    /// rows and holds a lease, or is cut off and has `minority-start`. If the node can never become ready, `ready` is
-    /// dropped and the process gets SIGTERM.
+    /// rows, holds a lease and has waited for its peers' retained messages, or it is cut off and has `minority-start`. If
+    /// the node can never become ready, `ready` is dropped and the process gets SIGTERM.
     ///
     /// # Errors
-    /// When an address, a directory or the secret cannot be used.
+    /// When something that the cluster needs cannot be used, such as an address, the Raft directory, the secret, a
+    /// certificate or the roster file.
     pub(crate) fn start(
         settings: &ClusterSettings,
         roster_file: Option<&Path>,
@@ -224,7 +225,7 @@ impl Cluster {
             .collect()
     }
 
-    /// Reads the certificates of links again, and keeps the secrets that are in force. `None`: there are none.
+    /// Reads the certificates of links again, and keeps the secrets that are in force. `None`: links use no certificates.
     pub(crate) fn reload_certificates(&self) -> Option<Outcome> {
         let tls = self.files.tls.as_ref()?;
         Some(self.change_credentials("certificates", |in_force| {
@@ -277,8 +278,9 @@ impl Cluster {
             .is_some()
     }
 
-    /// With a roster, prepares for this node never coming back: hands its sessions and messages over, and arranges to give
-    /// up its vote when it stops. Leaves a quarter of the remaining time for the later steps.
+    /// Prepares for this node never coming back: hands its sessions and messages over, and arranges to give up its vote when
+    /// it stops. Does nothing without `cluster.roster-file`, or if the node is out of the cluster. Leaves a quarter of the
+    /// remaining time for the later steps.
     pub(crate) fn vacate(&self, deadline: Instant) {
         let (Some(file), None) = (&self.roster_file, self.exclusion()) else {
             return;
@@ -379,7 +381,7 @@ pub(crate) fn attend(
     hand_overs
 }
 
-/// Passes events to `ear`, but restarts the process when the node is to join again.
+/// Wraps the event handler `ear`. [`CoreEvent::Rejoin`] restarts the process instead, so that a removed node joins again.
 fn rejoining(mut ear: impl FnMut(CoreEvent)) -> impl FnMut(CoreEvent) {
     move |event| match event {
         CoreEvent::Rejoin => {

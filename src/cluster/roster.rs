@@ -12,7 +12,7 @@ use crate::tasks::blocking::blocking;
 
 const READ_PERIOD: Duration = Duration::from_secs(1);
 
-/// A roster, and the file that it follows.
+/// The roster (the names of the nodes that the cluster is meant to have), and the file that it is read from.
 #[derive(Clone, Debug)]
 pub(super) struct RosterFile {
     path: PathBuf,
@@ -40,7 +40,7 @@ impl RosterFile {
         Ok(())
     }
 
-    /// Refreshes the roster for ever. A file that cannot be used is logged once.
+    /// Refreshes the roster for ever. Of several failures in a row, only the first is logged.
     pub(super) async fn follow(self) {
         let mut has_failed = false;
         loop {

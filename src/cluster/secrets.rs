@@ -26,7 +26,8 @@ pub(crate) fn read(path: &Path) -> anyhow::Result<Vec<String>> {
     Ok(secrets)
 }
 
-/// Base64 may begin with `//`, so that and `;` begin a comment only as a word of their own.
+/// Whether a line is neither blank nor a comment. A leading `#` always makes a comment. `//` and `;` do so only as a word
+/// of their own, because Base64 may begin with `//`.
 fn is_secret(line: &str) -> bool {
     let first_word = line.split_whitespace().next();
     first_word.is_some_and(|word| !word.starts_with('#') && !matches!(word, "//" | ";"))

@@ -210,7 +210,7 @@ fn nobody_is_let_in_while_too_much_waits_for_the_cluster() {
         delay_secs: 0,
         message: vec![0; 65 << 20],
     };
-    // nobody leads yet
+    // the cluster has no leader yet, so this large proposal stays queued
     second.cluster.proposer().push(vec![Delta::Will {
         client_id: "large".into(),
         will: Some(will),

@@ -40,7 +40,7 @@ impl Guard {
         &self.login
     }
 
-    /// `None`: plain HTTP.
+    /// The certificates for HTTPS; `None` for plain HTTP.
     pub(super) fn certificates(&self) -> Option<Arc<Certificates>> {
         self.tls.as_ref().map(ListenerCertificates::certificates)
     }

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The edge thread, which talks to the outside world in everything but MQTT: HTTP, the `$SYS` timer, systemd's watchdog, and
-//! other nodes' requests for statistics.
+//! The edge thread, which does the work for operators: HTTP, the `$SYS` timer, systemd's watchdog, and other nodes' requests
+//! for statistics and for the admin API.
 //!
-//! It reaches the shards only through mailboxes, so a slow HTTP caller never delays an MQTT client.
+//! It sends its requests to the shards through mailboxes, so a slow HTTP caller never delays an MQTT client.
 
 mod guard;
 pub(crate) mod http;
@@ -50,11 +50,11 @@ pub(crate) struct Parts {
     pub(crate) comqtt_api: bool,
     pub(crate) has_dashboard: bool,
     pub(crate) http: Option<Http>,
-    /// Answers HTTP until this thread does.
+    /// Answers health checks until the edge thread takes HTTP over.
     pub(crate) startup_server: Option<StartupServer>,
-    /// `None`: authentication is off.
+    /// The metrics of authentication; `None` if it is off.
     pub(crate) auth: Option<Arc<crate::auth::Metrics>>,
-    /// `None`: authentication is off.
+    /// The admin API's handle to authentication; `None` if it is off.
     pub(crate) auth_admin: Option<Arc<crate::auth::Admin>>,
     pub(crate) notifier: Arc<Notifier>,
     pub(crate) log: LogHandle,
@@ -62,7 +62,7 @@ pub(crate) struct Parts {
     pub(crate) phase: Phase,
     /// `None` on a single node.
     pub(crate) cluster: Option<Proposer>,
-    /// The store's metrics, if it has any.
+    /// The store's metrics; `None` with `storage-way: memory`.
     pub(crate) store: Option<Arc<StoreMetrics>>,
     /// The Kafka bridge's metrics, if there is a bridge.
     pub(crate) bridge: Option<Arc<bridge::Metrics>>,
@@ -171,7 +171,7 @@ impl Http {
         })
     }
 
-    /// `None`: plain HTTP.
+    /// The certificates for HTTPS; `None` for plain HTTP.
     pub(crate) const fn certificates(&self) -> Option<&ListenerCertificates> {
         self.guard.listener_certificates()
     }
@@ -212,16 +212,17 @@ impl Drop for StartupServer {
 #[derive(Debug)]
 pub(crate) struct Edge {
     thread: JoinHandle<()>,
-    /// Signals that the thread has collected the shards' final metrics, at the start of a drain.
+    /// Signals that the thread has collected the shards' metrics at the start of a drain, or has timed out on that.
     counted: mpsc::Receiver<()>,
     ended: mpsc::Receiver<()>,
     phase: watch::Sender<Phase>,
-    /// `None`: HTTP is off.
+    /// The certificate and login state of HTTP; `None` if HTTP is off.
     guard: Option<Guard>,
 }
 
 impl Edge {
-    /// Starts the thread. When this returns, HTTP is served and the `$SYS` topics are published.
+    /// Starts the thread. When this returns, HTTP is served if it is on, and the `$SYS` topics are published unless a shard
+    /// did not answer in time.
     ///
     /// # Errors
     /// When the process has no thread or file descriptor left.
@@ -267,7 +268,7 @@ impl Edge {
         })
     }
 
-    /// `None`: HTTP is off.
+    /// The login state of HTTP; `None` if HTTP is off.
     pub(crate) fn login(&self) -> Option<&Login> {
         self.guard.as_ref().map(|guard| &**guard.login())
     }
@@ -292,7 +293,8 @@ impl Edge {
         *self.phase.borrow() == Phase::Serving
     }
 
-    /// Enters the drain phase, in which `/readyz` fails. Waits until the persistent counters have their final values.
+    /// Enters the drain phase, in which `/readyz` fails. Waits up to [`ANSWER_MAX`] for the edge thread to update the
+    /// persistent counters from the shards.
     pub(crate) fn drain(&self) {
         self.phase.send_replace(Phase::Draining);
         // do not let a stuck shard delay the drain
@@ -400,7 +402,7 @@ async fn begin(parts: Parts, phases: watch::Receiver<Phase>) -> io::Result<Arc<S
     Ok(queries)
 }
 
-/// Resets systemd's watchdog for as long as every shard answers.
+/// Resets systemd's watchdog for as long as every shard answers, and throughout a drain.
 async fn watch_over(queries: Arc<ShardQueries>, notifier: Arc<Notifier>, within: Duration) {
     // at least twice per timeout, as sd_watchdog_enabled(3) recommends, with a margin for a slow answer from the shards
     let every = (within / 2).saturating_sub(ANSWER_MAX).max(within / 4);

@@ -26,7 +26,7 @@ use crate::tasks::polled::Polled;
 
 /// How long collected metrics are cached.
 const FRESH: Duration = Duration::from_millis(100);
-/// How long a shard may take to answer. A turn takes 2 ms.
+/// How long a shard may take to answer. One pass of its event loop normally takes a few milliseconds at most.
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// The broker's lifecycle phase.
@@ -75,7 +75,7 @@ struct Asking {
 }
 
 impl ShardQueries {
-    /// Must be called within the runtime that will use the result.
+    /// Must be called within the Tokio runtime that will use the result.
     pub(crate) fn new(
         inboxes: Vec<Sender<ToShard>>,
         edges: Edges,
@@ -152,8 +152,8 @@ impl ShardQueries {
     /// Waits until the messages that the shards were given earlier are visible to every client.
     pub(crate) async fn settle(&self) -> Result<(), Silent> {
         let mut asking = self.asking.lock().await;
-        // The first answer proves that a turn has handled the earlier messages. The second comes from a later turn, so
-        // whatever the first turn sent to other shards has reached their mailboxes.
+        // The first answer proves that a turn (one pass of the shard's event loop) has handled the earlier messages. The
+        // second comes from a later turn, so whatever the first turn sent to other shards has reached their mailboxes.
         for _ in 0..2 {
             asking.shards.metrics().await?;
         }
@@ -312,7 +312,7 @@ pub(crate) mod tests {
         /// Takes a snapshot, to which only the shards in `answering` reply.
         async fn snapshot(&self, answering: &[usize]) -> Result<Arc<Snapshot>, Silent> {
             let answers = async {
-                // again, because the query is sent only when the other future is first polled
+                // `join!` polls the snapshot first, so its queries have been sent by now
                 for shard in answering {
                     self.answer(*shard, 7);
                 }

@@ -32,7 +32,7 @@ pub(crate) fn messages(snapshot: &Snapshot) -> Vec<VecDeque<Arc<Message>>> {
     all
 }
 
-/// comqtt's topics, in the order of its documentation.
+/// The node-wide topics with their values. They are comqtt's, in the order of its documentation.
 fn of_node(snapshot: &Snapshot) -> Vec<(&'static str, String)> {
     let overall = &snapshot.overall;
     let metrics = [
@@ -131,7 +131,7 @@ impl System {
         }
     }
 
-    /// Publishes once; false, with a log line, if shards do not answer.
+    /// Publishes the `$SYS` topics once. Returns false, with a log line, if some shard does not send its metrics.
     pub(crate) async fn publish(&mut self) -> bool {
         let snapshot = match self.queries.snapshot().await {
             Ok(snapshot) => snapshot,

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! A log file that is rotated by size. Rotated files get a timestamp, and are compressed and eventually removed.
+//! A log file that is rotated by size. Rotated files get a timestamp, and are compressed and removed as the settings say.
 //!
 //! `corqtt.log` becomes `corqtt-2026-11-22T10-00-00.000.log`, and `….log.gz` when compressed. One background thread
 //! compresses, so that logging never waits for it. An unfinished archive ends in `.gz.part`, and the next cleanup removes
@@ -17,7 +17,7 @@ use flate2::write::GzEncoder;
 use super::clock::{self, Timestamp};
 use crate::settings::Rotation;
 
-/// Not world-readable, because log lines name clients and users.
+/// The mode of log files. They are not world-readable, because log lines name clients and users.
 const MODE: u32 = 0o640;
 
 const PARTIAL: &str = ".gz.part";
@@ -64,7 +64,7 @@ impl RotatingFile {
         &self.path
     }
 
-    /// Buffers a line. Rotates the file first if the line would not fit.
+    /// Buffers a line. Rotates a file that is not empty first if the line would take it beyond the size limit.
     pub(super) fn take(&mut self, line: &[u8]) {
         let held = self.size + self.buffer.len() as u64;
         if held > 0 && held + line.len() as u64 > self.rotation.size_bytes {
@@ -110,7 +110,7 @@ impl RotatingFile {
         }
         let mut timestamp = now;
         let mut backup = backup_path(&self.path, timestamp);
-        // two rotations in one millisecond
+        // find a free name, in case of two rotations in one millisecond
         while backup.try_exists()? || with_ending(&backup, ".gz").try_exists()? {
             timestamp = timestamp.next_millisecond();
             backup = backup_path(&self.path, timestamp);
@@ -188,7 +188,8 @@ struct Backup {
     is_compressed: bool,
 }
 
-/// Removes surplus and expired rotated files, and compresses the others. The next cleanup retries whatever fails.
+/// Removes surplus and expired rotated files, and compresses the others if `log.compress` is set. The next cleanup retries
+/// whatever fails.
 fn clean_up(path: &Path, rotation: &Rotation, now: Timestamp) {
     let mut backups = backups(path);
     // newest first

@@ -14,7 +14,7 @@ use super::clock::Timestamp;
 /// A message or value is truncated after this many characters.
 const TEXT_CHARS_MAX: usize = 2048;
 
-/// `2026-11-22T10:00:00.000Z INFO attached listener address=:1883 id=tcp`
+/// A text line, such as `2026-11-22T10:00:00.000Z INFO attached listener address=:1883 id=tcp`.
 pub(super) fn text(now: Timestamp, record: &Record<'_>) -> String {
     let mut line = format!("{now} {} ", record.level());
     push(&mut line, Escape::Text, record.args());
@@ -41,7 +41,7 @@ pub(super) fn json(now: Timestamp, record: &Record<'_>) -> String {
         push(&mut line, Escape::Json, key);
         line.push_str("\":");
         let mut value_of = JsonValue(&mut line);
-        // the visitor only appends to a String
+        // the visitor only appends to a String, which cannot fail
         let _ = value.visit(&mut value_of);
     });
     line.push_str("}\n");
@@ -77,7 +77,7 @@ fn is_none(value: &Value<'_>) -> bool {
     value.visit(&mut is_none).is_ok() && is_none.0
 }
 
-/// Appends a value. It is quoted if it is empty or contains a space, a quote, `=` or a backslash.
+/// Appends a value. It is quoted if it is empty, or contains a space, `"`, `=`, a backslash or a character that is escaped.
 fn push_text_value(line: &mut String, value: &Value<'_>) {
     let start = line.len();
     push(line, Escape::Text, value);

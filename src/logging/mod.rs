@@ -112,7 +112,7 @@ fn logger(
         .filter_level(settings.level.filter().min(LevelFilter::Warn))
         // only our own modules log below warning level; the libraries' details are of no use to an operator
         .filter_module(OWN, settings.level.filter())
-        // these log each failed heartbeat, without node names; the cluster logs each change once
+        // openraft and memberlist log each failed heartbeat, without node names; the cluster logs each change once
         .filter_module("openraft", LevelFilter::Off)
         .filter_module("memberlist", LevelFilter::Off)
         // any remote host can make rustls warn at any rate; the shards log failed handshakes at a bounded rate

@@ -25,7 +25,7 @@ const BATCH_LINES: usize = 256;
 /// How long shutdown waits for the writer. A console that nobody reads must not keep the process alive.
 const SHUTDOWN: Duration = Duration::from_secs(3);
 
-/// The most bytes that are buffered for a blocked console.
+/// Once this many bytes are buffered for a blocked console, it loses further lines.
 const CONSOLE_BYTES_MAX: usize = 1 << 20;
 
 /// The interval between attempts to write to a blocked console.
@@ -40,7 +40,7 @@ enum Entry {
     Line { level: Level, line: Vec<u8> },
     /// Wakes the writer. It may be dropped when the queue is full, because the writer is awake then.
     Wake,
-    /// Asks for a reply once all earlier lines are written. The sender retries until its deadline.
+    /// Asks for a reply once all earlier lines are written. While the queue is full, the sender retries until its deadline.
     Flush(SyncSender<()>),
     /// Like `Flush`, and then ends the writer.
     Stop(SyncSender<()>),
@@ -134,7 +134,7 @@ impl LogHandle {
         self.wait_for_writer(Entry::Flush, longest)
     }
 
-    /// Writes the remaining lines and stops the writer. Later lines are discarded.
+    /// Writes the remaining lines and stops the writer, waiting a few seconds at most. Later lines are discarded.
     pub fn shutdown(&self) {
         self.wait_for_writer(Entry::Stop, SHUTDOWN);
     }

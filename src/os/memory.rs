@@ -59,7 +59,7 @@ pub(crate) fn taken() -> u64 {
     kibibytes(&status, "RssAnon:").unwrap_or(0)
 }
 
-/// `memory-max` in bytes; 0 for no limit.
+/// The effective `memory-max` in bytes, by default half of [`available`]; 0 for no limit.
 pub(crate) fn limit(setting: Limit) -> u64 {
     match setting {
         Limit::Derived => available() / 2,

@@ -21,7 +21,7 @@ use rustix::time::{ClockId, clock_gettime};
 pub(crate) const SERVING: &str = "serving";
 /// Write timeout, in case systemd does not read its socket.
 const SEND_MAX: Duration = Duration::from_secs(1);
-/// The time that the process requests for exiting, on top of the drain timeout.
+/// The time for exiting that the process requests from systemd, on top of the drain timeout.
 const STOP_SLACK: Duration = Duration::from_secs(10);
 /// How often a slow start extends systemd's start timeout, each time by `START_EXTENSION`.
 const START_EXTEND_INTERVAL: Duration = Duration::from_secs(10);
@@ -124,7 +124,7 @@ impl Notifier {
     }
 }
 
-/// `path` is `/path`, or `@name` for an abstract socket.
+/// Returns a socket to send from, and systemd's address. `path` is `/path`, or `@name` for an abstract socket.
 fn connect(path: &OsStr) -> io::Result<(UnixDatagram, SocketAddr)> {
     let manager = match path.as_bytes() {
         [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,

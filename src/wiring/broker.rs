@@ -21,7 +21,7 @@ pub struct Broker {
     /// The certificates of the MQTT listeners and of HTTPS.
     pub(super) certificates: Vec<ListenerCertificates>,
     pub(super) edge: Edge,
-    /// Dropped after the shards have ended, so that their last packets reach the clients.
+    /// The QUIC listeners. They are dropped after the shards have ended, so that their last packets reach the clients.
     pub(super) _quic: Option<QuicListeners>,
     /// `None`: authentication is off.
     pub(super) authority: Option<Authority>,
@@ -36,7 +36,8 @@ pub struct Broker {
 }
 
 impl Broker {
-    /// Whether clients can connect. In a cluster, that is only after this node has joined.
+    /// Whether clients can connect. In a cluster, that is only after this node has joined, or has started cut off with
+    /// `minority-start`.
     #[must_use]
     pub fn is_serving(&self) -> bool {
         self.edge.is_serving()

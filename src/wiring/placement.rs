@@ -8,7 +8,8 @@ use rustix::thread::CpuSet;
 use crate::cluster;
 use crate::settings::{self, Settings};
 
-/// A set of shards is a 64-bit mask. In a cluster, the streams to the tables and to peers take some of its bits.
+/// The most shards of a single node, because a set of shards is a 64-bit mask. In a cluster, the streams to the tables and
+/// to peers take some of its bits.
 const SHARDS_MAX: usize = 64;
 
 /// The number of shards, and the CPU of each. An empty list means that the shards are not pinned.
@@ -45,12 +46,13 @@ pub(super) fn placement(settings: &Settings) -> anyhow::Result<(u8, Vec<usize>)>
     Ok((shards, cpus))
 }
 
-/// The CPUs to pin shards to when `--cpus` is not named. `allowed` is the affinity mask; a quota can make `available` less.
+/// The CPUs to pin shards to when `--cpus` is not named. Empty if they are not to be pinned. `allowed` is the affinity
+/// mask, and `available` the number of usable CPUs, which a CPU quota can make lower.
 fn default_cpus(shards: u8, available: usize, mut allowed: Vec<usize>) -> Vec<usize> {
     let reason = if available <= 2 {
         "shards are not pinned on one or two CPUs; --cpus=LIST pins them"
     } else if available < allowed.len() {
-        // other containers share the mask, and all would take its first CPUs
+        // under a CPU quota, other containers share the affinity mask, and all would take its first CPUs
         "shards are not pinned under a CPU quota; --cpus=LIST pins them"
     } else if allowed.len() < usize::from(shards) {
         "more shards than CPUs: shards are not pinned"

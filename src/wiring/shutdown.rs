@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Takes the broker down: clients first, then the cluster, the store and the bridge.
 //!
-//! The store stops after the shards, so that it commits everything that was acknowledged.
+//! In a complete drain the store stops after the shards, so that it commits everything that was acknowledged. An abrupt
+//! stop ends the store while the shards still run.
 
 use std::time::{Duration, Instant};
 
@@ -19,8 +20,8 @@ const STORE_ENDS_WITHIN: Duration = Duration::from_secs(5);
 const NOT_IN_CLUSTER: &str = "because it is not in its cluster";
 
 impl Broker {
-    /// Shuts the broker down: publishes the wills, then disconnects the clients. With `--leave=now` in a cluster it does
-    /// neither, and other nodes publish the wills.
+    /// Shuts the broker down: publishes the wills that neither the store nor the cluster keeps, then disconnects the
+    /// clients. With `--leave=now` in a cluster it does neither, and other nodes publish the wills.
     ///
     /// # Errors
     /// A phrase that completes "server stopped ...", for example when `timeout` passed with connections still open.

@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Starts the broker in phases: bind, store, shards, cluster and edge.
 //!
-//! Every address is bound before anything is created on disk. Clients get in only after every shard has restored its
-//! sessions, and in a cluster after the node has joined.
+//! The MQTT and HTTP addresses are bound before the store is opened. Clients get in only after every shard has restored
+//! its sessions, and in a cluster after the node has joined, or has started cut off with `minority-start`.
 
 use std::sync::{Arc, mpsc};
 
@@ -38,10 +38,11 @@ use crate::store::{self, Opened, StoreThread};
 use crate::tls::ListenerCertificates;
 
 impl Broker {
-    /// Starts the broker. Clients can connect when this returns or, in a cluster, once the node has joined.
+    /// Starts the broker. Clients can connect when this returns or, in a cluster, once the node has joined or
+    /// `minority-start` lets them in.
     ///
     /// # Errors
-    /// When an address is in use, a CPU or file cannot be used, or the process has no thread or file descriptor left.
+    /// When a part cannot start, for example because an address is in use, or a CPU, a file or the store cannot be used.
     pub fn start(
         settings: &Settings,
         edges: Edges,
@@ -55,7 +56,7 @@ impl Broker {
     /// Like [`Broker::start`], and also applies the settings that only [`ExtendedSettings`] has.
     ///
     /// # Errors
-    /// When an address is in use, a CPU or file cannot be used, or the process has no thread or file descriptor left.
+    /// When a part cannot start, for example because an address is in use, or a CPU, a file or the store cannot be used.
     pub fn start_extended(
         settings: &ExtendedSettings,
         edges: Edges,
@@ -74,7 +75,7 @@ impl Broker {
         );
         let bridge = bridge::Config::of(settings)?;
         let auth = auth::Config::read(settings)?;
-        // bind first, so that a second broker fails on the address before it creates or opens any file
+        // bind first, so that a second broker fails on the address before it touches the store or the Raft directory
         let (config, certificates, http) = bind(settings)?;
         forget_if_removed(raft_dir, || {
             let sessions = store::clear(&settings.base)?;
@@ -110,7 +111,8 @@ impl Broker {
             .then(ClusterMailboxes::new)
             .transpose()?;
         if node.store_thread.is_none() && settings.cluster.is_none() {
-            // clients get in as soon as a shard runs
+            // without a store or a cluster, clients get in as soon as a shard runs, so signals must start a drain from
+            // now on
             signals.wait_for_broker();
         }
         let shards = node.start_shards(receivers, restored, mailboxes.as_ref())?;
@@ -138,7 +140,7 @@ impl Broker {
     }
 }
 
-/// Binds every address, and returns the shards' configuration with the listeners in it.
+/// Binds the MQTT and HTTP addresses, and returns the shards' configuration with the listeners in it.
 fn bind(
     settings: &ExtendedSettings,
 ) -> anyhow::Result<(Config, Vec<ListenerCertificates>, Option<Http>)> {
