@@ -26,7 +26,7 @@ const KEEP_ALIVE: Duration = Duration::from_secs(1);
 /// The minimum time between two stateless resets, which answer packets of links that no longer exist.
 const RESET_INTERVAL: Duration = Duration::from_millis(1);
 /// The flow-control window of a stream: bytes in transit, or received and not read yet. 1 GB/s at a round trip of 1 ms needs
-/// half of the window. Each unread stream can take this much memory: 16 MiB if the peer has eight shards.
+/// half of the window. Each unread stream can take this much memory, so 16 MiB in all if the peer has eight shards.
 const STREAM_WINDOW_BYTES: u32 = 2 << 20;
 /// The flow-control window of a whole link. A stream is not read while its shard is overloaded. If the unread streams could
 /// fill this window, Raft's requests would wait for the shards, and a node would lose its lease.
@@ -113,7 +113,8 @@ impl Endpoint {
     /// Dials a peer and sends it `hello` (at most 4 KiB), which says who this node is.
     ///
     /// # Errors
-    /// When nobody answers within 3 s, one end does not accept the other's identity, or the peer refuses.
+    /// When the address cannot be dialled, the peer is silent or slow, one end does not accept the other's identity, or the
+    /// peer refuses.
     pub async fn dial(&self, address: SocketAddr, hello: &[u8]) -> Result<Link, LinkError> {
         tokio::time::timeout(GREETING_MAX, self.greet(address, hello))
             .await

@@ -27,7 +27,7 @@ pub enum LinkError {
     Connection(quinn::ConnectionError),
     /// The peer refused this node, with this reason.
     Refused(String),
-    /// A stream ended early.
+    /// A stream ended early, or a handshake timed out or lost its slot to other callers.
     Ended,
     /// The peer sent a malformed frame or cumulative ack.
     Invalid(InvalidFrame),

@@ -17,7 +17,7 @@ pub const FRAME_BYTES_MAX: usize = 272 << 20;
 /// A received body of at least this size has an allocation of its own. Shorter bodies share the read buffer with other
 /// frames, so holding a slice of one would pin that buffer. Batches of small messages are shorter, and so reuse the buffer.
 pub const OWN_BODY_BYTES_MIN: usize = 512 << 10;
-/// The most verdicts in one ack; the rest go into the next ack.
+/// The most verdicts (refused entries) in one ack; the rest go into the next ack.
 pub(crate) const VERDICTS_MAX: usize = 64 * 1024;
 
 pub(crate) const FRAME_HEADER_BYTES: usize = 32;
@@ -58,7 +58,7 @@ pub struct CumulativeAck {
 pub enum InvalidFrame {
     /// A body above [`FRAME_BYTES_MAX`].
     TooLong(u32),
-    /// More verdicts than an ack may have.
+    /// An ack lists this many refused entries, which is above the limit.
     TooManyVerdicts(u32),
     /// An entry number that is 0 or too large.
     Number(u64),

@@ -22,7 +22,7 @@ pub struct Incoming {
 /// A sender's frame leaves a gap in the stream, or has an impossible entry number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OutOfOrder {
-    /// Number of the first entry of the frame, or the floor of the stream.
+    /// The number of the frame's first entry, or the invalid `floor` given to [`Incoming::handle_opening`].
     pub first: u64,
     /// The last entry that was received.
     pub received: u64,
@@ -99,8 +99,8 @@ impl Incoming {
         Ok(known)
     }
 
-    /// Drops the verdicts that the sender must have received. A verdict may be sent after its entry is reported done, but
-    /// never after the entry is reported durable.
+    /// Drops the verdicts (refusals) up to `durable`, which the sender must have received. A verdict may be sent after its
+    /// entry is reported done, but never after the entry is reported durable.
     fn forget_verdicts(&mut self, durable: u64) {
         while self
             .verdicts

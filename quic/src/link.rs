@@ -29,7 +29,7 @@ const KIND_REQUEST: u8 = 2;
 const HEADER_BYTES_MAX: usize = 1 << 10;
 /// The size limit of a request or an answer, which may have to hold as much as a frame.
 const REQUEST_BYTES_MAX: usize = crate::FRAME_BYTES_MAX;
-/// Higher than the priority 0 of ordered streams: Raft uses requests, and must not wait behind publishes.
+/// The QUIC priority of requests. Ordered streams have 0, so that Raft's requests do not wait behind publishes.
 const REQUEST_PRIORITY: i32 = 1;
 /// Answers up to this size, such as Raft's, get priority over larger ones, such as the pages of a session.
 const URGENT_ANSWER_BYTES_MAX: usize = 8 << 10;
@@ -53,7 +53,7 @@ impl fmt::Debug for Stream {
 }
 
 impl Stream {
-    /// A stream that buffers at most `bytes_max` bytes of frames that are not yet durable on the peer.
+    /// An empty stream; see [`Outgoing::new`] for `bytes_max`.
     #[must_use]
     pub fn new(bytes_max: usize) -> Self {
         Self {
@@ -71,7 +71,7 @@ impl Stream {
     /// Appends entries, see [`Outgoing::push`].
     ///
     /// # Errors
-    /// When there is no room.
+    /// When there is no room, or the frame is too long.
     pub fn push(&self, count: u32, applied: u64, body: Bytes) -> Result<u64, PushError> {
         let pushed = self.outgoing().push(count, applied, body);
         self.pushed.notify_one();
@@ -132,9 +132,9 @@ pub struct LinkMetrics {
     pub sent_bytes: u64,
     /// UDP payload received (bytes).
     pub received_bytes: u64,
-    /// Datagrams sent.
+    /// QUIC packets sent.
     pub sent_packets: u64,
-    /// Sent datagrams that were lost.
+    /// Sent QUIC packets that were lost.
     pub lost_packets: u64,
 }
 
@@ -169,9 +169,9 @@ impl Link {
         self.connection.stats().path.current_mtu
     }
 
-    /// Sends a stream's frames and reads its acks until the link ends, and returns the cause. `header` (at most 1 KiB)
-    /// identifies the stream to the receiver. Only one link may carry a stream at a time: an earlier call must have returned
-    /// or been dropped.
+    /// Sends a stream's frames and reads its acks until the link ends or the stream fails, and returns the cause. `header`
+    /// (at most 1 KiB) identifies the stream to the receiver. Only one link may carry a stream at a time: an earlier call
+    /// must have returned or been dropped.
     pub async fn carry(
         &self,
         stream: &Stream,
@@ -212,7 +212,7 @@ impl Link {
     /// Sends a request and returns the peer's answer.
     ///
     /// # Errors
-    /// When the link ends first, or the peer drops the request without an answer.
+    /// When the link ends first, the peer drops the request without an answer, or either body is too long.
     pub async fn request(&self, body: &[u8]) -> Result<Bytes, LinkError> {
         let (mut send, mut recv) = self.connection.open_bi().await?;
         send.set_priority(REQUEST_PRIORITY)?;
@@ -312,7 +312,7 @@ impl Begun {
     /// Reads the kind, and then a stream's header or a whole request.
     ///
     /// # Errors
-    /// When the link has ended, or the peer sends invalid data.
+    /// When the link or this QUIC stream has ended, or the peer sends invalid data.
     pub async fn read(mut self) -> Result<Arrival, LinkError> {
         let mut kind = [0];
         self.recv.read_exact(&mut kind).await?;
@@ -355,7 +355,7 @@ impl Opening {
     /// Tells the sender to resume the stream from the position of `incoming`.
     ///
     /// # Errors
-    /// When the link has ended, or the sender's floor is invalid.
+    /// When the link or the stream has ended, or the sender has given an invalid position.
     pub async fn accept(self, incoming: &mut Incoming) -> Result<Accepted, LinkError> {
         let Begun { mut send, recv } = self.begun;
         let missing = incoming.handle_opening(self.floor, self.durable)?;
@@ -403,7 +403,7 @@ impl FrameReader {
     /// The next frame. Do not drop the future before it completes.
     ///
     /// # Errors
-    /// When the link has ended, or the peer sends an invalid frame.
+    /// When the link or the stream has ended, or the peer sends an invalid frame.
     pub async fn next(&mut self) -> Result<Frame, LinkError> {
         loop {
             if let Some(frame) = take_frame(&mut self.buffer)? {
@@ -448,7 +448,7 @@ pub struct AckWriter {
 }
 
 impl AckWriter {
-    /// Writes acks until the link ends, and returns the cause.
+    /// Writes acks until a write fails, as after the end of the link, and returns the cause.
     pub async fn run(mut self) -> LinkError {
         loop {
             let next = self.take();
@@ -506,7 +506,7 @@ impl Request {
     /// Sends the answer.
     ///
     /// # Errors
-    /// When the link is over.
+    /// When the link is over, the peer has given up the request, or `body` is too long.
     pub async fn answer(mut self, body: &[u8]) -> Result<(), LinkError> {
         if body.len() <= URGENT_ANSWER_BYTES_MAX {
             self.send.set_priority(REQUEST_PRIORITY)?;

@@ -128,7 +128,8 @@ impl fmt::Display for InvalidAck {
 impl std::error::Error for InvalidAck {}
 
 impl Outgoing {
-    /// An empty stream that buffers at most `bytes_max` bytes of frames that are not yet durable on the peer.
+    /// An empty stream that buffers up to `bytes_max` bytes of frames that are not yet durable on the peer, or a single
+    /// larger frame.
     #[must_use]
     pub const fn new(bytes_max: usize) -> Self {
         Self {

@@ -548,7 +548,7 @@ fn a_request_that_is_given_up_is_not_taken_for_a_whole_one() {
     run(async {
         let (dialer, acceptor) = (endpoint(&secrets(&[SECRET])), endpoint(&secrets(&[SECRET])));
         let (link, arrivals) = link(&dialer, &acceptor).await;
-        // larger than the flow-control windows, so the request is still incomplete when it is cancelled
+        // larger than a stream's flow-control window, so the request is still incomplete when it is cancelled
         let body = vec![7; 24 << 20];
         let begun = async {
             let begun = arrivals.next().await.expect("a request");
