@@ -23,7 +23,8 @@ pub trait Carrier: Send + Sync + 'static {
     /// Called when the link to a peer has ended.
     fn lost(&self, peer: NodeId);
 
-    /// Forgets the peers for which `is_there` is false: those that are not members and are not about to join.
+    /// Forgets the peers for which `is_there` is false: those that are not members and have been silent for
+    /// `dead-node-timeout`.
     fn retain(&self, is_there: &dyn Fn(NodeId) -> bool);
 
     /// Called every half second while the link to a peer is up, to detect a stall.
@@ -53,7 +54,7 @@ pub trait Carrier: Send + Sync + 'static {
     /// members. Returns whether the peer is now in sync.
     fn compared(&self, peer: NodeId, at: u64, answer: &[u8], members: &[NodeId]) -> bool;
 
-    /// Receives a stream that a peer has opened. Completes when the link ends.
+    /// Receives a stream that a peer has opened, for as long as this link carries it.
     fn receive(&self, peer: NodeId, opening: Opening) -> Pin<Box<dyn Future<Output = ()> + Send>>;
 }
 

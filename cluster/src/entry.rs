@@ -39,9 +39,9 @@ pub enum Want {
     },
     /// The node's members of a shared subscription group.
     Group {
-        /// Connected members with clean sessions.
+        /// Connected members on the shards for which `persistent` is false. They are gone if the node dies.
         clean: u32,
-        /// Connected members with persistent sessions.
+        /// Connected members on the shards for which `persistent` is true. They count as offline if the node dies.
         kept: u32,
         /// Members with persistent sessions that are not connected.
         offline: u32,
@@ -53,7 +53,8 @@ pub enum Want {
 /// A will, replicated so that another node can publish it if the client's node dies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Will {
-    /// Seconds from the end of the connection until the will is published; at most the session's expiry interval.
+    /// Seconds from the end of the connection until the will is published. For a redirected client, the time that it has to
+    /// reconnect.
     pub delay_secs: u32,
     /// The will message as [`crate::encode_will`] encodes it.
     pub message: Vec<u8>,
@@ -72,14 +73,14 @@ pub enum Delta {
     /// A client with a clean session has connected. The node admitted the client without waiting for a claim.
     Connected {
         client_id: CompactString,
-        /// The client's login key, if it has one.
+        /// The client's login key (the user name or client id under which it has logged in), if it has one.
         user: Option<CompactString>,
         /// The number that the node gave the connection. A later connection has a greater number.
         connection: u64,
         /// The log index that the node had applied when it admitted the client.
         since: u64,
-        /// The node's wall-clock time of the admission (ms). If two nodes did not know of each other's connection, the later
-        /// connection wins.
+        /// The node's wall-clock time of the admission (ms). It orders two connections whose nodes did not know of each
+        /// other's.
         at_ms: u64,
     },
     /// A client's connection has ended. A clean session's row is removed; a persistent session's row stays.
@@ -109,9 +110,9 @@ pub enum Delta {
         client_id: CompactString,
         /// The id that the will's copies carry.
         name: u64,
-        /// The index at which the will was matched; 0 for QoS 0.
+        /// The log index that the node had applied when it matched the will against the routes; 0 for QoS 0.
         index: u64,
-        /// The will is not retained with a later timestamp than this (ns).
+        /// An upper bound on the will's timestamp as a retained message (ns).
         stamp_ns: u64,
     },
     /// A client has its CONNACK, so no node may deliver these wills any more. Needs [`ProtocolLevel::ORDERED_WILLS`].
@@ -120,7 +121,8 @@ pub enum Delta {
         /// The ids of the wills of the client's earlier connections.
         names: Vec<u64>,
     },
-    /// The node has received a bypassed member's will, and publishes it again. Needs [`ProtocolLevel::BYPASS`].
+    /// The node has received a will from a silent member that hand-overs have gone on without, and publishes the will again.
+    /// Needs [`ProtocolLevel::BYPASS`].
     WillReissued {
         /// The will's row.
         id: WillId,
@@ -187,7 +189,7 @@ pub struct Claim {
     /// The node has received the verdicts of all its claims below this number, so the tables can forget those verdicts.
     pub answered: u64,
     pub client_id: CompactString,
-    /// The client's login key, if it has one.
+    /// The client's login key (the user name or client id under which it has logged in), if it has one.
     pub user: Option<CompactString>,
     /// The number that the node gave the connection. A later connection has a greater number.
     pub connection: u64,
@@ -253,7 +255,8 @@ pub enum Entry {
         /// The incarnation that ends.
         boot: Incarnation,
     },
-    /// Removes a member and all its rows. Refused if the node has begun another incarnation meanwhile.
+    /// Removes a member with its routes and sessions; other nodes publish its wills. Refused if the node has begun another
+    /// incarnation meanwhile.
     NodeRemoved {
         node: NodeId,
         /// The node's last incarnation; `None` if the node never announced its rows.
@@ -307,7 +310,7 @@ pub enum Entry {
     SetRecord {
         key: CompactString,
         value: Vec<u8>,
-        /// The record's expected version; 0 if the record must not exist yet.
+        /// The record's expected version; 0 for a new record. Not checked if the record already has `value`.
         replaces: u64,
     },
     /// Hand-overs went on without a silent member. Needs [`ProtocolLevel::BYPASS`].
@@ -468,7 +471,7 @@ impl Entry {
 pub enum Stage {
     /// The new holder's routes are in the tables. Messages matched at or after this entry's index belong to the new holder.
     Cut,
-    /// The new holder is about to store messages of shared groups that the old one has too.
+    /// The new holder is about to store the session's queued messages of shared groups, which the old holder has too.
     Copied {
         /// The highest sequence number among those messages in the old holder's queue.
         shared_upto: u64,

@@ -58,7 +58,7 @@ impl Lease {
         self.lease_ns = nanos(lease);
     }
 
-    /// Notes that all shards have applied the last part of this incarnation's series.
+    /// Notes that this incarnation has announced all its rows, and that all shards have applied them.
     pub const fn handle_announced(&mut self) {
         self.is_awaited = true;
     }
@@ -90,7 +90,7 @@ impl Lease {
         self.next_ask_ns
     }
 
-    /// Handles the leader's answer to request `number`, which is its commit index.
+    /// Handles the leader's answer to request `number`. `index` is the leader's commit index.
     pub fn handle_answer(&mut self, number: u64, index: u64) {
         let position = self.asked.iter().position(|(asked, _)| *asked == number);
         if let Some((_, asked_ns)) = position.and_then(|position| self.asked.remove(position)) {
@@ -121,7 +121,8 @@ impl Lease {
         });
     }
 
-    /// The end of the lease; `None` if this node has none.
+    /// The end of the last lease, which may have passed. `None` before the first lease, and while this node's rows are not
+    /// in the tables.
     #[must_use]
     pub fn until_ns(&self) -> Option<u64> {
         self.current_at_ns

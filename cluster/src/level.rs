@@ -2,8 +2,8 @@
 //! Protocol levels, which let a cluster be upgraded one node at a time.
 //!
 //! Each node advertises the highest level that it speaks in the hello of its links. The cluster's own level is replicated. It
-//! begins as its founder's, the leader raises it when every member speaks a higher one, and it never falls. A node uses an entry
-//! or a request only when the cluster has the level that introduced it, and links to no node below the cluster's level.
+//! begins as its founder's, the leader raises it when every member speaks a higher one, and it never falls. A node uses a
+//! feature only with nodes whose level has it, and links to no node below the cluster's level.
 
 use std::fmt;
 
@@ -14,13 +14,13 @@ use serde::{Deserialize, Serialize};
 pub struct ProtocolLevel(pub u8);
 
 impl ProtocolLevel {
-    /// The level of nodes that advertise none, and of a cluster that was never raised.
+    /// The level of nodes that advertise none, and of a cluster whose level was never set.
     pub const INITIAL: Self = Self(1);
     /// Adds [`crate::Entry::Batch`], and hand-overs that share a log index.
     pub const BATCHES: Self = Self(2);
-    /// A client id without a login key goes to the first client that has one.
+    /// A client that has logged in may take over a client id whose owner had not, as after authentication is turned on.
     pub const LOGIN_KEYS: Self = Self(2);
-    /// An empty node may ask a member to remove its dead namesake.
+    /// A node with an empty Raft directory may ask a member to remove the dead member of the same name.
     pub const REPLACEMENT: Self = Self(2);
     /// Nodes answer each other's requests for the admin API.
     pub const ADMIN_API: Self = Self(2);

@@ -25,8 +25,8 @@ use crate::level::ProtocolLevel;
 use crate::machine::Machine;
 use crate::raft::{RaftNode, network};
 
-/// How many requests of one peer are answered concurrently; the next one waits. Hand-overs in both directions and the
-/// streams of all shards must leave room for Raft's requests, on which they depend.
+/// How many requests and streams of one link are served concurrently; the next one waits. The limit is high so that
+/// hand-overs and the shards' streams leave room for Raft's requests, on which they depend.
 const QUESTIONS_MAX: usize = 768;
 
 /// A peer that has dialled this node, and the address at which that peer accepts links.

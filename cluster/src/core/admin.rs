@@ -9,7 +9,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::gossip::NotJoined;
 
-/// How many requests may wait for this node's admin API. Further requests get no response.
+/// How many of the peers' requests, and how many orders to join an address, may wait. Further ones get no response.
 const WAITING_MAX: usize = 256;
 
 /// A peer's request, and where the response goes.
@@ -18,7 +18,7 @@ pub type AdminRequest = (Vec<u8>, oneshot::Sender<Vec<u8>>);
 /// A gossip address to join, and where the failures go.
 pub(super) type JoinOrder = (String, oneshot::Sender<Vec<NotJoined>>);
 
-/// The longest time that a request may occupy this node.
+/// How long this node waits for the response to a peer's admin request, or for the result of an order to join.
 pub const ADMIN_REQUEST_MAX: Duration = Duration::from_secs(20);
 
 #[derive(Debug, Default)]

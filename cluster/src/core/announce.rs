@@ -24,8 +24,8 @@ use crate::machine::{Answer, Refusal};
 use crate::raft::Agreed;
 use crate::threads::{lock, run_blocking};
 
-/// The most deltas, and roughly the most bytes, in one entry. The byte limit also applies to a part of a series. Other
-/// entries wait behind a large one.
+/// The most deltas, and roughly the most bytes, in one entry, because other entries wait behind a large one. Only the byte
+/// limit applies to the entries that announce all rows at the start of an incarnation.
 const DELTAS_MAX: usize = 1000;
 const PART_BYTES_MAX: usize = 64 << 10;
 
@@ -40,7 +40,7 @@ pub(super) struct Announcer {
     pub(super) deltas: mpsc::UnboundedReceiver<Pushed>,
     /// The ticket of the last delta that was taken from the queue.
     pub(super) taken: u64,
-    /// Confirmations, such as [`Delta::Ended`], that the previous incarnation may not have announced.
+    /// Deltas of the previous incarnation that may not be in the log, and that must not be lost; see [`is_confirmation`].
     pub(super) confirmations: Vec<Delta>,
     pub(super) settling: watch::Sender<Option<ToSettle>>,
     /// The callback that collects all rows. Only this task locks the mutex, which makes the struct `Sync` across awaits.
@@ -48,7 +48,7 @@ pub(super) struct Announcer {
     pub(super) gossip: Arc<dyn Presence>,
 }
 
-/// Why this node is not in the cluster.
+/// Why this node cannot take part in the cluster.
 pub(super) enum Exclusion {
     /// The node was a member, and has been removed.
     Removed,
@@ -142,7 +142,7 @@ impl Announcer {
             boot: incarnation,
             ended,
         });
-        // the series covers the queued deltas, except for the confirmations
+        // all rows are announced next, which makes the queued deltas redundant, except for the confirmations
         let mut waiting = std::mem::take(&mut self.confirmations);
         while let Ok(pushed) = self.deltas.try_recv() {
             waiting.extend(self.take(pushed).into_iter().filter(is_confirmation));
@@ -321,8 +321,8 @@ impl Announcer {
     }
 }
 
-/// Whether a delta confirms something that a later series would not repeat, so that it must survive the end of an
-/// incarnation.
+/// Whether a delta confirms that a session or will is finished. The next incarnation's rows would not repeat that, so such
+/// a delta is carried over to that incarnation.
 const fn is_confirmation(delta: &Delta) -> bool {
     matches!(
         delta,

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Finds the other nodes through gossip, seeds and the peer cache, and has each of them dialled.
 //!
-//! A member is dialled for as long as it is a member, however long it is silent.
+//! A member is dialled however long it is silent, unless it has stopped on purpose or a new node has taken its name.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
@@ -27,7 +27,7 @@ use crate::gossip::{Event, NodeMetadata};
 use crate::machine::Machine;
 use crate::threads::{lock, run_blocking};
 
-/// How often gossip rejoins the seeds and the members that are not seen alive.
+/// How often gossip rejoins the seeds and the members that are not seen alive, and silent non-members are forgotten.
 const TEND_PERIOD: Duration = Duration::from_secs(2);
 /// For this long after its start, a node also rejoins nodes that are seen alive. They may know it only by its previous
 /// address.
@@ -103,7 +103,7 @@ impl Shared {
                     self.heard.set(node, Instant::now());
                     dialling.dial(node, links);
                 }
-                // the link stays, because perhaps only gossip fails to reach the node
+                // unless the node has stopped on purpose, its link stays: perhaps only gossip fails to reach it
                 Event::Gone {
                     name,
                     card: metadata,

@@ -36,11 +36,13 @@ pub enum CoreEvent {
     },
     /// This incarnation has announced all its rows, and the shards have applied them.
     Said(Incarnation),
-    /// The deltas up to this ticket are in the tables of every member that holds a lease, or a series has replaced them.
+    /// The deltas up to this ticket (see [`crate::Proposer::push`]) are in the tables of every member that holds a lease, or
+    /// a new incarnation's rows have replaced them.
     Settled(u64),
-    /// This node is no longer a member, or can never become one, for this reason.
+    /// This node cannot take part in the cluster, for this reason: for example it was removed, or its Raft has failed.
     Out(String),
-    /// This node was removed, and its roster lists it. The process is to restart, and to call [`crate::forget_if_removed`].
+    /// This node was removed, but its [`crate::Roster`] lists it. The process is to restart, and to call
+    /// [`crate::forget_if_removed`].
     Rejoin,
     /// Whether the shards are to redirect their clients, and to which servers.
     Directions(Directions),

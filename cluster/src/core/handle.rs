@@ -154,8 +154,8 @@ impl Proposer {
         self.shared.sessions_held_by(node)
     }
 
-    /// Removes a member and all its rows, without asking that node. Returns false if the node has begun a newer incarnation
-    /// than the given one.
+    /// Removes a member with its routes and sessions, without asking that node. Returns false if `incarnation` is not the
+    /// node's last one.
     ///
     /// # Errors
     /// The removal is not committed in time. It may still be committed later.

@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Makes this node a member: it founds a cluster, joins one, or finds that it is a member already.
 //!
-//! Of several nodes that would found a cluster, the one with the lowest id does.
+//! Of several nodes that look for a cluster and would found one, the one with the lowest id does.
 
 use std::time::Duration;
 
@@ -57,7 +57,7 @@ impl Announcer {
         // Raft's membership follows the member rows, so a node that Raft already knows has had a row
         let was_member = !is_alone && !shared.is_new();
         if is_alone {
-            // also after a restart, in case of a crash before this entry; a repeat is refused and harmless
+            // also after a restart, in case of a crash before the `Founded` entry; a repeat is refused and harmless
             self.found().await?;
         }
         while !shared.is_member() {

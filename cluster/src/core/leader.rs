@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Tracks the leader, and does the leader's work beside Raft: managing voters and learners, and declaring nodes dead.
+//! Tracks the leader, and does the leader's work beside Raft, such as choosing voters and declaring nodes dead.
 //!
-//! The leader makes one change at a time, and only with tables that are up to date.
+//! The leader makes one change at a time, and begins one only with tables that are up to date.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -67,7 +67,8 @@ impl Shared {
         }
     }
 
-    /// The members whose last incarnation has ended, and those that fell silent before they announced any rows.
+    /// The other members that are not heard, and whose last incarnation has ended. A member that never announced any rows
+    /// counts after `dead-node-timeout` of silence.
     fn dead(&self, began: Instant, now: Instant) -> Vec<deaths::DeadNode> {
         let rows: Vec<NodeRow> = self.raft.look(|tables| tables.nodes().collect());
         let is_dead = |row: &NodeRow| match row.boot {
@@ -122,7 +123,7 @@ impl Shared {
         if !gone.is_empty() {
             return self.raft.remove_learners(&gone).await;
         }
-        // this node keeps its vote without a row, because a founder votes before it has one
+        // unless it is leaving, this node keeps its vote without a member row, because a founder votes before it has one
         let is_own = |node: &NodeId| *node == self.me && !self.leaves.load(Ordering::Relaxed);
         let staying: Vec<NodeId> = voters
             .iter()

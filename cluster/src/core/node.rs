@@ -41,7 +41,8 @@ use crate::threads::lock;
 
 /// How many peers that have dialled this node may wait to be dialled back. Further ones wait for room.
 const CALLED_MAX: usize = 64;
-/// The time limit for each step in which a stopping node informs the others.
+/// The time limit for each of three steps of a stopping node: announcing its last deltas, proposing its own death, and
+/// closing its links.
 const GOODBYE_MAX: Duration = Duration::from_secs(2);
 /// How long a stopping node waits for the last deltas of its shards.
 const LAST_DELTAS_WAIT: Duration = Duration::from_millis(20);
@@ -63,8 +64,8 @@ impl fmt::Debug for Ends {
 pub enum StopMode {
     /// The node stays a member, and is expected back.
     Stays,
-    /// The node leaves for good, if the other nodes agree within this time and it holds no session. Otherwise it stays a
-    /// member and logs why.
+    /// The node leaves for good, if there are other members, they agree within this time, and it holds no session. Otherwise
+    /// it stays a member and logs why.
     Leaves(Duration),
 }
 
@@ -93,7 +94,7 @@ impl fmt::Debug for Opened {
 /// describes the arguments.
 ///
 /// # Errors
-/// An address or the Raft directory cannot be used.
+/// An address, the credentials or the Raft directory cannot be used.
 pub async fn begin(
     settings: CoreSettings,
     rows: impl FnMut() -> OwnRows + Send + 'static,

@@ -10,9 +10,9 @@ use tokio::time::Instant;
 
 use crate::entry::Delta;
 
-/// The pause between two entries, unless a SUBACK waits.
+/// The shortest pause before an entry that is not full and has no routes. Routes go sooner, because a SUBACK may wait.
 const GAP: Duration = Duration::from_millis(20);
-/// An entry with routes waits this long for each push after the first in the previous entry, up to [`GAP`].
+/// If the previous entry had routes from `n` pushes, an entry with routes follows after `n - 1` times this, up to [`GAP`].
 const GAP_PER_PUSH: Duration = Duration::from_millis(2);
 /// The pause between entries that have only connects and disconnects, on average over [`BURST`].
 const SUSTAINED_GAP: Duration = Duration::from_millis(100);

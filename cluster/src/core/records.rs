@@ -20,7 +20,7 @@ const AGREE_MAX: Duration = Duration::from_secs(5);
 pub enum RecordError {
     /// A member runs a release without records.
     OldMember,
-    /// No majority has answered. A write may still take effect.
+    /// This node has no lease, or no majority has answered in time. A write may still take effect.
     NoMajority,
 }
 
@@ -77,8 +77,8 @@ impl Proposer {
         receiver
     }
 
-    /// Sets a record if its version is still `replaces`, which is 0 for a new one. Returns the new version, or `None` if
-    /// another node was first. Either way this node has applied the outcome.
+    /// Sets a record if its version is still `replaces` (0 for a new one), or if it already has `value`. Returns the new
+    /// version, or `None` if another write was first. Either way this node has applied the outcome.
     ///
     /// # Errors
     /// The cluster cannot take the change now.

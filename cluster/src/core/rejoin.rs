@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Lets a removed node that its roster lists begin again as a new member.
+//! Lets a removed node begin again as a new member, if its [`super::Roster`] still lists it.
 //!
 //! The node notes its removal in its Raft directory and restarts. That start empties the store, then the Raft directory, and
 //! deletes the note last, so a crash in between only repeats the work.
@@ -32,7 +32,8 @@ impl Shared {
     }
 }
 
-/// If the node of this Raft directory has told [`crate::CoreEvent::Rejoin`], calls `clear_store` and empties the directory.
+/// If the node of this Raft directory has noted its removal (see [`crate::CoreEvent::Rejoin`]), calls `clear_store` and
+/// deletes the node's Raft files.
 ///
 /// # Errors
 /// When `clear_store` fails, or the directory cannot be written.

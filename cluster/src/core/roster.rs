@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 
 use crate::threads::lock;
 
-/// The nodes that the cluster is meant to have. The first one is never scaled away. Clones share the names.
+/// The nodes that the cluster is meant to have. The orchestrator must remove the first one last. Clones share the names.
 #[derive(Clone, Debug)]
 pub struct Roster(Arc<Mutex<Vec<String>>>);
 

@@ -53,7 +53,7 @@ impl Shared {
         let stepping_down = async {
             self.declare_dead(incarnation, plan.is_empty).await;
             loop {
-                // when the first node stops too, all of them are restarting, and they keep their votes
+                // if the roster's first node stops too, the whole cluster is restarting, and the nodes keep their votes
                 let is_over = match self.is_first_running().await {
                     true => self.is_released().await,
                     false => !self.is_scaled_away(),
@@ -155,7 +155,7 @@ impl Shared {
 
 /// What the leader does for nodes that stop or are scaled away.
 impl Shared {
-    /// Makes the staying members the voters, unless they are a majority already. False: the caller has to ask again.
+    /// Makes the members that have not stopped the voters, unless they are a majority already. False: ask again.
     pub(super) async fn release(&self) -> bool {
         let _turn = self.changing_members.lock().await;
         let Ok(index) = self.raft.confirmed_index(TRY_MAX).await else {
@@ -191,7 +191,7 @@ impl Shared {
     }
 
     /// Removes one dead member that the roster does not list. A member whose store is still needed only loses its vote, and
-    /// is logged once, by `reported`. False: there was nothing to change.
+    /// is logged unless `reported` has it. Returns false if there was nothing to change.
     pub(super) async fn follow_roster(
         &self,
         rows: &[NodeRow],

@@ -82,7 +82,7 @@ impl fmt::Debug for CoreSettings {
 pub struct Credentials {
     /// The cluster's secrets. This node uses the first, and accepts all.
     pub secrets: Vec<String>,
-    /// Certificates that replace the first secret in TLS handshakes. Gossip's packets are still encrypted with that secret.
+    /// Certificates that replace the secrets in TLS handshakes. Gossip's packets are still encrypted with the first secret.
     pub certificates: Option<Identity>,
 }
 

@@ -31,7 +31,7 @@ impl Core {
     /// the streams that links carry beside Raft.
     ///
     /// # Errors
-    /// An address or the Raft directory cannot be used.
+    /// An address, the credentials or the Raft directory cannot be used.
     pub fn start(
         settings: CoreSettings,
         rows: impl FnMut() -> OwnRows + Send + 'static,
@@ -44,7 +44,7 @@ impl Core {
     /// As [`Self::start`], with other timers for Raft than the default.
     ///
     /// # Errors
-    /// When an address or the directory cannot be used.
+    /// An address, the credentials or the Raft directory cannot be used.
     pub fn start_with(
         settings: CoreSettings,
         timing: RaftTiming,
@@ -65,7 +65,7 @@ impl Core {
     /// As [`Self::start_with`], with another policy for joining than the default.
     ///
     /// # Errors
-    /// When an address or the directory cannot be used.
+    /// An address, the credentials or the Raft directory cannot be used.
     pub fn start_with_policy(
         settings: CoreSettings,
         timing: RaftTiming,
@@ -80,7 +80,7 @@ impl Core {
     /// As [`Self::start_with_policy`], for a node that may follow a roster.
     ///
     /// # Errors
-    /// When an address or the directory cannot be used.
+    /// An address, the credentials or the Raft directory cannot be used.
     pub fn start_with_roster(
         settings: CoreSettings,
         timing: RaftTiming,

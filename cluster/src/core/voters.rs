@@ -27,8 +27,8 @@ const fn voters_of(able: usize) -> usize {
     }
 }
 
-/// The new set of voters, or `None` if the current set is right. `leader` always stays a voter. A dead voter stays until
-/// another member can replace it, because a smaller quorum could commit entries that the dead voters never see.
+/// The new set of voters, or `None` if the current set is right. `leader` always stays a voter. A death alone never shrinks
+/// the set: a dead voter waits for a replacement, because a smaller quorum could commit entries that it never sees.
 pub(crate) fn next_voters(leader: NodeId, members: &[Member]) -> Option<BTreeSet<NodeId>> {
     let present: BTreeSet<NodeId> = of(members, |member| member.votes);
     let mut able = of(members, |member| {

@@ -2,9 +2,9 @@
 //! Discovery and failure detection by gossip: memberlist's SWIM (Das, Gupta, Motivala 2002), with this cluster's additions.
 //!
 //! ```text
-//!  Gossip::start      spreads this node's metadata, and yields Seen, Gone and Namesake events, in order per node
+//!  Gossip::start      spreads this node's metadata, and yields events about other nodes, in order per node
 //!  Gossip::tend       joins nodes that are not seen alive; call it every 2 s, or a partition never heals
-//!  Gossip::join_anew  also joins nodes that are seen alive; replaces tend in the first seconds after a start
+//!  Gossip::join_anew  also joins nodes that are seen alive; replaces tend after a start and while there is no leader
 //!  Gossip::leave      flags the leave in the metadata, then leaves through memberlist
 //! ```
 //!
@@ -90,7 +90,7 @@ pub struct NodeMetadata {
     pub founds: bool,
     /// The node is shutting down on purpose.
     pub leaves: bool,
-    /// No more than [`TAGS_BYTES_MAX`].
+    /// The operator's labels for the node; at most [`TAGS_BYTES_MAX`] bytes.
     pub tags: Tags,
 }
 
@@ -158,7 +158,7 @@ pub struct Settings {
     pub identity: Identity,
     /// Packets are encrypted with the first secret. Packets encrypted with any of the secrets are accepted.
     pub secrets: Vec<String>,
-    /// Called for each caller that fails the TLS handshake.
+    /// Called for each caller that fails the TLS handshake, unless the caller just hangs up.
     pub on_stranger: OnStranger,
     /// How many received packets may wait to be handled. Further packets are dropped.
     pub queue_depth: usize,
@@ -229,7 +229,7 @@ impl Gossip {
     /// Starts gossip and returns the receiver of its events. Needs a Tokio runtime with I/O and time.
     ///
     /// # Errors
-    /// A secret is too short, or the address cannot be used.
+    /// There is no secret, one is too short, or the address cannot be used.
     pub async fn start(settings: Settings) -> Result<(Self, mpsc::Receiver<Event>), GossipError> {
         let Settings {
             name,

@@ -31,7 +31,7 @@ const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
 /// Accepting pauses for this long after an error, such as a lack of file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// Called for each caller that fails the TLS handshake.
+/// Called for each caller that fails the TLS handshake, unless the caller just hangs up.
 pub type OnStranger = Arc<dyn Fn(SocketAddr, &io::Error) + Send + Sync>;
 
 /// This node's TLS configuration, and the callback for refused callers.
@@ -138,7 +138,7 @@ async fn accept(
                         .send(SealedStream::new(stream.into(), local, from))
                         .await,
                 ),
-                // a health probe connects and hangs up
+                // not reported, because a health probe connects and hangs up
                 Err(error)
                     if matches!(
                         error.kind(),

@@ -15,7 +15,7 @@ use crate::level::ProtocolLevel;
 /// The owner of a client id: its user, connection and session.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct ClientRow {
-    /// The client's login key, if it has one.
+    /// The client's login key (the user name or client id under which it has logged in), if it has one.
     pub user: Option<CompactString>,
     /// Whether the session is clean or persistent.
     pub kind: Kind,
@@ -23,7 +23,7 @@ pub struct ClientRow {
     pub connected: Option<(NodeId, u64)>,
     /// The index of the last entry that gave the client id to a new owner.
     pub epoch: u64,
-    /// When the client connected, by its node's wall clock (ms).
+    /// When the client connected, by its node's wall clock (ms); `u64::MAX` for a session known only from a node's store.
     pub(super) at_ms: u64,
     /// The incarnation of the owning node when the row was written.
     pub(super) incarnation: Incarnation,
@@ -191,9 +191,9 @@ impl Machine {
         self.set_owner(client_id, new, true);
     }
 
-    /// Gives a client id to a new owner, and has the previous owner close its connection. A previous session on another node
-    /// is ended with Clean Start. Without Clean Start it is stranded: its holder is down, and forwards the queue on its
-    /// return.
+    /// Gives a client id to a new owner, and has a previous connection on another node closed. With Clean Start, a previous
+    /// session on another node is ended. Without Clean Start it is stranded: its holder is down, and forwards the queue on
+    /// its return.
     fn set_owner(&mut self, client_id: CompactString, row: ClientRow, clean_start: bool) {
         self.abort_hand_over(&client_id);
         if clean_start {
@@ -378,7 +378,7 @@ impl Machine {
     fn judge(&mut self, index: u64, claim: Claim) -> Verdict {
         let mut is_held_here = false;
         if let Some(row) = self.state.clients.get(&claim.client_id) {
-            // a session from before authentication was on goes to the first client with its id
+            // a session without a login key, such as one from before authentication was on, goes to any client with its id
             let is_free = self.has_login_keys() && row.user.is_none();
             if !is_free && row.user != claim.user {
                 return Verdict::OtherUser;

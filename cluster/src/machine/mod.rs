@@ -78,12 +78,12 @@ struct State {
     /// Stored in the snapshot's header, because snapshot version 3 has no field for the level.
     #[serde(skip)]
     protocol_level: ProtocolLevel,
-    /// Stored behind the version 3 tables of a snapshot, like all fields below.
+    /// A snapshot stores this and all fields below separately, after the tables of snapshot version 3.
     #[serde(skip)]
     records: Records,
     #[serde(skip)]
     recent_wills: RecentWills,
-    /// No published will is retained with a later timestamp (ns).
+    /// An upper bound on the retained-message timestamps of all published wills (ns).
     #[serde(skip)]
     will_stamp_ns: u64,
     #[serde(skip)]

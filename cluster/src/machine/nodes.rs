@@ -27,7 +27,7 @@ pub(super) struct Node {
     pub(super) is_finalised: bool,
     /// The leader has not heard the node for `holder-timeout`.
     pub(super) is_down: bool,
-    /// The next expected part of the node's series; `None` when no series is under way.
+    /// The next expected part of the node's [`crate::Rows::Series`]; `None` when no series is under way.
     pub(super) part: Option<u32>,
     /// The sequence number of the next expected delta.
     pub(super) delta: u64,
@@ -115,8 +115,8 @@ impl Machine {
         Ok(row)
     }
 
-    /// Ends a node's incarnation: aborts its hand-overs, removes its connections and the routes of its clean sessions, and
-    /// makes its wills due.
+    /// Ends a node's incarnation: aborts its hand-overs, removes its connections and the routes that no persistent session
+    /// needs, and makes its wills due.
     pub(super) fn end_incarnation(&mut self, node: NodeId) {
         self.abort_hand_overs_of(node);
         let Some(row) = self.state.nodes.get_mut(&node) else {

@@ -41,14 +41,15 @@ pub enum Verdict {
 pub enum Refusal {
     /// The entry's node is not a member.
     NoMember,
-    /// The entry names an incarnation that has ended, or that has not announced all its rows yet.
+    /// The entry does not name the node's running incarnation, or it is a claim of a node that has not announced all its
+    /// rows yet.
     OtherBoot {
         /// The node's incarnation according to the tables.
         current: Option<Incarnation>,
     },
     /// Earlier deltas, or earlier parts of the series, are missing.
     Gap {
-        /// The number of the next expected delta or part.
+        /// The number of the next expected delta or part; 0 for deltas that come before the series is complete.
         next: u64,
     },
     /// Another member has that name.
@@ -59,9 +60,9 @@ pub enum Refusal {
     Founded,
     /// The dead-node timeout is too short for the lease.
     Timeouts,
-    /// The claim is an old repeat: its node has already confirmed that it has the verdict.
+    /// The claim or its withdrawal is an old repeat: its node has already confirmed that it has the verdict.
     Answered,
-    /// The hand-over has ended, or cannot begin.
+    /// The hand-over has ended or cannot begin, or an adoption is outdated or has left sessions behind.
     NoHandOver,
     /// The record has changed since its proposer read it.
     OtherVersion,
@@ -111,8 +112,8 @@ pub enum Output {
         client_id: CompactString,
         will: Will,
     },
-    /// This node must no longer publish a will that was due. The session has resumed, the will was reassigned or already
-    /// published, or too many newer wills of the client are due.
+    /// This node must no longer publish a will that was due, for example because the client has connected again, or because
+    /// the will was reassigned or has been published.
     WillVoid { id: WillId },
     /// Another node was removed from the cluster, so nothing may wait for that node any more.
     Removed { node: NodeId },
@@ -128,7 +129,7 @@ pub enum Output {
         /// False: the ban was lifted.
         is_banned: bool,
     },
-    /// A member has joined, completed its series, died or been removed.
+    /// The members may have changed: one has joined, announced all its rows, died or been removed, or a snapshot was loaded.
     Members,
     /// Drop the will of a connection that is about to be [`Output::Taken`]: the client's new connection already has its
     /// CONNACK.
@@ -142,7 +143,7 @@ pub enum Output {
         /// The ids that the copies carry.
         names: Vec<u64>,
     },
-    /// Hand-overs went on without this node.
+    /// Hand-overs went on without waiting for this node's messages, because this node was silent.
     Bypassed {
         /// The old holder, which forwards this node's late messages.
         holder: NodeId,

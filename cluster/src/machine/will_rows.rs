@@ -20,8 +20,7 @@ pub(super) struct WillRow {
     pub(super) sender: Option<NodeId>,
 }
 
-/// The most wills that can be due for one client; the oldest is dropped beyond that. Each incarnation adds at most one, so
-/// the limit is reached only while no node can publish them.
+/// The most wills that can wait to be published for one client; the oldest is dropped beyond that.
 pub(super) const DUE_MAX: usize = 16;
 
 impl Machine {
@@ -73,8 +72,8 @@ impl Machine {
         self.state.wills.insert(key, row);
     }
 
-    /// Removes a due will that was published, whichever node reports that. A node that was wrongly declared dead may have
-    /// published the will, and the node assigned after it then need not.
+    /// Removes a due will that was published or cancelled, whichever node reports that. A node that was wrongly declared dead
+    /// may have published the will, and the node assigned after it then need not.
     pub(super) fn will_sent(&mut self, id: WillId, client_id: &str) {
         let Some(mut wills) = self.state.due.remove(client_id) else {
             return;

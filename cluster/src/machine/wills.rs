@@ -50,8 +50,8 @@ impl Machine {
         closing.map(|(node, _)| *node).collect()
     }
 
-    /// Has a losing connection's will dropped. The winning connection was admitted without a claim, and so has not waited
-    /// for that will.
+    /// Tells the node of a connection that is taken over to drop that connection's will. The other connection was admitted
+    /// without waiting for that will.
     pub(super) fn will_too_late(
         &mut self,
         (node, connection): (NodeId, u64),
@@ -91,7 +91,7 @@ impl Machine {
         self.state.recent_wills.is_superseded(client_id, name)
     }
 
-    /// No published will is retained with a later timestamp (ns).
+    /// An upper bound on the retained-message timestamps of all published wills (ns).
     pub(crate) const fn will_stamp_ns(&self) -> u64 {
         self.state.will_stamp_ns
     }
@@ -102,7 +102,8 @@ impl Machine {
         }
     }
 
-    /// A node has published a will at `index`. If the will is that node's row, the row goes, or becomes due if it is fenced.
+    /// A node has published a will at `index`. If the will is that node's row, the row is removed. If other nodes refuse
+    /// that copy (see `bypass.rs`), the will becomes due again.
     pub(super) fn will_published(&mut self, node: NodeId, client_id: &str, name: u64, index: u64) {
         self.state
             .recent_wills
