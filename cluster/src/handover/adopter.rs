@@ -35,7 +35,7 @@ use crate::entry::{Entry, NodeId, Stage};
 use crate::machine::Machine;
 use crate::threads::{lock, run_blocking};
 
-/// How many sessions are adopted with one cut.
+/// How many sessions are adopted together. Their hand-overs share one [`Stage::Cut`] entry.
 const ROUND_SESSIONS: usize = 1024;
 
 /// The id of the last outbox entry of a page. Sent back with the next request, it tells the shard that the page is stored.
@@ -248,7 +248,7 @@ pub(super) struct Adopter {
     released: Mutex<BTreeSet<CompactString>>,
 }
 
-/// A dead node's session for which this node has subscribed a shadow session.
+/// A dead node's session whose filters this node has subscribed to, so that it queues the session's new messages.
 #[derive(Debug, PartialEq, Eq)]
 struct Shadow {
     client_id: CompactString,

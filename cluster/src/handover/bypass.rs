@@ -23,7 +23,7 @@ use crate::threads::lock;
 
 /// How often the links are checked for silence.
 const LOOK_PERIOD: Duration = Duration::from_millis(100);
-/// An idle link carries something every second, so a shorter silence means nothing.
+/// The shortest silence after which a member is bypassed. Even an idle link carries a keep-alive every second.
 const SILENCE_MIN: Duration = Duration::from_millis(1500);
 
 #[derive(Debug, Default)]
@@ -194,7 +194,8 @@ impl HandOvers {
         !lock(&self.bypass.catching_up).is_empty()
     }
 
-    /// Handles a bypass of this node by `holder`: revokes the lease until `holder` has forwarded this node's late messages.
+    /// Handles a bypass of this node by `holder`: revokes the lease until `holder` has forwarded this node's late messages,
+    /// for `holder-timeout` at most.
     pub(crate) fn catch_up(self: &Arc<Self>, holder: NodeId) {
         // the bypass concerns an earlier incarnation, whose publishers are gone
         if lock(&self.holder.clients).incarnation().is_none() {

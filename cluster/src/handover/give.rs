@@ -15,13 +15,13 @@ use super::{HandOverError, HandOvers, MOMENT, Outcome, Question, Response};
 use crate::entry::NodeId;
 use crate::threads::lock;
 
-/// The size of one page of an answer. Pages are small because Raft's requests share the link.
+/// The size of the pages in which a session's filters and copy are sent. It is small because Raft's requests share the link.
 const PAGE_BYTES: usize = 256 << 10;
 /// No further copy of a session is encoded while the copies in transit take more than this many bytes.
 const COPIES_BYTES_MAX: usize = 64 << 20;
 /// The polling period while a hand-over waits for a lease, or for the copies in transit to shrink.
 const ROOM_PERIOD: Duration = Duration::from_millis(20);
-/// The pause between two rounds of offering sessions to peers, when this node leaves.
+/// The pause between two rounds of offering sessions to peers, when this node gives all its sessions away.
 const LEAVE_PERIOD: Duration = Duration::from_millis(100);
 
 /// The old holder's state for one hand-over.

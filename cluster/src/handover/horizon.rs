@@ -49,8 +49,8 @@ impl Horizon {
 }
 
 impl HandOvers {
-    /// The members whose messages a hand-over waits for, so that each publisher's order is preserved. Leaves out dead
-    /// members, and those that have been unreachable or lagging for `holder-timeout`; their messages are forwarded late.
+    /// The other members whose messages a hand-over waits for, so that each publisher's order is preserved. Leaves out those
+    /// that are dead or joining, or have been unreachable or lagging for `holder-timeout`; their messages are forwarded late.
     pub(super) fn awaited(&self) -> Vec<NodeId> {
         let mut members = self.members();
         self.proposer.look(|tables| {
@@ -159,7 +159,7 @@ impl HandOvers {
         *lock(&self.horizon.arrived) = from..floor;
     }
 
-    /// A peer's floor for this node; `None` if the peer does not answer.
+    /// The log index below which all of a peer's messages for this node have arrived; `None` if the peer does not answer.
     async fn floor_of(&self, peer: NodeId, wanted: u64) -> Option<u64> {
         let floor = lock(&self.horizon.peers)
             .entry(peer)
@@ -182,8 +182,8 @@ impl HandOvers {
         Some(*floor)
     }
 
-    /// This node's floor for `peer`, or with `None` the floor of its shards for each other. Waits up to [`FLOOR_WAIT`] for
-    /// the floor to reach `wanted`.
+    /// This node's floor: the log index below which all its messages for `peer` have arrived, or with `None` those between
+    /// its own shards. Waits up to [`FLOOR_WAIT`] for the floor to reach `wanted`.
     pub(super) async fn floor(&self, peer: Option<NodeId>, wanted: u64) -> u64 {
         let ask = Ask::Floor {
             peer: peer.map(|peer| peer.0.get()),

@@ -12,8 +12,8 @@
 //!  Moved    ◄─── proposes                            drops the session
 //! ```
 //!
-//! Only a log entry ends a hand-over. A node that sees that a hand-over cannot go on proposes to abort it. The end of either
-//! node's incarnation and a Clean Start also abort it.
+//! Only a log entry ends a hand-over. A node that sees that a hand-over cannot go on proposes to abort it. Other entries
+//! abort it too, such as a Clean Start, the session's expiry, or the end of either node's incarnation.
 
 mod adopter;
 mod bypass;
@@ -106,7 +106,7 @@ pub struct HandOvers {
     giving: Mutex<BTreeMap<(u64, CompactString), give::Giving>>,
     horizon: horizon::Horizon,
     bypass: bypass::Bypass,
-    /// The log index that the horizon must reach before the shards can drop all their forwarding records.
+    /// The shards can drop all their forwarding records once all messages matched below this log index have arrived.
     forwarding_until: AtomicU64,
     will_wait: Mutex<wills::DueWillWait>,
     /// When each peer last reported that its store is full.
@@ -368,7 +368,7 @@ impl HandOvers {
                 if left.is_full {
                     let members = self.members().into_iter();
                     let pauses = members.map(|peer| self.ask_peer(peer, &Question::Pause));
-                    // a peer that does not answer sends no messages either
+                    // failures are ignored: a peer that cannot be reached sends no messages either
                     let _ = timeout(TIDY_PERIOD, join_all(pauses)).await;
                 }
             }

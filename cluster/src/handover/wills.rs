@@ -2,8 +2,8 @@
 //! Keeps a session from moving between two copies of a will. Nodes recognise the second copy, sessions do not.
 //!
 //! A will is published twice if its node's incarnation ends after the publish but before the will's row is removed. Three
-//! rules follow. A published will holds back its node's floor until the row is gone. A hand-over begins only when the due
-//! wills have been published. A hand-over is aborted if another incarnation ends meanwhile.
+//! rules follow. A published will counts as not arrived until its row is gone. A hand-over first waits until the due wills
+//! without a delay are published. A hand-over is aborted if another incarnation ends meanwhile.
 
 use std::time::Duration;
 
@@ -24,7 +24,7 @@ const ASK_AGAIN: Duration = Duration::from_millis(200);
 /// The wait for the due wills of ended incarnations to be published.
 #[derive(Debug, Default)]
 pub(super) struct DueWillWait {
-    /// The index of the last entry that ended an incarnation.
+    /// The index of the last entry that ended an incarnation or reissued a will.
     death: u64,
     /// When the wait began; `None` once the wait is over.
     since: Option<Instant>,

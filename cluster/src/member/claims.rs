@@ -2,7 +2,7 @@
 //! Decides the shards' claims of client ids: at once, or through the cluster's log.
 //!
 //! A claim waits for its turn in the node's next batch. A claim that is refused before its turn never reaches Raft. Only a
-//! claim that was already sent has to be withdrawn, and a node has at most one batch of those.
+//! claim that times out after it was sent has to be withdrawn.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -57,7 +57,7 @@ impl Member {
         has_will: bool,
     ) -> bool {
         let needs_lease = has_will || !asked.clean_start || asked.expiry_secs > 0 || row.is_some();
-        // a shard claims no client id that another user has on that shard, so the end of that connection is being announced
+        // the shard itself refuses a client id that another user is connected with, so such a row is about to be removed
         let is_ending = row.is_some_and(|row| {
             row.kind == Kind::Clean
                 && row.connected.is_some_and(|(node, _)| node == proposer.me())
@@ -239,7 +239,7 @@ impl Member {
             },
             Answer::Claim(Verdict::HeldBy(_)) => claims::Verdict::HeldElsewhere,
             Answer::Claim(Verdict::OtherUser) => claims::Verdict::OtherUser,
-            // the client has connected elsewhere meanwhile, or this incarnation has ended
+            // the claim was withdrawn or refused, the client has connected elsewhere, or this incarnation has ended
             _ => claims::Verdict::Unknown,
         }
     }

@@ -1,7 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Passes the cluster's events on to the shards.
 //!
-//! The shards get an entry's routes before its other effects, and hear of stranded sessions before the lease is extended.
+//! The shards get an entry's routes before its other effects. Before the lease is extended, they hear of *stranded* sessions:
+//! those whose clients began new sessions elsewhere while this node was down.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -172,7 +173,8 @@ impl Member {
         });
     }
 
-    /// Tells the shards of the stranded sessions that waited for a lease, and then lets the peers' messages in again.
+    /// Tells the shards of the stranded sessions (replaced by new ones on other nodes) that waited for a lease, and then lets
+    /// the peers' messages in again.
     fn release_stranded(&self) {
         let fate = Fate::Stranded;
         for (client_id, epoch) in std::mem::take(&mut *lock(&self.stranded)) {

@@ -6,7 +6,7 @@
 //!  shards ◄─ FromCluster ─ events ◄─────────────────────────── CoreEvent
 //! ```
 //!
-//! Everything here runs on the cluster thread, and nothing waits for a shard.
+//! Requests and events are handled on the cluster thread, which never blocks on a shard.
 
 mod bans;
 mod claims;
@@ -62,7 +62,7 @@ pub struct MemberSettings {
     pub connect_timeout: Duration,
     /// How long a redirected client has to reconnect before its will is sent.
     pub drain_timeout: Duration,
-    /// A peer that acknowledges nothing for so long is not waited for.
+    /// A peer whose streams hold entries and do not advance for this long is not waited for.
     pub link_stall: Duration,
     /// A member that is unreachable for so long holds up no hand-over.
     pub holder_timeout: Duration,
@@ -115,7 +115,7 @@ pub struct Member {
     /// this node has a lease, because the queued messages must be forwarded by current routes.
     stranded: Mutex<Vec<(Box<str>, u64)>>,
     waiting: Mutex<Waiting>,
-    /// Why this node is no longer a member, or can never become one.
+    /// The reason from [`CoreEvent::Out`].
     exclusion: OnceLock<String>,
     /// This node is announcing the end of its own incarnation, so being declared dead is no error.
     is_stopping: AtomicBool,
@@ -248,7 +248,7 @@ impl Member {
         self.is_stopping.store(true, Ordering::Relaxed);
     }
 
-    /// The node was removed from its cluster, or can never join it.
+    /// Whether this node cannot take part in its cluster; [`Self::exclusion`] says why.
     #[must_use]
     pub fn is_out(&self) -> bool {
         self.exclusion().is_some()

@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Publishes wills that no session on this node has: those of dead nodes, and those of redirected clients.
+//! Publishes wills that no session on this node has, such as those of dead nodes and those of redirected clients.
 
 use std::sync::Arc;
 use std::time::Duration;

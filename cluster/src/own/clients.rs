@@ -27,7 +27,7 @@ struct Held {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ConnectRequest {
     pub client_id: CompactString,
-    /// The client's login key, if it has one.
+    /// The client's login key (the user name or client id under which it has logged in), if it has one.
     pub user: Option<CompactString>,
     /// The Clean Start flag, which ends an existing session.
     pub clean_start: bool,
@@ -58,7 +58,7 @@ pub struct OwnClients {
     /// The client ids of the open claims.
     waiting: HashSet<CompactString, foldhash::fast::RandomState>,
     held: ByClient<Held>,
-    /// Clients that were admitted before the first incarnation began, to be announced in its series. `None` unless such
+    /// Clients that were admitted before the first incarnation began, to be announced with its rows. `None` unless such
     /// early admission is allowed.
     early: Option<ByClient<Delta>>,
 }
@@ -71,7 +71,7 @@ impl OwnClients {
         Self::default()
     }
 
-    /// Begins an incarnation. The held sessions forget their epochs, because the series gives a new epoch to any session
+    /// Begins an incarnation. The held sessions forget their epochs, because announcing them gives a new epoch to any session
     /// that the tables lack.
     pub fn begin(&mut self, incarnation: Incarnation) {
         self.incarnation = Some(incarnation);
@@ -198,8 +198,8 @@ impl OwnClients {
         })
     }
 
-    /// Closes a claim whose verdict this node has applied. `row` is the client's current row. Returns whether the claim's
-    /// connection owns the client id.
+    /// Closes a claim that this node has applied or has never sent. `row` is the client's current row, or `None` for a claim
+    /// that was not sent. Returns whether the claim's connection owns the client id.
     pub fn answered(&mut self, me: NodeId, claim: &Claim, row: Option<&ClientRow>) -> bool {
         if self.incarnation != Some(claim.boot) {
             return false;

@@ -49,7 +49,7 @@ enum Stage {
     Waits,
     /// A shard is publishing the will.
     Given,
-    /// The will is published, but the tables may not show that yet.
+    /// The will is published or given up, but the tables may not show that yet.
     Sent,
 }
 
@@ -95,7 +95,7 @@ impl OwnWills {
         {}
     }
 
-    /// Notes that the last announced delta removes the row of a will that was matched at `index` and is now durable.
+    /// Notes that a published will, matched at the log index `index`, is durable. The last announced delta removes its row.
     pub fn handle_durable(&mut self, index: u64) {
         if self.pushed > self.settled {
             while self.published.pop_back_if(|(_, of)| *of >= index).is_some() {}
@@ -164,7 +164,7 @@ impl OwnWills {
     }
 
     /// Records that this node must publish a due will, or that the will's delay has changed. Returns a new number for the
-    /// will, or `None` if the will is already being published.
+    /// will, or `None` if its publishing has begun or is over.
     pub fn handle_due(&mut self, id: WillId, client_id: CompactString) -> Option<u64> {
         if let Some(due) = self.due.get(&id)
             && due.stage != Stage::Waits

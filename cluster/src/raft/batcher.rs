@@ -221,7 +221,7 @@ impl Queue {
         }
     }
 
-    /// The next batch, with at most one entry for each client. An entry that is larger than a batch ends it.
+    /// The next batch, with at most one entry for each client. The entry that reaches [`BATCH_BYTES_MAX`] is the last one.
     fn take(&mut self, entries_max: usize) -> Vec<Queued> {
         let (mut batch, mut later) = (Vec::new(), Vec::new());
         let (mut clients, mut bytes) = (BTreeSet::new(), 0);

@@ -5,10 +5,10 @@
 
 use std::collections::VecDeque;
 
-/// Entries between two snapshots.
+/// A snapshot is taken after this many entries at the latest.
 pub(super) const SNAPSHOT_ENTRIES: u64 = 10_000;
-/// Bytes of entries between two snapshots, unless the last snapshot was larger. So writing snapshots costs no more than writing
-/// the log.
+/// A snapshot is also taken after this many bytes of entries, or after as many as the last snapshot had if that is more.
+/// Writing snapshots thus costs no more than writing the log.
 const SNAPSHOT_BYTES: usize = 8 << 20;
 /// How much of the log's end is kept after a snapshot, for members that lag a little.
 const KEPT_ENTRIES: usize = 2_000;

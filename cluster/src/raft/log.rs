@@ -27,7 +27,7 @@ const META: TableDefinition<'_, &str, &[u8]> = TableDefinition::new("meta");
 const VOTE: &str = "vote";
 const PURGED: &str = "purged";
 
-/// The approximate byte limit for the entries of one request to a follower. A larger entry is sent alone.
+/// The byte limit for the entries of one request to a follower. The entry that crosses it is the request's last.
 const BATCH_BYTES_MAX: usize = 128 << 10;
 
 /// redb's default cache is 1 GiB. Little is needed, because the log is read only at its end and once at start.

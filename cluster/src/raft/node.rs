@@ -22,8 +22,8 @@ use crate::entry::{Entry, NodeId, decode_entry, encode_entry};
 use crate::machine::Machine;
 use crate::threads::lock;
 
-/// A proposal is sent again when the leader changes or the link to it ends. Otherwise the proposal is still queued at the
-/// leader, and a second copy would only add load, so this time limit is a last resort.
+/// How long a proposal waits for the leader's answer before it is sent again. This is a last resort: a change of leader or
+/// the end of the link causes a retry at once, and otherwise the proposal is still queued at the leader.
 const TRY_MAX: Duration = Duration::from_secs(30);
 pub(super) const RETRY: Duration = Duration::from_millis(20);
 

@@ -33,7 +33,7 @@ pub struct Agreed {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum RaftFailure {
-    /// No leader is known, or it cannot be reached.
+    /// No leader is known or reachable, or none has got a quorum's answer in time.
     NoLeader,
     /// This node does not lead. Holds the probable leader.
     NotLeader(Option<NodeId>),

@@ -34,7 +34,7 @@ impl RaftTiming {
         self.timeout * 8 / 5..self.timeout * 14 / 5
     }
 
-    /// A leader that has not heard from a quorum for this long stands for election again.
+    /// A leader has lost its quorum when it has not heard from one for this long. After as long again it stands for election.
     pub(super) fn quorum_lost(self) -> Duration {
         2 * self.election().end
     }
