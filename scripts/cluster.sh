@@ -7,7 +7,7 @@
 #   scripts/cluster.sh faults      nodes killed, stopped, cut off, with another time: tables, wills, clients (needs root)
 #   scripts/cluster.sh keeping     numbered messages through each fault: what is lost, doubled or out of order (needs root)
 #   scripts/cluster.sh handover    sessions with full queues that go from node to node, and one client id at all nodes in turn
-#   scripts/cluster.sh speed       what a cluster and a store cost, for one binary or several, beside goals and floors
+#   scripts/cluster.sh speed       what shards, a cluster and a store cost, for one binary or several, beside goals and floors
 #   scripts/cluster.sh overload    a paused node under load, a burst of large messages, a broadcast, a stalled disk: what clients notice
 #   scripts/cluster.sh storm       reconnect storms, a node's death, restarts, slow disks and links, a rolling upgrade (needs root)
 #

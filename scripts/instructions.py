@@ -21,7 +21,7 @@ import urllib.request
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests"))
-from harness.callgrind import CALLGRIND
+from harness.callgrind import counting, instructions_during
 
 LOADS = ["p2p --qos=0", "p2p --qos=1", "fan-out --qos=0"]
 START_SECONDS = 60
@@ -56,22 +56,20 @@ def measure(command: str, load: str, bench: str, seconds: float) -> float:
     flags += [f"--tcp=127.0.0.1:{tcp}", f"--http=127.0.0.1:{http}"]
     with tempfile.TemporaryDirectory() as directory:
         counts = Path(directory, "callgrind.out")
-        valgrind = [*CALLGRIND, f"--callgrind-out-file={counts}"]
-        with subprocess.Popen([*valgrind, *shlex.split(command), *flags]) as broker:
+        with subprocess.Popen([*counting(counts), *shlex.split(command), *flags]) as broker:
             try:
                 await_ready(broker, http)
-                control = ["vgdb", f"--pid={broker.pid}"]
-                subprocess.run([*control, "zero"], check=True, capture_output=True)
                 run = [f"--target=broker=127.0.0.1:{tcp}", "--warmup=0", f"--duration={seconds}", "--stall=60"]
-                subprocess.run([bench, *shlex.split(load), *run], check=True, stdout=subprocess.DEVNULL)
-                subprocess.run([*control, "dump"], check=True, capture_output=True)
+                words = [bench, *shlex.split(load), *run]
+                instructions = instructions_during(
+                    lambda: subprocess.run(words, check=True, stdout=subprocess.DEVNULL), broker.pid, counts
+                )
                 messages = re.search(r"^messages_sent (\d+)$", fetch(http, "/metrics"), re.MULTILINE)
             finally:
                 broker.kill()
-        instructions = re.search(r"^summary: (\d+)", Path(f"{counts}.1").read_text(), re.MULTILINE)
-    if not messages or not instructions:
-        sys.exit("the broker's metrics or callgrind's output lack the count")
-    return int(instructions[1]) / int(messages[1])
+    if not messages:
+        sys.exit("the broker's metrics lack messages_sent")
+    return instructions / int(messages[1])
 
 
 def main() -> None:

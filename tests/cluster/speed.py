@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a cluster and a store cost, against one node and the memory store; `scripts/cluster.sh speed` runs it.
+"""What shards, a cluster and a store cost, against one node and the memory store; `scripts/cluster.sh speed` runs it.
 
 Every run has new brokers. The rounds of a row take all binaries and the floor in turn, so that a slow minute hits them all.
 """
@@ -9,19 +9,23 @@ import contextlib
 import functools
 import json
 import os
+import shutil
 import statistics
 import subprocess
 import sys
 import tempfile
 from collections import defaultdict
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, NamedTuple
 
-from cluster.figures import running
+from cluster.figures import await_equal_tables, running
+from cluster.scaling import CrossingPair, await_rest, connected, subscribe_devices
 from harness import V5
-from harness.broker import TARGET, SpawnedBroker, binary, cpu_ns
+from harness.broker import DEFAULT_SHARDS, TARGET, SpawnedBroker, binary, cpu_ns, resident_bytes
+from harness.callgrind import counting, instructions_during
+from harness.cluster import Cluster
 from harness.redis import store_flags
 from harness.transport import LOOPBACK
 from harness.wire import SUBACK, opened, subscribe
@@ -34,6 +38,12 @@ FRAME_BYTES = 32
 # The generator reads the CPU time of so many processes.
 WATCHED_NODES = 3
 FILTERS_PER_CLIENT = 500
+FILTERS_PER_DEVICE = 100
+DEVICES_AT_A_TIME = 20
+CROSSING_BATCHES = 1000
+PROFILE = "callgrind.out"
+# Two counts of one binary's instructions differ by about this factor, because the batches differ.
+COUNT_TOLERANCE = 1.01
 
 
 def bench(directory: str | Path, *words: str) -> tuple[subprocess.Popen, Path]:
@@ -68,6 +78,15 @@ class Stage:
     directory: Path
     asked: argparse.Namespace
     is_pinned: bool = True
+    # Empty for the relay.
+    brokers: list[SpawnedBroker] = field(default_factory=list)
+    cluster: Cluster | None = None
+    # Whether the subscribers connect to the second node of a cluster.
+    is_across: bool = True
+
+    def count(self, load: Callable[[], object]) -> int:
+        """The instructions of the first broker during `load`."""
+        return instructions_during(load, self.nodes[0].pid, self.directory / PROFILE)
 
     def run(self, *loads: tuple[str, ...]) -> list[dict[str, float]]:
         """Runs these commands of the generator at the same time."""
@@ -80,27 +99,68 @@ class Stage:
 Load = Callable[[Stage], float]
 
 
-def messages(stage: Stage, figure: str, *flags: str) -> float:
-    """In a cluster the subscribers are at the second node, and the CPU time is that of the first three nodes."""
+def messages(stage: Stage, figure: str, *words: str) -> float:
+    """In a cluster the CPU time is that of the first three nodes."""
     first, *others = stage.nodes[:WATCHED_NODES]
-    target = first.target + "".join(f",pid={node.pid}" for node in others) + (f",sub:{others[0].port}" if others else "")
+    target = first.target + "".join(f",pid={node.pid}" for node in others)
+    if others and stage.is_across:
+        target += f",sub:{others[0].port}"
     size = (f"--pairs={stage.asked.pairs}", f"--payload={stage.asked.payload}")
     times = (f"--warmup={stage.asked.seconds / 3}", f"--duration={stage.asked.seconds}")
-    return stage.run(("p2p", *flags, *size, *times, target))[0][figure]
+    return stage.run((*words, *size, *times, target))[0][figure]
 
 
 def message_cpu(qos: int) -> Load:
     def load(stage: Stage) -> float:
         before = [cpu_ns(node.pid) for node in stage.nodes]
-        watched_ns = messages(stage, "cpu_ns_per_message", f"--qos={qos}")
+        watched_ns = messages(stage, "cpu_ns_per_message", "p2p", f"--qos={qos}")
         spent = [cpu_ns(node.pid) - ns for node, ns in zip(stage.nodes, before, strict=True)]
         return watched_ns * sum(spent) / sum(spent[:WATCHED_NODES])
 
     return load
 
 
+def fan_in_cpu(stage: Stage) -> float:
+    """The relay has no wildcards, so its subscriber has a filter for each publisher."""
+    return messages(stage, "cpu_ns_per_message", "fan-in", f"--filters={'wildcard' if stage.brokers else 'exact'}")
+
+
+def message_instructions(*words: str) -> Load:
+    def load(stage: Stage) -> float:
+        times = ("--warmup=0", f"--duration={stage.asked.seconds}", "--stall=60")
+        instructions = stage.count(lambda: stage.run((*words, *times, stage.nodes[0].target)))
+        return instructions / stage.brokers[0].metric("corqtt_messages_sent_total")
+
+    return load
+
+
+def crossing_instructions(batch: int) -> Load:
+    def load(stage: Stage) -> float:
+        with contextlib.ExitStack() as stack:
+            pair = CrossingPair(stage.brokers[0], stack)
+            return stage.count(lambda: pair.run(CROSSING_BATCHES, batch, stage.asked.payload)) / (CROSSING_BATCHES * batch)
+
+    return load
+
+
+def per_filter(read: Callable[[int], float], *, at_once: bool = False) -> Load:
+    """How much `read` of a process id grows while devices subscribe at the first node. In a cluster, it reads the second."""
+
+    def load(stage: Stage) -> float:
+        pid = stage.nodes[1 if stage.cluster else 0].pid
+        with connected(stage.brokers[0], stage.asked.devices) as devices:
+            before = read(pid)
+            subscribe_devices(devices, FILTERS_PER_DEVICE, len(devices) if at_once else DEVICES_AT_A_TIME)
+            if stage.cluster:
+                await_equal_tables(stage.cluster)
+            await_rest(pid)
+            return (read(pid) - before) / (len(devices) * FILTERS_PER_DEVICE)
+
+    return load
+
+
 def durable_rate(qos: int) -> Load:
-    return lambda stage: messages(stage, "messages_per_s", f"--qos={qos}", "--persistent")
+    return lambda stage: messages(stage, "messages_per_s", "p2p", f"--qos={qos}", "--persistent")
 
 
 def connect_cpu(stage: Stage) -> float:
@@ -133,24 +193,49 @@ def hold_subscriptions(broker: SpawnedBroker, count: int, stack: contextlib.Exit
 
 @dataclass(frozen=True)
 class Setup:
-    """One node or a cluster, each with one shard."""
+    """One node or a cluster."""
 
     is_cluster: bool = False
     is_durable: bool = False
     is_pinned: bool = True
+    # Under callgrind.
+    is_counted: bool = False
+    is_across: bool = True
+    shards: int | str = 1
 
     @contextlib.contextmanager
     def start(self, program: str, directory: Path, asked: argparse.Namespace) -> Iterator[Stage]:
         store = asked.store if self.is_durable else "memory"
-        settings = {"program": program, "shards": 1, "prefix": PINNED if self.is_pinned else ()}
+        prefix = counting(directory / PROFILE) if self.is_counted else PINNED if self.is_pinned else ()
+        settings = {"program": program, "shards": self.shards, "prefix": prefix}
         with contextlib.ExitStack() as stack:
             if self.is_cluster:
-                brokers = stack.enter_context(running(directory, asked.nodes, store=store, **settings)).nodes
+                cluster = stack.enter_context(running(directory, asked.nodes, store=store, **settings))
+                brokers = cluster.nodes
             else:
+                cluster = None
+                settings["runtime"] = "epoll" if self.is_counted else None
                 brokers = [SpawnedBroker(arguments=store_flags(store, directory / "store"), level="info", **settings)]
                 stack.callback(brokers[0].kill)
             hold_subscriptions(brokers[min(1, len(brokers) - 1)], asked.subscriptions, stack)
-            yield Stage([Node(broker.port, broker.process.pid) for broker in brokers], directory, asked, self.is_pinned)
+            nodes = [Node(broker.port, broker.process.pid) for broker in brokers]
+            yield Stage(nodes, directory, asked, self.is_pinned, brokers, cluster, self.is_across)
+
+
+class Relay:
+    """The bare relay in the place of a broker."""
+
+    @contextlib.contextmanager
+    def start(self, _program: str, directory: Path, asked: argparse.Namespace) -> Iterator[Stage]:
+        command = [*PINNED, os.environ["CORQTT_BENCH"], "relay", f"--listen={LOOPBACK}:0"]
+        with subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as process:
+            try:
+                line = process.stderr.readline()
+                if not line.startswith("relay at "):
+                    raise RuntimeError(f"the relay did not start: {line}")
+                yield Stage([Node(int(line.rpartition(":")[2]), process.pid)], directory, asked)
+            finally:
+                process.kill()
 
 
 class Floor(NamedTuple):
@@ -162,15 +247,8 @@ class Floor(NamedTuple):
 
 def relay(text: str, load: Load) -> Floor:
     def measure(directory: Path, asked: argparse.Namespace) -> float:
-        command = [*PINNED, os.environ["CORQTT_BENCH"], "relay", f"--listen={LOOPBACK}:0"]
-        with subprocess.Popen(command, stdin=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as process:
-            try:
-                line = process.stderr.readline()
-                if not line.startswith("relay at "):
-                    raise RuntimeError(f"the relay did not start: {line}")
-                return load(Stage([Node(int(line.rpartition(":")[2]), process.pid)], directory, asked))
-            finally:
-                process.kill()
+        with Relay().start("", directory, asked) as stage:
+            return load(stage)
 
     return Floor(f"relay {text}", measure)
 
@@ -195,16 +273,25 @@ class Row:
     title: str
     load: Load
     unit: str
-    setups: tuple[Setup, ...]
-    floors: tuple[Floor, ...]
+    setups: tuple[Setup | Relay, ...]
+    floors: tuple[Floor, ...] = ()
     at_most: float | None = None
     at_least: float | None = None
+    # The figure must not exceed that of the first binary.
+    must_not_rise: bool = False
+    # Counts of bytes and instructions hardly vary, so they get one round.
+    is_steady: bool = False
 
     @property
     def goal(self) -> str:
+        if self.must_not_rise:
+            return "no rise"
         return f"≤ {self.at_most}" if self.at_most else f"≥ {self.at_least}" if self.at_least else ""
 
-    def is_met(self, value: float) -> bool:
+    def is_met(self, value: float, first: float) -> bool:
+        """`first` is the figure of the first binary."""
+        if self.must_not_rise:
+            return value <= first * COUNT_TOLERANCE
         return (self.at_most is None or value <= self.at_most) and (self.at_least is None or value >= self.at_least)
 
 
@@ -212,6 +299,9 @@ ACROSS = (Setup(is_cluster=True), Setup())
 DURABLE_ACROSS = (Setup(is_cluster=True, is_durable=True), Setup(is_durable=True))
 # Not pinned, as in scripts/durable.sh: the store has a thread of its own.
 DURABLE = (Setup(is_durable=True, is_pinned=False), Setup(is_pinned=False))
+# The broker's defaults: its number of shards, a store on disk, and no pinning.
+DEFAULT = Setup(is_cluster=True, is_durable=True, is_pinned=False, shards=DEFAULT_SHARDS)
+MANY_SHARDS = (Setup(is_pinned=False, shards=32), Setup(is_pinned=False, shards=2))
 
 
 def across(qos: int, at_most: float | None = None) -> Row:
@@ -227,9 +317,46 @@ def durable(qos: int, at_least: float) -> Row:
     return Row(f"Durable QoS {qos}, rate: disk / memory", durable_rate(qos), "messages/s", DURABLE, (FSYNC,), at_least=at_least)
 
 
-ROWS = {
-    "across-qos0": across(0, at_most=2.2),
+def default_across(qos: int, at_most: float) -> Row:
+    title = f"QoS {qos}, CPU with default settings: another node / the same"
+    return Row(title, message_cpu(qos), "ns", (DEFAULT, replace(DEFAULT, is_across=False)), at_most=at_most)
+
+
+def filter_memory(where: str, setup: Setup, at_most: float, *, at_once: bool = False) -> Row:
+    load = per_filter(resident_bytes, at_once=at_once)
+    return Row(f"Memory per filter, {where}", load, "bytes", (setup,), at_most=at_most, is_steady=True)
+
+
+def crossing(batch: int) -> Row:
+    title = f"Crossing shards in batches of {batch}: 32 shards / 2"
+    setups = tuple(replace(setup, is_counted=True) for setup in MANY_SHARDS)
+    return Row(title, crossing_instructions(batch), "instructions", setups, at_most=1.2, is_steady=True)
+
+
+def one_shard(title: str, *words: str) -> Row:
+    load, setups = message_instructions(*words), (Setup(is_counted=True),)
+    return Row(f"One shard, {title}", load, "instructions", setups, must_not_rise=True, is_steady=True)
+
+
+SCALING_ROWS = {
+    "filters": filter_memory(f"32 shards, {DEVICES_AT_A_TIME} clients at a time", MANY_SHARDS[0], 1000),
+    "filters-at-once": filter_memory("32 shards, all clients at once", MANY_SHARDS[0], 1200, at_once=True),
+    "subscribe": Row("Subscription, CPU: 32 shards / 2", per_filter(cpu_ns), "ns", MANY_SHARDS, at_most=3),
+    "filters-on-peer": filter_memory("on a peer with 16 shards", Setup(is_cluster=True, is_pinned=False, shards=16), 600),
+    "crossing": crossing(64),
+    "crossing-unbatched": crossing(1),
+    "across-qos0": across(0, at_most=2),
     "across-qos1": across(1, at_most=1.8),
+    "default-qos0": default_across(0, at_most=2.5),
+    "default-qos1": default_across(1, at_most=1.8),
+    "relay-p2p": Row("Point to point, CPU: one shard / relay", message_cpu(0), "ns", (Setup(), Relay()), at_most=1.5),
+    "relay-fan-in": Row("Fan-in, CPU: one shard / relay", fan_in_cpu, "ns", (Setup(), Relay()), at_most=2),
+    "instructions-qos0": one_shard("point to point, QoS 0", "p2p", "--qos=0"),
+    "instructions-qos1": one_shard("point to point, QoS 1", "p2p", "--qos=1"),
+    "instructions-fan-in": one_shard("fan-in, QoS 0", "fan-in"),
+}
+ROWS = {
+    **SCALING_ROWS,
     "across-qos2": across(2),
     "durable-across-qos1": durable_across(1, at_least=0.5),
     "durable-across-qos2": durable_across(2),
@@ -238,6 +365,11 @@ ROWS = {
     "connect": Row("Clean client, CPU: cluster / one node", connect_cpu, "µs", ACROSS, (relay("{} µs", connect_cpu),), at_most=2),
     "stresser": Row("Stresser, CPU: two nodes / one", stresser_cpu, "ms", ACROSS, (relay("{} ms", stresser_cpu),), at_most=1.8),
     "idle": Row("Memory per idle connection", idle_bytes, "bytes", (Setup(),), (relay("{} bytes", idle_bytes),), at_most=600),
+}
+GROUPS = {
+    "scaling": [*SCALING_ROWS],
+    "memory": [name for name in ROWS if not name.startswith("durable")],
+    "durable": [name for name in ROWS if name.startswith("durable")],
 }
 
 
@@ -253,7 +385,7 @@ class Runs:
         with tempfile.TemporaryDirectory(prefix="corqtt-speed-", dir=TARGET) as directory:
             try:
                 self.figures.append(measure(Path(directory)))
-            except (AssertionError, RuntimeError, subprocess.CalledProcessError) as error:
+            except (AssertionError, OSError, RuntimeError, subprocess.CalledProcessError) as error:
                 self.failures.append(str(error))
                 print(error, file=sys.stderr, flush=True)
 
@@ -262,26 +394,30 @@ class Runs:
         return statistics.median(self.figures)
 
 
-def measure_row(row: Row, asked: argparse.Namespace) -> tuple[dict[str, list[Runs]], list[Runs]]:
+def measure_row(row_name: str, asked: argparse.Namespace) -> tuple[dict[str, list[Runs]], list[Runs]]:
     """The runs of each binary on each setup, and those of each floor."""
+    row = ROWS[row_name]
 
-    def measure(setup: Setup, program: str, directory: Path) -> float:
-        with setup.start(program, directory, asked) as stage:
-            return row.load(stage)
+    def measure(setup: Setup | Relay, name: str, directory: Path) -> float:
+        with setup.start(asked.brokers[name], directory, asked) as stage:
+            figure = row.load(stage)
+        if asked.profiles and (profile := directory / f"{PROFILE}.1").exists():
+            shutil.copy(profile, asked.profiles / f"{row_name}.{name}.{setup.shards}")
+        return figure
 
     brokers = defaultdict(lambda: [Runs() for _ in row.setups])
     floors = [Runs() for _ in row.floors]
-    for _ in range(asked.rounds):
-        for name, program in asked.brokers.items():
+    for _ in range(1 if row.is_steady else asked.rounds):
+        for name in asked.brokers:
             for setup, runs in zip(row.setups, brokers[name], strict=True):
-                runs.add(functools.partial(measure, setup, program))
+                runs.add(functools.partial(measure, setup, name))
         for floor, runs in zip(row.floors, floors, strict=True):
             runs.add(functools.partial(floor.measure, asked=asked))
     return brokers, floors
 
 
-def broker_cell(row: Row, setups: list[Runs]) -> tuple[str, bool]:
-    """The text of a cell, and whether the goal is met. One failed run fails the cell."""
+def broker_cell(row: Row, setups: list[Runs], first: Runs) -> tuple[str, bool]:
+    """The text of a cell, and whether the goal is met. One failed run fails the cell. `first` has the first binary's runs."""
     if any(runs.failures for runs in setups):
         return "FAILED", False
     figures = " / ".join(f"{runs.median:,.0f}" for runs in setups) + f" {row.unit}"
@@ -290,7 +426,7 @@ def broker_cell(row: Row, setups: list[Runs]) -> tuple[str, bool]:
     else:
         value = setups[0].median / setups[1].median
         text = f"{value:.3g} ({figures})"
-    return (text, True) if row.is_met(value) else (f"{text}: NO", False)
+    return (text, True) if row.is_met(value, first.median if first.figures else value) else (f"{text}: NO", False)
 
 
 def floor_cell(row: Row, floors: list[Runs]) -> str:
@@ -319,25 +455,30 @@ def parse_arguments() -> argparse.Namespace:
         metavar="NAME=PATH",
         help="a binary, once for each column; the last one decides the exit status (this tree's)",
     )
-    parser.add_argument("--rounds", type=int, default=5, help="runs of each load, interleaved (5)")
-    parser.add_argument("--only", choices=("memory", "durable"), help="the rows that keep nothing, or those with a store")
+    parser.add_argument("--rounds", type=int, default=5, help="runs of each load, interleaved; bytes and instructions: one (5)")
+    parser.add_argument(
+        "--only",
+        choices=GROUPS,
+        help=f"scaling: the rows up to {GROUPS['scaling'][-1]}; memory: those that store nothing; durable: the others",
+    )
     parser.add_argument("--seconds", type=float, default=3, help="the measured time of a run of messages (3)")
     parser.add_argument("--pairs", type=int, default=50, help="publishers, each with one subscriber (50)")
     parser.add_argument("--payload", type=int, default=64, help="bytes of a payload (64)")
     parser.add_argument("--subscriptions", type=int, default=0, help="further ones, which get no messages (0)")
-    parser.add_argument("--nodes", type=int, choices=range(2, 13), default=3, metavar="N", help="of a cluster (3)")
+    parser.add_argument("--devices", type=int, default=3000, help=f"clients with {FILTERS_PER_DEVICE} filters each (3000)")
+    parser.add_argument("--nodes", type=int, choices=range(2, 33), default=3, metavar="N", help="of a cluster (3)")
     parser.add_argument("--store", choices=("redb", "fjall"), default="redb", help="the store of the durable rows (redb)")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures of all runs to this file")
+    parser.add_argument("--profiles", type=Path, metavar="DIR", help="keep callgrind's profiles here, as ROW.NAME.SHARDS")
     asked = parser.parse_intermixed_args()
     if unknown := [name for name in asked.rows if name not in ROWS]:
         parser.error(f"there is no row {unknown[0]}; choose from {', '.join(ROWS)}")
-    if min(asked.rounds, asked.seconds, asked.pairs, asked.payload) <= 0:
-        parser.error("--rounds, --seconds, --pairs and --payload must be above 0")
+    if min(asked.rounds, asked.seconds, asked.pairs, asked.payload, asked.devices) <= 0:
+        parser.error("--rounds, --seconds, --pairs, --payload and --devices must be above 0")
     asked.brokers = dict(asked.broker or [("corqtt", str(Path(binary()).resolve()))])
     if asked.broker and len(asked.brokers) < len(asked.broker):
         parser.error("each --broker needs a name of its own")
-    kinds = {name: "durable" if row.setups[0].is_durable else "memory" for name, row in ROWS.items()}
-    asked.rows = [name for name in asked.rows or ROWS if asked.only in (None, kinds[name])]
+    asked.rows = [name for name in asked.rows or ROWS if name in GROUPS.get(asked.only, ROWS)]
     if not asked.rows:
         parser.error(f"--only={asked.only} leaves none of these rows")
     return asked
@@ -346,6 +487,8 @@ def parse_arguments() -> argparse.Namespace:
 def main() -> None:
     asked = parse_arguments()
     TARGET.mkdir(exist_ok=True)
+    if asked.profiles:
+        asked.profiles.mkdir(parents=True, exist_ok=True)
     columns = ("Row", "Measures", "Goal", *asked.brokers, "Floor")
     print_line(*columns)
     print_line(*("---" for _ in columns))
@@ -353,8 +496,9 @@ def main() -> None:
     record: dict[str, Any] = {}
     for name in asked.rows:
         row = ROWS[name]
-        brokers, floors = measure_row(row, asked)
-        texts, met = zip(*(broker_cell(row, setups) for setups in brokers.values()), strict=True)
+        brokers, floors = measure_row(name, asked)
+        first = next(iter(brokers.values()))[0]
+        texts, met = zip(*(broker_cell(row, setups, first) for setups in brokers.values()), strict=True)
         print_line(f"`{name}`", row.title, row.goal, *texts, floor_cell(row, floors))
         holds &= met[-1] and not any(runs.failures for each in (floors, *brokers.values()) for runs in each)
         record[name] = {"unit": row.unit, "brokers": brokers, "floors": floors}

@@ -21,6 +21,8 @@ ROOT = Path(__file__).resolve().parents[2]
 TARGET = ROOT / (os.environ.get("CARGO_TARGET_DIR") or "target")
 ATTACHED = re.compile(r"attached listener address=(\S+) id=(\S+) protocol=(\S+)")
 LINES_KEPT = 4000
+# For `shards`: the broker chooses their number.
+DEFAULT_SHARDS = "default"
 
 
 class Broker:
@@ -145,7 +147,7 @@ class SpawnedBroker(Broker):
         return [
             "--conf",
             str(path),
-            f"--shards={shards or os.environ.get('CORQTT_TEST_SHARDS', '1')}",
+            *([] if shards == DEFAULT_SHARDS else [f"--shards={shards or os.environ.get('CORQTT_TEST_SHARDS', '1')}"]),
             f"--runtime={runtime or os.environ.get('CORQTT_TEST_RUNTIME', 'auto')}",
             f"--level={level}",
             *(f"--{flag}={address}" for flag, address in flags.items()),
@@ -283,6 +285,11 @@ def binary():
 def cpu_ns(pid):
     """The CPU time of all living threads of a process, user and system."""
     return sum(int(path.read_text().split()[0]) for path in Path(f"/proc/{pid}/task").glob("*/schedstat"))
+
+
+def resident_bytes(pid, which="VmRSS"):
+    """The memory of a process; its peak with `VmHWM`."""
+    return 1024 * int(re.search(rf"^{which}:\s+(\d+)", Path(f"/proc/{pid}/status").read_text(), re.M)[1])
 
 
 def external():

@@ -1,13 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """The buffer while no Kafka is there: its limits, its policies, and restarts of the broker."""
 
-import re
 import subprocess
-from pathlib import Path
 
 import pytest
 
 from harness import LARGE_DEADLINE, V5, V311
+from harness.broker import resident_bytes
 from harness.wire import PUBACK, publish
 from kafka.bridge import Bridge, await_empty, await_sent, numbered, numbers_of, outcome, publish_numbered, until
 
@@ -15,17 +14,12 @@ MIB = 1 << 20
 SMALL = {"memory-bytes": "32KiB", "disk-bytes": "96KiB"}
 
 
-def resident_bytes(broker, which="VmRSS"):
-    status = Path(f"/proc/{broker.process.pid}/status").read_text()
-    return int(re.search(rf"{which}:\s+(\d+) kB", status)[1]) * 1024
-
-
 @pytest.mark.parametrize("is_async", [False, True])
 def test_a_backlog_of_many_times_the_memory_drains_in_order(kafka, gate, bridged, client, is_async):
     broker, bridge = bridged(gate.address, is_async=is_async, buffer={"memory-bytes": "2MiB"})
     broker.await_line("cannot reach Kafka")
     one, size, count = client(broker), 4096, 16_000
-    before = resident_bytes(broker)
+    before = resident_bytes(broker.process.pid)
     for first in range(0, count, 400):
         publish_numbered(one, "a", range(first, first + 400), size)
         # with async: true the publisher could run ahead of a slow disk
@@ -37,7 +31,7 @@ def test_a_backlog_of_many_times_the_memory_drains_in_order(kafka, gate, bridged
 
     gate.open()
     await_empty(broker, LARGE_DEADLINE)
-    grown = resident_bytes(broker, "VmHWM") - before
+    grown = resident_bytes(broker.process.pid, "VmHWM") - before
     print(f"backlog {backlog / MIB:.0f} MiB, peak of resident memory {grown / MIB:.1f} MiB above the start")
     assert grown < backlog / 2
     assert numbers_of(kafka.read(bridge.topic)) == list(range(count))
