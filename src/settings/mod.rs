@@ -68,7 +68,7 @@ pub struct Settings {
     pub shards: Option<NonZeroUsize>,
     /// The CPUs to pin the shards to, in order and without repeats. `None`: the process's CPU affinity decides.
     pub cpus: Option<Vec<usize>>,
-    /// Where the HTTP API differs from comqtt's, answer as comqtt does.
+    /// Makes some HTTP routes, such as `/api/v1/node/config`, answer as comqtt does.
     pub comqtt_api: bool,
     pub runtime: Runtime,
     pub leave: Leave,
@@ -137,7 +137,7 @@ pub enum ListenerSocket {
 /// An error message for each listener whose address conflicts with that of an earlier listener.
 pub(crate) fn shared_addresses(listeners: &[(&str, Address)]) -> Vec<String> {
     let shared = listeners.iter().enumerate().filter_map(|(at, (id, address))| {
-        // one listener may appear several times, if its host name resolves to both IPv4 and IPv6
+        // one listener may appear several times, if its host name resolves to several addresses
         let mut before = listeners[..at].iter();
         let (other, taken) =
             before.find(|(other, taken)| other != id && taken.overlaps(address))?;
@@ -182,7 +182,7 @@ impl ListenerSocket {
         }
     }
 
-    /// The bind address or socket path, as written in the settings.
+    /// The bind address or socket path, in the notation of the settings.
     #[must_use]
     pub fn address(&self) -> String {
         match self {
@@ -391,7 +391,7 @@ pub struct ClusterSettings {
     pub tls: Option<LinkTlsSettings>,
     pub server_reference: Option<Address>,
     pub dead_node_timeout: Duration,
-    /// The time after which a dead node is removed from the cluster. `None`: no timeout removes it.
+    /// The time after which a dead node is removed. `None`: no timeout removes it. The leader's value applies.
     pub node_forget_timeout: Option<Duration>,
     pub lease: Duration,
     pub raft_timeout: Duration,

@@ -72,7 +72,7 @@ pub(super) fn duration(text: &str) -> Option<Duration> {
     humantime::parse_duration(&format!("{zero}{}", text.to_ascii_lowercase())).ok()
 }
 
-/// A size in bytes. A fraction of a byte is rounded up, as in Kubernetes.
+/// A size in bytes. With a unit above bytes (`1.1Ki`), a fraction of a byte is rounded up, as in Kubernetes.
 pub(super) fn bytes(text: &str) -> Option<u64> {
     let unit = unit(text);
     let amount = text[..text.len() - unit.len()].trim_end();

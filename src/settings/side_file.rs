@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Reads the YAML files that settings name: an auth source, the black and white list, the bridge.
 //!
-//! * A problem names file, line and key. It never quotes a value, which may be a secret.
-//! * An empty value is an absent one, and a text keeps its spelling (`0123`).
-//! * A key that the caller does not ask for is a problem.
+//! * A problem with a key names file, line and key. It never quotes a value that may be a secret.
+//! * Null and `""` count as absent, and a text keeps its spelling (`0123`).
+//! * A key that the caller neither takes nor ignores is a problem. Top-level `x-` keys are skipped.
 //! * A getter that finds a problem records it and returns `None`, so that one run reports all problems, up to a limit.
 
 use std::cell::RefCell;
@@ -27,7 +27,7 @@ const PROBLEMS_MAX: usize = 20;
 /// Reads the file at `path`; `build` takes what it knows from the top-level block.
 ///
 /// # Errors
-/// The file cannot be read, is not YAML, or has a wrong or unknown key.
+/// The file cannot be read, is not YAML, or has a problem such as an unknown key or an invalid value.
 pub fn read<T>(path: &Path, build: impl FnOnce(&mut Block<'_>) -> T) -> Result<T, SettingsError> {
     let name = path.display().to_string();
     match read_commented(path, Comments::Yaml) {
@@ -39,7 +39,7 @@ pub fn read<T>(path: &Path, build: impl FnOnce(&mut Block<'_>) -> T) -> Result<T
 /// As [`read`], for a text that is at hand. `name` is the file's name in problems.
 ///
 /// # Errors
-/// The text is not YAML, or has a wrong or unknown key.
+/// The text is not YAML, or has a problem such as an unknown key or an invalid value.
 pub fn parse<T>(
     name: &str,
     text: &str,
@@ -239,7 +239,8 @@ impl<'a> Field<'a> {
         self.text().map(Secret::new)
     }
 
-    /// A path, with `~` and variables expanded; a relative one begins at the working directory, as in the settings file.
+    /// A path, with `~` and variables expanded unless a file or a non-empty directory has the literal name. A relative
+    /// path begins at the working directory, as in the settings file.
     #[must_use]
     pub fn path(&self) -> Option<PathBuf> {
         let written = self.parse("a path", |text| Some(text.trim().to_owned()))?;

@@ -13,7 +13,7 @@ const DEPTH_MAX: usize = 16;
 /// Nodes that anchors and aliases may copy: the minimum, plus one for each byte of the file, up to the maximum.
 const COPIED_NODES_MIN: usize = 100_000;
 const COPIED_NODES_MAX: usize = 4_000_000;
-/// Towards the limit on copied nodes, each this many bytes of text count as one more node.
+/// For the limit on copied nodes, a text counts as one more node per this many bytes.
 const BYTES_PER_NODE: usize = 64;
 
 #[derive(Clone, Debug)]
@@ -114,7 +114,8 @@ pub(super) fn parse(text: &str) -> Result<Option<Node>, YamlError> {
     }
 }
 
-/// The line in which the first key or value with `wanted` begins. What is not YAML ends the search; [`parse`] reports it.
+/// The line where the first key or value that contains `wanted` begins. A syntax error ends the search; [`parse`] reports
+/// that error.
 pub(super) fn line_of_value_with(text: &str, wanted: char) -> Option<usize> {
     let mut events = Parser::new_from_str(text).map_while(Result::ok);
     events.find_map(|(event, span)| match event {

@@ -58,7 +58,7 @@ fn problems(flags: &[Flag<'_>], yaml: &str) -> Vec<String> {
     }
 }
 
-/// The settings without the fields that record their origins.
+/// The settings without the fields that depend on how they were written.
 fn meaning(mut settings: Settings) -> Settings {
     settings.named.clear();
     settings.notices.clear();
@@ -178,7 +178,7 @@ fn full() -> Tree {
     .fold(Tree::default(), |tree, (key, value)| tree.with(key, value))
 }
 
-/// A value for a setting that is neither its default nor what `full` has.
+/// A value for a setting that differs from `now`, or from the default if `now` is `None`.
 fn other_value(row: &Row, now: Option<&str>) -> String {
     let now = now.or(match row.default {
         Preset::Is(text) => Some(text),

@@ -7,7 +7,7 @@ use corqtt_cluster::is_member_directory;
 
 use super::{Address, ClusterSettings, Host, RaftBootstrap, Settings};
 
-/// A CONNECT of MQTT 3.1.1 with an empty client id.
+/// The size of an MQTT 3.1.1 CONNECT with an empty client id.
 const CONNECT_BYTES_MIN: u32 = 14;
 
 impl Settings {

@@ -2,7 +2,7 @@
 //! The kinds of value that a setting can have, and the one way in which each is read from text.
 //!
 //! Flags, environment variables, the file and the defaults of the table all pass through [`Kind::read`], so a value means
-//! the same wherever it is written, except for the numbers of log levels.
+//! the same wherever it is written, except for the numbers of log levels and for empty texts.
 
 use std::fmt;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
@@ -98,7 +98,8 @@ pub(super) enum Raw {
     Map(Vec<(String, String)>),
 }
 
-/// Where a value was written. The command line and the file number the log levels differently.
+/// Where a value was written. The command line and the file number the log levels differently. `CORQTT_*` variables count
+/// as the command line, and `COMQTT_*` variables as the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Dialect {
     CommandLine,
@@ -384,7 +385,7 @@ impl Kind {
     /// Reads a value. The error says what is expected, to be put after "expected".
     pub(super) fn read(self, raw: &Raw, dialect: Dialect) -> Result<Value, String> {
         match raw {
-            // spaces may be part of a password; a line break comes from the file that it was read from
+            // spaces may be part of a password; a final line break is left over from a file that held the password
             Raw::Scalar(text) if matches!(self, Self::Secret) => {
                 self.read_scalar(text.trim_end_matches(['\r', '\n']), dialect)
             }
@@ -587,7 +588,7 @@ fn read_ip(text: &str) -> Option<IpAddr> {
     })
 }
 
-/// `HOST:PORT`, or `HOST` with port 0, which stands for this node's own gossip port.
+/// `HOST:PORT`, or `HOST`, which gets port 0. In `cluster.members`, port 0 stands for this node's own gossip port.
 fn read_seed(text: &str) -> Option<Address> {
     read_peer(text).or_else(|| Address::read(&format!("{text}:0")))
 }

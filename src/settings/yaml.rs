@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Maps the YAML tree of a settings file to rows of the table, and records the line of each value.
 //!
-//! An unknown or repeated key is a problem; only top-level `x-` keys are skipped. An empty value counts as an absent
-//! one.
+//! An unknown or repeated key is a problem; only top-level `x-` keys are skipped. A setting whose value is null, `[]`
+//! or `{}` counts as absent.
 
 use super::error::Problem;
 use super::nearest::nearest_key;
