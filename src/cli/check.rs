@@ -15,14 +15,14 @@ use crate::settings::{
 };
 use crate::{auth, bridge, tls, wiring};
 
-/// What `--check` prints, and its exit code: 0 when these settings can be used on this machine, else 1. Files and
-/// certificates are read; no address is bound, no server is contacted and no store is opened.
+/// What `--check` prints, and its exit code: 0 if no problem is found, else 1. Files and certificates are read; no address
+/// is bound, no server is contacted and no store is opened.
 #[must_use]
 pub fn report(read: &Result<Settings, SettingsError>) -> (String, u8) {
     report_extended(&read.clone().map(Into::into))
 }
 
-/// Like [`report`], and also checks the settings that only [`ExtendedSettings`] has.
+/// Like [`report`], and also shows the listener options and access warnings that only [`ExtendedSettings`] has.
 #[must_use]
 pub fn report_extended(read: &Result<ExtendedSettings, SettingsError>) -> (String, u8) {
     let problems: Vec<String> = match read {
@@ -64,7 +64,7 @@ pub fn report_extended(read: &Result<ExtendedSettings, SettingsError>) -> (Strin
     (text, 1)
 }
 
-/// The errors in certificates, allowed origins, cluster secrets and directories that would stop a start.
+/// Looks for errors in certificates, allowed origins, cluster secrets and directories that would stop a start.
 fn start_errors(settings: &Settings) -> Vec<anyhow::Error> {
     let mut errors = Vec::new();
     for listener in &settings.listeners {

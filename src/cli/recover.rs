@@ -27,7 +27,7 @@ Run it as the broker's user, in its directory and with its flags. corqtt --help 
 /// Runs the command, and writes its report to `out`.
 ///
 /// # Errors
-/// When the node was not recovered, which includes a run without `--confirm`.
+/// When the recovery did not finish, which includes a run without `--confirm`.
 pub(crate) fn run(
     command: ClusterCommand,
     settings: &Settings,

@@ -87,7 +87,7 @@ impl Http {
     /// Reads the files of the `dashboard` block, for `--check`.
     ///
     /// # Errors
-    /// When one of them cannot be used.
+    /// When a file cannot be used, or `dashboard.allowed-origins` is invalid.
     pub(crate) fn check(http: &HttpSettings, settings: &Settings) -> anyhow::Result<()> {
         Access::new(http, &settings.login, false)?;
         Guard::open(&settings.login).map(drop)
@@ -96,7 +96,7 @@ impl Http {
     /// Binds the addresses, and reads the files of the `dashboard` block. `mqtt` are the listeners for MQTT clients.
     ///
     /// # Errors
-    /// When an address cannot be bound, or a file cannot be used.
+    /// When an address cannot be resolved or bound, a file cannot be used, or `dashboard.allowed-origins` is invalid.
     pub(crate) fn bind(
         http: &HttpSettings,
         settings: &Settings,

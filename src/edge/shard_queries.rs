@@ -216,7 +216,7 @@ impl Shards {
 
     async fn metrics(&mut self) -> Result<Vec<ShardMetrics>, Silent> {
         let count = self.inboxes.len();
-        // discard late replies to an earlier round, which are out of date
+        // discard the replies to an earlier round that have arrived by now, which are out of date
         self.take(&mut vec![None; count]);
         let mut answers = vec![None; count];
         for shard in 0..count {

@@ -164,7 +164,7 @@ impl System {
     /// Publishes at every interval, until the drain.
     pub(crate) async fn keep_publishing(mut self, every: Duration) {
         let mut ticks = interval(every);
-        // do not catch up on missed ticks after the machine was suspended
+        // do not catch up on missed ticks, for example after the process was paused
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         // skip the first tick, which is immediate: the start has already published once
         ticks.tick().await;

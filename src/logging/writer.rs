@@ -122,13 +122,14 @@ impl LogHandle {
         let _ = self.sender.try_send(Entry::Wake);
     }
 
-    /// Lines that were dropped since the start, because the writer could not keep up.
+    /// Lines that were dropped since the start, because the queue was full or the console was blocked.
     #[must_use]
     pub fn lines_dropped(&self) -> u64 {
         self.shared.dropped.load(Ordering::Relaxed)
     }
 
-    /// Waits up to `longest` until every line that this thread has logged is written. Returns whether they were.
+    /// Waits up to `longest` for the writer to finish the lines that are queued, and returns whether it did. Dropped lines
+    /// and failed writes do not change the result.
     #[must_use]
     pub fn flush(&self, longest: Duration) -> bool {
         self.wait_for_writer(Entry::Flush, longest)

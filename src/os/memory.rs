@@ -8,7 +8,8 @@ use std::sync::LazyLock;
 
 use crate::settings::Limit;
 
-/// Allocations of at least this size are mapped separately, so they return to the kernel as soon as they are freed.
+/// Allocations of at least this size are mapped separately unless the heap has room. Mapped blocks return to the kernel as
+/// soon as they are freed.
 const MMAP_THRESHOLD_BYTES: libc::c_int = 256 * 1024;
 
 /// Free memory at the end of a heap stays with the process up to this size. With glibc's default of 128 KiB, the memory of

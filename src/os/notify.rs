@@ -56,7 +56,7 @@ impl Notifier {
         Self { to, watchdog }
     }
 
-    /// The timeout of systemd's watchdog, if the watchdog is enabled.
+    /// The timeout of systemd's watchdog, if the watchdog is enabled and `NOTIFY_SOCKET` is usable.
     #[must_use]
     pub fn watchdog(&self) -> Option<Duration> {
         self.watchdog.filter(|_| self.to.is_some())

@@ -11,8 +11,8 @@ use crate::logging;
 /// A SIGINT at least this long after the drain began exits at once, as a crash would. This is the second Ctrl-C.
 const FORCE_EXIT_AFTER: Duration = Duration::from_secs(1);
 
-/// Receives the process's signals. Until the shards have started, which may take long with a large store, SIGTERM and SIGINT
-/// end the process at once. That is safe: the store is unchanged, or in the same state as after a crash.
+/// Receives the process's signals. Until the start calls `wait_for_broker`, which may take long with a large store, SIGTERM
+/// and SIGINT end the process at once. That is safe: the store is unchanged, or in the same state as after a crash.
 #[derive(Debug)]
 pub struct Signals {
     received: mpsc::Receiver<Signal>,
