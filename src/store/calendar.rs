@@ -2,8 +2,8 @@
 //! Carries the calendar, the clock for expiry times, from one process to the next.
 //!
 //! * Without a reboot in between, the calendar follows the machine's monotonic clock, which nobody can set.
-//! * After a reboot, the wall clock gives the time since the last heartbeat. No time has passed if the wall clock is
-//!   now behind that heartbeat, or was not set then.
+//! * After a reboot, or if the boot id is unknown, the wall clock gives the time since the last heartbeat. No time has
+//!   passed if the wall clock is now behind that heartbeat, or was not set then.
 
 use corqtt_port::calendar::Calendar;
 use corqtt_port::kernel::wall_ms;
@@ -55,7 +55,7 @@ impl StoredClock {
     }
 }
 
-/// The calendar that continues a store's. For a new store it begins at the wall clock's time.
+/// The calendar that continues a store's. For a store without a heartbeat it begins at the wall clock's time.
 pub(super) fn of_store(engine: &dyn Engine) -> Result<Calendar> {
     let Some(alive_ms) = stored_number(engine, ALIVE)? else {
         return Ok(Calendar::begin());

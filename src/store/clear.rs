@@ -13,7 +13,7 @@ const ROWS_AT_ONCE: usize = 10_000;
 /// sessions.
 ///
 /// # Errors
-/// When the store cannot be opened or written. The store may then be partly deleted, until another call succeeds.
+/// When the store cannot be opened, read or written. The store may then be partly deleted, until another call succeeds.
 pub(crate) fn clear<'a>(location: impl Into<Location<'a>>) -> anyhow::Result<usize> {
     let Some(mut opened) = open(location, 0)? else {
         return Ok(0);

@@ -98,8 +98,8 @@ pub(crate) enum EngineError {
     /// A resource has run out, such as disk space, file descriptors or the memory of Redis; the call may be retried. Nothing
     /// has changed, unless only the sync failed: then the rows may be on disk.
     Full(String),
-    /// The server cannot be reached, or cannot serve the store now, as during a failover. A commit has an unknown outcome,
-    /// and must be repeated with the same rows.
+    /// The server cannot be reached, or cannot serve the store now, as during a failover. A commit has an unknown
+    /// outcome, and must be repeated: with the same rows, unless `ready` reports a change.
     Unreachable(String),
     /// A failure that no retry can mend.
     Broken(String),
@@ -125,7 +125,8 @@ impl From<EngineError> for std::io::Error {
 }
 
 impl EngineError {
-    /// `Full` if the error is a lack of disk space or of file descriptors, else `Broken`.
+    /// `Full` if the error is a full disk, an exceeded quota or file size limit, or a lack of file descriptors, else
+    /// `Broken`.
     pub(crate) fn of_io(error: &std::io::Error) -> Self {
         use std::io::ErrorKind::{FileTooLarge, QuotaExceeded, StorageFull};
         if let Some(libc::EMFILE | libc::ENFILE) = error.raw_os_error() {
@@ -162,8 +163,9 @@ pub(crate) fn within<'a>(
 
 /// A key-value engine, used by one thread.
 ///
-/// After an error, [`Engine::ready`] must succeed before any other call; reads then return what is on disk. A commit
-/// that failed with [`EngineError::Unreachable`] has an unknown outcome, and is repeated before any other commit.
+/// After an error, [`Engine::ready`] must succeed before the next read, commit or sync; reads then return what is on
+/// disk. A commit that failed with [`EngineError::Unreachable`] has an unknown outcome, and is repeated before any
+/// other commit.
 pub(crate) trait Engine: Send {
     /// Reopens or reconnects after an error, which may read the whole store. Returns true if the rows may have changed.
     fn ready(&mut self) -> Result<bool>;
@@ -177,7 +179,8 @@ pub(crate) trait Engine: Send {
     /// Signals that the restore is over: from now on, commits release acknowledgements to clients.
     fn serve(&mut self) {}
 
-    /// Fails with `Full` if a test write does not fit. Works without [`Engine::ready`].
+    /// Fails with `Full` if a test write does not fit. Works without [`Engine::ready`]. Redis skips the test while it
+    /// is disconnected, or while its commits may exceed `maxmemory`.
     fn probe_space(&self) -> Result<()>;
 
     /// Whether the engine is full, and commits succeed only by exceeding its limit.
@@ -232,7 +235,7 @@ pub(crate) trait Engine: Send {
     /// An estimate of the part of [`Engine::bytes`] that live rows take.
     fn used_bytes(&self) -> u64;
 
-    /// A low estimate of the space that deleted rows left in the engine's files, which it reuses before the files grow.
+    /// An estimate of the space that deleted rows left in the engine's files, which it reuses before the files grow.
     fn free_bytes(&self) -> u64 {
         0
     }
@@ -250,7 +253,7 @@ pub(crate) trait Engine: Send {
     fn compact(&mut self) -> Result<()>;
 }
 
-/// A file of this size must fit before an engine whose disk was full is tried again.
+/// The size of the test file that shows whether the disk has room.
 const PROBE_BYTES: usize = 1 << 20;
 
 /// Writes and removes a test file. Fails with `Full` if the file does not fit.

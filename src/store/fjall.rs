@@ -25,7 +25,7 @@ const JOURNALS_BYTES_MAX: u64 = 128 << 20;
 /// How many times fjall's background threads may fail on a disk with free space, without a successful commit in between. One
 /// more failure is fatal.
 const POISONINGS_MAX: u32 = 5;
-/// The most files that fjall keeps open. The process reserves 512 descriptors for everything but clients.
+/// The most table files that fjall keeps open. The process reserves 512 descriptors for everything but clients.
 const FILES_MAX: usize = 256;
 /// One thread flushes while the other compacts.
 const WORKERS: usize = 2;

@@ -2,7 +2,7 @@
 //! Turns the shards' operations into the rows of one commit.
 //!
 //! A [`WriteBatch`] collects the row changes of one commit, and can be discarded if that commit fails. The
-//! [`StoreIndex`] holds facts about the committed rows, and changes only after a commit has succeeded.
+//! [`StoreIndex`] holds facts about the committed rows, and takes in a batch only after its commit has succeeded.
 
 mod invariants;
 
@@ -27,7 +27,8 @@ use super::rows::{
 };
 use super::tombstones::{self, Tombstones};
 
-/// The tables whose keys begin with a client id and which end with its session. Sessions and wills have the bare id as key.
+/// The tables whose keys begin with a client id, and whose rows are deleted with that client's session. Sessions and
+/// wills have the bare id as key.
 const SESSION_TABLES: [Table; 4] = [
     Table::Subscriptions,
     Table::Queue,
@@ -57,7 +58,7 @@ pub(crate) struct WriteBatch {
     references: ByMessage<u32>,
     /// The time of the newest retained-message stamp if this batch raises it, else 0.
     newest_stamp: u64,
-    /// The intent records in this batch whose message a shard has yet to retain.
+    /// The intent records that this batch adds with a message to retain.
     retain_intents: BTreeSet<RetainIntent>,
     /// The retained messages that this batch removes: the newest removal's stamp by topic hash.
     removals: HashMap<u64, Stamp>,
@@ -151,10 +152,10 @@ pub(crate) struct StoreIndex {
     tombstones: Option<Tombstones>,
 }
 
-/// An intent record whose message a shard has yet to retain: topic hash, stamp and message id.
+/// An intent record with a message to retain: topic hash, stamp and message id.
 type RetainIntent = (u64, Stamp, MessageId);
 
-/// The committed intent records that would retain a message, ordered by topic and stamp.
+/// The committed intent records that were written with a message to retain, ordered by topic hash and stamp.
 #[derive(Debug, Default)]
 struct RetainIntents {
     records: BTreeSet<RetainIntent>,
@@ -261,7 +262,8 @@ impl StoreIndex {
         Ok(())
     }
 
-    /// Loads the tombstones, and makes each later removal of a retained message write one.
+    /// Loads the tombstones, and makes each later removal of a retained message write one, unless its topic is too
+    /// long.
     pub(crate) fn keep_tombstones(&mut self, engine: &dyn Engine) -> Result<()> {
         let mut tombstones = Tombstones::default();
         read_all(engine, Table::Meta, tombstones::PREFIX, |key, time| {
@@ -517,7 +519,7 @@ impl Edit<'_> {
                 owed: intent,
             } => {
                 if let Some((client_id, packet_id)) = publisher
-                    // skip a client id that is too long, as `Self::change` does: that could never remove the row
+                    // `Self::change` skips a client id that is too long, and so would never remove this row
                     && rows::fits(client_id, size_of::<u64>())
                 {
                     let key = client_key(client_id, &packet_id.value().to_be_bytes());

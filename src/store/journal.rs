@@ -26,16 +26,16 @@ const START: u8 = 1;
 const ITEM: u8 = 2;
 const END: u8 = 3;
 const CLEAR: u8 = 4;
-/// How many bytes of a journal are read at a time. A whole journal, often 64 MiB or more, would strain a small
-/// `memory-max`.
+/// How many bytes of a journal are read at a time, or more after a batch that is larger or torn. A whole journal, often
+/// 64 MiB or more, would strain a small `memory-max`.
 const READ_BYTES: usize = 1 << 20;
 const MAGIC: &[u8] = b"FJL\x03";
 
-/// Cuts the torn end off the newest journal, and saves that end in a file beside it. `synced` says that the previous
-/// process synced each commit before it wrote the next one.
+/// Cuts the torn end off the newest journal, and tries to save that end in a file beside it. `synced` says that the
+/// previous process synced each commit before it wrote the next one.
 ///
 /// # Errors
-/// When the disk fails, or the journal has damage that a crash cannot explain.
+/// On an I/O error, or when the journal has damage that a crash cannot explain.
 pub(crate) fn cut_torn_end(directory: &Path, synced: bool) -> io::Result<()> {
     let Some(path) = newest(directory)? else {
         return Ok(());

@@ -60,7 +60,7 @@ impl Drop for Lock {
 
 impl Lock {
     /// # Errors
-    /// When another process holds the lock, or the file cannot be opened or written.
+    /// When another process holds the lock, or the file cannot be opened, locked or written.
     pub(super) fn take(directory: &Path) -> anyhow::Result<Self> {
         let path = directory.join(FILE);
         let mut file = OpenOptions::new()

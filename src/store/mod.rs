@@ -259,8 +259,8 @@ fn stored_number(engine: &dyn Engine, name: &[u8]) -> Result<Option<u64>, Engine
     }
 }
 
-/// Fails unless this build can use the store. Only a Redis store may lack the format row, because it is not created
-/// first. The previous format is accepted if it has no intent records, whose encoding has changed.
+/// Fails unless this build can use the store. Only a Redis store may lack the format row, which an embedded store has
+/// from its creation. The previous format is accepted if it has no intent records, whose encoding has changed.
 fn check_format(engine: &dyn Engine, location: &Location<'_>) -> anyhow::Result<()> {
     let place = location.place();
     match stored_number(engine, FORMAT)? {
@@ -378,7 +378,8 @@ impl std::fmt::Debug for Opened {
 /// is `store-bytes`, 0 for no limit.
 ///
 /// # Errors
-/// When the directory is unusable or locked, Redis is unreachable, or the store has another format or cannot be read.
+/// When the store cannot be created, opened, read or written: for example, its directory is locked, Redis is
+/// unreachable, or this build cannot use its format.
 pub(crate) fn open<'a>(
     location: impl Into<Location<'a>>,
     bytes_max: u64,
@@ -489,7 +490,8 @@ fn begin(
 }
 
 impl Opened {
-    /// Copies the store's hash seed, start count and calendar into the shards' configuration.
+    /// Copies the store's hash seed, start count and calendar into the shards' configuration, and notes whether this
+    /// node is in a cluster.
     pub(crate) const fn serve(&mut self, config: &mut corqtt_shards::Config) {
         config.hash_seed = self.hash_seed;
         config.start = self.start;
@@ -507,7 +509,7 @@ impl Opened {
     /// Retained messages go to `retain`, possibly on another thread; all other operations go to `each`.
     ///
     /// # Errors
-    /// When a callback fails, a row cannot be read, or a commit fails.
+    /// When a callback fails, a row cannot be read, a commit fails, or the second thread cannot be spawned.
     pub(crate) fn restore(
         &mut self,
         now_ms: u64,
@@ -680,7 +682,8 @@ impl<'a, F: Fn(&str) -> usize> Chunks<'a, F> {
 
     fn push(&mut self, op: Op) {
         let shard = match &op {
-            // an outbox entry returns to the shard that made it, where its publisher's later messages queue behind it
+            // with as many shards as before, an outbox entry returns to the shard that made it, where its publisher's
+            // later messages queue behind it
             Op::Posted(entry) => usize::from(entry.id.shard),
             op => (self.owner)(owner_key(op)),
         } % self.chunks.len();
@@ -699,7 +702,7 @@ impl<'a, F: Fn(&str) -> usize> Chunks<'a, F> {
     }
 }
 
-/// The client id or topic whose hash picks the shard for a restored operation.
+/// The client id or topic whose hash picks the shard for a restored operation; empty if it has neither.
 fn owner_key(op: &Op) -> &str {
     match op {
         Op::Session { client_id, .. }
@@ -754,7 +757,8 @@ impl StoreThread {
         self.counters.clone()
     }
 
-    /// Commits the remaining batches and waits until they are on disk. All shards must have ended.
+    /// Commits the remaining batches and waits until they are on disk. They are lost if the store is unreachable or has
+    /// no room for them. All shards must have ended.
     pub(crate) fn stop(self) {
         self.to.push(ToWriter::Stop);
         // a panic in the store thread has already ended the process
@@ -762,7 +766,7 @@ impl StoreThread {
     }
 
     /// Like [`Self::stop`], but shards may still run, and the wait ends after `longest`. Batches that shards send later
-    /// are neither committed nor answered.
+    /// may be neither committed nor answered.
     pub(crate) fn stop_within(self, longest: Duration) {
         self.to.push(ToWriter::Stop);
         if self.ended.recv_timeout(longest) == Err(mpsc::RecvTimeoutError::Timeout) {

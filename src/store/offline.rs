@@ -45,7 +45,8 @@ const STANDARD: &str = "-";
 /// load left rows out.
 ///
 /// # Errors
-/// When the store is missing, in use or of another format, the dump to load is invalid, or the disk fails.
+/// When the command cannot be carried out: for example, the store is missing, in use or of another format, or the dump
+/// to load is invalid.
 pub(crate) fn run(
     command: &StoreCommand,
     location: Location<'_>,
@@ -198,7 +199,7 @@ fn about(table: Table, key: &[u8]) -> String {
     readable.unwrap_or_else(plain)
 }
 
-/// Fails unless the row's key and value can be decoded.
+/// Fails if the row is malformed. The keys of wills and of the meta table are not checked.
 fn read(table: Table, key: &[u8], value: &[u8]) -> Result<(), Unreadable> {
     let of_client = |rest_bytes: usize| match rows::split_key(key)? {
         (_, rest) if rest.len() == rest_bytes => Ok(()),
@@ -252,7 +253,7 @@ fn read(table: Table, key: &[u8], value: &[u8]) -> Result<(), Unreadable> {
     Ok(())
 }
 
-/// The client id whose session a row belongs to.
+/// The client id whose session a row belongs to; `None` for the session's own row.
 fn session_of(table: Table, key: &[u8]) -> Option<&[u8]> {
     match table {
         Table::Wills => Some(key),

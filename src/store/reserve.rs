@@ -12,7 +12,7 @@ use super::engine::EngineError;
 
 const FILE: &str = "RESERVE";
 
-/// The size of the reserve: more than the uncommitted batches of all shards, unless their messages are very large.
+/// The size of the reserve: normally more than the uncommitted batches of all shards.
 pub(crate) const RESERVE_BYTES: u64 = 32 << 20;
 
 /// The least free space that must remain on the disk after the reserve is allocated.

@@ -105,7 +105,9 @@ impl IdleStore<'_> {
         }
     }
 
-    /// Removes sessions and queued messages that have expired by `now_ms`, and returns the bodies that it preloaded.
+    /// Removes sessions and queued messages that have expired by `now_ms`, except messages whose delivery has begun.
+    /// Also removes excess watermarks, unreferenced bodies and queue rows whose body is lost. Returns the bodies that
+    /// it preloaded.
     ///
     /// Sessions that were connected count as disconnected since `alive_at_ms`, the previous process's last heartbeat. An
     /// expired session stays for its shard to end if it has a will or messages of a shared subscription, or if
@@ -315,7 +317,7 @@ impl IdleStore<'_> {
     /// second thread if the engine allows two readers. All other operations go to `each`.
     ///
     /// # Errors
-    /// When a callback fails, a row cannot be read, or a commit fails.
+    /// When a callback fails, a row cannot be read, a commit fails, or the second thread cannot be spawned.
     pub(crate) fn restore(
         &mut self,
         alive_at_ms: u64,
@@ -517,8 +519,8 @@ struct Replay {
     members: BTreeMap<usize, (bool, String, Delivery)>,
 }
 
-/// Fills in the receivers of all intent records, with one scan of the subscriptions. A filter without wildcards is
-/// looked up by topic; one with wildcards is matched against every record.
+/// Fills in the receivers of all intent records, with one scan of the subscriptions. A shared filter is looked up by
+/// group, and another one without wildcards by topic. The rest are matched against every record.
 fn find_receivers(engine: &dyn Engine, all: &mut [Replay], hasher: &NameHasher) -> Result<()> {
     let mut by_topic: HashMap<String, Vec<usize>> = HashMap::new();
     let mut by_group: HashMap<String, Vec<(usize, usize)>> = HashMap::new();
@@ -602,7 +604,8 @@ fn find_receivers(engine: &dyn Engine, all: &mut [Replay], hasher: &NameHasher) 
 }
 
 /// Applies the forwarding records to the intent records. A message that was matched before a session moved away is not
-/// queued here. If the forwarding record covers it, it joins that record's late messages.
+/// queued here for that session's non-shared subscriptions. If the forwarding record covers the message, it joins that
+/// record's late messages.
 fn apply_forwarding_records(
     engine: &dyn Engine,
     all: &mut [Replay],

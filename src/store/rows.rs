@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The encoding of rows. Values are postcard, in the version [`FORMAT`]. Numbers in keys are big-endian, so that keys
-//! sort in numeric order.
+//! The encoding of rows. Values, except those of the meta table, are postcard, in the version [`FORMAT`]. Numbers in
+//! keys are big-endian, so that keys sort in numeric order.
 
 use std::fmt;
 use std::num::NonZeroU16;
@@ -357,7 +357,7 @@ impl ReceivedRow {
 pub(crate) struct IntentRow<'a> {
     #[serde(borrow)]
     message: MessageRow<'a>,
-    /// The publisher's client id and packet id, if a client of this node published the message with QoS 2.
+    /// The publisher's client id and packet id, only for a QoS 2 PUBLISH from a client of this node.
     #[serde(borrow)]
     publisher: Option<(&'a str, NonZeroU16)>,
     publisher_hash: u64,
@@ -366,7 +366,7 @@ pub(crate) struct IntentRow<'a> {
     of: u8,
     #[serde(borrow)]
     groups: Vec<(&'a str, u8)>,
-    /// For a message that is yet to be retained, the time and origin of its stamp.
+    /// For a message to retain, the time and origin of its stamp. Stays set after the topic's shard has left `shards`.
     retained: Option<(u64, u64)>,
     index: u64,
     #[serde(borrow)]
@@ -394,7 +394,7 @@ impl<'a> IntentRow<'a> {
         self.message.topic
     }
 
-    /// The message's stamp, if a shard has yet to retain the message.
+    /// The stamp of a message to retain, even if the topic's shard has retained the message already.
     pub(crate) fn retained(&self) -> Option<Stamp> {
         self.retained.map(|(time, origin)| Stamp { time, origin })
     }

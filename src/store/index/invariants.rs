@@ -1,8 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Asserts, in builds with debug assertions, that the index agrees with the committed rows.
 //!
-//! A reference count that is too low deletes a message body that a queue still needs. One that is too high only leaves a
-//! body behind until the next start, and is legal: a batch is applied twice if the outcome of its commit was unknown.
+//! A reference count that is too low deletes a message body that a queue still needs. One that is too high only leaves
+//! a body behind until the next start, and is legal: a batch may be applied twice if the outcome of its commit was
+//! unknown.
 
 use std::collections::BTreeSet;
 use std::hash::BuildHasher;

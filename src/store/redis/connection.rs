@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! The store's connection to the Redis master that owns the store's keys. A reader may also use a replica.
+//! The store's connection to the Redis master that owns the store's keys. Without Sentinel, a reader may also use a
+//! replica.
 
 use std::cell::{Cell, RefCell};
 use std::sync::LazyLock;
@@ -77,7 +78,7 @@ impl MasterConnection {
         })
     }
 
-    /// From now on a replica counts as unavailable. Offline tools may read one.
+    /// From now on a replica counts as unavailable. Without Sentinel, offline tools may read one.
     pub(super) const fn require_master(&mut self) {
         self.needs_master = true;
     }
@@ -254,7 +255,7 @@ impl MasterConnection {
         answer
     }
 
-    /// Runs a command that hosted Redis may deny; `None` if it does.
+    /// Runs a command that hosted Redis may deny. Any error that leaves the connection open gives `None`.
     pub(super) fn optional<T>(
         &self,
         question: impl FnOnce(&mut Connection) -> RedisResult<T>,

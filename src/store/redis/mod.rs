@@ -39,7 +39,7 @@ use super::reserve::RESERVE_BYTES;
 use crate::redis_client::{Cause, Connector, Error};
 use crate::settings::RedisSettings;
 
-/// How long the broker's start waits for a failover of Redis to end, and the pause between its attempts to connect.
+/// How long `Redis::open_own` waits for a failover of Redis to end, and the pause between its attempts to connect.
 const START_PATIENCE: Duration = Duration::from_secs(15);
 const START_RETRY: Duration = Duration::from_millis(250);
 /// How long replicas may take to confirm a commit (ms).
@@ -107,9 +107,9 @@ pub(crate) struct Redis {
     recent: ReplayBuffer,
     /// Lost commits were replayed, so earlier reads may have missed their rows.
     has_stale_reads: Cell<bool>,
-    /// The size of all rows (bytes) up to which commits may exceed `maxmemory`. Set at a broker's start and when Redis is
-    /// found full, until a probe finds room. Like the reserve of an embedded store, this lets clients connect and empty
-    /// their queues.
+    /// The size of all rows (bytes) up to which commits may exceed `maxmemory`; a commit that removes a row may go
+    /// further. Set at a broker's start and when Redis is found full, until a probe finds room. Like the reserve of an
+    /// embedded store, this lets clients connect and empty their queues.
     overdraft: Cell<Option<u64>>,
     used_bytes: Cell<u64>,
     fetched: Fetched<Option<Vec<u8>>>,
@@ -230,7 +230,7 @@ impl Redis {
         Ok(())
     }
 
-    /// Lets a broker's start write although Redis is full, or fills up meanwhile.
+    /// Lets commits exceed `maxmemory` by the size of a reserve, unless an overdraft is set already.
     pub(crate) fn allow_overdraft(&self) {
         if self.overdraft.get().is_none() {
             let ceiling = self.used_bytes.get() + RESERVE_BYTES;
@@ -324,7 +324,7 @@ impl Redis {
     }
 
     /// Sends commit `number`, which Redis applies only if it has commit `after`. Returns the size of all rows in bytes,
-    /// or `None` if another process has taken the store over.
+    /// or `None` if Redis has another epoch, as after a takeover.
     fn send(
         &self,
         number: u64,
@@ -345,7 +345,8 @@ impl Redis {
         Ok(bytes.map(i64::unsigned_abs))
     }
 
-    /// Waits until `redis.replicas` replicas have the last commit, so that a failover cannot lose it.
+    /// Waits until `redis.replicas` replicas have the last commit, so that a failover cannot lose it. Does nothing
+    /// during the restore.
     fn await_replicas(&self) -> Result<()> {
         if self.replicas == 0 || !self.serves {
             return Ok(());
@@ -379,7 +380,7 @@ impl Redis {
         Ok((start.unwrap_or(0), commit.unwrap_or(0)))
     }
 
-    /// Fails while Redis is full.
+    /// Fails while Redis is full. Success ends the overdraft.
     fn probe_room(&self) -> Result<()> {
         let keys = self.keys_of(Table::Meta);
         self.connection.run::<i64>(&ROOM, keys, 0)?;
@@ -590,7 +591,7 @@ impl Engine for Redis {
             let found: Vec<Vec<Vec<u8>>> = self.connection.run(&RANGES, &self.keys, arguments)?;
             let (answered, rest) = left.split_at(found.len().clamp(1, left.len()));
             for (prefix, rows) in answered.iter().zip(found.into_iter().map(entries)) {
-                // a longer range is scanned when it is needed
+                // a range that reached the row limit may be incomplete, and is scanned when it is needed
                 if rows.len() < PREFIX_ROWS {
                     fetched.insert(prefix.clone(), rows.into());
                 }
