@@ -59,8 +59,8 @@ impl Machine {
         }
     }
 
-    /// Begins a new incarnation of `node`, and ends the previous one as a death would. Returns false if the incarnation has
-    /// already begun.
+    /// Begins a new incarnation of `node`, and ends the previous one as a death would. Returns false if the incarnation is
+    /// already running.
     fn begin_series(&mut self, node: NodeId, incarnation: Incarnation) -> Result<bool, Refusal> {
         let row = self.state.nodes.get(&node).ok_or(Refusal::NoMember)?;
         if row.incarnation == Some(incarnation) && !row.is_dead {

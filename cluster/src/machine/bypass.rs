@@ -2,8 +2,9 @@
 //! Members that hand-overs have bypassed, and what that does to their wills.
 //!
 //! A bypassed member may have published a will whose row is still there. If the member then dies, a second copy follows, and
-//! a session that moved between the two copies would get both or neither. A bypass therefore *fences* the member's will rows:
-//! no node accepts a copy that the member matched before the bypass, and a fenced will that was published becomes due again.
+//! a session that moved between the two copies would get both or neither. A bypass therefore *fences* the member's will
+//! rows: plain subscribers get no copy that the member matched before the bypass, and a will that had such copies becomes
+//! due again. Deferred wills and copies with QoS 0 are exempt.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -97,7 +98,8 @@ impl Machine {
         fences.filter(is_void).map(|fence| fence.name).collect()
     }
 
-    /// A member's fenced will rows whose ids satisfy `is_wanted`, each with its client id. Scans all wills.
+    /// A member's fenced will rows, each with its client id. `is_wanted` selects by the id that the copies carry. Scans all
+    /// wills.
     pub(crate) fn fenced_wills(
         &self,
         node: NodeId,
@@ -130,7 +132,7 @@ impl Machine {
         }
     }
 
-    /// Emits an output for each bypass of this node that a snapshot has skipped.
+    /// Emits an output for each holder that has bypassed this node in the entries that a snapshot has skipped.
     pub(super) fn emit_bypasses(&mut self, before: &Self) {
         let own = self.state.bypasses.of(self.me);
         let skipped = own.filter(|(_, index)| *index > before.applied());
@@ -138,7 +140,8 @@ impl Machine {
             .extend(skipped.map(|(holder, _)| Output::Bypassed { holder }));
     }
 
-    /// Whether other nodes refuse the copies of this will that were matched at `index`. QoS 0 has index 0.
+    /// Whether other nodes refuse the copies of this will that were matched at `index`. A copy with QoS 0 has index 0, and
+    /// is never refused.
     pub(super) fn is_fenced(&self, will: &WillRow, index: u64) -> bool {
         let fence = self.state.bypasses.fence_of(will);
         fence.is_some_and(|fence| (1..fence.below).contains(&index))

@@ -21,7 +21,7 @@ pub struct ClientRow {
     pub kind: Kind,
     /// The node that the client is connected to, and that node's number for the connection.
     pub connected: Option<(NodeId, u64)>,
-    /// The index of the last entry that gave the client id to a new owner.
+    /// The index of the entry that created the row, or that last gave the client id to a new connection or holder.
     pub epoch: u64,
     /// When the client connected, by its node's wall clock (ms); `u64::MAX` for a session known only from a node's store.
     pub(super) at_ms: u64,
@@ -134,7 +134,7 @@ impl Machine {
             }
         }
         let (epoch, at_ms) = match self.state.clients.get(&client_id) {
-            // the node announced the session before it learned of the session's end
+            // the session has ended, and the node has yet to confirm its deletion
             _ if ended => return,
             // another owner has the client id now; the node may have confirmed the deletion before that was on its disk
             Some(row) if row.holder() != Some(node) => {
@@ -219,7 +219,8 @@ impl Machine {
         self.update_due(&client_id, goes_on);
     }
 
-    /// Records that `node` must close a client's connection. The record stays until the node confirms, which may take long.
+    /// Records that `node` must close a client's connection. The record stays until the node confirms, which may take long,
+    /// or begins another incarnation.
     fn take_over_connection(
         &mut self,
         node: NodeId,
@@ -242,8 +243,8 @@ impl Machine {
         }
     }
 
-    /// Records that `holder` must delete a session from its store. The record stays until the node confirms, which may take
-    /// long.
+    /// Records that `holder` must delete a session from its store. The record outlasts the node's death, because the
+    /// confirmation may take long.
     pub(super) fn end_held(
         &mut self,
         holder: NodeId,

@@ -13,7 +13,7 @@ use crate::entry::{Incarnation, NodeId};
 const ROWS_MAX: usize = 1024;
 
 impl Machine {
-    /// Called after each entry.
+    /// Called after each entry, in builds with debug assertions.
     pub(super) fn assert_invariants(&self) {
         let state = &self.state;
         let routes: usize = state.nodes.values().map(|node| node.routes.len()).sum();

@@ -83,7 +83,7 @@ struct State {
     records: Records,
     #[serde(skip)]
     recent_wills: RecentWills,
-    /// An upper bound on the retained-message timestamps of all published wills (ns).
+    /// An upper bound on the retained-message timestamps of all wills that were announced as published (ns).
     #[serde(skip)]
     will_stamp_ns: u64,
     #[serde(skip)]

@@ -1,9 +1,9 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Sessions that change their holder, by a hand-over or because the holder is down.
 //!
-//! A session is in at most one hand-over. When a hand-over completes or is aborted, the node that does not hold the session
-//! gets a row in its `ended` table. That row stays until the node confirms that it has deleted its copy, and until then no
-//! hand-over of that session to the node can begin.
+//! A session is in at most one hand-over. When the session has moved or the hand-over is aborted, the node that does not
+//! hold the session gets a row in its `ended` table. While that row is there, no hand-over of that session to the node can
+//! begin. The node removes the row by confirming that it has deleted its copy.
 
 use compact_str::CompactString;
 use serde::{Deserialize, Serialize};
@@ -44,7 +44,7 @@ impl Machine {
             || row.is_some_and(|row| row.ended.get(client_id).is_some())
     }
 
-    /// Whether the leader has recorded that `node` was silent for `holder-timeout`.
+    /// Whether the leader has recorded that `node` was silent for at least `holder-timeout`, and is not heard again yet.
     pub(crate) fn is_down(&self, node: NodeId) -> bool {
         self.state.nodes.get(&node).is_some_and(|row| row.is_down)
     }
@@ -61,7 +61,7 @@ impl Machine {
         deaths.fold(self.state.bypasses.last_reissue(), u64::max)
     }
 
-    /// Whether any due will has no delay and so is about to be published. May scan all due wills.
+    /// Whether any due will is neither delayed nor deferred, and so is about to be published. May scan all due wills.
     pub(crate) fn has_undelayed_wills(&self) -> bool {
         let mut due = self.state.due.iter().flat_map(|(_, wills)| wills);
         due.any(|will| will.delay_secs == 0 && !corqtt_wire::is_deferred(&will.message))

@@ -25,7 +25,7 @@ pub(super) struct Node {
     pub(super) died_at: u64,
     /// The dead node's store has no more messages for other nodes, and other nodes have none for it.
     pub(super) is_finalised: bool,
-    /// The leader has not heard the node for `holder-timeout`.
+    /// The leader has not heard the node for `holder-timeout`, or for 1.1 leases if that is longer.
     pub(super) is_down: bool,
     /// The next expected part of the node's [`crate::Rows::Series`]; `None` when no series is under way.
     pub(super) part: Option<u32>,
@@ -36,7 +36,7 @@ pub(super) struct Node {
     /// of the entry that ended the session there, and why.
     pub(super) ended: Table<(u64, Fate)>,
     /// Connections that the node must close because their clients connected elsewhere, until it confirms with
-    /// [`Delta::Disconnected`]. By client id: the connection's number.
+    /// [`Delta::Disconnected`] or begins another incarnation. By client id: the connection's number.
     pub(super) taken: Table<u64>,
     /// Verdicts that the node may not have received yet, by claim number. The node has all verdicts below `answered`.
     pub(super) claims: BTreeMap<u64, Verdict>,

@@ -10,9 +10,9 @@ use crate::entry::{Incarnation, NodeId, Want, Will, WillId};
 /// The state machine's answer to the proposer of an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
-    /// The entry was applied, or repeats one that was.
+    /// The entry was applied, or had nothing to change, such as a repeat.
     Done,
-    /// The entry was a claim, or withdrew one.
+    /// The verdict on a claim, also in answer to its withdrawal.
     Claim(Verdict),
     /// The entry was not applied.
     Refused(Refusal),
@@ -71,10 +71,10 @@ pub enum Refusal {
 /// What this node has to do because of an entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Output {
-    /// Another node's route for a filter has changed.
+    /// Another node's route for a filter has changed, or was loaded from a snapshot.
     Route {
         node: NodeId,
-        /// The whole filter.
+        /// The whole filter, `$share/GROUP/` included.
         filter: CompactString,
         /// `None`: the route was removed.
         want: Option<Want>,
@@ -88,7 +88,7 @@ pub enum Output {
         connection: u64,
     },
     /// This node must delete a session from its store. Repeated after each start until the node announces `Delta::Ended`
-    /// with this epoch.
+    /// with this epoch, or holds a newer session of the client.
     Ended {
         client_id: CompactString,
         /// The index of the entry that ended the session on this node.
@@ -103,10 +103,10 @@ pub enum Output {
         epoch: u64,
     },
     /// This node must publish a will after its delay, unless [`Self::WillVoid`] comes first, and then announce
-    /// `Delta::WillSent`. Repeated when the delay changes. Act on it only with a lease: a node that lags may have been
-    /// declared dead, and the will reassigned.
+    /// `Delta::WillSent`. A deferred will is also given up if its client returns. Repeated when the delay changes. Act on it
+    /// only with a lease: a node that lags may have been declared dead, and the will reassigned.
     WillDue {
-        /// The incarnation of this node that has the task. A later incarnation gets its own output.
+        /// The incarnation of this node that has the task. If that incarnation ends, the will is assigned anew.
         boot: Incarnation,
         id: WillId,
         client_id: CompactString,
@@ -131,8 +131,8 @@ pub enum Output {
     },
     /// The members may have changed: one has joined, announced all its rows, died or been removed, or a snapshot was loaded.
     Members,
-    /// Drop the will of a connection that is about to be [`Output::Taken`]: the client's new connection already has its
-    /// CONNACK.
+    /// Drop the will of a connection that is about to be [`Output::Taken`]: the client was admitted on another node without
+    /// waiting for that will.
     WillTooLate {
         client_id: CompactString,
         /// The number that this node gave the connection.

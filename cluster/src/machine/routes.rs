@@ -18,7 +18,8 @@ pub(super) struct RouteRow {
 }
 
 impl Want {
-    /// The interest that remains when the node dies: that of its persistent sessions, which are all offline then.
+    /// The interest that remains when the node dies: a `persistent` plain route, or a group's `kept` and `offline` members,
+    /// which all count as offline then.
     pub(super) const fn after_death(self) -> Option<Self> {
         match self {
             Self::Plain { persistent: true } => Some(self),

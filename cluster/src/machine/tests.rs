@@ -66,7 +66,7 @@ impl Cluster {
         answers[0].clone()
     }
 
-    /// Takes each node's outputs since the last call.
+    /// Takes each node's outputs since the last call, except for `Members`.
     fn outputs(&mut self) -> Vec<(NodeId, Output)> {
         let each = |machine: &mut Machine| {
             let me = machine.me;
@@ -827,7 +827,7 @@ fn a_will_that_its_node_has_dealt_with_is_never_due() {
         client_id: "c".into(),
         will: None,
     };
-    // only the will's own node can remove it
+    // this delta removes only a will of the node that announces it
     cluster.deltas(B, 1, 1, std::slice::from_ref(&none));
     assert_eq!(cluster.rows().2, 1);
     cluster.deltas(A, 1, 3, &[none]);

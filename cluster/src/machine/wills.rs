@@ -51,7 +51,7 @@ impl Machine {
     }
 
     /// Tells the node of a connection that is taken over to drop that connection's will. The other connection was admitted
-    /// without waiting for that will.
+    /// without waiting for that will. Does nothing below `ORDERED_WILLS`.
     pub(super) fn will_too_late(
         &mut self,
         (node, connection): (NodeId, u64),
@@ -76,7 +76,7 @@ impl Machine {
         names
     }
 
-    /// The nodes that have published a will of the client since its last CONNACK. Copies may still be on their way.
+    /// The nodes that have published a will of the client that is not superseded. Copies may still be on their way.
     pub(crate) fn recent_publishers(&self, client_id: &str) -> Vec<NodeId> {
         let publisher = |stage| match stage {
             WillStage::Published(node) => Some(node),
@@ -91,7 +91,7 @@ impl Machine {
         self.state.recent_wills.is_superseded(client_id, name)
     }
 
-    /// An upper bound on the retained-message timestamps of all published wills (ns).
+    /// An upper bound on the retained-message timestamps of all wills that were announced as published (ns).
     pub(crate) const fn will_stamp_ns(&self) -> u64 {
         self.state.will_stamp_ns
     }
@@ -102,8 +102,8 @@ impl Machine {
         }
     }
 
-    /// A node has published a will at `index`. If the will is that node's row, the row is removed. If other nodes refuse
-    /// that copy (see `bypass.rs`), the will becomes due again.
+    /// A node has published a will that it matched at `index`. If the will is that node's row, the row is removed, or
+    /// becomes due if other nodes refuse that copy (see `bypass.rs`).
     pub(super) fn will_published(&mut self, node: NodeId, client_id: &str, name: u64, index: u64) {
         self.state
             .recent_wills

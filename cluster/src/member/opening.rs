@@ -41,7 +41,7 @@ impl Member {
         }
     }
 
-    /// Accepts clients once this node has its peers' retained messages, or [`RETAINED_WITHIN`] has passed.
+    /// Accepts clients once this node has its linked peers' retained messages, or [`RETAINED_WITHIN`] has passed.
     async fn open(self: Arc<Self>) {
         let compared = self.exchange.has_retained();
         if timeout(RETAINED_WITHIN, compared).await.is_err() {

@@ -17,7 +17,7 @@ const OPEN_MAX: usize = 50_000;
 struct Held {
     user: Option<CompactString>,
     expiry_secs: u32,
-    /// The number of the session's last connection; 0 if it had none in this process.
+    /// The number of the session's last connection; 0 if it had none since it was restored or handed over.
     number: u64,
     /// The index of the claim that gave the session to this node; 0 if the epoch must be read from the tables.
     epoch: u64,
@@ -127,7 +127,8 @@ impl OwnClients {
     /// Decides how a client is admitted. `row` is the client's row as of the log index `applied`, and `now_ms` is wall-clock
     /// time.
     ///
-    /// A clean session needs no claim if no other node, user or persistent session has its client id.
+    /// A CONNECT with Clean Start and no expiry interval needs no claim if no other node, user or persistent session has its
+    /// client id.
     pub fn admit(
         &mut self,
         me: NodeId,
@@ -240,8 +241,8 @@ impl OwnClients {
         self.held.insert(client_id, held);
     }
 
-    /// Forgets an ended session whose last connection had this `number`, and returns the delta to announce. `row` is the
-    /// client's current row.
+    /// Forgets an ended session whose last connection had this `number`, and returns the delta to announce, if any. `row` is
+    /// the client's current row.
     pub fn ended(
         &mut self,
         me: NodeId,

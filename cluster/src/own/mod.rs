@@ -1,7 +1,7 @@
 // SPDX-License-Identifier: Apache-2.0
 //! This node's own record of the rows that it announces: its clients, routes and wills.
 //!
-//! Each record is a plain value. It returns the deltas to announce, and does no I/O.
+//! Each record produces the deltas to announce, and does no I/O.
 
 mod clients;
 mod routes;

@@ -15,16 +15,16 @@ use crate::entry::{Delta, Will, WillId};
 pub struct OwnWills {
     /// The announced wills by client id, each with the ticket of its delta.
     announced: BTreeMap<CompactString, (Will, u64)>,
-    /// The ticket of the last delta that set or removed a will.
+    /// The ticket of the last delta that `announce` has pushed.
     pushed: u64,
     /// The deltas up to this ticket are in the tables.
     settled: u64,
     /// Published wills that still have rows: (ticket of the delta that removes the row, log index at which the will was
-    /// matched). Both ascend.
+    /// matched). Both ascend: a will is left out once a later one was matched at the same or a lower index.
     published: VecDeque<(u64, u64)>,
     /// The wills of clients that this node has redirected, by will number: the client id and the ticket of the row.
     deferred: BTreeMap<u64, (CompactString, u64)>,
-    /// The due wills that are assigned to this node, until the tables show them as published.
+    /// The due wills that are assigned to this node, until the tables end the assignment and no shard is publishing them.
     due: HashMap<WillId, Due, foldhash::fast::RandomState>,
     /// Maps a will number, by which a shard reports a publish, to the due will.
     numbers: HashMap<u64, WillId, foldhash::fast::RandomState>,
@@ -45,7 +45,7 @@ struct Due {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// The will's delay is not over.
+    /// The will waits for the end of its delay, or for a lease.
     Waits,
     /// A shard is publishing the will.
     Given,
@@ -207,7 +207,8 @@ impl OwnWills {
         }
     }
 
-    /// Marks a will whose delay is over as being published. Returns false if the will was cancelled or got a new number.
+    /// Marks a will whose delay is over as being published. Returns false if the will was cancelled, got a new number, or is
+    /// marked already.
     pub fn give(&mut self, id: WillId, number: u64) -> bool {
         let due = self.due.get_mut(&id);
         let due = due.filter(|due| due.number == number && due.stage == Stage::Waits);
@@ -220,7 +221,7 @@ impl OwnWills {
         }
     }
 
-    /// Notes that the will with this number was published or given up. Returns the delta to announce.
+    /// Notes that the will with this number was published or given up. Returns the delta to announce, if any.
     pub fn handle_sent(&mut self, number: u64) -> Option<Delta> {
         let is_own_row = self.is_still_deferred(number);
         if let Some((client_id, _)) = self.deferred.remove(&number)

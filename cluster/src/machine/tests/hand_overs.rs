@@ -1,5 +1,5 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Tests for each rule by which a session changes its holder.
+//! Tests of the rules by which a session changes its holder.
 
 use corqtt_port::handover::Fate;
 
