@@ -27,7 +27,7 @@ impl AuthSource {
 
 impl AuthSettings {
     /// What identifies a client on a listener without an `auth` of its own. Unless `auth.way` is anonymous, the source's
-    /// `auth-mode` overrides it.
+    /// `auth-mode` overrides `auth.way`.
     pub(super) fn effective_mode(&self) -> AuthWay {
         let Some(file) = self
             .source_file
@@ -41,7 +41,7 @@ impl AuthSettings {
             root.ignore_rest();
             mode
         });
-        // the broker does not start with a bad file, and reports it then
+        // a bad file is reported later, when the source is loaded
         mode.unwrap_or(self.way)
     }
 }

@@ -105,7 +105,7 @@ choices! {
 choices! {
     /// The driver that runs a shard's event loop.
     pub Runtime {
-        /// glommio, or epoll where the kernel denies io_uring.
+        /// glommio, or epoll where io_uring is denied or the memlock limit is too low.
         Auto = "auto",
         Glommio = "glommio",
         Epoll = "epoll",
@@ -117,7 +117,7 @@ choices! {
     pub Leave {
         /// Disconnects the clients so that they move to other nodes, and stays a member.
         Drain = "drain",
-        /// Leaves permanently: hands the sessions over, and leaves the Raft group.
+        /// Leaves permanently: hands the sessions over, and leaves the Raft group if that has succeeded.
         Leave = "leave",
         Now = "now",
     }
@@ -128,7 +128,7 @@ choices! {
     pub RaftBootstrap {
         No = "false" | "0" | "no" | "off",
         Yes = "true" | "1" | "yes" | "on",
-        /// Founds a cluster even if seeds of another cluster answer.
+        /// A new node founds a cluster even if seeds of another cluster answer.
         Force = "force",
     }
 }

@@ -93,7 +93,8 @@ fn indent(path: &[&str]) -> String {
     " ".repeat(columns)
 }
 
-/// Whether the block's own line must be commented out too, because even an empty block has an effect.
+/// Whether the block's own line is commented out too: in lists of blocks, and in `cluster`, which has an effect even when
+/// empty.
 fn is_commented_block(path: &[&str]) -> bool {
     path.first() == Some(&"cluster") || path.iter().any(|block| block.ends_with("[]"))
 }

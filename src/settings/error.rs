@@ -50,7 +50,7 @@ impl SettingsError {
         &self.problems
     }
 
-    /// The process's exit code: 2 if a flag is at fault in any problem, 1 otherwise.
+    /// The process's exit code: 2 if any problem is blamed on the command line, such as a flag's invalid value; 1 otherwise.
     #[must_use]
     pub fn exit_code(&self) -> u8 {
         if self

@@ -9,7 +9,7 @@ use std::path::PathBuf;
 use super::{Cidr, Settings, SettingsError, host_name, layers};
 use crate::settings::command_line::Args;
 
-/// [`Settings`], and the keys that it has no field for. Its `named`, `notices` and `in_force` cover all keys.
+/// [`Settings`], and the keys that it has no field for. `named`, `notices` and `in_force` in `base` cover those keys too.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct ExtendedSettings {

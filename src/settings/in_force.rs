@@ -1,6 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
 //! The effective settings in the shape of the YAML file, with secrets masked. Apart from the secrets, the result can be
-//! saved as an equivalent settings file.
+//! saved as a settings file.
 
 use serde_json::{Map, Value as Json, json};
 
@@ -17,7 +17,7 @@ const FORWARDED_FROM: &str = "mqtt.forwarded-from";
 /// The flags that open a listener and have no key in the file, each with the listener's kind.
 const LISTENERS: [(&str, &str); 3] = [("--tls", "tls"), ("--wss", "wss"), ("--unix", "unix")];
 
-/// Builds the document. An unset value is null, as is a value that is only computed later in the start.
+/// Builds the document. A key is null if it has neither a value nor a default that is known here.
 pub(super) fn document<'a>(
     settings: &Settings,
     values: &Values,
@@ -103,7 +103,7 @@ fn of_row(values: &Values, row: &Row) -> Json {
     }
 }
 
-/// The effective value of an unset key whose default depends on other settings.
+/// The effective value of an unset key, for some of the keys whose default depends on other settings.
 fn derived(settings: &Settings, key: &str) -> Option<Json> {
     let cluster = settings.cluster.as_ref();
     let listener = |id: &str| {

@@ -233,8 +233,8 @@ fn variable_typo_distance_max(name: &str) -> usize {
     if name.len() <= PREFIX.len() + 4 { 1 } else { 2 }
 }
 
-/// Whether Kubernetes or Docker set this variable for a service whose name begins with `corqtt`. Examples are
-/// `CORQTT_SERVICE_HOST`, `CORQTT_WS_PORT_1882_TCP_ADDR`, and `CORQTT_RAFT_PORT` with a URL as its value.
+/// Whether the variable looks like one that Kubernetes or Docker sets for a service whose name begins with `corqtt`.
+/// Examples are `CORQTT_SERVICE_HOST`, `CORQTT_WS_PORT_1882_TCP_ADDR`, and `CORQTT_RAFT_PORT` with a URL as its value.
 fn is_of_an_orchestrator(name: &str, text: &str) -> bool {
     const PROTOCOLS: [&str; 3] = ["TCP", "UDP", "SCTP"];
     let is_service = name.ends_with("_SERVICE_HOST") || name.contains("_SERVICE_PORT");
@@ -329,7 +329,8 @@ const OLDER_LOG_KEYS: [&str; 6] = [
     "log.sampler.period",
 ];
 
-/// comqtt's older files number the log levels as `--level` does. Replaces such a number with the level's unambiguous name.
+/// comqtt's older files number the log levels as `--level` does. If `entries` has a key that only those files have, replaces
+/// the number with the level's unambiguous name.
 fn name_older_level(entries: &mut [yaml::Entry]) {
     let key = |entry: &yaml::Entry| ROWS[entry.index].key.unwrap_or_default();
     if !entries
@@ -364,7 +365,8 @@ impl Values {
         }
     }
 
-    /// Sets a value, overriding earlier sources. An invalid value is a problem even if a later source overrides it.
+    /// Sets a value, overriding earlier sources; an absent value restores the default. An invalid value is a problem even if
+    /// a later source overrides it.
     fn take(&mut self, index: usize, raw: &Raw, origin: Origin, problems: &mut Vec<Problem>) {
         let kind = ROWS[index].kind;
         let shown = match (kind, raw) {
@@ -400,7 +402,7 @@ impl Values {
         }
     }
 
-    /// Expands `~` and variables in paths. Warns if another value looks like a variable, since it is not expanded.
+    /// Expands `~` and variables in paths. Warns if a text value looks like a variable, since it is not expanded.
     fn expand_paths(&mut self, notices: &mut Vec<Notice>, problems: &mut Vec<Problem>) {
         for (&index, Named { value, origin, .. }) in &mut self.0 {
             let warning = match value {
@@ -444,7 +446,8 @@ impl Values {
         self.0.get(&table::index(name))
     }
 
-    /// Whether a flag or a variable sets `name`. Such a value also overrides related keys in the file.
+    /// Whether a flag or a variable sets `name`. Among the log's settings, such a value also overrides related keys in the
+    /// file.
     pub(super) fn overrides_file(&self, name: &str) -> bool {
         self.named(name)
             .is_some_and(|named| !matches!(named.origin, Origin::File { .. }))
@@ -503,7 +506,7 @@ impl Values {
         }
     }
 
-    /// As `number`, but None for 0 too, which means no limit.
+    /// As `number`, but None for 0 too, which mostly means no limit.
     pub(super) fn above_zero(&self, name: &str) -> Option<u64> {
         self.number(name).filter(|&number| number > 0)
     }
@@ -515,7 +518,7 @@ impl Values {
         }
     }
 
-    /// A duration; None for `never` and for what has no default.
+    /// A duration; None for a word such as `never`, and when there is neither value nor default.
     pub(super) fn duration(&self, name: &str) -> Option<Duration> {
         match self.value(name) {
             Value::Duration(duration) => Some(duration),
@@ -551,7 +554,7 @@ impl Values {
         }
     }
 
-    /// A listener's address; None when it is off.
+    /// A listener's address; None when it is off, or has neither value nor default.
     pub(super) fn address(&self, name: &str) -> Option<Address> {
         match self.value(name) {
             Value::Address(address) => Some(address),

@@ -14,8 +14,8 @@ use crate::settings::{
 };
 
 impl Builder<'_> {
-    /// Returns all MQTT listeners, and the values of each valid block of `mqtt.listeners`. The listeners of these blocks
-    /// come first, in the same order.
+    /// Returns all MQTT listeners, and the values of each block of `mqtt.listeners` that has yielded a listener. The
+    /// listeners of these blocks come first, in the same order.
     pub(super) fn listeners<'b>(
         &mut self,
         blocks: &'b [(Origin, Values)],
@@ -126,7 +126,8 @@ impl Builder<'_> {
         found
     }
 
-    /// `max-record-bytes` by the id of each tls or wss listener: its own, else that of `mqtt.tls`. QUIC has no TLS records.
+    /// `max-record-bytes` by the id of each tls or wss listener with a limit: its own, else that of `mqtt.tls`. QUIC has no
+    /// TLS records.
     pub(super) fn record_bytes_max(
         &self,
         listeners: &[ListenerSettings],
@@ -144,8 +145,8 @@ impl Builder<'_> {
         listeners.iter().enumerate().filter_map(limit).collect()
     }
 
-    /// The address to bind. A listener with a default address binds to loopback only if `mode` is anonymous, which the
-    /// caller always passes for HTTP.
+    /// The address to bind. A default address is narrowed to loopback if `mode` is anonymous, which the caller always passes
+    /// for HTTP.
     fn reachable(
         &mut self,
         flag: &str,

@@ -53,8 +53,8 @@ impl Builder<'_> {
         }
     }
 
-    /// Warns of flags and variables for a store that is not in use. Keys in the file are exempt: comqtt's files list all
-    /// stores.
+    /// Warns of the flags of a store that is not in use, and of their variables. Keys in the file are exempt: comqtt's files
+    /// list all stores.
     fn warn_of_other_stores(&mut self, way: StorageWay) {
         let embedded = ["storage-path", "storage-sync"];
         let redis = [
