@@ -1,5 +1,6 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Tombstones: the stored removals of retained messages, which keep a returning peer from undoing a removal.
+//! Tombstones: the stored removals of retained messages, which keep a returning peer from undoing a removal. Only a
+//! cluster node creates them.
 //!
 //! A tombstone is a row of [`Table::Meta`]: the key is [`PREFIX`] and the topic, the value the time of the removal's
 //! stamp. Like every row of that table it is a name with a number, so releases without tombstones read the store too.

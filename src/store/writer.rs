@@ -9,6 +9,8 @@
 //!      └─────── retry ◄───────────┘   in the space of the reserve; if that fails, deletions go first
 //! ```
 //!
+//! Unless `storage-sync` is `always`, redb's batches are answered before their commit.
+//!
 //! While the engine is unreachable, the commit with the unknown outcome is retried and later batches wait. After
 //! [`OUTAGE_PATIENCE`] the shards are told to refuse what needs the store.
 
@@ -39,7 +41,7 @@ const FULL_RETRY: Duration = Duration::from_millis(200);
 const DELETIONS_RETRY: Duration = Duration::from_secs(5);
 /// How often an idle store commits a heartbeat, if it has sessions or retained messages.
 pub(super) const ALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// How often the store's size is measured. Writes that may reach `store-bytes` cause an earlier check.
+/// How often the size of a changing store is measured. Writes that may reach `store-bytes` cause an earlier check.
 const SIZE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// While a store is above `store-bytes`, it is asked to reclaim space once per this many size checks.
 const CHECKS_PER_RECLAIM: u32 = 5;
@@ -61,7 +63,7 @@ const OUTAGE_RETRY_MAX: Duration = Duration::from_secs(1);
 /// After an outage of this length, the shards refuse what needs the store.
 const OUTAGE_PATIENCE: Duration = Duration::from_secs(10);
 
-/// With debug assertions, the index is checked against whole tables once per this many commits.
+/// With debug assertions, an embedded store's index is checked against whole tables once per this many commits.
 const COMMITS_PER_INVARIANT_CHECK: u64 = 16;
 /// The checks against whole tables are skipped when the store's size and all writes since start add up to more than this,
 /// or they would slow down large tests.
@@ -116,9 +118,10 @@ pub(crate) struct StoreMetrics {
     pub(crate) commit_max_ns: AtomicU64,
     /// Operations that wait for the next commit.
     pub(crate) backlog: AtomicU64,
-    /// The store's size on disk. It is measured about once a second while commits succeed.
+    /// The store's size on disk; for Redis, that of its keys and values. Measured about once a second while commits
+    /// succeed.
     pub(crate) bytes: AtomicU64,
-    /// The part of `bytes` that live rows take.
+    /// An estimate of the part of `bytes` that live rows take.
     pub(crate) used_bytes: AtomicU64,
     /// 1 while the shards are told to refuse what needs the store.
     pub(crate) full: AtomicU64,
@@ -200,7 +203,7 @@ struct Outage {
     writes: Option<Box<WriteBatch>>,
 }
 
-/// A failed commit: the error, its batches, and their rows if those were sent to the engine.
+/// A failed commit: the error, its batches, and their rows if those were built.
 type NotCommitted = (EngineError, Vec<Waiting>, Option<Box<WriteBatch>>);
 
 pub(crate) struct Writer {
@@ -220,7 +223,7 @@ pub(crate) struct Writer {
     place: String,
     /// The batches for the next commit. Each shard's batches are in order of arrival.
     waiting: Vec<Waiting>,
-    /// Since when an answered batch has been waiting for a sync.
+    /// Since when an answered batch or a commit has been waiting for a sync.
     unsynced_since: Option<Instant>,
     committed_at: Instant,
     /// When the last attempt to commit began.
@@ -298,7 +301,7 @@ impl Writer {
     }
 
     /// Runs until [`ToWriter::Stop`]. A broken engine ends the process, since nothing could be made durable any more. If
-    /// another node has adopted the store, the process restarts.
+    /// another node has adopted the store, the process restarts, unless it is stopping.
     pub(crate) fn run(mut self) {
         self.engine.serve();
         if self.engine.is_overdrawn() {
@@ -344,8 +347,8 @@ impl Writer {
         stops
     }
 
-    /// Writes a heartbeat to the lock file. After a crash, sessions that were connected count their expiry from the
-    /// last one.
+    /// Writes a heartbeat to the lock file. After a crash, the last heartbeat decides from when the sessions that were
+    /// connected count their expiry.
     fn write_heartbeat(&mut self) {
         if let Some(lock) = &self.lock
             && self.heartbeat_at.elapsed() >= HEARTBEAT_INTERVAL
@@ -525,7 +528,7 @@ impl Writer {
             Ok(has_changed)
         });
         let outcome = match reached {
-            // the engine's rows have changed, so the write batch is built again
+            // the engine's rows may have changed, so the write batch is built again
             Ok(true) => self.commit_batches(batches, None),
             Ok(false) => self.commit_batches(batches, writes),
             Err(error) => Err((error, batches, writes)),
