@@ -46,7 +46,7 @@ pub(crate) type Receipt = Option<[u8; MessageId::BYTES]>;
 pub(crate) struct Packed {
     /// Frame bodies, each with its number of entries.
     bodies: Vec<(u32, Vec<u8>)>,
-    /// The sender's calendar time, to which the messages' expiry times refer.
+    /// The calendar time of the outbox's node, to which the messages' expiry times refer.
     now_ms: u64,
 }
 
@@ -81,7 +81,7 @@ impl Packed {
 }
 
 impl HandOvers {
-    /// Runs an adoption task for each unlinked member whose adopter is this node.
+    /// Runs an adoption task for each unlinked member whose adopter is this node, unless its adoption is finalised.
     pub(super) async fn watch_dead_nodes(self: Arc<Self>, stores: Arc<dyn OrphanedStores>) {
         let mut watched: BTreeMap<NodeId, JoinHandle<()>> = BTreeMap::new();
         loop {
@@ -131,8 +131,8 @@ impl HandOvers {
         }
     }
 
-    /// Opens a node's store once the node is dead and has stopped committing. Returns `None` if the node is back, has
-    /// another adopter, or still commits and so is only partitioned.
+    /// Opens the store of `dead` once that node is dead and has stopped committing. Returns `None` if `dead` still commits
+    /// and so is only partitioned, or is no longer this node's to adopt, for example because it is back.
     async fn open_orphaned_store(
         self: Arc<Self>,
         stores: Arc<dyn OrphanedStores>,
@@ -149,8 +149,8 @@ impl HandOvers {
             if !self.is_adopter_of(dead) {
                 return Ok(None);
             }
-            // a node that stops cleanly is dead at once but usually restarts soon, so its link must have been down for long
-            // too
+            // a node that stops cleanly is dead at once but usually restarts soon, so its link must also have been down for
+            // `dead-node-timeout`
             let (died_at, timeouts) = self
                 .proposer
                 .look(|tables| (tables.died_at(dead), tables.timeouts()));
@@ -399,8 +399,8 @@ impl Adopter {
         })
     }
 
-    /// Moves the messages that the reachable members matched below the index `below` from their outboxes into the orphaned
-    /// store. Returns whether those members are all that may have such messages.
+    /// Moves the messages that this node and the awaited members matched below the index `below` from their outboxes into
+    /// the orphaned store. Returns whether no other member can have such messages.
     async fn collect(&self, below: u64) -> Outcome<bool> {
         self.release().await?;
         let (dead, awaited) = (self.dead, self.node.awaited());
@@ -518,7 +518,7 @@ impl Adopter {
         &self,
         work: impl FnOnce(&mut dyn OrphanedStore, &ForwardTargets) -> io::Result<T> + Send + 'static,
     ) -> Outcome<T> {
-        // all orphaned stores share one blocking thread, because Raft needs the others
+        // all adopters take turns, because Raft needs the other blocking threads
         let _turn = self.node.store_turn.lock().await;
         let targets = self.node.proposer.look(|tables| ForwardTargets {
             heir: self.node.proposer.me().0.get(),

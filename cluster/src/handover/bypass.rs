@@ -1,9 +1,10 @@
 // SPDX-License-Identifier: Apache-2.0
-//! Lets hand-overs go on without a member that has been silent for a lease.
+//! Lets hand-overs go on without a member that neither the old holder nor the leader has heard for 1.1 leases (1.5 s at
+//! least).
 //!
-//! The old holder records that in the log, and later forwards what the member had matched before the cut. The member has to
-//! apply that entry to get its next lease. It then matches nothing until its old messages have arrived, which keeps the order
-//! of its publishers.
+//! The old holder records the bypass in the log, and later forwards what the member had matched before the cut. The member
+//! has to apply that entry to get its next lease. It then accepts no lease until its old messages have arrived
+//! (`holder-timeout` at most), which keeps the order of its publishers.
 //!
 //! The entry also fences the member's wills (`machine/bypass.rs`). The two holders must not have had a fenced will: one that
 //! either has had is published again, and the hand-over begins anew behind that second copy.
@@ -87,7 +88,8 @@ impl HandOvers {
         self.proposer.protocol_level() >= ProtocolLevel::BYPASS
     }
 
-    /// Waits until each awaited member is linked to this node or is silent for the leader too. Fails if that takes too long.
+    /// Waits until each awaited member is linked to this node or is silent for the leader too. Fails if that takes too long,
+    /// or at once if the protocol level has no bypass.
     pub(super) async fn await_linked_or_absent(&self, members: &[NodeId]) -> Outcome<()> {
         let until = Instant::now() + self.silence_max();
         for &node in members {
@@ -104,7 +106,8 @@ impl HandOvers {
         Ok(())
     }
 
-    /// Like [`Self::await_arrival`], but bypasses members that the leader does not hear either, and skips those that die.
+    /// Like [`Self::await_arrival`], but bypasses members that neither this node nor the leader hears, and skips those that
+    /// die, if the protocol level allows.
     pub(super) async fn await_arrival_or_bypass(
         &self,
         members: &[NodeId],
@@ -148,7 +151,8 @@ impl HandOvers {
         is_undisturbed.then_some(()).ok_or(HandOverError::Ended)
     }
 
-    /// Returns the index of a `Bypassed` entry for the member that lies above `cut`, and proposes one if there is none.
+    /// Returns the index of this node's `Bypassed` entry for the member that lies above `cut`, and proposes one if there is
+    /// none.
     async fn record_bypass(&self, node: NodeId, cut: u64) -> Outcome<u64> {
         let mut recorded = self.bypass.recorded.lock().await;
         if let Some(index) = recorded.get(&node).filter(|index| **index > cut) {
@@ -218,7 +222,7 @@ impl HandOvers {
     }
 
     /// Waits until the holder has received all messages that this node has matched, and the copies that it forwarded have
-    /// arrived.
+    /// arrived here and on the awaited members that answer.
     async fn await_forwarded(&self, holder: NodeId) -> Outcome<()> {
         let (from, index) = (self.proposer.me(), self.proposer.look(Machine::applied));
         self.ask_peer(holder, &Question::Arrived { from, index })

@@ -69,7 +69,8 @@ impl HandOvers {
         answers.into_iter().flatten().collect()
     }
 
-    /// For a node without sessions: whether all messages for its former sessions have arrived and have been forwarded.
+    /// For a node that holds no session: whether it has deleted its former sessions, and has no forwarding record and
+    /// nothing to send left. False without a lease.
     async fn has_given_all(&self) -> bool {
         let me = self.proposer.me();
         let (has_dropped, index) = self

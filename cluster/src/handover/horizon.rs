@@ -2,8 +2,9 @@
 //! Finds the log index below which all messages matched on any node have arrived at this node's sessions.
 //!
 //! A node's *floor* for a peer is the lowest index of its messages that the peer has not made durable, or else the index at
-//! which the node would match a message now. This node's *horizon* is the lowest of all members' floors for this node and of
-//! its shards' floors for each other.
+//! which the node would match a message now. This node's *horizon* is the lowest of the floors for this node of all members
+//! that are not dead, and of its shards' floors for each other. A will that may be published again holds a floor down too
+//! (`wills.rs`).
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -24,7 +25,7 @@ const FLOOR_WAIT: Duration = Duration::from_millis(250);
 #[derive(Debug, Default)]
 pub(super) struct Horizon {
     /// The indexes for which all messages have arrived. The range ends at the horizon. It starts at the latest death among
-    /// the dead members, because those may still have older messages.
+    /// the dead members whose adoption is not finalised, because those may still have older messages.
     arrived: Mutex<Range<u64>>,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
 }
@@ -50,7 +51,8 @@ impl Horizon {
 
 impl HandOvers {
     /// The other members whose messages a hand-over waits for, so that each publisher's order is preserved. Leaves out those
-    /// that are dead or joining, or have been unreachable or lagging for `holder-timeout`; their messages are forwarded late.
+    /// that are dead, joining or recorded as down, or have been unreachable or lagging for `holder-timeout`; their messages
+    /// are forwarded late.
     pub(super) fn awaited(&self) -> Vec<NodeId> {
         let mut members = self.members();
         self.proposer.look(|tables| {
@@ -135,7 +137,8 @@ impl HandOvers {
         Ok(())
     }
 
-    /// Asks each member once for its floor and updates the horizon, unless the horizon has already reached `wanted`.
+    /// Asks each member that is not dead once for its floor and updates the horizon, unless the horizon has already reached
+    /// `wanted`.
     pub(super) async fn advance_horizon(&self, wanted: u64) {
         // keep asking a lagging peer until it has caught up
         let lagged = lock(&self.horizon.peers)

@@ -11,7 +11,7 @@ use crate::machine::Move;
 use crate::threads::lock;
 
 impl HandOvers {
-    /// Called before a shard takes a step of the hand-over that began at `began`.
+    /// Asserts that this node may take `step` in the hand-over that began at `began`.
     pub(super) fn assert_may_step(&self, client_id: &str, began: u64, step: &Step) {
         let Some(running) = self.hand_over_begun_at(client_id, began) else {
             return;

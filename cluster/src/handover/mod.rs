@@ -49,7 +49,8 @@ use crate::own::{OwnClients, OwnWills};
 use crate::raft::{Agreed, network};
 use crate::threads::lock;
 
-/// How many sessions a node takes at a time, or gives away at a time when it leaves.
+/// How many sessions a node takes at a time. The same limit applies to each adoption, and to a node that gives its sessions
+/// away.
 const AT_ONCE: usize = 256;
 /// The limit on concurrent hand-overs while the cluster's protocol level has no batches. Older nodes answer only 256
 /// requests at a time, including Raft's.
@@ -77,7 +78,7 @@ pub struct Holder {
     pub lease: Arc<LeaseGrant>,
     /// The clock by which this node's sessions and messages expire.
     pub calendar: Calendar,
-    /// Hand-overs stop waiting for a member that has been unreachable for this long.
+    /// Hand-overs stop waiting for a member that has been unreachable or lagging for this long.
     pub holder_timeout: Duration,
     /// Receives the messages from other nodes.
     pub exchange: Arc<Exchange>,
@@ -136,7 +137,7 @@ pub(crate) enum Question {
     /// Send the log index below which all messages that you matched for me have arrived. The answer may wait briefly for
     /// that index to reach `wanted`.
     Floor { wanted: u64 },
-    /// The sender's store is full. Repeated every second for as long as that lasts.
+    /// The sender's store is full. Repeated about every second while that lasts and the sender has a lease.
     Pause,
     /// From a node that stops or leaves: take this session.
     Take { client_id: CompactString },
@@ -170,7 +171,7 @@ pub(crate) enum Question {
     Silent { node: NodeId },
     /// Answer when all messages that `from` matched below `index` have arrived. Needs [`ProtocolLevel::BYPASS`].
     Arrived { from: NodeId, index: u64 },
-    /// Old holder to new: reissue the wills that you have received from the member bypassed at `index`. Needs
+    /// Old holder to new: reissue the fenced wills that you have received from the member bypassed at `index`. Needs
     /// [`ProtocolLevel::BYPASS`].
     Reissue { node: NodeId, index: u64 },
 }

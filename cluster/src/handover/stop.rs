@@ -18,7 +18,8 @@ use crate::threads::lock;
 const PERIOD: Duration = Duration::from_millis(20);
 /// How often the peers are asked whether they still run.
 const ASK_PERIOD: Duration = Duration::from_millis(100);
-/// How long a node without sessions waits for an absent member, for which it keeps an outbox or forwarding records.
+/// How long a node without sessions waits for an unlinked member, for which it may keep an outbox or forwarding records.
+/// A node that is scaled away waits on.
 const ABSENT_MAX: Duration = Duration::from_secs(3);
 
 impl HandOvers {

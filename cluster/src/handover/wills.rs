@@ -31,8 +31,8 @@ pub(super) struct DueWillWait {
 }
 
 impl HandOvers {
-    /// Waits until no will without a delay is due, for `holder-timeout` at most. Returns the index of the last death whose
-    /// wills that covers.
+    /// Waits until no will without a delay is due. All callers share one wait per death or reissued will, of
+    /// `holder-timeout` at most. Returns the index of the last such entry.
     pub(super) async fn await_wills(&self) -> u64 {
         loop {
             let death = self.proposer.look(Machine::last_death);
@@ -43,7 +43,7 @@ impl HandOvers {
         }
     }
 
-    /// Waits until a peer confirms that a client's wills have arrived, or is dead. The caller sets the limit.
+    /// Waits until a peer confirms that a client's wills have arrived, or is no longer live. The caller sets the limit.
     pub(crate) async fn await_wills_of(&self, peer: NodeId, client_id: &str, index: u64) {
         let question = Question::Wills {
             client_id: client_id.into(),

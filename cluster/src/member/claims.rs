@@ -20,7 +20,7 @@ use crate::own::{ConnectDecision, ConnectRequest};
 use crate::raft::{Agreed, BatchError};
 use crate::threads::lock;
 
-/// The polling period while a claim waits for a lease or for its client's earlier claim.
+/// The polling period while a claim has to wait, for example for a lease.
 const WAIT_PERIOD: Duration = Duration::from_millis(50);
 
 impl Member {
@@ -122,7 +122,7 @@ impl Member {
         }
     }
 
-    /// Proposes a claim and answers the shard in time, with a refusal if need be.
+    /// Proposes a claim and answers the shard, with a refusal if the claim is not committed in time.
     async fn agree(
         &self,
         proposer: &Proposer,

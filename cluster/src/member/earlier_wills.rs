@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! Before a client gets its CONNACK, the wills of its earlier connections are published or given up.
 //!
-//! A granted claim waits until the nodes that have such a will confirm that it has arrived. The shard then tells every peer,
-//! ahead of the client's first message, to drop the copies that still come.
+//! A granted claim waits, for a limited time, until the nodes that have such a will confirm that it has arrived. The shard
+//! then tells every peer, ahead of the client's first message, to drop the copies that still come.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -40,8 +40,8 @@ impl Member {
     }
 
     /// Waits for the earlier wills of a client whose claim was granted at `index`. A silent node is waited for until its
-    /// lease has run out. A will that it retains after that gets an older timestamp than anything the new connection
-    /// retains.
+    /// lease has run out, but `claim_max` at most, and only `UNLIKELY_WAIT` if it probably has no will on the way. A will
+    /// that it retains after that gets an older timestamp than anything the new connection retains.
     pub(super) async fn await_earlier_wills(
         &self,
         proposer: &Proposer,
@@ -81,8 +81,8 @@ impl Member {
         join_all(limits.into_iter().map(arrived)).await;
     }
 
-    /// Builds the log entry for a claim. The entry carries the id of the connection's will, so that the client's next node
-    /// knows the will even if this node never announces it.
+    /// Builds the log entry for a claim. If the protocol level allows, the entry carries the id of the connection's will, so
+    /// that the client's next node knows the will even if this node never announces it.
     pub(super) fn claim_entry(
         &self,
         proposer: &Proposer,

@@ -58,13 +58,13 @@ pub struct MemberSettings {
     pub process: u64,
     /// Gives the shard that owns a client id.
     pub owner: Arc<dyn Fn(&str) -> usize + Send + Sync>,
-    /// How long a client waits for its CONNACK.
+    /// `connect-timeout`, from which the time limits of claims are derived.
     pub connect_timeout: Duration,
     /// How long a redirected client has to reconnect before its will is sent.
     pub drain_timeout: Duration,
     /// A peer whose streams hold entries and do not advance for this long is not waited for.
     pub link_stall: Duration,
-    /// A member that is unreachable for so long holds up no hand-over.
+    /// A member that is unreachable or lags for so long holds up no hand-over.
     pub holder_timeout: Duration,
     /// Clients with clean sessions may connect although the node starts without a majority.
     pub minority_start: bool,

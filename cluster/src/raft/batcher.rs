@@ -37,7 +37,7 @@ pub enum BatchError {
     Overloaded,
     /// No leader could be reached in time. The entry will never be applied.
     NoLeader,
-    /// The entry was sent to a leader, and may still be applied.
+    /// The entry may have reached a leader, and may still be applied.
     InDoubt(RaftFailure),
 }
 
@@ -108,8 +108,8 @@ impl Batcher {
         }
     }
 
-    /// Proposes the next batch. Returns false if the leader changed or its link ended; the affected entries are queued
-    /// again.
+    /// Proposes the next batch. Returns false after a transient failure, such as a change of leader; the affected entries are
+    /// queued again.
     async fn propose_next(&self) -> bool {
         let has_batches = self.raft.look(Machine::protocol_level) >= ProtocolLevel::BATCHES;
         let entries_max = match has_batches {
@@ -221,7 +221,8 @@ impl Queue {
         }
     }
 
-    /// The next batch, with at most one entry for each client. The entry that reaches [`BATCH_BYTES_MAX`] is the last one.
+    /// The next batch, in which no two entries name the same client id. The entry that reaches [`BATCH_BYTES_MAX`] is the last
+    /// one.
     fn take(&mut self, entries_max: usize) -> Vec<Queued> {
         let (mut batch, mut later) = (Vec::new(), Vec::new());
         let (mut clients, mut bytes) = (BTreeSet::new(), 0);

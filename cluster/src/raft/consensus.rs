@@ -122,7 +122,7 @@ impl Openraft {
         let tables = state.tables();
         let config = Config {
             cluster_name: "corqtt".to_owned(),
-            // openraft uses this interval as the timeout of its requests; `maintain` sends heartbeats more often
+            // openraft uses this interval as the timeout of its append requests; `maintain` sends heartbeats more often
             heartbeat_interval: timing.timeout().as_millis() as u64,
             enable_heartbeat: false,
             // `allow_elections` enables elections after a delay
@@ -320,7 +320,7 @@ impl Consensus for Openraft {
 
     fn stop(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
-            // this fails only if Raft has already stopped
+            // openraft never returns an error here
             let _ = self.raft.shutdown().await;
         })
     }

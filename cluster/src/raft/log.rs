@@ -30,7 +30,7 @@ const PURGED: &str = "purged";
 /// The byte limit for the entries of one request to a follower. The entry that crosses it is the request's last.
 const BATCH_BYTES_MAX: usize = 128 << 10;
 
-/// redb's default cache is 1 GiB. Little is needed, because the log is read only at its end and once at start.
+/// redb's default cache is 1 GiB. Little is needed, because the log is read mostly at its end.
 const CACHE_BYTES: usize = 4 << 20;
 
 type Id = LogId<u64>;
@@ -202,7 +202,7 @@ impl LogStore {
     /// Opens or creates the log in a Raft directory, and starts its writer thread.
     ///
     /// # Errors
-    /// The file cannot be opened, or another process has locked it.
+    /// The file cannot be created or read, another process has locked it, or the thread cannot be spawned.
     pub(crate) fn open(directory: &Path) -> Result<Self, OpenError> {
         let path = directory.join("log.redb");
         let failed = |cause: String| OpenError {

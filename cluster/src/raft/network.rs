@@ -101,7 +101,7 @@ pub enum AskError {
     NoLink,
     /// The peer did not answer within this time.
     Silent(Duration),
-    /// The link ended.
+    /// The link failed, or the request or its answer was too long.
     Link(LinkError),
     /// The peer's answer cannot be decoded.
     Malformed,

@@ -34,7 +34,7 @@ pub struct RaftNode {
     consensus: Arc<dyn Consensus>,
     peers: Arc<Peers>,
     timing: RaftTiming,
-    /// Since when this node has been leader without hearing from a quorum.
+    /// When `check_quorum` first found that this node leads but has lost its quorum.
     alone_since: Arc<Mutex<Option<Instant>>>,
 }
 
@@ -64,8 +64,8 @@ pub struct RaftMetrics {
 }
 
 impl RaftNode {
-    /// Starts Raft on its directory; needs a Tokio runtime. `on_applied` is called on Raft's own task after each change of
-    /// the tables, and must not block.
+    /// Starts Raft on its directory; needs a Tokio runtime. `on_applied` is called for a stored snapshot, then on Raft's own
+    /// task after each change of the tables. It must not block.
     ///
     /// # Errors
     /// The directory cannot be used.
@@ -111,7 +111,7 @@ impl RaftNode {
     /// Founds a cluster of this node alone.
     ///
     /// # Errors
-    /// The Raft directory already belongs to a cluster.
+    /// The Raft directory already belongs to a cluster, or Raft has stopped.
     pub async fn found(&self) -> Result<(), RaftFailure> {
         self.consensus.found().await
     }
@@ -184,7 +184,7 @@ impl RaftNode {
     /// Proposes an entry without forwarding it to another leader, for decisions that rest on this node's own view.
     ///
     /// # Errors
-    /// This node does not lead, or the entry is not committed within `limit`.
+    /// For example, this node does not lead, or the entry is not committed within `limit`.
     pub async fn propose_as_leader(
         &self,
         entry: &Entry,
@@ -200,7 +200,8 @@ impl RaftNode {
     /// is lost, the entry may be applied twice; the state machine recognises repeats.
     ///
     /// # Errors
-    /// The entry is not committed within `limit`. It may still be committed later.
+    /// The leader cannot decode the entry, this node's Raft has stopped, or `limit` has passed. In the last two cases the
+    /// entry may still be committed.
     pub async fn propose(&self, entry: &Entry, limit: Duration) -> Result<Agreed, RaftFailure> {
         let bytes = Bytes::from(encode_entry(entry));
         let trying = async {
@@ -276,7 +277,7 @@ impl RaftNode {
     /// at or below that index (Ongaro 2014, section 6.4).
     ///
     /// # Errors
-    /// No leader confirms the index within `limit`.
+    /// No leader is known, or that leader does not confirm the index within `limit`. The request is not retried.
     pub async fn confirmed_index(&self, limit: Duration) -> Result<u64, RaftFailure> {
         let leader = self.leader().ok_or(RaftFailure::NoLeader)?;
         if leader == self.me {
@@ -290,7 +291,7 @@ impl RaftNode {
     /// On the leader: adds a node as a learner, which then catches up.
     ///
     /// # Errors
-    /// This node does not lead, or another membership change is under way.
+    /// This node does not lead, the change is invalid, another one is under way, or Raft has stopped.
     pub async fn add_learner(&self, node: NodeId) -> Result<(), RaftFailure> {
         self.consensus.add_learner(node).await
     }
@@ -298,7 +299,7 @@ impl RaftNode {
     /// On the leader: sets the voters. Former voters become learners if `others_listen`, and leave Raft otherwise.
     ///
     /// # Errors
-    /// This node does not lead, or another membership change is under way.
+    /// This node does not lead, the change is invalid, another one is under way, or Raft has stopped.
     pub async fn set_voters(
         &self,
         voters: &[NodeId],
@@ -311,7 +312,7 @@ impl RaftNode {
     /// On the leader: removes learners from Raft.
     ///
     /// # Errors
-    /// This node does not lead, or another membership change is under way.
+    /// This node does not lead, the change is invalid, another one is under way, or Raft has stopped.
     pub async fn remove_learners(&self, nodes: &[NodeId]) -> Result<(), RaftFailure> {
         let nodes = nodes.iter().copied().collect();
         self.consensus.remove_learners(nodes).await

@@ -58,8 +58,8 @@ impl std::fmt::Debug for StateMachine {
 }
 
 impl StateMachine {
-    /// Loads the last snapshot of a Raft directory, or starts empty. `on_applied` is called on openraft's task after each
-    /// change of the tables, and must not block.
+    /// Loads the last snapshot of a Raft directory, or starts empty. `on_applied` is called at once for a loaded snapshot,
+    /// then on openraft's task after each change of the tables. It must not block.
     ///
     /// # Errors
     /// The directory has a snapshot that cannot be read.
