@@ -1,8 +1,8 @@
 // SPDX-License-Identifier: Apache-2.0
 //! From the bytes of one frame to a packet (section 3 of the specifications).
 //!
-//! Everything that can be judged without the state of a session is checked here; the reason code of the error is what
-//! the peer is to be told.
+//! The form of a packet is checked here; the reason code of the error is what the peer is to be told. Rules that depend on
+//! the session or on the packet's direction are left to the caller.
 
 use std::num::NonZeroU16;
 
@@ -16,7 +16,7 @@ use crate::{
     Version, Will,
 };
 
-/// Decodes one packet of either direction. For CONNECT the version is not looked at: the packet says it.
+/// Decodes one packet of either direction. A CONNECT is decoded for the version that it names.
 ///
 /// # Errors
 /// What is wrong with the bytes, with the reason code for the peer.
@@ -130,7 +130,7 @@ fn publish_flags(flags: u8, version: Version) -> Result<(bool, QoS), DecodeError
 /// Checks a packet's first byte, so that the caller need not wait for the rest of an invalid packet.
 ///
 /// # Errors
-/// What [`decode`] would find wrong with the whole packet.
+/// A packet type or flags that `version` does not allow.
 pub fn check_first(first: u8, version: Version) -> Result<(), DecodeError> {
     let frame = Frame { first, body: &[] };
     if frame.packet_type() == packet_type::PUBLISH {
@@ -195,7 +195,7 @@ pub fn connect_version(frame: Frame<'_>) -> Result<Version, DecodeError> {
     protocol(&mut Reader::new(frame.body)).map(|(version, _)| version)
 }
 
-/// The low nibble of every packet but PUBLISH is fixed
+/// Checks the low nibble, which 3.1.1 and 5.0 fix for every packet but PUBLISH
 /// `[MQTT-2.2.2-1] [MQTT-2.2.2-2] [MQTT5-2.1.3-1]`.
 #[inline]
 fn check_flags(frame: Frame<'_>, version: Version) -> Result<(), DecodeError> {
@@ -238,7 +238,7 @@ fn connect(mut reader: Reader<'_>) -> Result<Connect<'_>, DecodeError> {
     // [MQTT-3.1.2-14] [MQTT5-3.1.2-12]
     let will_qos = QoS::from_bits(flags >> 3 & 0b11).ok_or(ErrorKind::QosReserved)?;
     let (has_will, will_retain) = (has(2), has(5));
-    // [MQTT-3.1.2-11] [MQTT-3.1.2-13] [MQTT-3.1.2-15] [MQTT5-3.1.2-11] [MQTT5-3.1.2-13]; 3.1 ignores the will's flags
+    // [MQTT-3.1.2-11] [MQTT-3.1.2-13] [MQTT-3.1.2-15] [MQTT5-3.1.2-11] [MQTT5-3.1.2-13]; 3.1 has no such rule
     if !has_will && version != Version::V31 && (will_retain || will_qos != QoS::AtMostOnce) {
         return Err(ErrorKind::WillFlags.into());
     }
@@ -278,7 +278,7 @@ fn connect(mut reader: Reader<'_>) -> Result<Connect<'_>, DecodeError> {
     if has_will {
         connect.will = Some(will(&mut reader, version, will_qos, will_retain)?);
     }
-    // In 3.1 Remaining Length takes precedence over the flags, so a field that a flag announces may be missing.
+    // In 3.1 Remaining Length takes precedence over the flags, so an announced user name or password may be missing.
     let may_be_missing = version == Version::V31;
     // [MQTT-3.1.2-19] [MQTT-3.1.3-11] [MQTT5-3.1.2-17] [MQTT5-3.1.3-12]
     if has_username && !(may_be_missing && reader.is_empty()) {

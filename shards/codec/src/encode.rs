@@ -1,11 +1,12 @@
 // SPDX-License-Identifier: Apache-2.0
 //! From packets to bytes.
 //!
-//! The two hot paths, a PUBLISH header and an acknowledgement, know their length before they write. All others write
-//! their body and put the length in front afterwards.
+//! The two hot paths, a PUBLISH header and an acknowledgement without properties, know their length before they write. Other
+//! packets with a body write the body and put the length in front afterwards.
 //!
 //! Strings and binary data are at most 65,535 bytes in a packet that was decoded or built from checked parts. A longer one
-//! is a bug in the broker: debug builds panic, and release builds truncate it so that the peer still sees whole packets.
+//! is a bug in the broker: debug builds panic, and release builds truncate it (except the topic name of a PUBLISH) so that
+//! the peer still sees whole packets.
 
 use std::borrow::Cow;
 

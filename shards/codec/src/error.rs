@@ -12,7 +12,7 @@ pub enum ErrorKind {
     // Malformed bytes, answered with 0x81: they cannot be read as a packet of that version.
     /// Remaining Length has more than four bytes, or more than it needs.
     RemainingLength,
-    /// The packet type is reserved in this version.
+    /// The packet type is reserved in this version, or is not one that the called function decodes.
     PacketType,
     /// Flags of the fixed header that must have another value.
     FixedHeaderFlags,
@@ -28,7 +28,7 @@ pub enum ErrorKind {
     NulInString,
     /// A reserved bit is set: connect flags, acknowledge flags or subscription options.
     ReservedBits,
-    /// QoS 3.
+    /// QoS 3, except in a SUBSCRIBE of 5.0, where it is `SubscriptionOptions`.
     QosReserved,
     /// DUP in a QoS 0 message.
     DupWithQos0,
@@ -46,13 +46,13 @@ pub enum ErrorKind {
     // The bytes are a packet, but one that the peer must not send, answered with 0x82.
     /// A property that may occur only once occurs twice.
     DuplicateProperty,
-    /// A property has a value outside its range.
+    /// A property has an invalid value, such as a Receive Maximum of 0 or a Response Topic with a wildcard.
     PropertyValue,
     /// Packet Identifier 0.
     PacketIdZero,
     /// Neither Topic Name nor Topic Alias.
     TopicMissing,
-    /// A shared subscription without a name of its group, without a filter, or with a malformed one.
+    /// A shared subscription whose group name or filter is missing or malformed.
     SharedFilter,
     /// SUBSCRIBE or UNSUBSCRIBE without a filter.
     NoTopicFilter,
@@ -62,7 +62,7 @@ pub enum ErrorKind {
     NoLocalOnShared,
     /// A reason or return code that this packet cannot carry.
     ReasonCode,
-    /// Authentication data without a method, or AUTH without one.
+    /// Authentication data in a CONNECT without a method, or an AUTH with a body but no method.
     AuthenticationMethodMissing,
     /// Session Present in a CONNACK that refuses.
     SessionPresent,

@@ -93,7 +93,7 @@ pub fn frame_of(
     }
 }
 
-/// As [`frame_len`], with a Remaining Length in any form; `None` also if it is malformed.
+/// As [`frame_len`], but the Remaining Length need not have its shortest form; `None` also if it exceeds four bytes.
 #[inline]
 #[must_use]
 pub fn any_frame_len(buf: &[u8]) -> Option<usize> {

@@ -69,7 +69,7 @@ fn check_packet(bytes: &[u8], version: Version) {
     assert!(encoded.len() <= total, "{packet:?} grew to {encoded:02x?}");
 }
 
-/// A frame is the same however its bytes arrive: `None` until the last one is there, and errors never come late.
+/// Checks prefixes of `bytes`: each gives `None` while the packet is incomplete, or the same frame or error as the whole.
 fn check_frame(bytes: &[u8]) -> Option<(Frame<'_>, usize)> {
     let whole = frame(bytes, u32::MAX);
     let found = whole.as_ref().map_or(None, |found| *found);
@@ -95,7 +95,7 @@ fn check_frame(bytes: &[u8]) -> Option<(Frame<'_>, usize)> {
     found
 }
 
-/// Walks everything that a decoded packet only borrows.
+/// Checks parts that a decoded packet keeps as bytes: filters, and the properties of a PUBLISH or a will.
 fn look_at(packet: &Packet<'_>) {
     let properties = match packet {
         Packet::Publish(publish) => publish.properties,
@@ -132,7 +132,7 @@ fn look_at(packet: &Packet<'_>) {
     assert_eq!(read_back.subscription_ids().next(), None);
 }
 
-/// A name is a filter that matches itself; a filter is put together from its parts.
+/// Checks that a filter can be rebuilt from its parts, and that a name matches itself unless it reads as a shared filter.
 fn check_topics(text: &str) {
     let filter = TopicFilter::parse(text);
     if let Ok(filter) = filter {

@@ -57,7 +57,7 @@ impl<'a> Payload<'a> {
     }
 }
 
-/// A borrowed message. Its bytes are in a read buffer, a batch between shards, or an owned [`Message`].
+/// A message that borrows its bytes, such as from a read buffer, a batch between shards, or an owned [`Message`].
 #[derive(Clone, Copy, Debug)]
 pub struct MessageRef<'a> {
     /// Topic Name, after alias resolution.
@@ -76,11 +76,12 @@ pub struct MessageRef<'a> {
 /// Identifies a stored message on its node; never reused. The ids of a later start of the broker sort higher.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct MessageId {
-    /// How many times the broker had started on its store before.
+    /// How many times the broker had started on its store before. An adoption of the store by another node counts as a
+    /// start.
     pub start: u32,
     /// Counts the messages of `shard` since that start.
     pub number: u64,
-    /// The shard that assigned the id.
+    /// The shard that assigned the id; 0 if an adopting node did.
     pub shard: u8,
 }
 
@@ -110,7 +111,7 @@ impl MessageId {
     }
 }
 
-/// An owned message: in a queue, in flight, retained, or as a will.
+/// An owned message, such as a retained message or a will.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
     /// Topic Name.
@@ -140,7 +141,7 @@ impl MessageRef<'_> {
         }
     }
 
-    /// Bytes that count against queue and memory limits: topic, properties and payload.
+    /// The bytes of topic, properties and payload, without any overhead. Queue and memory limits build on this size.
     #[inline]
     #[must_use]
     pub fn size(&self) -> usize {
@@ -149,7 +150,7 @@ impl MessageRef<'_> {
 }
 
 impl Message {
-    /// A stand-in for a QoS 2 message after PUBREC, when only its packet id is left.
+    /// A stand-in without content, such as for a QoS 2 message after PUBREC, when only its packet id is left.
     #[must_use]
     pub fn placeholder() -> Self {
         Self {
@@ -165,7 +166,7 @@ impl Message {
     /// The borrowed view.
     ///
     /// # Panics
-    /// Never for a message made by [`MessageRef::to_message`]: its topic was a topic name.
+    /// In debug builds, if `topic` is not a valid topic name.
     #[inline]
     #[must_use]
     pub fn as_ref(&self) -> MessageRef<'_> {
@@ -179,7 +180,7 @@ impl Message {
         }
     }
 
-    /// Bytes that count against queue and memory limits: topic, properties and payload.
+    /// The bytes of topic, properties and payload, without any overhead. Queue and memory limits build on this size.
     #[inline]
     #[must_use]
     pub fn size(&self) -> usize {

@@ -116,7 +116,7 @@ pub struct Will<'a> {
     /// The Will Topic. Decoding has checked that it is not empty and has no wildcards.
     pub topic: TopicName<'a>,
     pub payload: &'a [u8],
-    /// Seconds between the end of the connection and publication; default 0.
+    /// Seconds between the end of the connection and publication, unless the session ends sooner; default 0.
     pub delay_secs: u32,
     /// The properties that are published with the will.
     pub properties: PublishProperties<'a>,
@@ -164,8 +164,8 @@ pub struct Publish<'a> {
     pub dup: bool,
     /// The QoS of this packet, between its sender and its receiver.
     pub qos: QoS,
-    /// From a client: retain the message. To a client: the message was retained, or the subscription has Retain As
-    /// Published.
+    /// From a client: retain the message. To a client: a retained message sent at SUBSCRIBE, or the publisher's flag if the
+    /// subscription has Retain As Published.
     pub retain: bool,
     /// `None`: the topic name is empty, and is resolved through the topic alias (5.0).
     pub topic: Option<TopicName<'a>>,
@@ -261,7 +261,8 @@ pub struct SubscribeFilters<'a> {
 }
 
 impl<'a> SubscribeFilters<'a> {
-    /// Wraps bytes that [`SubscribeFilters::parse`] has already checked. They may start at any filter.
+    /// Wraps bytes without a check; iteration is reliable only after [`SubscribeFilters::parse`] or `check` has accepted
+    /// them. The bytes may start at any filter.
     #[must_use]
     pub const fn trusted(raw: &'a [u8], version: Version) -> Self {
         Self { raw, version }
@@ -325,7 +326,7 @@ impl<'a> Iterator for SubscribeFiltersIter<'a> {
 }
 
 impl SubscribeOptions {
-    /// From the options byte; before 5.0 only the QoS is there. `None` for reserved values.
+    /// From the options byte; before 5.0 only the QoS is there. `None` if QoS or Retain Handling is 3.
     const fn from_bits(bits: u8) -> Option<Self> {
         let Some(qos) = QoS::from_bits(bits & 0b11) else {
             return None;
@@ -376,7 +377,8 @@ pub struct UnsubscribeFilters<'a> {
 }
 
 impl<'a> UnsubscribeFilters<'a> {
-    /// Wraps bytes that [`UnsubscribeFilters::parse`] has already checked. They may start at any filter.
+    /// Wraps bytes without a check; iteration is reliable only after [`UnsubscribeFilters::parse`] or `check` has accepted
+    /// them. The bytes may start at any filter.
     #[must_use]
     pub const fn trusted(raw: &'a [u8]) -> Self {
         Self { raw }

@@ -62,7 +62,7 @@ impl ReasonCode {
         self.0 >= 0x80
     }
 
-    /// An error's name in metrics, derived from its name in section 2.4.
+    /// An error's name in metrics, derived from its name in section 2.4; `other` for a success or an unknown code.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

@@ -44,7 +44,7 @@ impl<'a> TopicName<'a> {
         Ok(Self(name))
     }
 
-    /// Wraps a name without a check. For a name that was parsed before it was stored or sent between shards.
+    /// Wraps a name that is known to be valid, such as one that was parsed earlier. Only debug builds check it.
     #[inline]
     #[must_use]
     pub fn trusted(name: &'a str) -> Self {
@@ -52,7 +52,7 @@ impl<'a> TopicName<'a> {
         Self(name)
     }
 
-    /// Parses a name from the wire. A NUL is [`ErrorKind::NulInString`]; a wildcard or an empty name is
+    /// Parses a name from the wire, which must be UTF-8. A NUL is [`ErrorKind::NulInString`]; a wildcard or an empty name is
     /// [`ErrorKind::TopicName`].
     #[inline]
     pub(crate) fn decode(bytes: &'a [u8]) -> Result<Self, DecodeError> {
@@ -143,8 +143,8 @@ impl<'a> TopicFilter<'a> {
     /// Checks a filter.
     ///
     /// # Errors
-    /// [`InvalidTopic`] if it is empty, too long, holds NUL, has a wildcard that does not stand alone in its level or
-    /// a `#` that is not last, or is shared without a group name or without a filter.
+    /// [`InvalidTopic`] if it is empty, too long, holds NUL, has a wildcard that does not stand alone in its level or a `#`
+    /// that is not last, or is shared and lacks a filter or a group name without wildcards.
     pub fn parse(full: &'a str) -> Result<Self, InvalidTopic> {
         // [MQTT-4.7.3-1] [MQTT5-4.7.3-1] [MQTT-4.7.3-3] [MQTT5-4.7.3-3]
         if full.is_empty() || full.len() > TOPIC_BYTES_MAX {
@@ -170,7 +170,7 @@ impl<'a> TopicFilter<'a> {
         })
     }
 
-    /// Wraps a filter without a check. For a filter that was parsed before it was stored or sent between shards.
+    /// Wraps a filter that is known to be valid, such as one that was parsed earlier. Only debug builds check it.
     #[must_use]
     pub fn trusted(full: &'a str) -> Self {
         debug_assert!(Self::parse(full).is_ok());

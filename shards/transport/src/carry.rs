@@ -3,12 +3,13 @@
 //!
 //! An idle connection holds nothing, and neither does one whose packets arrive whole and are handled at once.
 
-/// From this size on a packet is collected in a buffer of its own, which then becomes the shared payload (bytes).
+/// From this size on (bytes), an incomplete packet is collected in a buffer of its own, which a large payload then shares.
 pub const LARGE_PACKET_BYTES_MIN: usize = 16 * 1024;
 
-/// The initial capacity of a large packet's buffer, unless the packet is smaller. The buffer then doubles. The kernel maps
-/// memory of this size page by page as it is written, and takes it back when it is freed. A half-sent packet thus costs only
-/// the bytes that have arrived, and does not fragment the heap.
+/// The initial capacity of a large packet's buffer, unless the packet is smaller or more has already arrived. The buffer
+/// then doubles. Memory of this size is usually mapped separately: the kernel provides it page by page as it is written, and
+/// takes it back when it is freed. A half-sent packet in such a buffer costs only the bytes that have arrived, and does not
+/// fragment the heap.
 pub const LARGE_BUFFER_BYTES: usize = 256 * 1024;
 
 /// What an earlier read left over.
@@ -17,7 +18,7 @@ pub enum Carry {
     /// Nothing is left over.
     #[default]
     Empty,
-    /// Bytes to be put before the next read: the beginning of a small packet, or whole packets that had to wait.
+    /// Bytes to be put before the next read, such as the beginning of a small packet, or whole packets that had to wait.
     Small(Vec<u8>),
     /// A large packet that is being collected; `bytes.len() <= packet_bytes`. Beyond [`LARGE_BUFFER_BYTES`] the capacity
     /// grows with the received bytes, not with the announced size.

@@ -5,10 +5,10 @@
 //! difference is free of start and set-up. Needs `valgrind`.
 //!
 //! ```text
-//! cargo bench -p CRATE                 counts, compared with benches/baseline.txt; fails above +3 %
-//! cargo bench -p CRATE -- --bless      counts, written to benches/baseline.txt
-//! cargo bench -p CRATE -- NAME         the cases whose name has NAME in it
-//! cargo test -p CRATE --benches        each case a few times, without counting
+//! cargo bench -p CRATE --bench BENCH              counts, compared with benches/baseline.txt; fails above +3 %
+//! cargo bench -p CRATE --bench BENCH -- --bless   counts, written to benches/baseline.txt
+//! cargo bench -p CRATE --bench BENCH -- NAME      the cases whose name has NAME in it
+//! cargo test -p CRATE --bench BENCH               each case a few times, without counting
 //! ```
 
 use std::collections::BTreeMap;

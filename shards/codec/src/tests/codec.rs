@@ -174,7 +174,7 @@ fn a_packet_cut_anywhere_is_refused_or_another_packet() {
                 body: &body[..cut],
             };
             if let Ok(packet) = decode(frame, row.version) {
-                // the cut removed an optional field, so the packet differs unless that field spelled out a default
+                // a cut body that still decodes is another packet, unless the row differs from what the encoder writes
                 let same = packet == row.packet;
                 assert!(
                     !same || !row.encoded_so,
@@ -229,7 +229,7 @@ fn a_property_block_cut_anywhere_is_refused_or_another_packet() {
 #[test]
 fn bytes_behind_the_last_field_are_refused() {
     for row in valid() {
-        // PUBLISH ends in its payload; in lists, this byte is neither a whole filter nor a code
+        // a PUBLISH would take the extra 0xff as payload; in a list, 0xff is neither a whole filter nor a reason code
         if row.bytes[0] >> 4 == packet_type::PUBLISH {
             continue;
         }
@@ -299,7 +299,7 @@ fn connack_reasons_become_return_codes_before_5() {
     }
 }
 
-/// An auth source may give any reason code, but each packet type allows only some.
+/// A caller may give any reason code, but each packet type allows only some.
 #[test]
 fn a_reason_that_its_packet_cannot_carry_is_unspecified() {
     for code in 0..=u8::MAX {
@@ -358,7 +358,7 @@ fn what_only_5_has_is_left_out_before() {
 
 #[test]
 fn long_packets_have_long_lengths() {
-    // a body and a property block of more than 127 and more than 16,383 bytes
+    // the lengths of the body and of the property block take one, two and three bytes
     for bytes in [100, 122, 123, 124, 127, 128, 16_370, 16_384, 65_535] {
         let text = "x".repeat(bytes);
         let ack = Ack {

@@ -122,7 +122,7 @@ impl Random {
             return PublishProperties::EMPTY;
         }
         for _ in 0..self.below(8) {
-            // a duplicate property is refused, and the error can be ignored
+            // a duplicate or out-of-range property is refused, and the error can be ignored
             _ = match self.below(8) {
                 0 => block.payload_is_utf8(self.bool()),
                 1 => block.message_expiry_secs(self.u32()),

@@ -21,7 +21,7 @@ fn header(version: Version, topic: &str, payload_bytes: usize) -> PublishHeader<
     }
 }
 
-/// Appends the payload and decodes the whole.
+/// Encodes `header` with a payload, checks that the packet decodes to the same fields, and returns its bytes.
 fn check(header: &PublishHeader<'_>) -> Vec<u8> {
     let payload = vec![b'x'; header.payload_bytes];
     let mut out = Vec::new();

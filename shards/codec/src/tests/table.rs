@@ -118,8 +118,8 @@ fn auth(reason: ReasonCode, method: Option<&'static str>) -> Auth<'static> {
     }
 }
 
-/// All packets, each version and direction; the flags of their headers are those of the table in section 2.1.3
-/// `[MQTT-2.2.2-1] [MQTT5-2.1.3-1]`.
+/// Packets of every type and version. Except in some rows of 3.1, the flags of their headers are those of the table in
+/// section 2.1.3 `[MQTT-2.2.2-1] [MQTT5-2.1.3-1]`.
 #[rustfmt::skip] // a row is a line where it fits
 pub(crate) fn valid() -> Vec<Valid> {
     let mut rows = Vec::new();
@@ -463,7 +463,7 @@ pub(crate) fn valid() -> Vec<Valid> {
         }),
     );
 
-    // other valid forms: a longer encoding, properties in another order, or flags that 3.1 ignores
+    // other valid forms, such as a longer encoding, properties in another order, or flags that 3.1 ignores
     let mut row = |name, version, bytes: &'static [u8], packet| {
         rows.push(Valid { name, version, bytes, packet, encoded_so: false });
     };
@@ -532,7 +532,7 @@ pub(crate) fn valid() -> Vec<Valid> {
     rows
 }
 
-/// One broken rule each. Cut-off packets are made from the valid ones.
+/// Invalid packets, each with the error that decoding finds first. Tests make more by cutting the valid ones short.
 #[rustfmt::skip] // a row is a line where it fits
 pub(crate) fn invalid() -> Vec<Invalid> {
     use ErrorKind as E;

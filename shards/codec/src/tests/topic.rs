@@ -127,7 +127,7 @@ fn shared_filters_have_a_group_and_a_filter() {
         );
         assert_eq!(filter, TopicFilter::trusted(text));
     }
-    // without the slash it is a filter like any other
+    // only the exact prefix `$share/` makes a filter shared
     assert_eq!(filter("$share").group(), None);
     assert_eq!(filter("$shared/g/a").group(), None);
 }
@@ -142,7 +142,7 @@ fn levels_are_counted_with_the_empty_ones() {
     assert_eq!(filter.level_count(), 2);
 }
 
-/// The examples of sections 4.7.1.2 and 4.7.1.3.
+/// Includes examples from sections 4.7.1.2 and 4.7.1.3.
 #[test]
 fn filters_match_names() {
     for (text, name) in [
